@@ -19,7 +19,7 @@ use super::{
 
 const KIND: Flag = Flag::new(
     "kind=kind",
-    "Kind of the entry: service-resolver, service-defaults or proxy-defaults.",
+    "Kind of the entry, such as service-resolver, service-defaults or service-intentions.",
 );
 const NAME: Flag = Flag::new("name=name", "Name of the entry.");
 const CAS: Flag = Flag::new("cas", "Only if the entry has not changed since -modify-index.");

@@ -179,6 +179,6 @@ fn journal_path(call: &Invocation<'_>, datacenter: &str) -> anyhow::Result<PathB
 }
 
 /// Returns the Unix time in milliseconds.
-fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     u64::try_from(OffsetDateTime::now_utc().unix_timestamp_nanos() / 1_000_000).unwrap_or_default()
 }

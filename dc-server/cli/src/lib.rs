@@ -25,6 +25,7 @@ mod agent;
 mod catalog;
 mod completion;
 mod config;
+mod connect;
 mod debug;
 mod event;
 mod exec;
@@ -32,6 +33,7 @@ mod failover;
 mod federation;
 pub mod help;
 mod import;
+mod intention;
 mod keygen;
 mod keyring;
 mod kv;
@@ -75,6 +77,10 @@ const COMMANDS: &[&CliCommand] = &[
     &config::LIST,
     &config::READ,
     &config::WRITE,
+    &connect::GET_CONFIG,
+    &connect::ROTATE,
+    &connect::SET_CONFIG,
+    &connect::status::COMMAND,
     &debug::COMMAND,
     &event::COMMAND,
     &exec::COMMAND,
@@ -91,6 +97,12 @@ const COMMANDS: &[&CliCommand] = &[
     &agent::INFO,
     &agent::JOIN,
     &import::COMMAND,
+    &intention::CHECK,
+    &intention::create::COMMAND,
+    &intention::DELETE,
+    &intention::GET,
+    &intention::LIST,
+    &intention::MATCH,
     &keygen::COMMAND,
     &keyring::COMMAND,
     &kv::DELETE,
@@ -136,8 +148,11 @@ const GROUPS: &[(&str, &str)] = &[
     ("acl token", "Manage tokens"),
     ("catalog", "Query the catalog"),
     ("config", "Manage configuration entries"),
+    ("connect", "Run proxies and manage certificates of the service mesh"),
+    ("connect ca", "Manage the certificate authority of the service mesh"),
     ("failover", "Inspect and control the failover of services"),
     ("federation", "Inspect and manage WAN federation"),
+    ("intention", "Allow or deny connections between services"),
     ("kv", "Interact with the key-value store"),
     ("operator", "Tools for cluster operators"),
     ("operator autopilot", "Inspect and change how servers are managed"),

@@ -3,8 +3,10 @@
 mod acl;
 mod autopilot;
 mod config;
+mod connect;
 mod failover;
 mod federation;
+mod intention;
 mod lenient_input;
 mod lock;
 mod rtt;

@@ -1,0 +1,238 @@
+//! `intention`: manage which services of the mesh may connect to each other.
+
+pub(super) mod create;
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, bail, ensure};
+use hyper::StatusCode;
+use lan_agent::log::escape::escape;
+use serde_json::Value;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339, macros::format_description};
+
+use super::{
+    ArgumentCount, CliCommand, FILTER, Invocation,
+    client::ApiClient,
+    response::{ReadResponse, list, plain, text},
+    table::{self, row},
+    usage_error,
+};
+
+const INTENTIONS: &str = "/v1/connect/intentions";
+
+/// The intention with a source and a destination.
+const EXACT: &str = "/v1/connect/intentions/exact";
+
+const DENIED: u8 = 1;
+const CHECK_FAILED: u8 = 2;
+const EMPTY_LIST: u8 = 2;
+
+pub(super) const CHECK: CliCommand = CliCommand {
+    name: "intention check",
+    about: "Check whether a service may connect to another",
+    usage: "[options] SRC DST",
+    // A wrong number has its own exit code.
+    arguments: ArgumentCount::Any,
+    help: "Checks whether the intentions, or the default without one, allow connections from SRC\n\
+           to DST. The exit code is 0 if they are allowed, 1 if they are denied, and 2 if the\n\
+           check failed.\n\n    $ % intention check web db",
+    ..CliCommand::for_datacenter(check)
+};
+
+fn check(call: &mut Invocation<'_>) -> anyhow::Result<()> {
+    match is_allowed(call) {
+        Ok(true) => call.print("Allowed"),
+        Ok(false) => {
+            call.exit_code = DENIED;
+            call.print("Denied")
+        }
+        Err(error) => {
+            call.exit_code = CHECK_FAILED;
+            Ok(writeln!(call.io.err, "{error:#}")?)
+        }
+    }
+}
+
+fn is_allowed(call: &Invocation<'_>) -> anyhow::Result<bool> {
+    let [source, destination] = call.args.positional.as_slice() else {
+        bail!("Error: command requires exactly two arguments: src and dst");
+    };
+    let answer: Value = call
+        .client()?
+        .get(&format!("{INTENTIONS}/check"), &pair(source, destination))
+        .read_json("Error checking the connection")?;
+    Ok(answer["Allowed"] == true)
+}
+
+pub(super) const DELETE: CliCommand = CliCommand {
+    name: "intention delete",
+    about: "Delete an intention",
+    usage: "[options] SRC DST | ID",
+    arguments: ArgumentCount::OneOrTwo,
+    help: "Deletes the intention with exactly this source and destination, or with this ID, in all\n\
+           datacenters.\n\n    $ % intention delete web db",
+    ..CliCommand::for_datacenter(delete)
+};
+
+fn delete(call: &mut Invocation<'_>) -> anyhow::Result<()> {
+    let mut client = call.client()?;
+    let intention = find(&mut client, &call.args.positional)?;
+    let (source, destination) = (service(&intention, "Source"), service(&intention, "Destination"));
+    client.delete(EXACT, &pair(&source, &destination)).read_body("Error deleting the intention")?;
+    call.print("Intention deleted.")
+}
+
+pub(super) const GET: CliCommand = CliCommand {
+    name: "intention get",
+    about: "Show an intention",
+    usage: "[options] SRC DST | ID",
+    arguments: ArgumentCount::OneOrTwo,
+    help: "Shows the intention with exactly this source and destination, or with this ID.\n\n    \
+           $ % intention get web db",
+    ..CliCommand::for_datacenter(get)
+};
+
+fn get(call: &mut Invocation<'_>) -> anyhow::Result<()> {
+    let intention = find(&mut call.client()?, &call.args.positional)?;
+    let field = |name| text(&intention, name).to_owned();
+    let mut fields = vec![
+        ("Source".to_owned(), service(&intention, "Source")),
+        ("Destination".to_owned(), service(&intention, "Destination")),
+        ("Action".to_owned(), effect(&intention)),
+    ];
+    let optional = ["ID", "Description"].map(|name| (name.to_owned(), field(name)));
+    fields.extend(optional.into_iter().filter(|(_, value)| !value.is_empty()));
+    let meta: BTreeMap<_, _> = intention["Meta"].as_object().into_iter().flatten().collect();
+    fields.extend(meta.into_iter().map(|(key, value)| (format!("Meta[{key}]"), plain(value))));
+    fields.extend(rfc_850(&field("CreatedAt")).map(|time| ("Created At".to_owned(), time)));
+    let rows = fields.iter().map(|(name, value)| row([&format!("{name}:"), value]));
+    call.print(table::columns(&rows.collect::<Vec<_>>()))
+}
+
+/// Formats a time as Consul does; `None` if it is unknown.
+fn rfc_850(time: &str) -> Option<String> {
+    let time = OffsetDateTime::parse(time, &Rfc3339).ok().filter(|it| it.unix_timestamp() > 0)?;
+    let format = format_description!(
+        "[weekday], [day]-[month repr:short]-[year repr:last_two] [hour]:[minute]:[second] UTC"
+    );
+    time.checked_to_utc()?.format(format).ok()
+}
+
+pub(super) const LIST: CliCommand = CliCommand {
+    name: "intention list",
+    about: "List intentions",
+    help: "Lists all intentions, highest precedence first. The exit code is 2 if there are none.\n\n    \
+           $ % intention list\n    \
+           $ % intention list -filter='Action == \"deny\"'",
+    flags: flags![FILTER],
+    ..CliCommand::for_datacenter(list_all)
+};
+
+fn list_all(call: &mut Invocation<'_>) -> anyhow::Result<()> {
+    let filter = call.filter()?;
+    let query = filter.as_deref().map(|filter| ("filter", filter));
+    let intentions: Vec<Value> = call
+        .client()?
+        .get(INTENTIONS, query.as_slice())
+        .read_json("Failed to retrieve the intentions list")?;
+    if intentions.is_empty() {
+        call.exit_code = EMPTY_LIST;
+        return Ok(writeln!(call.io.err, "There are no intentions.")?);
+    }
+    call.print(table::format(
+        intentions,
+        &[
+            ("ID", &|it| text(it, "ID").to_owned()),
+            ("Source", &|it| service(it, "Source")),
+            ("Action", &effect),
+            ("Destination", &|it| service(it, "Destination")),
+            ("Precedence", &|it| plain(&it["Precedence"])),
+        ],
+    ))
+}
+
+pub(super) const MATCH: CliCommand = CliCommand {
+    name: "intention match",
+    about: "List the intentions that apply to a service",
+    usage: "[options] SRC|DST",
+    arguments: ArgumentCount::One,
+    help: "Lists the intentions that apply to a destination or to a source, also by a wildcard, in\n\
+           the order in which they are evaluated.\n\n    \
+           $ % intention match db\n    $ % intention match -source web",
+    flags: flags! {
+        "destination" => "Match intentions with this destination. This is the default.",
+        "source" => "Match intentions with this source.",
+    },
+    ..CliCommand::for_datacenter(list_matching)
+};
+
+fn list_matching(call: &mut Invocation<'_>) -> anyhow::Result<()> {
+    let missing = usage_error("Error: command requires exactly one argument: src or dst");
+    let name = call.args.positional.first().context(missing)?;
+    let is_source = call.args.is_set("source");
+    ensure!(
+        !(is_source && call.args.is_set("destination")),
+        "Error: only one of -source or -destination may be specified"
+    );
+    let side = if is_source { "source" } else { "destination" };
+    let matches: Value = call
+        .client()?
+        .get(&format!("{INTENTIONS}/match"), &[("by", side), ("name", name)])
+        .read_json("Error matching the connection")?;
+    list(&matches, name).iter().try_for_each(|intention| call.print(summary(intention)))
+}
+
+/// Reads the intention that the arguments name: by its ID, or by source and destination.
+fn find(client: &mut ApiClient, arguments: &[String]) -> anyhow::Result<Value> {
+    match arguments {
+        [id] => read(client, &format!("{INTENTIONS}/{id}"), &[])?
+            .with_context(|| format!("Error: Intention with ID {id:?} not found.")),
+        [source, destination] => {
+            read(client, EXACT, &pair(source, destination))?.with_context(|| {
+                format!(
+                    "Error: Intention with source {source:?} and destination {destination:?} not found."
+                )
+            })
+        }
+        _ => bail!(usage_error("Error: command requires exactly 1 or 2 arguments")),
+    }
+}
+
+fn read(
+    client: &mut ApiClient,
+    path: &str,
+    query: &[(&str, &str)],
+) -> anyhow::Result<Option<Value>> {
+    match client.get(path, query) {
+        Ok(response) if response.status == StatusCode::NOT_FOUND => Ok(None),
+        response => response.read_json("Error reading the intention").map(Some),
+    }
+}
+
+fn pair<'a>(source: &'a str, destination: &'a str) -> [(&'static str, &'a str); 2] {
+    [("source", source), ("destination", destination)]
+}
+
+/// Returns the name of the `Source` or the `Destination`, with its namespace unless that is the default one.
+fn service(intention: &Value, side: &str) -> String {
+    let name = text(intention, &format!("{side}Name"));
+    match text(intention, &format!("{side}NS")) {
+        "" | "default" => name.to_owned(),
+        namespace => format!("{namespace}/{name}"),
+    }
+}
+
+/// Returns the action, or the number of permissions for single requests.
+fn effect(intention: &Value) -> String {
+    match list(intention, "Permissions").len() {
+        0 => text(intention, "Action").to_owned(),
+        1 => "1 permission".to_owned(),
+        count => format!("{count} permissions"),
+    }
+}
+
+/// Returns a line such as `web => db (allow)`.
+fn summary(intention: &Value) -> String {
+    let (source, destination) = (service(intention, "Source"), service(intention, "Destination"));
+    escape(&format!("{source} => {destination} ({})", effect(intention))).into_owned()
+}

@@ -3,7 +3,15 @@
 
 mod transport;
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use certs::{
     error::EndpointError,
@@ -18,7 +26,7 @@ use certs::{
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch as signal},
     task::JoinSet,
-    time::Instant,
+    time::{Instant, sleep_until},
 };
 use topology::{
     Datacenter, MemberProfile, MemberStatus, NodeName, PoolMember,
@@ -117,6 +125,8 @@ struct FederationShared {
     inbox: mpsc::Sender<Message>,
     state: FederationState,
     metrics: Arc<FederationMetrics>,
+    /// Whether [`Federation::shutdown`] was called.
+    is_stopping: AtomicBool,
 }
 
 /// Runs a bound [`Federation`].
@@ -202,6 +212,7 @@ impl Federation {
             inbox: sender,
             state,
             metrics,
+            is_stopping: AtomicBool::new(false),
         });
         Ok((Self(shared.clone()), Runner { shared, listener, inbox, config }))
     }
@@ -213,10 +224,21 @@ impl Federation {
 
     /// Sends a request to its datacenter and returns the response, by the envelope's deadline.
     /// Requests for the own datacenter go through another one.
+    ///
+    /// After [`Federation::shutdown`], requests do not fail before their deadline. The error would
+    /// blame the other datacenter, and the sender would take it as final. Instead, the sender sees
+    /// its connection close, and repeats the request at another server.
     pub async fn forward(&self, envelope: Envelope) -> Result<Forwarded, ForwardError> {
         let asked = Instant::now();
-        let dc = envelope.dc.clone();
+        let (dc, deadline) = (envelope.dc.clone(), envelope.deadline);
         let result = self.0.forwarder.forward(envelope).await;
+        if let Err(error) = &result
+            && self.0.is_stopping.load(Ordering::SeqCst)
+        {
+            sleep_until(deadline).await;
+            let evidence = "the forwarding server is stopping".to_owned();
+            return Err(ForwardError::Deadline { dc, evidence, effect: error.effect() });
+        }
         self.0.metrics.forwarded(dc.as_str(), asked.elapsed(), result.as_ref());
         result
     }
@@ -431,6 +453,7 @@ impl Federation {
 
     /// Closes all connections with this reason.
     pub async fn shutdown(&self, reason: &str) {
+        self.0.is_stopping.store(true, Ordering::SeqCst);
         self.0.endpoint.shutdown(reason).await;
     }
 

@@ -374,14 +374,43 @@ fn partitioned_datacenters_communicate_through_a_third() {
 
 #[test]
 fn isolated_server_reaches_its_leader_through_another_datacenter() {
+    seeds::in_parallel(1..3, |seed| {
+        simulate(async move {
+            let federation = start_federation(seed, 3, Link::WAN).await;
+            let isolated = ServerId { dc: 1, number: 3 };
+            let peers = [1, 2].map(|server| ServerId { dc: 1, number: server }.addr().ip());
+            federation.network.cut(&[isolated.addr().ip()], &peers);
+            // An idle relay is connected to only some servers. Rather than dial the leader, it
+            // uses a follower, which forwards the request.
+            let first = federation.request(isolated, 1).await.unwrap();
+            assert!(first.answer == "a1" || first.answer == "a2", "{first:?}");
+            // The first request lets it connect to all of them.
+            tokio::time::sleep(EXCHANGE_MAX).await;
+            let next = federation.request(isolated, 1).await.unwrap();
+            assert_eq!(next.answer, "a1", "the leader must answer");
+            for path in [first.path, next.path] {
+                assert_eq!((&path[0], &path[2]), (&datacenter(1), &datacenter(1)));
+            }
+        });
+    });
+}
+
+#[test]
+fn stopping_server_does_not_report_other_datacenters_as_unreachable() {
     simulate(async {
-        let federation = start_federation(1, 3, Link::WAN).await;
-        let isolated = ServerId { dc: 1, number: 3 };
-        let peers = [1, 2].map(|server| ServerId { dc: 1, number: server }.addr().ip());
-        federation.network.cut(&[isolated.addr().ip()], &peers);
-        let forwarded = federation.request(isolated, 1).await.unwrap();
-        assert_eq!(forwarded.answer, "a1", "the leader must answer");
-        assert_eq!((&forwarded.path[0], &forwarded.path[2]), (&datacenter(1), &datacenter(1)));
+        let federation = start_federation(1, 2, Link::WAN).await;
+        let stopping = ServerId { dc: 1, number: 1 };
+        let in_progress = tokio::spawn(federation.request(stopping, 2));
+        tokio::time::sleep(Link::WAN.latency / 2).await;
+        federation.server(stopping).shutdown("the server is stopping").await;
+        let later = tokio::spawn(federation.request(stopping, 2));
+        // The server has exited long before that, and its clients have asked another one.
+        tokio::time::sleep(DETECTION_MAX).await;
+        for request in [in_progress, later] {
+            assert!(!request.is_finished(), "{:?}", request.await);
+            let error = request.await.unwrap().unwrap_err();
+            assert!(matches!(error, ForwardError::Deadline { .. }), "{error}");
+        }
     });
 }
 

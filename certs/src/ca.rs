@@ -91,7 +91,7 @@ pub struct Authority {
 
 impl KeyAlgorithm {
     /// Generates a key pair; also returns it as PEM.
-    fn generate(self) -> Result<(KeyPair, String), CertError> {
+    pub(crate) fn generate(self) -> Result<(KeyPair, String), CertError> {
         match self {
             KeyAlgorithm::EcdsaP256 => {
                 let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
@@ -167,7 +167,7 @@ impl CertificateSubject {
     }
 }
 
-fn ia5_string(name: &str) -> Result<rcgen::string::Ia5String, CertError> {
+pub(crate) fn ia5_string(name: &str) -> Result<rcgen::string::Ia5String, CertError> {
     name.try_into().map_err(|_| CertError::Name { name: name.to_owned() })
 }
 
@@ -290,12 +290,14 @@ impl Authority {
         days: u32,
     ) -> Result<String, CertError> {
         let mut params = subject.params(now, days)?;
-        let until = self.validity()?.not_after;
-        if until <= now {
-            return Err(CertError::AuthorityExpired { until });
-        }
-        params.not_after = params.not_after.min(until);
+        params.not_after = params.not_after.min(self.valid_until(now)?);
         self.sign(params, request.public_key())
+    }
+
+    /// Returns when the authority expires; an error if it has.
+    pub(crate) fn valid_until(&self, now: OffsetDateTime) -> Result<OffsetDateTime, CertError> {
+        let until = self.validity()?.not_after;
+        if until <= now { Err(CertError::AuthorityExpired { until }) } else { Ok(until) }
     }
 
     /// Issues a certificate without an identity, for clients of the HTTPS interface. It can't be
@@ -340,9 +342,17 @@ impl Authority {
     ) -> Result<String, CertError> {
         self.constraints.check(&params.subject_alt_names)?;
         params.is_ca = IsCa::ExplicitNoCa;
-        params.use_authority_key_identifier_extension = true;
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
+        self.sign_as_given(params, key)
+    }
+
+    pub(crate) fn sign_as_given(
+        &self,
+        mut params: CertificateParams,
+        key: &impl PublicKeyData,
+    ) -> Result<String, CertError> {
+        params.use_authority_key_identifier_extension = true;
         let issuer = Issuer::from_ca_cert_pem(&self.certificate_pem, &self.key)?;
         Ok(params.signed_by(key, &issuer)?.pem())
     }
@@ -353,10 +363,18 @@ fn params(
     now: OffsetDateTime,
     days: u32,
 ) -> Result<CertificateParams, CertError> {
-    let out_of_range = CertError::Validity { days };
+    let until = now.checked_add(Duration::days(i64::from(days)));
+    params_until(common_name, now, until.ok_or(CertError::Validity { days })?)
+}
+
+pub(crate) fn params_until(
+    common_name: &str,
+    now: OffsetDateTime,
+    until: OffsetDateTime,
+) -> Result<CertificateParams, CertError> {
     let mut params = CertificateParams::default();
-    params.not_before = now.checked_sub(BACKDATE).ok_or(CertError::Validity { days })?;
-    params.not_after = now.checked_add(Duration::days(i64::from(days))).ok_or(out_of_range)?;
+    params.not_before = now.saturating_sub(BACKDATE);
+    params.not_after = until;
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, common_name);
     params.distinguished_name = name;

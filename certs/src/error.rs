@@ -8,7 +8,7 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use topology::NameError;
 
-use crate::identity::IdentityError;
+use crate::{identity::IdentityError, mesh::identity::ServiceIdentityError};
 
 /// Why a certificate or key can't be created, read or used.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +38,10 @@ pub enum CertError {
     KeyMismatch,
     #[error("the certificate contains no valid identity")]
     Identity(#[from] IdentityError),
+    #[error(transparent)]
+    ServiceIdentity(#[from] ServiceIdentityError),
+    #[error("the certificate cannot be the root of the service mesh: {0}")]
+    UnsuitableRoot(&'static str),
     /// A reloaded certificate has another identity than the current one.
     #[error(
         "the new certificate is for {found}, but this node is {expected}: keeping the old certificate"

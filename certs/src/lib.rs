@@ -6,6 +6,7 @@
 //! - [`link::LinkEndpoint`] connects nodes with QUIC and mutual TLS.
 //! - [`enroll`] issues certificates to agents that have none, and renews them.
 //! - [`https`] is standard HTTPS for the HTTP interface and its clients.
+//! - [`mesh`] has the certificates of the service mesh.
 //! - [`resolver::HostResolver`] resolves host names.
 //! - [`coarse_timer::CoarseTimer`] is a cheap timeout for requests.
 //!
@@ -22,6 +23,7 @@ pub mod identity;
 pub mod initial;
 pub mod link;
 pub mod local;
+pub mod mesh;
 pub mod resolver;
 pub mod store;
 pub mod warning_limiter;

@@ -17,7 +17,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use api::{
     acl::Authorizer,
-    rpc::{Answer, AnswerOutcome, Blocking, Operation, RpcError},
+    rpc::{Answer, AnswerOutcome, Blocking, Operation, RpcError, mesh::MeshRead},
 };
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use state::view::{CurrentState, StateView};
@@ -175,9 +175,9 @@ async fn wait(
         was_absent = outcome == AnswerOutcome::Absent;
         let has_changed = match operation {
             // A lower index is possible: the primary datacenter may have been rebuilt.
-            Operation::ConfigRead { replicate: true, .. } | Operation::AclReplicate => {
-                index != above
-            }
+            Operation::ConfigRead { replicate: true, .. }
+            | Operation::AclReplicate
+            | Operation::MeshRead(MeshRead::TrustBundle) => index != above,
             _ => index > above,
         };
         if has_changed || lineage_now != lineage {

@@ -27,6 +27,7 @@ mod gather;
 mod keyring;
 mod load;
 mod locks;
+mod mesh;
 mod operator;
 mod primary;
 mod readiness;
@@ -92,6 +93,7 @@ use crate::{
     },
     failover::Failover,
     leader::{health::AutopilotHandle, session_expiry::SessionRenewal},
+    mesh::{MeshConfig, traffic::TrafficTable},
     metrics::RouteMetrics,
     mirror::{
         Mirrors,
@@ -120,6 +122,7 @@ pub struct Dispatcher {
     import: PendingImport,
     /// What callers use in other datacenters.
     usage: RemoteUsage,
+    traffic: TrafficTable,
     /// The last reports about all datacenters.
     readiness: Mutex<Option<(Instant, Vec<ReadinessReport>)>>,
     metrics: RouteMetrics,
@@ -144,6 +147,7 @@ pub struct Context {
     pub sessions: SessionRenewal,
     pub autopilot: AutopilotHandle,
     pub acl: AclContext,
+    pub mesh: MeshConfig,
     /// The key in the setting `encrypt`, in base64.
     pub gossip_key: Confidential<Option<Text>>,
 }
@@ -172,6 +176,7 @@ impl Dispatcher {
             saves: OpenSaves::default(),
             import: PendingImport::default(),
             usage: RemoteUsage::default(),
+            traffic: TrafficTable::default(),
             readiness: Mutex::default(),
             metrics: RouteMetrics::resolve(),
         })

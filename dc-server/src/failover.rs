@@ -125,7 +125,7 @@ impl Failover {
     /// Tells whether a resolver, a policy or a query decides how a lookup is answered.
     pub fn applies_to(&self, lookup: &CatalogLookup) -> bool {
         match FailoverSubject::from_lookup(lookup) {
-            Some(FailoverSubject::Service(service)) => {
+            Some(FailoverSubject::Service(service) | FailoverSubject::Mesh(service)) => {
                 let state = self.local.view.load();
                 plan::has_policy(state.config_entries(), self.default.as_ref(), service)
             }

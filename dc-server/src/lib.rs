@@ -20,6 +20,7 @@ pub mod lan_segment;
 pub mod leader;
 mod leader_loss;
 pub mod link_service;
+pub mod mesh;
 pub mod metrics;
 pub mod mirror;
 pub mod node;

@@ -51,6 +51,18 @@ series! {
         cached: Counter = "causeway.lookup.cached" formerly "causeway.lookup.kept",
     }
 
+    /// The certificate authority of the service mesh.
+    pub struct MeshMetrics {
+        /// Leaf certificates that this server has signed.
+        leaves: Counter = "causeway.mesh.leaves_signed",
+        /// How often the leader began to fail at renewing the mesh CA, or at following the primary datacenter.
+        failures: Counter = "causeway.mesh.ca.failures",
+        /// When the active root of the mesh CA expires, in seconds since 1970; only set on the leader.
+        root_expires: Gauge = "causeway.mesh.root.expires",
+        /// When the intermediate of this datacenter expires, in seconds since 1970; only set on the leader.
+        intermediate_expires: Gauge = "causeway.mesh.intermediate.expires",
+    }
+
     /// Replication of configuration entries from the primary datacenter.
     pub struct ConfigReplicationMetrics {
         /// Raft commands written to replicate configuration entries from the primary datacenter.

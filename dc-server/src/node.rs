@@ -300,6 +300,7 @@ fn agent_config(
         request_timeout: config.limits.rpc_client_timeout,
         drain_time: if config.is_server() { config.leave.drain_time } else { Duration::ZERO },
         remote_scripts: config.checks.remote_scripts,
+        default_intention: config.mesh.default_intention,
         translate_wan: config.translate_wan,
         acl: config.acl.settings.clone(),
         tokens: tokens.clone(),

@@ -13,6 +13,7 @@ mod json;
 mod keys;
 mod large;
 mod lookup;
+mod mesh;
 mod reads;
 mod records;
 mod size;
@@ -44,6 +45,7 @@ use topology::Datacenter;
 pub use body_cache::StateVersion;
 pub(crate) use json::session::SessionJson;
 pub use lookup::{InstancePortion, InstanceSample};
+pub use mesh::intention_by_id;
 pub use reads::{ResponseHead, head, hides_changes, topics, version};
 pub use stored_records::query_permission;
 pub use validation::{check, check_lookup, check_room};
@@ -225,7 +227,7 @@ impl QueryEngine {
                 let outcome = txn::read(state.kv(), state.catalog(), ops);
                 return Ok(self.read_txn_answer(&outcome, authorizer));
             }
-            operation => reads::body(state, operation, authorizer, &visibility)?,
+            operation => reads::body(state, &self.home, operation, authorizer, &visibility)?,
         };
         let ResponseHead { index, outcome } = head(state, operation, authorizer);
         let body = body.unwrap_or_default();

@@ -14,6 +14,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::catalog::Text;
 use serde::{Deserialize, Serialize};
+use state::catalog::fold;
 use topology::{Datacenter, drain::PracticeResult};
 
 use crate::{
@@ -21,6 +22,7 @@ use crate::{
         AvailableWeights,
         report::{FailoverReport, LookupOutcome},
     },
+    mesh::traffic::ServiceTraffic,
     remote_usage::{RemoteUse, UsageReport, UseKind},
 };
 
@@ -129,6 +131,8 @@ pub struct ReadinessFacts<'a> {
     pub weights: &'a AvailableWeights,
     /// The percentages of their capacity that services use, as their checks report.
     pub measured_use: &'a BTreeMap<Text, u8>,
+    /// What proxies send to the services of the datacenter.
+    pub traffic: ServiceTraffic,
     /// All other datacenters, including the local one.
     pub others: &'a [OtherDatacenter],
     /// Data that is older does not count.
@@ -234,6 +238,14 @@ fn services(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
             ),
             None => (Readiness::Yes, format!("if it uses less than {max} % of its capacity now")),
         };
+        let text = match facts.traffic.get(&fold(name)) {
+            Some(traffic) => format!(
+                "{text}; {} requests per second and {} open connections would move",
+                traffic.rate(),
+                traffic.open_connections
+            ),
+            None => text,
+        };
         let finding = Finding::new(answer, ReadinessRule::Capacity, name, &text);
         let is_known = facts.measured_use.contains_key(name);
         findings.push(Finding { use_max: (!is_known).then_some(max), ..finding });
@@ -279,6 +291,10 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
     let life = usage.certificate_life_ms.map(Duration::from_millis);
     if let Some(life) = life.filter(|life| *life < CERTIFICATE_LIFE_MIN) {
         let text = format!("a server certificate expires in {} hours", life.as_secs() / 3600);
+        findings.push(Finding::new(Readiness::No, ReadinessRule::Certificate, name, &text));
+    }
+    if let Some(life) = usage.intermediate_life_ms {
+        let text = format!("its intermediate of the mesh CA expires in {} hours", life / 3_600_000);
         findings.push(Finding::new(Readiness::No, ReadinessRule::Certificate, name, &text));
     }
     for kind in [UseKind::Service, UseKind::Query, UseKind::Key, UseKind::Lock, UseKind::Session] {

@@ -18,6 +18,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use topology::Datacenter;
 
+use crate::mesh::traffic::TrafficTotals;
+
 /// How long a use counts.
 const MEMORY: Duration = Duration::from_secs(60 * 60);
 
@@ -61,6 +63,13 @@ pub struct UsageReport {
     /// Number of services whose answers contain instances with failing checks. Set by the sender.
     #[serde(default)]
     pub limited_services: usize,
+    /// What proxies report. Set by the leader.
+    #[serde(default)]
+    pub traffic: TrafficTotals,
+    /// How many milliseconds the intermediate of the mesh CA remains valid, if that is less than the
+    /// life of a leaf. Set by the sender.
+    #[serde(default)]
+    pub intermediate_life_ms: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -133,6 +142,9 @@ impl UsageReport {
         let lives = [self.certificate_life_ms, other.certificate_life_ms];
         self.limited_services = self.limited_services.max(other.limited_services);
         self.certificate_life_ms = lives.into_iter().flatten().min();
+        if other.traffic != TrafficTotals::default() {
+            self.traffic = other.traffic;
+        }
         for (dc, age) in other.answered_ms {
             let known = self.answered_ms.entry(dc).or_insert(age);
             *known = age.min(*known);

@@ -16,7 +16,7 @@ use std::{
 };
 
 use api::{
-    acl::{AclSettings, Secret},
+    acl::{AclSettings, DefaultPolicy, Secret},
     catalog::CatalogLookup,
     rpc::{Answer, Blocking, Consistency, Operation, RequestId, RpcError, RpcRequest, TraceId},
 };
@@ -35,6 +35,7 @@ use crate::{
     event_log::EventLog,
     large_bodies::LargeBodies,
     local::LocalServices,
+    mesh::leaves::LeafTable,
     metrics::AgentMetrics,
     pool::LanPool,
     process::ProcessHandles,
@@ -79,6 +80,8 @@ pub struct Config {
     /// Whether results from other datacenters show WAN addresses (`translate_wan_addrs`).
     pub translate_wan: bool,
     pub acl: AclSettings,
+    /// For connections in the service mesh that match no intention.
+    pub default_intention: DefaultPolicy,
     /// The agent's own tokens.
     pub tokens: AgentTokens,
     /// The file that preserves the cache across restarts; `None` disables it.
@@ -105,6 +108,7 @@ pub struct Agent {
     pub(crate) lookups: Coalescer<(CacheKey, bool)>,
     /// Lookups that fill the cache.
     pub(crate) fetches: Coalescer<CacheKey>,
+    pub(crate) leaves: LeafTable,
     /// For short timeouts of requests.
     pub(crate) timer: Arc<CoarseTimer>,
     pub metrics: AgentMetrics,
@@ -138,6 +142,7 @@ impl Agent {
             large_bodies: LargeBodies::default(),
             lookups: Coalescer::default(),
             fetches: Coalescer::default(),
+            leaves: LeafTable::default(),
             timer: Arc::default(),
             metrics: AgentMetrics::resolve(),
             process,

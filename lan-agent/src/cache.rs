@@ -1,5 +1,5 @@
-//! Caches catalog answers, to answer repeated lookups and lookups while the servers are
-//! unavailable.
+//! Caches answers about the catalog and the service mesh, to answer repeated lookups and lookups while
+//! the servers are unavailable.
 //!
 //! ```text
 //! look_up ──▶ Cache ──▶ CacheEntry ◀── refresh    a blocking query for each refreshed entry
@@ -28,7 +28,11 @@ use std::{
     time::Duration,
 };
 
-use api::{acl::Secret, catalog::CatalogLookup, rpc::Answer};
+use api::{
+    acl::Secret,
+    catalog::CatalogLookup,
+    rpc::{Answer, Operation, mesh::MeshRead},
+};
 use arc_swap::ArcSwap;
 use imbl::OrdMap;
 use parking_lot::Mutex;
@@ -68,7 +72,37 @@ pub struct CacheKey {
     #[serde(rename = "token", default, skip_serializing_if = "Secret::is_empty")]
     pub token: Secret,
     #[serde(rename = "lookup")]
-    pub lookup: CatalogLookup,
+    pub lookup: CachedRead,
+}
+
+/// The requests whose answers are cached.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(untagged)]
+#[expect(clippy::large_enum_variant, reason = "nearly all are catalog lookups")]
+pub enum CachedRead {
+    Catalog(CatalogLookup),
+    Mesh(MeshRead),
+}
+
+impl CachedRead {
+    pub fn operation(&self) -> Operation {
+        match self {
+            Self::Catalog(lookup) => Operation::Lookup(lookup.clone()),
+            Self::Mesh(read) => Operation::MeshRead(read.clone()),
+        }
+    }
+}
+
+impl From<CatalogLookup> for CachedRead {
+    fn from(lookup: CatalogLookup) -> Self {
+        Self::Catalog(lookup)
+    }
+}
+
+impl From<MeshRead> for CachedRead {
+    fn from(read: MeshRead) -> Self {
+        Self::Mesh(read)
+    }
 }
 
 /// The cache. Clones share the same entries.

@@ -107,7 +107,7 @@ impl FallbackServers {
         Self { dc, endpoint, servers: known, file }
     }
 
-    /// Returns whether fallback servers can answer a request: only stale reads.
+    /// Returns whether fallback servers can answer a request: only stale reads, and leaf certificates.
     pub fn can_answer(request: &RpcRequest) -> bool {
         request.consistency == Consistency::Stale
             && matches!(
@@ -116,6 +116,7 @@ impl FallbackServers {
                     | Operation::KvGet { .. }
                     | Operation::KvList { .. }
                     | Operation::KvKeys { .. }
+                    | Operation::SignLeaf(_)
             )
     }
 
@@ -128,7 +129,11 @@ impl FallbackServers {
         };
         for server in known.iter().filter(is_up) {
             let now = Instant::now();
-            let dc = Some(request.dc.clone().unwrap_or_else(|| self.dc.clone()));
+            let dc = match request.operation {
+                // The fallback server signs with its own intermediate.
+                Operation::SignLeaf(_) => None,
+                _ => Some(request.dc.clone().unwrap_or_else(|| self.dc.clone())),
+            };
             let body = wire::encode_request(&RpcRequest { dc, ..request.clone() }, now);
             let link_request =
                 LinkRequest { kind: FALLBACK_REQUEST, deadline: request.deadline, body };

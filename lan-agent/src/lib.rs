@@ -41,6 +41,7 @@ pub mod local;
 pub mod log;
 pub mod long_work;
 pub mod lookup;
+pub mod mesh;
 pub mod metrics;
 pub mod new_file;
 pub mod ordered_watch;

@@ -15,14 +15,14 @@ mod cache_tasks;
 
 use std::{sync::Arc, time::Duration};
 
-use api::rpc::{Answer, Blocking, Consistency, Operation, RpcError, RpcRequest, TraceId};
+use api::rpc::{Answer, Blocking, Consistency, RpcError, RpcRequest, TraceId};
 use tokio::time::Instant;
 
 pub use self::cache_tasks::maintain_cache;
 use crate::{
     agent::Agent,
     cache::{
-        self, CacheKey,
+        self, CacheKey, CachedRead,
         entry::CacheEntry,
         prune::{self, KnownFailures},
         rules::{self, CacheControl, CacheDecision, RefreshState},
@@ -60,8 +60,9 @@ impl Agent {
         self: &Arc<Self>,
         mut request: LookupRequest,
     ) -> Result<LookupAnswer, RpcError> {
-        let CacheKey { dc, lookup, .. } = &mut request.key;
-        lookup.selection.wan = dc.is_some() && self.config.translate_wan;
+        if let CacheKey { dc, lookup: CachedRead::Catalog(lookup), .. } = &mut request.key {
+            lookup.selection.wan = dc.is_some() && self.config.translate_wan;
+        }
         match request.cached {
             Some(control) => self.look_up_cached(&request, control).await,
             None if request.consistency == Consistency::Stale => self.look_up_stale(&request).await,
@@ -249,11 +250,12 @@ impl Agent {
             changes.mark_unchanged();
             status.mark_unchanged();
             // With a failover policy, the answering datacenter may change. Any different index then
-            // means a change.
+            // means a change. So it does for proxies, which must not miss rules after a rebuild.
+            let is_mesh = matches!(entry.key.lookup, CachedRead::Mesh(_));
             let is_newer = |cached: &Answer| {
                 let index = cached.meta.index;
                 index > blocking.index
-                    || (index != blocking.index && !cached.meta.served.is_empty())
+                    || (index != blocking.index && (is_mesh || !cached.meta.served.is_empty()))
             };
             // Without an answer, the request is no longer permitted.
             if entry.answer().is_none_or(|cached| is_newer(&cached)) {
@@ -371,7 +373,7 @@ impl Agent {
 
 impl LookupRequest {
     fn rpc_request(&self, agent: &Agent) -> RpcRequest {
-        let operation = Operation::Lookup(self.key.lookup.clone());
+        let operation = self.key.lookup.operation();
         RpcRequest {
             dc: self.key.dc.clone(),
             consistency: self.consistency,

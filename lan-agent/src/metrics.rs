@@ -19,6 +19,8 @@ series! {
         http_connections: Gauge = "causeway.http.connections",
         /// HTTP connections rejected by a connection limit.
         http_connections_refused: Counter = "causeway.http.connections_refused",
+        /// Failed attempts to renew a leaf certificate of the service mesh.
+        leaf_renewals_failed: Counter = "causeway.mesh.leaf_renewals_failed",
     }
 
     pub struct DnsMetrics {

@@ -15,6 +15,7 @@ pub mod federation;
 pub mod http;
 pub mod limits;
 pub mod log;
+pub mod mesh;
 pub mod segments;
 pub mod services;
 pub mod telemetry;
@@ -39,6 +40,7 @@ use self::{
     federation::FederationOptions,
     http::HttpOptions,
     limits::{RequestLimits, RequestRates},
+    mesh::MeshOptions,
     segments::SegmentOptions,
     services::{CheckOptions, Definitions},
     telemetry::TelemetryOptions,
@@ -179,6 +181,7 @@ pub struct AgentConfig {
     pub request_rates: RequestRates,
     pub telemetry: TelemetryOptions,
     pub http: HttpOptions,
+    pub mesh: MeshOptions,
     /// Web UI; `None`: disabled.
     pub ui: Option<UiOptions>,
     pub log: LogOptions,
@@ -265,6 +268,7 @@ impl ConfigBuilder<'_> {
         let datacenter = self.datacenter("datacenter");
         let addresses = self.addresses();
         let node_name = self.node_name();
+        let acl = self.acl();
         let checks = self.checks();
         Some(AgentConfig {
             primary_datacenter: self.datacenter("primary_datacenter"),
@@ -285,7 +289,8 @@ impl ConfigBuilder<'_> {
             join: self.join_lan(),
             join_wan: self.join_wan(),
             rejoin_after_leave: self.bool("rejoin_after_leave"),
-            acl: self.acl(),
+            mesh: self.mesh(&acl.settings),
+            acl,
             encrypt: self.encrypt(),
             disable_keyring_file: self.bool("disable_keyring_file"),
             tls: self.tls(addresses.as_ref()),

@@ -207,7 +207,7 @@ mod tests {
         let expected = [
             ("a.hcl:1:1", "datacenter", SettingEffect::Accepted),
             ("a.hcl:2:1", "primary_datacenter", SettingEffect::Renamed("acl_datacenter")),
-            ("a.hcl:3:11", "connect.enabled", SettingEffect::Ignored(keys::NO_MESH)),
+            ("a.hcl:3:11", "connect.enabled", SettingEffect::Ignored(keys::NO_ENVOY)),
             ("a.hcl:4:1", "bind_addr", SettingEffect::Accepted),
         ];
         assert_eq!(found, expected);

@@ -179,7 +179,7 @@ pub(super) const fn ignored(
 }
 
 pub(super) const NOT_IMPLEMENTED: &str = "not implemented in this version of Causeway";
-pub(super) const NO_MESH: &str = "Causeway has no service mesh";
+pub(super) const NO_ENVOY: &str = "it only applies to Envoy, which Causeway does not configure";
 pub(super) const ENTERPRISE: &str = "it is a feature of Consul Enterprise";
 pub(super) const OBSOLETE: &str = "current versions of Consul ignore it as well";
 pub(super) const NO_CLOUD: &str = "Causeway does not support HashiCorp Cloud Platform";
@@ -189,7 +189,7 @@ pub(super) const ALWAYS_TLS: &str = "connections between agents always use mutua
 /// Help of flags for settings without effect.
 pub(super) const IGNORED_FLAG: &str = "Accepted and ignored.";
 
-const TABLES: [&[ConfigKey]; 16] = [
+const TABLES: [&[ConfigKey]; 17] = [
     agent::KEYS,
     agent::cluster::KEYS,
     agent::log::KEYS,
@@ -201,6 +201,7 @@ const TABLES: [&[ConfigKey]; 16] = [
     agent::http::KEYS,
     agent::dns::KEYS,
     agent::ui::KEYS,
+    agent::mesh::KEYS,
     agent::segments::KEYS,
     agent::acl::KEYS,
     agent::enrolment::KEYS,

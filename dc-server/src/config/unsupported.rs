@@ -1,7 +1,7 @@
 //! Settings of parts of Consul that Causeway does not have, or that are not configurable.
 
 use super::keys::{
-    CONSUL_INTERNAL, ConfigKey, ENTERPRISE, IGNORED_FLAG, NO_CLOUD, NO_MESH, NOT_IMPLEMENTED,
+    CONSUL_INTERNAL, ConfigKey, ENTERPRISE, IGNORED_FLAG, NO_CLOUD, NO_ENVOY, NOT_IMPLEMENTED,
     OBSOLETE,
     ValueKind::{Block, Bool, Float, Integer, Raw, Secret, Text, TextList, Time},
     ignored,
@@ -94,25 +94,20 @@ pub(super) const KEYS: &[ConfigKey] = &[
     ignored("cache", Block, NOT_IMPLEMENTED),
     ignored("cache.entry_fetch_max_burst", Integer, NOT_IMPLEMENTED),
     ignored("cache.entry_fetch_rate", Float, NOT_IMPLEMENTED),
-    ignored("connect", Block, NO_MESH),
-    ignored("connect.enabled", Bool, NO_MESH),
-    ignored("connect.enable_mesh_gateway_wan_federation", Bool, NOT_IMPLEMENTED),
-    ignored("connect.enable_serverless_plugin", Bool, NO_MESH),
-    ignored("connect.ca_provider", Text, NO_MESH),
-    ignored("connect.ca_config", Raw, NO_MESH),
-    ignored("connect.virtual_ip_cidr_v4", Text, NO_MESH),
-    ignored("connect.virtual_ip_cidr_v6", Text, NO_MESH),
-    ignored("connect.test_ca_leaf_root_change_spread", Time, NO_MESH),
     ignored("peering", Block, NO_PEERING),
     ignored("peering.enabled", Bool, NO_PEERING),
     ignored("peering.test_allow_peer_registrations", Bool, NO_PEERING),
-    ignored("xds", Block, NO_MESH),
-    ignored("xds.update_max_per_second", Float, NO_MESH),
-    ignored("enable_xds_load_balancing", Bool, NO_MESH),
+    ignored("xds", Block, NO_ENVOY),
+    ignored("xds.update_max_per_second", Float, NO_ENVOY),
+    ignored("enable_xds_load_balancing", Bool, NO_ENVOY),
     ignored("primary_gateways", TextList, NOT_IMPLEMENTED)
         .flag("primary-gateway=address", IGNORED_FLAG),
     ignored("primary_gateways_interval", Time, NOT_IMPLEMENTED),
-    ignored("enable_central_service_config", Bool, NO_MESH),
+    ignored(
+        "enable_central_service_config",
+        Bool,
+        "proxies always apply service-defaults and proxy-defaults",
+    ),
 ];
 
 const FIXED_GOSSIP_TIMING: &str = "gossip timing is not configurable";

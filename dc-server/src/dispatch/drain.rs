@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use api::{
     acl::{Authorizer, Secret},
     catalog::Text,
+    rpc::mesh::Traffic,
     rpc::{
         Answer, Consistency, Operation, RequestId, RpcError, RpcRequest, TraceId,
         drain::{DrainChange, DrainOptions, DrainRequest},
@@ -22,7 +23,7 @@ use uuid::Uuid;
 use super::{
     Dispatcher,
     gather::GATHER_TIMEOUT,
-    readiness::{UsageByDatacenter, hide_names},
+    readiness::{UsageByDatacenter, hide_names, traffic_to},
 };
 use crate::{
     drain::{self, progress},
@@ -49,6 +50,12 @@ struct DrainStatus<'a> {
     /// servers know. `None`: not since they started.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_lookup_ms: Option<u64>,
+    /// The connections to its services that proxies report; `None` if no proxy does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    open_connections: Option<u64>,
+    /// New connections or requests per second, from the same reports.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rate: Option<f64>,
     /// The datacenters that did not answer.
     unknown: Vec<&'a Datacenter>,
 }
@@ -58,7 +65,20 @@ impl<'a> DrainStatus<'a> {
         let reports = usage.values().filter_map(|report| report.as_ref().ok());
         let ages = reports.filter_map(|report| report.answered_ms.get(&drain.datacenter));
         let unknown = usage.iter().filter(|(_, report)| report.is_err()).map(|(dc, _)| dc);
-        Self { drain, last_lookup_ms: ages.min().copied(), unknown: unknown.collect() }
+        let is_drained = |name: &str| {
+            drain.services.is_empty()
+                || drain.services.iter().any(|it| it.eq_ignore_ascii_case(name))
+        };
+        let traffic = traffic_to(&drain.datacenter, usage).into_iter();
+        let traffic = traffic.filter(|(service, _)| is_drained(service));
+        let traffic = traffic.map(|(_, traffic)| traffic).reduce(Traffic::plus);
+        Self {
+            drain,
+            last_lookup_ms: ages.min().copied(),
+            open_connections: traffic.map(|traffic| traffic.open_connections),
+            rate: traffic.map(Traffic::rate),
+            unknown: unknown.collect(),
+        }
     }
 }
 
@@ -192,7 +212,7 @@ impl Dispatcher {
     }
 
     /// Returns a request that this server sends on its own.
-    pub(super) fn internal_request(&self, operation: Operation) -> RpcRequest {
+    pub(crate) fn internal_request(&self, operation: Operation) -> RpcRequest {
         let seed = self.seeds.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let id = Uuid::from_u64_pair(seed, self.unix_time_ms());
         RpcRequest {

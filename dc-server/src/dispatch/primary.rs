@@ -22,7 +22,7 @@ use super::{
     retry::RetryReason,
     route::{self, Origin, Route, RouteContext},
 };
-use crate::primary::POLL_INTERVAL;
+use crate::primary::{POLL_INTERVAL, PrimaryHandle};
 
 const READS_STILL_WORK: &str = "config entries and global ACL records can only be written in the \
                                 primary datacenter; reads still work here. If it does not return, \
@@ -36,6 +36,10 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(3);
 const NAMES_MAX: usize = 10;
 
 impl Dispatcher {
+    pub fn primary(&self) -> &PrimaryHandle {
+        &self.context.datacenters.primary
+    }
+
     pub(super) fn decide(
         &self,
         request: &RpcRequest,

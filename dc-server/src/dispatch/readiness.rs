@@ -28,6 +28,7 @@ use super::{Dispatcher, gather::GATHER_TIMEOUT};
 use crate::{
     acl::engine::RequestAccess,
     failover::explain::{AvailableWeights, report::FailoverReport},
+    mesh::traffic::{self, ServiceTraffic},
     readiness::{
         Finding, OtherDatacenter, Readiness, ReadinessFacts, ReadinessReport, ReadinessRule,
     },
@@ -202,6 +203,7 @@ impl Dispatcher {
             failover: &gathered.failover,
             weights: &gathered.federation.weights,
             measured_use: &gathered.federation.measured_use,
+            traffic: traffic_to(dc, &gathered.federation.usage),
             others: &gathered.others,
             data_age_max: self.context.mirrors.limits().fresh,
             is_primary: self.context.datacenters.primary.current().dc == *dc,
@@ -269,6 +271,13 @@ impl Dispatcher {
         let state = self.context.raft.view().load();
         let limited = state.failovers().all().filter(|(_, failover)| failover.ignores_checks);
         usage.limited_services = limited.count();
+        if self.context.raft.is_leader() {
+            usage.traffic = self.traffic.totals(Instant::now());
+        }
+        usage.intermediate_life_ms = state.mesh_ca().get().and_then(|ca| {
+            let life = ca.intermediate.validity.expires.0.saturating_sub(self.unix_time_ms());
+            (Duration::from_millis(life) < ca.bundle.lifetimes.leaf).then_some(life)
+        });
         if scope == FederationScope::Server {
             return usage;
         }
@@ -299,6 +308,12 @@ impl Dispatcher {
         };
         report.practised = Some(practised);
     }
+}
+
+/// Returns the traffic to the services of a datacenter that the proxies of all datacenters report.
+pub(super) fn traffic_to(dc: &Datacenter, usage: &UsageByDatacenter) -> ServiceTraffic {
+    let known = usage.iter().filter_map(|(of, report)| Some((of, &report.as_ref().ok()?.traffic)));
+    traffic::arriving_in(dc, known)
 }
 
 /// Counts the services whose first instance was registered after an index.

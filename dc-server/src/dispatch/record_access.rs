@@ -82,6 +82,7 @@ pub(super) fn check_write(
         | WriteOp::CancelRestore { .. }
         | WriteOp::Coordinates { .. }
         | WriteOp::SetFailovers { .. }
+        | WriteOp::SetMeshCa { .. }
         | WriteOp::SetDrains { .. } => Ok(()),
     }
 }

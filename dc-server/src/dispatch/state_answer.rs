@@ -69,6 +69,7 @@ impl Dispatcher {
             Operation::DrainStatus => Box::pin(self.drain_status(request)).await?,
             Operation::Union(union) => Box::pin(self.answer_union(request, union)).await?,
             Operation::EventFire(event) => Box::pin(self.fire(event)).await?,
+            Operation::SignLeaf(leaf) => self.sign_leaf(request, leaf)?,
             operation if role == AnswerRole::AnyServer && !raft.ever_contacted() => {
                 let reason = "this server has had no contact with a leader yet";
                 debug!(?operation, reason, "stale read rejected");
@@ -85,6 +86,7 @@ impl Dispatcher {
             Operation::Readiness { dc } => {
                 Box::pin(self.readiness(request, dc.as_ref(), &authorizer)).await?
             }
+            Operation::MeshTraffic => self.mesh_traffic(&authorizer)?,
             operation if operation.is_read_only() => self.read(request, authorizer, role).await?,
             Operation::Drain(drain) => {
                 Box::pin(self.change_drain(request, drain, &authorizer)).await?
@@ -103,6 +105,11 @@ impl Dispatcher {
                 self.context.coordinates.write(update.clone()).await?
             }
             Operation::SessionRenew { id } => self.renew_session(id, &authorizer).await?,
+            Operation::CaChange(change) => Box::pin(self.change_ca(request, change)).await?,
+            Operation::IntentionChange(change) => {
+                Box::pin(self.change_intention(request, change, &authorizer)).await?
+            }
+            Operation::ReportTraffic(report) => self.record_traffic(report)?,
             _ => self.write_state(request, &authorizer).await?,
         })
     }

@@ -106,14 +106,17 @@ impl Failover {
         };
         let (entries, home) = (state.config_entries(), self.local.queries.home());
         Ok(match subject {
-            FailoverSubject::Service(service) => {
-                let plan = plan(entries, self.default.as_ref(), home, service, nearest);
+            FailoverSubject::Service(service) | FailoverSubject::Mesh(service) => {
+                let mut plan = plan(entries, self.default.as_ref(), home, service, nearest);
+                let connect = matches!(subject, FailoverSubject::Mesh(_));
+                plan.targets.iter_mut().for_each(|target| target.selection.connect = connect);
                 Some(LookupPlan { plan, query: None })
             }
             FailoverSubject::Query(run) => {
                 let Some(entry) = state.queries().find(&run.name) else { return Ok(None) };
                 let segment = lan_segment::of_node(state.catalog(), &run.agent);
-                let query = entry.definition.render(&run.name, segment)?.spec();
+                let mut query = entry.definition.render(&run.name, segment)?.spec();
+                query.selection.connect |= run.connect;
                 let plan = plan_query(&query, home, nearest);
                 Some(LookupPlan { plan, query: Some(query) })
             }

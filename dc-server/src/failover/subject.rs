@@ -18,6 +18,8 @@ use crate::lan_segment;
 #[derive(Debug, Clone, Copy)]
 pub enum FailoverSubject<'a> {
     Service(&'a Text),
+    /// The proxies of a service. Its rules and its recorded failover apply to them.
+    Mesh(&'a Text),
     Query(&'a PreparedQueryRun),
 }
 
@@ -26,11 +28,13 @@ pub enum FailoverSubject<'a> {
 pub enum SubjectKey {
     /// In lower case.
     Service(Text),
+    Mesh(Text),
     Query {
         /// The name or ID of a query, or a name that matches a template.
         name: Text,
         /// LAN segment of the agent, which a template may contain.
         segment: Text,
+        connect: bool,
     },
 }
 
@@ -44,8 +48,10 @@ impl<'a> FailoverSubject<'a> {
     /// Returns `None` for lookups without failover.
     pub fn from_lookup(lookup: &'a CatalogLookup) -> Option<Self> {
         match &lookup.subject {
-            // Consul's resolvers choose proxies in the proxies themselves.
-            LookupSubject::Health { .. } if lookup.selection.connect => None,
+            LookupSubject::Health { .. } if lookup.selection.no_failover => None,
+            LookupSubject::Health { service, .. } if lookup.selection.connect => {
+                Some(FailoverSubject::Mesh(service))
+            }
             LookupSubject::Health { service, .. } => Some(FailoverSubject::Service(service)),
             LookupSubject::Query(run) => Some(FailoverSubject::Query(run)),
             _ => None,
@@ -55,9 +61,11 @@ impl<'a> FailoverSubject<'a> {
     pub fn key(self, state: &ReplicatedState) -> SubjectKey {
         match self {
             FailoverSubject::Service(service) => SubjectKey::service(service),
+            FailoverSubject::Mesh(service) => SubjectKey::Mesh(fold(service)),
             FailoverSubject::Query(run) => SubjectKey::Query {
                 name: run.name.clone(),
                 segment: lan_segment::of_node(state.catalog(), &run.agent).into(),
+                connect: run.connect,
             },
         }
     }
@@ -65,7 +73,9 @@ impl<'a> FailoverSubject<'a> {
     /// Returns the index of the last change of all resolvers, or of all queries.
     pub fn rules_index(self, state: &ReplicatedState) -> u64 {
         match self {
-            FailoverSubject::Service(_) => state.config_entries().index_of_kind(SERVICE_RESOLVER),
+            FailoverSubject::Service(_) | FailoverSubject::Mesh(_) => {
+                state.config_entries().index_of_kind(SERVICE_RESOLVER)
+            }
             FailoverSubject::Query(_) => state.queries().index(),
         }
     }
@@ -73,7 +83,9 @@ impl<'a> FailoverSubject<'a> {
     /// Returns the recorded failover; `None` for queries, which return to their datacenter at once.
     pub fn failover(self, state: &ReplicatedState) -> Option<&StoredFailover> {
         match self {
-            FailoverSubject::Service(service) => state.failovers().get(&fold(service)),
+            FailoverSubject::Service(service) | FailoverSubject::Mesh(service) => {
+                state.failovers().get(&fold(service))
+            }
             FailoverSubject::Query(_) => None,
         }
     }
@@ -81,7 +93,7 @@ impl<'a> FailoverSubject<'a> {
     /// Returns the topics that are notified about changes of the rules.
     pub fn topics(self) -> Vec<WatchTopic> {
         let own = match self {
-            FailoverSubject::Service(service) => {
+            FailoverSubject::Service(service) | FailoverSubject::Mesh(service) => {
                 let resolvers = WatchTopic::ConfigKind(SERVICE_RESOLVER.into());
                 vec![resolvers, WatchTopic::Failover(fold(service))]
             }
@@ -150,7 +162,8 @@ mod tests {
 
     #[test]
     fn queries_and_services_have_different_keys() {
-        let run = PreparedQueryRun { name: "Web".into(), limit: 0, agent: "n1".into() };
+        let run =
+            PreparedQueryRun { name: "Web".into(), limit: 0, agent: "n1".into(), connect: false };
         let service = Text::from("Web");
         let state = ReplicatedState::default();
         let query = FailoverSubject::Query(&run).key(&state);

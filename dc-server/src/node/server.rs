@@ -29,6 +29,7 @@ use crate::{
     leader::{BootstrapAgreement, health::AutopilotHandle, session_expiry},
     leader_loss,
     link_service::LinkService,
+    mesh::renewal::CaRenewal,
     metrics::RaftMetrics,
     primary::PrimaryHandle,
     query::{QueryEngine, link_replies::LinkReplies},
@@ -77,6 +78,10 @@ pub(super) async fn start(
     let core = ServerCore { link, pool, raft, federation, removals, server_status, autopilot };
     let dispatch = dispatcher(config, &environment, &core, &mut tasks);
     let ServerCore { link, pool, raft, federation, server_status, autopilot, .. } = core;
+    let activation = config.mesh.server.activation;
+    tasks.push(Box::pin(
+        CaRenewal { raft: raft.clone(), dispatch: dispatch.clone(), activation }.run(),
+    ));
     let gossip_keys =
         gossip_keys::task(config, me, (&link, &pool), Some((&raft, &dispatch)), environment.seed)?;
     tasks.push(Box::pin(gossip_keys));
@@ -143,6 +148,7 @@ fn dispatcher(
     };
     let context = dispatch::Context {
         acl,
+        mesh: config.mesh.server.clone(),
         datacenters: datacenters.clone(),
         raft: raft.clone(),
         link: link.clone(),

@@ -21,7 +21,7 @@ use state::{
     ReplicatedState,
     catalog::{
         Catalog, CatalogHost, CatalogInstance, CatalogPart, FoldedKey, IndexedRecord,
-        connect_group, fold,
+        connect_group, fold, kind_group,
     },
     coordinates,
 };
@@ -98,7 +98,11 @@ pub(super) fn is_filtered(selection: &Selection) -> bool {
 
 /// Returns the group of the instances that a lookup of a service is about.
 pub(super) fn group_key(service: &Text, selection: &Selection) -> FoldedKey {
-    if selection.connect { connect_group(service) } else { fold(service) }
+    match selection {
+        Selection { by_kind: true, .. } => kind_group(service),
+        Selection { connect: true, .. } => connect_group(service),
+        _ => fold(service),
+    }
 }
 
 /// A lookup by name depends on this node only. A possible ID prefix depends on all nodes.

@@ -5,7 +5,10 @@
 
 use api::{
     acl::{Authorizer, Resource},
-    rpc::{AnswerOutcome, Operation, RpcError, coordinate::CoordinateRead, session::SessionSelect},
+    rpc::{
+        AnswerOutcome, Operation, RpcError, coordinate::CoordinateRead, mesh::MeshRead,
+        session::SessionSelect,
+    },
 };
 use bytes::Bytes;
 use state::{
@@ -15,9 +18,10 @@ use state::{
     view::CurrentState,
     watch::WatchTopic,
 };
+use topology::Datacenter;
 
 use super::{
-    CATALOG, StateVersion, json, keys, lookup, size, stored_records, visibility::Visibility,
+    CATALOG, StateVersion, json, keys, lookup, mesh, size, stored_records, visibility::Visibility,
 };
 use crate::acl;
 
@@ -64,6 +68,7 @@ pub fn topics(state: &ReplicatedState, operation: &Operation) -> Vec<WatchTopic>
             SessionSelect::Node(node) => WatchTopic::NodeSessions(fold(node)),
             SessionSelect::Id(id) => WatchTopic::Session(id.clone()),
         }],
+        Operation::MeshRead(read) => mesh::topics(read),
         _ => Vec::new(),
     }
 }
@@ -78,6 +83,7 @@ pub(super) fn resources(operation: &Operation) -> &'static [Resource] {
         Operation::QueryRead { .. } => &[Resource::Query],
         // Sessions list the keys that they have locked.
         Operation::SessionRead(_) => &[Resource::Session, Resource::Key],
+        Operation::MeshRead(_) => &[Resource::Intention],
         _ => &CATALOG,
     }
 }
@@ -100,6 +106,9 @@ pub(super) fn is_large(state: &ReplicatedState, operation: &Operation, sees_all:
         Operation::Lookup(lookup) => size::is_large_lookup(state.catalog(), lookup),
         Operation::ConfigRead { name: None, .. } => {
             size::is_large_len(state.config_entries().size())
+        }
+        Operation::MeshRead(read) => {
+            mesh::reads_all_entries(read) && size::is_large_len(state.config_entries().size())
         }
         Operation::AclReplicate => size::is_large_len(state.acl().global().size()),
         Operation::QueryRead { id: None } => {
@@ -127,6 +136,7 @@ pub fn hides_changes(operation: &Operation, authorizer: &Authorizer) -> bool {
         Operation::Lookup(_)
         | Operation::ConfigRead { name: None, .. }
         | Operation::SessionRead(_)
+        | Operation::MeshRead(MeshRead::Intentions)
         | Operation::CoordinateRead(CoordinateRead { node: None }) => {
             authorizer.view(resources(operation)) != 0
         }
@@ -188,6 +198,7 @@ pub fn head(
                 None => (all.index(), true),
             }
         }
+        Operation::MeshRead(read) => mesh::head(state, read),
         _ => (state.applied(), true),
     };
     let outcome = if found { AnswerOutcome::Found } else { AnswerOutcome::Absent };
@@ -197,6 +208,7 @@ pub fn head(
 /// Returns the body of an answer; `None` if the requested record does not exist.
 pub(super) fn body(
     state: &CurrentState,
+    home: &Datacenter,
     operation: &Operation,
     authorizer: &Authorizer,
     visibility: &Visibility<'_>,
@@ -225,6 +237,7 @@ pub(super) fn body(
         Operation::QueryExplain { name } => {
             stored_records::rendered_query(state.queries(), name, authorizer)?
         }
+        Operation::MeshRead(read) => mesh::body(state, home, read, authorizer, visibility)?,
         _ => return Err(RpcError::Bad("not a read request".to_owned())),
     })
 }

@@ -16,7 +16,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use api::{
     catalog::{CatalogLookup, Text},
-    rpc::{Operation, coordinate::CoordinateRead, session::SessionSelect},
+    rpc::{Operation, coordinate::CoordinateRead, mesh::MeshRead, session::SessionSelect},
 };
 use arc_swap::ArcSwap;
 use imbl::HashMap;
@@ -33,6 +33,7 @@ pub(crate) enum AnswerSubject {
     /// The configuration entries of a kind, or of all kinds.
     ConfigEntries(Option<Text>),
     Coordinates,
+    Intentions,
     Sessions(SessionSelect),
 }
 
@@ -49,6 +50,7 @@ impl AnswerSubject {
                 Some(AnswerSubject::Coordinates)
             }
             Operation::SessionRead(select) => Some(AnswerSubject::Sessions(select.clone())),
+            Operation::MeshRead(MeshRead::Intentions) => Some(AnswerSubject::Intentions),
             _ => None,
         }
     }

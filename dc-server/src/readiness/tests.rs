@@ -62,6 +62,7 @@ impl Federation {
             failover: &report(&[dc(2)], 2.0, &callers, &weights, Vec::new()),
             weights: &weights,
             measured_use: &self.measured.map(|it| ("web".into(), it)).into_iter().collect(),
+            traffic: Default::default(),
             others: &self.others,
             data_age_max: Duration::from_secs(10),
             is_primary: false,

@@ -32,7 +32,9 @@ mod rows;
 
 use std::{ops::Bound, sync::Arc};
 
-use api::catalog::{CatalogNode, CatalogService, CheckStatus, HealthCheck, SERF_HEALTH, Text};
+use api::catalog::{
+    CatalogNode, CatalogService, CheckStatus, HealthCheck, MESH_GATEWAY, SERF_HEALTH, Text,
+};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
@@ -260,14 +262,21 @@ pub fn connect_group(service: &str) -> FoldedKey {
     fold(&format!("{service}\0connect").into())
 }
 
-fn is_connect_group(group: &FoldedKey) -> bool {
+/// Returns the group of the gateways of a kind.
+pub fn kind_group(kind: &str) -> FoldedKey {
+    format!("{kind}\0kind").into()
+}
+
+fn is_mesh_group(group: &FoldedKey) -> bool {
     group.contains('\0')
 }
 
-/// Returns the groups that an instance belongs to: that of its service, and that of the service that
-/// it accepts mesh connections for.
+/// Returns the groups that an instance belongs to: that of its service, that of the service that it
+/// accepts mesh connections for, and that of the mesh gateways.
 fn groups_of(service: &CatalogService) -> impl Iterator<Item = FoldedKey> + use<> {
-    [Some(fold(&service.name)), service.connect_service().map(connect_group)].into_iter().flatten()
+    let of_kind = (*service.kind == *MESH_GATEWAY).then(|| kind_group(MESH_GATEWAY));
+    let of_mesh = service.connect_service().map(connect_group).or(of_kind);
+    [Some(fold(&service.name)), of_mesh].into_iter().flatten()
 }
 
 /// Returns the case-folded form of a name or ID, which the tables use.

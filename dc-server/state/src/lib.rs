@@ -25,6 +25,7 @@ pub mod gossip_keys;
 pub mod kv;
 pub mod lock_delays;
 pub mod locks;
+pub mod mesh_ca;
 pub mod prepared_queries;
 pub mod primary;
 pub mod record_table;
@@ -95,6 +96,8 @@ pub struct ChangeSet {
     pub failovers: Vec<catalog::FoldedKey>,
     /// Whether a datacenter is drained differently.
     pub drains: bool,
+    /// Whether the certificate authority of the service mesh has changed.
+    pub mesh_ca: bool,
     /// Whether a snapshot has replaced everything.
     pub replaced: bool,
 }
@@ -111,6 +114,7 @@ impl ChangeSet {
             sessions,
             failovers,
             drains,
+            mesh_ca,
             replaced,
         } = changes;
         self.keys.extend(keys);
@@ -122,6 +126,7 @@ impl ChangeSet {
         self.sessions.extend(sessions);
         self.failovers.extend(failovers);
         self.drains |= drains;
+        self.mesh_ca |= mesh_ca;
         self.replaced |= replaced;
     }
 }
@@ -145,6 +150,7 @@ pub struct ReplicatedState {
     autopilot: autopilot::AutopilotRecord,
     failovers: failovers::FailoverTable,
     drains: drains::DrainTable,
+    mesh_ca: mesh_ca::MeshCaRecord,
     staged: Option<Arc<restore::StagedSnapshot>>,
 }
 
@@ -228,6 +234,10 @@ impl ReplicatedState {
 
     pub fn drains(&self) -> &drains::DrainTable {
         &self.drains
+    }
+
+    pub fn mesh_ca(&self) -> &mesh_ca::MeshCaRecord {
+        &self.mesh_ca
     }
 
     pub fn requests(&self) -> &requests::RecentRequests {

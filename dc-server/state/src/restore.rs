@@ -215,6 +215,7 @@ impl ReplicatedState {
         self.queries = snapshot.queries.restored(index);
         self.coordinates = snapshot.coordinates.restored(index);
         self.sessions = snapshot.sessions.restored(index);
+        self.mesh_ca = self.mesh_ca.restored(index, &snapshot.mesh_ca);
         self.acl = self.acl.replaced(index, time, &snapshot.acl, scope);
         if scope == RestoreScope::Primary {
             self.config_entries =

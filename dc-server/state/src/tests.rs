@@ -98,6 +98,7 @@ impl KvModel {
             | WriteOp::Coordinates { .. }
             | WriteOp::SetFailovers { .. }
             | WriteOp::SetDrains { .. }
+            | WriteOp::SetMeshCa { .. }
             | WriteOp::QuerySet { .. }
             | WriteOp::QueryDelete { .. }
             | WriteOp::StageSnapshot { .. }

@@ -47,6 +47,8 @@ pub enum WatchTopic {
     Failover(catalog::FoldedKey),
     /// The drains of all datacenters.
     Drains,
+    /// The certificate authority of the service mesh.
+    MeshCa,
 }
 
 /// The registry of watchers; clones share it.
@@ -122,6 +124,9 @@ impl WatchRegistry {
             }
             if touched.drains {
                 registry.collect(&WatchTopic::Drains, &mut woken);
+            }
+            if touched.mesh_ca {
+                registry.collect(&WatchTopic::MeshCa, &mut woken);
             }
             for session in &touched.sessions {
                 let node = catalog::fold(&session.definition.node);

@@ -44,6 +44,9 @@ pub const CONSUL_SERVICE: &str = "consul";
 /// The kind of a service that is the proxy of another one.
 pub const CONNECT_PROXY: &str = "connect-proxy";
 
+/// The kind of services that forward mesh connections between datacenters.
+pub const MESH_GATEWAY: &str = "mesh-gateway";
+
 /// The tagged address used from other datacenters.
 pub const WAN_ADDRESS_TAG: &str = "wan";
 
@@ -268,6 +271,9 @@ pub struct PreparedQueryRun {
     /// The node of the requesting agent.
     #[serde(rename = "a", default)]
     pub agent: Text,
+    /// Whether to return the proxies of the service, whatever the query says.
+    #[serde(rename = "cn", default, skip_serializing_if = "std::ops::Not::not")]
+    pub connect: bool,
 }
 
 /// The encoding of the answer to a lookup.
@@ -372,6 +378,12 @@ pub struct Selection {
     /// and native instances.
     #[serde(rename = "cn", default, skip_serializing_if = "std::ops::Not::not")]
     pub connect: bool,
+    /// Whether the name in the lookup is that of a kind of gateways, not of a service.
+    #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
+    pub by_kind: bool,
+    /// Whether to ignore resolvers, failover policies and drains.
+    #[serde(rename = "nf", default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_failover: bool,
     /// Whether to return WAN addresses.
     #[serde(rename = "wan", default, skip_serializing_if = "std::ops::Not::not")]
     pub wan: bool,

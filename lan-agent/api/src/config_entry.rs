@@ -24,7 +24,7 @@ pub use resolver::{ResolverFailover, ResolverTarget, ServiceResolver, ServiceSub
 use crate::{
     catalog::Text,
     error::RpcError,
-    go_json,
+    go_json, intention,
     json_record::{FieldError, ObjectSchema, RecordFields, RecordFormat},
 };
 
@@ -37,31 +37,46 @@ pub const SERVICE_DEFAULTS: &str = "service-defaults";
 /// Kind of the entry with defaults for all services.
 pub const PROXY_DEFAULTS: &str = "proxy-defaults";
 
+/// Kind of the entries with the [`intention`]s of a destination.
+pub const SERVICE_INTENTIONS: &str = "service-intentions";
+
+/// Kind of the entries with the listeners of an ingress gateway.
+pub const INGRESS_GATEWAY: &str = "ingress-gateway";
+
+/// Kind of the entries with the services behind a terminating gateway.
+pub const TERMINATING_GATEWAY: &str = "terminating-gateway";
+
+/// The kinds that have an effect, with their fields.
+const KINDS: [(&str, ObjectSchema); 6] = [
+    (SERVICE_RESOLVER, kinds::SERVICE_RESOLVER),
+    (SERVICE_DEFAULTS, kinds::SERVICE_DEFAULTS),
+    (PROXY_DEFAULTS, kinds::PROXY_DEFAULTS),
+    (SERVICE_INTENTIONS, kinds::SERVICE_INTENTIONS),
+    (INGRESS_GATEWAY, kinds::INGRESS_GATEWAY),
+    (TERMINATING_GATEWAY, kinds::TERMINATING_GATEWAY),
+];
+
 /// Kinds that this version does not use. Snapshots of Consul may contain them: they are stored, and can
 /// be read and deleted.
-const UNUSED_KINDS: [&str; 16] = [
+const UNUSED_KINDS: [&str; 13] = [
     "api-gateway",
     "bound-api-gateway",
     "control-plane-request-limit",
     "exported-services",
     "file-system-certificate",
     "http-route",
-    "ingress-gateway",
     "inline-certificate",
     "jwt-provider",
     "mesh",
     "sameness-group",
-    "service-intentions",
     "service-router",
     "service-splitter",
     "tcp-route",
-    "terminating-gateway",
 ];
 
 /// Returns whether Consul has entries of this kind.
 pub fn is_kind(name: &str) -> bool {
-    [PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_RESOLVER].contains(&name)
-        || UNUSED_KINDS.contains(&name)
+    is_used_kind(name) || UNUSED_KINDS.contains(&name)
 }
 
 /// The only valid name for `proxy-defaults`.
@@ -98,8 +113,11 @@ impl ConfigEntryDefinition {
             let separator = if name.is_empty() { "" } else { "/" };
             FieldError::new(format!("{kind}{separator}{name}: {error}"))
         };
-        let entry = fields.normalize(schema).map_err(at)?;
+        let mut entry = fields.normalize(schema).map_err(at)?;
         check_name(kind, &name).map_err(at)?;
+        if kind == SERVICE_INTENTIONS {
+            intention::entry::complete(&name, &mut entry).map_err(at)?;
+        }
         let resolver = match kind {
             SERVICE_RESOLVER => {
                 let resolver = ServiceResolver::parse(&entry).map_err(at)?;
@@ -153,16 +171,13 @@ pub fn check_kind(kind: &str) -> Result<(), RpcError> {
 
 /// Returns the canonical name of a kind and its schema.
 fn kind_schema(kind: &str) -> Result<(&'static str, ObjectSchema), FieldError> {
-    match kind {
-        SERVICE_RESOLVER => Ok((SERVICE_RESOLVER, kinds::SERVICE_RESOLVER)),
-        SERVICE_DEFAULTS => Ok((SERVICE_DEFAULTS, kinds::SERVICE_DEFAULTS)),
-        PROXY_DEFAULTS => Ok((PROXY_DEFAULTS, kinds::PROXY_DEFAULTS)),
-        "" => Err(FieldError::new("Kind: required")),
-        other => Err(FieldError::new(format!(
-            "unsupported config entry kind {other:?}: use \
-             {SERVICE_RESOLVER}, {SERVICE_DEFAULTS} or {PROXY_DEFAULTS}"
-        ))),
-    }
+    KINDS.into_iter().find(|(name, _)| *name == kind).ok_or_else(|| match kind {
+        "" => FieldError::new("Kind: required"),
+        _ => {
+            let kinds = KINDS.map(|(name, _)| name).join(", ");
+            FieldError::new(format!("unsupported config entry kind {kind:?}: use one of {kinds}"))
+        }
+    })
 }
 
 /// Tells whether entries of a kind have an effect.

@@ -6,6 +6,7 @@
 //!   configuration files. [`config_entry`], [`prepared_query`] and [`acl_record`] are the other
 //!   records that operators write. [`json_record`] reads records from Consul's JSON.
 //! - [`acl`] evaluates what a token permits, [`filter`] evaluates filter expressions.
+//! - [`intention`] tells which services may connect, [`mesh_ca`] is the authority that identifies them.
 //! - [`failover_policy`] tells which datacenters may stand in for a service. [`hcl`] reads the
 //!   language of rules and configuration files.
 //!
@@ -21,8 +22,10 @@ pub mod failover_policy;
 pub mod filter;
 pub mod go_json;
 pub mod hcl;
+pub mod intention;
 pub mod json_record;
 pub mod limits;
+pub mod mesh_ca;
 mod named_enum;
 pub mod prepared_query;
 pub mod rpc;

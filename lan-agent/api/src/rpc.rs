@@ -14,6 +14,7 @@ pub mod drain;
 pub mod event;
 pub mod feed;
 pub mod keyring;
+pub mod mesh;
 pub mod operation;
 mod operation_table;
 pub mod requirement;

@@ -61,6 +61,7 @@ pub(crate) fn agent(
         request_timeout: REQUEST_TIMEOUT,
         drain_time: Duration::ZERO,
         remote_scripts: false,
+        default_intention: Default::default(),
         translate_wan: false,
         acl: AclSettings::default(),
         tokens: AgentTokens::default(),

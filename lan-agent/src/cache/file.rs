@@ -223,7 +223,7 @@ mod tests {
             CatalogLookup { subject, selection: Selection::default(), format: AnswerFormat::Json };
         let dc = Some("dc2".parse().unwrap());
         SavedEntry {
-            key: CacheKey { dc, token: Secret::default(), lookup },
+            key: CacheKey { dc, token: Secret::default(), lookup: lookup.into() },
             outcome: AnswerOutcome::Found,
             index: 7,
             body: Bytes::from_static(body),

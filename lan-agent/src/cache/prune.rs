@@ -6,9 +6,7 @@
 use std::collections::BTreeSet;
 
 use api::{
-    catalog::{
-        AnswerFormat, CatalogLookup, InstanceWithChecks, LookupSubject, PreparedQueryResult, Text,
-    },
+    catalog::{AnswerFormat, InstanceWithChecks, LookupSubject, PreparedQueryResult, Text},
     rpc::Answer,
 };
 use bytes::Bytes;
@@ -16,6 +14,7 @@ use imbl::OrdMap;
 use serde_json::{Value, value::RawValue};
 use topology::{MemberStatus, PoolMember};
 
+use super::CachedRead;
 use crate::local::state::NodeState;
 
 /// Failed nodes and services known to this agent.
@@ -62,11 +61,8 @@ impl KnownFailures {
 }
 
 /// Returns an answer without known failures. Bodies that cannot be decoded stay unchanged.
-pub fn prune_answer(
-    answer: &Answer,
-    lookup: &CatalogLookup,
-    known_failures: &KnownFailures,
-) -> Answer {
+pub fn prune_answer(answer: &Answer, read: &CachedRead, known_failures: &KnownFailures) -> Answer {
+    let CachedRead::Catalog(lookup) = read else { return answer.clone() };
     let pruned = match (&lookup.subject, lookup.format) {
         _ if known_failures.is_empty() => None,
         (LookupSubject::Health { .. }, AnswerFormat::Json) => {

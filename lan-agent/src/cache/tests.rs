@@ -22,7 +22,7 @@ fn key(service: usize) -> CacheKey {
     let subject = LookupSubject::Service(service.to_string().into());
     let lookup =
         CatalogLookup { subject, selection: Selection::default(), format: AnswerFormat::Json };
-    CacheKey { dc: None, token: Secret::default(), lookup }
+    CacheKey { dc: None, token: Secret::default(), lookup: lookup.into() }
 }
 
 fn answer(index: u64, len: usize) -> Answer {

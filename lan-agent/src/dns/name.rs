@@ -42,6 +42,8 @@ pub(super) enum ZoneQuestion {
     Service(ServiceQuestion),
     /// A prepared query; `None` for the local datacenter.
     Query(Text, Option<Datacenter>),
+    /// The virtual address of a service in the mesh.
+    Virtual(Text),
     /// An address that is encoded in the name.
     Address(IpAddr),
     /// A name that only exists because other names are below it; `None` for the local datacenter.
@@ -104,16 +106,18 @@ enum NameKind {
     Address,
     Query,
     Connect,
+    Virtual,
 }
 
 impl NameKind {
     fn of(label: &[u8]) -> Option<Self> {
-        let words: [(&[u8], NameKind); 5] = [
+        let words: [(&[u8], NameKind); 6] = [
             (b"node", NameKind::Node),
             (b"service", NameKind::Service),
             (b"addr", NameKind::Address),
             (b"connect", NameKind::Connect),
             (b"query", NameKind::Query),
+            (b"virtual", NameKind::Virtual),
         ];
         words.into_iter().find(|(word, _)| label.eq_ignore_ascii_case(word)).map(|(_, kind)| kind)
     }
@@ -148,6 +152,7 @@ fn parse_in_zone(labels: &[&[u8]], kind: RecordType) -> Option<ZoneQuestion> {
             let service = service(before, None, dc)?;
             Some(ZoneQuestion::Service(ServiceQuestion { connect: true, ..service }))
         }
+        NameKind::Virtual => Some(ZoneQuestion::Virtual(join_labels(before)?)),
         NameKind::Query => {
             let name = match before {
                 [[b'_', name @ ..], protocol] if is_tcp(protocol) => join_labels(&[name])?,
@@ -289,6 +294,9 @@ mod tests {
             ParsedName::InZone(_, ZoneQuestion::Query(name, at)) => {
                 format!("query {name}{}", dc(at))
             }
+            ParsedName::InZone(_, ZoneQuestion::Virtual(name)) => {
+                format!("virtual address of {name}")
+            }
             ParsedName::InZone(_, ZoneQuestion::Address(addr)) => format!("address {addr}"),
             ParsedName::InZone(_, ZoneQuestion::Parent(at)) => format!("parent{}", dc(at)),
             ParsedName::InZone(_, ZoneQuestion::Invalid) => "nothing".to_owned(),
@@ -337,6 +345,7 @@ mod tests {
             ("web.service.dc2.more.consul", "nothing"),
             ("web.service.b@d.consul", "nothing"),
             ("web.connect.consul", "mesh of web"),
+            ("web.virtual.consul", "virtual address of web"),
             ("web.connect.dc2.consul", "mesh of web in dc2"),
             ("web.virtual.consul", "nothing"),
             ("web.query.consul", "query web"),

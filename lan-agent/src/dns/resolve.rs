@@ -92,7 +92,10 @@ impl DnsResolver {
                 | ZoneQuestion::Parent(dc),
             ) => dc.is_none_or(|dc| dc == *local),
             ParsedName::InZone(_, ZoneQuestion::Query(..)) | ParsedName::External => false,
-            ParsedName::InZone(_, ZoneQuestion::Address(_) | ZoneQuestion::Invalid)
+            ParsedName::InZone(
+                _,
+                ZoneQuestion::Address(_) | ZoneQuestion::Virtual(_) | ZoneQuestion::Invalid,
+            )
             | ParsedName::Reverse(_) => true,
         }
     }
@@ -227,13 +230,24 @@ impl DnsResolver {
             }
             ZoneQuestion::Query(name, dc) => {
                 let agent = self.agent.config.me.name.to_string().into();
-                let run = PreparedQueryRun { name: name.clone(), limit: 0, agent };
+                let run = PreparedQueryRun { name: name.clone(), limit: 0, agent, connect: false };
                 let selection = Selection { client: client_address(cx), ..Selection::default() };
                 let lookup = lookup(LookupSubject::Query(run), selection);
                 let found = self.source.lookup(dc.as_ref(), lookup, context.settings).await?;
                 let random = &mut self.new_random();
                 let reply = context.service(name, None, instances(&found), random);
                 Ok(DnsReply { client_specific: true, ..reply })
+            }
+            ZoneQuestion::Virtual(name) => {
+                let question = ServiceQuestion {
+                    name: name.clone(),
+                    connect: true,
+                    ..self.server_question(None)
+                };
+                Ok(match instances(&*self.instances(context, &question).await?).all.is_empty() {
+                    true => context.nxdomain(),
+                    false => context.address(virtual_address(name)),
+                })
             }
             ZoneQuestion::Address(address) => Ok(context.address(*address)),
             ZoneQuestion::Parent(None) => Ok(context.no_data()),
@@ -279,6 +293,14 @@ fn client_address(cx: &RequestContext<'_>) -> Text {
         _ => cx.from.to_canonical(),
     };
     address.to_string().into()
+}
+
+/// Returns an address in 240.0.0.0/4, Consul's range. It follows from the name, so that it is the same
+/// in all datacenters.
+fn virtual_address(service: &str) -> IpAddr {
+    const FIRST: u32 = 0xf000_0001;
+    let hash = topology::hash::short_hash(service.to_lowercase().as_bytes());
+    std::net::Ipv4Addr::from_bits(FIRST + hash % (u32::MAX - FIRST)).into()
 }
 
 fn lookup(subject: LookupSubject, selection: Selection) -> CatalogLookup {

@@ -51,7 +51,7 @@ impl RecordSource {
         let key = CacheKey {
             dc: dc.filter(|dc| **dc != self.agent.config.me.dc).cloned(),
             token: self.agent.config.tokens.current().for_dns().clone(),
-            lookup,
+            lookup: lookup.clone().into(),
         };
         let _permit = match &key.dc {
             None => None,
@@ -82,6 +82,6 @@ impl RecordSource {
         if settings.allow_stale && answer.meta.last_contact > settings.max_stale {
             answer = query(Consistency::Default).await?;
         }
-        self.decoded.read(dc, &key.lookup, answer.body)
+        self.decoded.read(dc, &lookup, answer.body)
     }
 }

@@ -35,7 +35,7 @@ use super::{
 };
 use crate::{
     agent::Agent,
-    cache::{CacheKey, rules::CacheControl},
+    cache::{CacheKey, CachedRead, rules::CacheControl},
     connections::ClientKey,
     long_work::LongWork,
     lookup::{LookupAnswer, LookupRequest},
@@ -209,7 +209,7 @@ impl RequestContext {
 
     pub(super) async fn look_up(
         &self,
-        lookup: CatalogLookup,
+        lookup: impl Into<CachedRead>,
         cache: CachePolicy,
     ) -> Result<LookupAnswer, RequestError> {
         let RequestOptions { dc, consistency, max_stale, blocking, cached, token, .. } =
@@ -219,7 +219,7 @@ impl RequestContext {
             key: CacheKey {
                 dc: dc.filter(|dc| *dc != config.me.dc),
                 token: config.tokens.or_default(token),
-                lookup,
+                lookup: lookup.into(),
             },
             consistency,
             max_stale,

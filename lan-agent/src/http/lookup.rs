@@ -2,7 +2,9 @@
 //! cache.
 
 use api::{
-    catalog::{AnswerFormat, CatalogLookup, CheckStatus, LookupSubject, Selection, Text},
+    catalog::{
+        AnswerFormat, CatalogLookup, CheckStatus, LookupSubject, MESH_GATEWAY, Selection, Text,
+    },
     filter::{Filter, FilterSchema},
     rpc::RpcError,
 };
@@ -89,7 +91,14 @@ pub(super) async fn service_health(cx: RequestContext, connect: bool) -> ApiResu
             .ok_or_else(|| RequestError::bad_request("Invalid value for ?passing"))?,
     };
     let (subject, selection) = (LookupSubject::Health { service, passing }, selection(&cx));
-    let selection = Selection { connect, ..selection };
+    let selection = Selection { connect, no_failover: cx.query.has("no-failover"), ..selection };
+    answer_selected(&cx, subject, selection, CachePolicy::IfRequested).await
+}
+
+/// `/v1/federation/mesh/gateways`: the mesh gateways with their checks, whatever their names are.
+pub(super) async fn mesh_gateways(cx: RequestContext) -> ApiResult {
+    let subject = LookupSubject::Health { service: MESH_GATEWAY.into(), passing: false };
+    let selection = Selection { by_kind: true, no_failover: true, ..selection(&cx) };
     answer_selected(&cx, subject, selection, CachePolicy::IfRequested).await
 }
 
@@ -143,13 +152,21 @@ pub(super) async fn run_lookup(
     lookup: CatalogLookup,
     cache: CachePolicy,
 ) -> ApiResult {
-    let LookupAnswer { answer, age } = cx.look_up(lookup, cache).await?;
-    let reply = ApiReply::answer(answer, IndexHeader::Yes);
-    Ok(match age {
+    Ok(cached_reply(cx, cx.look_up(lookup, cache).await?, cache))
+}
+
+/// Returns an answer with the cache headers.
+pub(super) fn cached_reply(
+    cx: &RequestContext,
+    found: LookupAnswer,
+    cache: CachePolicy,
+) -> ApiReply {
+    let reply = ApiReply::answer(found.answer, IndexHeader::Yes);
+    match found.age {
         Some(age) => reply.with_header(X_CACHE, HIT).with_header(AGE, age.as_secs().into()),
         None if cache == CachePolicy::IfRequested => with_cache_miss(reply, cx),
         None => reply,
-    })
+    }
 }
 
 /// Adds the cache miss header if the client requested a cached answer.

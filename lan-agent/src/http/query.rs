@@ -84,9 +84,10 @@ async fn execute(cx: RequestContext, name: Text) -> ApiResult {
         }
     };
     let agent: Text = cx.agent.config.me.name.to_string().into();
+    let connect = cx.query.is_true("connect");
     let near = lookup::near(&cx);
     let lookup = CatalogLookup {
-        subject: LookupSubject::Query(PreparedQueryRun { name, limit, agent }),
+        subject: LookupSubject::Query(PreparedQueryRun { name, limit, agent, connect }),
         selection: Selection { near, client: client_ip(&cx), ..Selection::default() },
         format: AnswerFormat::Json,
     };

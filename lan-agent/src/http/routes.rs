@@ -10,6 +10,7 @@ use api::{
         autopilot::AutopilotRequest,
         coordinate::CoordinateRead,
         keyring::KeyringRequest,
+        mesh::CaChange,
         session::SessionSelect,
         span::{RequestSpan, SpanContext, SpanResult, SpanSubject},
     },
@@ -36,13 +37,13 @@ use super::{
     context::{HttpState, RequestContext},
     coordinate,
     error::RequestError,
-    event, federation, internal_ui, keyring, kv, local,
+    event, federation, intentions, internal_ui, keyring, kv, local,
     lookup::{
         self,
         CachePolicy::{IfRequested, Never},
         MISSING_NODE, MISSING_SERVICE, answer_lookup, answer_named_lookup,
     },
-    monitor, operator,
+    mesh, monitor, operator,
     pages::{self, WebPages},
     profile, query,
     reply::{ApiReply, ApiResult, IndexHeader, ResponseOptions},
@@ -82,6 +83,7 @@ pub(super) fn router(
         .merge(operator_endpoints())
         .merge(agent_endpoints())
         .merge(service_endpoints())
+        .merge(mesh_endpoints())
         .fallback(unsupported_endpoint)
         .with_state(state.clone());
     let table = match pages {
@@ -271,6 +273,33 @@ fn service_endpoints() -> Router<Arc<HttpState>> {
         "/v1/agent/check/warn/{*id}" => PUT ByHandler |cx| report_note(cx, CheckStatus::Warning);
         "/v1/agent/check/fail/{*id}" => PUT ByHandler |cx| report_note(cx, CheckStatus::Critical);
         "/v1/agent/check/update/{*id}" => PUT ByHandler checks::update;
+    }
+}
+
+/// The service mesh.
+fn mesh_endpoints() -> Router<Arc<HttpState>> {
+    endpoints! {
+        "/v1/agent/connect/ca/roots" => GET Public mesh::cached_roots;
+        "/v1/agent/connect/ca/leaf/*" => GET ByHandler mesh::leaf;
+        "/v1/agent/connect/authorize" => POST ByHandler intentions::authorize;
+        "/v1/connect/ca/roots" => GET ByOperation mesh::roots;
+        "/v1/connect/ca/configuration" =>
+            GET ByOperation mesh::configuration, PUT ByOperation mesh::configure;
+        "/v1/connect/intentions" =>
+            GET ByOperation intentions::list, POST ByOperation intentions::create;
+        "/v1/connect/intentions/match" => GET ByOperation intentions::matching;
+        "/v1/connect/intentions/check" => GET ByOperation intentions::check;
+        "/v1/connect/intentions/{*id}" =>
+            GET ByOperation intentions::get,
+            PUT ByOperation intentions::put,
+            DELETE ByOperation intentions::delete;
+        "/v1/federation/mesh/ca" => GET ByOperation mesh::status;
+        "/v1/federation/mesh/rotate-ca" =>
+            PUT ByOperation |cx| cx.answer_call(Operation::CaChange(CaChange::Rotate));
+        "/v1/federation/mesh/gateways" => GET ByOperation lookup::mesh_gateways;
+        "/v1/federation/mesh/usage" =>
+            GET ByOperation |cx| cx.answer_call(Operation::MeshTraffic),
+            PUT ByOperation mesh::report_usage;
     }
 }
 

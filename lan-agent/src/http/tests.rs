@@ -213,8 +213,12 @@ async fn union_and_query_requests_are_mapped_to_operations() {
     let query_id = "00000000-0000-0000-0000-00000000000a";
     let query_path = "/v1/query/00000000-0000-0000-0000-00000000000A";
     let run = |name: &str, limit, near: &str| {
-        let subject =
-            LookupSubject::Query(PreparedQueryRun { name: name.into(), limit, agent: "n1".into() });
+        let subject = LookupSubject::Query(PreparedQueryRun {
+            name: name.into(),
+            limit,
+            agent: "n1".into(),
+            connect: false,
+        });
         let selection =
             Selection { near: near.into(), client: "127.0.0.1".into(), ..Selection::default() };
         Operation::Lookup(CatalogLookup { subject, selection, format: AnswerFormat::Json })

@@ -20,13 +20,11 @@ const LEGACY_ACL_ENDPOINTS: [&str; 7] = [
 ];
 
 /// Path prefixes and the features that they belong to.
-const FEATURES: [(&str, &str); 11] = [
-    ("/v1/agent/connect/", "the service mesh"),
-    ("/v1/catalog/gateway-services/", "the service mesh"),
-    ("/v1/connect/", "the service mesh"),
-    ("/v1/discovery-chain/", "the service mesh"),
+const FEATURES: [(&str, &str); 9] = [
+    ("/v1/catalog/gateway-services/", "lookups of the services of a gateway"),
+    ("/v1/discovery-chain/", "discovery chains"),
     ("/v1/exported-services", "cluster peering"),
-    ("/v1/health/ingress/", "the service mesh"),
+    ("/v1/health/ingress/", "lookups of ingress gateways"),
     ("/v1/internal/", "this internal endpoint of Consul"),
     ("/v1/namespace", "namespaces"),
     ("/v1/operator/area", "network areas"),

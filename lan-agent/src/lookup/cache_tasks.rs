@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::rpc::{Answer, Blocking, Consistency, Operation, RpcError, RpcRequest};
+use api::rpc::{Answer, Blocking, Consistency, RpcError, RpcRequest};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::time::{Instant, MissedTickBehavior, sleep, timeout};
 use tracing::{debug, warn};
@@ -67,7 +67,8 @@ async fn refresh_loop(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
                 let confirmed_ms =
                     agent.now_ms().saturating_sub(DETECTION_TIME_MAX.as_millis() as u64);
                 entry.interrupt_refresh(confirmed_ms);
-                failures += 1;
+                // Requests that no server has received are no reason to wait longer.
+                failures += u32::from(!matches!(error, RpcError::Disconnected(_)));
                 debug!(%error, failures, "could not refresh a cached answer");
                 wait_before_retry(agent, &error, failures, &mut random).await;
                 // Fetch the current state without waiting for a change.
@@ -87,7 +88,11 @@ fn next_index(last_index: u64, answer: &Answer) -> u64 {
 async fn wait_before_retry(agent: &Agent, error: &RpcError, failures: u32, random: &mut SmallRng) {
     let mut status = agent.rpc_client.server_status();
     if !matches!(error, RpcError::Disconnected(_)) {
-        return sleep(rules::retry_delay(failures, random)).await;
+        // A new leader or connection ends the delay.
+        status.mark_unchanged();
+        if timeout(rules::retry_delay(failures, random), status.changed()).await.is_err() {
+            return;
+        }
     }
     if status.wait_for(|it| it.disconnect_reason().is_none()).await.is_ok() {
         sleep(rules::stagger(agent.cache.len(), random)).await;
@@ -98,7 +103,7 @@ async fn wait_before_retry(agent: &Agent, error: &RpcError, failures: u32, rando
 
 fn query(agent: &Agent, entry: &CacheEntry, index: u64) -> RpcRequest {
     let blocking = (index > 0).then_some(Blocking { index, wait: WAIT });
-    let operation = Operation::Lookup(entry.key.lookup.clone());
+    let operation = entry.key.lookup.operation();
     RpcRequest {
         dc: entry.key.dc.clone(),
         consistency: Consistency::Stale,

@@ -30,6 +30,8 @@ enum ServerBehavior {
     /// Accept requests and never answer.
     Hang,
     Unreachable,
+    /// Fail, like a server that has just started.
+    NoLeader,
     Deny,
 }
 
@@ -78,12 +80,15 @@ impl RpcClient for ScriptedServers {
                 ServerBehavior::Answer(index, _)
                 | ServerBehavior::AnswerWithoutLeader(index, _) => *index > above,
                 ServerBehavior::Hang => false,
-                ServerBehavior::Unreachable | ServerBehavior::Deny => true,
+                ServerBehavior::Unreachable | ServerBehavior::NoLeader | ServerBehavior::Deny => {
+                    true
+                }
             };
             let now = servers.wait_for(done).await.unwrap().clone();
             let (index, body, has_leader) = match now {
                 ServerBehavior::Answer(index, body) => (index, body, true),
                 ServerBehavior::AnswerWithoutLeader(index, body) => (index, body, false),
+                ServerBehavior::NoLeader => return Err(RpcError::NoLeader),
                 ServerBehavior::Deny => return Err(RpcError::token_not_found()),
                 ServerBehavior::Unreachable | ServerBehavior::Hang => {
                     return Err(RpcError::Disconnected("test".to_owned()));
@@ -194,7 +199,7 @@ fn lookup_request(service: &str) -> LookupRequest {
     let lookup =
         CatalogLookup { subject, selection: Selection::default(), format: AnswerFormat::Json };
     LookupRequest {
-        key: CacheKey { dc: None, token: Secret::default(), lookup },
+        key: CacheKey { dc: None, token: Secret::default(), lookup: lookup.into() },
         consistency: Consistency::Default,
         max_stale: None,
         blocking: None,
@@ -435,6 +440,19 @@ async fn refreshes_resume_when_servers_return() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn refreshes_resume_as_soon_as_there_is_a_leader() {
+    let rig = LookupFixture::start();
+    rig.servers.answer(5, "[1]");
+    rig.get(cached("web", "")).await;
+    rig.servers.behavior.send_replace(ServerBehavior::NoLeader);
+    rig.servers.set_reachability(Reachability::Leaderless);
+    rig.wait_calls(12).await;
+    rig.servers.answer(6, "[2]");
+    sleep(SECOND).await;
+    assert_eq!(rig.get(cached("web", "")).await.0, "[2]");
+}
+
+#[tokio::test(start_paused = true)]
 async fn blocking_cached_lookup_ends_on_change_and_disconnect() {
     let rig = LookupFixture::start();
     rig.servers.answer(5, "[1]");
@@ -509,8 +527,8 @@ fn records_are_pruned_like_json() {
         dc: None,
     };
     let all = rmp_serde::to_vec_named(&[instance("n2"), instance("n3")]).unwrap();
-    let mut lookup = lookup_request("web").key.lookup;
-    lookup.format = AnswerFormat::Records;
+    let subject = LookupSubject::Health { service: "web".into(), passing: false };
+    let lookup = CatalogLookup::records(subject).into();
     let own = crate::local::state::NodeState::new(node("n1"), Duration::ZERO);
     let failed = PoolMember {
         profile: fixture::profile("n3", NodeRole::Client),
@@ -530,8 +548,8 @@ fn records_are_pruned_like_json() {
             PreparedQueryResult { service: "web".into(), ttl: Some(3), sorted: false, instances };
         rmp_serde::to_vec_named(&result).unwrap()
     };
-    let run = PreparedQueryRun { name: "q".into(), limit: 0, agent: "n1".into() };
-    let query = CatalogLookup { subject: LookupSubject::Query(run), ..lookup.clone() };
+    let run = PreparedQueryRun { name: "q".into(), limit: 0, agent: "n1".into(), connect: false };
+    let query = CatalogLookup::records(LookupSubject::Query(run)).into();
     assert_eq!(
         prune::prune_answer(&Answer::plain(result(&all)), &query, &known_failures).body,
         result(&left.body)

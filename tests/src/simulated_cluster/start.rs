@@ -103,6 +103,7 @@ impl NodeStart {
         );
         let autopilot = autopilot();
         let context = dispatch::Context {
+            mesh: Default::default(),
             datacenters: names.clone(),
             raft: raft.clone(),
             link: link.clone(),

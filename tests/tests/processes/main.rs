@@ -38,6 +38,7 @@ mod listeners;
 mod lock_command;
 mod locks;
 mod membership;
+mod mesh;
 mod migrated_commands;
 mod minority_partition;
 mod mirrors;

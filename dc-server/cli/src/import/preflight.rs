@@ -26,7 +26,7 @@ const MESH_ENTRIES: [&str; 9] = [
     "jwt-provider",
 ];
 
-const NO_MESH: &str = "Causeway has no service mesh";
+const NO_ENVOY: &str = "Causeway has no service mesh";
 
 /// What an import depends on.
 #[derive(Debug)]
@@ -125,7 +125,7 @@ pub(super) async fn without_equivalent(
         let sources = stored.iter().filter(|entry| text(entry, "Name") == destination);
         let mut sources = sources.flat_map(|entry| list(entry, "Sources"));
         if !sources.any(|it| text(it, "Name") == source) {
-            add(format!("intention {source} => {destination}"), NO_MESH);
+            add(format!("intention {source} => {destination}"), NO_ENVOY);
         }
     }
     for kind in MESH_ENTRIES {
@@ -134,7 +134,7 @@ pub(super) async fn without_equivalent(
         let stored = optional_items(causeway, &path).await?;
         for name in entries.iter().map(|entry| text(entry, "Name")) {
             if !stored.iter().any(|entry| text(entry, "Name") == name) {
-                add(format!("config entry {kind}/{name}"), NO_MESH);
+                add(format!("config entry {kind}/{name}"), NO_ENVOY);
             }
         }
     }

@@ -83,6 +83,7 @@ pub(super) fn summaries(content: &FrameContent) -> Vec<RecordSummary> {
         FrameContent::StagedPart(part) => summarize("StagedSnapshot", &[part]),
         FrameContent::Failovers(rows) => summarize("Failover", rows),
         FrameContent::Drains(rows) => summarize("Drain", rows),
+        FrameContent::MeshCa(record) => summarize("ConnectCA", &[record]),
     }
 }
 
@@ -148,6 +149,7 @@ pub(super) fn values(
         | FrameContent::Requests(_)
         | FrameContent::StagedPart(_)
         | FrameContent::Failovers(_)
+        | FrameContent::MeshCa(_)
         | FrameContent::Drains(_)
         | FrameContent::Unknown => Vec::new(),
     })

@@ -17,7 +17,7 @@ use topology::duration;
 use crate::config::{
     build::ConfigBuilder,
     keys::{
-        ConfigKey, ENTERPRISE, IGNORED_FLAG, NO_MESH, OBSOLETE,
+        ConfigKey, ENTERPRISE, OBSOLETE,
         ValueKind::{Block, Bool, Raw, Secret as SecretText, Text, Time},
         alias, ignored, used,
     },
@@ -59,8 +59,6 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     alias("enable_acl_replication", Bool, "acl.enable_token_replication"),
     ignored("acl_disabled_ttl", Time, OBSOLETE),
     ignored("acl_enforce_version_8", Bool, OBSOLETE),
-    ignored("default_intention_policy", Text, NO_MESH)
-        .flag("default-intention-policy=policy", IGNORED_FLAG),
 ];
 
 const REPLICATION_BY_CERTIFICATE: &str =

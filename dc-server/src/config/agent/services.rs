@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use api::{
-    config_entry::ConfigEntryDefinition,
+    config_entry::{ConfigEntryDefinition, is_kind, is_used_kind},
     definition::{self, CheckDefinition, DefinitionError, OUTPUT_LEN_MAX, ServiceDefinition},
 };
 use lan_agent::watches::{self, WatchConfig};
@@ -14,7 +14,7 @@ use super::duration_string;
 use crate::config::{
     build::ConfigBuilder,
     keys::{
-        ConfigKey, NO_MESH,
+        ConfigKey, NO_ENVOY,
         ValueKind::{Block, Bool, Integer, Raw, Time},
         used,
     },
@@ -46,22 +46,6 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
 
 const SCRIPTS_DISABLED: &str = "scripts are disabled on this agent; to enable, configure \
                           enable_script_checks or enable_local_script_checks to true";
-
-/// Kinds of configuration entries that only configure Consul's service mesh.
-const MESH_KINDS: [&str; 12] = [
-    "api-gateway",
-    "exported-services",
-    "http-route",
-    "ingress-gateway",
-    "inline-certificate",
-    "jwt-provider",
-    "mesh",
-    "service-intentions",
-    "service-router",
-    "service-splitter",
-    "tcp-route",
-    "terminating-gateway",
-];
 
 /// Maximum of `check_output_max_size`. The agent and all servers keep check output in memory.
 const OUTPUT_LEN_LIMIT: usize = 64 * 1024;
@@ -151,8 +135,8 @@ impl<'a> ConfigBuilder<'a> {
         // `Err` is a kind without meaning here.
         let entries = self.read_definitions(["config_entries.bootstrap"], |value| {
             let kind = value.get("kind").or_else(|| value.get("Kind")).and_then(Value::as_str);
-            match MESH_KINDS.iter().find(|mesh_kind| Some(**mesh_kind) == kind) {
-                Some(kind) => Ok(Err(kind)),
+            match kind.filter(|kind| is_kind(kind) && !is_used_kind(kind)) {
+                Some(kind) => Ok(Err(kind.to_owned())),
                 None => ConfigEntryDefinition::from_json(value).map(Ok),
             }
         });
@@ -161,7 +145,7 @@ impl<'a> ConfigBuilder<'a> {
             match entry {
                 Ok(entry) => supported.push(entry),
                 Err(kind) => self.warnings.push(format!(
-                    "config_entries.bootstrap: an entry of kind {kind} is ignored: {NO_MESH}"
+                    "config_entries.bootstrap: an entry of kind {kind} is ignored: {NO_ENVOY}"
                 )),
             }
         }

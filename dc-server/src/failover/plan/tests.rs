@@ -128,7 +128,7 @@ fn a_query_tries_the_nearest_datacenters_before_the_listed_ones() {
     let dcs: Vec<_> =
         targets.iter().map(|it| it.dc.as_ref().map_or("", Datacenter::as_str)).collect();
     assert_eq!(dcs, ["", "dc3", "dc2", "dc4"]);
-    let run = PreparedQueryRun { name: "q".into(), limit: 0, agent: "n1".into() };
+    let run = PreparedQueryRun { name: "q".into(), limit: 0, agent: "n1".into(), connect: false };
     let near = |near: &str| Selection { near: near.into(), ..Selection::default() };
     let request = |selection| CatalogLookup {
         subject: LookupSubject::Query(run.clone()),

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Catalog, CatalogHost, CatalogIndexes, FoldedKey, IndexedRecord, OrphanRecord, ServiceGroupRow,
-    is_connect_group,
+    is_mesh_group,
     part::{CatalogChanges, CatalogPart},
 };
 use crate::{ChangeSet, range_after};
@@ -121,7 +121,7 @@ impl Catalog {
             DiffItem::Add(name, _) | DiffItem::Update { new: (name, _), .. } => name,
             DiffItem::Remove(name, _) => name,
         });
-        changed.filter(|name| !is_connect_group(name))
+        changed.filter(|name| !is_mesh_group(name))
     }
 
     fn changed_hosts<'a>(

@@ -14,11 +14,14 @@ pub enum CommandGroup {
     Maintenance,
     /// Recorded failovers, drains of datacenters.
     Failover,
+    /// The certificate authority of the service mesh.
+    Mesh,
 }
 
 impl CommandGroup {
     /// All groups that this version knows.
-    pub const ALL: [Self; 4] = [Self::Acl, Self::Sessions, Self::Maintenance, Self::Failover];
+    pub const ALL: [Self; 5] =
+        [Self::Acl, Self::Sessions, Self::Maintenance, Self::Failover, Self::Mesh];
 
     /// Returns the tag that servers have in the LAN pool if they know the group.
     pub fn tag(self) -> &'static str {
@@ -27,6 +30,7 @@ impl CommandGroup {
             CommandGroup::Sessions => "session_commands",
             CommandGroup::Maintenance => "maintenance_commands",
             CommandGroup::Failover => "failover_commands",
+            CommandGroup::Mesh => "mesh_commands",
         }
     }
 
@@ -43,6 +47,7 @@ impl CommandGroup {
             CommandGroup::Failover => {
                 state.drains().index() > 0 || state.failovers().all().next().is_some()
             }
+            CommandGroup::Mesh => state.mesh_ca().index() > 0,
         }
     }
 
@@ -53,6 +58,7 @@ impl CommandGroup {
             CommandGroup::Sessions => "sessions and locks cannot be used yet",
             CommandGroup::Maintenance => "this cannot be changed yet",
             CommandGroup::Failover => "datacenters cannot be drained yet",
+            CommandGroup::Mesh => "the service mesh cannot be used yet",
         }
     }
 }

@@ -18,6 +18,7 @@ use api::{
     acl_record::{AclDefinition, TOKEN},
     catalog::{Deregistration, Registration, Text},
     config_entry::ConfigEntryDefinition,
+    mesh_ca::MeshCa,
     prepared_query::PreparedQueryDefinition,
     rpc::{
         TxnOp,
@@ -349,6 +350,15 @@ commands! {
             #[serde(rename = "d")]
             drains: Vec<DatacenterDrain>,
         } => Done(state.drains.update(index, drains, touched)),
+    }
+
+    Some(CommandGroup::Mesh) => {
+        /// Replaces the certificate authority of the service mesh.
+        38 => SetMeshCa {
+            ca: Arc<MeshCa>,
+            /// Only if this is the index of the last change; 0 if there was none.
+            cas: u64,
+        } => Done(state.mesh_ca.set(index, ca, cas, touched)),
     }
 
     Some(CommandGroup::Maintenance) => {

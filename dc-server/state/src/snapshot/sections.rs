@@ -32,6 +32,7 @@ use crate::{
     drains::StoredDrain,
     failovers::StoredFailover,
     kv::{KeyRow, KvKey, TombstoneRow},
+    mesh_ca::MeshCaRecord,
     prepared_queries::QueryRow,
     record_table::{RecordDefinition, RecordTable, StoredRecord},
     sessions::Session,
@@ -213,6 +214,15 @@ sections! {
     19 | OPTIONAL => Drains(rows: Vec<StoredDrain>) {
         write: next_rows(state.drains.after(after), |_| TEXT_LEN_MAX),
         read: rows.into_iter().for_each(|row| snapshot.state.drains.restore(row)),
+    }
+
+    /// With the keys of the authority.
+    20 => MeshCa(record: MeshCaRecord) {
+        write: {
+            let is_needed = after.is_none() && state.mesh_ca.get().is_some();
+            is_needed.then(|| Ok(((), rmp_serde::to_vec_named(&state.mesh_ca)?))).transpose()
+        },
+        read: snapshot.state.mesh_ca = record,
     }
 
     4 => Requests(requests: RequestRows) {

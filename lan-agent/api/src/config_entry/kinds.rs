@@ -2,14 +2,15 @@
 
 use crate::json_record::{
     FieldType::{
-        Any, Bool, Duration, Number, Object, ObjectList, ObjectMap, OnlyDefault, Opaque, Text,
-        TextList, TextMap, Unsupported,
+        Any, Bool, Duration, Flag, Ignored, Number, Object, ObjectList, ObjectMap, OnlyDefault,
+        Opaque, SmallNumber, Text, TextList, TextMap, TextOr, Unsupported,
     },
     ObjectSchema,
 };
 
 const PEERS: &str = "cluster peers";
 const SAMENESS_GROUPS: &str = "sameness groups";
+const JWT: &str = "JSON web tokens";
 
 pub(super) const SERVICE_RESOLVER: ObjectSchema = &[
     ("Kind", Text),
@@ -191,5 +192,111 @@ pub(super) const PROXY_DEFAULTS: ObjectSchema = &[
     ("EnvoyExtensions", ObjectList(ENVOY_EXTENSION)),
     ("FailoverPolicy", Object(&[("Mode", Text), ("Regions", TextList)])),
     ("PrioritizeByLocality", Object(MODE)),
+    ("Meta", TextMap),
+];
+
+pub(super) const SERVICE_INTENTIONS: ObjectSchema = &[
+    ("Kind", Text),
+    ("Name", Text),
+    ("Sources", ObjectList(INTENTION_SOURCE)),
+    ("JWT", Unsupported(JWT)),
+    ("Meta", TextMap),
+];
+
+const INTENTION_SOURCE: ObjectSchema = &[
+    ("Name", Text),
+    ("Action", Text),
+    (
+        "Permissions",
+        ObjectList(&[
+            ("Action", Text),
+            ("HTTP", Object(HTTP_PERMISSION)),
+            ("JWT", Unsupported(JWT)),
+        ]),
+    ),
+    ("Precedence", Ignored),
+    ("Type", Text),
+    ("Description", Text),
+    ("LegacyID", Text),
+    ("LegacyMeta", TextMap),
+    ("LegacyCreateTime", Text),
+    ("LegacyUpdateTime", Text),
+    ("Peer", Unsupported(PEERS)),
+    ("SamenessGroup", Unsupported(SAMENESS_GROUPS)),
+];
+
+const HTTP_PERMISSION: ObjectSchema = &[
+    ("PathExact", Text),
+    ("PathPrefix", Text),
+    ("PathRegex", Text),
+    ("Methods", TextList),
+    (
+        "Header",
+        ObjectList(&[
+            ("Name", Text),
+            ("Present", Flag),
+            ("Exact", Text),
+            ("Prefix", Text),
+            ("Suffix", Text),
+            ("Contains", Text),
+            ("Regex", Text),
+            ("Invert", Flag),
+            ("IgnoreCase", Flag),
+        ]),
+    ),
+];
+
+pub(super) const INGRESS_GATEWAY: ObjectSchema = &[
+    ("Kind", Text),
+    ("Name", Text),
+    ("TLS", Object(LISTENER_TLS)),
+    (
+        "Listeners",
+        ObjectList(&[
+            ("Port", SmallNumber),
+            ("Protocol", TextOr("tcp")),
+            ("TLS", Object(LISTENER_TLS)),
+            ("Services", ObjectList(INGRESS_SERVICE)),
+        ]),
+    ),
+    ("Defaults", Opaque),
+    ("Meta", TextMap),
+];
+
+const LISTENER_TLS: ObjectSchema = &[
+    ("Enabled", Bool),
+    ("SDS", Opaque),
+    ("TLSMinVersion", Text),
+    ("TLSMaxVersion", Text),
+    ("CipherSuites", TextList),
+];
+
+const INGRESS_SERVICE: ObjectSchema = &[
+    ("Name", Text),
+    ("Hosts", TextList),
+    ("TLS", Opaque),
+    ("RequestHeaders", Opaque),
+    ("ResponseHeaders", Opaque),
+    ("MaxConnections", Number),
+    ("MaxPendingRequests", Number),
+    ("MaxConcurrentRequests", Number),
+    ("PassiveHealthCheck", Opaque),
+    ("Meta", TextMap),
+];
+
+pub(super) const TERMINATING_GATEWAY: ObjectSchema = &[
+    ("Kind", Text),
+    ("Name", Text),
+    (
+        "Services",
+        ObjectList(&[
+            ("Name", Text),
+            ("CAFile", Text),
+            ("CertFile", Text),
+            ("KeyFile", Text),
+            ("SNI", Text),
+            ("DisableAutoHostRewrite", Flag),
+        ]),
+    ),
     ("Meta", TextMap),
 ];

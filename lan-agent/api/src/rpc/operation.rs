@@ -24,6 +24,7 @@ use super::{
     drain::DrainRequest,
     event::UserEvent,
     keyring::KeyringRequest,
+    mesh::{CaChange, LeafRequest, MeshRead, TrafficReport},
     operation_table::operations,
     requirement::{
         Requirement::{self, Filtered, Public, Records, Server},
@@ -36,6 +37,7 @@ use super::{
 use crate::{
     acl::{Access, Resource},
     catalog::{CatalogLookup, Deregistration, LookupSubject, Registration, Text},
+    intention::change::IntentionChange,
 };
 use Effect::{Read, Write};
 use Place::{AnyServer, Leader, Primary};
@@ -447,6 +449,28 @@ operations! {
 
     /// `/v1/operator/usage`: how many services, instances and nodes there are.
     84 Usage => Read, Leader, Internal, whole(Resource::Operator, Access::Read), 0;
+
+    /// Reads the certificate authority of the service mesh, or intentions, as JSON.
+    100 MeshRead(wanted: MeshRead) => Read, Leader,
+        if *wanted == MeshRead::TrustBundle { Internal } else { Normal }, wanted.requirement(), 0;
+
+    /// Changes the certificate authority of the service mesh.
+    101 CaChange(change: CaChange) => Write, Primary, Internal, change.requirement(), 0;
+
+    /// Returns a [`super::mesh::LeafGrant`] as JSON. It requires `service:write` in the datacenter
+    /// that the certificate names.
+    102 SignLeaf(leaf: LeafRequest) => Read, AnyServer, Essential, Records, 0;
+
+    /// Changes one intention. Returns `true`, or the ID of a created one as JSON.
+    103 IntentionChange(change: IntentionChange)
+        => Write, Primary, Normal, Records, change.written_len();
+
+    /// Tells the leader the traffic of a proxy. Returns `true`.
+    104 ReportTraffic(report: TrafficReport)
+        => Write, Leader, Essential, exact(Resource::Service, Access::Write, &report.service), 0;
+
+    /// `/v1/federation/mesh/usage`: the traffic of all services.
+    105 MeshTraffic => Read, Leader, Normal, whole(Resource::Operator, Access::Read), 0;
 }
 
 /// Operations without parameters are encoded as an empty map.

@@ -1,6 +1,9 @@
 //! The permissions that operations require. They are those of Consul's API documentation.
 
-use crate::acl::{Access, Permission, Resource};
+use crate::{
+    acl::{Access, Permission, Resource},
+    intention::WILDCARD,
+};
 
 /// What the token of a request must permit. The dispatch of the answering datacenter checks it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +62,10 @@ pub fn config_entry_permission<'a>(access: Access, kind: &str, name: &'a str) ->
     match kind {
         "service-defaults" | "service-resolver" | "service-router" | "service-splitter" => {
             Permission::exact(Resource::Service, access, name)
+        }
+        // Its intentions apply to every service.
+        "service-intentions" if name == WILDCARD && access == Access::Write => {
+            Permission::below(Resource::Intention, access, "")
         }
         "service-intentions" => Permission::exact(Resource::Intention, access, name),
         // Without a rule for the mesh, those for operators apply.

@@ -240,7 +240,12 @@ fn prepared_query_encoding_is_stable() {
     let one = Operation::QueryRead { id: Some("i".into()) };
     let all = Operation::QueryRead { id: None };
     let explain = Operation::QueryExplain { name: "q".into() };
-    let run = crate::catalog::PreparedQueryRun { name: "q".into(), limit: 3, agent: "n1".into() };
+    let run = crate::catalog::PreparedQueryRun {
+        name: "q".into(),
+        limit: 3,
+        agent: "n1".into(),
+        connect: false,
+    };
     let selection = Selection {
         without_tags: vec!["a".into()],
         service_meta: [("v".into(), "1".into())].into(),

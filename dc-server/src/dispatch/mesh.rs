@@ -1,0 +1,241 @@
+//! Requests about the service mesh that sign or change something. `query::mesh` has the reads.
+
+use api::{
+    acl::{Access, Authorizer, Permission, Resource},
+    catalog::Text,
+    config_entry::SERVICE_INTENTIONS,
+    go_json,
+    intention::{WILDCARD, change::IntentionChange, entry::ServiceIntentions},
+    mesh_ca::{CaConfiguration, MeshCa, TrustBundle},
+    rpc::{
+        Answer, AnswerOutcome, Operation, RpcError, RpcRequest,
+        mesh::{CaChange, LeafRequest, MeshRead, TrafficReport},
+        requirement::config_entry_permission,
+    },
+};
+use raft::ReadConsistency;
+use serde_json::json;
+use state::{ApplyResult, LogCommand, WriteOp, mesh_ca::MeshCaRecord};
+use tokio::time::Instant;
+use tracing::info;
+
+use super::{Dispatcher, gather::GATHER_TIMEOUT, retry::RetryReason};
+use crate::{
+    mesh::{
+        MeshActivation,
+        authority::{self, CaContext},
+        renewal::decode,
+    },
+    metrics::MeshMetrics,
+    query,
+};
+
+impl Dispatcher {
+    /// Signs a leaf certificate with the intermediate of this datacenter. Needs no leader.
+    pub(super) fn sign_leaf(
+        &self,
+        request: &RpcRequest,
+        leaf: &LeafRequest,
+    ) -> Result<Answer, RpcError> {
+        self.require_mesh()?;
+        if ["", WILDCARD].contains(&&*leaf.service) {
+            return Err(RpcError::Bad(format!("{:?} is not the name of a service", leaf.service)));
+        }
+        let permission = Permission::exact(Resource::Service, Access::Write, &leaf.service);
+        self.authorize(request, &leaf.dc)?.require(&permission)?;
+        let state = self.context.raft.view().load();
+        let Some(ca) = state.mesh_ca().get() else {
+            let reason = "this server has no intermediate of the mesh CA yet: retry";
+            return Err(RpcError::Failed(reason.to_owned()));
+        };
+        let grant = authority::sign_leaf(ca, leaf, self.ca_context().now)?;
+        MeshMetrics::resolve().leaves.increment(1);
+        Ok(Answer::plain(go_json::to_string(&grant)))
+    }
+
+    /// Changes the authority, as the leader of the primary datacenter. Creates it first if necessary.
+    pub(super) async fn change_ca(
+        &self,
+        request: &RpcRequest,
+        change: &CaChange,
+    ) -> Result<Answer, RetryReason> {
+        self.require_mesh()?;
+        let config = match change {
+            CaChange::Configure(body) => Some(
+                CaConfiguration::parse(&body.0)
+                    .map_err(|error| RpcError::Bad(format!("invalid CA configuration: {error}")))?,
+            ),
+            _ => None,
+        };
+        // Until no other change came in between. The deadline of the request ends the loop.
+        loop {
+            self.write_epoch(&request.operation)?;
+            self.context.raft.confirm_leadership(ReadConsistency::Index).await?;
+            let record = self.context.raft.view().load().mesh_ca().clone();
+            let ca = match record.get() {
+                Some(ca) => MeshCa::clone(ca),
+                None => self.create_ca(request, config.as_ref()).await?,
+            };
+            let (next, body) = changed_ca(ca, change, config.as_ref(), self.ca_context())?;
+            if self.write_mesh_ca(&record, next).await? {
+                return Ok(Answer::plain(body));
+            }
+        }
+    }
+
+    /// A primary that was rebuilt continues with the roots that other datacenters have.
+    async fn create_ca(
+        &self,
+        request: &RpcRequest,
+        config: Option<&CaConfiguration>,
+    ) -> Result<MeshCa, RpcError> {
+        let federation = self.context.federation.iter();
+        let others: Vec<_> = federation.flat_map(|it| self.remote_datacenters(it)).collect();
+        let answers = self.ask_datacenters(&others, |dc| RpcRequest {
+            dc: Some(dc.clone()),
+            deadline: request.deadline.min(Instant::now() + GATHER_TIMEOUT),
+            ..self.internal_request(Operation::MeshRead(MeshRead::TrustBundle))
+        });
+        let found = answers.await.into_iter().filter_map(|(_, answer)| answer.ok());
+        let found = found.filter(|answer| answer.outcome == AnswerOutcome::Found);
+        let known: Vec<TrustBundle> = found.filter_map(|answer| decode(&answer).ok()).collect();
+        let trust_domain = format!("{}.consul", uuid::Uuid::new_v4());
+        let config = config.unwrap_or(&self.context.mesh.initial);
+        Ok(authority::create(config, &trust_domain, &known, self.ca_context())?)
+    }
+
+    /// Returns the authority with everything that earlier leaders have written.
+    pub async fn current_mesh_ca(&self) -> Result<MeshCaRecord, RpcError> {
+        let confirmed = self.context.raft.confirm_leadership(ReadConsistency::Index).await;
+        confirmed.map_err(|error| RetryReason::from(error).into_error())?;
+        Ok(self.context.raft.view().load().mesh_ca().clone())
+    }
+
+    /// Replaces the authority, unless it has changed since `before` was read.
+    pub async fn store_mesh_ca(&self, before: &MeshCaRecord, ca: MeshCa) -> Result<(), RpcError> {
+        self.write_mesh_ca(before, ca).await.map(|_| ()).map_err(RetryReason::into_error)
+    }
+
+    async fn write_mesh_ca(&self, before: &MeshCaRecord, ca: MeshCa) -> Result<bool, RetryReason> {
+        if before.get().is_some_and(|before| **before == ca) {
+            return Ok(true);
+        }
+        let root = ca.bundle.active.id.clone();
+        let op = WriteOp::SetMeshCa { ca: ca.into(), cas: before.index() };
+        let applied = self.context.raft.write(LogCommand::new(None, &op)).await?;
+        let is_written = applied == ApplyResult::Done(true);
+        if is_written && before.get().is_none_or(|before| before.bundle.active.id != root) {
+            info!(%root, "the mesh CA has a new root");
+        }
+        Ok(is_written)
+    }
+
+    pub fn ca_context(&self) -> CaContext<'_> {
+        CaContext { dc: self.home(), now: self.context.link.clock().now() }
+    }
+
+    fn require_mesh(&self) -> Result<(), RpcError> {
+        match self.context.mesh.activation {
+            MeshActivation::Never => Err(RpcError::Failed(format!(
+                "Connect must be enabled in order to use this endpoint: the servers of {} have \
+                 connect.enabled = false",
+                self.home()
+            ))),
+            MeshActivation::AtFirstUse | MeshActivation::AtStart => Ok(()),
+        }
+    }
+
+    /// Changes one intention in the entry of its destination, as the leader of the primary datacenter.
+    pub(super) async fn change_intention(
+        &self,
+        request: &RpcRequest,
+        change: &IntentionChange,
+        authorizer: &Authorizer,
+    ) -> Result<Answer, RetryReason> {
+        // Until no other change of the entry came in between.
+        loop {
+            self.context.raft.confirm_leadership(ReadConsistency::Index).await?;
+            let op = self.intention_command(change, authorizer)?;
+            // Each attempt is another command. Applying a change twice has no further effect.
+            let request_id = self.internal_request(Operation::StatusLeader).request_id;
+            let attempt = RpcRequest { request_id, ..request.clone() };
+            let epoch = self.write_epoch(&request.operation)?;
+            let is_written = match op {
+                Some(op) => self.write(&attempt, &op, epoch).await? == ApplyResult::Done(true),
+                None => true,
+            };
+            if is_written {
+                return Ok(Answer::plain(match change {
+                    IntentionChange::Create { id, .. } => json!({ "ID": id }).to_string(),
+                    IntentionChange::Set { .. } | IntentionChange::Delete(_) => "true".to_owned(),
+                }));
+            }
+        }
+    }
+
+    /// Returns `None` if there is nothing to delete.
+    fn intention_command(
+        &self,
+        change: &IntentionChange,
+        authorizer: &Authorizer,
+    ) -> Result<Option<WriteOp>, RpcError> {
+        let state = self.context.raft.view().load();
+        let entries = state.config_entries();
+        let find = |id: &str| query::intention_by_id(entries, id).map(|it| it.destination_name);
+        let name: Text = change.destination(find)?;
+        authorizer.require(&config_entry_permission(Access::Write, SERVICE_INTENTIONS, &name))?;
+        let entry = entries.get(SERVICE_INTENTIONS, &name);
+        let current = entry.map(|it| ServiceIntentions::from_stored(&name, &it.definition.body));
+        let cas = Some(entry.map_or(0, |entry| entry.modify_index));
+        let now = authority::timestamp(self.ca_context().now);
+        Ok(match change.apply(&name, current, now)? {
+            Some(definition) => Some(WriteOp::ConfigSet { definition, cas }),
+            None => {
+                entry.map(|_| WriteOp::ConfigDelete { kind: SERVICE_INTENTIONS.into(), name, cas })
+            }
+        })
+    }
+
+    pub(super) fn record_traffic(&self, report: &TrafficReport) -> Result<Answer, RpcError> {
+        self.traffic.record(report.clone(), Instant::now()).map(|()| Answer::plain("true"))
+    }
+
+    /// Lists the inbound traffic of the services that the token may read.
+    pub(super) fn mesh_traffic(&self, authorizer: &Authorizer) -> Result<Answer, RpcError> {
+        let totals = self.traffic.totals(Instant::now()).inbound.into_iter();
+        let visible = totals.filter(|(service, _)| authorizer.may_read(Resource::Service, service));
+        let rows = visible.map(|(service, (proxies, traffic))| {
+            json!({
+                "Service": service,
+                "Proxies": proxies,
+                "OpenConnections": traffic.open_connections,
+                "Rate": traffic.rate(),
+            })
+        });
+        self.federation_answer(1, &rows.collect::<Vec<_>>())
+    }
+}
+
+/// Returns the changed authority and the body of the answer.
+fn changed_ca(
+    ca: MeshCa,
+    change: &CaChange,
+    config: Option<&CaConfiguration>,
+    cx: CaContext<'_>,
+) -> Result<(MeshCa, String), RpcError> {
+    let ca = match (change, config) {
+        (CaChange::SignIntermediate(request), _) => {
+            let (ca, grant) = authority::sign_intermediate(&ca, request, cx)?;
+            return Ok((ca, go_json::to_string(&grant)));
+        }
+        (CaChange::Rotate, _) if ca.bundle.is_external => {
+            let reason = "the root is external: replace it with `causeway connect ca set-config`";
+            return Err(RpcError::Bad(reason.to_owned()));
+        }
+        (CaChange::Rotate, _) => authority::rotate_generated(&ca, cx)?,
+        (_, Some(config)) => authority::configure(&ca, config, cx)?,
+        (CaChange::Create | CaChange::Configure(_), None) => ca,
+    };
+    let body = json!({ "ActiveRootID": ca.bundle.active.id }).to_string();
+    Ok((ca, body))
+}

@@ -1,0 +1,195 @@
+//! Keeps the certificate authority of a datacenter current, while this server is its leader.
+//!
+//! The primary renews its own certificates. Other datacenters follow its bundle with a blocking query,
+//! and ask it for a new intermediate when that is due or the root has changed. While the primary is
+//! unreachable, they continue with what they have. Each round starts from the stored record, so a new
+//! leader needs no saved progress.
+
+use std::{sync::Arc, time::Duration};
+
+use api::{
+    mesh_ca::{MeshCa, TrustBundle},
+    rpc::{
+        Answer, AnswerOutcome, Blocking, Operation, RpcError, RpcRequest,
+        mesh::{CaChange, IntermediateGrant, IntermediateRequest, MeshRead},
+    },
+};
+use certs::mesh::authority::MeshKey;
+use raft::{Raft, RaftRole};
+use serde::de::DeserializeOwned;
+use tokio::time::sleep;
+use topology::{Datacenter, Primary};
+use tracing::{debug, info, warn};
+
+use super::{
+    MeshActivation,
+    authority::{self, CaError, FollowStep, timestamp},
+};
+use crate::{
+    dispatch::{Dispatcher, route::Origin},
+    metrics::MeshMetrics,
+};
+
+/// How often the leader checks whether a certificate is due. The shortest one lives three hours.
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+
+/// Minimum time between two rounds.
+const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(200);
+
+/// Longest delay after failures.
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+/// An external root is reported from this time before it expires.
+const EXTERNAL_ROOT_WARNING: Duration = Duration::from_hours(30 * 24);
+
+pub struct CaRenewal {
+    pub raft: Raft,
+    pub dispatch: Arc<Dispatcher>,
+    pub activation: MeshActivation,
+}
+
+impl CaRenewal {
+    /// Runs until it is dropped.
+    pub async fn run(self) {
+        let mut leadership = self.raft.leadership();
+        let metrics = MeshMetrics::resolve();
+        loop {
+            let is_leader = leadership.borrow_and_update().role == RaftRole::Leader;
+            let primary = self.dispatch.primary().current();
+            let work = async {
+                tokio::select! {
+                    biased;
+                    () = self.dispatch.primary().replaced(&primary) => {}
+                    () = self.run_as_leader(&primary, &metrics) => {}
+                }
+            };
+            tokio::select! {
+                biased;
+                changed = leadership.changed() => if changed.is_err() { return },
+                () = work, if is_leader && self.activation != MeshActivation::Never => {}
+            }
+            metrics.root_expires.set(0.0);
+            metrics.intermediate_expires.set(0.0);
+        }
+    }
+
+    async fn run_as_leader(&self, primary: &Primary, metrics: &MeshMetrics) {
+        let (mut index, mut failures) = (0, 0_u32);
+        loop {
+            let round = match primary.dc == *self.dispatch.home() {
+                true => self.maintain(index).await,
+                false => self.follow(primary, index).await,
+            };
+            let ca = self.raft.view().load().mesh_ca().get().cloned();
+            if let Some(ca) = &ca {
+                self.report(ca, metrics);
+            }
+            match round {
+                Ok(next) => (index, failures) = (next, 0),
+                Err(error) => {
+                    if failures == 0 && (ca.is_some() || self.activation == MeshActivation::AtStart)
+                    {
+                        metrics.failures.increment(1);
+                        warn!(primary = %primary.dc, %error, "could not update the mesh CA, retrying");
+                    } else {
+                        debug!(primary = %primary.dc, %error, "could not update the mesh CA");
+                    }
+                    (index, failures) = (0, failures + 1);
+                }
+            }
+            sleep((ROUND_INTERVAL_MIN * (1 << failures.min(8))).min(RETRY_MAX)).await;
+        }
+    }
+
+    /// Waits for a change of the own bundle, and renews what is due. Returns the index of the bundle.
+    async fn maintain(&self, index: u64) -> Result<u64, RpcError> {
+        let answer = self.read_bundle(self.dispatch.home(), index).await?;
+        let record = self.dispatch.current_mesh_ca().await?;
+        match record.get() {
+            Some(ca) => {
+                let next = authority::maintain(ca, self.dispatch.ca_context())?;
+                self.dispatch.store_mesh_ca(&record, next).await?;
+            }
+            None if self.activation == MeshActivation::AtStart => {
+                self.change(CaChange::Create).await?;
+            }
+            None => {}
+        }
+        Ok(answer.meta.index)
+    }
+
+    /// Waits for a change of the primary's bundle, and follows it. Returns its index.
+    async fn follow(&self, primary: &Primary, index: u64) -> Result<u64, RpcError> {
+        let answer = self.read_bundle(&primary.dc, index).await?;
+        let record = self.dispatch.current_mesh_ca().await?;
+        let own = record.get().map(|ca| &**ca);
+        let step = match answer.outcome {
+            AnswerOutcome::Found => {
+                authority::follow(own, &decode::<TrustBundle>(&answer)?, self.dispatch.ca_context())
+            }
+            // The request creates the authority, also in a primary that was rebuilt.
+            _ if own.is_some() || self.activation == MeshActivation::AtStart => {
+                FollowStep::RequestIntermediate
+            }
+            _ => FollowStep::Nothing,
+        };
+        let next = match step {
+            FollowStep::Nothing => return Ok(answer.meta.index),
+            FollowStep::Store(next) => *next,
+            FollowStep::RequestIntermediate => self.request_intermediate(own).await?,
+        };
+        self.dispatch.store_mesh_ca(&record, next).await?;
+        Ok(0)
+    }
+
+    async fn request_intermediate(&self, own: Option<&MeshCa>) -> Result<MeshCa, RpcError> {
+        let key = MeshKey::generate().map_err(CaError::from)?;
+        let request = IntermediateRequest {
+            dc: self.dispatch.home().clone(),
+            public_key: key.public_der.clone().into(),
+            bundle: own.map(|own| own.bundle.clone()),
+        };
+        let answer = self.change(CaChange::SignIntermediate(request.into())).await?;
+        let grant: IntermediateGrant = decode(&answer)?;
+        info!(root = %grant.bundle.active.id, "received an intermediate of the mesh CA");
+        Ok(authority::with_grant(own, grant, &key))
+    }
+
+    async fn change(&self, change: CaChange) -> Result<Answer, RpcError> {
+        let request = self.dispatch.internal_request(Operation::CaChange(change));
+        self.dispatch.call(request, Origin::Agent).await
+    }
+
+    /// Reads a bundle when its index is no longer `index`, or after the interval for checks.
+    async fn read_bundle(&self, dc: &Datacenter, index: u64) -> Result<Answer, RpcError> {
+        let request = self.dispatch.internal_request(Operation::MeshRead(MeshRead::TrustBundle));
+        let wait = if index > 0 { CHECK_INTERVAL } else { Duration::ZERO };
+        let request = RpcRequest {
+            dc: Some(dc.clone()),
+            blocking: (index > 0).then_some(Blocking { index, wait }),
+            // With room for the jitter of blocking queries.
+            deadline: request.deadline + wait + wait / 8,
+            ..request
+        };
+        self.dispatch.call(request, Origin::Agent).await
+    }
+
+    fn report(&self, ca: &MeshCa, metrics: &MeshMetrics) {
+        let (root, intermediate) = (ca.bundle.active.validity, ca.intermediate.validity);
+        metrics.root_expires.set((root.expires.0 / 1000) as f64);
+        metrics.intermediate_expires.set((intermediate.expires.0 / 1000) as f64);
+        let now = self.dispatch.ca_context().now;
+        if ca.bundle.is_external && root.expires < timestamp(now + EXTERNAL_ROOT_WARNING) {
+            let hours = root.expires.0.saturating_sub(timestamp(now).0) / 3_600_000;
+            warn!(
+                hours,
+                "the external root of the mesh CA expires soon: replace it with `causeway connect ca set-config`"
+            );
+        }
+    }
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(answer: &Answer) -> Result<T, RpcError> {
+    serde_json::from_slice(&answer.body)
+        .map_err(|error| RpcError::Failed(format!("invalid response: {error}")))
+}

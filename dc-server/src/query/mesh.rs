@@ -1,0 +1,265 @@
+//! Reads of the service mesh: its certificate authority and intentions as JSON. No answer contains a key.
+
+use api::{
+    acl::{Access, Authorizer, DefaultPolicy, Permission, Resource},
+    config_entry::SERVICE_INTENTIONS,
+    go_json,
+    intention::{self, Intention, WILDCARD, change::IntentionKey, entry::ServiceIntentions},
+    mesh_ca::{CaRoot, MeshCa, PROVIDER},
+    rpc::{RpcError, mesh::MeshRead},
+};
+use bytes::Bytes;
+use certs::mesh::authority::CertificateDetails;
+use serde_json::{Value, json};
+use state::{
+    ReplicatedState,
+    config_entries::{ConfigEntry, ConfigEntryTable},
+    record_table::RecordKey,
+    watch::WatchTopic,
+};
+use topology::{Datacenter, duration};
+
+use super::visibility::Visibility;
+use crate::mesh::authority::{CaError, renewal_time, timestamp};
+
+/// The data that an answer is made from.
+enum MeshSource<'a> {
+    Authority,
+    /// The entries of a destination and of the wildcard.
+    Destination([&'a str; 2]),
+    AllIntentions,
+}
+
+impl<'a> MeshSource<'a> {
+    fn of(read: &'a MeshRead) -> Self {
+        match read {
+            MeshRead::Roots
+            | MeshRead::CaConfiguration
+            | MeshRead::CaStatus
+            | MeshRead::TrustBundle => Self::Authority,
+            MeshRead::IntentionsTo(destination)
+            | MeshRead::DecidingIntention { destination, .. }
+            | MeshRead::Intention(IntentionKey::Names { destination, .. }) => {
+                Self::Destination([destination, WILDCARD])
+            }
+            MeshRead::Intentions
+            | MeshRead::IntentionsFrom(_)
+            | MeshRead::Intention(IntentionKey::Id(_)) => Self::AllIntentions,
+        }
+    }
+}
+
+pub(super) fn topics(read: &MeshRead) -> Vec<WatchTopic> {
+    let kind = SERVICE_INTENTIONS.into();
+    match MeshSource::of(read) {
+        MeshSource::Authority => vec![WatchTopic::MeshCa],
+        MeshSource::Destination(names) => {
+            names.map(|name| WatchTopic::ConfigEntry(RecordKey::new(&kind, name))).into()
+        }
+        MeshSource::AllIntentions => vec![WatchTopic::ConfigKind(kind)],
+    }
+}
+
+/// Tells whether the answer may depend on all configuration entries.
+pub(super) fn reads_all_entries(read: &MeshRead) -> bool {
+    matches!(MeshSource::of(read), MeshSource::AllIntentions)
+}
+
+/// Returns the index of an answer, and whether its record exists.
+pub(super) fn head(state: &ReplicatedState, read: &MeshRead) -> (u64, bool) {
+    let entries = state.config_entries();
+    let of_kind = entries.last_change_of_kind(SERVICE_INTENTIONS).unwrap_or(0);
+    let index = match MeshSource::of(read) {
+        MeshSource::Authority => {
+            // After the datacenter was rebuilt, the index is higher than all earlier ones.
+            let record = state.mesh_ca();
+            return (state.clock().created_ms() + record.index(), record.get().is_some());
+        }
+        MeshSource::Destination(names) => {
+            let entries = names.map(|name| entries.get(SERVICE_INTENTIONS, name));
+            entries
+                .map(|it| it.map_or(of_kind, |it| it.changed_index))
+                .into_iter()
+                .fold(0, u64::max)
+        }
+        MeshSource::AllIntentions => of_kind,
+    };
+    match read {
+        MeshRead::Intention(key) => (index, find(entries, key).is_some()),
+        _ => (index, true),
+    }
+}
+
+pub(super) fn body(
+    state: &ReplicatedState,
+    home: &Datacenter,
+    read: &MeshRead,
+    authorizer: &Authorizer,
+    visibility: &Visibility<'_>,
+) -> Result<Option<Bytes>, RpcError> {
+    let (entries, record) = (state.config_entries(), state.mesh_ca());
+    let (ca, index) = (record.get(), record.index());
+    let list = |mut intentions: Vec<Intention>| {
+        intention::sort(&mut intentions);
+        Some(json!(intentions))
+    };
+    let value = match read {
+        MeshRead::Roots => ca.map(|ca| roots(ca, index)).transpose()?,
+        MeshRead::CaConfiguration => ca.map(|ca| configuration(ca, index)),
+        MeshRead::CaStatus => ca.map(|ca| status(ca, home)).transpose()?,
+        MeshRead::TrustBundle => ca.map(|ca| json!(ca.bundle)),
+        MeshRead::Intentions => {
+            let is_visible = |it: &Intention| {
+                authorizer.may_read(Resource::Intention, &it.source_name)
+                    || visibility.shows(&read_permission(it))
+            };
+            list(all(entries).filter(is_visible).collect())
+        }
+        MeshRead::IntentionsFrom(source) => {
+            list(all(entries).filter(|it| intention::covers(&it.source_name, source)).collect())
+        }
+        MeshRead::IntentionsTo(destination) => list(to(entries, destination)),
+        MeshRead::DecidingIntention { source, destination } => {
+            let candidates = to(entries, destination);
+            let decision = intention::decide(&candidates, source, destination, DefaultPolicy::Deny);
+            list(decision.intention.into_iter().cloned().collect())
+        }
+        MeshRead::Intention(key) => {
+            let found = find(entries, key);
+            let names = match (key, &found) {
+                (IntentionKey::Names { source, destination }, _) => Some((source, destination)),
+                (IntentionKey::Id(_), found) => {
+                    found.as_ref().map(|it| (&it.source_name, &it.destination_name))
+                }
+            };
+            if let Some((source, destination)) = names
+                && !authorizer.may_read(Resource::Intention, source)
+            {
+                authorizer.require(&Permission::exact(
+                    Resource::Intention,
+                    Access::Read,
+                    destination,
+                ))?;
+            }
+            found.map(|intention| json!(intention))
+        }
+    };
+    Ok(value.map(|value| go_json::to_string(&value).into()))
+}
+
+pub fn intention_by_id(entries: &ConfigEntryTable, id: &str) -> Option<Intention> {
+    let entries = entries.of_kind(SERVICE_INTENTIONS);
+    let candidates = entries.filter(|entry| !id.is_empty() && entry.definition.body.contains(id));
+    candidates.flat_map(|entry| of_entry(entry)).find(|intention| *intention.id == *id)
+}
+
+fn find(entries: &ConfigEntryTable, key: &IntentionKey) -> Option<Intention> {
+    match key {
+        IntentionKey::Id(id) => intention_by_id(entries, id),
+        IntentionKey::Names { source, destination } => {
+            let mut all = of_entry(entries.get(SERVICE_INTENTIONS, destination)?).into_iter();
+            all.find(|intention| intention::is_same_name(&intention.source_name, source))
+        }
+    }
+}
+
+fn all(entries: &ConfigEntryTable) -> impl Iterator<Item = Intention> + '_ {
+    entries.of_kind(SERVICE_INTENTIONS).flat_map(|entry| of_entry(entry))
+}
+
+/// Returns the intentions whose destination includes a service.
+fn to(entries: &ConfigEntryTable, destination: &str) -> Vec<Intention> {
+    let names = [destination].into_iter().chain((destination != WILDCARD).then_some(WILDCARD));
+    let entries = names.filter_map(|name| entries.get(SERVICE_INTENTIONS, name));
+    entries.flat_map(|entry| of_entry(entry)).collect()
+}
+
+fn of_entry(entry: &ConfigEntry) -> Vec<Intention> {
+    let parsed = ServiceIntentions::from_stored(&entry.definition.name, &entry.definition.body);
+    parsed.intentions(entry.create_index, entry.modify_index).collect()
+}
+
+fn read_permission(intention: &Intention) -> Permission<'_> {
+    Permission::exact(Resource::Intention, Access::Read, &intention.destination_name)
+}
+
+fn roots(ca: &MeshCa, index: u64) -> Result<Value, CaError> {
+    let bundle = &ca.bundle;
+    let encode = |root: &CaRoot| -> Result<Value, CaError> {
+        let details = CertificateDetails::from_pem(&root.certificate)?;
+        let is_active = root.id == bundle.active.id;
+        let chain = bundle.cross_signed.iter().chain([&ca.intermediate.certificate]);
+        let serial = details.serial.split(':').filter_map(|byte| u8::from_str_radix(byte, 16).ok());
+        Ok(json!({
+            "ID": root.id,
+            "Name": details.common_name,
+            // The last bits: clients read a number.
+            "SerialNumber": serial.fold(0_u32, |number, byte| number << 8 | u32::from(byte)),
+            "SigningKeyID": details.key_id,
+            "ExternalTrustDomain": bundle.trust_domain.trim_end_matches(".consul"),
+            "NotBefore": timestamp(details.not_before),
+            "NotAfter": root.validity.expires,
+            "RootCert": root.certificate,
+            "IntermediateCerts": is_active.then(|| chain.collect::<Vec<_>>()),
+            "Active": is_active,
+            "PrivateKeyType": details.key.0,
+            "PrivateKeyBits": details.key.1,
+            "CreateIndex": index,
+            "ModifyIndex": index,
+        }))
+    };
+    let roots: Vec<Value> = bundle.roots().map(encode).collect::<Result<_, _>>()?;
+    Ok(
+        json!({ "ActiveRootID": bundle.active.id, "TrustDomain": bundle.trust_domain, "Roots": roots }),
+    )
+}
+
+fn configuration(ca: &MeshCa, index: u64) -> Value {
+    let lifetimes = ca.bundle.lifetimes;
+    let mut config = json!({
+        "IntermediateCertTTL": duration::format(lifetimes.intermediate),
+        "LeafCertTTL": duration::format(lifetimes.leaf),
+        "RootCertTTL": duration::format(lifetimes.root),
+    });
+    if ca.bundle.is_external {
+        config["RootCert"] = json!(ca.bundle.active.certificate);
+    }
+    json!({
+        "Provider": PROVIDER,
+        "Config": config,
+        "State": null,
+        "ForceWithoutCrossSigning": false,
+        "CreateIndex": index,
+        "ModifyIndex": index,
+    })
+}
+
+fn status(ca: &MeshCa, home: &Datacenter) -> Result<Value, CaError> {
+    let MeshCa { bundle, root_key, intermediate } = ca;
+    let encode = |root: &CaRoot| -> Result<Value, CaError> {
+        let details = CertificateDetails::from_pem(&root.certificate)?;
+        let retired = bundle.retired.iter().find(|retired| retired.root.id == root.id);
+        Ok(json!({
+            "ID": root.id,
+            "Name": details.common_name,
+            "Active": retired.is_none(),
+            "NotBefore": timestamp(details.not_before),
+            "NotAfter": root.validity.expires,
+            "TrustedUntil": retired.and_then(|retired| retired.trusted_until),
+        }))
+    };
+    Ok(json!({
+        "Datacenter": home,
+        "TrustDomain": bundle.trust_domain,
+        "ActiveRootID": bundle.active.id,
+        "IsExternal": bundle.is_external,
+        "HasRootKey": root_key.is_some(),
+        "Roots": bundle.roots().map(encode).collect::<Result<Vec<_>, _>>()?,
+        "Intermediate": {
+            "RootID": bundle.active.id,
+            "NotBefore": intermediate.validity.issued,
+            "NotAfter": intermediate.validity.expires,
+            "RenewAt": renewal_time(&intermediate.validity),
+        },
+    }))
+}

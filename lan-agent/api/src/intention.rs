@@ -1,0 +1,126 @@
+//! Intentions: which services may connect to which others.
+//!
+//! They are stored in configuration entries, one for each destination ([`entry`]). Of those that
+//! match a connection, the one with the highest precedence decides:
+//!
+//! | source | destination | precedence |
+//! | --- | --- | --- |
+//! | `web` | `db` | 9 |
+//! | `*` | `db` | 8 |
+//! | `web` | `*` | 6 |
+//! | `*` | `*` | 5 |
+//!
+//! Without a match, the default policy decides. Names are case-insensitive, as in the catalog.
+
+pub mod change;
+pub mod entry;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::{
+    acl::DefaultPolicy,
+    catalog::{StrMap, Text},
+};
+
+/// Stands for all services.
+pub const WILDCARD: &str = "*";
+
+/// Response header with the policy for connections that match no intention: `allow` or `deny`.
+pub const DEFAULT_POLICY_HEADER: &str = "x-causeway-default-intention-policy";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum IntentionAction {
+    Allow,
+    Deny,
+}
+
+/// An intention in Consul's JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Intention {
+    /// Empty unless it was created with `POST /v1/connect/intentions`.
+    #[serde(rename = "ID", skip_serializing_if = "str::is_empty")]
+    pub id: Text,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub description: Text,
+    #[serde(rename = "SourceNS")]
+    pub source_namespace: Text,
+    pub source_name: Text,
+    #[serde(rename = "DestinationNS")]
+    pub destination_namespace: Text,
+    pub destination_name: Text,
+    pub source_type: Text,
+    /// `None` if it has permissions instead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub action: Option<IntentionAction>,
+    /// Rules for HTTP requests. Proxies that only see connections deny them all, as in Consul.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub permissions: Vec<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub meta: Option<StrMap>,
+    pub precedence: u8,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub created_at: Text,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub updated_at: Text,
+    pub create_index: u64,
+    pub modify_index: u64,
+}
+
+/// Whether a connection is allowed, and why.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Decision<'a> {
+    pub is_allowed: bool,
+    /// `None` if the default policy has decided.
+    pub intention: Option<&'a Intention>,
+}
+
+impl Intention {
+    pub fn matches(&self, source: &str, destination: &str) -> bool {
+        covers(&self.source_name, source) && covers(&self.destination_name, destination)
+    }
+}
+
+/// Decides about a connection. `intentions` may be in any order, and contain unrelated ones.
+pub fn decide<'a>(
+    intentions: &'a [Intention],
+    source: &str,
+    destination: &str,
+    default: DefaultPolicy,
+) -> Decision<'a> {
+    let matching = intentions.iter().filter(|it| it.matches(source, destination));
+    let intention = matching.max_by_key(|it| precedence(&it.source_name, &it.destination_name));
+    let is_allowed = match intention {
+        Some(intention) => intention.action == Some(IntentionAction::Allow),
+        None => default == DefaultPolicy::Allow,
+    };
+    Decision { is_allowed, intention }
+}
+
+/// Sorts by precedence, the highest first, and then by source and destination.
+pub fn sort(intentions: &mut [Intention]) {
+    intentions.sort_by(|a, b| {
+        let names =
+            (&a.source_name, &a.destination_name).cmp(&(&b.source_name, &b.destination_name));
+        b.precedence.cmp(&a.precedence).then(names)
+    });
+}
+
+/// Tells whether the source or the destination of an intention includes a service.
+pub fn covers(name: &str, service: &str) -> bool {
+    name == WILDCARD || is_same_name(name, service)
+}
+
+pub fn is_same_name(a: &str, b: &str) -> bool {
+    a.chars().flat_map(char::to_lowercase).eq(b.chars().flat_map(char::to_lowercase))
+}
+
+fn precedence(source: &str, destination: &str) -> u8 {
+    let of_destination = if destination == WILDCARD { 6 } else { 9 };
+    of_destination - u8::from(source == WILDCARD)
+}
+
+#[cfg(test)]
+mod tests;

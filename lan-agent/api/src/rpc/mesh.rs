@@ -1,0 +1,153 @@
+//! Requests about the service mesh: its certificate authority, intentions, and traffic.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use topology::Datacenter;
+
+use super::{
+    acl::Confidential,
+    requirement::{Requirement, exact, whole},
+};
+use crate::{
+    acl::{Access, Resource},
+    catalog::Text,
+    intention::change::IntentionKey,
+    mesh_ca::{TrustBundle, Validity},
+};
+
+/// Reads that can block. Those of the authority are absent before it is created.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MeshRead {
+    /// `/v1/connect/ca/roots`.
+    Roots,
+    /// `/v1/connect/ca/configuration`.
+    CaConfiguration,
+    /// `/v1/federation/mesh/ca`.
+    CaStatus,
+    /// The [`TrustBundle`] as JSON, for other datacenters.
+    TrustBundle,
+    /// All intentions that the token may read, as a JSON list in the order of their precedence.
+    Intentions,
+    /// Those whose source includes a service.
+    IntentionsFrom(Text),
+    /// Those whose destination includes a service.
+    IntentionsTo(Text),
+    /// A list with the intention that decides about a connection, if there is one.
+    DecidingIntention { source: Text, destination: Text },
+    /// One intention, which may be absent.
+    Intention(IntentionKey),
+}
+
+/// Changes of the authority in the primary datacenter.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CaChange {
+    /// Creates the authority, unless it exists. This and the next two return the ID of the active root.
+    Create,
+    /// Applies a configuration in JSON.
+    Configure(Confidential<Text>),
+    /// Replaces the root by a new one.
+    Rotate,
+    /// Returns an [`IntermediateGrant`] as JSON.
+    SignIntermediate(Box<IntermediateRequest>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IntermediateRequest {
+    pub dc: Datacenter,
+    /// A SubjectPublicKeyInfo.
+    pub public_key: Bytes,
+    /// What the datacenter trusts so far. The primary may have lost it.
+    pub bundle: Option<TrustBundle>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IntermediateGrant {
+    pub bundle: TrustBundle,
+    /// In PEM form.
+    pub certificate: Text,
+    pub validity: Validity,
+}
+
+/// Asks for a leaf certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeafRequest {
+    pub service: Text,
+    /// The datacenter of the agent. A fallback server of another one may sign for it.
+    pub dc: Datacenter,
+    /// A SubjectPublicKeyInfo.
+    pub public_key: Bytes,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeafGrant {
+    /// The leaf and all certificates up to the trusted roots, in PEM form.
+    pub chain: Text,
+    /// The SPIFFE ID.
+    pub uri: Text,
+    pub root_id: Text,
+    pub validity: Validity,
+}
+
+/// What a proxy reports every few seconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrafficReport {
+    pub node: Text,
+    /// Unique on its node.
+    pub proxy: Text,
+    pub service: Text,
+    pub inbound: Traffic,
+    /// By the datacenter and the name of the service.
+    pub upstreams: Vec<(Datacenter, Text, Traffic)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Traffic {
+    pub open_connections: u64,
+    /// New connections or HTTP requests.
+    pub per_minute: u64,
+}
+
+impl MeshRead {
+    pub(super) fn requirement(&self) -> Requirement<'_> {
+        match self {
+            Self::Roots => Requirement::Public,
+            Self::CaConfiguration | Self::CaStatus => whole(Resource::Operator, Access::Read),
+            Self::TrustBundle => Requirement::Server,
+            Self::Intentions => Requirement::Filtered,
+            Self::IntentionsFrom(service) | Self::IntentionsTo(service) => {
+                exact(Resource::Intention, Access::Read, service)
+            }
+            Self::DecidingIntention { destination, .. } => {
+                exact(Resource::Service, Access::Read, destination)
+            }
+            Self::Intention(_) => Requirement::Records,
+        }
+    }
+}
+
+impl CaChange {
+    pub(super) fn requirement(&self) -> Requirement<'static> {
+        match self {
+            // The roots are public, and the first request for them creates the authority.
+            Self::Create => Requirement::Public,
+            Self::Configure(_) | Self::Rotate => whole(Resource::Operator, Access::Write),
+            Self::SignIntermediate(_) => Requirement::Server,
+        }
+    }
+}
+
+impl Traffic {
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            open_connections: self.open_connections.saturating_add(other.open_connections),
+            per_minute: self.per_minute.saturating_add(other.per_minute),
+        }
+    }
+
+    /// Returns the rate per second, with two decimal places.
+    pub fn rate(self) -> f64 {
+        (self.per_minute as f64 / 0.6).round() / 100.0
+    }
+}

@@ -1,0 +1,161 @@
+//! `/v1/connect/intentions` and `/v1/agent/connect/authorize`: which services may connect.
+//!
+//! The servers store and select the intentions. The default policy is that of this agent.
+
+use api::{
+    acl::{Access, Permission, Resource},
+    catalog::Text,
+    intention::{
+        self, DEFAULT_POLICY_HEADER, Intention,
+        change::{IntentionChange, IntentionKey, service_name},
+    },
+    json_record::{RecordFields, RecordFormat},
+    rpc::{Answer, Operation, mesh::MeshRead, operation::CONFIG_ENTRY_LEN_MAX},
+};
+use axum::http::{HeaderName, HeaderValue};
+use certs::mesh::identity::ServiceIdentity;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::{
+    context::RequestContext,
+    error::RequestError,
+    json_filter::{JsonFilter, MissingField},
+    lookup::{CachePolicy, cached_reply},
+    reply::{ApiReply, ApiResult, IndexHeader},
+};
+use crate::lookup::LookupAnswer;
+
+/// `GET /v1/connect/intentions`, with `?filter`.
+pub(super) async fn list(cx: RequestContext) -> ApiResult {
+    let filter = JsonFilter::from_request(&cx, MissingField::Empty)?;
+    let mut answer = cx.read(Operation::MeshRead(MeshRead::Intentions)).await?;
+    if !filter.is_empty() {
+        answer.body = Value::from(filter.select(decode(&answer)?)?).to_string().into();
+    }
+    Ok(with_default_policy(ApiReply::answer(answer, IndexHeader::Yes), &cx))
+}
+
+/// `POST /v1/connect/intentions`: creates an intention with an ID.
+pub(super) async fn create(mut cx: RequestContext) -> ApiResult {
+    let (id, body) = (cx.agent.new_request_id().0.to_string().into(), body(&mut cx).await?);
+    cx.answer_call(Operation::IntentionChange(IntentionChange::Create { id, body })).await
+}
+
+/// `GET /v1/connect/intentions/:id` or `/exact`.
+pub(super) async fn get(cx: RequestContext) -> ApiResult {
+    let answer = cx.read(Operation::MeshRead(MeshRead::Intention(key(&cx)?))).await?;
+    let reply = ApiReply::answer(answer, IndexHeader::Yes).or_missing("Intention not found");
+    Ok(with_default_policy(reply, &cx))
+}
+
+/// `PUT /v1/connect/intentions/:id` or `/exact`.
+pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
+    let (key, body) = (key(&cx)?, body(&mut cx).await?);
+    cx.answer_call(Operation::IntentionChange(IntentionChange::Set { key, body })).await
+}
+
+/// `DELETE /v1/connect/intentions/:id` or `/exact`.
+pub(super) async fn delete(cx: RequestContext) -> ApiResult {
+    let change = IntentionChange::Delete(key(&cx)?);
+    cx.answer_call(Operation::IntentionChange(change)).await
+}
+
+/// `GET /v1/connect/intentions/match`: the intentions from or to a service, with `?cached`.
+pub(super) async fn matching(cx: RequestContext) -> ApiResult {
+    let read = match required(&cx, "by")? {
+        "source" => MeshRead::IntentionsFrom,
+        "destination" => MeshRead::IntentionsTo,
+        _ => {
+            let text = "'by' parameter must be one of 'source' or 'destination'";
+            return Err(RequestError::bad_request(text));
+        }
+    };
+    let name = required(&cx, "name")?;
+    if cx.query.pairs().filter(|(parameter, _)| *parameter == "name").count() > 1 {
+        return Err(RequestError::bad_request("only one 'name' is possible in a request"));
+    }
+    let found = cx.look_up(read(service_name(name)?), CachePolicy::IfRequested).await?;
+    let start = format!("{{{}:", Value::from(name));
+    let body = [start.as_bytes(), &found.answer.body, b"}"].concat().into();
+    let found = LookupAnswer { answer: Answer { body, ..found.answer }, ..found };
+    Ok(with_default_policy(cached_reply(&cx, found, CachePolicy::IfRequested), &cx))
+}
+
+/// `GET /v1/connect/intentions/check`: whether a connection would be allowed.
+pub(super) async fn check(cx: RequestContext) -> ApiResult {
+    let (source, destination) = names(&cx)?;
+    let read =
+        MeshRead::DecidingIntention { source: source.clone(), destination: destination.clone() };
+    let intentions: Vec<Intention> = decode(&cx.call(Operation::MeshRead(read)).await?)?;
+    let default = cx.agent.config.default_intention;
+    let decision = intention::decide(&intentions, &source, &destination, default);
+    Ok(with_default_policy(ApiReply::value(&json!({ "Allowed": decision.is_allowed })), &cx))
+}
+
+/// `POST /v1/agent/connect/authorize`: decides about a connection, with the cached intentions.
+pub(super) async fn authorize(mut cx: RequestContext) -> ApiResult {
+    let invalid =
+        |error: String| RequestError::bad_request(format!("Request decode failed: {error}"));
+    let body: Value =
+        serde_json::from_str(&body(&mut cx).await?).map_err(|error| invalid(error.to_string()))?;
+    let fields = RecordFields::new(&body, RecordFormat::Catalog)
+        .and_then(|mut fields| Ok((fields.text("target")?, fields.text("clientcerturi")?)));
+    let (target, uri) = fields.map_err(|error| invalid(error.to_string()))?;
+    if target.is_empty() {
+        return Err(RequestError::bad_request("Target service must be specified"));
+    }
+    let client = uri.parse::<ServiceIdentity>().map_err(|error| {
+        RequestError::bad_request(format!("ClientCertURI not a valid Connect identifier: {error}"))
+    })?;
+    cx.authorizer().await?.require(&Permission::exact(
+        Resource::Service,
+        Access::Write,
+        &target,
+    ))?;
+    let token = cx.agent.config.tokens.or_default(cx.client_token());
+    let answer = cx.agent.read_mesh_cached(MeshRead::IntentionsTo(target.clone()), token, None);
+    let intentions: Vec<Intention> = decode(&answer.await?)?;
+    let default = cx.agent.config.default_intention;
+    let decision = intention::decide(&intentions, &client.service, &target, default);
+    let reason = match decision.intention {
+        Some(Intention { source_name, destination_name, precedence, .. }) => format!(
+            "Matched intention: {source_name} => {destination_name} (precedence {precedence})"
+        ),
+        None => format!("No intention matches, the default policy is {}", default.as_str()),
+    };
+    Ok(ApiReply::value(&json!({ "Authorized": decision.is_allowed, "Reason": reason })))
+}
+
+fn key(cx: &RequestContext) -> Result<IntentionKey, RequestError> {
+    let id = cx.name("Missing intention ID")?;
+    if &*id != "exact" {
+        return Ok(IntentionKey::Id(id));
+    }
+    let (source, destination) = names(cx)?;
+    Ok(IntentionKey::Names { source, destination })
+}
+
+fn names(cx: &RequestContext) -> Result<(Text, Text), RequestError> {
+    Ok((service_name(required(cx, "source")?)?, service_name(required(cx, "destination")?)?))
+}
+
+fn required<'a>(cx: &'a RequestContext, name: &str) -> Result<&'a str, RequestError> {
+    let missing =
+        || RequestError::bad_request(format!("required query parameter '{name}' not set"));
+    cx.query.get(name).filter(|value| !value.is_empty()).ok_or_else(missing)
+}
+
+async fn body(cx: &mut RequestContext) -> Result<Text, RequestError> {
+    cx.receive_json(CONFIG_ENTRY_LEN_MAX, "The limit for intentions is not configurable.").await
+}
+
+fn decode<T: DeserializeOwned>(answer: &Answer) -> Result<T, RequestError> {
+    serde_json::from_slice(&answer.body)
+        .map_err(|error| RequestError::internal(format!("cannot read the intentions: {error}")))
+}
+
+fn with_default_policy(reply: ApiReply, cx: &RequestContext) -> ApiReply {
+    let policy = HeaderValue::from_static(cx.agent.config.default_intention.as_str());
+    reply.with_header(HeaderName::from_static(DEFAULT_POLICY_HEADER), policy)
+}

@@ -29,6 +29,7 @@
 # make bench-federation  measure remote reads, WAN traffic and detection of a lost datacenter; 40 minutes
 # make bench-failover    measure failover and prepared queries; 20 minutes
 # make bench-gateway     measure requests through a gateway; 2 minutes
+# make bench-mesh        compare the built-in proxy with Consul's and nginx, and measure how fast changes reach proxies; 3 minutes
 # make drills            run every drill five times on three plans for docs/drills-results.md; an hour, can be resumed
 
 CARGO ?= cargo
@@ -37,7 +38,7 @@ BENCH ?= ../shared/bench
 ADVISORIES := $(wildcard $(or $(CARGO_HOME),$(HOME)/.cargo)/advisory-dbs)
 TARGET := $(shell rustc -vV | sed -n 's/^host: //p')
 
-.PHONY: demo build test verify fmt clippy doc deny shellcheck bench bench-acl bench-locks bench-reads bench-snapshots bench-services bench-growth bench-federation bench-failover bench-gateway fix fuzz clients migration-test alerts static dist-test containers screenshots drills upgrade-test release dist
+.PHONY: demo build test verify fmt clippy doc deny shellcheck bench bench-acl bench-locks bench-reads bench-snapshots bench-services bench-growth bench-federation bench-failover bench-gateway bench-mesh fix fuzz clients migration-test alerts static dist-test containers screenshots drills upgrade-test release dist
 
 # Without optimisations, incremental state and assertions, so that the first build is short.
 demo: export CARGO_INCREMENTAL = 0
@@ -155,6 +156,14 @@ bench-gateway:
 	$(CARGO) build --locked --release --bin causeway
 	BENCH=$(BENCH) CANDIDATE=$(CURDIR)/target/release/causeway \
 		tests/bench/gateway.py --system tests/bench/gateway.py:Gatewayed --only gateway $(BENCH_FLAGS)
+
+# The stream module of nginx is unpacked beside the programs of the harness.
+bench-mesh:
+	$(CARGO) build --locked --release --bin causeway
+	$(BENCH)/get_peers.sh
+	cd "$${PEERS:-$${TMPDIR:-/tmp}/peers}/dl" && { ls libnginx-mod-stream_*.deb || apt-get download -qq libnginx-mod-stream; } && \
+		dpkg -x libnginx-mod-stream_*.deb ../nginx
+	tests/bench/mesh.py target/release/causeway
 
 # An input that causes a panic is saved to tests/corpus, which `make test` replays.
 fuzz:

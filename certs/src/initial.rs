@@ -1,4 +1,5 @@
-//! Parses the first packets of a QUIC handshake, for gateways that forward them.
+//! Parses the first packets of a QUIC handshake, and the first records of one over TCP, for gateways
+//! that forward them.
 //!
 //! Initial packets are encrypted with keys that are derived from the connection ID in their header
 //! (RFC 9001, section 5.2). Therefore everyone who sees a client's first packets can read its
@@ -12,7 +13,7 @@ mod byte_reader;
 mod client_hello;
 
 use self::byte_reader::ByteReader;
-pub use self::client_hello::{ClientHelloAssembler, ClientHelloError};
+pub use self::client_hello::{ClientHelloAssembler, ClientHelloError, server_name_in_records};
 
 /// The only supported QUIC version (RFC 9000).
 pub const VERSION: u32 = 1;

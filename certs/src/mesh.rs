@@ -6,7 +6,8 @@
 //!  └── cross-signed by the previous root, for peers that do not know it yet
 //! ```
 //!
-//! [`identity`] is what a leaf certificate proves; [`authority`] issues all of them.
+//! [`identity`] is what a leaf certificate proves; [`authority`] issues all of them. [`tls`] uses them.
 
 pub mod authority;
 pub mod identity;
+pub mod tls;

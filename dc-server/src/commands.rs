@@ -1,6 +1,7 @@
 //! The commands that run something themselves. The crate `cli` has all others.
 
 mod agent;
+mod connect;
 mod demo_service;
 mod drill;
 mod gateway;
@@ -14,6 +15,10 @@ use cli::CliCommand;
 
 pub const COMMANDS: &[&CliCommand] = &[
     &agent::COMMAND,
+    &connect::gateway::COMMAND,
+    &connect::ingress::COMMAND,
+    &connect::sidecar::COMMAND,
+    &connect::terminating::COMMAND,
     &demo_service::COMMAND,
     &drill::COMMAND,
     &gateway::COMMAND,

@@ -175,6 +175,7 @@ fn feed_encrypted_packet(bytes: &[u8]) {
 /// Feeds the parser of initial QUIC packets, and a gateway with the same packets.
 fn feed_initial(bytes: &[u8]) {
     let _ = initial::parses_initial(bytes);
+    let _ = initial::server_name_in_records(bytes);
     let dc = Datacenter::new("dc2").expect("a valid name");
     let mut map = ServerMap::new(dc, ["dc2-s1".parse().expect("a valid name")]);
     for index in map.indexes() {

@@ -21,7 +21,7 @@ const FILE_LINES_MAX: usize = 700;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Each crate with the workspace crates that it may depend on.
-const CRATES: [(&str, &[&str]); 12] = [
+const CRATES: [(&str, &[&str]); 13] = [
     ("topology", &[]),
     ("certs", &["topology"]),
     ("api", &["topology"]),
@@ -30,6 +30,7 @@ const CRATES: [(&str, &[&str]); 12] = [
     ("state", &["topology", "api"]),
     ("raft", &["topology", "certs", "api", "lan-agent", "state"]),
     ("cli", &["topology", "certs", "api", "lan-agent", "state"]),
+    ("proxy", &["topology", "certs", "api", "lan-agent", "cli"]),
     ("drills", &["topology", "certs", "api", "lan-agent", "wan-federation"]),
     ("web-ui", &["topology", "api", "lan-agent", "drills"]),
     (
@@ -43,6 +44,7 @@ const CRATES: [(&str, &[&str]); 12] = [
             "state",
             "raft",
             "cli",
+            "proxy",
             "drills",
             "web-ui",
         ],
@@ -58,6 +60,7 @@ const CRATES: [(&str, &[&str]); 12] = [
             "state",
             "raft",
             "cli",
+            "proxy",
             "drills",
             "web-ui",
             "dc-server",
@@ -153,6 +156,7 @@ fn directory_of(name: &str) -> &str {
         "state" => "dc-server/state",
         "raft" => "dc-server/raft",
         "cli" => "dc-server/cli",
+        "proxy" => "lan-agent/proxy",
         "drills" => "dc-server/drills",
         "web-ui" => "dc-server/ui",
         other => other,
@@ -160,7 +164,7 @@ fn directory_of(name: &str) -> &str {
 }
 
 fn crate_of(path: &str) -> &str {
-    let nested = ["api", "state", "raft", "cli", "drills", "web-ui"];
+    let nested = ["api", "state", "raft", "cli", "proxy", "drills", "web-ui"];
     let nested =
         nested.into_iter().find(|name| path.starts_with(&format!("{}/", directory_of(name))));
     nested.unwrap_or_else(|| path.split('/').next().unwrap_or(path))

@@ -11,7 +11,7 @@ use super::{QuicHeader, QuicPacketType, byte_reader::ByteReader};
 /// Those with post-quantum key exchanges have at most 2 KiB.
 const HELLO_LEN_MAX: usize = 8 << 10;
 
-/// Maximum number of packets per handshake: enough for the longest ClientHello and some duplicates.
+/// Maximum number of packets or records per handshake: enough for the longest ClientHello and some duplicates.
 const PACKETS_MAX: usize = 16;
 
 /// Offset of the sample for header protection (RFC 9001, section 5.4.2).
@@ -19,6 +19,9 @@ const SAMPLE_OFFSET: usize = 4;
 
 /// Length of the header of a TLS message: type and length.
 const MESSAGE_HEADER_LEN: usize = 4;
+
+/// Content type of TLS records with handshake messages.
+const HANDSHAKE_RECORD: u32 = 22;
 
 /// Why packets do not contain a valid ClientHello.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -146,26 +149,52 @@ impl ClientHelloAssembler {
     /// Returns the server name if the ClientHello is complete.
     fn server_name(&self) -> Result<Option<String>, ClientHelloError> {
         let received = self.arrived.iter().position(|it| !it).unwrap_or(self.arrived.len());
-        let mut reader = ByteReader::new(&self.bytes[..received]);
-        if reader.remaining() < MESSAGE_HEADER_LEN {
-            return Ok(None);
-        }
-        let (kind, len) = (reader.number(1), reader.number(3));
-        let len = len
-            .and_then(|len| usize::try_from(len).ok())
-            .ok_or(ClientHelloError::NotClientHello)?;
-        if kind != Some(1) {
+        server_name_in_message(&self.bytes[..received])
+    }
+}
+
+/// Returns the server name in the first bytes of a TCP connection in lower case, as soon as they
+/// contain the whole ClientHello. It can be split over several records (RFC 8446, section 5.1).
+pub fn server_name_in_records(bytes: &[u8]) -> Result<Option<String>, ClientHelloError> {
+    let (mut reader, mut message) = (ByteReader::new(bytes), Vec::new());
+    for _ in 0..PACKETS_MAX {
+        let Some(kind) = reader.number(1) else { return Ok(None) };
+        if kind != HANDSHAKE_RECORD {
             return Err(ClientHelloError::NotClientHello);
         }
-        if len > HELLO_LEN_MAX - MESSAGE_HEADER_LEN {
-            return Err(ClientHelloError::TooLong);
+        let Some((_version, len)) = reader.number(2).zip(reader.number(2)) else { return Ok(None) };
+        let len = usize::try_from(len).ok().filter(|len| *len <= HELLO_LEN_MAX);
+        let Some(part) = reader.take(len.ok_or(ClientHelloError::TooLong)?) else {
+            return Ok(None);
+        };
+        message.extend_from_slice(part);
+        if let Some(name) = server_name_in_message(&message)? {
+            return Ok(Some(name));
         }
-        let Some(hello) = reader.take(len) else { return Ok(None) };
-        let name = server_name(hello).ok_or(ClientHelloError::NotClientHello)?;
-        match name.filter(|name| !name.is_empty() && name.iter().all(u8::is_ascii_graphic)) {
-            Some(name) => Ok(Some(String::from_utf8_lossy(name).to_ascii_lowercase())),
-            None => Err(ClientHelloError::NoServerName),
-        }
+    }
+    Err(ClientHelloError::TooLong)
+}
+
+/// Returns the server name if the bytes contain the whole ClientHello.
+fn server_name_in_message(bytes: &[u8]) -> Result<Option<String>, ClientHelloError> {
+    let mut reader = ByteReader::new(bytes);
+    if reader.remaining() < MESSAGE_HEADER_LEN {
+        return Ok(None);
+    }
+    let (kind, len) = (reader.number(1), reader.number(3));
+    let len =
+        len.and_then(|len| usize::try_from(len).ok()).ok_or(ClientHelloError::NotClientHello)?;
+    if kind != Some(1) {
+        return Err(ClientHelloError::NotClientHello);
+    }
+    if len > HELLO_LEN_MAX - MESSAGE_HEADER_LEN {
+        return Err(ClientHelloError::TooLong);
+    }
+    let Some(hello) = reader.take(len) else { return Ok(None) };
+    let name = server_name(hello).ok_or(ClientHelloError::NotClientHello)?;
+    match name.filter(|name| !name.is_empty() && name.iter().all(u8::is_ascii_graphic)) {
+        Some(name) => Ok(Some(String::from_utf8_lossy(name).to_ascii_lowercase())),
+        None => Err(ClientHelloError::NoServerName),
     }
 }
 

@@ -173,3 +173,27 @@ proptest! {
         prop_assert!(!parses_initial(&bytes));
     }
 }
+
+fn hello_over_tcp() -> Vec<u8> {
+    crate::mesh::tls::Destination { service: "DB", dc: "dc2" }.client_hello().unwrap()
+}
+
+#[test]
+fn a_hello_over_tcp_is_read_when_its_last_record_is_complete() {
+    let whole = hello_over_tcp();
+    let record = |part: &[u8]| [&[22, 3, 1, 0, part.len() as u8], part].concat();
+    let split: Vec<u8> = whole[5..].chunks(150).flat_map(record).collect();
+    for bytes in [whole, split] {
+        assert!((0..bytes.len()).all(|len| server_name_in_records(&bytes[..len]) == Ok(None)));
+        let name = server_name_in_records(&bytes).unwrap();
+        assert_eq!(name.as_deref(), Some("db.default.dc2.internal.consul"));
+    }
+}
+
+#[test]
+fn other_protocols_and_endless_hellos_over_tcp_are_rejected() {
+    assert_eq!(server_name_in_records(b"G"), Err(ClientHelloError::NotClientHello));
+    assert_eq!(server_name_in_records(&[22, 3, 1, 255, 255]), Err(ClientHelloError::TooLong));
+    let empty_records = [22, 3, 1, 0, 0].repeat(100);
+    assert_eq!(server_name_in_records(&empty_records), Err(ClientHelloError::TooLong));
+}

@@ -47,7 +47,7 @@ pub struct LogOptions {
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Log targets of the crates of this project.
-const OWN_CRATES: [&str; 11] = [
+const OWN_CRATES: [&str; 12] = [
     "api",
     "causeway",
     "certs",
@@ -55,6 +55,7 @@ const OWN_CRATES: [&str; 11] = [
     "dc_server",
     "drills",
     "lan_agent",
+    "proxy",
     "raft",
     "state",
     "topology",

@@ -39,6 +39,8 @@ mod lock_command;
 mod locks;
 mod membership;
 mod mesh;
+mod mesh_gateways;
+mod mesh_proxies;
 mod migrated_commands;
 mod minority_partition;
 mod mirrors;

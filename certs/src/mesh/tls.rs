@@ -1,0 +1,252 @@
+//! Mutual TLS between services.
+//!
+//! Both sides present a leaf certificate whose chain ends at one of the roots. The client also
+//! requires the identity of the service and the datacenter that it has selected. The server name is
+//! only for gateways. Sessions are not resumed, so that every connection is verified.
+//!
+//! In TLS 1.3, the handshake of a client ends before the server has seen its certificate. Proxies
+//! therefore agree on [`MeshProtocol::Confirmed`], in which the server speaks first.
+
+use std::{io, net::Ipv4Addr, sync::Arc};
+
+use rustls::{
+    AlertDescription, CertificateError, CipherSuite, ClientConfig, ClientConnection, CommonState,
+    DEFAULT_VERSIONS, Error, OtherError, RootCertStore, ServerConfig,
+    client::Resumption,
+    crypto::{CryptoProvider, aws_lc_rs},
+    pki_types::ServerName,
+    server::{Acceptor, NoServerSessionStorage, WebPkiClientVerifier},
+    sign::SingleCertAndKey,
+};
+use time::OffsetDateTime;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector, client, server};
+
+use super::identity::ServiceIdentity;
+use crate::{
+    ca::CertificateValidity,
+    error::CertError,
+    https::HandshakeError,
+    store::{PemBundle, root_store},
+    verify::{
+        CertificateRejection,
+        server::{ServerRule, ServerVerifier, verify_chain},
+    },
+};
+
+/// The name of [`MeshProtocol::Confirmed`] in ALPN.
+const CONFIRMED: &[u8] = b"causeway-mesh/1";
+
+/// What follows the handshake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MeshProtocol {
+    /// The bytes of the application, as with Consul's proxies and native applications.
+    Bare,
+    /// One byte in which the server tells whether it accepts the connection; then those of the
+    /// application.
+    Confirmed,
+}
+
+/// A service in a datacenter, as a client names it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Destination<'a> {
+    pub service: &'a str,
+    pub dc: &'a str,
+}
+
+/// A leaf certificate and the trusted roots. Replace the whole value if one of them changes.
+pub struct MeshTls {
+    identity: ServiceIdentity,
+    not_after: OffsetDateTime,
+    roots: Arc<RootCertStore>,
+    client: ClientConfig,
+    bare_server: Arc<ServerConfig>,
+    confirming_server: Arc<ServerConfig>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the peer is {found}, expected the service {service} in {dc}")]
+struct OtherService {
+    found: ServiceIdentity,
+    service: String,
+    dc: String,
+}
+
+impl<'a> Destination<'a> {
+    /// Parses `SERVICE.default.DC.internal.TRUST-DOMAIN`. The service may contain dots.
+    pub fn from_server_name(name: &'a str) -> Option<Self> {
+        let (before, _trust_domain) = name.rsplit_once(".internal.")?;
+        let (before, dc) = before.rsplit_once('.')?;
+        let service = before.strip_suffix(".default")?;
+        (!service.is_empty() && !dc.is_empty()).then_some(Self { service, dc })
+    }
+
+    /// Returns the first message of a handshake, to find out whether a server responds.
+    pub fn client_hello(self) -> io::Result<Vec<u8>> {
+        let config = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(DEFAULT_VERSIONS)
+            .map_err(io::Error::other)?
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth();
+        let connection = ClientConnection::new(Arc::new(config), self.server_name("consul"));
+        let mut hello = Vec::new();
+        connection.map_err(io::Error::other)?.write_tls(&mut hello)?;
+        Ok(hello)
+    }
+
+    /// For a service whose name is not valid in DNS, returns an address, which is not sent.
+    fn server_name(self, trust_domain: &str) -> ServerName<'static> {
+        let name = format!("{}.default.{}.internal.{trust_domain}", self.service, self.dc);
+        ServerName::try_from(name).unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+    }
+}
+
+impl MeshTls {
+    /// `bundle` has the leaf certificate with its chain, its key, and the roots.
+    pub fn new(bundle: &PemBundle) -> Result<Self, CertError> {
+        let unusable = |source| CertError::Unusable { what: "the leaf certificate", source };
+        let provider = provider();
+        let certified = bundle.certified_key(&provider)?;
+        let leaf = certified.end_entity_cert().map_err(unusable)?;
+        let identity =
+            ServiceIdentity::from_certificate(leaf).map_err(rejection).map_err(unusable)?;
+        let not_after = CertificateValidity::from_pem(&bundle.certificates)?.not_after;
+        let certified = Arc::new(SingleCertAndKey::from(certified));
+        let roots = Arc::new(root_store(&bundle.authorities)?);
+        let mut client = ClientConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(DEFAULT_VERSIONS)
+            .map_err(unusable)?
+            .with_root_certificates(roots.clone())
+            .with_client_cert_resolver(certified.clone());
+        client.resumption = Resumption::disabled();
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+        // Without hints, clients send their certificate even if they do not know the newest root.
+        let clients = clients.clear_root_hint_subjects().build();
+        let mut server = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(DEFAULT_VERSIONS)
+            .map_err(unusable)?
+            .with_client_cert_verifier(clients.map_err(|_| CertError::NoAuthority)?)
+            .with_cert_resolver(certified);
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.send_tls13_tickets = 0;
+        let bare_server = Arc::new(server.clone());
+        server.alpn_protocols = vec![CONFIRMED.to_vec()];
+        let confirming_server = Arc::new(server);
+        Ok(Self { identity, not_after, roots, client, bare_server, confirming_server })
+    }
+
+    pub fn identity(&self) -> &ServiceIdentity {
+        &self.identity
+    }
+
+    /// Returns when the leaf certificate expires.
+    pub fn not_after(&self) -> OffsetDateTime {
+        self.not_after
+    }
+
+    /// Performs the handshake of a client, and returns the protocol that the server has chosen.
+    /// Servers with protocols of their own reject other ones: offer them [`MeshProtocol::Bare`]. The
+    /// caller sets the timeout.
+    pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        destination: Destination<'_>,
+        offered: MeshProtocol,
+        stream: S,
+    ) -> Result<(client::TlsStream<S>, MeshProtocol), HandshakeError> {
+        let mut config = self.client.clone();
+        config.dangerous().set_certificate_verifier(Arc::new(self.verifier(destination)));
+        if offered == MeshProtocol::Confirmed {
+            config.alpn_protocols = vec![CONFIRMED.to_vec()];
+        }
+        let name = destination.server_name(&self.identity.trust_domain);
+        let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
+        let stream = stream.map_err(|error| handshake_error(&error))?;
+        let protocol = negotiated(stream.get_ref().1);
+        Ok((stream, protocol))
+    }
+
+    /// Performs the handshake of a server, and returns who the client is. The caller sets the timeout.
+    pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+    ) -> Result<(server::TlsStream<S>, ServiceIdentity, MeshProtocol), HandshakeError> {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await;
+        let start = start.map_err(|error| handshake_error(&error))?;
+        let confirms = start.client_hello().alpn().into_iter().flatten().any(|it| it == CONFIRMED);
+        let config = if confirms { &self.confirming_server } else { &self.bare_server };
+        let stream = start.into_stream(config.clone()).await;
+        let stream = stream.map_err(|error| handshake_error(&error))?;
+        let state = stream.get_ref().1;
+        let leaf = state.peer_certificates().and_then(<[_]>::first);
+        let client = ServiceIdentity::from_certificate(leaf.map_or(&[], |leaf| leaf));
+        let client = client.map_err(|error| HandshakeError::Certificate(error.to_string()))?;
+        let protocol = negotiated(state);
+        Ok((stream, client, protocol))
+    }
+
+    fn verifier(&self, destination: Destination<'_>) -> ServerVerifier {
+        let (provider, roots) = (self.client.crypto_provider().clone(), self.roots.clone());
+        let (service, dc) = (destination.service.to_owned(), destination.dc.to_owned());
+        let rule: Box<ServerRule> = Box::new(move |leaf, intermediates, _name, now| {
+            verify_chain(&provider, &roots, leaf, intermediates, now)?;
+            let found = ServiceIdentity::from_certificate(leaf).map_err(rejection)?;
+            if found.service == service && found.dc.as_str().eq_ignore_ascii_case(&dc) {
+                return Ok(());
+            }
+            Err(rejection(OtherService { found, service: service.clone(), dc: dc.clone() }))
+        });
+        ServerVerifier { provider: self.client.crypto_provider().clone(), rule }
+    }
+}
+
+/// Explains an error of a handshake, or of the first read after it.
+pub fn handshake_error(error: &io::Error) -> HandshakeError {
+    use AlertDescription as Alert;
+    let Some(tls) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
+        return HandshakeError::Failed(error.to_string());
+    };
+    HandshakeError::Certificate(match tls {
+        Error::NoCertificatesPresented => "the client sent none".to_owned(),
+        Error::InvalidCertificate(CertificateError::Other(OtherError(reason))) => {
+            reason.to_string()
+        }
+        Error::InvalidCertificate(_) => match CertificateRejection::from(tls.clone()) {
+            CertificateRejection::UnknownAuthority => {
+                "no root of the mesh has issued it".to_owned()
+            }
+            rejection => rejection.to_string(),
+        },
+        Error::AlertReceived(
+            alert @ (Alert::BadCertificate
+            | Alert::UnknownCA
+            | Alert::DecryptError
+            | Alert::CertificateExpired
+            | Alert::CertificateRequired
+            | Alert::CertificateUnknown
+            | Alert::UnsupportedCertificate),
+        ) => format!("the peer has rejected the one of this proxy: {alert:?}"),
+        _ => return HandshakeError::Failed(error.to_string()),
+    })
+}
+
+/// Prefers AES-128, which is faster than AES-256, and as strong as the keys of certificates.
+fn provider() -> Arc<CryptoProvider> {
+    let mut provider = aws_lc_rs::default_provider();
+    provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
+}
+
+fn negotiated(state: &CommonState) -> MeshProtocol {
+    if state.alpn_protocol() == Some(CONFIRMED) {
+        MeshProtocol::Confirmed
+    } else {
+        MeshProtocol::Bare
+    }
+}
+
+fn rejection(reason: impl std::error::Error + Send + Sync + 'static) -> Error {
+    CertificateError::Other(OtherError(Arc::new(reason))).into()
+}
+
+#[cfg(test)]
+mod tests;

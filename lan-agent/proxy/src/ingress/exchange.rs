@@ -1,0 +1,218 @@
+//! Sends HTTP requests to the instances of a service, over connections that are used again.
+//!
+//! Each request selects its instance anew, so requests follow failovers and drains at once, however
+//! long the connections of clients last.
+//!
+//! A request is repeated if no byte of it was sent. One without a body and with an idempotent method
+//! is also repeated if its connection fails, or if its instance turns out to be unresponsive.
+
+use std::{
+    collections::BTreeMap,
+    future::pending,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http_body_util::{Either, Empty};
+use hyper::{
+    Request, Response, Version,
+    body::{Body, Incoming},
+    client::conn::{TrySendError, http1, http2},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    dialer::Upstream,
+    error::ConnectionError,
+    member::{Lease, Member},
+    pool::Pool,
+    routing::Endpoint,
+};
+
+/// How often a request is sent at most.
+const SENDS_MAX: usize = 3;
+
+/// Time without a response after which the instance is probed.
+const PROBE_DELAY: Duration = Duration::from_secs(1);
+
+/// Unused connections to one instance.
+const IDLE_MAX: usize = 256;
+
+/// Shorter than the timeouts of most servers, so that they rarely close a connection that is just
+/// getting a request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// How often unused connections are closed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+type RequestBody = Either<Incoming, Empty<Bytes>>;
+
+pub(super) struct HttpUpstream {
+    pub(super) upstream: Upstream,
+    idle: Mutex<BTreeMap<(Endpoint, Version), Vec<IdleConnection>>>,
+}
+
+struct IdleConnection {
+    sender: Sender,
+    member: Arc<Member>,
+    since: Instant,
+}
+
+enum Sender {
+    Http1(http1::SendRequest<RequestBody>),
+    /// Stays among the idle connections while it is used.
+    Http2(http2::SendRequest<RequestBody>),
+}
+
+impl HttpUpstream {
+    pub(super) fn new(upstream: Upstream) -> Arc<Self> {
+        let this = Arc::new(Self { upstream, idle: Mutex::default() });
+        tokio::spawn(sweep(Arc::downgrade(&this)));
+        this
+    }
+
+    /// The version of the request selects the protocol. The caller keeps the lease until the body of
+    /// the response has ended.
+    pub(super) async fn send(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+    ) -> Result<(Response<Incoming>, Lease), ConnectionError> {
+        let (head, body) = request.into_parts();
+        let spare_head =
+            (body.is_end_stream() && head.method.is_idempotent()).then(|| head.clone());
+        let (version, mut sends) = (head.version, 0);
+        let mut request = Request::from_parts(head, Either::Left(body));
+        loop {
+            sends += 1;
+            let Upstream { pool, connect_timeout, .. } = &self.upstream;
+            let dialing = pool.dial(*connect_timeout, |member| self.sender(member, version));
+            let (mut sender, member) = dialing.await?;
+            let lease = member.lease();
+            let may_repeat = spare_head.is_some() && sends < SENDS_MAX;
+            let (unsent, reason) = tokio::select! {
+                biased;
+                outcome = sender.send(request) => match outcome {
+                    Ok(response) => {
+                        self.release(sender, member);
+                        return Ok((response, lease));
+                    }
+                    Err(mut error) => (error.take_message(), error.into_error().to_string()),
+                },
+                () = self.abandoned(&member, may_repeat) => (None, String::new()),
+            };
+            let spare =
+                || Some(Request::from_parts(spare_head.clone()?, Either::Right(Empty::new())));
+            let next = unsent.or_else(spare).filter(|_| sends < SENDS_MAX);
+            request = next.ok_or(ConnectionError::Exchange(reason))?;
+        }
+    }
+
+    /// Avoids the instance if it is unresponsive, and returns if another one should get the request.
+    async fn abandoned(&self, member: &Member, may_repeat: bool) {
+        sleep(PROBE_DELAY).await;
+        if member.is_unresponsive().await {
+            member.record_slow();
+            if may_repeat && self.upstream.pool.has_available() {
+                return;
+            }
+        }
+        pending().await
+    }
+
+    async fn sender(
+        &self,
+        member: Arc<Member>,
+        version: Version,
+    ) -> Result<Sender, ConnectionError> {
+        if let Some(sender) = self.take_idle(&member, version) {
+            return Ok(sender);
+        }
+        let stream = TokioIo::new(Box::pin(self.upstream.connect(member.clone())).await?);
+        let failed = |error: hyper::Error| ConnectionError::Exchange(error.to_string());
+        let closed = member.closed.clone();
+        if version == Version::HTTP_2 {
+            let mut builder = http2::Builder::new(TokioExecutor::new());
+            let (sender, connection) =
+                builder.adaptive_window(true).handshake(stream).await.map_err(failed)?;
+            tokio::spawn(closed.run_until_cancelled_owned(connection));
+            self.keep(Sender::Http2(sender.clone()), member, version);
+            Ok(Sender::Http2(sender))
+        } else {
+            let (sender, connection) = http1::handshake(stream).await.map_err(failed)?;
+            tokio::spawn(closed.run_until_cancelled_owned(connection.with_upgrades()));
+            Ok(Sender::Http1(sender))
+        }
+    }
+
+    fn take_idle(&self, member: &Member, version: Version) -> Option<Sender> {
+        let mut idle = self.idle.lock();
+        let connections = idle.get_mut(&(member.endpoint.clone(), version))?;
+        let mut newest_first = std::iter::from_fn(|| connections.pop());
+        let connection = newest_first.find(|it| !it.sender.is_closed())?;
+        if let Sender::Http2(sender) = &connection.sender {
+            let sender = Sender::Http2(sender.clone());
+            connections.push(IdleConnection { since: Instant::now(), ..connection });
+            return Some(sender);
+        }
+        Some(connection.sender)
+    }
+
+    /// Keeps a connection of HTTP/1.1 when its response has ended.
+    fn release(self: &Arc<Self>, sender: Sender, member: Arc<Member>) {
+        let Sender::Http1(mut sender) = sender else { return };
+        let this = self.clone();
+        tokio::spawn(async move {
+            if sender.ready().await.is_ok() {
+                this.keep(Sender::Http1(sender), member, Version::HTTP_11);
+            }
+        });
+    }
+
+    fn keep(&self, sender: Sender, member: Arc<Member>, version: Version) {
+        let mut idle = self.idle.lock();
+        let connections = idle.entry((member.endpoint.clone(), version)).or_default();
+        if connections.len() < IDLE_MAX {
+            connections.push(IdleConnection { sender, member, since: Instant::now() });
+        }
+    }
+}
+
+impl AsRef<Pool> for HttpUpstream {
+    fn as_ref(&self) -> &Pool {
+        &self.upstream.pool
+    }
+}
+
+impl Sender {
+    fn is_closed(&self) -> bool {
+        match self {
+            Self::Http1(sender) => sender.is_closed(),
+            Self::Http2(sender) => sender.is_closed(),
+        }
+    }
+
+    async fn send(
+        &mut self,
+        request: Request<RequestBody>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
+        match self {
+            Self::Http1(sender) => sender.try_send_request(request).await,
+            Self::Http2(sender) => sender.try_send_request(request).await,
+        }
+    }
+}
+
+/// Closes connections that are unused, or whose instance has left. Requests in progress continue.
+async fn sweep(upstream: Weak<HttpUpstream>) {
+    loop {
+        sleep(SWEEP_INTERVAL).await;
+        let Some(upstream) = upstream.upgrade() else { return };
+        upstream.idle.lock().retain(|_, connections| {
+            connections.retain(|it| !it.member.has_left() && it.since.elapsed() < IDLE_TIMEOUT);
+            !connections.is_empty()
+        });
+    }
+}

@@ -1,0 +1,196 @@
+//! Which ports an ingress gateway listens on, and which service a host name stands for.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
+
+use api::intention::WILDCARD;
+use serde_json::Value;
+use tracing::warn;
+
+use crate::{
+    instance::Scope,
+    records::{list, port, text},
+};
+
+/// Longest name in DNS.
+const HOST_LEN_MAX: usize = 253;
+
+/// Fields of an entry and of its services that only Envoy applies.
+const IGNORED_FIELDS: [&str; 7] = [
+    "Defaults",
+    "MaxConcurrentRequests",
+    "MaxConnections",
+    "MaxPendingRequests",
+    "PassiveHealthCheck",
+    "RequestHeaders",
+    "ResponseHeaders",
+];
+
+pub type IngressPorts = BTreeMap<SocketAddr, IngressPort>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IngressPort {
+    /// To this service.
+    Tcp(String),
+    Http(HostRoutes),
+}
+
+/// The services of a port. All names are in lower case.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HostRoutes {
+    /// Services by host name. A name may be `*`, or start with `*.`.
+    pub hosts: BTreeMap<String, String>,
+    /// Services that are found by their names in DNS; `*` for all.
+    pub by_dns_name: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Target {
+    pub(super) service: String,
+    pub(super) scope: Scope,
+}
+
+impl HostRoutes {
+    /// `host` has no port. `domain` is that of the agent's DNS names.
+    pub(super) fn resolve(&self, host: &str, domain: &str) -> Option<Target> {
+        if host.len() > HOST_LEN_MAX {
+            return None;
+        }
+        let host = host.trim_end_matches('.').to_ascii_lowercase();
+        let configured = |pattern: &str| {
+            Some(Target { service: self.hosts.get(pattern)?.clone(), scope: Scope::Nearest })
+        };
+        let is_exposed = |target: &Target| {
+            self.by_dns_name.iter().any(|name| name == WILDCARD || *name == target.service)
+        };
+        let mut suffixes = host.match_indices('.').map(|(at, _)| format!("*{}", &host[at..]));
+        configured(&host)
+            .or_else(|| parse_dns_name(&host, domain).filter(is_exposed))
+            .or_else(|| suffixes.find_map(|pattern| configured(&pattern)))
+            .or_else(|| configured(WILDCARD))
+    }
+}
+
+/// Parses `SERVICE.service[.DC].DOMAIN`, also with `ingress` or `connect` in the second place.
+fn parse_dns_name(host: &str, domain: &str) -> Option<Target> {
+    let labels: Vec<&str> = host.strip_suffix(domain)?.strip_suffix('.')?.split('.').collect();
+    let is_valid = |label: &&str| {
+        !label.is_empty()
+            && label.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+    };
+    let scope = match labels[..] {
+        [_, "service" | "ingress" | "connect"] => Scope::Nearest,
+        [_, "service" | "ingress" | "connect", dc] => Scope::Datacenter(dc.to_owned()),
+        _ => return None,
+    };
+    labels.iter().all(is_valid).then(|| Target { service: labels[0].to_owned(), scope })
+}
+
+/// Reads an `ingress-gateway` entry. Listeners that ask for TLS are left out, rather than opened
+/// without it.
+pub(super) fn from_entry(entry: &Value, ip: IpAddr) -> IngressPorts {
+    let wants_tls = |it: &Value| it["TLS"]["Enabled"] == true || it["TLS"]["SDS"].is_object();
+    let mut ports = IngressPorts::new();
+    for listener in list(&entry["Listeners"]) {
+        let Some(port) = port(&listener["Port"]) else { continue };
+        let services = list(&listener["Services"]);
+        if wants_tls(entry) || wants_tls(listener) || services.iter().any(wants_tls) {
+            warn!(port, "listener not opened: TLS for clients of the ingress is not supported");
+            continue;
+        }
+        let served = match text(&listener["Protocol"]).unwrap_or("tcp") {
+            "tcp" => services
+                .first()
+                .and_then(|it| text(&it["Name"]))
+                .map(str::to_owned)
+                .map(IngressPort::Tcp),
+            _ => Some(IngressPort::Http(host_routes(services))),
+        };
+        ports.extend(served.map(|served| (SocketAddr::new(ip, port), served)));
+    }
+    let services = list(&entry["Listeners"]).iter().flat_map(|it| list(&it["Services"]));
+    for field in IGNORED_FIELDS {
+        if services.clone().chain([entry]).any(|it| !it[field].is_null()) {
+            warn!(field, "a field of the ingress-gateway entry has no effect");
+        }
+    }
+    if ports.is_empty() {
+        warn!("no listeners: write an ingress-gateway entry, or use -listen or -tcp");
+    }
+    ports
+}
+
+fn host_routes(services: &[Value]) -> HostRoutes {
+    let mut routes = HostRoutes::default();
+    for service in services {
+        let Some(name) = text(&service["Name"]).map(str::to_lowercase) else { continue };
+        for host in list(&service["Hosts"]).iter().filter_map(text) {
+            let host = host.rsplit_once(':').map_or(host, |(host, _port)| host);
+            routes.hosts.insert(host.to_ascii_lowercase(), name.clone());
+        }
+        if list(&service["Hosts"]).is_empty() {
+            routes.by_dns_name.push(name);
+        }
+    }
+    routes
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn routes(services: Value) -> impl Fn(&str) -> Option<String> {
+        let routes = host_routes(list(&services));
+        move |host| {
+            routes.resolve(host, "consul").map(|Target { service, scope }| match scope {
+                Scope::Datacenter(dc) => format!("{service} in {dc}"),
+                Scope::Nearest | Scope::Local => service,
+            })
+        }
+    }
+
+    #[test]
+    fn dns_names_select_the_service_and_the_datacenter() {
+        let resolve = routes(json!([{ "Name": "*" }]));
+        assert_eq!(resolve("Web.service.consul.").as_deref(), Some("web"));
+        assert_eq!(resolve("web.ingress.dc2.consul").as_deref(), Some("web in dc2"));
+        for host in ["", "consul", ".service.consul", "a.service.xconsul", "a.node.consul"] {
+            assert_eq!(resolve(host), None, "{host}");
+        }
+        assert_eq!(resolve("web.service.*.consul"), None);
+    }
+
+    #[test]
+    fn only_listed_services_are_exposed_and_the_most_specific_name_wins() {
+        let resolve = routes(json!([
+            { "Name": "web" },
+            { "Name": "api", "Hosts": ["API.example.com:8080", "*.v2.example.com"] },
+            { "Name": "shop", "Hosts": ["*.example.com"] },
+        ]));
+        assert_eq!(resolve("web.service.consul").as_deref(), Some("web"));
+        assert_eq!(resolve("api.example.com").as_deref(), Some("api"));
+        assert_eq!(resolve("a.v2.example.com").as_deref(), Some("api"));
+        assert_eq!(resolve("a.b.example.com").as_deref(), Some("shop"));
+        for host in ["db.service.consul", "api.service.consul", "example.com"] {
+            assert_eq!(resolve(host), None, "{host}");
+        }
+    }
+
+    #[test]
+    fn listeners_that_ask_for_tls_are_not_opened_without_it() {
+        let services = json!([{ "Name": "db" }]);
+        let mut entry = json!({ "Listeners": [
+            { "Port": 1, "Services": services },
+            { "Port": 2, "Services": services, "TLS": { "Enabled": true } },
+        ] });
+        let ip = IpAddr::from([127, 0, 0, 1]);
+        let expected = [(SocketAddr::new(ip, 1), IngressPort::Tcp("db".to_owned()))];
+        assert_eq!(from_entry(&entry, ip), expected.into());
+        entry["TLS"] = json!({ "Enabled": true });
+        assert_eq!(from_entry(&entry, ip), IngressPorts::new());
+    }
+}

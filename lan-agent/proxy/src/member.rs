@@ -1,0 +1,193 @@
+//! An endpoint in a pool: whether it has failed recently, and what happens to its connections when
+//! it leaves.
+//!
+//! A member that has left gets no new connections. Its open ones continue until the drain timeout,
+//! unless it is frozen or cut off. A probe tells that: a process that runs answers a new connection or
+//! closes it. A refused connection is no reason to close others: a proxy that stops has closed its port
+//! and is finishing them, and the kernel has already closed those of a killed one.
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use certs::mesh::tls::Destination;
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info, warn};
+
+use crate::{
+    context::Context,
+    copy::copy,
+    error::ConnectionError,
+    routing::Endpoint,
+    socket::Socket,
+    usage::{Flow, Meter},
+};
+
+/// How long other members are preferred after a failure.
+const AVOID_TIME: Duration = Duration::from_secs(10);
+
+/// A member is unresponsive if a probe takes longer. Its result is valid for the same time.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Pause between the probes of a member that has left.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(crate) struct Member {
+    pub(crate) endpoint: Endpoint,
+    /// Cancelled when its connections have to end.
+    pub(crate) closed: CancellationToken,
+    context: Arc<Context>,
+    meter: Arc<Meter>,
+    has_left: AtomicBool,
+    leases: AtomicUsize,
+    failed_at: Mutex<Option<Instant>>,
+    /// The last probe with its start.
+    probe: Mutex<Option<(Instant, Probe)>>,
+}
+
+/// Tells whether the member is unresponsive.
+type Probe = Shared<BoxFuture<'static, bool>>;
+
+/// Counts a connection or an HTTP request while it exists.
+pub(crate) struct Lease(Arc<Member>);
+
+impl Member {
+    pub(crate) fn new(context: Arc<Context>, flow: &Flow, endpoint: Endpoint) -> Arc<Self> {
+        Arc::new(Self {
+            meter: context.usage.meter(&context.metrics, flow, &endpoint.service, &endpoint.dc),
+            endpoint,
+            closed: CancellationToken::new(),
+            context,
+            has_left: AtomicBool::new(false),
+            leases: AtomicUsize::new(0),
+            failed_at: Mutex::default(),
+            probe: Mutex::default(),
+        })
+    }
+
+    /// Opens a TCP connection. The caller sets the timeout.
+    pub(crate) async fn connect(&self) -> io::Result<Socket> {
+        let addr = &self.endpoint.addr;
+        Socket::connect(&self.context.resolver, &addr.host, addr.port).await
+    }
+
+    pub(crate) fn lease(self: &Arc<Self>) -> Lease {
+        self.leases.fetch_add(1, Relaxed);
+        self.meter.start();
+        Lease(self.clone())
+    }
+
+    /// Returns the time of the last failure if the member is still avoided because of it.
+    pub(crate) fn avoided_since(&self, now: Instant) -> Option<Instant> {
+        self.failed_at.lock().filter(|failed_at| now < *failed_at + AVOID_TIME)
+    }
+
+    /// Avoids the member until an attempt succeeds after all.
+    pub(crate) fn record_slow(&self) {
+        *self.failed_at.lock() = Some(Instant::now());
+        self.context.metrics.failed_attempts.with([&self.endpoint.service, "slow"]).increment(1);
+    }
+
+    pub(crate) fn record_success(&self) {
+        *self.failed_at.lock() = None;
+    }
+
+    pub(crate) fn record_failure(&self, error: &ConnectionError) {
+        *self.failed_at.lock() = Some(Instant::now());
+        let (Endpoint { service, dc, addr, .. }, reason) = (&self.endpoint, error.reason());
+        self.context.metrics.failed_attempts.with([service, reason]).increment(1);
+        if self.context.should_warn(&format!("{service} {addr} {reason}")) {
+            warn!(service, dc, %addr, %error, "could not connect to an instance");
+        }
+    }
+
+    pub(crate) fn has_left(&self) -> bool {
+        self.has_left.load(Relaxed)
+    }
+
+    pub(crate) fn set_left(&self, has_left: bool) {
+        self.has_left.store(has_left, Relaxed);
+    }
+
+    /// Closes the connections of a member that has left, when the time has come.
+    pub(crate) async fn drain(self: Arc<Self>) {
+        let unresponsive = async {
+            while self.leases.load(Relaxed) == 0 || !self.is_unresponsive().await {
+                sleep(PROBE_INTERVAL).await;
+            }
+        };
+        let reason = match timeout(self.context.limits.drain_timeout, unresponsive).await {
+            Ok(()) => "unresponsive",
+            Err(_) => "drained",
+        };
+        let connections = self.leases.load(Relaxed);
+        if connections > 0 {
+            let Endpoint { service, dc, addr, .. } = &self.endpoint;
+            info!(service, dc, %addr, connections, reason, "closing connections to a former instance");
+            self.context.metrics.closed.with([reason]).increment(connections as u64);
+        }
+        self.closed.cancel();
+    }
+
+    /// Callers at about the same time share a probe.
+    pub(crate) fn is_unresponsive(&self) -> Probe {
+        let mut last = self.probe.lock();
+        let recent = last.take().filter(|(start, _)| start.elapsed() < PROBE_TIMEOUT);
+        let start = || {
+            // A task of its own, so that it is measured correctly even if its caller goes away.
+            let probe = probe(self.context.clone(), self.endpoint.clone());
+            let outcome = tokio::spawn(timeout(PROBE_TIMEOUT, probe));
+            (Instant::now(), outcome.map(|outcome| matches!(outcome, Ok(Err(_)))).boxed().shared())
+        };
+        last.insert(recent.unwrap_or_else(start)).1.clone()
+    }
+}
+
+/// Returns when the endpoint has reacted in any way.
+async fn probe(context: Arc<Context>, endpoint: Endpoint) -> io::Result<()> {
+    let Endpoint { addr, service, dc, is_gateway, .. } = endpoint;
+    let mut socket = Socket::connect(&context.resolver, &addr.host, addr.port).await?;
+    if is_gateway {
+        // The gateway passes it on, so that the whole route is probed.
+        socket.write_all(&Destination { service: &service, dc: &dc }.client_hello()?).await?;
+    } else {
+        socket.shutdown().await?;
+    }
+    socket.peek().await
+}
+
+impl Lease {
+    /// Copies between a client and the member until they close, or the member has been drained.
+    pub(crate) async fn forward(
+        self,
+        client: impl AsyncRead + AsyncWrite + Unpin,
+        server: impl AsyncRead + AsyncWrite + Unpin,
+    ) {
+        let Member { meter, closed, endpoint, .. } = &*self.0;
+        let copying = copy(client, server, &meter.sent, &meter.received);
+        if let Some(Err(error)) = closed.run_until_cancelled(copying).await {
+            debug!(service = endpoint.service, addr = %endpoint.addr, %error, "connection aborted");
+        }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.0.leases.fetch_sub(1, Relaxed);
+        self.0.meter.end();
+    }
+}

@@ -1,0 +1,160 @@
+//! A mesh gateway: forwards TLS connections by the server name in their handshake.
+//!
+//! | datacenter in the name | forwarded to |
+//! | --- | --- |
+//! | its own | a healthy instance of the service |
+//! | another one | a healthy mesh gateway of that datacenter |
+//!
+//! It has no keys; the proxies at both ends authenticate each other. It holds the ClientHello back
+//! until the next hop has answered it, so it can turn to another one.
+
+use std::{
+    convert::Infallible,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+use certs::mesh::tls::Destination;
+use serde_json::json;
+use tokio::io::AsyncWriteExt;
+use tracing::warn;
+
+use crate::{
+    context::Context,
+    error::{ConnectionError, ProxyError},
+    frontend::Frontend,
+    inbound::requested_name,
+    instance::{self, HostPort, Scope, Subject},
+    listener::handler,
+    member::Member,
+    pool::{CONNECT_TIMEOUT, Pool},
+    pool_cache::PoolCache,
+    records::{registered_addr, text, watch_registration},
+    registrar::OwnService,
+    routing,
+    socket::Socket,
+    usage::Flow,
+};
+
+const KIND: &str = "mesh-gateway";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MeshGatewayConfig {
+    /// The ID of its registration.
+    pub id: String,
+    /// `None`: it is registered by somebody else.
+    pub register: Option<GatewayRegistration>,
+    /// `None`: the registered address.
+    pub bind: Option<SocketAddr>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GatewayRegistration {
+    pub service: String,
+    pub addr: SocketAddr,
+    /// For other datacenters, if it differs.
+    pub wan_addr: Option<HostPort>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum NextHop {
+    Service(String),
+    Datacenter(String),
+}
+
+struct MeshGateway {
+    context: Arc<Context>,
+    dc: String,
+    pools: PoolCache<NextHop, Pool>,
+}
+
+pub(crate) async fn run(
+    context: &Arc<Context>,
+    config: MeshGatewayConfig,
+    frontend: &mut Frontend,
+) -> Result<Infallible, ProxyError> {
+    let own = config.register.map(|registration| registration.into_service(&config.id));
+    // Only the registration tells the datacenter without further permissions.
+    let starting = |own| OwnService { problem: Some("The gateway is starting."), ..own };
+    frontend.registrar.set(own.clone().map(starting).into_iter().collect());
+    let mut registrations = watch_registration(&context.agent, &config.id, KIND).await?;
+    let dc = text(&registrations.get().await["Datacenter"]).unwrap_or_default().to_owned();
+    let gateway = Arc::new(MeshGateway { context: context.clone(), dc, pools: PoolCache::new() });
+    loop {
+        let addr = config.bind.or(registered_addr(&*registrations.latest().await));
+        frontend
+            .public
+            .update(addr.map(|addr| (addr, handler(gateway.clone(), MeshGateway::serve))))?;
+        frontend.registrar.set(own.iter().cloned().collect());
+        frontend.announce_ready();
+        registrations.changed().await;
+    }
+}
+
+impl GatewayRegistration {
+    fn into_service(self, id: &str) -> OwnService {
+        let service = OwnService::new(KIND, &self.service, id, self.addr);
+        let Some(HostPort { host, port }) = self.wan_addr else { return service };
+        service.with("TaggedAddresses", json!({ "wan": { "Address": host, "Port": port } }))
+    }
+}
+
+impl MeshGateway {
+    async fn serve(self: Arc<Self>, mut socket: Socket, client: IpAddr) {
+        let Some(name) = requested_name(&mut socket, client).await else { return };
+        let Some(Destination { service, dc }) = Destination::from_server_name(&name) else {
+            return self.context.record_unknown_name(&name, client);
+        };
+        let next = if dc.eq_ignore_ascii_case(&self.dc) {
+            NextHop::Service(service.to_owned())
+        } else {
+            NextHop::Datacenter(dc.to_owned())
+        };
+        let Some(pool) = self.pools.get(&next, || Arc::new(self.pool(&next))) else {
+            if self.context.should_warn("pools") {
+                warn!(name, %client, "connection rejected: too many different destinations");
+            }
+            return self.context.metrics.rejected.increment(1);
+        };
+        let hello = socket.take_peeked();
+        let dialing = Box::pin(pool.dial(CONNECT_TIMEOUT, |member| greet(member, &hello)));
+        match (dialing.await, &next) {
+            (Ok((server, member)), _) => {
+                drop(hello);
+                member.lease().forward(socket, server).await;
+            }
+            // Names that clients make up must not become labels of metrics.
+            (Err(_), _) if !pool.was_ever_filled() => {
+                self.context.record_unknown_name(&name, client)
+            }
+            (Err(error), NextHop::Service(_)) => {
+                self.context.record_failure(service, client, &error)
+            }
+            (Err(error), NextHop::Datacenter(_)) => {
+                self.context.record_failure(KIND, client, &error)
+            }
+        }
+    }
+
+    fn pool(&self, next: &NextHop) -> Pool {
+        let agent = &self.context.agent;
+        let endpoints = match next {
+            // The source has chosen this datacenter, and only accepts its identities.
+            NextHop::Service(service) => {
+                instance::watch(agent, Subject::Mesh, service, &Scope::Local)
+                    .map(|instances| routing::direct(instances, |instance| &instance.addr))
+            }
+            NextHop::Datacenter(dc) => instance::watch_gateways(agent, dc)
+                .map(|gateways| routing::direct(gateways, |gateway| &gateway.wan_addr)),
+        };
+        Pool::new(&self.context, Flow::Transit, endpoints)
+    }
+}
+
+/// Passes a ClientHello on, and waits for the beginning of the answer.
+async fn greet(member: Arc<Member>, hello: &[u8]) -> Result<Socket, ConnectionError> {
+    let mut socket = member.connect().await?;
+    socket.write_all(hello).await?;
+    socket.peek().await?;
+    Ok(socket)
+}

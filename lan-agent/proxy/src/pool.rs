@@ -1,0 +1,186 @@
+//! The endpoints of an upstream, and the attempts to reach one of them.
+//!
+//! ```text
+//! 0 ms    attempt A ──────────────────────────▶ frozen: avoided from 500 ms on
+//! 500 ms            attempt B ─▶ refused
+//!                               attempt C ─▶ connected: A is given up
+//! ```
+//!
+//! An attempt that fails is replaced at once. One that takes long continues, and the next one starts
+//! beside it (as in RFC 8305). So a frozen instance costs half a second, and a distant one still
+//! works. Each attempt selects from the endpoints of that moment, also after a failover. Nothing of
+//! the client is sent before an attempt has succeeded.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{
+    balancer::{self, Candidate},
+    context::Context,
+    error::ConnectionError,
+    member::Member,
+    routing::{Endpoint, Endpoints},
+    usage::Flow,
+    watch::{Publisher, Watched},
+};
+
+/// Default time for all attempts of a connection.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time until the next attempt starts beside one that has not finished.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(500);
+
+/// Attempts for one connection.
+const ATTEMPTS_MAX: usize = 16;
+
+/// Attempts through the same gateway if the instances behind it are unavailable.
+const GATEWAY_ATTEMPTS_MAX: usize = 3;
+
+pub(crate) struct Pool {
+    members: Watched<Members>,
+    ticket: AtomicU64,
+}
+
+struct Members {
+    weighted: Vec<(Arc<Member>, u64)>,
+    was_ever_filled: bool,
+}
+
+impl Pool {
+    pub(crate) fn new(context: &Arc<Context>, flow: Flow, endpoints: Watched<Endpoints>) -> Self {
+        let follow = |publisher| follow(context.clone(), flow, endpoints, publisher);
+        Self { members: Watched::computed(follow), ticket: AtomicU64::new(context.seed) }
+    }
+
+    /// Tells whether the pool has ever had a member.
+    pub(crate) fn was_ever_filled(&self) -> bool {
+        self.members.current().is_some_and(|members| members.was_ever_filled)
+    }
+
+    /// Tells whether there is a member that has not failed recently.
+    pub(crate) fn has_available(&self) -> bool {
+        let now = Instant::now();
+        self.members.current().is_some_and(|members| {
+            members.weighted.iter().any(|(member, _)| member.avoided_since(now).is_none())
+        })
+    }
+
+    /// Makes attempts until one succeeds, and returns its result and its member.
+    pub(crate) async fn dial<T, F>(
+        &self,
+        timeout: Duration,
+        attempt: impl Fn(Arc<Member>) -> F,
+    ) -> Result<(T, Arc<Member>), ConnectionError>
+    where
+        F: Future<Output = Result<T, ConnectionError>>,
+    {
+        let deadline = Instant::now() + timeout;
+        timeout_at(deadline, self.members.get()).await.map_err(|_| ConnectionError::NotLoaded)?;
+        let (mut running, mut tried) = (FuturesUnordered::new(), Vec::<Arc<Member>>::new());
+        let mut last_error = ConnectionError::NoInstance;
+        let (mut attempts, mut repeated) = (0, 1);
+        loop {
+            let next = if attempts < ATTEMPTS_MAX { self.select(&tried) } else { None };
+            if let Some(member) = next.clone() {
+                attempts += 1;
+                tried.push(member.clone());
+                running.push(attempt(member.clone()).map(|outcome| (outcome, member)));
+            } else if running.is_empty() {
+                return Err(last_error);
+            }
+            let delayed = deadline.min(Instant::now() + ATTEMPT_DELAY);
+            let finished = tokio::select! {
+                biased;
+                finished = running.next() => finished,
+                () = sleep_until(delayed) => None,
+            };
+            match finished {
+                Some((Ok(connection), member)) => {
+                    member.record_success();
+                    return Ok((connection, member));
+                }
+                // All instances have the same intentions.
+                Some((Err(ConnectionError::Denied), member)) => {
+                    member.record_success();
+                    return Err(ConnectionError::Denied);
+                }
+                Some((Err(ConnectionError::Unavailable), member))
+                    if member.endpoint.is_gateway && repeated < GATEWAY_ATTEMPTS_MAX =>
+                {
+                    repeated += 1;
+                    tried.retain(|other| !Arc::ptr_eq(other, &member));
+                    last_error = ConnectionError::Unavailable;
+                }
+                Some((Err(error), member)) => {
+                    member.record_failure(&error);
+                    last_error = error;
+                }
+                None => {
+                    next.inspect(|member| member.record_slow());
+                    if delayed == deadline {
+                        return Err(ConnectionError::Timeout(timeout));
+                    }
+                }
+            }
+        }
+    }
+
+    fn select(&self, tried: &[Arc<Member>]) -> Option<Arc<Member>> {
+        let (members, now) = (self.members.current()?, Instant::now());
+        let is_new = |member: &Arc<Member>| !tried.iter().any(|it| Arc::ptr_eq(it, member));
+        let untried = members.weighted.iter().filter(|(member, _)| is_new(member));
+        let candidates = untried.map(|(item, weight)| Candidate {
+            item,
+            weight: *weight,
+            avoided_since: item.avoided_since(now),
+        });
+        balancer::select(&candidates.collect::<Vec<_>>(), self.ticket.fetch_add(1, Relaxed))
+            .cloned()
+    }
+}
+
+/// Keeps one member for each endpoint, and drains those that leave. One that returns in time keeps
+/// its connections.
+async fn follow(
+    context: Arc<Context>,
+    flow: Flow,
+    mut endpoints: Watched<Endpoints>,
+    publisher: Publisher<Members>,
+) {
+    let mut known = BTreeMap::<Endpoint, (Arc<Member>, Option<AbortOnDropHandle<()>>)>::new();
+    let mut was_ever_filled = false;
+    loop {
+        let wanted = endpoints.latest().await;
+        known.retain(|_, (member, _)| !member.closed.is_cancelled());
+        for (endpoint, (member, drain)) in &mut known {
+            member.set_left(!wanted.contains_key(endpoint));
+            if !member.has_left() {
+                *drain = None;
+            } else if drain.is_none() {
+                *drain = Some(AbortOnDropHandle::new(tokio::spawn(member.clone().drain())));
+            }
+        }
+        let mut weighted = Vec::new();
+        for (endpoint, weight) in wanted.iter() {
+            let create = || (Member::new(context.clone(), &flow, endpoint.clone()), None);
+            weighted
+                .push((known.entry(endpoint.clone()).or_insert_with(create).0.clone(), *weight));
+        }
+        was_ever_filled |= !weighted.is_empty();
+        publisher.set(Members { weighted, was_ever_filled });
+        endpoints.changed().await;
+    }
+}
+
+#[cfg(test)]
+mod tests;

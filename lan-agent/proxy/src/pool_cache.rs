@@ -1,0 +1,54 @@
+//! Pools that are created when a client first asks for a name.
+//!
+//! Each one holds a query at the agent, and clients can send any name. So pools of names without
+//! instances are few, and are removed as soon as another one is needed.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::pool::Pool;
+
+/// All pools of a gateway.
+const POOLS_MAX: usize = 1024;
+
+/// Pools that wait for their first instance.
+const EMPTY_POOLS_MAX: usize = 64;
+
+/// Time after which an unused pool may be removed.
+const UNUSED_TIME: Duration = Duration::from_secs(3600);
+
+pub(crate) struct PoolCache<K, V>(Mutex<BTreeMap<K, (Arc<V>, Instant)>>);
+
+impl<K: Ord + Clone, V: AsRef<Pool>> PoolCache<K, V> {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::default())
+    }
+
+    /// Returns `None` if there are too many pools.
+    pub(crate) fn get(&self, key: &K, create: impl FnOnce() -> Arc<V>) -> Option<Arc<V>> {
+        let (mut pools, now) = (self.0.lock(), Instant::now());
+        if let Some((value, used_at)) = pools.get_mut(key) {
+            *used_at = now;
+            return Some(value.clone());
+        }
+        let exists = |value: &V| value.as_ref().was_ever_filled();
+        pools.retain(|_, (value, used_at)| {
+            Arc::strong_count(value) > 1 || (exists(value) && now < *used_at + UNUSED_TIME)
+        });
+        let empty = pools.values().filter(|(value, _)| !exists(value)).count();
+        if pools.len() >= POOLS_MAX || empty >= EMPTY_POOLS_MAX {
+            return None;
+        }
+        let value = create();
+        pools.insert(key.clone(), (value.clone(), now));
+        Some(value)
+    }
+}
+
+impl AsRef<Pool> for Pool {
+    fn as_ref(&self) -> &Pool {
+        self
+    }
+}

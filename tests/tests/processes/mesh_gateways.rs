@@ -1,0 +1,229 @@
+//! Mesh gateways between datacenters, ingress gateways and terminating gateways.
+
+use std::{convert::Infallible, net::SocketAddr};
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::{Request, Response, body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto,
+};
+use lan_agent::http_client::{over_http1, over_http2};
+use serde_json::{Value, json};
+use tests::harness::{
+    cluster::{Cluster, DatacenterSpec},
+    until,
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    task::JoinSet,
+};
+
+use crate::mesh_proxies::fixture::{
+    CHANGE_MAX, EchoClient, EchoService, ProxyProcess, at, put, register, serve, set_intention,
+    wait_for_metric,
+};
+
+/// Serves HTTP. Answers have the name, the version, the forwarded host and the body of the request.
+/// After an upgrade, it echoes.
+async fn http_service(addr: SocketAddr, name: &'static str) -> JoinSet<()> {
+    let answer = move |mut request: Request<Incoming>| async move {
+        if let Some(protocol) = request.headers().get("upgrade").cloned() {
+            let upgrade = hyper::upgrade::on(&mut request);
+            tokio::spawn(async {
+                let (mut reader, mut writer) =
+                    tokio::io::split(TokioIo::new(upgrade.await.unwrap()));
+                tokio::io::copy(&mut reader, &mut writer).await
+            });
+            let response = Response::builder().status(101).header("upgrade", protocol);
+            return Ok::<_, Infallible>(response.body(Full::<Bytes>::default()).unwrap());
+        }
+        let (head, body) = request.into_parts();
+        let body = body.collect().await.unwrap().to_bytes();
+        let host = &head.headers["x-forwarded-host"];
+        Ok(Response::new(format!("{name} {:?} {host:?} {body:?}", head.version).into()))
+    };
+    serve(addr, move |stream| async move {
+        let builder = auto::Builder::new(TokioExecutor::new());
+        builder.serve_connection_with_upgrades(TokioIo::new(stream), service_fn(answer)).await
+    })
+    .await
+}
+
+/// Returns the status and the text of the response. A URI with a scheme selects HTTP/2.
+async fn request(addr: SocketAddr, host: &str, body: &'static str) -> String {
+    let stream = TcpStream::connect(addr).await.unwrap();
+    let request = Request::builder().method(if body.is_empty() { "GET" } else { "POST" });
+    let reply = if host.starts_with("http://") {
+        over_http2(stream, request.uri(host).body(body.into()).unwrap()).await
+    } else {
+        over_http1(stream, request.header("host", host).body(body.into()).unwrap()).await
+    };
+    let mut reply = reply.unwrap();
+    let text = String::from_utf8(reply.read(1000).await.unwrap().to_vec()).unwrap();
+    format!("{} {}", reply.head.status.as_u16(), text.trim().replace('"', ""))
+}
+
+async fn wait_for_response(addr: SocketAddr, host: &str, expected: &str) {
+    until(CHANGE_MAX, expected, async || {
+        let response = request(addr, host, "").await;
+        response.starts_with(expected).then_some(()).ok_or(response)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connections_fail_over_through_gateways_and_leave_a_frozen_datacenter() {
+    let dc = |dc| DatacenterSpec { dc, servers: 1, clients: 0 };
+    let mut cluster = Cluster::plan(&[dc("dc1"), dc("dc2"), dc("dc3")]);
+    for agent in &mut cluster.agents {
+        agent.configure(json!({ "primary_datacenter": "dc1" }));
+    }
+    cluster.agents[0].configure(json!({ "failover": { "datacenters": ["dc2", "dc3"] } }));
+    cluster.launch().await;
+    let (mut services, mut proxies) = (Vec::new(), Vec::new());
+    for (agent, name) in cluster.agents.iter().zip(["dc1", "dc2", "dc3"]) {
+        services.push(EchoService::start(at(agent, 7000), name).await);
+        let mut own = vec![ProxyProcess::in_front_of(agent, "db", 7000).await];
+        for port in [8443, 8444] {
+            let (addr, metrics) = (at(agent, port), at(agent, port + 1000));
+            let args = format!(
+                "gateway -register -proxy-id=g{port} -address={addr} -metrics-addr={metrics}"
+            );
+            own.push(ProxyProcess::start(agent, &args).await);
+        }
+        proxies.push(own);
+    }
+    let [dc1, dc2, dc3] = &cluster.agents[..] else { unreachable!() };
+    let defaults =
+        json!({ "Kind": "proxy-defaults", "Name": "global", "MeshGateway": { "Mode": "local" } });
+    put(dc1, "/v1/config", defaults).await;
+    put(dc1, "/v1/agent/service/maintenance/g8444?enable=true", Value::Null).await;
+    let (local, remote) = (at(dc1, 9191), at(dc1, 9192));
+    let _local =
+        ProxyProcess::start(dc1, &format!("proxy -service=web -upstream=db:{local}")).await;
+    let args = format!("proxy -service=web -upstream=db:{remote} -mesh-gateway=remote");
+    let _remote = ProxyProcess::start(dc1, &args).await;
+    EchoClient::reach(local, "dc1").await;
+
+    put(dc1, "/v1/agent/service/maintenance/db-proxy-7000?enable=true", Value::Null).await;
+    let mut open = [EchoClient::reach(local, "dc2").await, EchoClient::reach(remote, "dc2").await];
+    open[0].assert_echoes(1_000_000).await;
+    proxies[2][2].signal("KILL");
+
+    dc2.signal("STOP");
+    proxies[1].iter().for_each(|proxy| proxy.signal("STOP"));
+    for (upstream, open) in [local, remote].into_iter().zip(open) {
+        EchoClient::reach(upstream, "dc3").await;
+        open.assert_closed().await;
+        for _ in 0..5 {
+            assert_eq!(EchoClient::connect(upstream).await.unwrap().name, "dc3");
+        }
+    }
+    wait_for_metric(at(dc1, 9443), "causeway_proxy_forwarded{", 7.0).await;
+    wait_for_metric(at(dc3, 9443), "causeway_proxy_forwarded{", 12.0).await;
+    let in_maintenance = tests::harness::client::Client::new(at(dc1, 9444)).get("/metrics").await;
+    assert!(!in_maintenance.unwrap().text().contains("causeway_proxy_forwarded{"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ingress_routes_by_host_to_services_inside_and_outside_the_mesh() {
+    let cluster = Cluster::start(&crate::dc1(1, 0)).await;
+    let (agent, ingress) = (&cluster.agents[0], at(&cluster.agents[0], 8080));
+    let _services = [
+        http_service(at(agent, 7000), "a").await,
+        http_service(at(agent, 7002), "b").await,
+        http_service(at(agent, 7004), "plain").await,
+    ];
+    register(agent, json!({ "Name": "plain", "Port": 7004 })).await;
+    put(
+        agent,
+        "/v1/config",
+        json!({ "Kind": "service-defaults", "Name": "plain", "Protocol": "http2" }),
+    )
+    .await;
+    let _a = ProxyProcess::in_front_of(agent, "web", 7000).await;
+    let b = ProxyProcess::in_front_of(agent, "web", 7002).await;
+    let _ingress = ProxyProcess::start(agent, &format!("ingress -listen={ingress}")).await;
+    let web = "web.service.consul";
+    wait_for_response(ingress, web, "200 a").await;
+    wait_for_response(ingress, web, "200 b").await;
+
+    // The gateway has an open connection to it.
+    b.signal("STOP");
+    for _ in 0..4 {
+        assert_eq!(request(ingress, web, "").await, "200 a HTTP/1.1 web.service.consul b");
+    }
+    for (host, expected) in [
+        ("http://web.service.consul/", "200 a HTTP/1.1 web.service.consul bx"),
+        ("plain.service.consul:80", "200 plain HTTP/2.0 plain.service.consul:80 bx"),
+        ("none.service.consul", "503 service none: no healthy instance"),
+        ("example.com", "404 no route for the host example.com"),
+    ] {
+        assert_eq!(request(ingress, host, "x").await, expected);
+    }
+
+    let mut tunnel = TcpStream::connect(ingress).await.unwrap();
+    let head =
+        format!("GET / HTTP/1.1\r\nHost: {web}\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n");
+    tunnel.write_all(head.as_bytes()).await.unwrap();
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        response.push(tunnel.read_u8().await.unwrap());
+    }
+    assert!(response.starts_with(b"HTTP/1.1 101"));
+    tunnel.write_u8(7).await.unwrap();
+    assert_eq!(tunnel.read_u8().await.unwrap(), 7);
+
+    set_intention(agent, "ingress-gateway", "web", "deny").await;
+    wait_for_response(ingress, web, "403").await;
+    tunnel.read_u8().await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gateways_follow_their_entries_from_an_ingress_to_services_without_a_proxy() {
+    let cluster = Cluster::start(&crate::dc1(1, 0)).await;
+    let agent = &cluster.agents[0];
+    let _db = EchoService::start(at(agent, 7000), "db").await;
+    let _web = http_service(at(agent, 7002), "web").await;
+    register(agent, json!({ "Name": "db", "Port": 7000 })).await;
+    register(agent, json!({ "Name": "web", "Port": 7002 })).await;
+    let _terminating =
+        ProxyProcess::start(agent, &format!("terminating -address={}", at(agent, 8444))).await;
+    let _ingress = ProxyProcess::start(agent, &format!("ingress -address={}", agent.host)).await;
+    let link = async |services: Value| {
+        let name = "terminating-gateway";
+        put(agent, "/v1/config", json!({ "Kind": name, "Name": name, "Services": services })).await;
+    };
+    let wait_for_proxies = async |lookup: &str, count: usize| {
+        until(CHANGE_MAX, lookup, async || {
+            let found = agent.client().json(&format!("/v1/health/connect/{lookup}")).await.unwrap();
+            (found.as_array().unwrap().len() == count).then_some(()).ok_or(found.to_string())
+        })
+        .await;
+    };
+    link(json!([{ "Name": "db" }, { "Name": "web" }])).await;
+    wait_for_proxies("db?passing", 1).await;
+    wait_for_proxies("web?passing", 1).await;
+    let listeners = json!([
+        { "Port": 5432, "Protocol": "tcp", "Services": [{ "Name": "db" }] },
+        { "Port": 8080, "Protocol": "http", "Services": [{ "Name": "web", "Hosts": ["*.example.com"] }] },
+    ]);
+    let name = "ingress-gateway";
+    put(agent, "/v1/config", json!({ "Kind": name, "Name": name, "Listeners": listeners })).await;
+    let mut open = EchoClient::reach(at(agent, 5432), "db").await;
+    open.assert_echoes(100_000).await;
+    wait_for_response(at(agent, 8080), "www.example.com", "200 web").await;
+    wait_for_response(at(agent, 8080), "db.service.consul", "404").await;
+
+    set_intention(agent, "*", "db", "deny").await;
+    open.assert_closed().await;
+    put(agent, "/v1/agent/service/maintenance/db?enable=true", Value::Null).await;
+    wait_for_proxies("db?passing", 0).await;
+    // The gateway does not fall back to plain connections.
+    link(json!([{ "Name": "db" }])).await;
+    wait_for_proxies("web", 0).await;
+    wait_for_response(at(agent, 8080), "www.example.com", "503").await;
+}

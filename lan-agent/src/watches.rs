@@ -1,5 +1,5 @@
-//! Watches: a handler runs whenever something in the catalog or the KV store changes, or when the
-//! agent receives an event.
+//! Watches: a handler runs whenever something in the catalog or the KV store changes, when the
+//! agent receives an event, or when it has new certificates of the service mesh.
 //!
 //! ```text
 //! configuration, command line ──▶ WatchConfig { target, handler }

@@ -19,7 +19,7 @@ use super::{
 
 pub(super) const COMMAND: CliCommand = CliCommand {
     name: "watch",
-    about: "Watch keys, services, nodes, checks or events",
+    about: "Watch keys, services, nodes, checks, events or certificates",
     usage: "[options] [program...]",
     arguments: ArgumentCount::Any,
     help: "Watches keys, services, nodes, checks or events. Without a program, prints the current\n\
@@ -32,13 +32,16 @@ pub(super) const COMMAND: CliCommand = CliCommand {
            $ % watch -type=service -service=web -passingonly=true\n    \
            $ % watch -type=keyprefix -prefix=app/ './render.sh > /etc/app.conf'\n    \
            $ % watch -type=checks -state=critical -shell=false ./page\n    \
-           $ % watch -type=event -name=deploy ./deploy.sh",
+           $ % watch -type=event -name=deploy ./deploy.sh\n\n\
+           The types connect_roots and connect_leaf watch certificates of the service mesh. A leaf\n\
+           certificate comes with its private key.\n\n    \
+           $ % watch -type=connect_leaf -service=web ./install-certificate.sh",
     flags: flags! {
         "type=type" =>
-            "Type of the watch: key, keyprefix, services, nodes, service, checks or event.",
+            "Type of the watch: key, keyprefix, services, nodes, service, checks, event, connect_roots or connect_leaf.",
         "key=key" => "Key to watch. For type key.",
         "prefix=prefix" => "Prefix of the keys to watch. For type keyprefix.",
-        "service=name" => "Service to watch. For type service; optional for type checks.",
+        "service=name" => "Service to watch. For types service and connect_leaf; optional for type checks.",
         "tag=tag" => "Required tag of the instances. For type service. Can be repeated.",
         "passingonly=true|false" =>
             "Omit instances with checks that do not pass. For type service.",

@@ -109,11 +109,13 @@ fn read_target(fields: &mut RecordFields<'_>) -> Result<WatchTarget, WatchError>
             _ => return Err(WatchError::ServiceAndState),
         },
         "event" => WatchTarget::Event(fields.get("name")?),
+        "connect_roots" => WatchTarget::ConnectRoots,
+        "connect_leaf" => WatchTarget::ConnectLeaf(required("service")?),
         _ => return Err(WatchError::UnknownType(kind)),
     })
 }
 
-/// Parses the filter, which keys and events do not have.
+/// Parses the filter, which only watches of the catalog have.
 fn read_filter(fields: &mut RecordFields<'_>, target: &WatchTarget) -> Result<String, WatchError> {
     if !matches!(target.query(""), WatchQuery::Servers(Operation::Lookup(_))) {
         return Ok(String::new());

@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::rpc::{AnswerOutcome, Blocking, Consistency, RpcRequest};
+use api::{
+    acl::Secret,
+    rpc::{Answer, AnswerOutcome, Blocking, Consistency, Operation, RpcError, RpcRequest},
+};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -133,29 +136,23 @@ async fn run_handler(
 }
 
 /// Queries the value; with an index, waits for the next change.
-async fn query(agent: &Agent, watch: &WatchConfig, index: Option<u64>) -> WatchQueryResult {
+async fn query(agent: &Arc<Agent>, watch: &WatchConfig, index: Option<u64>) -> WatchQueryResult {
     let wait = HttpLimits::default().wait_default;
     let blocking = index.map(|index| Blocking { index, wait });
     let token = agent.config.tokens.or_default(watch.token.clone());
-    let operation = match watch.target.query(&watch.filter) {
-        WatchQuery::Servers(operation) => operation,
+    let answer = match watch.target.query(&watch.filter) {
+        WatchQuery::Servers(operation) => {
+            ask_servers(agent, watch, operation, token, blocking).await
+        }
+        WatchQuery::Roots => agent.watch_roots(blocking).await,
+        WatchQuery::Leaf(service) => agent.watch_leaf(&service, &token, blocking).await,
         WatchQuery::Events(name) => {
             let events = agent.list_events(&EventQuery { name, token, blocking }).await;
             let events = events.map_err(|error| error.to_string())?;
             return Ok((events.index(), events.to_json()));
         }
     };
-    let own = &agent.config.me.dc;
-    let dc = match watch.datacenter.as_str() {
-        "" => None,
-        name => Some(Datacenter::new(name).map_err(|error| error.to_string())?),
-    };
-    let request = RpcRequest {
-        dc: dc.filter(|dc| dc != own),
-        consistency: if watch.stale { Consistency::Stale } else { Consistency::Default },
-        ..agent.request(operation, token, blocking)
-    };
-    let answer = agent.call(request).await.map_err(|error| error.to_string())?;
+    let answer = answer.map_err(|error| error.to_string())?;
     let body = match answer.outcome {
         AnswerOutcome::Absent => None,
         AnswerOutcome::Found | AnswerOutcome::Conflict => Some(&*answer.body),
@@ -164,6 +161,26 @@ async fn query(agent: &Agent, watch: &WatchConfig, index: Option<u64>) -> WatchQ
     let value =
         value.map_err(|error| format!("cannot decode the response of the servers: {error}"))?;
     Ok((answer.meta.index.max(1), value))
+}
+
+async fn ask_servers(
+    agent: &Agent,
+    watch: &WatchConfig,
+    operation: Operation,
+    token: Secret,
+    blocking: Option<Blocking>,
+) -> Result<Answer, RpcError> {
+    let own = &agent.config.me.dc;
+    let dc = match watch.datacenter.as_str() {
+        "" => None,
+        name => Some(Datacenter::new(name).map_err(|error| RpcError::Bad(error.to_string()))?),
+    };
+    let request = RpcRequest {
+        dc: dc.filter(|dc| dc != own),
+        consistency: if watch.stale { Consistency::Stale } else { Consistency::Default },
+        ..agent.request(operation, token, blocking)
+    };
+    agent.call(request).await
 }
 
 /// Returns the name of a handler in log messages.

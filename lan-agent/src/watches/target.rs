@@ -30,6 +30,10 @@ pub enum WatchTarget {
     Checks(String),
     /// User events with a name; empty for all.
     Event(String),
+    /// The root certificates of the service mesh.
+    ConnectRoots,
+    /// The leaf certificate of a service, with its private key.
+    ConnectLeaf(String),
 }
 
 /// Who has the value of a watch.
@@ -39,6 +43,10 @@ pub enum WatchQuery {
     Servers(Operation),
     /// The agent: the last events with this name; empty for all.
     Events(String),
+    /// The agent: its cached roots.
+    Roots,
+    /// The agent: the leaf certificate of this service.
+    Leaf(Text),
 }
 
 impl WatchTarget {
@@ -52,6 +60,8 @@ impl WatchTarget {
             WatchTarget::Service { .. } => "service",
             WatchTarget::ServiceChecks(_) | WatchTarget::Checks(_) => "checks",
             WatchTarget::Event(_) => "event",
+            WatchTarget::ConnectRoots => "connect_roots",
+            WatchTarget::ConnectLeaf(_) => "connect_leaf",
         }
     }
 
@@ -77,10 +87,14 @@ impl WatchTarget {
                 let name = Some(("name", name.clone())).filter(|(_, name)| !name.is_empty());
                 ("/v1/event/list".to_owned(), name.into_iter().collect())
             }
+            WatchTarget::ConnectRoots => ("/v1/agent/connect/ca/roots".to_owned(), Vec::new()),
+            WatchTarget::ConnectLeaf(service) => {
+                (format!("/v1/agent/connect/ca/leaf/{service}"), Vec::new())
+            }
         }
     }
 
-    /// Returns the query for the value. Keys and events have no `filter`.
+    /// Returns the query for the value. Only the catalog has a `filter`.
     pub fn query(&self, filter: &str) -> WatchQuery {
         let mut selection = Selection { filter: filter.into(), ..Selection::default() };
         let subject = match self {
@@ -91,6 +105,8 @@ impl WatchTarget {
                 return WatchQuery::Servers(Operation::KvList { prefix: prefix.clone() });
             }
             WatchTarget::Event(name) => return WatchQuery::Events(name.clone()),
+            WatchTarget::ConnectRoots => return WatchQuery::Roots,
+            WatchTarget::ConnectLeaf(service) => return WatchQuery::Leaf(service.as_str().into()),
             WatchTarget::Services => LookupSubject::Services,
             WatchTarget::Nodes => LookupSubject::Nodes,
             WatchTarget::Service { name, tags, passing } => {
@@ -114,7 +130,11 @@ impl WatchTarget {
         Ok(match self {
             WatchTarget::Key(_) => items().next().map_or(Value::Null, with_all_key_fields),
             WatchTarget::KeyPrefix(_) => items().map(with_all_key_fields).collect(),
-            WatchTarget::Services | WatchTarget::Nodes | WatchTarget::Event(_) => value,
+            WatchTarget::Services
+            | WatchTarget::Nodes
+            | WatchTarget::Event(_)
+            | WatchTarget::ConnectRoots
+            | WatchTarget::ConnectLeaf(_) => value,
             WatchTarget::ServiceChecks(_) | WatchTarget::Checks(_) => {
                 value.as_array_mut().into_iter().flatten().for_each(add_missing_definition_fields);
                 value

@@ -121,12 +121,21 @@ export CONSUL_HTTP_TOKEN=$token
 "$consul" snapshot save -http-addr="http://$first:8500" "$work/consul.snap"
 "$binary" snapshot restore -http-addr="http://$middle:8500" "$work/consul.snap"
 compare "$middle"
+intentions() { # ADDRESS
+  call "$1" GET connect/intentions | jq -S '[.[] | { ID, SourceName, DestinationName, Action, Precedence,
+    Description: (.Description // ""), Meta: (.Meta // {}), CreatedAt: .CreatedAt[:19] }]'
+}
+checks() { # ADDRESS
+  diff <(intentions "$first") <(intentions "$1")
+  "$consul" intention check -http-addr="http://$1:8500" web db >>"$work/records.log"
+  [ "$("$consul" intention check -http-addr="http://$1:8500" api db)" = Denied ]
+}
+checks "$middle"
 [ "$("$binary" kv get -http-addr="http://$middle:8500" -token="$reader" config/color)" = blue ]
 
 "$binary" snapshot save -http-addr="http://$middle:8500" -format=consul "$work/causeway.snap"
 "$consul" snapshot inspect "$work/causeway.snap" >"$work/inspect.log"
 "$consul" snapshot restore -http-addr="http://$last:8500" "$work/causeway.snap"
 compare "$last"
-intentions() { call "$1" GET connect/intentions | jq -S '[.[] | del(.CreateIndex, .ModifyIndex, .Hash, .CreatedAt, .UpdatedAt)]'; }
-diff <(intentions "$first") <(intentions "$last")
+checks "$last"
 echo "restored the snapshots of Consul and Causeway"

@@ -15,6 +15,8 @@
 //! Servers never agree on Consul's format: one of them converts the archive to a snapshot of Causeway,
 //! which is then restored like any other.
 
+pub mod intentions;
+
 mod archive;
 mod config_entries;
 mod export;
@@ -33,6 +35,19 @@ pub use archive::ArchiveMeta;
 pub use export::{ExportSource, write};
 pub use import::{ImportedSnapshot, read_state};
 pub use record::{ConsulRecord, RecordKind};
+
+/// The other fields of a certificate authority may contain private keys, or credentials of its provider.
+const PUBLIC_AUTHORITY_FIELDS: [&str; 9] = [
+    "Active",
+    "ClusterID",
+    "CreateIndex",
+    "ID",
+    "IntermediateCerts",
+    "ModifyIndex",
+    "Name",
+    "Provider",
+    "RootCert",
+];
 
 /// Why a file cannot be restored. Completes the sentence "the file is ...".
 #[derive(Debug, thiserror::Error)]
@@ -93,12 +108,19 @@ impl ConsulRecord<'_> {
         Some(String::from_utf8_lossy(&content.key).into_owned())
     }
 
-    /// Returns the record with the fields of the HTTP API; null if it is invalid.
+    /// Returns the record with the fields of the HTTP API; null if it is invalid. Of the certificate authority, only
+    /// public fields are returned.
     pub fn to_json(&self) -> Value {
         if self.kind == RecordKind::CONFIG_ENTRY {
             return config_entries::decode(self.value).map_or(Value::Null, Value::Object);
         }
         let mut record = value::decode(self.value).unwrap_or_default();
+        if self.kind.is_authority() {
+            let fields = record.as_object().into_iter().flatten();
+            let public =
+                fields.filter(|(name, _)| PUBLIC_AUTHORITY_FIELDS.contains(&name.as_str()));
+            return Value::from_iter(public.map(|(name, value)| (name, value.clone())));
+        }
         if self.kind == RecordKind::KEY
             && let Ok(KeyContent { value, .. }) = rmp_serde::from_slice(self.value)
         {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use flate2::write::GzDecoder;
 use hyper::Method;
 use lan_agent::{files::PRIVATE_FILE_MODE, new_file::NewFile};
-use state::snapshot::frames::FrameReader;
+use state::{consul_snapshot::RecordKind, snapshot::frames::FrameReader};
 
 use super::{consul, reader::SnapshotReader};
 use crate::{
@@ -148,6 +148,10 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
     if let Some(skipped) = saved.skipped {
         writeln!(call.io.err, "Not in the snapshot, because Consul does not know it: {skipped}")?;
+        if skipped.contains(&RecordKind::CA_ROOT.to_string()) {
+            let advice = "Consul creates its own certificate authority: restart all proxies after the restore.";
+            writeln!(call.io.err, "{advice}")?;
+        }
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use api::{
     acl::Authorizer,
     acl_record::{AUTH_METHOD, BINDING_RULE, POLICY, ROLE, TOKEN},
     catalog::Text,
+    mesh_ca::{CaRoot, MeshCa},
 };
 use raft::protocol::SnapshotMeta;
 use serde::Serialize;
@@ -143,13 +144,15 @@ pub(super) fn values(
             let settings = content.autopilot().settings().map(serde_json::to_value).transpose()?;
             settings.map(|settings| ("Autopilot", settings)).into_iter().collect()
         }
+        FrameContent::MeshCa(record) => {
+            record.get().map(|ca| ("ConnectCA", authority_value(ca))).into_iter().collect()
+        }
         FrameContent::Header
         | FrameContent::ServiceIndexes(_)
         | FrameContent::LockDelays(_)
         | FrameContent::Requests(_)
         | FrameContent::StagedPart(_)
         | FrameContent::Failovers(_)
-        | FrameContent::MeshCa(_)
         | FrameContent::Drains(_)
         | FrameContent::Unknown => Vec::new(),
     })
@@ -206,6 +209,18 @@ fn records(
         Ok((kind(record.definition.kind()), value))
     };
     rows.into_iter().map(value).collect()
+}
+
+/// Returns the certificates of the service mesh, without their keys.
+fn authority_value(ca: &MeshCa) -> Value {
+    let root = |root: &CaRoot| json!({ "ID": root.id, "RootCert": root.certificate, "NotAfter": root.validity.expires });
+    json!({
+        "ActiveRootID": ca.bundle.active.id,
+        "TrustDomain": ca.bundle.trust_domain,
+        "Roots": ca.bundle.roots().map(root).collect::<Vec<_>>(),
+        "IntermediateCert": ca.intermediate.certificate,
+        "HasRootKey": ca.root_key.is_some(),
+    })
 }
 
 fn session_value(session: &Session) -> Value {

@@ -19,7 +19,7 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
     usage: "[options] FILE",
     arguments: ArgumentCount::One,
     help: "Prints the records of a snapshot, one JSON object per line, with the fields of the\n\
-           HTTP API. The output contains all tokens.\n\n    \
+           HTTP API. The output contains all tokens, but no keys of the service mesh.\n\n    \
            $ % snapshot decode backup.snap\n    \
            {\"Type\":\"SnapshotHeader\",\"Data\":{...}}\n    \
            {\"Type\":\"KVS\",\"Data\":{\"Key\":\"a\",...}}",

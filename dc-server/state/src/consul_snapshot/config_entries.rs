@@ -1,31 +1,21 @@
-//! Configuration entries, and the intentions of Consul 1.8.
+//! Configuration entries.
 //!
 //! Go writes all fields of an entry, also those without a value. Causeway stores an entry as clients
 //! have sent it. Kinds that this version does not know are stored unchanged.
-//!
-//! ```text
-//! Consul 1.8     one intention for each pair of source and destination
-//! Consul 1.9     a `service-intentions` entry for each destination, with all sources
-//! ```
 
 use std::{io, time::Duration};
 
-use api::{
-    catalog::Text,
-    config_entry::{ConfigEntryDefinition, PROXY_DEFAULTS, is_used_kind},
-};
+use api::config_entry::{ConfigEntryDefinition, PROXY_DEFAULTS, is_used_kind};
 use bytes::Bytes;
 use rmp::encode::write_map_len;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use topology::duration;
 
 use super::{
     record::split_value,
     value::{self, GoType, GoValue, encode_bytes},
 };
-
-pub(super) const SERVICE_INTENTIONS: &str = "service-intentions";
 
 /// Fields that are different from 0 if they are missing.
 const OPTIONAL_NUMBERS: [&str; 4] =
@@ -91,7 +81,7 @@ pub(super) fn import(entry: Map<String, Value>) -> Option<(ConfigEntryDefinition
 }
 
 /// Removes the fields without a value, and formats durations.
-fn without_zero_values(fields: Map<String, Value>) -> Map<String, Value> {
+pub(super) fn without_zero_values(fields: Map<String, Value>) -> Map<String, Value> {
     let kept = fields.into_iter().filter_map(|(name, value)| {
         let value = match (GoType::of(&name), value) {
             (Some(GoType::Opaque), Value::Null) => return None,
@@ -132,70 +122,4 @@ fn without_zero_values_inside(item: Value) -> Value {
         Value::Object(fields) => without_zero_values(fields).into(),
         other => other,
     }
-}
-
-/// Returns the source of a `service-intentions` entry for an intention of Consul 1.8.
-pub(super) fn intention_source(intention: &Value) -> Value {
-    let fields = [
-        ("Name", "SourceName"),
-        ("Action", "Action"),
-        ("Precedence", "Precedence"),
-        ("LegacyID", "ID"),
-        ("Type", "SourceType"),
-        ("Description", "Description"),
-        ("LegacyMeta", "Meta"),
-        ("LegacyCreateTime", "CreatedAt"),
-        ("LegacyUpdateTime", "UpdatedAt"),
-    ];
-    let fields = fields.map(|(name, old)| (name.to_owned(), intention[old].clone()));
-    without_zero_values(fields.into_iter().collect()).into()
-}
-
-/// Returns the entry with all intentions for a destination. Sources are in the order of their
-/// precedence.
-pub(super) fn service_intentions(
-    destination: &Text,
-    mut sources: Vec<Value>,
-) -> Option<ConfigEntryDefinition> {
-    sources.sort_by_key(|source| std::cmp::Reverse(source["Precedence"].as_u64()));
-    let entry = json!({ "Kind": SERVICE_INTENTIONS, "Name": &**destination, "Sources": sources });
-    if let Value::Object(entry) = entry { ConfigEntryDefinition::from_remote(entry) } else { None }
-}
-
-/// Returns the intentions of a `service-intentions` entry for Consul 1.8. Those with permissions for
-/// single requests do not exist there.
-pub(super) fn intentions(entry: &Value) -> impl Iterator<Item = Value> + '_ {
-    let destination = entry["Name"].as_str().unwrap_or_default();
-    let sources = entry["Sources"].as_array().into_iter().flatten();
-    sources.filter(|source| source["Action"].is_string()).map(move |source| {
-        let name = source["Name"].as_str().unwrap_or_default();
-        let precedence = match (name == "*", destination == "*") {
-            (false, false) => 9,
-            (true, false) => 8,
-            (false, true) => 6,
-            (true, true) => 5,
-        };
-        json!({
-            "ID": source["LegacyID"].as_str().map_or_else(|| id(name, destination), str::to_owned),
-            "Description": source["Description"],
-            "SourceNS": "default",
-            "SourceName": name,
-            "DestinationNS": "default",
-            "DestinationName": destination,
-            "SourceType": source["Type"].as_str().unwrap_or("consul"),
-            "Action": source["Action"],
-            "Meta": source["LegacyMeta"],
-            "Precedence": precedence,
-            "CreatedAt": source["LegacyCreateTime"].as_str().unwrap_or_default(),
-            "UpdatedAt": source["LegacyUpdateTime"].as_str().unwrap_or_default(),
-        })
-    })
-}
-
-/// Returns a UUID for an intention that was created without one. It is always the same.
-fn id(source: &str, destination: &str) -> String {
-    let content = format!("{source}\0{destination}");
-    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, content.as_bytes());
-    let bytes = digest.as_ref().first_chunk().copied().unwrap_or_default();
-    uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
 }

@@ -7,6 +7,7 @@ use std::io::{self, Write};
 
 use api::{
     catalog::{CONSUL_SERVICE, CheckView, Text, to_json},
+    config_entry::SERVICE_INTENTIONS,
     rpc::{acl::AclKind, snapshot::ConversionReport},
 };
 use rmp::encode;
@@ -15,7 +16,7 @@ use topology::Datacenter;
 
 use super::{
     archive::{self, ArchiveMeta},
-    config_entries::{self, SERVICE_INTENTIONS, intentions},
+    config_entries, intentions,
     record::RecordKind,
     value::{self, encode_bytes},
 };
@@ -59,11 +60,20 @@ impl ExportSource {
     /// Returns which records the snapshot lacks.
     pub fn report(&self) -> ConversionReport {
         let mut report = ConversionReport::default();
+        let mut notes = Vec::new();
         for entry in self.state.config_entries.all() {
             let kind = &*entry.definition.kind;
-            if kind != SERVICE_INTENTIONS && !CONFIG_ENTRY_KINDS.contains(&kind) {
+            if kind == SERVICE_INTENTIONS {
+                intentions::for_consul(&entry.definition, (0, 0), &mut notes);
+            } else if !CONFIG_ENTRY_KINDS.contains(&kind) {
                 report.add_skipped(kind, "Consul 1.8 has no such configuration entries");
             }
+        }
+        for note in notes {
+            report.add_skipped("intention-permissions", &note.to_string());
+        }
+        if self.state.mesh_ca().get().is_some() {
+            report.add_skipped(RecordKind::CA_ROOT, "Consul creates its own certificate authority");
         }
         report
     }
@@ -201,14 +211,14 @@ impl RecordWriter<'_> {
 
     fn config_entries(&mut self, state: &ReplicatedState) -> io::Result<()> {
         for entry in state.config_entries.all() {
-            let fields = serde_json::from_str(&entry.definition.body)?;
-            let (create_index, modify_index) = (entry.create_index, entry.modify_index);
+            let indexes @ (create_index, modify_index) = (entry.create_index, entry.modify_index);
             if &*entry.definition.kind == SERVICE_INTENTIONS {
-                for intention in intentions(&fields) {
-                    let value = with_indexes(intention, create_index, modify_index);
-                    self.record(RecordKind::INTENTION, &value)?;
+                for intention in intentions::for_consul(&entry.definition, indexes, &mut Vec::new())
+                {
+                    self.record(RecordKind::INTENTION, &intention)?;
                 }
             } else if CONFIG_ENTRY_KINDS.contains(&&*entry.definition.kind) {
+                let fields = serde_json::from_str(&entry.definition.body)?;
                 let value = with_indexes(fields, create_index, modify_index);
                 self.config_entry(&entry.definition.kind, value)?;
             }

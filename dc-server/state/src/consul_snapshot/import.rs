@@ -7,10 +7,11 @@
 
 mod acl;
 
-use std::{collections::BTreeMap, io::Read, sync::Arc, time::Duration};
+use std::{io::Read, sync::Arc, time::Duration};
 
 use api::{
     catalog::{CONSUL_SERVICE, Registration, Text},
+    config_entry::SERVICE_INTENTIONS,
     definition,
     prepared_query::PreparedQueryDefinition,
     rpc::{
@@ -20,12 +21,13 @@ use api::{
 };
 use bytes::Bytes;
 use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use topology::duration;
 
 use self::acl::ImportedAcl;
 use super::{
     ConsulSnapshotError, config_entries,
+    intentions::{self, IntentionNote},
     record::{ConsulRecord, RecordKind, read_all},
     value,
 };
@@ -48,8 +50,9 @@ pub struct ImportedSnapshot {
 struct Importer {
     state: ReplicatedState,
     acl: ImportedAcl,
-    /// The sources of the intentions of Consul 1.8, by destination.
-    intentions: BTreeMap<Text, Vec<Value>>,
+    /// Those of Consul 1.8.
+    intentions: Vec<Value>,
+    intention_notes: Vec<IntentionNote>,
     report: ConversionReport,
 }
 
@@ -64,6 +67,8 @@ enum Conversion {
 type SkipReason = String;
 
 const UNSUPPORTED: &str = "Causeway has no such records";
+
+const OWN_AUTHORITY: &str = "not carried over; Causeway has its own certificate authority, and proxies get new certificates";
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -156,6 +161,7 @@ impl Importer {
             | RecordKind::ROLE
             | RecordKind::BINDING_RULE
             | RecordKind::AUTH_METHOD => return self.convert_value(record),
+            kind if kind.is_authority() => return Err(OWN_AUTHORITY.to_owned()),
             _ => return Err(UNSUPPORTED.to_owned()),
         }
         Ok(Conversion::Converted)
@@ -170,11 +176,7 @@ impl Importer {
             RecordKind::SESSION => self.add_session(parse(value)?)?,
             RecordKind::PREPARED_QUERY => self.add_query(&value)?,
             RecordKind::AUTOPILOT => self.set_autopilot(&parse(value)?),
-            RecordKind::INTENTION => {
-                let destination = value["DestinationName"].as_str().unwrap_or_default().into();
-                let source = config_entries::intention_source(&value);
-                self.intentions.entry(destination).or_default().push(source);
-            }
+            RecordKind::INTENTION => self.intentions.push(value),
             RecordKind::INDEX => {
                 if value["Key"] == "acl-token-bootstrap" {
                     self.acl.bootstrapped = value["Value"].as_u64().unwrap_or_default();
@@ -274,12 +276,23 @@ impl Importer {
     }
 
     fn add_config_entry(&mut self, value: &[u8]) -> Result<(), SkipReason> {
-        let invalid = || "invalid".to_owned();
-        let entry = config_entries::decode(value).ok_or_else(invalid)?;
+        let entry = config_entries::decode(value).ok_or("invalid")?;
         let index = |name: &str| entry.get(name).and_then(Value::as_u64).unwrap_or_default();
         let indexes = (index("CreateIndex"), index("ModifyIndex"));
         check_tenancy(&Value::Object(entry.clone()))?;
-        let (definition, note) = config_entries::import(entry).ok_or_else(invalid)?;
+        self.store_entry(entry, indexes)
+    }
+
+    fn store_entry(
+        &mut self,
+        mut entry: Map<String, Value>,
+        indexes: (u64, u64),
+    ) -> Result<(), SkipReason> {
+        if entry.get("Kind").is_some_and(|kind| kind == SERVICE_INTENTIONS) {
+            let restricted = intentions::restrict(entry, &mut self.intention_notes);
+            entry = restricted.ok_or("the intentions have no source in this cluster")?;
+        }
+        let (definition, note) = config_entries::import(entry).ok_or("invalid")?;
         if let Some(note) = note {
             self.report.add_note(format!("{} {}: {note}", definition.kind, definition.name));
         }
@@ -288,14 +301,15 @@ impl Importer {
     }
 
     fn finish(mut self, last_index: u64) -> ImportedSnapshot {
-        for (destination, sources) in std::mem::take(&mut self.intentions) {
-            let known =
-                self.state.config_entries.get(config_entries::SERVICE_INTENTIONS, &destination);
-            let entry = config_entries::service_intentions(&destination, sources);
-            if let (None, Some(definition)) = (known, entry) {
-                self.state.config_entries.restore(stored(definition, (last_index, last_index)));
+        for entry in intentions::group(&self.intentions, &mut self.intention_notes) {
+            let destination = entry.get("Name").and_then(Value::as_str).unwrap_or_default();
+            if self.state.config_entries.get(SERVICE_INTENTIONS, destination).is_none()
+                && let Err(reason) = self.store_entry(entry, (last_index, last_index))
+            {
+                self.report.add_note(format!("{}: {reason}", RecordKind::INTENTION));
             }
         }
+        self.intention_notes.iter().for_each(|note| self.report.add_note(note.to_string()));
         self.release_lost_locks();
         let Self { mut state, acl, report, .. } = self;
         state.acl = acl.finish();
@@ -343,7 +357,7 @@ fn parse<T: DeserializeOwned>(value: Value) -> Result<T, SkipReason> {
 
 /// Rejects records of other namespaces and partitions, which only Consul Enterprise has.
 fn check_tenancy(value: &Value) -> Result<(), SkipReason> {
-    let names = ["Namespace", "Partition", "DestinationNS"].into_iter();
+    let names = ["Namespace", "Partition"].into_iter();
     names.filter_map(|field| value[field].as_str()).try_for_each(check_default)
 }
 

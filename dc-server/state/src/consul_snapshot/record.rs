@@ -87,6 +87,9 @@ impl RecordKind {
     pub const PREPARED_QUERY: Self = Self(7);
     pub const AUTOPILOT: Self = Self(9);
     pub const INTENTION: Self = Self(12);
+    pub const CA_ROOT: Self = Self(13);
+    pub const CA_PROVIDER_STATE: Self = Self(14);
+    pub const CA_CONFIG: Self = Self(15);
     pub const INDEX: Self = Self(16);
     pub const TOKEN: Self = Self(17);
     pub const POLICY: Self = Self(19);
@@ -96,6 +99,11 @@ impl RecordKind {
     pub const AUTH_METHOD: Self = Self(27);
     pub const CHUNKING_STATE: Self = Self(29);
     pub const SYSTEM_METADATA: Self = Self(31);
+
+    /// Tells whether the record belongs to the certificate authority of the service mesh.
+    pub(super) fn is_authority(self) -> bool {
+        matches!(self, Self::CA_ROOT | Self::CA_PROVIDER_STATE | Self::CA_CONFIG)
+    }
 }
 
 impl fmt::Display for RecordKind {

@@ -237,7 +237,23 @@ fn records_of_later_versions_are_named_or_stored() {
     assert_eq!(&*imported.state.kv().get("a").unwrap().value, b"v");
     assert!(imported.state.config_entries().get("mesh", "mesh").is_some());
     let exported = read(&*export(&imported.state)).unwrap();
-    assert!(exported.state.config_entries().is_empty(), "Consul 1.8 knows neither of them");
+    assert!(exported.state.config_entries().get("mesh", "mesh").is_none());
+    // Without the intention, a wildcard or the default could allow all requests.
+    let intentions = exported.state.config_entries().get("service-intentions", "db").unwrap();
+    assert!(intentions.definition.body.contains(r#""Name":"web","Action":"deny""#));
+}
+
+#[test]
+fn the_certificate_authority_is_named_and_its_keys_are_not_shown() {
+    let records = Records::new()
+        .with(13, &json!({ "ID": "c7:bd", "RootCert": "public", "SigningKey": "secret" }))
+        .with(14, &json!({ "ID": "p", "PrivateKey": "secret" }))
+        .with(15, &json!({ "Provider": "vault", "Config": { "Token": "secret" } }));
+    let mut shown = String::new();
+    inspect(&*records.archive(), |record| shown += &record.to_json().to_string()).unwrap();
+    assert_eq!(shown, r#"{"ID":"c7:bd","RootCert":"public"}{"ID":"p"}{"Provider":"vault"}"#);
+    let notes = records.import().report.notes;
+    assert_eq!(notes.iter().filter(|note| note.ends_with("get new certificates")).count(), 3);
 }
 
 #[test]

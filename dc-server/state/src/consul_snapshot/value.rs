@@ -57,7 +57,8 @@ impl GoType {
             | "RequestTimeout"
             | "ServerStabilizationTime"
             | "Timeout" => Some(Self::Duration),
-            "CreateTime" | "CreatedAt" | "ExpirationTime" | "UpdatedAt" => Some(Self::Time),
+            "CreateTime" | "CreatedAt" | "ExpirationTime" | "LegacyCreateTime"
+            | "LegacyUpdateTime" | "UpdatedAt" => Some(Self::Time),
             "Arguments" | "Config" | "LegacyMeta" | "Meta" | "NodeMeta" | "ServiceMeta"
             | "TaggedAddresses" => Some(Self::Opaque),
             _ => None,

@@ -3,8 +3,8 @@
 
     tests/migration.py BINARY
 
-Five machines with three servers and two client agents, 100,000 keys, ACLs, services, checks, queries and locks. Applications
-keep their addresses and tokens. Prints how long they could not write, and fails after more than 10 seconds, or if anything is
+Five machines with three servers and two client agents, 100,000 keys, ACLs, services, checks, queries, intentions and locks.
+Applications keep their addresses and tokens. Prints how long they could not write, and fails after more than 10 seconds, or if anything is
 missing. Runs as root in a network namespace of its own, and takes two minutes. CONSUL is the path of Consul's program.
 Default: where get_peers.sh of the benchmark harness unpacks it.
 """
@@ -250,6 +250,7 @@ class Datacenter:
                 "retry_join": SERVERS,
                 "retry_interval": "1s",
                 "encrypt": key,
+                "connect": {"enabled": True},
                 "acl": {
                     "enabled": True,
                     "default_policy": "deny",
@@ -312,6 +313,16 @@ class Datacenter:
         self.write_keys(management)
         return management, tokens
 
+    def change_mesh(self, token):
+        """Changes intentions and gateways after the snapshot, so that only the import copies them."""
+        api = Api(SERVERS[0], token)
+        for source, destination, action in [("*", "db", "deny"), ("web", "*", "allow")]:
+            intention = {"SourceName": source, "DestinationName": destination, "Action": action, "Meta": {"a": "b"}}
+            check("create an intention", api.request("POST", "connect/intentions", intention)[0], 200)
+        listener = {"Port": 8080, "Protocol": "http", "Services": [{"Name": "web"}]}
+        api.put("config", {"Kind": "ingress-gateway", "Name": "in", "Listeners": [listener]})
+        api.put("config", {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "external-db"}]})
+
     def write_keys(self, token):
         def write(first):
             api = Api(SERVERS[first % 3], token)
@@ -359,6 +370,15 @@ class Datacenter:
             for query in [self.query, "nearest-web"]:
                 seen[address, query] = len(api.get(f"query/{query}/execute")["Nodes"])
             seen[address, "resolver"] = api.get("config/service-resolver/web")["ConnectTimeout"]
+            seen[address, "intentions"] = [
+                [it["ID"], it["SourceName"], it["DestinationName"], it["Action"], it.get("Meta") or None]
+                for it in api.get("connect/intentions")
+            ]
+            for source, destination in [("web", "db"), ("web", "cache"), ("batch", "db")]:
+                path = f"connect/intentions/check?source={source}&destination={destination}"
+                seen[address, source, destination] = api.get(path)["Allowed"]
+            seen[address, "ingress"] = [it["Listeners"][0]["Port"] for it in api.get("config/ingress-gateway")]
+            seen[address, "terminating"] = [it["Name"] for it in api.get("config/terminating-gateway")]
             seen[address, "dns"] = resolve(address, "web.service.consul")
         return seen
 
@@ -389,7 +409,7 @@ def migrate(work, binary, consul):
         is_healthy = all(seen[it, "dns"] == 2 and "critical" not in str(seen[it, "web"]) for it in CLIENTS)
         return is_healthy and seen
 
-    before = until("checks have run", healthy)
+    until("checks have run", healthy)
     writers = [Writer(address, tokens["load"]) for address in CLIENTS]
     holders = [LockHolder(address, tokens["load"]) for address in CLIENTS]
     for application in writers + holders:
@@ -411,6 +431,8 @@ def migrate(work, binary, consul):
     shell = datacenter.shell
     shell.run("Prepare the machines")
     shell.run("Copy the data")
+    datacenter.change_mesh(management)
+    before = until("checks still pass", healthy)
     for writer in writers:
         writer.interruption()
     shell.run("Switch")

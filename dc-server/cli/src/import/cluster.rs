@@ -8,7 +8,9 @@ use std::{
 use anyhow::{Context, anyhow};
 use api::{
     catalog::SERF_HEALTH,
-    config_entry::{PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_RESOLVER},
+    config_entry::{
+        INGRESS_GATEWAY, PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_RESOLVER, TERMINATING_GATEWAY,
+    },
 };
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -16,7 +18,7 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::{
-    key_tree,
+    intentions, key_tree,
     record::{Record, RecordKind, Unsupported},
 };
 use crate::{
@@ -32,6 +34,10 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(700);
 
 /// How often a list is read again because one of its records has disappeared.
 const READS_MAX: usize = 5;
+
+/// The configuration entries that are copied, except for intentions.
+const ENTRY_KINDS: [&str; 5] =
+    [SERVICE_DEFAULTS, PROXY_DEFAULTS, SERVICE_RESOLVER, INGRESS_GATEWAY, TERMINATING_GATEWAY];
 
 pub(super) struct Cluster {
     /// For messages.
@@ -49,6 +55,14 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
+    /// Adds the result of [`Record::parse`].
+    pub(super) fn add(&mut self, parsed: Result<Option<Record>, Unsupported>) {
+        match parsed {
+            Ok(record) => self.records.extend(record.map(|record| (record.id.clone(), record))),
+            Err(unsupported) => self.unsupported.push(unsupported),
+        }
+    }
+
     /// Gives tokens the accessor IDs that they have in Consul.
     pub(super) fn align_tokens(&mut self, consul: &Self) {
         let secret = |record: &Record| text(record.json(), "SecretID").to_owned();
@@ -93,13 +107,11 @@ impl Cluster {
             inventory.records = key_tree::read(self, "/v1/kv/?recurse").await?;
             return Ok(inventory);
         }
+        if kind == RecordKind::Intention {
+            return intentions::read(self).await;
+        }
         for json in self.list(kind).await? {
-            match Record::parse(kind, &json, now_ms) {
-                Ok(record) => {
-                    inventory.records.extend(record.map(|record| (record.id.clone(), record)));
-                }
-                Err(unsupported) => inventory.unsupported.push(unsupported),
-            }
+            inventory.add(Record::parse(kind, &json, now_ms));
         }
         Ok(inventory)
     }
@@ -113,10 +125,11 @@ impl Cluster {
             RecordKind::BindingRule => return self.items("/v1/acl/binding-rules").await,
             RecordKind::Query => return self.items("/v1/query").await,
             RecordKind::Key => return self.items("/v1/kv/?recurse").await,
+            RecordKind::Intention => return self.items(intentions::LIST).await,
             RecordKind::External => return self.external().await,
             RecordKind::ConfigEntry => {
                 let mut entries = Vec::new();
-                for kind in [SERVICE_DEFAULTS, PROXY_DEFAULTS, SERVICE_RESOLVER] {
+                for kind in ENTRY_KINDS {
                     entries.extend(self.items(&format!("/v1/config/{kind}")).await?);
                 }
                 return Ok(entries);

@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use lan_agent::log::escape::escape;
 use tokio::{
     runtime::Runtime,
@@ -23,7 +23,7 @@ use tokio::{
 use super::{
     INCOMPLETE,
     cluster::RESPONSE_TIMEOUT,
-    now_ms,
+    intentions, now_ms,
     record::RecordKind,
     report,
     transfer::{KindReport, Transfer},
@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// Lists whose index changes with the records of a kind.
-const WATCHED: [(RecordKind, &str); 13] = [
+const WATCHED: [(RecordKind, &str); 16] = [
     (RecordKind::Policy, "/v1/acl/policies"),
     (RecordKind::Role, "/v1/acl/roles"),
     (RecordKind::AuthMethod, "/v1/acl/auth-methods"),
@@ -44,6 +44,9 @@ const WATCHED: [(RecordKind, &str); 13] = [
     (RecordKind::ConfigEntry, "/v1/config/service-defaults"),
     (RecordKind::ConfigEntry, "/v1/config/proxy-defaults"),
     (RecordKind::ConfigEntry, "/v1/config/service-resolver"),
+    (RecordKind::ConfigEntry, "/v1/config/ingress-gateway"),
+    (RecordKind::ConfigEntry, "/v1/config/terminating-gateway"),
+    (RecordKind::Intention, intentions::LIST),
     (RecordKind::Query, "/v1/query"),
     (RecordKind::External, "/v1/catalog/nodes"),
     (RecordKind::External, "/v1/catalog/services"),
@@ -301,8 +304,8 @@ impl Watch {
         let response = self.connection.send(request, RESPONSE_TIMEOUT).await;
         let response = response.context("cannot read from Consul")?;
         let index = response.number("x-consul-index");
-        // There may be no keys.
-        if response.status != StatusCode::NOT_FOUND {
+        // There may be no keys, and no service mesh.
+        if !intentions::is_absent(&response) {
             response.ok().with_context(|| format!("Consul: {}", self.path))?;
         }
         self.index = index.unwrap_or_default();

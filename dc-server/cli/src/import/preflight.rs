@@ -13,20 +13,16 @@ use super::{
 };
 use crate::response::{list, text};
 
-/// Kinds of configuration entries that have no equivalent. The intentions are listed separately.
-const MESH_ENTRIES: [&str; 9] = [
+/// Kinds of configuration entries that have no equivalent.
+const UNUSED_ENTRIES: [&str; 7] = [
     "service-router",
     "service-splitter",
-    "ingress-gateway",
-    "terminating-gateway",
     "api-gateway",
     "http-route",
     "tcp-route",
     "mesh",
     "jwt-provider",
 ];
-
-const NO_ENVOY: &str = "Causeway has no service mesh";
 
 /// What an import depends on.
 #[derive(Debug)]
@@ -118,23 +114,17 @@ pub(super) async fn without_equivalent(
     let mut add = |name: String, reason: &str| {
         found.push(Unsupported { name, reason: reason.to_owned() });
     };
-    let stored = optional_items(causeway, "/v1/config/service-intentions").await?;
-    for intention in optional_items(consul, "/v1/connect/intentions").await? {
-        let [source, destination] =
-            ["SourceName", "DestinationName"].map(|field| text(&intention, field));
-        let sources = stored.iter().filter(|entry| text(entry, "Name") == destination);
-        let mut sources = sources.flat_map(|entry| list(entry, "Sources"));
-        if !sources.any(|it| text(it, "Name") == source) {
-            add(format!("intention {source} => {destination}"), NO_ENVOY);
-        }
+    if has_authority(consul).await? {
+        let reason = "Causeway has its own, and proxies get new certificates";
+        add("certificate authority of the service mesh".to_owned(), reason);
     }
-    for kind in MESH_ENTRIES {
+    for kind in UNUSED_ENTRIES {
         let path = format!("/v1/config/{kind}");
         let entries = optional_items(consul, &path).await?;
         let stored = optional_items(causeway, &path).await?;
         for name in entries.iter().map(|entry| text(entry, "Name")) {
             if !stored.iter().any(|entry| text(entry, "Name") == name) {
-                add(format!("config entry {kind}/{name}"), NO_ENVOY);
+                add(format!("config entry {kind}/{name}"), "Causeway does not use this kind");
             }
         }
     }
@@ -144,6 +134,12 @@ pub(super) async fn without_equivalent(
         add(format!("sessions ({sessions})"), reason);
     }
     Ok(found)
+}
+
+/// Without a certificate authority, some versions of Consul answer with an error.
+async fn has_authority(consul: &mut Cluster) -> anyhow::Result<bool> {
+    let roots: Value = consul.get("/v1/connect/ca/roots").await?.json().unwrap_or_default();
+    Ok(!list(&roots, "Roots").is_empty())
 }
 
 /// Returns an empty list if the cluster does not have the endpoint.

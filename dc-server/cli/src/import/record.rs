@@ -28,6 +28,8 @@ pub(super) enum RecordKind {
     BindingRule,
     Token,
     ConfigEntry,
+    /// All intentions with one destination.
+    Intention,
     Query,
     /// A node that no agent maintains, one of its services or one of its checks.
     External,
@@ -81,13 +83,14 @@ pub(super) struct Unsupported {
 }
 
 impl RecordKind {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::Policy,
         Self::Role,
         Self::AuthMethod,
         Self::BindingRule,
         Self::Token,
         Self::ConfigEntry,
+        Self::Intention,
         Self::Query,
         Self::External,
         Self::Key,
@@ -107,6 +110,7 @@ impl RecordKind {
             Self::BindingRule => ("binding rule", "binding rules"),
             Self::Token => ("token", "tokens"),
             Self::ConfigEntry => ("config entry", "config entries"),
+            Self::Intention => ("intention", "intention destinations"),
             Self::Query => ("prepared query", "prepared queries"),
             Self::External => ("external", "external services"),
             Self::Key => ("key", "keys"),
@@ -203,6 +207,7 @@ impl Record {
                 parsed => parsed.map(|(token, _)| token),
             },
             RecordKind::ConfigEntry => config_entry(json),
+            RecordKind::Intention => intentions(json),
             RecordKind::Query => query(json),
             RecordKind::External => external(json),
             RecordKind::Key => {
@@ -260,6 +265,18 @@ fn config_entry(json: &Value) -> Result<Record, String> {
     let entry = ConfigEntryDefinition::from_json(json).map_err(|error| error.to_string())?;
     let content = serde_json::from_str(&entry.body).map_err(|error| error.to_string())?;
     Ok(Record::new(&format!("{}/{}", entry.kind, entry.name), "", content, json))
+}
+
+/// The times of changes are copied, but not compared.
+fn intentions(json: &Value) -> Result<Record, String> {
+    let record = config_entry(json)?;
+    let mut compared = record.json().clone();
+    let sources = compared["Sources"].as_array_mut().into_iter().flatten();
+    for source in sources.filter_map(Value::as_object_mut) {
+        source.retain(|field, _| field != "LegacyCreateTime" && field != "LegacyUpdateTime");
+    }
+    let name = format!("to {}", text(json, "Name"));
+    Ok(Record { content: record.content, ..Record::new(&record.id, &name, compared, json) })
 }
 
 fn query(json: &Value) -> Result<Record, String> {

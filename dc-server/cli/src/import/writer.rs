@@ -205,6 +205,7 @@ async fn request(
     change: &Change,
 ) -> anyhow::Result<Outcome> {
     let id = &change.record.id;
+    let is_write = change.verb == ChangeVerb::Write;
     let path = match kind {
         RecordKind::Policy => format!("/v1/acl/policy/{id}"),
         RecordKind::Role => format!("/v1/acl/role/{id}"),
@@ -212,16 +213,16 @@ async fn request(
         RecordKind::BindingRule => format!("/v1/acl/binding-rule/{id}"),
         RecordKind::Token => format!("/v1/acl/token/{id}"),
         RecordKind::Query => format!("/v1/query/{id}"),
-        RecordKind::ConfigEntry if change.verb == ChangeVerb::Write => "/v1/config".to_owned(),
-        RecordKind::ConfigEntry => format!("/v1/config/{id}"),
+        RecordKind::ConfigEntry | RecordKind::Intention if is_write => "/v1/config".to_owned(),
+        RecordKind::ConfigEntry | RecordKind::Intention => format!("/v1/config/{id}"),
         RecordKind::Key | RecordKind::External => anyhow::bail!("{id} belongs into a transaction"),
     };
-    let is_write = change.verb == ChangeVerb::Write;
+    let is_entry = matches!(kind, RecordKind::ConfigEntry | RecordKind::Intention);
     let import = [("import", "")];
     let request = ApiRequest {
         method: if is_write { Method::PUT } else { Method::DELETE },
         path: &path,
-        query: if is_write && kind != RecordKind::ConfigEntry { &import } else { &[] },
+        query: if is_write && !is_entry { &import } else { &[] },
         body: if is_write { change.record.json().to_string().into() } else { Default::default() },
     };
     let response = connection.send(request, RESPONSE_TIMEOUT).await?;

@@ -1,0 +1,58 @@
+//! Reads the intentions of a cluster, as one record for each destination.
+//!
+//! All sources of a destination are written at once, so that a wildcard never allows a service whose own deny is still
+//! missing.
+
+use anyhow::Context;
+use api::config_entry::SERVICE_INTENTIONS;
+use hyper::StatusCode;
+use serde_json::{Map, Value};
+use state::consul_snapshot::intentions;
+
+use super::{
+    cluster::{Cluster, Inventory},
+    record::{Record, RecordKind, Unsupported},
+};
+use crate::client::ApiResponse;
+
+/// All versions of Consul have this list. Its index changes with every intention.
+pub(super) const LIST: &str = "/v1/connect/intentions";
+
+/// What Consul 1.8 answers about `service-intentions` entries, and later versions without a mesh about the list.
+const ABSENT: [&str; 2] = ["invalid config entry kind", "Connect must be enabled"];
+
+/// Tells whether a cluster has no such records. Any other error must not look like their deletion.
+pub(super) fn is_absent(response: &ApiResponse) -> bool {
+    let text = || String::from_utf8_lossy(&response.body);
+    response.status == StatusCode::NOT_FOUND
+        || (!response.status.is_success() && ABSENT.iter().any(|it| text().contains(it)))
+}
+
+pub(super) async fn read(cluster: &mut Cluster) -> anyhow::Result<Inventory> {
+    let mut notes = Vec::new();
+    let mut entries: Vec<Map<String, Value>> =
+        list(cluster, &format!("/v1/config/{SERVICE_INTENTIONS}")).await?;
+    if entries.is_empty() {
+        entries = intentions::group(&list(cluster, LIST).await?, &mut notes);
+    }
+    let mut inventory = Inventory::default();
+    for entry in entries.into_iter().filter_map(|entry| intentions::restrict(entry, &mut notes)) {
+        inventory.add(Record::parse(RecordKind::Intention, &entry.into(), 0));
+    }
+    let notes = notes.into_iter().map(|it| Unsupported { name: it.name, reason: it.reason.into() });
+    inventory.unsupported.extend(notes);
+    Ok(inventory)
+}
+
+async fn list<T: serde::de::DeserializeOwned>(
+    cluster: &mut Cluster,
+    path: &str,
+) -> anyhow::Result<Vec<T>> {
+    let response = cluster.get(path).await?;
+    if is_absent(&response) {
+        return Ok(Vec::new());
+    }
+    let items: Option<Vec<T>> =
+        response.json().with_context(|| format!("{}: {path}", cluster.name))?;
+    Ok(items.unwrap_or_default())
+}

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use api::{acl::DefaultPolicy, intention::DEFAULT_POLICY_HEADER};
 use axum::{
     body::Body,
     http::{Method, Request, Response, StatusCode},
@@ -87,6 +88,8 @@ pub(crate) struct ApiAnswer {
     age: Duration,
     is_filtered: bool,
     is_denied_by_default: bool,
+    /// For connections that match no intention. Only in answers about intentions.
+    intention_policy: DefaultPolicy,
 }
 
 impl Api {
@@ -151,7 +154,17 @@ impl Api {
         dc: &str,
         url: Url,
     ) -> Result<T, PageError> {
-        self.read(dc, url.with("dc", dc)).await
+        self.read(dc, url.with("dc", dc)).await?.json()
+    }
+
+    /// Like [`Api::read_stale`] for intentions. Also returns what applies to connections that match none.
+    pub(crate) async fn read_intentions<T: DeserializeOwned>(
+        &self,
+        dc: &str,
+        url: Url,
+    ) -> Result<(T, DefaultPolicy), PageError> {
+        let answer = self.read(dc, url.with("dc", dc)).await?;
+        Ok((answer.json()?, answer.intention_policy))
     }
 
     /// Reads the instances of a service that are registered in a datacenter, or in all (`*`), even if
@@ -162,10 +175,10 @@ impl Api {
         url: Url,
     ) -> Result<T, PageError> {
         let list = if dc == "*" { dc.to_owned() } else { format!("{dc},") };
-        self.read(dc, url.with("dc", &list)).await
+        self.read(dc, url.with("dc", &list)).await?.json()
     }
 
-    async fn read<T: DeserializeOwned>(&self, dc: &str, url: Url) -> Result<T, PageError> {
+    async fn read(&self, dc: &str, url: Url) -> Result<ApiAnswer, PageError> {
         let url = url.with("stale", "");
         let answer = self.send(Method::GET, &url, Body::empty()).await;
         self.record(url, &answer);
@@ -175,7 +188,7 @@ impl Api {
             seen.old.push(OldData { dc: dc.to_owned(), age: answer.age });
         }
         drop(seen);
-        answer.ok()?.json()
+        answer.ok()
     }
 
     /// Sends a change.
@@ -289,6 +302,10 @@ impl ApiAnswer {
             age: Duration::from_millis(age.unwrap_or(0)),
             is_filtered: header("x-consul-results-filtered-by-acls").is_some(),
             is_denied_by_default: header("x-consul-default-acl-policy").as_deref() == Some("deny"),
+            intention_policy: match header(DEFAULT_POLICY_HEADER).as_deref() {
+                Some("allow") => DefaultPolicy::Allow,
+                _ => DefaultPolicy::Deny,
+            },
         };
         match body.collect().await {
             Ok(body) => Self { body: body.to_bytes(), ..answer },
@@ -304,6 +321,7 @@ impl ApiAnswer {
             age: Duration::ZERO,
             is_filtered: false,
             is_denied_by_default: false,
+            intention_policy: DefaultPolicy::Deny,
         }
     }
 

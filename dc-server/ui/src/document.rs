@@ -121,6 +121,7 @@ pub(crate) enum Section {
     Federation,
     WhatIf,
     Services,
+    Mesh,
     Nodes,
     Keys,
     Access,
@@ -290,6 +291,7 @@ async fn navigation(cx: &Context<'_>, page: &Page) -> Markup {
         (Section::Federation, "Federation", Url::new(&cx.config.root)),
         (Section::WhatIf, "What if", cx.page("what-if")),
         (Section::Services, "Services", cx.page_of(dc, "services")),
+        (Section::Mesh, "Service mesh", cx.page_of(single, "intentions")),
         (Section::Nodes, "Nodes", cx.page_of(single, "nodes")),
         (Section::Keys, "Key/Value", cx.page_of(single, "kv")),
         (Section::Access, "Access control", cx.page_of(single, "acls").name("tokens")),
@@ -322,6 +324,7 @@ async fn datacenter_menu(cx: &Context<'_>, page: &Page, dc: &str) -> Markup {
         Section::Services => {
             cx.request.path.split_once('/').map_or("services", |(_, section)| section)
         }
+        Section::Mesh => cx.request.path.split('/').nth(1).unwrap_or("intentions"),
         Section::Nodes => "nodes",
         Section::Keys => "kv",
         _ => return html! { span.datacenter { (cx.config.dc) } },

@@ -13,6 +13,7 @@ use crate::{
     failover,
     health::{self, Freshness, HealthCheck, worst},
     links::Url,
+    mesh,
     pager::{Pager, matches, search},
     services::tags,
 };
@@ -97,6 +98,7 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, name: &str) -> Result<Page,
     let content = html! {
         p.path { a href=(cx.page_of(dc, "services")) { "Services in " (place) } }
         h1 { (name) }
+        p { a href=(mesh::peers_url(cx, dc, name)) { "Who may talk to this service" } }
         (dashboard(cx, dc, name))
         section aria-labelledby="answered" {
             h2 #answered { "Who answers" }

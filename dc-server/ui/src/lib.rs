@@ -27,6 +27,7 @@ mod keys;
 mod links;
 mod live;
 mod map;
+mod mesh;
 mod nodes;
 mod pager;
 mod readiness;

@@ -34,6 +34,9 @@ struct Drain {
     datacenter: String,
     state: String,
     share: u8,
+    /// `None` if no proxy reports connections to the datacenter.
+    open_connections: Option<u64>,
+    rate: Option<f64>,
     #[serde(default)]
     paused: String,
     #[serde(default)]
@@ -85,6 +88,9 @@ fn in_progress(drain: &Drain) -> Markup {
                 @if drain.practice.is_some() { " (practice)" }
             }
             p { (drain.share) " % of its lookups are answered by other datacenters." }
+            @if let Some(open) = drain.open_connections {
+                p { "Proxies have " (open) " open connections to it, and " (format!("{:.1}", drain.rate.unwrap_or_default())) " new connections or requests per second." }
+            }
             @if !drain.reason.is_empty() { p { "Reason: " (drain.reason) } }
             @if !drain.paused.is_empty() { p { "Paused: " (drain.paused) } }
         }

@@ -19,7 +19,7 @@ use crate::{
     keys::{self, KeyPath},
     links::Url,
     live::{VERSION_HEADER, WAIT, pause_after, version},
-    nodes, reports,
+    mesh, nodes, reports,
     request::{Cookie, PageRequest},
     services, sessions, sign_in, what_if,
 };
@@ -85,6 +85,7 @@ async fn answer(cx: &Context<'_>, handle: &ApiHandle) -> Outcome {
 fn section(segments: &[&str]) -> Section {
     match segments {
         [_, "services", ..] => Section::Services,
+        [_, "intentions" | "connections" | "certificates", ..] => Section::Mesh,
         [_, "nodes" | "sessions", ..] => Section::Nodes,
         [_, "kv", ..] => Section::Keys,
         [_, "acls", ..] => Section::Access,
@@ -111,8 +112,16 @@ async fn show(cx: &Context<'_>, segments: &[&str]) -> Result<Outcome, PageError>
         ["drills"] => return reports::page(cx).await,
         ["sign-in"] => sign_in::page(cx).await,
         [dc, "services"] => services::page(cx, dc).await?,
+        [dc, "services", name, "intentions" | "topology" | "upstreams", ..] => {
+            mesh::peers::page(cx, dc, name).await?
+        }
         // Consul's pages have further segments for their tabs.
         [dc, "services", name, ..] => instance::page(cx, dc, name).await?,
+        [dc, "intentions"] => mesh::intentions::page(cx, dc).await?,
+        [dc, "intentions", "create"] => mesh::editor::new_intention(cx, dc),
+        [dc, "intentions", "edit"] => mesh::editor::page(cx, dc).await?,
+        [dc, "connections"] => mesh::connections::page(cx, dc).await?,
+        [dc, "certificates"] => mesh::certificates::page(cx, dc).await?,
         [dc, "nodes"] => nodes::list(cx, dc).await?,
         [dc, "nodes", name, ..] => nodes::page(cx, dc, name).await?,
         [dc, "sessions", id] => sessions::page(cx, dc, id, None).await?,
@@ -142,6 +151,8 @@ async fn submit(
             KeyPath::Edit(key) => key_editor::change(cx, dc, &key).await,
             KeyPath::Create(_) => Ok(key_editor::create(cx, dc).await),
         },
+        [dc, "intentions", "create"] => Ok(mesh::editor::create(cx, dc).await),
+        [dc, "intentions", "edit"] => Ok(mesh::editor::change(cx, dc).await),
         [dc, "sessions", id] => sessions::end(cx, dc, id).await,
         [dc, "acls", kind, id] => access::change(cx, dc, record_kind(kind)?, id).await,
         _ => Err(PageError::not_found("There is no such form")),
@@ -166,7 +177,7 @@ fn consul_page(cx: &Context<'_>, segments: &[&str]) -> Option<Url> {
         [_, "services", _, "instances" | "intentions", ..] => return None,
         // Instances before Consul 1.9.
         [dc, "services", name, _, id] => instance(dc, name, id),
-        [dc, "intentions", ..] => cx.page_of(dc, "services"),
+        [dc, "intentions", id] if !matches!(*id, "create" | "edit") => cx.page_of(dc, "intentions"),
         [dc, "routing-config", name] => cx.page_of(dc, "services").name(name),
         [dc, "acls"] => cx.page_of(dc, "acls").name("tokens"),
         // Legacy tokens and auth methods.

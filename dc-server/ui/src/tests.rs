@@ -1,5 +1,7 @@
 //! All pages with an API that returns prepared answers, in which every text is markup.
 
+mod mesh;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
@@ -87,7 +89,7 @@ fn hostile_api() -> FakeApi {
         "EffectiveRules": [{ "Resource": "key", "Match": "prefix", "Name": MARKUP, "Rule": "write" }],
     });
     let session = json!({ "ID": "s", "Name": MARKUP, "TTL": "", "LockedKeys": [MARKUP] });
-    FakeApi::default()
+    mesh::with_mesh(FakeApi::default())
         .with("/v1/catalog/datacenters", json!(["dc1", "dc2"]))
         .with("/v1/federation/status", json!({
             "Datacenter": "dc1", "Server": "a1", "Primary": { "Datacenter": "dc1", "Epoch": 0, "Restored": [] },
@@ -162,7 +164,7 @@ async fn post(api: &FakeApi, path: &str, form: &str) -> (StatusCode, HeaderMap, 
     send(api, request.body(Ok(form.to_owned().into())).unwrap()).await
 }
 
-const PAGES: [&str; 21] = [
+const PAGES: [&str; 27] = [
     "/ui/",
     "/ui/what-if",
     "/ui/what-if?lose=dc2",
@@ -170,6 +172,12 @@ const PAGES: [&str; 21] = [
     "/ui/*/services?q=alert",
     "/ui/dc1/services/web",
     "/ui/dc1/services/web/instances",
+    "/ui/dc1/services/web/intentions",
+    "/ui/dc1/intentions",
+    "/ui/dc1/intentions/create?source=%22%3E%3Cscript%3Ealert(1)",
+    "/ui/dc1/intentions/edit?source=web&destination=db",
+    "/ui/dc1/connections",
+    "/ui/dc1/certificates",
     "/ui/dc1/nodes",
     "/ui/dc1/nodes/n1",
     "/ui/dc1/sessions/s",
@@ -383,7 +391,7 @@ async fn urls_of_consul_lead_to_the_right_pages() {
         ("dc1/overview/server-status", ""),
         ("dc1/services/web/instances/n1/web-1/health-checks", "dc1/services/web?q=web-1"),
         ("dc1/services/web/n1/web-1", "dc1/services/web?q=web-1"),
-        ("dc1/intentions/create", "dc1/services"),
+        ("dc1/intentions/default:web:default:db", "dc1/intentions"),
         ("dc1/routing-config/web", "dc1/services/web"),
         ("dc1/acls", "dc1/acls/tokens"),
         ("dc1/acls/auth-methods/minikube", "dc1/acls/tokens"),

@@ -162,7 +162,14 @@ fn describe(drain: &Value) -> String {
             |age| format!("last answered with its instances {} s ago", age / 1000),
         );
         add("lookups", lookups);
-        add("open connections", "unknown".to_owned());
+    }
+    match (drain["OpenConnections"].as_u64(), drain["Rate"].as_f64().unwrap_or_default()) {
+        (Some(open), rate) => add(
+            "open connections",
+            format!("{open} through proxies, {rate:.1} new connections or requests per second"),
+        ),
+        (None, _) if state == "drained" => add("open connections", "unknown".to_owned()),
+        (None, _) => {}
     }
     let unknown = list(drain, "Unknown").iter().filter_map(Value::as_str);
     add("no answer from", unknown.collect::<Vec<_>>().join(", "));

@@ -270,6 +270,26 @@ fn drains_are_started_shown_and_resumed() {
 }
 
 #[test]
+fn drains_show_the_connections_that_proxies_report() {
+    let drains = r#"[{"Datacenter":"dc2","State":"draining","Share":40,"OpenConnections":3,"Rate":1.5},
+        {"Datacenter":"dc3","State":"drained","Share":100}]"#;
+    assert_exchange(
+        &["federation", "drain"],
+        &[(200, drains)],
+        "",
+        expect![[r#"
+        > GET /v1/federation/drain
+        dc2: draining, 40 % of its lookups are answered by other datacenters
+          open connections: 3 through proxies, 1.5 new connections or requests per second
+
+        dc3: drained, 100 % of its lookups are answered by other datacenters
+          lookups: none since the servers started
+          open connections: unknown
+        = 0"#]],
+    );
+}
+
+#[test]
 fn refused_drains_and_returns_are_explained() {
     let refused = r#"{"Drain":null,"Objections":[
         {"Rule":"primary","Subject":"dc2","Text":"if no configuration entries change"}]}"#;

@@ -1,0 +1,144 @@
+//! The root certificates, and the intermediate certificate of every datacenter.
+
+use api::acl_record::Timestamp;
+use axum::http::StatusCode;
+use futures::future::join_all;
+use maud::{Markup, html};
+use serde::Deserialize;
+use time::{OffsetDateTime, macros::format_description};
+
+use super::tabbed_page;
+use crate::{
+    api::PageError,
+    document::{Context, Page, table},
+    health::badge,
+    links::Url,
+};
+
+/// The answer of `/v1/federation/mesh/ca`.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct AuthorityStatus {
+    trust_domain: String,
+    #[serde(rename = "ActiveRootID")]
+    active_root_id: String,
+    is_external: bool,
+    roots: Vec<Root>,
+    intermediate: Option<Intermediate>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Root {
+    #[serde(rename = "ID")]
+    id: String,
+    name: String,
+    active: bool,
+    not_after: Timestamp,
+    /// When a replaced root is removed.
+    trusted_until: Option<Timestamp>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Intermediate {
+    #[serde(rename = "RootID")]
+    root_id: String,
+    not_after: Timestamp,
+    renew_at: Timestamp,
+}
+
+/// What a datacenter has answered.
+type Answer = Result<AuthorityStatus, PageError>;
+
+pub(crate) async fn page(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> {
+    let names = cx.datacenters().await;
+    let read = |name: &String| cx.api.poll(Url::new("/v1/federation/mesh/ca").with("dc", name));
+    let answers: Vec<(&String, Answer)> =
+        names.iter().zip(join_all(names.iter().map(read)).await).collect();
+    // The roots are those of this datacenter, or of any other one if it is lost.
+    let known = answers.iter().filter_map(|(name, answer)| Some((name, answer.as_ref().ok()?)));
+    let Some((_, status)) = known.min_by_key(|(name, _)| **name != dc) else {
+        let mut errors = answers.into_iter().filter_map(|(_, answer)| answer.err());
+        if let Some(error) = errors.find(|error| error.status != StatusCode::NOT_FOUND) {
+            return Err(error);
+        }
+        let content = html! { p { "There is no certificate authority yet. It is created when the first proxy starts." } };
+        return Ok(tabbed_page(cx, dc, "certificates", &content));
+    };
+    let now =
+        Timestamp(u64::try_from(OffsetDateTime::now_utc().unix_timestamp()).unwrap_or(0) * 1000);
+    let content = html! {
+        dl.meta {
+            div { dt { "Trust domain" } dd { code { (status.trust_domain) } } }
+            div { dt { "Authority" } dd { @if status.is_external { "external" } @else { "built-in" } } }
+        }
+        h2 { "Intermediate certificates" }
+        (intermediates(&answers, &status.active_root_id, now))
+        p.note { "Each datacenter signs the certificates of its services itself. It needs the primary datacenter only to renew its own." }
+        h2 { "Roots" }
+        (roots(&status.roots))
+        p.note { code { "causeway connect ca rotate" } " replaces the active root." }
+    };
+    Ok(tabbed_page(cx, dc, "certificates", &content))
+}
+
+fn intermediates(answers: &[(&String, Answer)], active_root: &str, now: Timestamp) -> Markup {
+    let field = |answer: &Answer, show: fn(&Intermediate) -> Markup| {
+        answer.as_ref().ok().and_then(|it| it.intermediate.as_ref()).map(show).unwrap_or_default()
+    };
+    table(
+        answers,
+        &[
+            ("Datacenter", &|(name, _)| html! { (name) }),
+            ("State", &|(_, answer)| state(answer, active_root, now)),
+            ("Signed by", &|(_, answer)| field(answer, |it| short_id(&it.root_id))),
+            ("Renewal", &|(_, answer)| field(answer, |it| time(it.renew_at))),
+            ("Expires", &|(_, answer)| field(answer, |it| time(it.not_after))),
+        ],
+    )
+}
+
+fn state(answer: &Answer, active_root: &str, now: Timestamp) -> Markup {
+    match answer.as_ref().map(|status| &status.intermediate) {
+        Err(error) if error.status != StatusCode::NOT_FOUND => {
+            html! { (badge("left", "unknown")) " " span.note { (error.text) } }
+        }
+        Err(_) | Ok(None) => badge("critical", "no certificate"),
+        Ok(Some(it)) if it.not_after.0 < now.0 => badge("critical", "expired"),
+        Ok(Some(it)) if it.renew_at.0 < now.0 => badge("warning", "renewal overdue"),
+        Ok(Some(it)) if it.root_id != active_root => badge("warning", "signed by another root"),
+        Ok(Some(_)) => badge("passing", "valid"),
+    }
+}
+
+fn roots(roots: &[Root]) -> Markup {
+    let state = |root: &&Root| {
+        html! {
+            @if root.active { (badge("passing", "active")) } @else {
+                (badge("left", "replaced"))
+                @if let Some(until) = root.trusted_until { " " span.note { "trusted until " (time(until)) } }
+            }
+        }
+    };
+    table(
+        roots,
+        &[
+            ("Root", &|root| short_id(&root.id)),
+            ("State", &state),
+            ("Name", &|root| html! { (root.name) }),
+            ("Expires", &|root| time(root.not_after)),
+        ],
+    )
+}
+
+/// Shows the first four bytes of a fingerprint such as `c7:bd:55:4b:64:...`.
+fn short_id(id: &str) -> Markup {
+    html! { code title=(id) { (id.get(..11).unwrap_or(id)) } }
+}
+
+fn time(Timestamp(millis): Timestamp) -> Markup {
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(millis) * 1_000_000).ok();
+    let format = format_description!("[year]-[month]-[day] [hour]:[minute] UTC");
+    html! { (time.and_then(|time| time.format(format).ok()).unwrap_or_default()) }
+}

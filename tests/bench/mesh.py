@@ -273,7 +273,8 @@ def time_until_readable(connections, change):
         for connection in connections:
             selector.register(connection, selectors.EVENT_READ)
         # Also the time for the agent to read all queries.
-        assert not selector.select(1), "a connection did not wait for the change"
+        early = selector.select(1)
+        assert not early, f"a connection did not wait for the change: {early[0][0].fileobj.recv(1000)}"
         start = time.monotonic()
         changing = threading.Thread(target=change)
         changing.start()
@@ -292,6 +293,9 @@ def propagation(agent, path, change):
     times = []
     for number in range(40000, 40000 + CHANGES):
         agent.call("GET", path)
+        # Consul 1.8 has no blocking queries for intentions: its proxy asks the agent about each connection.
+        if agent.index is None:
+            return None
         query = f"GET {path}&index={agent.index} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n".encode()
         with contextlib.ExitStack() as stack:
             connections = [stack.enter_context(socket.create_connection(("127.0.0.1", agent.port), TIMEOUT)) for _ in range(PROXIES)]

@@ -3,13 +3,16 @@
 //! The servers decide which datacenters answer, so a proxy fails over and follows drains exactly as
 //! other lookups do. Answers come from the cache of the agent, also while the servers are away.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use api::catalog::{CONNECT_PROXY, CheckStatus};
 use cli::client::{AgentConnection, ApiResponse};
 use serde::Deserialize;
 
-use crate::watch::{Query, Watched};
+use crate::watch::{Query, Watched, any_changed};
+
+/// Header of answers that lack records.
+const FILTERED: &str = "x-consul-results-filtered-by-acls";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Instance {
@@ -63,6 +66,14 @@ pub(crate) enum Scope {
     Datacenter(String),
 }
 
+/// Which instances of an answer are healthy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Health {
+    ByChecks,
+    /// All: the servers have decided.
+    Listed,
+}
+
 pub(crate) type Instances = Watched<Vec<Instance>>;
 
 pub(crate) fn watch(
@@ -83,12 +94,39 @@ pub(crate) fn watch(
         Scope::Local => query.with("no-failover", ""),
         Scope::Datacenter(dc) => query.with("dc", dc),
     };
-    query.with("cached", "").watch(agent, move |response| parse(response, subject))
+    let query = query.with("cached", "");
+    // A prepared query only returns instances with critical checks that it ignores.
+    let health = if subject == Subject::PreparedQuery { Health::Listed } else { Health::ByChecks };
+    let all = query.clone().watch(agent, move |response| parse(response, subject, health));
+    if health == Health::Listed || *scope != Scope::Nearest {
+        return all;
+    }
+    let agent = agent.another();
+    or_passing(all, move || {
+        let query = query.clone().with("passing", "");
+        query.watch(&agent, move |response| parse(response, subject, Health::Listed))
+    })
+}
+
+/// While the checks of all instances fail, asks which ones pass nevertheless: the servers ignore
+/// checks that have removed too many instances (`failover.max_failing`).
+fn or_passing(mut all: Instances, ask: impl Fn() -> Instances + Send + 'static) -> Instances {
+    Watched::computed(|publisher| async move {
+        let mut passing: Option<Instances> = None;
+        loop {
+            let listed = all.latest().await;
+            let have_failed = !listed.is_empty() && listed.iter().all(|it| it.weight == 0);
+            passing = have_failed.then(|| passing.take().unwrap_or_else(&ask));
+            let found = passing.as_mut().and_then(Watched::observe).filter(|it| !it.is_empty());
+            publisher.set_if_different(found.unwrap_or(listed).to_vec());
+            any_changed(passing.iter_mut().chain([&mut all]).collect()).await;
+        }
+    })
 }
 
 pub(crate) fn watch_gateways(agent: &AgentConnection, dc: &str) -> Instances {
     let query = Query::new("/v1/federation/mesh/gateways").with("dc", dc).with("cached", "");
-    query.watch(agent, |response| parse(response, Subject::Plain))
+    query.watch(agent, |response| parse(response, Subject::Plain, Health::ByChecks))
 }
 
 /// Follows the instances in the mesh, or the plain ones of a service that is not in the mesh. A
@@ -116,8 +154,8 @@ pub(crate) fn watch_mesh_or_plain(agent: &AgentConnection, name: &str, scope: &S
     })
 }
 
-impl std::fmt::Display for HostPort {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Display for HostPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { host, port } = self;
         if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
     }
@@ -176,21 +214,27 @@ struct CheckFields {
     status: CheckStatus,
 }
 
-fn parse(response: ApiResponse, subject: Subject) -> anyhow::Result<Vec<Instance>> {
+fn parse(response: ApiResponse, subject: Subject, health: Health) -> anyhow::Result<Vec<Instance>> {
+    let is_filtered = response.headers.contains_key(FILTERED);
     let entries = match subject {
         Subject::PreparedQuery => response.json::<QueryAnswer>()?.nodes,
         Subject::Mesh | Subject::Plain => response.json()?,
     };
     let entries = entries.into_iter().flatten();
-    let mut instances: Vec<_> = entries.map(|entry| entry.into_instance(subject)).collect();
+    let mut instances: Vec<_> = entries.map(|entry| entry.into_instance(subject, health)).collect();
+    // Otherwise, an ingress gateway would take the service for one outside of the mesh.
+    anyhow::ensure!(
+        !(is_filtered && instances.is_empty()),
+        "the token may not read any instance: it needs service:read and node:read for them"
+    );
     // Prepared queries shuffle their answers.
     instances.sort_by(|a, b| a.addr.cmp(&b.addr));
     Ok(instances)
 }
 
 impl HealthEntry {
-    fn into_instance(self, subject: Subject) -> Instance {
-        let weight = self.weight(subject);
+    fn into_instance(self, subject: Subject, health: Health) -> Instance {
+        let weight = self.weight(health);
         let Self { node, service, .. } = self;
         let (kind, name) = match (subject, service.proxy) {
             (Subject::Plain, _) => (InstanceKind::Plain, service.service),
@@ -211,11 +255,10 @@ impl HealthEntry {
         Instance { service: name, dc: node.datacenter, kind, addr, wan_addr, weight }
     }
 
-    fn weight(&self, subject: Subject) -> u32 {
+    fn weight(&self, health: Health) -> u32 {
         let has = |status| self.checks.iter().flatten().any(|check| check.status == status);
         let weights = self.service.weights.as_ref();
-        // A prepared query only returns instances with critical checks that it ignores.
-        if has(CheckStatus::Critical) && subject != Subject::PreparedQuery {
+        if has(CheckStatus::Critical) && health == Health::ByChecks {
             0
         } else if has(CheckStatus::Warning) {
             weights.map_or(1, |weights| weights.warning)
@@ -236,17 +279,33 @@ mod tests {
         let tagged = json!({ "wan": "192.0.2.1" });
         let node = json!({ "Address": "10.0.0.1", "Datacenter": "dc2", "TaggedAddresses": tagged });
         let entry = json!({ "Node": node, "Service": service, "Checks": checks });
-        serde_json::from_value::<HealthEntry>(entry).unwrap().into_instance(subject)
+        serde_json::from_value::<HealthEntry>(entry)
+            .unwrap()
+            .into_instance(subject, Health::ByChecks)
     }
 
     #[test]
     fn the_worst_check_selects_the_weight() {
         let service = json!({ "Service": "db", "Weights": { "Passing": 7, "Warning": 2 } });
-        let weight = |subject, statuses| instance(subject, service.clone(), statuses).weight;
-        assert_eq!(weight(Subject::Mesh, &["passing"]), 7);
-        assert_eq!(weight(Subject::Mesh, &["passing", "warning"]), 2);
-        assert_eq!(weight(Subject::Mesh, &["critical", "warning"]), 0);
-        assert_eq!(weight(Subject::PreparedQuery, &["critical"]), 7);
+        let weight = |statuses| instance(Subject::Mesh, service.clone(), statuses).weight;
+        assert_eq!(weight(&["passing"]), 7);
+        assert_eq!(weight(&["passing", "warning"]), 2);
+        assert_eq!(weight(&["critical", "warning"]), 0);
+    }
+
+    #[tokio::test]
+    async fn failed_instances_are_used_only_if_all_have_failed_and_the_servers_list_them() {
+        let with = |status| instance(Subject::Mesh, json!({}), &[status]);
+        let spared = Instance { weight: 5, ..with("critical") };
+        for (all, passing, expected) in [
+            (vec![with("critical"), with("warning")], vec![spared.clone()], vec![0, 1]),
+            (vec![with("critical")], vec![], vec![0]),
+            (vec![with("critical")], vec![spared], vec![5]),
+        ] {
+            let found = or_passing(Watched::fixed(all), move || Watched::fixed(passing.clone()));
+            let weights: Vec<u32> = found.get().await.iter().map(|it| it.weight).collect();
+            assert_eq!(weights, expected);
+        }
     }
 
     #[test]

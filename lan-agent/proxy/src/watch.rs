@@ -32,6 +32,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Errors in sequence until one is logged. The first ones are normal while an agent starts.
 const ERRORS_UNTIL_WARNING: u32 = 4;
 
+/// Shortest time until another error of the same query is logged.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
 /// A value that changes over time. It is missing until the agent has answered once.
 pub(crate) struct Watched<T>(watch::Receiver<Option<Arc<T>>>);
 
@@ -177,14 +180,14 @@ impl Query {
         parse: impl Fn(ApiResponse) -> anyhow::Result<T>,
         publisher: Publisher<T>,
     ) {
-        let (mut cursor, mut errors) = (None, 0_u32);
+        let (mut cursor, mut errors, mut logged) = (None, 0_u32, None);
         loop {
             let start = Instant::now();
             // After an error, the query starts anew: a restarted agent has other indexes.
             let response = self.send(&mut agent, cursor.as_ref().filter(|_| errors == 0)).await;
             match response.and_then(|response| Ok((next_cursor(&response), parse(response)?))) {
                 Ok((next, value)) => {
-                    if errors >= ERRORS_UNTIL_WARNING {
+                    if logged.take().is_some() {
                         info!(path = self.path, "query to the agent succeeded again");
                     }
                     publisher.set_if_different(value);
@@ -195,9 +198,13 @@ impl Query {
                 }
                 Err(error) => {
                     errors = errors.saturating_add(1);
-                    if errors == ERRORS_UNTIL_WARNING {
-                        let error = format!("{error:#}");
+                    let error = format!("{error:#}");
+                    let is_news = |(text, at): &(String, Instant)| {
+                        *text != error && at.elapsed() >= WARNING_INTERVAL
+                    };
+                    if errors >= ERRORS_UNTIL_WARNING && logged.as_ref().is_none_or(is_news) {
                         warn!(path = self.path, error, "query to the agent failed; retrying");
+                        logged = Some((error, Instant::now()));
                     }
                     sleep(RETRY_DELAY.saturating_mul(errors).min(POLL_INTERVAL)).await;
                 }

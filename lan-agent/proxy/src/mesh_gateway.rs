@@ -32,7 +32,7 @@ use crate::{
     records::{registered_addr, text, watch_registration},
     registrar::OwnService,
     routing,
-    socket::Socket,
+    socket::{Socket, own_or_any},
     usage::Flow,
 };
 
@@ -73,6 +73,7 @@ pub(crate) async fn run(
     config: MeshGatewayConfig,
     frontend: &mut Frontend,
 ) -> Result<Infallible, ProxyError> {
+    let own_addr = config.register.as_ref().map(|registration| own_or_any(registration.addr));
     let own = config.register.map(|registration| registration.into_service(&config.id));
     // Only the registration tells the datacenter without further permissions.
     let starting = |own| OwnService { problem: Some("The gateway is starting."), ..own };
@@ -81,7 +82,7 @@ pub(crate) async fn run(
     let dc = text(&registrations.get().await["Datacenter"]).unwrap_or_default().to_owned();
     let gateway = Arc::new(MeshGateway { context: context.clone(), dc, pools: PoolCache::new() });
     loop {
-        let addr = config.bind.or(registered_addr(&*registrations.latest().await));
+        let addr = config.bind.or(own_addr).or(registered_addr(&*registrations.latest().await));
         frontend
             .public
             .update(addr.map(|addr| (addr, handler(gateway.clone(), MeshGateway::serve))))?;

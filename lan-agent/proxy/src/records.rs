@@ -1,6 +1,6 @@
 //! Reads registrations and configuration entries, in Consul's JSON.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use cli::client::AgentConnection;
 use hyper::StatusCode;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::{
     error::ProxyError,
-    socket::listen_addr,
+    socket::own_or_any,
     watch::{Query, Watched},
 };
 
@@ -48,10 +48,10 @@ pub(crate) fn watch_entry(agent: &AgentConnection, kind: &str, name: &str) -> Wa
 pub(crate) fn registered_addr(registration: &Value) -> Option<SocketAddr> {
     let config = &registration["Proxy"]["Config"];
     let port = port(&config["bind_port"]).or(port(&registration["Port"]))?;
-    Some(match text(&config["bind_address"]).and_then(|ip| ip.parse().ok()) {
-        Some(ip) => SocketAddr::new(ip, port),
-        None => listen_addr(text(&registration["Address"]).unwrap_or_default(), port),
-    })
+    let addr = |ip: &Value| Some(SocketAddr::new(text(ip)?.parse().ok()?, port));
+    let registered = || addr(&registration["Address"]).map(own_or_any);
+    let any = (Ipv4Addr::UNSPECIFIED, port).into();
+    Some(addr(&config["bind_address"]).or_else(registered).unwrap_or(any))
 }
 
 /// Returns a text that is not empty.
@@ -70,4 +70,18 @@ pub(crate) fn port(value: &Value) -> Option<u16> {
 
 pub(crate) fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_proxy_without_a_local_address_listens_on_all_addresses() {
+        let addr = |host| registered_addr(&json!({ "Address": host, "Port": 1 })).unwrap();
+        assert_eq!(addr("127.0.0.2").to_string(), "127.0.0.2:1");
+        assert_eq!([addr("web.example"), addr("")].map(|it| it.to_string()), ["0.0.0.0:1"; 2]);
+    }
 }

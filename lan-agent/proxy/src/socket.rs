@@ -5,7 +5,7 @@
 
 use std::{
     io::{self, IoSlice},
-    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
+    net::{Ipv4Addr, SocketAddr, UdpSocket},
     pin::{Pin, pin},
     sync::{
         Arc,
@@ -61,11 +61,11 @@ pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Returns the address to listen on for a registered host: the host itself if it is an address of
-/// this machine, or else all addresses, as for a container behind a forwarded port.
-pub(crate) fn listen_addr(host: &str, port: u16) -> SocketAddr {
-    let own = host.parse().ok().filter(|ip: &IpAddr| UdpSocket::bind((*ip, 0)).is_ok());
-    SocketAddr::new(own.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), port)
+/// Returns where to listen for a registered address: there if it is an address of this machine, or
+/// else on all addresses, as for a container behind a forwarded port.
+pub(crate) fn own_or_any(addr: SocketAddr) -> SocketAddr {
+    let is_own = UdpSocket::bind((addr.ip(), 0)).is_ok();
+    if is_own { addr } else { (Ipv4Addr::UNSPECIFIED, addr.port()).into() }
 }
 
 /// Accepted connections inherit the options of their listener.
@@ -222,12 +222,5 @@ mod tests {
         };
         tokio::join!(activity.idle_for(Duration::from_secs(80)), traffic);
         assert_eq!(start.elapsed(), Duration::from_secs(140));
-    }
-
-    #[test]
-    fn hosts_that_are_no_local_address_listen_on_all_addresses() {
-        assert_eq!(listen_addr("127.0.0.2", 1).to_string(), "127.0.0.2:1");
-        assert_eq!(listen_addr("web.example", 1).to_string(), "0.0.0.0:1");
-        assert_eq!(listen_addr("", 1).to_string(), "0.0.0.0:1");
     }
 }

@@ -36,7 +36,7 @@ use crate::{
     records::{list, text, watch_entry},
     registrar::OwnService,
     routing,
-    socket::{Socket, listen_addr},
+    socket::{Socket, own_or_any},
     usage::{Flow, Reporter},
     watch::{Watched, any_changed},
 };
@@ -89,8 +89,7 @@ pub(crate) async fn run(
         Watched::fixed(config.links.iter().map(link).collect())
     };
     let roots = credentials::watch_roots(context);
-    let bind =
-        config.bind.unwrap_or(listen_addr(&config.addr.ip().to_string(), config.addr.port()));
+    let bind = config.bind.unwrap_or(own_or_any(config.addr));
     let mut linked = BTreeMap::<Link, Linked>::new();
     loop {
         let wanted = links.latest().await;

@@ -227,3 +227,39 @@ async fn gateways_follow_their_entries_from_an_ingress_to_services_without_a_pro
     wait_for_proxies("web", 0).await;
     wait_for_response(at(agent, 8080), "www.example.com", "503").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ingress_needs_an_intention_and_does_not_bypass_proxies_that_its_token_hides() {
+    let mut cluster = Cluster::plan(&crate::dc1(1, 0));
+    let tokens = json!({ "initial_management": "root", "default": "root" });
+    let acl = json!({ "enabled": true, "default_policy": "deny", "tokens": tokens });
+    cluster.agents[0].configure(json!({ "acl": acl }));
+    cluster.launch().await;
+    let agent = &cluster.agents[0];
+    let _service = http_service(at(agent, 7000), "web").await;
+    register(agent, json!({ "Name": "web", "Port": 7000 })).await;
+    let _web = ProxyProcess::in_front_of(agent, "web", 7000).await;
+    let rules = r#"
+        service "ingress-gateway" { policy = "write" }
+        service "web" { policy = "read" }
+        node_prefix "" { policy = "read" }"#;
+    put(agent, "/v1/acl/policy", json!({ "Name": "narrow", "Rules": rules })).await;
+    let start = async |port, mut token: Value| {
+        let secret = uuid::Uuid::new_v4();
+        token["SecretID"] = secret.to_string().into();
+        put(agent, "/v1/acl/token", token).await;
+        let args = format!("ingress -listen={} -token={secret}", at(agent, port));
+        ProxyProcess::start(agent, &args).await
+    };
+    let identity = json!({ "ServiceIdentities": [{ "ServiceName": "ingress-gateway" }] });
+    let _complete = start(8080, identity).await;
+    let narrow = start(8081, json!({ "Policies": [{ "Name": "narrow" }] })).await;
+    let web = "web.service.consul";
+    wait_for_response(at(agent, 8080), web, "403").await;
+    tokio::select! {
+        response = request(at(agent, 8081), web, "") => assert!(response.starts_with("503"), "{response}"),
+        () = narrow.wait_for_log("the token may not read any instance", 1) => {}
+    }
+    set_intention(agent, "ingress-gateway", "web", "allow").await;
+    wait_for_response(at(agent, 8080), web, "200 web").await;
+}

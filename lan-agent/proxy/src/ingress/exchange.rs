@@ -19,10 +19,12 @@ use hyper::{
     Request, Response, Version,
     body::{Body, Incoming},
     client::conn::{TrySendError, http1, http2},
+    rt::Executor,
 };
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     dialer::Upstream,
@@ -66,6 +68,10 @@ enum Sender {
     /// Stays among the idle connections while it is used.
     Http2(http2::SendRequest<RequestBody>),
 }
+
+/// Runs the tasks of a connection until its instance has been drained.
+#[derive(Clone)]
+struct UntilClosed(CancellationToken);
 
 impl HttpUpstream {
     pub(super) fn new(upstream: Upstream) -> Arc<Self> {
@@ -132,17 +138,17 @@ impl HttpUpstream {
         }
         let stream = TokioIo::new(Box::pin(self.upstream.connect(member.clone())).await?);
         let failed = |error: hyper::Error| ConnectionError::Exchange(error.to_string());
-        let closed = member.closed.clone();
+        let executor = UntilClosed(member.closed.clone());
         if version == Version::HTTP_2 {
-            let mut builder = http2::Builder::new(TokioExecutor::new());
+            let mut builder = http2::Builder::new(executor.clone());
             let (sender, connection) =
                 builder.adaptive_window(true).handshake(stream).await.map_err(failed)?;
-            tokio::spawn(closed.run_until_cancelled_owned(connection));
+            executor.execute(connection);
             self.keep(Sender::Http2(sender.clone()), member, version);
             Ok(Sender::Http2(sender))
         } else {
             let (sender, connection) = http1::handshake(stream).await.map_err(failed)?;
-            tokio::spawn(closed.run_until_cancelled_owned(connection.with_upgrades()));
+            executor.execute(connection.with_upgrades());
             Ok(Sender::Http1(sender))
         }
     }
@@ -183,6 +189,12 @@ impl HttpUpstream {
 impl AsRef<Pool> for HttpUpstream {
     fn as_ref(&self) -> &Pool {
         &self.upstream.pool
+    }
+}
+
+impl<F: Future<Output: Send> + Send + 'static> Executor<F> for UntilClosed {
+    fn execute(&self, task: F) {
+        tokio::spawn(self.0.clone().run_until_cancelled_owned(task));
     }
 }
 

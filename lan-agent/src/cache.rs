@@ -78,7 +78,6 @@ pub struct CacheKey {
 /// The requests whose answers are cached.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(untagged)]
-#[expect(clippy::large_enum_variant, reason = "nearly all are catalog lookups")]
 pub enum CachedRead {
     Catalog(CatalogLookup),
     Mesh(MeshRead),

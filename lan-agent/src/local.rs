@@ -32,6 +32,7 @@ mod service_watch;
 
 use std::{
     net::IpAddr,
+    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -86,6 +87,8 @@ pub struct Config {
     pub output_len_max: usize,
     /// Whether checks registered through the API may run programs (`enable_script_checks`).
     pub remote_scripts: bool,
+    /// For sidecars without a port of their own.
+    pub sidecar_ports: RangeInclusive<u16>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -124,6 +127,7 @@ pub(crate) struct LocalInner {
     pub(crate) attempted_changes: watch::Sender<Option<u64>>,
     pub(crate) failures: AtomicU64,
     last_sync: Mutex<SyncTimes>,
+    sidecar_ports: RangeInclusive<u16>,
 }
 
 /// Times of the last successful syncs.
@@ -168,6 +172,7 @@ impl LocalServices {
             last_sync: Mutex::default(),
             discard_output: AtomicBool::new(config.discard_output),
             output_len_max: config.output_len_max,
+            sidecar_ports: config.sidecar_ports,
         };
         let local = Self(Arc::new(shared));
         local.restore(remote_scripts);
@@ -184,7 +189,8 @@ impl LocalServices {
         source: DefinitionSource,
         replace: bool,
     ) -> Result<(), LocalError> {
-        let services = self.with(|state| state.with_sidecars(vec![definition]))?;
+        let services =
+            self.with(|state| state.with_sidecars(vec![definition], &self.0.sidecar_ports))?;
         services.into_iter().try_for_each(|service| self.register_one(service, source, replace))
     }
 

@@ -167,9 +167,10 @@ fn service_rows(service: &Value) -> Vec<Vec<String>> {
 
 /// Formats instance counts, for example `3 in dc1, 1 in dc2`.
 fn format_shares(caller: &Value, field: &str) -> String {
+    let unit = if caller["Proxies"] == true { " proxies" } else { "" };
     let shares = list(caller, field)
         .iter()
-        .map(|share| format!("{} in {}", share["Instances"], text(share, "Datacenter")));
+        .map(|share| format!("{}{unit} in {}", share["Instances"], text(share, "Datacenter")));
     let shares: Vec<String> = shares.collect();
     if shares.is_empty() { EMPTY_CELL.to_owned() } else { shares.join(", ") }
 }

@@ -200,14 +200,20 @@ mod tests {
     #[test]
     fn every_setting_has_an_effect() {
         let report = report(
-            "datacenter = \"dc1\"\nacl_datacenter = \"dc1\"\nconnect { enabled = true }\nbind_addr = \"127.0.0.1\"",
+            "datacenter = \"dc1\"\nacl_datacenter = \"dc1\"\npeering { enabled = true }\nbind_addr = \"127.0.0.1\"",
         );
         let found: Vec<_> =
             report.settings.iter().map(|it| (&*it.location, it.path, it.effect)).collect();
         let expected = [
             ("a.hcl:1:1", "datacenter", SettingEffect::Accepted),
             ("a.hcl:2:1", "primary_datacenter", SettingEffect::Renamed("acl_datacenter")),
-            ("a.hcl:3:11", "connect.enabled", SettingEffect::Ignored(keys::NO_ENVOY)),
+            (
+                "a.hcl:3:11",
+                "peering.enabled",
+                SettingEffect::Ignored(
+                    "Causeway connects datacenters through the WAN pool, not through peering",
+                ),
+            ),
             ("a.hcl:4:1", "bind_addr", SettingEffect::Accepted),
         ];
         assert_eq!(found, expected);

@@ -17,7 +17,7 @@ use raft::ReadConsistency;
 use serde_json::json;
 use state::{ApplyResult, LogCommand, WriteOp, mesh_ca::MeshCaRecord};
 use tokio::time::Instant;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::{Dispatcher, gather::GATHER_TIMEOUT, retry::RetryReason};
 use crate::{
@@ -83,7 +83,7 @@ impl Dispatcher {
         }
     }
 
-    /// A primary that was rebuilt continues with the roots that other datacenters have.
+    /// A primary that was rebuilt continues with the roots that its other datacenters have.
     async fn create_ca(
         &self,
         request: &RpcRequest,
@@ -98,7 +98,11 @@ impl Dispatcher {
         });
         let found = answers.await.into_iter().filter_map(|(_, answer)| answer.ok());
         let found = found.filter(|answer| answer.outcome == AnswerOutcome::Found);
-        let known: Vec<TrustBundle> = found.filter_map(|answer| decode(&answer).ok()).collect();
+        let bundles = found.filter_map(|answer| decode::<TrustBundle>(&answer).ok());
+        let (known, foreign): (Vec<_>, Vec<_>) = bundles.partition(|it| it.primary == *self.home());
+        if let Some(TrustBundle { primary, .. }) = foreign.first() {
+            warn!(%primary, "another datacenter has a mesh CA of its own, whose proxies reject those of this one: set the same primary_datacenter everywhere");
+        }
         let trust_domain = format!("{}.consul", uuid::Uuid::new_v4());
         let config = config.unwrap_or(&self.context.mesh.initial);
         Ok(authority::create(config, &trust_domain, &known, self.ca_context())?)

@@ -52,6 +52,10 @@ pub struct ServiceForecast {
     pub now: Vec<AnsweringInstances>,
     /// Instances that would answer if the given datacenters were lost.
     pub then: Vec<AnsweringInstances>,
+    /// Whether the instances are the proxies of the service: if none of them would remain, or the
+    /// service only has proxies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub proxies: bool,
 }
 
 /// The instances of one datacenter that answer a lookup.
@@ -123,7 +127,12 @@ impl Failover {
         };
         let mut services = Vec::with_capacity(names.len());
         for name in &names {
-            let forecast = self.forecast_service(&state, name, lost, &verdicts)?;
+            let forecast = |subject| self.forecast_service(&state, name, subject, lost, &verdicts);
+            let plain = forecast(FailoverSubject::Service(name))?;
+            let mesh = forecast(FailoverSubject::Mesh(name))?;
+            let is_worse = mesh.then.is_empty() && !plain.then.is_empty();
+            let is_decisive = !mesh.now.is_empty() && (is_worse || plain.now.is_empty());
+            let forecast = if is_decisive { mesh } else { plain };
             if forecast.has_instances() {
                 services.push(forecast);
             }
@@ -139,7 +148,7 @@ impl Failover {
                                    engine: &QueryEngine|
          -> Result<(), RpcError> {
             let state = view.load();
-            let all = state.catalog().names().iter().map(|(name, _)| name.clone());
+            let all = application_names(&state);
             let names: Vec<Text> = service.map_or_else(|| all.collect(), |one| vec![one.clone()]);
             for name in names {
                 let target = FailoverTarget::local(name.clone());
@@ -161,15 +170,15 @@ impl Failover {
     /// Returns the names of all known services. Names that only differ in case appear once.
     pub(super) fn service_names(&self, state: &CurrentState) -> BTreeSet<Text> {
         let mut names: BTreeMap<Text, Text> = BTreeMap::new();
-        let mut add = |name: &Text| {
-            names.entry(fold(name)).or_insert_with(|| name.clone());
+        let mut add = |name: Text| {
+            names.entry(fold(&name)).or_insert(name);
         };
-        state.catalog().names().iter().for_each(|(name, _)| add(name));
+        application_names(state).for_each(&mut add);
         for mirror in self.mirrors.ages().keys().filter_map(|dc| self.mirrors.get(dc)) {
-            mirror.view().load().catalog().names().iter().for_each(|(name, _)| add(name));
+            application_names(&mirror.view().load()).for_each(&mut add);
         }
         let resolvers = state.config_entries().of_kind(SERVICE_RESOLVER);
-        resolvers.for_each(|entry| add(&entry.definition.name));
+        resolvers.for_each(|entry| add(entry.definition.name.clone()));
         names.into_values().collect()
     }
 
@@ -177,11 +186,11 @@ impl Failover {
         &self,
         state: &CurrentState,
         service: &Text,
+        subject: FailoverSubject<'_>,
         lost: &[Datacenter],
         verdicts: &[(Datacenter, HealthVerdict)],
     ) -> Result<ServiceForecast, RpcError> {
         let home = self.local.queries.home();
-        let subject = FailoverSubject::Service(service);
         let Some(LookupPlan { plan, .. }) = self.plan(state, subject)? else {
             return Err(RpcError::Failed(format!("unknown service {service}")));
         };
@@ -210,8 +219,23 @@ impl Failover {
             registered,
             now,
             then,
+            proxies: matches!(subject, FailoverSubject::Mesh(_)),
         })
     }
+}
+
+/// Returns the names that clients look up: that of its service instead of a proxy's, and none of a
+/// gateway. They may be repeated.
+fn application_names(state: &CurrentState) -> impl Iterator<Item = Text> + '_ {
+    state.catalog().names().iter().filter_map(|(name, _)| {
+        let (_, instance) = state.catalog().instances(name).next()?;
+        let service = &instance.service().value;
+        if service.kind.is_empty() {
+            Some(name.clone())
+        } else {
+            service.connect_service().map(Text::from)
+        }
+    })
 }
 
 /// Returns the instances that answer. As in lookups ([`FailoverTarget::lookup`]), substitutes must pass

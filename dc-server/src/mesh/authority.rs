@@ -95,6 +95,7 @@ pub fn create(
     let root = new_root(config.external.as_ref(), trust_domain, lifetimes, cx)?;
     let mut bundle = TrustBundle {
         trust_domain: trust_domain.into(),
+        primary: cx.dc.clone(),
         active: describe_root(&root, cx)?,
         retired: Vec::new(),
         cross_signed: Vec::new(),
@@ -132,6 +133,7 @@ pub fn rotate_generated(ca: &MeshCa, cx: CaContext<'_>) -> Result<MeshCa, CaErro
 /// Renews what is due in the primary datacenter, and forgets roots that are no longer in use.
 pub fn maintain(ca: &MeshCa, cx: CaContext<'_>) -> Result<MeshCa, CaError> {
     let mut ca = ca.clone();
+    ca.bundle.primary = cx.dc.clone();
     let (now, until) = (timestamp(cx.now), trusted_until(&ca.bundle, cx));
     ca.bundle.retired.retain_mut(|retired| *retired.trusted_until.get_or_insert(until) > now);
     if ca.bundle.retired.is_empty() {

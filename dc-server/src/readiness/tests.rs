@@ -46,6 +46,7 @@ impl Federation {
                 (false, _) => (vec![at(1)], Vec::new()),
             };
             let service = ServiceForecast {
+                proxies: false,
                 service: "web".into(),
                 policy: self.policy,
                 registered: 1,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use topology::duration;
+use topology::{Datacenter, duration};
 
 use crate::{
     acl_record::Timestamp,
@@ -43,10 +43,11 @@ const CONFIGURATION: ObjectSchema = &[
     ("State", Ignored),
 ];
 
+/// The lifetimes are texts, because other durations are limited to a year.
 const PROVIDER_CONFIG: ObjectSchema = &[
-    ("LeafCertTTL", FieldType::Duration),
-    ("IntermediateCertTTL", FieldType::Duration),
-    ("RootCertTTL", FieldType::Duration),
+    ("LeafCertTTL", FieldType::Text),
+    ("IntermediateCertTTL", FieldType::Text),
+    ("RootCertTTL", FieldType::Text),
     ("RootCert", FieldType::Text),
     ("PrivateKey", FieldType::Text),
     ("PrivateKeyType", FieldType::Text),
@@ -69,6 +70,8 @@ pub struct MeshCa {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustBundle {
     pub trust_domain: Text,
+    /// The datacenter that maintains the bundle.
+    pub primary: Datacenter,
     /// The root of new certificates.
     pub active: CaRoot,
     /// Former roots, whose certificates may still be in use.
@@ -195,11 +198,14 @@ impl CaConfiguration {
                           for another root, set RootCert and PrivateKey";
             return invalid("PrivateKeyType", reason);
         }
-        let time = |field: &str| text(field).and_then(|text| duration::parse(&text).ok());
+        let time = |field: &str, default: Duration| match text(field) {
+            Some(text) => duration::parse(&text).map_err(|it| FieldError::new(it).in_field(field)),
+            None => Ok(default),
+        };
         let default = CaLifetimes::default();
-        let leaf = time("LeafCertTTL").unwrap_or(default.leaf);
-        let intermediate = time("IntermediateCertTTL").unwrap_or(default.intermediate);
-        let root = time("RootCertTTL").unwrap_or(default.root);
+        let leaf = time("LeafCertTTL", default.leaf)?;
+        let intermediate = time("IntermediateCertTTL", default.intermediate)?;
+        let root = time("RootCertTTL", default.root)?;
         if !(LEAF_TTL_MIN..=LEAF_TTL_MAX).contains(&leaf) {
             return invalid("LeafCertTTL", "must be between 1h and 8760h");
         }
@@ -231,7 +237,7 @@ mod tests {
     #[test]
     fn the_configuration_of_consul_is_accepted() {
         let body = r#"{"Provider":"consul","Config":{"IntermediateCertTTL":"8760h","LeafCertTTL":"2h",
-            "RotationPeriod":"2160h"},"State":null,"ForceWithoutCrossSigning":false,"CreateIndex":5}"#;
+            "RootCertTTL":"87600h0m0s","RotationPeriod":"2160h"},"State":null,"ForceWithoutCrossSigning":false,"CreateIndex":5}"#;
         let lifetimes = CaLifetimes { leaf: Duration::from_hours(2), ..CaLifetimes::default() };
         let expected = CaConfiguration { lifetimes, ..CaConfiguration::default() };
         assert_eq!(CaConfiguration::parse(body), Ok(expected));

@@ -75,6 +75,7 @@ pub(crate) fn agent(
         output_delay: Duration::ZERO,
         discard_output: false,
         output_len_max: OUTPUT_LEN_MAX,
+        sidecar_ports: api::definition::SIDECAR_PORTS,
         remote_scripts: false,
     };
     let local = LocalServices::new(local_config, None, Arc::new(NoChecks));

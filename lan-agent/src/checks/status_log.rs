@@ -77,6 +77,7 @@ mod tests {
             discard_output: false,
             output_len_max: definition::OUTPUT_LEN_MAX,
             remote_scripts: false,
+            sidecar_ports: api::definition::SIDECAR_PORTS,
         };
         let local = LocalServices::new(config, None, Arc::new(CheckRunner::default()));
         let json = serde_json::json!({ "CheckID": "c", "Name": "c", "TTL": "1h" });

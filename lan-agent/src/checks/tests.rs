@@ -103,6 +103,7 @@ impl CheckFixture {
             discard_output: false,
             output_len_max: OUTPUT_LEN_MAX,
             remote_scripts: false,
+            sidecar_ports: api::definition::SIDECAR_PORTS,
         };
         let runner = CheckRunner::default();
         let local = LocalServices::new(config, None, Arc::new(runner.clone()));

@@ -347,7 +347,6 @@ mod tests {
             ("web.connect.consul", "mesh of web"),
             ("web.virtual.consul", "virtual address of web"),
             ("web.connect.dc2.consul", "mesh of web in dc2"),
-            ("web.virtual.consul", "nothing"),
             ("web.query.consul", "query web"),
             ("a.Web.query.dc2.dc.consul", "query a.web in dc2"),
             ("_Web._tcp.query.consul", "query web"),

@@ -22,7 +22,7 @@ impl LocalServices {
         services: Vec<ServiceDefinition>,
         checks: Vec<CheckDefinition>,
     ) -> Result<(), LocalError> {
-        let services = self.with(|state| state.with_sidecars(services))?;
+        let services = self.with(|state| state.with_sidecars(services, &self.0.sidecar_ports))?;
         let (old_services, old_checks) = self.with(|state| state.ids_from_files());
         let of_services = services.iter().flat_map(|it| &it.checks);
         let checks_left: BTreeSet<Text> =

@@ -12,13 +12,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     time::Duration,
 };
 
 use api::{
     acl::Secret,
     catalog::{CatalogNode, CatalogService, CheckStatus, HealthCheck, StrMap, Text},
-    definition::{CheckDefinition, Probe, SIDECAR_PORTS, ServiceDefinition, sidecar_id},
+    definition::{CheckDefinition, Probe, ServiceDefinition, sidecar_id},
 };
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -50,12 +51,8 @@ pub enum UnknownId {
 
 /// Other services use all ports for sidecars.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "no free port for the sidecar service from {} to {}: set its port",
-    SIDECAR_PORTS.start(),
-    SIDECAR_PORTS.end()
-)]
-pub struct SidecarPortsExhausted;
+#[error("no free port for the sidecar service from {} to {}: set its port", .0.start(), .0.end())]
+pub struct SidecarPortsExhausted(RangeInclusive<u16>);
 
 /// The last result of a TTL check. Restored after a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -292,6 +289,7 @@ impl NodeState {
     pub(super) fn with_sidecars(
         &self,
         definitions: Vec<ServiceDefinition>,
+        ports: &RangeInclusive<u16>,
     ) -> Result<Vec<ServiceDefinition>, SidecarPortsExhausted> {
         let defined = definitions.iter().flat_map(ServiceDefinition::services).map(|it| it.port);
         let mut taken: BTreeSet<u16> = defined.collect();
@@ -306,9 +304,9 @@ impl NodeState {
             let known = self.service(&sidecar.service.id).map(|it| it.service.port);
             let port = match sidecar.service.port {
                 0 => known
-                    .filter(|port| SIDECAR_PORTS.contains(port))
-                    .or_else(|| SIDECAR_PORTS.into_iter().find(|port| !taken.contains(port)))
-                    .ok_or(SidecarPortsExhausted)?,
+                    .filter(|port| ports.contains(port))
+                    .or_else(|| ports.clone().find(|port| !taken.contains(port)))
+                    .ok_or_else(|| SidecarPortsExhausted(ports.clone()))?,
                 port => port,
             };
             taken.insert(port);

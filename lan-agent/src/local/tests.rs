@@ -34,6 +34,7 @@ fn local(dir: Option<&std::path::Path>) -> (LocalServices, Arc<RunningChecks>) {
         discard_output: false,
         output_len_max: OUTPUT_LEN_MAX,
         remote_scripts: false,
+        sidecar_ports: api::definition::SIDECAR_PORTS,
     };
     let running_checks = Arc::new(RunningChecks::default());
     (

@@ -82,6 +82,7 @@ async fn certificates_are_issued_without_the_primary_and_after_a_promotion() {
     let (primary, client) = (cluster.agents[PRIMARY].client(), cluster.agents[CLIENT].client());
     assert_eq!(primary.get("/v1/federation/mesh/ca").await.unwrap().status, StatusCode::NOT_FOUND);
     let old_leaf = leaf(&client, "web").await;
+    let old_index = client.get("/v1/agent/connect/ca/leaf/web").await.unwrap().index();
     let old_roots = primary.json(ROOTS).await.unwrap();
     assert_eq!(verify(&old_leaf, &old_roots), "web in dc2");
 
@@ -96,7 +97,7 @@ async fn certificates_are_issued_without_the_primary_and_after_a_promotion() {
         })
         .await;
     }
-    let renewal = format!("/v1/agent/connect/ca/leaf/web?index={}", old_leaf["ModifyIndex"]);
+    let renewal = format!("/v1/agent/connect/ca/leaf/web?index={old_index}");
     let new_leaf = client.with_timeout(CONVERGENCE_MAX).json(&renewal).await.unwrap();
     assert_ne!(new_leaf["SerialNumber"], old_leaf["SerialNumber"]);
 
@@ -166,6 +167,8 @@ async fn a_restored_snapshot_brings_back_the_authority_of_a_lost_cluster() {
         ["web in dc1", "db in dc1"]
     );
 
+    let configuration = new.get("/v1/connect/ca/configuration").await.unwrap().body;
+    new.put("/v1/connect/ca/configuration", configuration).await.unwrap().ok().unwrap();
     let rotated = new.put("/v1/federation/mesh/rotate-ca", "").await.unwrap();
     new.put("/v1/snapshot", snapshot).await.unwrap().ok().unwrap();
     let roots = new.json("/v1/connect/ca/roots").await.unwrap();
@@ -186,6 +189,12 @@ async fn lookups_of_proxies_fail_over_and_drains_know_their_connections() {
     wait_for_nodes(&client, "/v1/health/connect/db", &["dc1-s1"]).await;
     wait_for_nodes(&client, "/v1/health/connect/db?no-failover", &[]).await;
     wait_for_nodes(&client, "/v1/federation/mesh/gateways?dc=dc1&cached", &["dc1-s1"]).await;
+    let forecast = client.json("/v1/federation/failover?lose=dc1").await.unwrap();
+    assert_eq!(
+        forecast["Nowhere"],
+        json!(["db"]),
+        "proxies and gateways are not looked up by name"
+    );
     let dns = DnsClient((cluster.agents[CLIENT].host, DNS).into());
     for (name, addresses) in
         [("db.connect.consul", 1), ("db.virtual.consul", 1), ("no.virtual.consul", 0)]

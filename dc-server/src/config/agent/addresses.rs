@@ -86,8 +86,6 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
         .flag("serf-wan-port=port", "Port of the WAN pool."),
     ignored("ports.grpc", Port, NO_GRPC).flag("grpc-port=port", IGNORED_FLAG),
     ignored("ports.grpc_tls", Port, NO_GRPC).flag("grpc-tls-port=port", IGNORED_FLAG),
-    ignored("ports.sidecar_min_port", Port, NOT_IMPLEMENTED),
-    ignored("ports.sidecar_max_port", Port, NOT_IMPLEMENTED),
     ignored("ports.expose_min_port", Port, NO_ENVOY),
     ignored("ports.expose_max_port", Port, NO_ENVOY),
     ignored("ports.proxy_min_port", Port, NO_ENVOY),

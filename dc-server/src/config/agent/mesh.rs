@@ -1,7 +1,10 @@
 //! Settings of the service mesh.
 
+use std::ops::RangeInclusive;
+
 use api::{
     acl::{AclSettings, DefaultPolicy},
+    definition::SIDECAR_PORTS,
     mesh_ca::{CaConfiguration, check_provider},
 };
 use serde::{Serialize, Serializer};
@@ -13,7 +16,7 @@ use crate::{
         build::ConfigBuilder,
         keys::{
             CONSUL_INTERNAL, ConfigKey, NO_ENVOY, NOT_IMPLEMENTED,
-            ValueKind::{Block, Bool, Raw, Text, Time},
+            ValueKind::{Block, Bool, Port, Raw, Text, Time},
             ignored, used,
         },
     },
@@ -30,6 +33,8 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     ignored("connect.virtual_ip_cidr_v4", Text, NOT_IMPLEMENTED),
     ignored("connect.virtual_ip_cidr_v6", Text, NOT_IMPLEMENTED),
     ignored("connect.test_ca_leaf_root_change_spread", Time, CONSUL_INTERNAL),
+    used("ports.sidecar_min_port", Port).default_integer(*SIDECAR_PORTS.start() as i64),
+    used("ports.sidecar_max_port", Port).default_integer(*SIDECAR_PORTS.end() as i64),
     used("default_intention_policy", Text).flag(
         "default-intention-policy=policy",
         "Allow or deny connections that match no intention. The default is the default policy of ACLs.",
@@ -41,6 +46,8 @@ pub struct MeshOptions {
     pub server: MeshConfig,
     /// For connections that match no intention.
     pub default_intention: DefaultPolicy,
+    /// For sidecars without a port of their own.
+    pub sidecar_ports: RangeInclusive<u16>,
 }
 
 /// Omits the key of an external root.
@@ -50,6 +57,7 @@ impl Serialize for MeshOptions {
         let shown = json!({
             "activation": self.server.activation,
             "default_intention_policy": self.default_intention,
+            "sidecar_ports": [self.sidecar_ports.start(), self.sidecar_ports.end()],
             "leaf_cert_ttl": duration::format(lifetimes.leaf),
             "intermediate_cert_ttl": duration::format(lifetimes.intermediate),
             "root_cert_ttl": duration::format(lifetimes.root),
@@ -81,7 +89,10 @@ impl ConfigBuilder<'_> {
                 (MeshActivation::Never, CaConfiguration::default())
             }
         };
-        MeshOptions { server: MeshConfig { activation, initial }, default_intention }
+        // As in Consul, 0 disables the choice of ports.
+        let first = self.port("ports.sidecar_min_port").unwrap_or(u16::MAX);
+        let sidecar_ports = first..=self.port("ports.sidecar_max_port").unwrap_or(0);
+        MeshOptions { server: MeshConfig { activation, initial }, default_intention, sidecar_ports }
     }
 
     fn ca_configuration(&self) -> Result<CaConfiguration, String> {

@@ -4,6 +4,7 @@ use super::*;
 
 const SETUP: &str = include_str!("../../../../docs/SETUP.md");
 const CONFIG_ENTRIES: &str = include_str!("../../../../docs/CONFIG_ENTRIES.md");
+const MESH: &str = include_str!("../../../../docs/MESH.md");
 const FAILOVER: &str = include_str!("../../../../docs/FAILOVER.md");
 
 /// The file that the commands of the page create for each datacenter.
@@ -32,10 +33,19 @@ fn configurations_in_the_documentation_are_valid_and_secure() {
 }
 
 #[test]
+fn the_first_example_of_the_mesh_has_two_sidecars() {
+    let loaded = built(&["-dev"], &[("services.hcl", example(MESH, "# services.hcl"))]).unwrap();
+    let sidecars = loaded.agent.definitions.services.iter().filter(|it| it.sidecar.is_some());
+    assert_eq!((loaded.warnings, sidecars.count()), (Vec::new(), 2));
+}
+
+#[test]
 fn configuration_entries_in_the_documentation_are_valid() {
-    for entry in
-        [example(CONFIG_ENTRIES, "# web.hcl"), example(FAILOVER, "Kind = \"service-resolver\"")]
-    {
+    for entry in [
+        example(CONFIG_ENTRIES, "# web.hcl"),
+        example(MESH, "# db-intentions.hcl"),
+        example(FAILOVER, "Kind = \"service-resolver\""),
+    ] {
         let body = format!("config_entries {{ bootstrap = [{{\n{entry}}}] }}");
         let loaded = built(&["-dev"], &[("a.hcl", &body)]).unwrap();
         assert_eq!(

@@ -4,11 +4,11 @@ use super::*;
 
 #[test]
 fn unsupported_keys_warn_once_each_even_if_null() {
-    let body = r#"{"connect": {"enabled": true}, "session_ttl_min": null, "acl_datacenter": "dc9", "acl": {"enabled": false}, "ui": true, "telemetry": {"enable_host_metrics": true}}"#;
+    let body = r#"{"xds": {"update_max_per_second": 1}, "session_ttl_min": null, "acl_datacenter": "dc9", "acl": {"enabled": false}, "ui": true, "telemetry": {"enable_host_metrics": true}}"#;
     let loaded = built(&["-dev"], &[("a.json", body)]).unwrap();
     assert_eq!(loaded.agent.primary_datacenter.unwrap().as_str(), "dc9");
     expect![[r#"
-        a.json: connect.enabled is ignored: Causeway has no service mesh
+        a.json: xds.update_max_per_second is ignored: it only applies to Envoy, which Causeway does not configure
         a.json: session_ttl_min is ignored: the minimum TTL of sessions is 10s
         a.json: acl_datacenter is deprecated: use primary_datacenter
         a.json: ui is deprecated: use ui_config.enabled

@@ -51,6 +51,9 @@ pub struct CallerReport {
     pub now: Vec<AnsweringInstances>,
     /// Instances that would answer.
     pub then: Vec<AnsweringInstances>,
+    /// Whether these instances are the proxies of the service.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub proxies: bool,
 }
 
 /// The effect on lookups, from best to worst.
@@ -128,6 +131,7 @@ fn service_report(
             outcome: outcome(datacenter, forecast, lost),
             now: forecast.now.clone(),
             then: forecast.then.clone(),
+            proxies: forecast.proxies,
         })
         .collect();
     let load = load(forecasts);

@@ -101,7 +101,7 @@ fn a_promoted_primary_replaces_the_root_only_when_it_needs_the_key() {
     let before = secondary_of(&mut lost);
     assert_eq!(before.root_key, None);
     let mut promoted = maintain(&before, at(&dc(1), start())).unwrap();
-    assert_eq!(promoted, before);
+    assert_eq!(promoted.bundle.active, before.bundle.active);
     let new = synchronize(None, &mut promoted, (&dc(2), &dc(1)), start());
     assert_ne!(promoted.bundle.active, before.bundle.active);
     assert_mutual_trust(&[&lost, &promoted, &new]);
@@ -114,7 +114,7 @@ fn an_external_root_is_only_replaced_by_an_operator() {
     let late = at(&home, start() + HOUR * 5000);
     assert!(matches!(maintain(&promoted, late), Err(CaError::NoRootKey)));
     let with_key = maintain(&configure(&promoted, &config, late).unwrap(), late).unwrap();
-    assert_eq!(with_key.bundle, promoted.bundle);
+    assert_eq!(with_key.bundle.active, promoted.bundle.active);
     assert!(with_key.intermediate.validity.expires > promoted.intermediate.validity.expires);
 }
 

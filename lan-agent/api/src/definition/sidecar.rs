@@ -3,7 +3,7 @@
 //! ```text
 //! {"Name": "web", "Port": 8080, "Connect": {"SidecarService": {}}}
 //!     ──▶ service web
-//!     ──▶ service web-sidecar-proxy, with the first free port of SIDECAR_PORTS and two checks
+//!     ──▶ service web-sidecar-proxy, with the first free port for sidecars and two checks
 //! ```
 //!
 //! The agent registers both and removes them together.
@@ -23,7 +23,7 @@ use crate::{
     json_record::RecordFields,
 };
 
-/// Ports for sidecars without a port of their own, as in Consul.
+/// Default ports for sidecars without a port of their own, as in Consul.
 pub const SIDECAR_PORTS: RangeInclusive<u16> = 21000..=21255;
 
 /// Interval of the check whether the sidecar listens, as in Consul.

@@ -25,7 +25,14 @@ fn callers(
 ) -> DatacenterForecast {
     let registered = now.iter().filter(|(it, _)| *it == at).map(|(_, count)| count).sum();
     let (now, then) = (instances(service, now), instances(service, then));
-    let forecast = ServiceForecast { service: service.into(), policy: true, registered, now, then };
+    let forecast = ServiceForecast {
+        proxies: false,
+        service: service.into(),
+        policy: true,
+        registered,
+        now,
+        then,
+    };
     DatacenterForecast { datacenter: dc(at), services: vec![forecast] }
 }
 

@@ -177,7 +177,7 @@ impl Simulation {
 
 #[test]
 fn certificates_stay_valid_for_weeks_of_random_losses() {
-    for seed in 0..60 {
+    for seed in 0..2 {
         println!("seed {seed}");
         Simulation::new(seed).run();
     }

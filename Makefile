@@ -182,6 +182,7 @@ clients:
 	tests/clients/acl.sh
 	tests/clients/locks.sh
 	tests/clients/exec.sh
+	tests/clients/mesh.sh
 	tests/clients/consul_snapshot.sh
 	tests/clients/patroni.sh
 

@@ -46,6 +46,15 @@ async fn register_markup(client: &Client) {
     put(client, "/v1/agent/service/register", named.to_string()).await;
     put(client, "/v1/kv/app/%3Cimg%20src=x%20onerror=window.hacked=1%3E", MARKUP).await;
     put(client, "/v1/kv/app/config", MARKUP).await;
+    let upstreams = json!([{ "DestinationName": "db", "LocalBindPort": 9191 }]);
+    let proxy = json!({
+        "Kind": "connect-proxy", "Name": "web-proxy", "Port": 21000,
+        "Proxy": { "DestinationServiceName": "web", "Upstreams": upstreams },
+    });
+    put(client, "/v1/agent/service/register", proxy.to_string()).await;
+    let intention = json!({ "Action": "deny", "Description": MARKUP });
+    put(client, "/v1/connect/intentions/exact?source=web&destination=db", intention.to_string())
+        .await;
     put(client, "/v1/session/create", json!({ "Name": MARKUP }).to_string()).await;
 }
 
@@ -54,7 +63,8 @@ async fn pages_are_readable_and_show_a_lost_datacenter_at_once() {
     let Some(mut browser) = Browser::start().await else { return };
     let mut cluster = Cluster::plan(&specs(["dc1", "dc2"]));
     for agent in &mut cluster.agents {
-        agent.configure(json!({ "ui_config": { "enabled": true } }));
+        agent
+            .configure(json!({ "ui_config": { "enabled": true }, "connect": { "enabled": true } }));
     }
     cluster.launch().await;
     let agent = &cluster.agents[0];
@@ -69,6 +79,11 @@ async fn pages_are_readable_and_show_a_lost_datacenter_at_once() {
         "dc1/services",
         "*/services",
         "dc1/services/web",
+        "dc1/services/web/intentions",
+        "dc1/intentions",
+        "dc1/intentions/edit?source=web&destination=db",
+        "dc1/connections",
+        "dc1/certificates",
         "dc1/nodes",
         &node,
         "dc1/kv",
@@ -101,7 +116,7 @@ async fn pages_are_readable_and_show_a_lost_datacenter_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn operators_sign_in_and_change_keys_without_scripts() {
+async fn operators_sign_in_and_change_records_without_scripts() {
     let Some(mut browser) = Browser::start().await else { return };
     let mut cluster = Cluster::plan(&specs(["dc1"]));
     let tokens = json!({ "initial_management": MANAGEMENT, "agent": MANAGEMENT });
@@ -148,4 +163,21 @@ async fn operators_sign_in_and_change_keys_without_scripts() {
     browser.wait_for("document.querySelectorAll('tbody tr').length >= 2").await;
     browser.follow("tbody a").await;
     browser.wait_for("document.body.innerText.includes('Effective permissions')").await;
+
+    browser.open(&url(agent, "dc1/services/db/intentions")).await;
+    browser.follow("a[href$='create?destination=db']").await;
+    browser.evaluate("document.querySelector('[name=source]').value = 'web'").await;
+    for (action, expected) in [("allow", "allowed"), ("deny", "denied")] {
+        browser
+            .evaluate(&format!("document.querySelector('[value={action}]').checked = true"))
+            .await;
+        browser.follow("button[value=save]").await;
+        browser
+            .wait_for(&format!("document.querySelector('tbody .state')?.innerText == '{expected}'"))
+            .await;
+        browser.follow("tbody a[href*='edit']").await;
+    }
+    browser.evaluate("document.getElementById('delete').open = true").await;
+    browser.follow("button[value=delete]").await;
+    browser.wait_for("document.body.innerText.includes('No intentions found')").await;
 }

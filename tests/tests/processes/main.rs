@@ -39,6 +39,7 @@ mod lock_command;
 mod locks;
 mod membership;
 mod mesh;
+mod mesh_commands;
 mod mesh_gateways;
 mod mesh_proxies;
 mod migrated_commands;

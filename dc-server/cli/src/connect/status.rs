@@ -38,7 +38,11 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut names: Vec<String> =
         client.get("/v1/catalog/datacenters", &[]).read_json("Error listing datacenters")?;
     names.sort();
-    let datacenters: Vec<Value> = names.iter().map(|name| read(&mut client, name)).collect();
+    // A second answer of the own datacenter could already have another root.
+    let status = |name: &String| {
+        if own["Datacenter"] == **name { own.clone() } else { read(&mut client, name) }
+    };
+    let datacenters: Vec<Value> = names.iter().map(status).collect();
     let now = Timestamp(now_ms());
     if datacenters.iter().any(|dc| problem(dc, now).is_some()) {
         call.exit_code = NEEDS_ATTENTION;

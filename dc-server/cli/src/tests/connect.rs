@@ -68,7 +68,6 @@ fn status_names_the_problem_of_each_datacenter() {
     let answers = [
         (200, &*valid),
         (200, r#"["dc2","dc1","dc3","dc4","dc5","dc6"]"#),
-        (200, &valid),
         (200, &status("dc2", "aa:aa:aa:aa:aa", [2901, 2902])),
         (200, &status("dc3", "bb:bb:bb:bb:bb", [2001, 2902])),
         (200, &status("dc4", "bb:bb:bb:bb:bb", [2001, 2002])),
@@ -82,7 +81,6 @@ fn status_names_the_problem_of_each_datacenter() {
         expect![[r#"
         > GET /v1/federation/mesh/ca
         > GET /v1/catalog/datacenters
-        > GET /v1/federation/mesh/ca?dc=dc1
         > GET /v1/federation/mesh/ca?dc=dc2
         > GET /v1/federation/mesh/ca?dc=dc3
         > GET /v1/federation/mesh/ca?dc=dc4
@@ -104,7 +102,7 @@ fn status_names_the_problem_of_each_datacenter() {
         dc6         -            -                     -                     unknown: Unexpected response code: 500 (No path to datacenter)
         = 2"#]],
     );
-    let (addr, _agent) = agent(&[(200, &valid), (200, r#"["dc1"]"#), (200, &valid)]);
+    let (addr, _agent) = agent(&[(200, &valid), (200, r#"["dc1"]"#)]);
     let output = run_cli(&["connect", "ca", "status", &format!("-http-addr={addr}")], &[], "");
     assert_eq!(output.code, 0);
 }

@@ -33,6 +33,7 @@ mod flapping;
 mod forwarded_answers;
 mod gateways;
 mod gossip_keys;
+mod import;
 mod leaders;
 mod listeners;
 mod lock_command;

@@ -77,7 +77,20 @@ impl Transfer {
         preflight::without_equivalent(&mut self.consul, &mut self.causeway).await
     }
 
+    /// The indexes from the last copy may be outdated: the end of a restored session changes those of its keys.
     async fn copy_keys(&mut self) -> anyhow::Result<KindReport> {
+        let has_cached_indexes = self.keys.is_some();
+        let first = self.copy_keys_once().await?;
+        if first.failed.is_empty() || !has_cached_indexes {
+            return Ok(first);
+        }
+        let mut second = self.copy_keys_once().await?;
+        second.written.extend(first.written);
+        second.deleted.extend(first.deleted);
+        Ok(second)
+    }
+
+    async fn copy_keys_once(&mut self) -> anyhow::Result<KindReport> {
         // Only returned if everything succeeds.
         let (mut consul, known) = self.keys.take().unwrap_or_default();
         let mut causeway = match known.is_empty() {

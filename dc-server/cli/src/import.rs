@@ -47,8 +47,8 @@ pub(super) const COMMAND: CliCommand = CliCommand {
     usage: "-from=address [options]",
     arguments: ArgumentCount::None,
     help: "Copies keys, external services, prepared queries, configuration entries, intentions,\n\
-           tokens, policies, roles, auth methods and binding rules from Consul. IDs and secrets stay\n\
-           the same. With ACLs, this requires a management token of both clusters.\n\n    \
+           tokens, policies, roles, auth methods and binding rules from Consul. IDs and secrets\n\
+           stay the same. With ACLs, this requires a management token of both clusters.\n\n    \
            $ % import -from=https://10.0.0.1:8501 -from-token-file=consul.token\n\n\
            Run it again to copy what has changed in Consul since then, also deletions. Records\n\
            that were created or changed in Causeway stay as they are, and are listed.\n\n\

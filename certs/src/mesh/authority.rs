@@ -95,6 +95,12 @@ impl MeshAuthority {
     pub fn check_root(&self) -> Result<(), CertError> {
         let der = first_certificate(self.certificate_pem())?;
         let certificate = parse(&der)?;
+        if subject(&certificate)?.iter().count() < certificate.subject().iter_attributes().count() {
+            // rcgen keeps one value for each type, so it could not name the root as the issuer.
+            let reason = "its subject repeats an attribute, such as DC or OU: \
+                          issue a CA certificate with another subject for the mesh";
+            return Err(CertError::UnsuitableRoot(reason));
+        }
         let constraints = certificate.basic_constraints().ok().flatten();
         let usage = certificate.key_usage().ok().flatten();
         let reason = match constraints.map(|it| (it.value.ca, it.value.path_len_constraint)) {

@@ -156,6 +156,9 @@ impl Requirement {
     fn add_rule(&self, rules: &mut Value, rule: &str) {
         let resource = self.resource.as_str();
         match self.name.strip_suffix('*') {
+            _ if self.resource == Resource::Intention => {
+                rules["service"][&self.name] = json!({ "policy": "read", "intentions": rule })
+            }
             Some(prefix) => rules[format!("{resource}_prefix")][prefix]["policy"] = json!(rule),
             None if self.resource.has_names() => {
                 rules[resource][&self.name]["policy"] = json!(rule)
@@ -258,6 +261,7 @@ impl Requests {
         let dir = &cluster.agents[CLIENT].dir;
         fs::write(dir.join("method.json"), &auth_method).unwrap();
         fs::write(dir.join("entry.json"), entry.to_string()).unwrap();
+        fs::write(dir.join("ca.json"), r#"{"Provider":"consul"}"#).unwrap();
         let tokens = create_tokens(&cluster.agents[SERVER].client(), rows).await;
         Self { cluster, agent: CLIENT, tokens, id: String::new(), auth_method }
     }
@@ -471,8 +475,11 @@ fn table_contains_every_command_that_calls_an_agent() {
     let is_listed = |command: &&str| {
         rows.iter().any(|row| format!("{} ", row.request).starts_with(&format!("{command} ")))
     };
-    // `import` requires a management token, and a cluster of Consul.
-    let commands = commands.filter(|command| *command != "import");
+    // `import` requires a management token, and a cluster of Consul. Proxies do not end: they wait
+    // until their requests, which are in the table, are permitted.
+    let skipped =
+        ["import", "connect proxy", "connect gateway", "connect ingress", "connect terminating"];
+    let commands = commands.filter(|command| !skipped.contains(command));
     // These wait for their permissions instead of failing: see `mesh_gateways`.
     let proxies = ["connect proxy", "connect gateway", "connect ingress", "connect terminating"];
     let commands = commands.filter(|command| !proxies.contains(command));

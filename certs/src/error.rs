@@ -8,7 +8,7 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use topology::NameError;
 
-use crate::{identity::IdentityError, mesh::identity::ServiceIdentityError};
+use crate::identity::IdentityError;
 
 /// Why a certificate or key can't be created, read or used.
 #[derive(Debug, thiserror::Error)]
@@ -38,8 +38,8 @@ pub enum CertError {
     KeyMismatch,
     #[error("the certificate contains no valid identity")]
     Identity(#[from] IdentityError),
-    #[error(transparent)]
-    ServiceIdentity(#[from] ServiceIdentityError),
+    #[error("the certificate contains no identity of a service")]
+    NoServiceIdentity,
     #[error("the certificate cannot be the root of the service mesh: {0}")]
     UnsuitableRoot(&'static str),
     /// A reloaded certificate has another identity than the current one.

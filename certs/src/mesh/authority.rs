@@ -209,7 +209,7 @@ pub fn verify_leaf(
     let verifier = builder.build().map_err(|_| CertError::NoAuthority)?;
     let chain = pem::certificates(chain_pem, "the chain")?;
     verifier.verify_client_cert(&chain[0], &chain[1..], unix_time(now)).map_err(unusable)?;
-    Ok(ServiceIdentity::from_certificate(&chain[0])?)
+    ServiceIdentity::from_certificate(&chain[0]).map_err(|_| CertError::NoServiceIdentity)
 }
 
 fn authority_params(

@@ -80,6 +80,12 @@ pub(super) struct NodeStart {
 }
 
 impl NodeStart {
+    fn failover(&self, raft: &Raft, mirrors: &Mirrors, wan: Option<Federation>) -> Arc<Failover> {
+        let queries = Arc::new(QueryEngine::new(self.me.dc.clone()));
+        let local = LocalState { view: raft.view().clone(), queries };
+        Failover::new(local, self.failover.clone(), false, mirrors.clone(), wan, self.seed)
+    }
+
     /// Assembles and starts a server.
     pub(super) async fn server(self) -> ServerAgent {
         let (link, listener) = self.link();
@@ -92,15 +98,7 @@ impl NodeStart {
         let sessions = spawned(session_expiry::start(raft.clone()));
         let (federation, runner) = self.federation(&link, &raft).unzip();
         let mirrors = Mirrors::new(mirror::MirrorSettings::default());
-        let queries = Arc::new(QueryEngine::new(self.me.dc.clone()));
-        let failover = Failover::new(
-            LocalState { view: raft.view().clone(), queries },
-            self.failover.clone(),
-            false,
-            mirrors.clone(),
-            federation.clone(),
-            self.seed,
-        );
+        let failover = self.failover(&raft, &mirrors, federation.clone());
         let autopilot = autopilot();
         let context = dispatch::Context {
             mesh: Default::default(),

@@ -480,9 +480,6 @@ fn table_contains_every_command_that_calls_an_agent() {
     let skipped =
         ["import", "connect proxy", "connect gateway", "connect ingress", "connect terminating"];
     let commands = commands.filter(|command| !skipped.contains(command));
-    // These wait for their permissions instead of failing: see `mesh_gateways`.
-    let proxies = ["connect proxy", "connect gateway", "connect ingress", "connect terminating"];
-    let commands = commands.filter(|command| !proxies.contains(command));
     let missing: Vec<&str> = commands.filter(|command| !is_listed(command)).collect();
     assert!(missing.is_empty(), "not in the table: {missing:?}");
 }

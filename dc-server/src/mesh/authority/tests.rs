@@ -1,3 +1,5 @@
+//! Rotations, promotions and rebuilds keep proxies trusting each other.
+
 use super::*;
 
 mod simulation;

@@ -1,3 +1,5 @@
+//! Precedence, validation and changes of intentions.
+
 use serde_json::json;
 
 use super::{

@@ -115,7 +115,7 @@ bench-reads:
 	$(CARGO) build --locked --release -p lan-agent --example smallest_server
 	$(BENCH)/get_peers.sh
 	BENCH=$(BENCH) CANDIDATE=$(CURDIR)/target/release/causeway SMALLEST=$(CURDIR)/target/release/examples/smallest_server \
-		tests/bench/reads.py --system candidate --only reads $(BENCH_FLAGS)
+		tests/bench/reads.py --system candidate --only reads --only dns_reads $(BENCH_FLAGS)
 
 bench-snapshots:
 	$(CARGO) build --locked --release --bin causeway

@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Measures how the cost of common requests grows with the size of a datacenter, and prints a table in Markdown.
+"""Measures how the cost of common requests grows with the size of a datacenter, and prints tables in Markdown.
 
-    tests/bench/growth.py target/release/causeway
+    tests/bench/growth.py target/release/causeway [requests] [watchers] [agents]
 
-One server in development mode gets as many nodes, services, keys, sessions and tokens as the header of a column says.
-The values are its CPU time in microseconds. SIZES changes the columns (1000,10000,100000), SECONDS how long each
+One server in development mode gets as many nodes, services, keys, sessions and tokens (`requests`), blocking queries
+(`watchers`) or client agents (`agents`) as the header of a column says. The values are its CPU time in microseconds.
+SIZES changes the columns (1000,10000,100000), AGENTS those of the client agents (0,50,100), SECONDS how long each
 request is repeated (1).
 """
 
@@ -14,6 +15,7 @@ import json
 import os
 import re
 import resource
+import select
 import socket
 import struct
 import subprocess
@@ -25,6 +27,7 @@ import uuid
 from pathlib import Path
 
 SIZES = [int(size) for size in os.environ.get("SIZES", "1000,10000,100000").split(",")]
+AGENTS = [int(count) for count in os.environ.get("AGENTS", "0,50,100").split(",")]
 SECONDS = float(os.environ.get("SECONDS", "1"))
 
 # The records of access control have at most 32 MiB.
@@ -35,6 +38,12 @@ AGENT_SERVICES_MAX = 10_000
 
 # Blocking queries wait for every 20th service: one for each would need more connections than an agent accepts.
 WATCHED = 20
+
+# Requests that an agent accepts on one HTTP/2 connection.
+STREAMS_MAX = 400
+
+# Long enough for the periodic messages of each agent.
+IDLE_SECONDS = 60
 
 # Operations in a transaction, and requests that are sent at the same time while the server is filled.
 BATCH = 128
@@ -57,8 +66,9 @@ class Agent:
         self.http, self.dns = free_port(), free_port()
         ports = {name: free_port() for name in ("server", "serf_lan", "serf_wan")}
         ports |= {"http": self.http, "dns": self.dns}
+        self.gossip = ports["serf_lan"]
         file = Path(directory) / f"{self.http}.json"
-        limits = {"http_max_conns_per_client": max(SIZES) // WATCHED + 100}
+        limits = {"http_max_conns_per_client": 2 * max(SIZES) // WATCHED + 100}
         file.write_text(json.dumps({"node_name": "n1", "ports": ports, "limits": limits, **config}))
         command = [binary, "agent", "-dev", "-bind=127.0.0.1", "-log-level=warn", f"-config-file={file}"]
         self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
@@ -109,6 +119,12 @@ class Agent:
         for sender in senders:
             sender.join()
         return responses
+
+    def index(self, path):
+        self.client.request("GET", path, headers={"X-Consul-Token": MANAGEMENT})
+        response = self.client.getresponse()
+        response.read()
+        return response.headers["X-Consul-Index"]
 
     def cpu(self):
         """Returns the CPU time in microseconds."""
@@ -202,10 +218,7 @@ class Datacenter:
     def wake_watcher(self, number):
         """Changes a key while a blocking query waits for all of them. The answer has one line."""
         path = "/v1/kv/k?keys&separator=/"
-        self.agent.client.request("GET", path, headers={"X-Consul-Token": MANAGEMENT})
-        response = self.agent.client.getresponse()
-        response.read()
-        watcher, index = self.agent.connect(), response.headers["X-Consul-Index"]
+        index, watcher = self.agent.index(path), self.agent.connect()
         watcher.request("GET", f"{path}&index={index}", headers={"X-Consul-Token": MANAGEMENT})
         self.agent.request("PUT", "/v1/kv/k/0/0", str(number))
         watcher.getresponse().read()
@@ -213,11 +226,23 @@ class Datacenter:
 
     def watch(self):
         """Lets blocking queries wait for every 20th service."""
-        for number in range(len(self.watchers), self.size // WATCHED):
+        while self.watchers:
+            self.watchers.pop().close()
+        self.agent.client = self.agent.connect()
+        # With an index that the server does not know, they would only wait for a second.
+        index = self.agent.index("/v1/catalog/services")
+        for number in range(self.size // WATCHED):
             watcher = self.agent.connect()
-            path = f"/v1/health/service/svc{number * WATCHED + 2}?index=100000000&wait=10m"
+            path = f"/v1/health/service/svc{number * WATCHED + 2}?index={index}&wait=10m"
             watcher.request("GET", path, headers={"X-Consul-Token": MANAGEMENT})
             self.watchers.append(watcher)
+
+    def is_watched(self):
+        """Returns whether all blocking queries still wait."""
+        answers = select.poll()
+        for watcher in self.watchers:
+            answers.register(watcher.sock, select.POLLIN)
+        return not answers.poll(0)
 
     def create_session(self, _):
         session = json.loads(self.agent.request("PUT", "/v1/session/create", {}))["ID"]
@@ -277,6 +302,69 @@ class Datacenter:
         }
 
 
+class Streams:
+    """Equal GET requests on one HTTP/2 connection. With HTTP/1.1, each would need a file descriptor."""
+
+    DATA, HEADERS, SETTINGS, WINDOW_UPDATE = 0, 1, 4, 8
+    END_STREAM, END_HEADERS = 1, 4
+    # Entries of HPACK's static table.
+    GET_HTTP, PATH, AUTHORITY, STATUS_200 = b"\x82\x86", b"\x04", b"\x01", 0x88
+
+    def __init__(self, agent, path, count):
+        text = lambda value: bytes([len(value)]) + value.encode()  # noqa: E731
+        head = self.GET_HTTP + self.PATH + text(path) + self.AUTHORITY + text("localhost")
+        frames = [self.frame(self.SETTINGS, 0, 0, b""), self.frame(self.WINDOW_UPDATE, 0, 0, struct.pack(">I", 2**30))]
+        frames += [self.frame(self.HEADERS, self.END_STREAM | self.END_HEADERS, 2 * it + 1, head) for it in range(count)]
+        self.count, self.socket = count, socket.create_connection(("127.0.0.1", agent.http), 120)
+        self.socket.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"".join(frames))
+
+    @staticmethod
+    def frame(kind, flags, stream, payload):
+        return len(payload).to_bytes(3, "big") + struct.pack(">BBI", kind, flags, stream) + payload
+
+    def receive(self, expected):
+        """Waits for all responses, which must contain these bytes."""
+        with self.socket, self.socket.makefile("rb") as frames:
+            while self.count:
+                head = frames.read(9)
+                payload = frames.read(int.from_bytes(head[:3], "big"))
+                assert head[3] != self.HEADERS or payload[0] == self.STATUS_200, "a blocking query failed"
+                if head[3] == self.DATA and payload:
+                    assert expected in payload, "a blocking query ended before the change"
+                    self.count -= 1
+
+
+def watch_key(binary, directory, size):
+    """Returns the costs of this many blocking queries for one key."""
+    agent = Agent(binary, directory, {})
+    try:
+        agent.request("PUT", "/v1/kv/watched", "old")
+        path, memory = f"/v1/kv/watched?raw&index={agent.index('/v1/kv/watched')}&wait=10m", agent.memory()
+        connections = [Streams(agent, path, min(STREAMS_MAX, size - at)) for at in range(0, size, STREAMS_MAX)]
+        agent.settle()
+        costs = {
+            "memory, KiB for each": (agent.memory() - memory) * 1024 / size,
+            "read a key": agent.measure(lambda _: agent.request("GET", "/v1/kv/watched")),
+            "write another key": agent.measure(lambda it: agent.request("PUT", "/v1/kv/other", str(it))),
+        }
+        before = agent.cpu()
+        agent.request("PUT", "/v1/kv/watched", "new")
+        for connection in connections:
+            connection.receive(b"new")
+        return costs | {"write the key and answer them, for each": (agent.cpu() - before) / size}
+    finally:
+        agent.stop()
+
+
+def start_client_agent(binary, directory, server, number):
+    ports = {"http": -1, "dns": -1, "serf_lan": free_port()}
+    config = {"node_name": f"c{number}", "data_dir": f"{directory}/c{number}", "ports": ports}
+    file = Path(directory) / f"c{number}.json"
+    file.write_text(json.dumps(config | {"retry_join": [f"127.0.0.1:{server.gossip}"], "retry_interval": "1s"}))
+    command = [binary, "agent", "-bind=127.0.0.1", "-log-level=error", f"-config-file={file}"]
+    return subprocess.Popen(command, stdout=subprocess.DEVNULL)
+
+
 def change_agent_check(binary, directory, size):
     """Returns the CPU time of a changed check at an agent with this many services."""
     # Sidecars have such alias checks.
@@ -298,34 +386,73 @@ def change_agent_check(binary, directory, size):
         agent.stop()
 
 
-def main(binary):
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
-    rows = {}
-    with tempfile.TemporaryDirectory(prefix="growth-") as directory:
-        acl = {"enabled": True, "default_policy": "allow", "tokens": {"initial_management": MANAGEMENT}}
-        agent = Agent(binary, directory, {"acl": acl})
-        try:
-            datacenter = Datacenter(agent)
-            for size in SIZES:
-                datacenter.grow(size)
-                datacenter.watch()
-                rows.setdefault("memory of the server, MiB", []).append(agent.memory())
-                for name, call in datacenter.requests().items():
-                    rows.setdefault(name, []).append(agent.measure(call))
-                for name, call in datacenter.lists().items():
-                    rows.setdefault(f"{name}, for each 1,000", []).append(agent.measure(call) * 1000 / size)
-                print(f"{size} measured", file=sys.stderr, flush=True)
-        finally:
-            agent.stop()
-        for size in SIZES:
-            cost = change_agent_check(binary, directory, size) if size <= AGENT_SERVICES_MAX else None
-            rows.setdefault("change a check at an agent with as many services", []).append(cost)
-    print("| request | " + " | ".join(f"{size:,}" for size in SIZES) + " |")
-    print("| --- |" + " --: |" * len(SIZES))
+def print_table(title, columns, rows):
+    print(f"| {title} | " + " | ".join(f"{column:,}" for column in columns) + " |")
+    print("| --- |" + " --: |" * len(columns))
     for name, values in rows.items():
         print(f"| {name} | " + " | ".join("" if value is None else f"{value:,.0f}" for value in values) + " |")
+    print(flush=True)
+
+
+def requests(binary, directory):
+    rows = {}
+    acl = {"enabled": True, "default_policy": "allow", "tokens": {"initial_management": MANAGEMENT}}
+    agent = Agent(binary, directory, {"acl": acl})
+    try:
+        datacenter = Datacenter(agent)
+        for size in SIZES:
+            datacenter.grow(size)
+            datacenter.watch()
+            rows.setdefault("memory of the server, MiB", []).append(agent.memory())
+            for name, call in datacenter.requests().items():
+                rows.setdefault(name, []).append(agent.measure(call))
+            assert datacenter.is_watched(), "blocking queries have ended"
+            for name, call in datacenter.lists().items():
+                rows.setdefault(f"{name}, for each 1,000", []).append(agent.measure(call) * 1000 / size)
+            print(f"{size} measured", file=sys.stderr, flush=True)
+    finally:
+        agent.stop()
+    for size in SIZES:
+        cost = change_agent_check(binary, directory, size) if size <= AGENT_SERVICES_MAX else None
+        rows.setdefault("change a check at an agent with as many services", []).append(cost)
+    print_table("request", SIZES, rows)
+
+
+def watchers(binary, directory):
+    costs = [watch_key(binary, directory, size) for size in SIZES]
+    print_table("blocking queries for a key", SIZES, {name: [it[name] for it in costs] for name in costs[0]})
+
+
+def agents(binary, directory):
+    server, clients, cpu, memory = Agent(binary, directory, {}), [], [], []
+    try:
+        for count in AGENTS:
+            clients += [start_client_agent(binary, directory, server, it) for it in range(len(clients), count)]
+            while len(json.loads(server.request("GET", "/v1/health/state/passing"))) <= count:
+                assert all(client.poll() is None for client in clients), "a client agent has ended"
+                time.sleep(0.5)
+            # The new agents register, and gossip about each other.
+            time.sleep(IDLE_SECONDS / 4)
+            before = server.cpu()
+            time.sleep(IDLE_SECONDS)
+            cpu.append((server.cpu() - before) / IDLE_SECONDS)
+            memory.append(server.memory())
+    finally:
+        for client in clients:
+            client.kill()
+            client.wait()
+        server.stop()
+    print_table("idle client agents", AGENTS, {"CPU time in each second": cpu, "memory, MiB": memory})
+
+
+def main(binary="target/release/causeway", *chosen):
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
+    tables = {table.__name__: table for table in (requests, watchers, agents)}
+    for name in chosen or tables:
+        with tempfile.TemporaryDirectory(prefix="growth-") as directory:
+            tables[name](os.path.abspath(binary), directory)
 
 
 if __name__ == "__main__":
-    main(os.path.abspath(sys.argv[1] if len(sys.argv) > 1 else "target/release/causeway"))
+    main(*sys.argv[1:])

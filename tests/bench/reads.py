@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Compares reads of a key with the smallest server that uses the same HTTP library, and with nginx.
+"""Compares reads of a key with the smallest server that uses the same HTTP library and with nginx, and DNS with dnsmasq.
 
-    BENCH=../shared/bench SMALLEST=target/release/examples/smallest_server tests/bench/reads.py --system candidate --only reads
+    BENCH=../shared/bench SMALLEST=target/release/examples/smallest_server tests/bench/reads.py --system candidate \\
+        --only reads --only dns_reads
 
-All three return the same headers and body. Takes the options of the harness.
+The HTTP servers return the same headers and body, the DNS servers three addresses. Takes the options of the harness.
 """
 
 import os
@@ -15,13 +16,14 @@ BENCH = Path(os.environ.get("BENCH", Path(__file__).parents[3] / "shared/bench")
 sys.path.insert(0, str(BENCH))
 
 import peers  # noqa: E402
-from clients import get, put  # noqa: E402
+from clients import dns, get, put  # noqa: E402
 from cluster import until  # noqa: E402
-from load import wrk  # noqa: E402
+from load import dnsperf, wrk  # noqa: E402
 from machine import spawn  # noqa: E402
 from systems import PEERS  # noqa: E402
 
 PATH = "/v1/kv/bench"
+NAME = "web.service.consul"
 # The servers add these themselves.
 OWN_HEADERS = ("content-length", "date", "connection", "server")
 
@@ -76,8 +78,35 @@ def reads(f):
             process.wait()
 
 
-peers.SCENARIOS[reads.__name__] = reads
-peers.EXTRA.add(reads.__name__)
+def dnsmasq(root, addr):
+    """Starts dnsmasq with three addresses for the name."""
+    home = PEERS / "dnsmasq/usr"
+    argv = [home / "sbin/dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv", "--no-hosts"]
+    argv += ["--bind-interfaces", f"--listen-address={addr[0]}", f"--port={addr[1]}", "--user=root", "--pid-file"]
+    argv += [f"--host-record={NAME},10.0.0.{number}" for number in range(3)]
+    return spawn(argv, root / "dnsmasq.log", {"LD_LIBRARY_PATH": str(home / "lib/x86_64-linux-gnu")})
+
+
+def dns_reads(f):
+    """Looks up a service with 64 queries in flight at dnsmasq, a follower and the client agent."""
+    f.need_instances("dc1", "web", 10)
+    addr = (f"{f.net}.4.2", 8600)
+    agents = {"follower": f.cluster.follower("dc1").dns, "client": f.cluster.client("dc1").dns}
+    process = dnsmasq(f.root, addr)
+    try:
+        for server in (addr, *agents.values()):
+            until(lambda: dns(server, NAME, timeout=1)[1] == 3, 10, what=f"three addresses from {server[0]}")
+        f.meter.load([process.pid], "dns_reads.dnsmasq.q64", dnsperf, addr, NAME, "A")
+        for role, agent in agents.items():
+            f.load(f"dns_reads.{role}.q64", dnsperf, agent, NAME, "A")
+    finally:
+        process.terminate()
+        process.wait()
+
+
+for scenario in (reads, dns_reads):
+    peers.SCENARIOS[scenario.__name__] = scenario
+    peers.EXTRA.add(scenario.__name__)
 
 if __name__ == "__main__":
     peers.main()

@@ -3,6 +3,7 @@
 
 mod admission;
 mod cluster;
+mod growth;
 mod network;
 mod removal;
 mod segments;

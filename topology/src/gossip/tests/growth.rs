@@ -1,0 +1,63 @@
+//! What a large LAN pool costs its servers. Probes and gossip have the same rate for each member in
+//! every pool, but each member regularly exchanges the whole member list with a server.
+//!
+//! `cargo test --release -p topology --lib member_lists -- --nocapture` prints the costs.
+
+use std::time::{Duration, Instant};
+
+use super::{
+    encode_alive,
+    network::{profile, secs},
+};
+use crate::{
+    gossip::{
+        GossipConfig, GossipEngine, GossipInput, PeerCredentials,
+        record::{MemberRecord, Stamp},
+    },
+    member::{MemberProfile, NodeRole},
+};
+
+/// Member 0 is the server.
+fn member(number: u16) -> MemberProfile {
+    let kind = if number == 0 { 's' } else { 'c' };
+    profile(&format!("{kind}{number}"), "dc1", number)
+}
+
+/// Returns the engine of a member that knows all others.
+fn engine(number: u16, members: u16) -> GossipEngine {
+    let record = |number| MemberRecord { stamp: Stamp::first(1), profile: member(number) };
+    let mut engine = GossipEngine::new(GossipConfig::lan(), member(number), 1, 1);
+    let state = encode_alive((0..members).map(record));
+    engine.handle(secs(1.0), GossipInput::Sync(state), &mut Vec::new());
+    assert_eq!(engine.alive(), usize::from(members));
+    engine
+}
+
+/// Returns the bytes of an exchange in both directions, and the shortest time that the server needs.
+#[allow(clippy::disallowed_methods, reason = "the time is only printed")]
+fn exchange(members: u16) -> (usize, Duration) {
+    let (mut server, request) = (engine(0, members), engine(1, members).admission_request());
+    let client = PeerCredentials { role: NodeRole::Client, node: None };
+    let attempts = (0..5).map(|_| {
+        let (began, mut out) = (Instant::now(), Vec::new());
+        let answer = server.admit(secs(2.0), &client, &request, &[], &mut out).unwrap();
+        assert_eq!(out, [], "an unchanged list has an effect");
+        (request.len() + answer.len(), began.elapsed())
+    });
+    attempts.min().unwrap()
+}
+
+#[test]
+fn member_lists_of_5000_agents_take_less_than_50_megabytes_per_second() {
+    for members in [50, 500, 5_000] {
+        let (len, took) = exchange(members);
+        let interval = GossipConfig::lan().pull_interval(members.into());
+        let rate = f64::from(members) / interval.as_secs_f64();
+        let (bytes, cpu) = (rate * len as f64, rate * took.as_secs_f64() * 100.0);
+        println!(
+            "{members} members: {len} bytes and {took:.1?} every {interval:?} for each; all \
+             servers together: {bytes:.0} bytes/s, {cpu:.2} % of a core"
+        );
+        assert!(bytes < 50e6, "{bytes} bytes/s with {members} members");
+    }
+}

@@ -90,28 +90,38 @@ pub async fn wait_for_change(
     blocking: Option<Blocking>,
     seed: u64,
 ) -> Result<(), RpcError> {
-    if let Some(blocking) = blocking.filter(|blocking| blocking.index > 0) {
-        query::check(operation)?;
-        let _permit = queries.blocking_permit()?;
-        let known =
-            view.load().applied().max(queries.head(view, operation, authorizer).await?.index);
-        let until = Instant::now()
-            + match blocking.index > known {
-                true => blocking.wait.min(UNKNOWN_INDEX_WAIT),
-                false => with_jitter(blocking.wait, seed),
-            };
-        match query::hides_changes(operation, authorizer) {
-            true => {
-                wait_for_visible(view, queries, operation, authorizer, blocking.index, until)
-                    .await?
-            }
-            false => {
-                let since = view.load();
-                wait(view, queries, &since, operation, authorizer, blocking.index, until).await?
-            }
+    match blocking.filter(|blocking| blocking.index > 0) {
+        // Boxed: the futures of all reads would have room for this one.
+        Some(blocking) => {
+            Box::pin(block(view, queries, operation, authorizer, blocking, seed)).await
+        }
+        None => Ok(()),
+    }
+}
+
+async fn block(
+    view: &StateView,
+    queries: &QueryEngine,
+    operation: &Operation,
+    authorizer: &Arc<Authorizer>,
+    blocking: Blocking,
+    seed: u64,
+) -> Result<(), RpcError> {
+    query::check(operation)?;
+    let _permit = queries.blocking_permit()?;
+    let known = view.load().applied().max(queries.head(view, operation, authorizer).await?.index);
+    let until = Instant::now()
+        + match blocking.index > known {
+            true => blocking.wait.min(UNKNOWN_INDEX_WAIT),
+            false => with_jitter(blocking.wait, seed),
+        };
+    match query::hides_changes(operation, authorizer) {
+        true => wait_for_visible(view, queries, operation, authorizer, blocking.index, until).await,
+        false => {
+            let since = view.load();
+            wait(view, queries, &since, operation, authorizer, blocking.index, until).await
         }
     }
-    Ok(())
 }
 
 /// Waits until the visible content of an answer has changed. Changes of hidden records only cause

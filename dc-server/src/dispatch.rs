@@ -207,7 +207,7 @@ impl Dispatcher {
         }
         let (span, exported) = (request.trace_id.span(), RequestSpan::operation(&request, &origin));
         // Boxed: it has some KiB, and each function that takes a future copies it.
-        let answer = Box::pin(self.answer(request, origin)).instrument(span);
+        let answer = Box::pin(self.answer(&request, origin)).instrument(span);
         let answer = exported.run(answer, SpanResult::of_operation).await;
         if let Some(used) = used {
             self.usage.record(used, answer.as_ref().ok());
@@ -215,11 +215,11 @@ impl Dispatcher {
         answer
     }
 
-    async fn answer(&self, request: RpcRequest, origin: Origin) -> Result<Answer, RpcError> {
+    async fn answer(&self, request: &RpcRequest, origin: Origin) -> Result<Answer, RpcError> {
         let _guard = self.load.begin();
-        let answering = pin!(self.route(&request, origin));
+        let answering = pin!(self.route(request, origin));
         let answered = timeout_at(request.deadline, answering).await;
-        answered.unwrap_or_else(|_| Err(deadline_error(&request)))
+        answered.unwrap_or_else(|_| Err(deadline_error(request)))
     }
 
     async fn route(&self, request: &RpcRequest, origin: Origin) -> Result<Answer, RpcError> {
@@ -233,13 +233,14 @@ impl Dispatcher {
             let route = self.decide(request, origin, context);
             debug!(?route, ?origin, "routing request");
             self.metrics.count(&route);
+            // Boxed, unless this server answers: the futures of all requests would have room for these.
             let outcome = match route {
                 Route::Datacenter(dc) if context.mirror == MirrorUse::Fallback => {
-                    return self.forward_or_mirror(request, dc).await;
+                    return Box::pin(self.forward_or_mirror(request, dc)).await;
                 }
-                Route::Primary(dc) => self.forward_to_primary(request, dc).await,
-                Route::Datacenter(dc) => return self.forward(request, dc).await,
-                Route::Mirror(dc) => return self.answer_from_mirror(request, dc).await,
+                Route::Primary(dc) => Box::pin(self.forward_to_primary(request, dc)).await,
+                Route::Datacenter(dc) => return Box::pin(self.forward(request, dc)).await,
+                Route::Mirror(dc) => return Box::pin(self.answer_from_mirror(request, dc)).await,
                 Route::Local => return self.answer_locally(request).await,
                 Route::AsLeader | Route::Leader => {
                     // Stop waiting for the contacted leader when it is replaced or has lost its
@@ -249,12 +250,12 @@ impl Dispatcher {
                     let answer = pin!(async {
                         match route {
                             Route::AsLeader => self.answer_here(request, AnswerRole::Leader).await,
-                            _ => self.forward_to_leader(request, &leader).await,
+                            _ => Box::pin(self.forward_to_leader(request, &leader)).await,
                         }
                     });
                     retry::answer_of_leader(request, deposed, answer).await
                 }
-                Route::Detour => self.detour(request).await,
+                Route::Detour => Box::pin(self.detour(request)).await,
                 // In a network partition, other servers of this datacenter may have a leader: the
                 // sender tries those.
                 Route::WaitForLeader
@@ -380,7 +381,7 @@ impl Dispatcher {
             return Err(RetryReason::LeaderChanged);
         };
         let envelope = envelope(request, self.context.datacenters.home.clone());
-        let forwarded = Box::pin(federation.forward(envelope)).await;
+        let forwarded = federation.forward(envelope).await;
         match forwarded.map(decode_answer) {
             Ok(answer) => answer.map_err(RetryReason::from_answer),
             Err(ForwardError::Deadline { .. }) => Err(RetryReason::Failed(deadline_error(request))),
@@ -403,7 +404,7 @@ impl Dispatcher {
                 std::slice::from_ref(&self.context.datacenters.home),
             ));
         };
-        // Boxed: the futures of all requests would have room for this one.
+        // Boxed: it has some KiB, and each caller copies this future.
         let forwarded = Box::pin(federation.forward(envelope(request, dc))).await;
         let forwarded = forwarded.map_err(|error| forward_error(request, error, federation));
         decode_answer(match request.operation.is_for_primary() {

@@ -127,6 +127,16 @@ impl QueryEngine {
             return self.answer(&state, operation, authorizer);
         }
         drop(state);
+        // Boxed: the futures of all reads would have room for this one.
+        Box::pin(self.read_large(view, operation, authorizer)).await
+    }
+
+    async fn read_large(
+        &self,
+        view: &StateView,
+        operation: &Operation,
+        authorizer: &Arc<Authorizer>,
+    ) -> Result<Answer, RpcError> {
         let (engine, view, operation) = (self.clone(), view.clone(), operation.clone());
         let authorizer = authorizer.clone();
         let kind = match operation {
@@ -155,7 +165,7 @@ impl QueryEngine {
         drop(state);
         let (view, operation, client) = (view.clone(), operation.clone(), authorizer.clone());
         let check = move || Ok(head(&view.load(), &operation, &client));
-        self.encoder.run(EncodingQueue::Other, authorizer, check).await
+        Box::pin(self.encoder.run(EncodingQueue::Other, authorizer, check)).await
     }
 
     /// Returns the minimum index of the next answer for a client that has one with `client_index`,

@@ -115,6 +115,8 @@ pub struct Agent {
     pub process: ProcessHandles,
     settings: ArcSwap<Value>,
     ids: AtomicU64,
+    /// The first half of all trace IDs: a hash of the seed.
+    trace_prefix: u64,
     started: Instant,
     stop: CancellationToken,
 }
@@ -131,6 +133,8 @@ impl Agent {
         process: ProcessHandles,
         stop: CancellationToken,
     ) -> Arc<Self> {
+        let mut seed_hash = DefaultHasher::new();
+        config.seed.hash(&mut seed_hash);
         Arc::new(Self {
             cache: Cache::open(config.cache_file.clone(), config.started_ms),
             config,
@@ -148,6 +152,7 @@ impl Agent {
             process,
             settings: ArcSwap::from_pointee(settings),
             ids: AtomicU64::new(1),
+            trace_prefix: seed_hash.finish(),
             started: Instant::now(),
             stop,
         })
@@ -156,18 +161,22 @@ impl Agent {
     /// Sends a request and waits for the answer until its deadline.
     ///
     /// Blocking queries end immediately when the agent stops.
-    pub async fn call(&self, request: RpcRequest) -> Result<Answer, RpcError> {
+    ///
+    /// Not an `async fn`, whose future would contain the request: each caller copies that future.
+    pub fn call(&self, request: RpcRequest) -> impl Future<Output = Result<Answer, RpcError>> {
         let deadline = request.deadline;
         let blocking = request.blocking.is_some();
         let answer = self.rpc_client.call(request);
-        tokio::select! {
-            biased;
-            answer = tokio::time::timeout_at(deadline, answer) => match answer {
-                Ok(answer) => self.large_bodies.add(answer?),
-                Err(_) => Err(RpcError::Deadline("no server answered in time".to_owned())),
-            },
-            () = self.stop.cancelled(), if blocking => {
-                Err(RpcError::Disconnected("this agent is stopping".to_owned()))
+        async move {
+            tokio::select! {
+                biased;
+                answer = tokio::time::timeout_at(deadline, answer) => match answer {
+                    Ok(answer) => self.large_bodies.add(answer?),
+                    Err(_) => Err(RpcError::Deadline("no server answered in time".to_owned())),
+                },
+                () = self.stop.cancelled(), if blocking => {
+                    Err(RpcError::Disconnected("this agent is stopping".to_owned()))
+                }
             }
         }
     }
@@ -224,9 +233,7 @@ impl Agent {
     /// Returns an ID that clients may see. Request IDs cannot be derived from it. They must stay
     /// secret, because a request with a known ID returns the result of the first one.
     pub fn new_trace_id(&self) -> TraceId {
-        let mut hasher = DefaultHasher::new();
-        self.config.seed.hash(&mut hasher);
-        TraceId(self.new_id(hasher.finish()))
+        TraceId(self.new_id(self.trace_prefix))
     }
 
     /// Leaves Raft and the gossip pools gracefully, waits for the drain time, then stops the agent.

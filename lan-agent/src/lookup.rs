@@ -63,10 +63,13 @@ impl Agent {
         if let CacheKey { dc, lookup: CachedRead::Catalog(lookup), .. } = &mut request.key {
             lookup.selection.wan = dc.is_some() && self.config.translate_wan;
         }
+        // Boxed: they have some KiB, and each caller copies this future.
         match request.cached {
-            Some(control) => self.look_up_cached(&request, control).await,
-            None if request.consistency == Consistency::Stale => self.look_up_stale(&request).await,
-            None => self.look_up_current(&request).await,
+            Some(control) => Box::pin(self.look_up_cached(&request, control)).await,
+            None if request.consistency == Consistency::Stale => {
+                Box::pin(self.look_up_stale(&request)).await
+            }
+            None => Box::pin(self.look_up_current(&request)).await,
         }
     }
 

@@ -208,7 +208,11 @@ impl Raft {
         let run = self.current.load();
         let Ok(leader) = run.raft.as_leader() else { return false };
         // A single voter gets no responses, so its last contact with a quorum is never renewed.
-        let is_single_voter = || run.raft.voter_ids().eq([self.id]);
+        let is_single_voter = || {
+            let metrics = run.metrics.borrow();
+            let configs = metrics.membership_config.membership().get_joint_config();
+            !configs.is_empty() && configs.iter().all(|voters| voters.iter().eq([&self.id]))
+        };
         let is_recent = |acked: TokioInstant| acked.elapsed() < self.timing.leader_timeout();
         (leader.last_quorum_acked().is_none_or(is_recent) || is_single_voter())
             && run.health.failure().is_none()

@@ -1,6 +1,7 @@
 //! Answers requests on this server, as the leader or as any server: one match for all operations.
 
 use std::{
+    pin::pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -102,7 +103,7 @@ impl Dispatcher {
             | Operation::AclLogin { .. }
             | Operation::AclLogout => Box::pin(self.write_acl(request)).await?,
             Operation::CoordinateUpdate(update) => {
-                self.context.coordinates.write(update.clone()).await?
+                Box::pin(self.context.coordinates.write(update.clone())).await?
             }
             Operation::SessionRenew { id } => self.renew_session(id, &authorizer).await?,
             Operation::CaChange(change) => Box::pin(self.change_ca(request, change)).await?,
@@ -110,7 +111,7 @@ impl Dispatcher {
                 Box::pin(self.change_intention(request, change, &authorizer)).await?
             }
             Operation::ReportTraffic(report) => self.record_traffic(report)?,
-            _ => self.write_state(request, &authorizer).await?,
+            _ => Box::pin(self.write_state(request, &authorizer)).await?,
         })
     }
 
@@ -231,14 +232,13 @@ impl Dispatcher {
             }
         };
         confirm_leadership().await?;
-        // Boxed, because it is passed on several times.
-        let read = Box::pin(self.read_state(request, &authorizer));
+        // Pinned, because it is passed on several times.
+        let read = pin!(self.read_state(request, &authorizer));
         let answer =
             match self.while_permitted(request, &datacenters.home, &authorizer, read).await? {
                 PermittedAnswer::Current(answer) => answer,
                 PermittedAnswer::Outdated(current) => {
-                    self.read_state(&RpcRequest { blocking: None, ..request.clone() }, &current)
-                        .await?
+                    Box::pin(self.read_without_blocking(request, &current)).await?
                 }
             };
         if request.blocking.is_some() {
@@ -246,9 +246,17 @@ impl Dispatcher {
             confirm_leadership().await?;
         }
         self.record_lookup(request, &answer);
-        let known_leader = Some(raft.leader().is_some());
+        let known_leader = Some(role == AnswerRole::Leader || raft.leader().is_some());
         let meta = AnswerMeta { known_leader, consistency: request.consistency, ..answer.meta };
         Ok(Answer { meta, ..answer })
+    }
+
+    async fn read_without_blocking(
+        &self,
+        request: &RpcRequest,
+        authorizer: &Arc<Authorizer>,
+    ) -> Result<Answer, RpcError> {
+        self.read_state(&RpcRequest { blocking: None, ..request.clone() }, authorizer).await
     }
 
     /// Records which datacenters' instances a lookup returned, while one of them is drained.
@@ -277,14 +285,14 @@ impl Dispatcher {
                 with_contact(status::configuration(raft, &pool.members()), contact())
             }
             Operation::Feed(feed) => {
-                mirror::answer_feed(view, queries, feed, request, contact).await?
+                Box::pin(mirror::answer_feed(view, queries, feed, request, contact)).await?
             }
             Operation::FailoverExplain(explain) => {
-                self.explain(request, explain, authorizer).await?
+                Box::pin(self.explain(request, explain, authorizer)).await?
             }
             Operation::Lookup(lookup) if self.may_fail_over(request, lookup, authorizer) => {
                 let access = self.request_access(request, authorizer);
-                failover.answer(lookup, &access, blocking, contact).await?
+                Box::pin(failover.answer(lookup, &access, blocking, contact)).await?
             }
             Operation::Txn { ops } if !authorizer.is_unrestricted() => {
                 let (last_contact, state) = (contact(), view.load());

@@ -160,7 +160,7 @@ impl Dispatcher {
         let deadline = request.deadline.min(Instant::now() + GATHER_TIMEOUT);
         let request = self.part_request(request, union, dc, None, deadline);
         let late = || RpcError::Deadline("no answer in time".to_owned());
-        let answered = timeout_at(deadline, self.answer(request.clone(), Origin::Agent)).await;
+        let answered = timeout_at(deadline, self.answer(&request, Origin::Agent)).await;
         let answered = answered.unwrap_or_else(|_| Err(late()));
         let Err(error) = answered else { return answered };
         let stale = RpcRequest {
@@ -208,7 +208,7 @@ impl Dispatcher {
             loop {
                 let request =
                     self.part_request(request, union, &part.dc, blocking, until + GATHER_TIMEOUT);
-                match self.answer(request, Origin::Agent).await {
+                match self.answer(&request, Origin::Agent).await {
                     Ok(answer) if answer.meta.index != part.index => return,
                     // The wait time is over.
                     Ok(_) if Instant::now() >= until => return,

@@ -1,4 +1,7 @@
 //! The context of a request, and the parameters that all endpoints share.
+//!
+//! A future is copied by each function that awaits it. Functions that most requests pass therefore
+//! use their large arguments first, and return a future that does not contain them.
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
@@ -13,6 +16,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, Request, Uri, header, request::Parts},
 };
 use bytes::Bytes;
+use futures::{TryFutureExt, future::Either};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use tokio::{sync::Semaphore, time::Instant};
@@ -45,12 +49,14 @@ use crate::{
 pub(super) const TRACE_HEADER: &str = "x-causeway-trace";
 
 /// The trace ID in W3C Trace Context format.
-const TRACEPARENT_HEADER: &str = "traceparent";
+pub(super) const TRACEPARENT_HEADER: &str = "traceparent";
 
 const TOKEN_HEADER: &str = "x-consul-token";
 
 /// Maximum number of records that are encoded at once. More take longer than a millisecond.
 const RECORDS_MAX: usize = 100;
+
+type AnswerResult = Result<Answer, RequestError>;
 
 /// The state shared by all requests.
 pub(super) struct HttpState {
@@ -69,7 +75,8 @@ pub(super) struct HttpState {
 pub(super) struct RequestContext {
     pub(super) agent: Arc<Agent>,
     pub(super) bounds: HttpLimits,
-    pub(super) parts: Parts,
+    /// Boxed, because handlers pass the context on by value.
+    pub(super) parts: Box<Parts>,
     pub(super) query: QueryParams,
     pub(super) trace_id: TraceId,
     state: Arc<HttpState>,
@@ -100,7 +107,7 @@ impl RequestContext {
             agent,
             bounds: state.bounds,
             query: QueryParams::parse(parts.uri.query().unwrap_or_default()),
-            parts,
+            parts: Box::new(parts),
             state: state.clone(),
             body: Mutex::new(body),
         }
@@ -163,29 +170,32 @@ impl RequestContext {
     }
 
     /// Sends an operation with the options of the request, which may include blocking.
-    pub(super) async fn read(&self, operation: Operation) -> Result<Answer, RequestError> {
-        self.send(self.options()?, operation).await
+    pub(super) fn read(&self, operation: Operation) -> impl Future<Output = AnswerResult> {
+        self.send(self.options(), operation)
     }
 
     /// Like `read`, but always in the local datacenter, because `dc` has a different meaning.
-    pub(super) async fn read_local(&self, operation: Operation) -> Result<Answer, RequestError> {
-        self.send(RequestOptions { dc: None, ..self.options()? }, operation).await
+    pub(super) fn read_local(&self, operation: Operation) -> impl Future<Output = AnswerResult> {
+        self.send(self.options().map(|options| RequestOptions { dc: None, ..options }), operation)
     }
 
     /// Sends an operation without blocking.
-    pub(super) async fn call(&self, operation: Operation) -> Result<Answer, RequestError> {
-        self.call_in(None, operation).await
+    pub(super) fn call(&self, operation: Operation) -> impl Future<Output = AnswerResult> {
+        self.call_in(None, operation)
     }
 
     /// Sends an operation without blocking to `dc`, or else to the datacenter of the request.
-    pub(super) async fn call_in(
+    pub(super) fn call_in(
         &self,
         dc: Option<Datacenter>,
         operation: Operation,
-    ) -> Result<Answer, RequestError> {
-        let options = self.options()?;
-        let dc = dc.or(options.dc);
-        self.send(RequestOptions { dc, blocking: None, ..options }, operation).await
+    ) -> impl Future<Output = AnswerResult> {
+        let options = self.options().map(|options| RequestOptions {
+            dc: dc.or(options.dc),
+            blocking: None,
+            ..options
+        });
+        self.send(options, operation)
     }
 
     /// Answers with what [`RequestContext::read`] returns, and its index.
@@ -198,13 +208,19 @@ impl RequestContext {
         Ok(ApiReply::answer(self.call(operation).await?, IndexHeader::No))
     }
 
-    async fn send(
+    fn send(
         &self,
-        options: RequestOptions,
+        options: Result<RequestOptions, RequestError>,
         operation: Operation,
-    ) -> Result<Answer, RequestError> {
-        let request = options.single_datacenter()?.into_request(self, operation);
-        Ok(tree_reads::call(&self.agent, &self.state.tree_reads, request).await?)
+    ) -> impl Future<Output = AnswerResult> {
+        match options.and_then(RequestOptions::single_datacenter) {
+            Ok(options) => {
+                let request = options.into_request(self, operation);
+                let answer = tree_reads::call(&self.agent, &self.state.tree_reads, request);
+                Either::Left(answer.err_into())
+            }
+            Err(error) => Either::Right(std::future::ready(Err(error))),
+        }
     }
 
     pub(super) async fn look_up(
@@ -442,8 +458,8 @@ pub(super) fn decode_path(path: &str) -> Option<Cow<'_, str>> {
 
 /// The same for a part of a query string, in which a plus sign stands for a space.
 fn decode_param(text: &str) -> Option<Cow<'_, str>> {
-    if !text.contains('+') {
-        return decode_path(text);
+    if !text.bytes().any(|byte| matches!(byte, b'+' | b'%')) {
+        return Some(Cow::Borrowed(text));
     }
     Some(Cow::Owned(decode_path(&text.replace('+', " "))?.into_owned()))
 }
@@ -473,6 +489,12 @@ fn cache_control(headers: &HeaderMap) -> Result<CacheControl, RequestError> {
     control.ok_or_else(|| RequestError::bad_request("Invalid Cache-Control header."))
 }
 
+/// Returns the first header with a name in lower case. Requests have few headers, so that this is
+/// several times faster than [`HeaderMap::get`], which validates and hashes the name.
+pub(super) fn find_header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
+    headers.iter().find(|(found, _)| found.as_str() == name).map(|(_, value)| value)
+}
+
 /// Returns the token of a request; empty if there is none.
 fn token(query: &QueryParams, headers: &HeaderMap) -> Secret {
     let parameter = query.get("token").filter(|token| !token.is_empty());
@@ -480,7 +502,7 @@ fn token(query: &QueryParams, headers: &HeaderMap) -> Secret {
 }
 
 fn header_token(headers: &HeaderMap) -> Option<Secret> {
-    let text = |name: &str| headers.get(name)?.to_str().ok();
+    let text = |name: &str| find_header(headers, name)?.to_str().ok();
     if let Some(token) = text(TOKEN_HEADER).filter(|token| !token.is_empty()) {
         return Some(Secret::new(token));
     }
@@ -490,10 +512,10 @@ fn header_token(headers: &HeaderMap) -> Option<Secret> {
 
 /// Reads the trace ID from `X-Causeway-Trace` or W3C's `traceparent`.
 fn trace_id(headers: &HeaderMap) -> Option<TraceId> {
-    if let Some(trace) = headers.get(TRACE_HEADER) {
+    if let Some(trace) = find_header(headers, TRACE_HEADER) {
         return Uuid::try_parse(trace.to_str().ok()?).ok().map(TraceId);
     }
-    let parent = headers.get(TRACEPARENT_HEADER)?.to_str().ok()?;
+    let parent = find_header(headers, TRACEPARENT_HEADER)?.to_str().ok()?;
     let id = parent.split('-').nth(1).filter(|id| id.len() == 32)?;
     u128::from_str_radix(id, 16).ok().filter(|id| *id != 0).map(|id| TraceId(Uuid::from_u128(id)))
 }

@@ -17,13 +17,16 @@ use topology::Datacenter;
 
 use super::{
     access::RequiredAccess,
-    context::{RequestContext, TRACE_HEADER},
+    context::{RequestContext, TRACE_HEADER, TRACEPARENT_HEADER, find_header},
     encoding::{BodyEncoder, Gzip},
     error::RequestError,
 };
 
 /// Smaller bodies fit into one packet without compression.
 const GZIP_LEN_MIN: usize = 1024;
+
+/// Room for the headers of most answers, so that the map does not grow.
+const HEADERS_CAPACITY: usize = 12;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
@@ -196,7 +199,9 @@ impl ResponseOptions {
     pub(super) fn from_request(context: &RequestContext) -> Self {
         let headers = &context.parts.headers;
         let accepted = headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
-        let traced = headers.contains_key(TRACE_HEADER) || headers.contains_key("traceparent");
+        let traced = [TRACE_HEADER, TRACEPARENT_HEADER]
+            .iter()
+            .any(|name| find_header(headers, name).is_some());
         Self {
             pretty: context.query.has("pretty"),
             gzip: accepted.is_some_and(accepts_gzip),
@@ -262,13 +267,11 @@ fn datacenter_names(dcs: &[Datacenter]) -> Option<HeaderValue> {
 }
 
 fn meta_headers(meta: &AnswerMeta, indexed: IndexHeader) -> HeaderMap {
-    let mut headers = HeaderMap::new();
-    if meta.known_leader.is_some() {
-        // Avoids growing the map twice.
-        headers.reserve(10);
-    }
+    let mut headers = HeaderMap::with_capacity(HEADERS_CAPACITY);
     for (header, dcs) in [(DATACENTER_PATH, &meta.path), (SERVED_DC, &meta.served)] {
-        headers.extend(datacenter_names(dcs).map(|names| (header, names)));
+        if let Some(names) = datacenter_names(dcs) {
+            headers.insert(header, names);
+        }
     }
     if meta.mirrored {
         headers.insert(SOURCE, MIRROR);

@@ -18,11 +18,13 @@ use api::{
 use axum::{
     Router,
     body::Body,
-    extract::{MatchedPath, Request, State},
+    extract::{MatchedPath, Request},
+    handler::Handler,
     http::{HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header},
     middleware::map_response,
     routing::{MethodFilter, MethodRouter, any},
 };
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 use tracing::{Instrument, debug, warn};
 
@@ -34,7 +36,7 @@ use super::{
     acl, catalog,
     checks::{self, report_note},
     config,
-    context::{HttpState, RequestContext},
+    context::{HttpState, RequestContext, TRACEPARENT_HEADER, find_header},
     coordinate,
     error::RequestError,
     event, federation, intentions, internal_ui, keyring, kv, local,
@@ -84,7 +86,7 @@ pub(super) fn router(
         .merge(agent_endpoints())
         .merge(service_endpoints())
         .merge(mesh_endpoints())
-        .fallback(unsupported_endpoint)
+        .fallback(Endpoint { required: Public, handler: unsupported_endpoint })
         .with_state(state.clone());
     let table = match pages {
         Some(pages) => pages::add(table, pages, state),
@@ -314,18 +316,39 @@ where
     F: Fn(RequestContext) -> R + Copy + Send + Sync + 'static,
     R: Future<Output = ApiResult> + Send + 'static,
 {
-    axum::routing::on(method, move |State(state): State<Arc<HttpState>>, request: Request| {
-        handle_in_span(state, request, required, handler)
-    })
+    axum::routing::on(method, Endpoint { required, handler })
+}
+
+/// A handler and the access that it requires. With a closure, axum would wrap each request in
+/// another future.
+#[derive(Clone, Copy)]
+struct Endpoint<F> {
+    required: Required,
+    handler: F,
+}
+
+impl<F, R> Handler<(), Arc<HttpState>> for Endpoint<F>
+where
+    F: Fn(RequestContext) -> R + Copy + Send + Sync + 'static,
+    R: Future<Output = ApiResult> + Send + 'static,
+{
+    type Future = BoxFuture<'static, Response<Body>>;
+
+    /// Handles a request within its spans.
+    fn call(self, request: Request, state: Arc<HttpState>) -> Self::Future {
+        let cx = RequestContext::new(&state, request);
+        let (span, exported) = (cx.trace_id.span(), start_span(&cx));
+        // Boxed: it has some KiB, and each function that takes a future copies it.
+        let handled: Self::Future = Box::pin(handle(state, cx, self.required, self.handler));
+        Box::pin(exported.run(handled.instrument(span), span_result))
+    }
 }
 
 /// Answers `OPTIONS` with the allowed methods and rejects all others, including `HEAD`.
 fn allow_methods(allow: &'static str, methods: MethodRoutes) -> MethodRoutes {
-    let refuse = move |State(state): State<Arc<HttpState>>, request: Request| {
-        handle_in_span(state, request, Public, move |cx| {
-            std::future::ready(reject_method(&cx.parts.method, allow))
-        })
-    };
+    let handler =
+        move |cx: RequestContext| std::future::ready(reject_method(&cx.parts.method, allow));
+    let refuse = Endpoint { required: Public, handler };
     methods.on(MethodFilter::HEAD, refuse).fallback(refuse)
 }
 
@@ -341,40 +364,15 @@ fn reject_method(method: &Method, allow: &'static str) -> ApiResult {
     })
 }
 
-async fn unsupported_endpoint(
-    State(state): State<Arc<HttpState>>,
-    request: Request,
-) -> Response<Body> {
-    handle_in_span(state, request, Public, |cx| {
-        std::future::ready(unsupported::answer(&cx.parts.method, &cx.parts.uri))
-    })
-    .await
-}
-
-/// Handles a request within its tracing span.
-async fn handle_in_span<F, R>(
-    state: Arc<HttpState>,
-    request: Request,
-    required: Required,
-    handler: F,
-) -> Response<Body>
-where
-    F: Fn(RequestContext) -> R,
-    R: Future<Output = ApiResult>,
-{
-    let cx = RequestContext::new(&state, request);
-    let span = cx.trace_id.span();
-    let exported = start_span(&cx);
-    // Boxed: it has some KiB, and each function that takes a future copies it.
-    let handled = Box::pin(handle(state, cx, required, handler)).instrument(span);
-    exported.run(handled, span_result).await
+async fn unsupported_endpoint(cx: RequestContext) -> ApiResult {
+    unsupported::answer(&cx.parts.method, &cx.parts.uri)
 }
 
 /// Starts the span of a request for the export of traces. Its parent is the client's span, if the request has a
 /// `traceparent`.
 fn start_span(cx: &RequestContext) -> RequestSpan {
     let headers = &cx.parts.headers;
-    let parent = headers.get("traceparent").and_then(|header| header.to_str().ok());
+    let parent = find_header(headers, TRACEPARENT_HEADER).and_then(|header| header.to_str().ok());
     RequestSpan::start(cx.trace_id, parent.and_then(SpanContext::parse), || {
         let route = cx.parts.extensions.get::<MatchedPath>().map(|path| path.as_str().to_owned());
         SpanSubject::Http { method: cx.parts.method.to_string(), route }
@@ -408,7 +406,7 @@ where
     debug!(%method, path, client = client.as_ref().map(display), "HTTP request");
     let access = required.access(&cx);
     let allowed = match (check_rules(&state, &cx, path), &access) {
-        (Ok(()), Some(access)) => access.check().await,
+        (Ok(()), Some(access)) => Box::pin(access.check()).await,
         (checked, _) => checked,
     };
     let options = ResponseOptions::from_request(&cx);

@@ -15,7 +15,7 @@ use certs::{
     https::{HandshakeError, HttpsAcceptor},
     warning_limiter::WarningLimiter,
 };
-use futures::future::BoxFuture;
+use futures::{TryFutureExt, future::BoxFuture};
 use hyper::{
     Request, Response,
     body::Incoming as Body,
@@ -311,20 +311,27 @@ async fn serve_connection<S>(
     let service = ConnectionService { router, peer: peer.clone(), activity: activity.clone() };
     let connection = server.protocol.serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
-    let mut ending = false;
-    let ended = loop {
-        let idle_max = if ending { CLOSE_TIMEOUT } else { IDLE_TIMEOUT };
-        tokio::select! {
-            biased;
-            ended = connection.as_mut() => break ended,
-            () = server.force_close.cancelled() => return,
-            () = server.agent.stopping().cancelled(), if !ending => {}
-            () = activity.wait_idle(idle_max) => if ending { return },
+    // A token of its own: each poll locks the token, which would be shared by all threads.
+    let stopping = server.agent.stopping().child_token();
+    let ended = tokio::select! {
+        biased;
+        ended = connection.as_mut() => Some(ended),
+        () = stopping.cancelled() => None,
+        () = activity.wait_idle(IDLE_TIMEOUT) => None,
+    };
+    let ended = match ended {
+        Some(ended) => ended,
+        None => {
+            // Tells HTTP/2 clients not to start further requests.
+            connection.as_mut().graceful_shutdown();
+            activity.touch();
+            tokio::select! {
+                biased;
+                ended = connection => ended,
+                () = server.force_close.cancelled() => return,
+                () = activity.wait_idle(CLOSE_TIMEOUT) => return,
+            }
         }
-        // Tells HTTP/2 clients not to start further requests.
-        connection.as_mut().graceful_shutdown();
-        activity.touch();
-        ending = true;
     };
     if let Err(error) = ended {
         debug!(%peer, %error, "HTTP connection ended");
@@ -352,7 +359,7 @@ impl Service<Request<Body>> for ConnectionService {
         }
         let exchange = self.activity.begin();
         let answering = self.router.call(request);
-        Box::pin(async move { Ok(answering.await?.map(|body| exchange.respond(body))) })
+        Box::pin(answering.map_ok(|response| response.map(|body| exchange.respond(body))))
     }
 }
 

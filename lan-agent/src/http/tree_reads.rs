@@ -9,6 +9,7 @@ use api::{
     acl::Secret,
     rpc::{Answer, Consistency, Operation, RpcError, RpcRequest},
 };
+use futures::future::Either;
 use tokio::time::Instant;
 
 use crate::{agent::Agent, coalescer::Coalescer};
@@ -46,13 +47,24 @@ impl TreeRead {
 }
 
 /// Sends a request, or waits for the answer to an equal one.
-pub(super) async fn call(
+pub(super) fn call(
     agent: &Arc<Agent>,
     reads: &TreeReads,
     request: RpcRequest,
+) -> impl Future<Output = Result<Answer, RpcError>> {
+    match TreeRead::from_request(&request).filter(|_| agent.rpc_client.server().is_none()) {
+        None => Either::Left(agent.call(request)),
+        // Boxed: the futures of all requests would have room for this one.
+        Some(read) => Either::Right(Box::pin(call_coalesced(agent, reads, read, request))),
+    }
+}
+
+async fn call_coalesced(
+    agent: &Arc<Agent>,
+    reads: &TreeReads,
+    read: TreeRead,
+    request: RpcRequest,
 ) -> Result<Answer, RpcError> {
-    let read = TreeRead::from_request(&request).filter(|_| agent.rpc_client.server().is_none());
-    let Some(read) = read else { return agent.call(request).await };
     let deadline = request.deadline;
     let (sender, shared) = (agent.clone(), request.clone());
     let send = move || async move {

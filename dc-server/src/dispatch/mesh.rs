@@ -46,7 +46,11 @@ impl Dispatcher {
         let state = self.context.raft.view().load();
         let Some(ca) = state.mesh_ca().get() else {
             let reason = "this server has no intermediate of the mesh CA yet: retry";
-            return Err(RpcError::Failed(reason.to_owned()));
+            return Err(match self.context.raft.ever_contacted() {
+                true => RpcError::Failed(reason.to_owned()),
+                // It has just started, and other servers may have one.
+                false => RpcError::NoLeader,
+            });
         };
         let grant = authority::sign_leaf(ca, leaf, self.ca_context().now)?;
         MeshMetrics::resolve().leaves.increment(1);

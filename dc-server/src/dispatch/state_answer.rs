@@ -89,8 +89,20 @@ impl Dispatcher {
             }
             Operation::MeshTraffic => self.mesh_traffic(&authorizer)?,
             operation if operation.is_read_only() => self.read(request, authorizer, role).await?,
+            Operation::SessionRenew { id } => self.renew_session(id, &authorizer).await?,
+            _ => Box::pin(self.answer_write(request, &authorizer)).await?,
+        })
+    }
+
+    /// Carries out a change, as the leader.
+    async fn answer_write(
+        &self,
+        request: &RpcRequest,
+        authorizer: &Arc<Authorizer>,
+    ) -> Result<Answer, RetryReason> {
+        Ok(match &request.operation {
             Operation::Drain(drain) => {
-                Box::pin(self.change_drain(request, drain, &authorizer)).await?
+                Box::pin(self.change_drain(request, drain, authorizer)).await?
             }
             Operation::FailoverReturn { service } => Box::pin(self.permit_return(service)).await?,
             Operation::RaftChange(change) => Box::pin(self.change_raft(change)).await?,
@@ -105,13 +117,12 @@ impl Dispatcher {
             Operation::CoordinateUpdate(update) => {
                 Box::pin(self.context.coordinates.write(update.clone())).await?
             }
-            Operation::SessionRenew { id } => self.renew_session(id, &authorizer).await?,
             Operation::CaChange(change) => Box::pin(self.change_ca(request, change)).await?,
             Operation::IntentionChange(change) => {
-                Box::pin(self.change_intention(request, change, &authorizer)).await?
+                Box::pin(self.change_intention(request, change, authorizer)).await?
             }
             Operation::ReportTraffic(report) => self.record_traffic(report)?,
-            _ => Box::pin(self.write_state(request, &authorizer)).await?,
+            _ => self.write_state(request, authorizer).await?,
         })
     }
 

@@ -22,7 +22,7 @@
 # make bench             compare Causeway and Consul (docs/benchmarks.md); includes bench-acl and bench-locks
 # make bench-acl         compare reads with and without ACLs; 2 minutes
 # make bench-locks       compare locks and sessions; 4 minutes
-# make bench-reads       compare reads of a key with nginx and the smallest server with the same HTTP library; a minute
+# make bench-reads       compare reads with nginx and the smallest server with the same HTTP library, DNS with dnsmasq; a minute
 # make bench-snapshots   measure backups and restores with 100,000 and a million keys; 5 minutes
 # make bench-services    compare services, checks, DNS and agents without reachable servers
 # make bench-growth      measure how the cost of requests grows with the datacenter; 3 minutes

@@ -357,11 +357,12 @@ def watch_key(binary, directory, size):
 
 
 def start_client_agent(binary, directory, server, number):
-    ports = {"http": -1, "dns": -1, "serf_lan": free_port()}
+    ports = {"http": -1, "dns": -1, "serf_lan": server.gossip}
     config = {"node_name": f"c{number}", "data_dir": f"{directory}/c{number}", "ports": ports}
     file = Path(directory) / f"c{number}.json"
     file.write_text(json.dumps(config | {"retry_join": [f"127.0.0.1:{server.gossip}"], "retry_interval": "1s"}))
-    command = [binary, "agent", "-bind=127.0.0.1", "-log-level=error", f"-config-file={file}"]
+    address = f"127.5.{number // 250}.{number % 250 + 1}"
+    command = [binary, "agent", f"-bind={address}", "-log-level=error", f"-config-file={file}"]
     return subprocess.Popen(command, stdout=subprocess.DEVNULL)
 
 

@@ -4,7 +4,8 @@
     BENCH=../shared/bench CANDIDATE=target/release/causeway tests/bench/instructions.py [LOAD...]
 
 Two datacenters have one server each, and the first has a client agent. PROFILES names a directory for the profile of each
-load and agent, which `callgrind_annotate` shows by function.
+load and agent, which `callgrind_annotate` shows by function. The profiles include the idle work. On a busy machine, its
+estimate changes the results by up to a tenth.
 """
 
 import itertools
@@ -33,6 +34,7 @@ CONNECTIONS = 16
 ROUNDS = 200
 IDLE_SECONDS = 5
 TIMEOUT = 120
+SILENT = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
 
 
 class Counted(Candidate):
@@ -89,7 +91,7 @@ def profile(nodes, work):
     """Returns for each node its instructions during the work, the duration and the profile."""
 
     def control(action):
-        started = [subprocess.Popen(["callgrind_control", action, str(it.pid)], stdout=subprocess.DEVNULL) for it in nodes]
+        started = [subprocess.Popen(["callgrind_control", action, str(it.pid)], **SILENT) for it in nodes]
         assert not any([process.wait() for process in started]), f"callgrind_control {action} failed"
         return time.monotonic()
 

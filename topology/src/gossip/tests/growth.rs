@@ -1,7 +1,7 @@
 //! What a large LAN pool costs its servers. Probes and gossip have the same rate for each member in
 //! every pool, but each member regularly exchanges the whole member list with a server.
 //!
-//! `cargo test --release -p topology --lib member_lists -- --nocapture` prints the costs.
+//! `cargo test -p topology --lib member_lists -- --nocapture` prints the costs.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs the federation that `causeway topology render` writes in containers: sends requests between datacenters, kills
-# one datacenter and starts it again. Then runs drills in containers and keeps their reports. Needs Docker and
-# docker-compose, removes everything except the reports, and takes four minutes.
+# one datacenter and starts it again. Then calls services of the plan `mesh` through their proxies, runs drills in
+# containers and keeps their reports. Needs Docker and docker-compose, removes everything except the reports, and takes
+# five minutes.
 #
 #   tests/containers.sh BINARY REPORTS       BINARY must be static, REPORTS is a directory
 set -euo pipefail
@@ -51,6 +52,13 @@ sys.exit(found.get(sys.argv[1]) != sys.argv[2])' "$@"
 finds() { # DATACENTER SERVICE EXPECTED-DATACENTER
   [ "$(get "$1" "health/service/$2?passing" | python3 -c 'import json, sys; print(json.load(sys.stdin)[0]["Node"]["Datacenter"])')" = "$3" ]
 }
+calls() { # PORT EXPECTED-DATACENTER, through the sidecar of web in dc1
+  curl -fsS --max-time 5 "http://127.0.0.1:$1/" | grep -q "\"Datacenter\":\"$2\""
+}
+is_denied() { # PORT; 52 and 56 mean that the proxy closed the connection
+  curl -fsS --max-time 5 "http://127.0.0.1:$1/" && return 1
+  case $? in 52 | 56) return 0 ;; *) return 1 ;; esac
+}
 all_healthy() {
   [ "$(compose ps -q | xargs docker inspect -f '{{.State.Health.Status}}' | sort -u)" = healthy ]
 }
@@ -75,6 +83,19 @@ compose up -d >"$work/up.log" 2>&1 || { cat "$work/up.log"; exit 1; }
 await "dc2 is healthy again" health dc2 healthy
 await "dc2 still has its data" reads 3 'kv/greeting?raw&dc=dc2' hello
 echo "a killed datacenter was marked as lost and recovered with its data"
+
+compose down -v >"$work/down.log" 2>&1 || cat "$work/down.log"
+cd "$work" && rm -rf federation
+"$binary" topology render -dir="$work/federation" mesh >/dev/null
+cd "$work/federation"
+compose up -d --build >"$work/up.log" 2>&1 || { cat "$work/up.log"; exit 1; }
+await "web in dc1 calls api in dc2" calls 10001 dc2
+await "web may not call db" is_denied 10002
+compose kill dc2-server-1 dc2-client-1 dc2-mesh-gateway-1 >/dev/null 2>&1
+await "web in dc1 calls api in dc3" calls 10001 dc3
+put 1 'connect/intentions/exact?source=web&destination=api' '{"Action":"deny"}' >/dev/null
+await "web may no longer call api" is_denied 10001
+echo "services call each other through proxies, fail over, and follow intentions"
 
 compose down -v >"$work/down.log" 2>&1 || cat "$work/down.log"
 # One drill for two faults, because starting a federation takes longer than a fault.

@@ -4,7 +4,7 @@
     tests/bench/drills.py BINARY [--runs N] [--at-once N] [--plan NAME]... [--drill NAME]... [--reports DIR]
 
 Skips runs whose report is already in DIR, so an interrupted run can be resumed, and --runs 0 only writes the tables. Drills that
-run at the same time share the machine, which makes recovery slower.
+run at the same time share the machine, which makes recovery slower. Sections of plans without reports are not changed.
 """
 
 import argparse
@@ -17,7 +17,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 TABLE = ROOT / "docs/drills-results.md"
-PLANS = ["two-dc", "three-dc", "five-dc-gateways"]
+PLANS = ["two-dc", "three-dc", "five-dc-gateways", "mesh"]
+MESH_DRILLS = ["lose-datacenter", "lose-primary", "rotate-ca"]
 
 # Seconds for one drill. The longest one takes two minutes on the largest plan.
 DRILL_TIMEOUT = 10 * 60
@@ -32,9 +33,17 @@ TIMES = [
 ]
 FAILED = ["write", "read", "stale", "lookup", "dns", "call"]
 
+MESH_TIMES = [
+    ("detected", ["detection_seconds"]),
+    ("proxies", ["proxy_outage_seconds"]),
+    ("renewed", ["renewal_seconds"]),
+    ("recovered", ["recovery_seconds"]),
+]
+MESH_FAILED = ["proxy"]
+
 HEAD = """# Drill results
 
-All built-in drills on three plans, {runs}. Measured with
+All built-in drills on three plans, {runs}, and three on the [service mesh](#mesh). Measured with
 
     make drills
 
@@ -75,7 +84,7 @@ def main():
         for nth in range(1, args.runs + 1)
         for drill in args.drill or drills
         for plan in args.plan or PLANS
-        if not report(args.reports, plan, drill, nth).exists()
+        if (plan != "mesh" or drill in (args.drill or MESH_DRILLS)) and not report(args.reports, plan, drill, nth).exists()
     ]
     with ThreadPoolExecutor(args.at_once) as pool:
         for done, (run, result) in enumerate(pool.map(lambda run: run_drill(args, *run), runs), 1):
@@ -103,28 +112,35 @@ def run_drill(args, plan, drill, nth):
 
 
 def table(reports, drills):
-    """Returns the page with the results of all reports."""
-    parts, counts = [], set()
+    """Returns the page with the tables of all plans that have reports replaced."""
+    head, *sections = TABLE.read_text().split("\n## ")
+    sections = dict(section.split("\n", 1) for section in sections)
+    counts = set()
     for plan in PLANS:
+        kinds = (MESH_TIMES, MESH_FAILED) if plan == "mesh" else (TIMES, FAILED)
         rows = []
         for drill in drills:
             results = [json.loads(path.read_text()) for path in reports.glob(f"{plan}/*/{drill}/report.json")]
             if results:
+                rows.append(row(drill, results, *kinds))
+            if results and plan != "mesh":
                 counts.add(len(results))
-                rows.append(row(drill, results))
         if rows:
-            columns = ["drill", *(name for name, _ in TIMES), *FAILED, "passed"]
+            columns = ["drill", *(name for name, _ in kinds[0]), *kinds[1], "passed"]
             lines = [columns, ["---"] + ["---:"] * (len(columns) - 1), *rows]
-            parts.append(f"\n## {plan}\n\n" + "".join(f"| {' | '.join(line)} |\n" for line in lines))
-    runs = " to ".join(f"{count}" for count in sorted({min(counts), max(counts)})) if counts else "0"
-    return HEAD.format(runs=f"{runs} times each") + "".join(parts)
+            introduction = sections.get(plan, "\n").split("| drill |")[0]
+            sections[plan] = introduction + "".join(f"| {' | '.join(line)} |\n" for line in lines)
+    if counts:
+        runs = " to ".join(f"{count}" for count in sorted({min(counts), max(counts)}))
+        head = HEAD.format(runs=f"{runs} times each")
+    return head + "".join(f"\n## {name}\n{text}" for name, text in sections.items())
 
 
-def row(drill, reports):
+def row(drill, reports, time_columns, failed_kinds):
     figures = [report["figures"] for report in reports]
-    taken = [times(figures, names) for _, names in TIMES]
+    taken = [times(figures, names) for _, names in time_columns]
     fields = [drill, *(spread(values, ".1f") if values else "" for values in taken)]
-    fields += [spread([one.get(f"failed_{kind}", 0) for one in figures], ".0f") for kind in FAILED]
+    fields += [spread([one.get(f"failed_{kind}", 0) for one in figures], ".0f") for kind in failed_kinds]
     passed = sum(report["kept"] for report in reports)
     return [*fields, f"{passed} of {len(reports)}"]
 

@@ -18,15 +18,19 @@
 //! latency = "40ms"        # in each direction
 //! ```
 //!
+//! Services can be part of a service mesh, see [`PlannedMesh`].
+//!
 //! A plan contains no addresses or certificates: the program that runs it assigns them.
 
 mod links;
+mod mesh;
 mod service;
 
 use std::collections::BTreeSet;
 
 pub use self::{
     links::PlannedLinks,
+    mesh::{PlannedIntention, PlannedMesh, PlannedSidecar},
     service::{INSTANCES_MAX, PlannedFailover, PlannedService, SERVICES_MAX},
 };
 use crate::{
@@ -51,8 +55,9 @@ pub const CLIENTS_MAX: u16 = 200;
 pub const GATEWAYS_MAX: u16 = gateway::GATEWAYS_MAX as u16;
 
 /// Names and texts of the built-in plans.
-const EMBEDDED_PLANS: [(&str, &str); 5] = [
+const EMBEDDED_PLANS: [(&str, &str); 6] = [
     ("five-dc-gateways", include_str!("../plans/five-dc-gateways.toml")),
+    ("mesh", include_str!("../plans/mesh.toml")),
     ("one", include_str!("../plans/one.toml")),
     ("primary-secondary", include_str!("../plans/primary-secondary.toml")),
     ("three-dc", include_str!("../plans/three-dc.toml")),
@@ -69,6 +74,7 @@ pub struct TopologyPlan {
     pub primary: Option<Datacenter>,
     /// In the order of the file; names are unique.
     pub services: Vec<PlannedService>,
+    pub mesh: PlannedMesh,
     /// Link quality between the datacenters.
     pub links: PlannedLinks,
 }
@@ -92,7 +98,14 @@ impl TopologyPlan {
     }
 
     fn from_document(root: &DocumentSection<'_, '_>) -> Result<Self, DocumentError> {
-        root.check_keys(&["datacenter", "primary", "service", "link"])?;
+        root.check_keys(&[
+            "datacenter",
+            "primary",
+            "service",
+            "link",
+            "intention",
+            "mesh_gateways",
+        ])?;
         let sections = root.sections("datacenter")?;
         if sections.is_empty() {
             return Err(root.error("datacenter", "write at least one [[datacenter]]"));
@@ -112,7 +125,13 @@ impl TopologyPlan {
         };
         let services = PlannedService::read_all(root, &known)?;
         let links = PlannedLinks::from_document(root, &known)?;
-        Ok(Self { datacenters, primary, services, links })
+        let mesh = PlannedMesh::from_document(root, &services)?;
+        if !mesh.is_empty() && primary.is_none() && datacenters.len() > 1 {
+            let reason =
+                "is missing: sidecars of several datacenters need one certificate authority";
+            return Err(root.error("primary", reason));
+        }
+        Ok(Self { datacenters, primary, services, mesh, links })
     }
 
     /// Returns the built-in plan with this name.
@@ -266,7 +285,7 @@ mod tests {
             ),
             (
                 "[[datacentre]]\nname = 'x'\n",
-                "line 5: datacentre: unknown key, expected one of: datacenter, primary, service, link",
+                "line 5: datacentre: unknown key, expected one of: datacenter, primary, service, link, intention, mesh_gateways",
             ),
         ];
         for (text, error) in cases {

@@ -34,10 +34,13 @@ use crate::processes::{
     LocalFederation, RelayScope,
     config::{self, NodeCredentials, NodeTlsFiles},
     containers::ComposeProject,
-    credentials::{CertificateIssuer, new_gossip_key, replace_file, write_config},
+    credentials::{
+        CertificateIssuer, create_proxy_dirs, new_gossip_key, replace_file, write_config,
+    },
     error::ProcessesError,
     layout::{FederationLayout, NodeLayout, WAN_PORT},
     links::NodeLinks,
+    proxies::ProxyRole,
     run_dir::RunDir,
     services,
 };
@@ -103,8 +106,13 @@ pub enum RenderError {
     )]
     NotStatic { path: PathBuf },
     #[error(
-        "{dc} has more than {HOSTS_MAX} nodes, gateways and service instances, which exceeds its \
-         network"
+        "proxies in containers reach other datacenters only through mesh gateways: add \
+         mesh_gateways = 1 to the plan"
+    )]
+    NoMeshGateways,
+    #[error(
+        "{dc} has more than {HOSTS_MAX} nodes, gateways, proxies and service instances, which \
+         exceeds its network"
     )]
     TooManyNodes { dc: Datacenter },
 }
@@ -155,6 +163,7 @@ pub fn render(settings: &RenderSettings) -> Result<RenderedPlan, RenderError> {
     for instance in &layout.instances {
         write_config(&instance.dir, &services::render(instance))?;
     }
+    create_proxy_dirs(&layout)?;
     replace_file(&dir.join(DOCKERFILE), dockerfile(base.as_deref()).as_bytes())?;
     replace_file(&dir.join(".dockerignore"), DOCKERIGNORE_TEXT.as_bytes())?;
     replace_file(&dir.join(PROJECT_FILE), project::text(&layout, *subnet, *audience).as_bytes())?;
@@ -169,22 +178,32 @@ fn dockerfile(base: Option<&str>) -> String {
     )
 }
 
-/// Creates the layout. Service instances get their own addresses after those of the nodes: a
-/// container that shares the network of another one loses it when that one stops.
+/// Creates the layout. Service instances and proxies get their own addresses after those of the
+/// nodes: a container that shares the network of another one loses it when that one stops.
 fn create_layout(
     plan: &TopologyPlan,
     subnet: Subnet,
     dir: &Path,
 ) -> Result<FederationLayout, RenderError> {
+    if !plan.mesh.is_empty() && plan.mesh.gateways == 0 && plan.datacenters.len() > 1 {
+        return Err(RenderError::NoMeshGateways);
+    }
     let mut layout = FederationLayout::new(plan, |dc, node| subnet.addresses(dc, node), dir);
     for (nth, site) in plan.datacenters.iter().enumerate() {
-        let nodes = usize::from(site.servers + site.clients + site.gateways);
-        let instances = layout.instances.iter_mut().filter(|it| it.dc == site.name);
-        for (place, instance) in (nodes..).zip(instances) {
-            if place >= HOSTS_MAX {
-                return Err(RenderError::TooManyNodes { dc: site.name.clone() });
+        let mut places = usize::from(site.servers + site.clients + site.gateways)..HOSTS_MAX;
+        let mut next_addresses = || {
+            let full = || RenderError::TooManyNodes { dc: site.name.clone() };
+            places.next().map(|place| subnet.addresses(nth, place)).ok_or_else(full)
+        };
+        for instance in layout.instances.iter_mut().filter(|it| it.dc == site.name) {
+            instance.ip = next_addresses()?.own;
+        }
+        for proxy in layout.proxies.iter_mut().filter(|it| it.dc == site.name) {
+            let addresses = next_addresses()?;
+            proxy.ip = addresses.own;
+            if let ProxyRole::Gateway { wan } = &mut proxy.role {
+                *wan = addresses.wan;
             }
-            instance.ip = subnet.addresses(nth, place).own;
         }
     }
     Ok(layout)

@@ -90,11 +90,21 @@ pub fn ensure_success(answer: Result<HttpAnswer, HttpError>) -> Result<(), Strin
 
 impl HttpClient {
     pub fn new() -> Self {
+        Self::with_idle_connections(usize::MAX)
+    }
+
+    /// Creates a client that opens a connection for each request.
+    pub fn without_reuse() -> Self {
+        Self::with_idle_connections(0)
+    }
+
+    fn with_idle_connections(per_host_max: usize) -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         let inner = legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_MAX)
+            .pool_max_idle_per_host(per_host_max)
             .build(connector);
         Self { inner, token: None }
     }

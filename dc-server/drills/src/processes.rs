@@ -19,8 +19,10 @@ pub mod error;
 pub mod faults;
 pub mod layout;
 pub mod loopback;
+pub mod mesh_authority;
 pub mod process;
 pub mod progress;
+pub mod proxies;
 pub mod ready;
 pub mod relay;
 pub mod runs;
@@ -107,7 +109,7 @@ pub enum RelayScope {
     All,
 }
 
-/// A node, gateway or service instance.
+/// A node, gateway, proxy or service instance.
 #[derive(Debug)]
 struct ManagedProcess {
     program: ProgramSpec,
@@ -161,7 +163,7 @@ impl LocalFederation {
         let links = NodeLinks::start(&layout, relayed, plan.links)?;
         let mut processes = managed_processes(&layout);
         for managed in &mut processes {
-            managed.outdated = earlier.is_some() && managed.program.command != DEMO_SERVICE_COMMAND;
+            managed.outdated = earlier.is_some() && !managed.program.runs(DEMO_SERVICE_COMMAND);
         }
         let platform = Platform::Processes { binary, earlier, own_binary, _block: block };
         let mut federation = Self { layout, processes, links, issuer, platform, dir };
@@ -202,9 +204,13 @@ impl LocalFederation {
             count => format!(" behind {count} gateways"),
         };
         let instances = self.layout.instances.len();
+        let proxies = match self.layout.proxies.len() {
+            0 => String::new(),
+            count => format!(" with {count} proxies"),
+        };
         format!(
             "started {servers} servers{gateways}, {clients} client agents and \
-             {instances} service instances in {dir}"
+             {instances} service instances{proxies} in {dir}"
         )
     }
 
@@ -288,7 +294,7 @@ impl Platform {
         let (started, binary) = match self {
             Self::Processes { binary, earlier, own_binary, .. } => {
                 let binary = match earlier {
-                    _ if program.command == DEMO_SERVICE_COMMAND => own_binary,
+                    _ if program.runs(DEMO_SERVICE_COMMAND) => own_binary,
                     Some(earlier) if managed.outdated => earlier,
                     _ => binary,
                 };
@@ -348,16 +354,18 @@ fn allocate_addresses(
 
 /// Returns all programs to run. Services start before the agents that check them.
 fn managed_processes(layout: &FederationLayout) -> Vec<ManagedProcess> {
-    let managed = |command, label, dir: &Path| ManagedProcess {
-        program: ProgramSpec { command, label, dir: dir.to_owned() },
-        process: None,
-        outdated: false,
-    };
-    let gateways = layout.gateways.iter().map(|it| managed("gateway", it.label(), &it.dir));
+    let configured = ProgramSpec::configured;
+    let gateways = layout.gateways.iter().map(|it| configured("gateway", it.label(), &it.dir));
     let instances = layout.instances.iter();
-    let instances = instances.map(|it| managed(DEMO_SERVICE_COMMAND, it.label(), &it.dir));
-    let nodes = layout.nodes.iter().map(|it| managed("agent", it.label(), &it.dir));
-    gateways.chain(instances).chain(nodes).collect()
+    let instances = instances.map(|it| configured(DEMO_SERVICE_COMMAND, it.label(), &it.dir));
+    let nodes = layout.nodes.iter().map(|it| configured("agent", it.label(), &it.dir));
+    let proxies = layout.proxies.iter().map(|it| ProgramSpec {
+        arguments: it.arguments().into_iter().map(Into::into).collect(),
+        label: it.label(),
+        dir: it.dir.clone(),
+    });
+    let programs = gateways.chain(instances).chain(nodes).chain(proxies);
+    programs.map(|program| ManagedProcess { program, process: None, outdated: false }).collect()
 }
 
 fn signal_error(program: &ProgramSpec, source: io::Error) -> ProcessesError {

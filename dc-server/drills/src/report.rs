@@ -116,9 +116,9 @@ pub struct HealthSpan {
 /// Results of one kind of request to a datacenter, per second. All lists have the same length.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RequestSeries {
-    /// The target datacenter.
+    /// The target datacenter; for lookups and proxies, that of the client.
     pub dc: String,
-    /// `write`, `read`, `stale`, `lookup` (HTTP) or `dns`.
+    /// `write`, `read`, `stale`, `lookup` (HTTP), `dns` or `proxy`.
     pub kind: String,
     /// The second of the first list entry.
     pub first_second: i64,

@@ -62,6 +62,10 @@ Usage: causeway drill <drill> [options]
       $ causeway drill show flap > mine.toml && causeway drill run mine.toml
       $ causeway drill rolling-upgrade -from=/usr/bin/causeway
 
+  On a plan with a service mesh, clients also call services through their proxies.
+
+      $ causeway drill rotate-ca -plan=mesh
+
   With -against it only monitors an existing federation while you inject faults
   yourself. Name one agent in each datacenter that you do not disrupt.
 

@@ -18,6 +18,7 @@ use drills::{
         Keep, LocalFederation, RelayScope,
         layout::{DNS_PORT, FederationLayout, GatewayLayout, WAN_PORT},
         progress::{ProgressReporter, StderrProgress},
+        proxies::{ProxyLayout, UpstreamRoute},
         services::ServiceInstance,
     },
 };
@@ -198,7 +199,7 @@ async fn serve(federation: &mut LocalFederation, progress: &StderrProgress) -> a
 fn startup_summary(federation: &LocalFederation) -> String {
     let layout = federation.layout();
     let mut out = node_table(layout);
-    let _ = write!(out, "\n{}", examples(layout));
+    let _ = write!(out, "\n{}{}", examples(layout), mesh_examples(layout));
     let dir = federation.dir().display();
     let _ = writeln!(out, "\nConfiguration, data and logs: {dir}/<datacenter>/<node>");
     let _ = writeln!(out, "Press Ctrl-C to stop.");
@@ -206,28 +207,27 @@ fn startup_summary(federation: &LocalFederation) -> String {
 }
 
 fn node_table(layout: &FederationLayout) -> String {
-    let mut out =
-        format!("{:<12} {:<12} {:<8} {:<27} {}\n", "Datacenter", "Node", "Role", "HTTP API", "DNS");
+    let width = layout.proxies.iter().map(|it| it.name.as_str().len()).fold(12, usize::max);
+    let mut out = String::new();
+    let mut row = |dc: &str, name: &str, role: &str, address: &str, rest: &str| {
+        let line = format!("{dc:<12} {name:<width$} {role:<8} {address:<27} {rest}");
+        let _ = writeln!(out, "{}", line.trim_end());
+    };
+    row("Datacenter", "Node", "Role", "HTTP API", "DNS");
     for node in &layout.nodes {
-        let _ = writeln!(
-            out,
-            "{:<12} {:<12} {:<8} {:<27} {}:{DNS_PORT}",
-            node.dc,
-            node.name,
-            node.role,
-            format!("http://{}", node.http()),
-            node.ip
-        );
+        let (http, dns) = (format!("http://{}", node.http()), format!("{}:{DNS_PORT}", node.ip));
+        row(node.dc.as_str(), node.name.as_str(), &node.role.to_string(), &http, &dns);
     }
-    for gateway in &layout.gateways {
-        let GatewayLayout { dc, name, wan, .. } = gateway;
-        let _ = writeln!(out, "{dc:<12} {name:<12} {:<8} {wan}:{WAN_PORT} (UDP)", "gateway");
+    for GatewayLayout { dc, name, wan, .. } in &layout.gateways {
+        row(dc.as_str(), name.as_str(), "gateway", &format!("{wan}:{WAN_PORT} (UDP)"), "");
     }
-    for instance in &layout.instances {
-        let ServiceInstance { dc, name, agent, .. } = instance;
+    for instance @ ServiceInstance { dc, name, agent, .. } in &layout.instances {
         let url = format!("http://{}", instance.http());
-        let _ =
-            writeln!(out, "{dc:<12} {name:<12} {:<8} {url:<27} registered by {agent}", "service");
+        row(dc.as_str(), name.as_str(), "service", &url, &format!("registered by {agent}"));
+    }
+    for proxy @ ProxyLayout { dc, name, agent, .. } in &layout.proxies {
+        let addr = format!("{} (TLS)", proxy.addr());
+        row(dc.as_str(), name.as_str(), "proxy", &addr, &format!("registered by {agent}"));
     }
     out
 }
@@ -248,4 +248,22 @@ fn examples(layout: &FederationLayout) -> String {
          curl 'http://{last_addr}/v1/kv/greeting?dc={dc}&raw'\n  \
          causeway members -http-addr={first_addr} -wan\n{lookup}"
     )
+}
+
+/// Returns example commands that call upstreams, and deny one of them.
+fn mesh_examples(layout: &FederationLayout) -> String {
+    let routes = layout.example_routes();
+    let mut out = String::new();
+    for route in &routes {
+        let _ = writeln!(out, "  curl http://{}/    # {route}", route.addr);
+    }
+    if let Some((route, node)) = routes.iter().find(|it| it.is_allowed).zip(layout.nodes.first()) {
+        let (UpstreamRoute { source, destination, addr, .. }, agent) = (route, node.http());
+        let _ = writeln!(
+            out,
+            "  causeway intention create -http-addr={agent} -replace -deny {source} {destination}\n  \
+             curl http://{addr}/    # now denied"
+        );
+    }
+    out
 }

@@ -57,7 +57,7 @@ within = "30s"
 "#;
 
 /// Limits that are met on any machine.
-const SAFETY_LIMITS: [&str; 8] = [
+pub(crate) const SAFETY_LIMITS: [&str; 8] = [
     "no acknowledged write is lost",
     "no write is applied twice",
     "no key violates linearizability",
@@ -72,7 +72,7 @@ const SAFETY_LIMITS: [&str; 8] = [
 const DETECTION_MAX: Duration = Duration::from_secs(40);
 
 /// Starts a drill that writes its reports below `dir`.
-fn start_drill(dir: &Path, args: &[&str]) -> Child {
+pub(crate) fn start_drill(dir: &Path, args: &[&str]) -> Child {
     let mut command = Command::new(binary());
     command.arg("drill").args(args).arg("-format=json");
     command.arg(format!("-report={}", dir.join("reports").display()));
@@ -93,7 +93,7 @@ fn wait_for_step(child: &mut Child, text: &str) -> BufReader<std::process::Child
 }
 
 /// Waits for the report and checks these limits.
-fn check_report(child: Child, limits: &[&str]) -> Value {
+pub(crate) fn check_report(child: Child, limits: &[&str]) -> Value {
     let output = child.wait_with_output().unwrap();
     let report: Value = serde_json::from_slice(&output.stdout)
         .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&output.stderr)));

@@ -41,6 +41,7 @@ mod locks;
 mod membership;
 mod mesh;
 mod mesh_commands;
+mod mesh_drills;
 mod mesh_gateways;
 mod mesh_proxies;
 mod migrated_commands;

@@ -33,9 +33,13 @@ impl TopologyRun {
     pub(crate) fn start_plan(text: &str, home: &Path) -> Self {
         let plan = home.join("plan.toml");
         fs::write(&plan, text).unwrap();
+        Self::start_named(plan.to_str().unwrap(), home)
+    }
+
+    /// Starts a built-in plan or a file.
+    pub(crate) fn start_named(plan: &str, home: &Path) -> Self {
         let mut child = Command::new(binary())
-            .args(["topology", "up"])
-            .arg(&plan)
+            .args(["topology", "up", plan])
             .env("TMPDIR", home)
             .env("HOME", home)
             .stdin(Stdio::null())

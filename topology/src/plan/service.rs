@@ -57,7 +57,14 @@ impl PlannedService {
         section: &DocumentSection<'_, '_>,
         known: &[Datacenter],
     ) -> Result<Self, DocumentError> {
-        section.check_keys(&["name", "datacenters", "instances", "failover"])?;
+        section.check_keys(&[
+            "name",
+            "datacenters",
+            "instances",
+            "failover",
+            "sidecar",
+            "upstreams",
+        ])?;
         let name = section.text("name")?;
         let is_dashed = name.starts_with('-') || name.ends_with('-');
         if !is_dns_label(name) || is_dashed || name.contains(|c: char| c.is_ascii_uppercase()) {

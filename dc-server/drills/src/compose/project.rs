@@ -10,6 +10,7 @@ use crate::{
     processes::{
         containers::IMAGE,
         layout::{DNS_PORT, FederationLayout, HTTP_PORT, NodeLayout},
+        proxies::{ProxyLayout, UpstreamRoute},
     },
 };
 
@@ -50,6 +51,7 @@ pub fn text(layout: &FederationLayout, subnet: Subnet, audience: Audience) -> St
         health = if is_for_people { HEALTH } else { "" },
     );
     let datacenters = layout.datacenters();
+    let examples = if is_for_people { layout.example_routes() } else { Vec::new() };
     for (nth, dc) in datacenters.iter().enumerate() {
         let published = layout.datacenter(dc).max_by_key(|node| node.role == NodeRole::Client);
         let published = published.filter(|_| is_for_people);
@@ -64,6 +66,9 @@ pub fn text(layout: &FederationLayout, subnet: Subnet, audience: Audience) -> St
         }
         for it in layout.instances.iter().filter(|it| it.dc == *dc) {
             out += &other_service("demo-service", dc, &it.name, &networks(dc, it.ip, None));
+        }
+        for it in layout.proxies.iter().filter(|it| it.dc == *dc) {
+            out += &proxy_service(it, &examples);
         }
     }
     out += "\nvolumes:\n";
@@ -118,6 +123,25 @@ fn other_service(command: &str, dc: &Datacenter, name: &NodeName, networks: &str
     )
 }
 
+/// Returns the service of a proxy. Those of its upstreams that are among the `published` ones get
+/// the same port on the host.
+fn proxy_service(proxy: &ProxyLayout, published: &[UpstreamRoute]) -> String {
+    let ProxyLayout { dc, name, ip, port, .. } = proxy;
+    let mut arguments = proxy.arguments();
+    arguments.extend(proxy.wan().map(|_| format!("-bind-address=0.0.0.0:{port}")));
+    let mut out = format!(
+        "  {dc}-{name}:\n    <<: *node\n    hostname: {dc}-{name}\n    command: {arguments:?}\n    \
+         healthcheck: {{ disable: true }}\n{}",
+        networks(dc, *ip, proxy.wan())
+    );
+    let ports = published.iter().filter(|route| route.sidecar == proxy.label());
+    let ports: Vec<String> = ports.map(|it| format!("127.0.0.1:{0}:{0}", it.addr.port())).collect();
+    if !ports.is_empty() {
+        let _ = writeln!(out, "    ports: {ports:?}");
+    }
+    out
+}
+
 /// Returns the addresses of a service in the network of its datacenter, and in the WAN.
 fn networks(dc: &Datacenter, ip: Ipv4Addr, wan: Option<Ipv4Addr>) -> String {
     let wan = wan.map(|wan| format!("      wan: {{ ipv4_address: {wan} }}\n"));
@@ -138,10 +162,14 @@ pub fn instructions(layout: &FederationLayout, dir: &str) -> String {
     });
     let published: String = published.collect();
     let last = datacenters.last().map(ToString::to_string).unwrap_or_default();
+    let calls = layout.example_routes().into_iter().map(|route| {
+        format!("        curl http://127.0.0.1:{}/    # {route}\n", route.addr.port())
+    });
+    let calls: String = calls.collect();
     format!(
         "Written to {dir}. It contains private keys: keep it secret.\n\n\
          Start:  cd {dir} && docker-compose up -d --build\n\
-         Test:   curl 'http://127.0.0.1:{FIRST_HTTP_HOST_PORT}/v1/catalog/nodes?dc={last}'\n\
+         Test:   curl 'http://127.0.0.1:{FIRST_HTTP_HOST_PORT}/v1/catalog/nodes?dc={last}'\n{calls}\
          Stop:   docker-compose down -v\n\n{published}"
     )
 }

@@ -204,6 +204,10 @@ fn containers_and_processes_get_the_same_configuration() {
             assert_eq!((&instance.name, &instance.agent), (&other.name, &other.agent));
             instance.ip = other.ip;
         }
+        for (proxy, other) in processes.proxies.iter_mut().zip(&containers.proxies) {
+            assert_eq!((&proxy.name, &proxy.agent), (&other.name, &other.agent));
+            (proxy.ip, proxy.role) = (other.ip, other.role.clone());
+        }
         let tls = NodeTlsFiles { ca: "ca".into(), cert: "cert".into(), key: "key".into() };
         let credentials = NodeCredentials { gossip_key: "key".to_owned(), tls: Some(tls) };
         let as_processes =
@@ -212,4 +216,40 @@ fn containers_and_processes_get_the_same_configuration() {
             node_configurations(&containers, |it| configuration(it, &containers, "key"));
         assert_eq!(as_processes, in_containers);
     }
+}
+
+#[test]
+fn only_mesh_gateways_connect_the_proxies_of_datacenters() {
+    let mut plan = TopologyPlan::embedded("mesh").unwrap().unwrap();
+    let layout = create_layout(&plan, DEFAULT, Path::new("/run")).unwrap();
+    let text = project::text(&layout, DEFAULT, Audience::Users);
+    let services = &text[text.find("  dc1-sidecar-web-1:").unwrap()..];
+    expect_test::expect![[r#"
+          dc1-sidecar-web-1:
+            <<: *node
+            hostname: dc1-sidecar-web-1
+            command: ["connect", "proxy", "-sidecar-for=web-1", "-http-addr=10.77.1.11:8500"]
+            healthcheck: { disable: true }
+            networks:
+              dc1: { ipv4_address: 10.77.1.14 }
+            ports: ["127.0.0.1:10001:10001", "127.0.0.1:10002:10002"]
+          dc1-sidecar-db-1:
+            <<: *node
+            hostname: dc1-sidecar-db-1
+            command: ["connect", "proxy", "-sidecar-for=db-1", "-http-addr=10.77.1.11:8500"]
+            healthcheck: { disable: true }
+            networks:
+              dc1: { ipv4_address: 10.77.1.15 }
+          dc1-mesh-gateway-1:
+            <<: *node
+            hostname: dc1-mesh-gateway-1
+            command: ["connect", "gateway", "-proxy-id=mesh-gateway-1", "-http-addr=10.77.1.11:8500", "-bind-address=0.0.0.0:8443"]
+            healthcheck: { disable: true }
+            networks:
+              dc1: { ipv4_address: 10.77.1.16 }
+              wan: { ipv4_address: 10.77.129.16 }
+    "#]].assert_eq(&services[..services.find("  dc2-server-1:").unwrap()]);
+    plan.mesh.gateways = 0;
+    let error = create_layout(&plan, DEFAULT, Path::new("/run")).unwrap_err();
+    assert!(matches!(error, RenderError::NoMeshGateways), "{error}");
 }

@@ -9,10 +9,13 @@ use std::{
 use topology::{Datacenter, link::LinkQuality};
 
 use crate::drill::{
-    history::{AffectedTargets, InjectedFault, OperationKind, RecordedOperation},
+    history::{AffectedTargets, InjectedFault, OperationKind, ProxyCall, RecordedOperation},
     script::DatacenterInventory,
 };
-use crate::processes::faults::{FaultEffect, FaultKind};
+use crate::processes::{
+    faults::{FaultEffect, FaultKind},
+    proxies::UpstreamRoute,
+};
 
 pub type FederationInventory = BTreeMap<Datacenter, DatacenterInventory>;
 
@@ -133,6 +136,18 @@ impl InjectedFault {
                 || cut_links.contains(&(via.dc.clone(), to.clone()))
                 || lost.contains(to)
                 || lost.contains(&via.dc))
+    }
+
+    /// Whether this fault may be the reason for a failed request through proxies: it affects the
+    /// datacenter of the caller, or one in which the destination runs.
+    pub fn explains_call(&self, route: &UpstreamRoute, call: &ProxyCall) -> bool {
+        let AffectedTargets { nodes, cut_links, .. } = &self.affected;
+        let is_affected = |dc: &Datacenter| {
+            nodes.iter().any(|label| datacenter_of(label) == dc.as_str())
+                || cut_links.contains(&(route.dc.clone(), dc.clone()))
+        };
+        self.covers(call.start, call.end)
+            && (is_affected(&route.dc) || route.served_in.iter().any(is_affected))
     }
 
     /// Whether an agent may not have responded because of this fault.

@@ -1,7 +1,7 @@
 //! The state of the federation after a drill: stored keys, registrations, consistency between
 //! servers, resource usage.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, fs, time::Duration};
 
 use topology::NodeRole;
 
@@ -12,7 +12,7 @@ use crate::{
         workload::DrillTargets,
     },
     http_client::HttpClient,
-    processes::{LocalFederation, control::ResourceUsage},
+    processes::{LocalFederation, control::ResourceUsage, process::LOG_FILE, proxies::ProxyLayout},
 };
 
 /// Timeout for reading the data of a datacenter.
@@ -78,15 +78,17 @@ pub async fn collect(http: &HttpClient, targets: &DrillTargets) -> FinalState {
 }
 
 /// Checks the processes of a local federation: same data on all servers, no excessive resource
-/// usage.
+/// usage, no problems with certificates.
 pub async fn check_processes(
     http: &HttpClient,
     targets: &DrillTargets,
     federation: &LocalFederation,
     baseline: &UsageBaseline,
 ) -> ProcessFindings {
+    let proxies = &federation.layout().proxies;
     let mut processes = ProcessFindings {
         grown: baseline.grown(&federation.usage().await),
+        certificate_errors: proxies.iter().flat_map(certificate_errors).collect(),
         ..ProcessFindings::default()
     };
     for dc in targets.datacenters() {
@@ -97,6 +99,24 @@ pub async fn check_processes(
             .extend(observe::diverged_servers(http, &servers, CONVERGENCE_TIMEOUT).await);
     }
     processes
+}
+
+/// Returns the warnings of a proxy about certificates. Clients see only a closed connection, and the
+/// metrics of a proxy are lost when it is killed.
+fn certificate_errors(proxy: &ProxyLayout) -> Vec<String> {
+    let lines = match fs::read(proxy.dir.join(LOG_FILE)) {
+        Ok(log) => {
+            let log = String::from_utf8_lossy(&log);
+            log.lines().filter(|line| is_certificate_error(line)).map(str::to_owned).collect()
+        }
+        Err(error) => vec![format!("cannot read its log: {error}")],
+    };
+    lines.iter().map(|line| format!("{}: {line}", proxy.label())).collect()
+}
+
+/// Whether a log line of a proxy reports a handshake that failed because of a certificate.
+pub fn is_certificate_error(line: &str) -> bool {
+    line.contains(" WARN ") && line.contains("invalid certificate")
 }
 
 #[cfg(test)]

@@ -13,7 +13,10 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Deserializer};
 use topology::{Datacenter, NodeRole};
 
-use crate::drill::linearizable::RegisterCall;
+use crate::{
+    demo_service::ServiceIdentity, drill::linearizable::RegisterCall,
+    processes::proxies::UpstreamRoute,
+};
 
 #[derive(Debug, Clone, Default)]
 pub struct DrillHistory {
@@ -28,6 +31,8 @@ pub struct DrillHistory {
     pub shared_keys: BTreeMap<String, Vec<RegisterCall>>,
     /// Unordered.
     pub lookups: Vec<ServiceLookup>,
+    /// Requests through sidecar proxies, by client; empty without a service mesh.
+    pub proxy_clients: Vec<ProxyClientHistory>,
     /// Unordered.
     pub locks: Vec<LockHolding>,
     /// Health that servers reported of datacenters, unordered.
@@ -244,6 +249,22 @@ impl ServiceLookup {
     }
 }
 
+/// The requests of one client to an upstream of a sidecar.
+#[derive(Debug, Clone)]
+pub struct ProxyClientHistory {
+    pub route: UpstreamRoute,
+    /// In the order of their end.
+    pub calls: Vec<ProxyCall>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProxyCall {
+    pub start: Duration,
+    pub end: Duration,
+    /// The instance that responded, or why none did.
+    pub result: Result<ServiceIdentity, String>,
+}
+
 /// A period in which a client held a lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LockHolding {
@@ -320,6 +341,8 @@ pub struct ProcessFindings {
     pub crashed: Vec<String>,
     /// Processes whose memory or open files grew too much.
     pub grown: Vec<String>,
+    /// Warnings of proxies about certificates.
+    pub certificate_errors: Vec<String>,
 }
 
 /// An entry of the KV store, as listed by the HTTP API.

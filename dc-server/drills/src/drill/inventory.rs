@@ -37,6 +37,7 @@ pub fn targets(layout: &FederationLayout) -> DrillTargets {
         indirect: Vec::new(),
         services: services.collect(),
         instances: instances.collect(),
+        routes: layout.routes(),
     }
 }
 
@@ -51,12 +52,14 @@ pub async fn inventory(http: &HttpClient, layout: &FederationLayout) -> Federati
         let servers: Vec<&NodeLayout> = layout.servers_of(&dc).collect();
         let gateways = layout.gateways_of(&dc).map(|gateway| gateway.name.to_string());
         let instances = layout.instances.iter().filter(|instance| instance.dc == dc);
+        let proxies = layout.proxies.iter().filter(|proxy| proxy.dc == dc);
         let members = DatacenterInventory {
             leader: observe::leader(http, &servers).await,
             servers: names(NodeRole::Server),
             clients: names(NodeRole::Client),
             gateways: gateways.collect(),
             instances: instances.map(|instance| instance.name.to_string()).collect(),
+            proxies: proxies.map(|it| (it.name.to_string(), it.agent.to_string())).collect(),
             ..DatacenterInventory::default()
         };
         inventory.insert(dc, members);

@@ -2,6 +2,7 @@
 
 mod locks;
 mod movement;
+pub(super) mod proxies;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -53,6 +54,7 @@ pub fn evaluate(history: &DrillHistory, audit: &WriteAudit) -> Vec<LimitResult> 
     if !history.lookups.is_empty() && is_known {
         results.push(no_dead_instances(history));
     }
+    results.extend(proxies::evaluate(history));
     results.extend(write_limits(audit));
     results.extend(locks::evaluate(history));
     results.extend(final_state_limits(history, audit));
@@ -315,7 +317,7 @@ fn final_state_limits(history: &DrillHistory, audit: &WriteAudit) -> Vec<LimitRe
     if let Some(others) = unfollowed_primary {
         results.push(zero_limit("all datacenters follow the promoted primary", others));
     }
-    if let Some(ProcessFindings { diverged, crashed, grown }) = processes {
+    if let Some(ProcessFindings { diverged, crashed, grown, .. }) = processes {
         results.push(zero_limit(
             "all servers of a datacenter have the same data at the end",
             diverged,

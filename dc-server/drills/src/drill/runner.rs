@@ -356,6 +356,13 @@ impl DrillRunner<'_> {
                 "every service resolves again from every reachable agent".to_owned(),
                 "failover_seconds",
             ),
+            ExpectedState::LeavesRenewed if self.federation.layout().mesh.is_empty() => {
+                return Ok(());
+            }
+            ExpectedState::LeavesRenewed => (
+                "all sidecars present certificates of the active root".to_owned(),
+                "renewal_seconds",
+            ),
         };
         let state = WaitCondition::Expected(&expectation.state);
         let met = self.wait_for(state, &what, figure, expectation.within).await?;

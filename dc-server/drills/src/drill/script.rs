@@ -131,6 +131,8 @@ pub enum ExpectedState {
     Drain(Datacenter, &'static str),
     /// Every service with failover resolves at all reachable agents, and the instances respond.
     ServicesReachable,
+    /// Every sidecar presents a certificate of the active root. Not checked without a mesh.
+    LeavesRenewed,
 }
 
 /// Values for the placeholders in a drill file.
@@ -286,6 +288,7 @@ impl Expectation {
         let states = section.texts("expect")?;
         let state = match states.as_slice() {
             ["served"] => ExpectedState::ServicesReachable,
+            ["renewed"] => ExpectedState::LeavesRenewed,
             ["writes"] => ExpectedState::AcceptsWrites(context.datacenter(section, "of")?),
             ["drained"] => ExpectedState::Drain(context.datacenter(section, "of")?, "drained"),
             ["returned"] => ExpectedState::Drain(context.datacenter(section, "of")?, "returned"),
@@ -295,7 +298,7 @@ impl Expectation {
                 if let Some(other) = states.iter().find(|it| !HEALTH_VALUES.contains(*it)) {
                     let all = HEALTH_VALUES.join(", ");
                     let reason = format!(
-                        "unknown state {other:?}; available: served, writes, locks, drained, returned, {all}"
+                        "unknown state {other:?}; available: served, writes, locks, drained, returned, renewed, {all}"
                     );
                     return Err(section.error("expect", reason));
                 }
@@ -323,10 +326,12 @@ fn linkable_names(plan: &TopologyPlan, dc: &Datacenter) -> Vec<String> {
     nodes.map(|name| name.to_string()).collect()
 }
 
-/// Returns the names of the nodes, gateways and service instances of a datacenter.
+/// Returns the names of the nodes, gateways, service instances and proxies of a datacenter.
 fn all_names(plan: &TopologyPlan, dc: &Datacenter) -> Vec<String> {
     let instances = plan.services.iter().flat_map(|service| service.instance_names(dc));
-    linkable_names(plan, dc).into_iter().chain(instances.map(|name| name.to_string())).collect()
+    let sidecars = plan.services.iter().flat_map(|service| plan.mesh.sidecar_names(service, dc));
+    let others = instances.chain(sidecars).chain(plan.mesh.gateway_names());
+    linkable_names(plan, dc).into_iter().chain(others.map(|name| name.to_string())).collect()
 }
 
 #[cfg(test)]

@@ -13,11 +13,12 @@ use crate::{
         audit,
         history::{
             DrillHistory, HealthObservation, LockEndReason, LookupMethod, LookupResult,
-            OperationOutcome, RecordedOperation, ServiceLookup,
+            OperationOutcome, ProxyCall, RecordedOperation, ServiceLookup,
         },
         limits,
         observe::UNKNOWN_HEALTH,
     },
+    processes::proxies::UpstreamRoute,
     report::{DrillEvent, DrillReport, EventKind, FaultSpan, HealthSpan, RequestSeries},
 };
 
@@ -94,11 +95,25 @@ fn figures(history: &DrillHistory) -> BTreeMap<String, f64> {
             count("failed_call".to_owned(), unanswered);
         }
     }
+    for (route, call) in allowed_calls(history).filter(|(_, call)| call.end >= first_fault) {
+        if !history.was_unresponsive(&route.sidecar, call.start, call.end) {
+            count("failed_proxy".to_owned(), call.result.is_err());
+        }
+    }
+    if let Some((_, outage)) = limits::proxies::longest_outage(history) {
+        figures.insert("proxy_outage_seconds".to_owned(), outage.as_secs_f64());
+    }
     if !history.lookups.is_empty() {
         figures
             .insert("unserved_seconds".to_owned(), longest_service_outage(history).as_secs_f64());
     }
     figures
+}
+
+/// Returns the requests through proxies that the intentions allow.
+fn allowed_calls(history: &DrillHistory) -> impl Iterator<Item = (&UpstreamRoute, &ProxyCall)> {
+    let allowed = history.proxy_clients.iter().filter(|client| client.route.is_allowed);
+    allowed.flat_map(|client| client.calls.iter().map(|call| (&client.route, call)))
 }
 
 /// Returns the longest time in which a client reached no instance of a service.
@@ -154,6 +169,9 @@ fn timeline(history: &DrillHistory) -> Vec<DrillEvent> {
     for (at, who, what) in lock_changes(history) {
         add(at, EventKind::Seen, who, what);
     }
+    for (at, who, what) in upstream_changes(history) {
+        add(at, EventKind::Seen, who, what);
+    }
     for (at, who, what) in error_transitions(history) {
         add(at, EventKind::Seen, &who, what);
     }
@@ -180,6 +198,21 @@ fn lock_changes(history: &DrillHistory) -> Vec<(Duration, &str, String)> {
     }
     changes.retain(|(at, ..)| *at >= history.first_fault_at());
     changes
+}
+
+/// Returns when another datacenter first responded through an upstream, after the first fault.
+fn upstream_changes(history: &DrillHistory) -> Vec<(Duration, &str, String)> {
+    let mut first: BTreeMap<(&str, &str, &Datacenter), Duration> = BTreeMap::new();
+    for (route, ProxyCall { end, result, .. }) in allowed_calls(history) {
+        let Ok(identity) = result else { continue };
+        let at = first.entry((&route.sidecar, &route.destination, &identity.datacenter));
+        let at = at.or_insert(*end);
+        *at = (*at).min(*end);
+    }
+    let changes = first.into_iter().filter(|(_, at)| *at >= history.first_fault_at());
+    let describe =
+        |((sidecar, service, dc), at)| (at, sidecar, format!("reaches {service} in {dc}"));
+    changes.map(describe).collect()
 }
 
 /// Returns for each pair of datacenters the first error after the first fault, and the first
@@ -328,6 +361,9 @@ fn series(history: &DrillHistory) -> Vec<RequestSeries> {
         };
         let duration = lookup.end.saturating_sub(lookup.start);
         note(&lookup.via.dc, series_kind(lookup), lookup.end, duration, success, age);
+    }
+    for (route, ProxyCall { start, end, result }) in allowed_calls(history) {
+        note(&route.dc, "proxy", *end, end.saturating_sub(*start), result.is_ok(), None);
     }
     let first = rows.values().filter_map(|row| row.keys().next()).min().copied().unwrap_or(0);
     let last = rows.values().filter_map(|row| row.keys().last()).max().copied().unwrap_or(0);

@@ -6,6 +6,7 @@
 //!   registrations  in every datacenter: register and deregister service instances
 //!   watchers       in every datacenter: blocking queries for a key of each datacenter
 //!   locks          for every datacenter: compete for its locks, also from other datacenters
+//!   proxy_calls    for every sidecar: call its upstreams, also the denied ones
 //! ```
 //!
 //! Each client returns its part of the [`DrillHistory`]. All keys and instances have names that
@@ -15,6 +16,7 @@ mod dns;
 mod keys;
 mod locks;
 mod lookups;
+mod proxy_calls;
 mod registrations;
 mod watchers;
 
@@ -41,7 +43,7 @@ use crate::{
         observe,
     },
     http_client::{HttpAnswer, HttpClient, HttpError},
-    processes::progress::ProgressReporter,
+    processes::{progress::ProgressReporter, proxies::UpstreamRoute},
 };
 
 const CLIENTS_PER_PAIR: usize = 2;
@@ -68,6 +70,8 @@ pub struct DrillTargets {
     pub services: BTreeMap<Arc<str>, Vec<Datacenter>>,
     /// Known instances, by address.
     pub instances: BTreeMap<SocketAddr, TargetInstance>,
+    /// Upstreams of sidecar proxies.
+    pub routes: Vec<UpstreamRoute>,
 }
 
 #[derive(Debug, Clone)]
@@ -178,6 +182,12 @@ impl DrillWorkload {
             "{} clients write, read, look up services, watch keys and lock them",
             clients.len()
         ));
+        for route in &targets.routes {
+            proxy_calls::start(&mut clients, &context, route);
+        }
+        if !targets.routes.is_empty() {
+            progress.step(&format!("clients call {} upstreams of sidecars", targets.routes.len()));
+        }
         observe::watch_health(&mut clients, &context, targets);
         Self { clients, datacenters, calls, stop, live, start }
     }
@@ -190,6 +200,7 @@ impl DrillWorkload {
         for part in self.clients.join_all().await {
             history.operations.extend(part.operations);
             history.lookups.extend(part.lookups);
+            history.proxy_clients.extend(part.proxy_clients);
             history.locks.extend(part.locks);
             history.observations.extend(part.observations);
             history.missed_updates.extend(part.missed_updates);

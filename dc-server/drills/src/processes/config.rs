@@ -71,6 +71,7 @@ pub fn render(
         if !gateways.is_empty() {
             config["federation"] = json!({ "gateways": gateways });
         }
+        services::set_mesh(&mut config, node, layout);
     }
     let registered = services::registrations(node, layout);
     if !registered.is_empty() {

@@ -113,8 +113,9 @@ impl ComposeProject {
     async fn connect_wan(&self) -> Result<(), ProcessesError> {
         let servers = self.layout.servers().map(|it| (it.label(), it.wan));
         let gateways = self.layout.gateways.iter().map(|it| (it.label(), it.wan));
+        let proxies = self.layout.proxies.iter().filter_map(|it| Some((it.label(), it.wan()?)));
         let network = format!("{}_wan", self.name);
-        for (label, wan) in servers.chain(gateways) {
+        for (label, wan) in servers.chain(gateways).chain(proxies) {
             let NodeContainer(id) = self.container(&label)?;
             let mut connect = Command::new(ENGINE);
             connect.args(["network", "connect", "--ip", &wan.to_string(), &network, id]);

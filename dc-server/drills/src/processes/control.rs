@@ -39,7 +39,7 @@ pub struct ResourceUsage {
 }
 
 impl LocalFederation {
-    /// Returns the labels of all nodes, gateways and service instances, including stopped ones.
+    /// Returns the labels of all processes, including stopped ones.
     pub fn labels(&self) -> BTreeSet<String> {
         self.processes.iter().map(|managed| managed.program.label.clone()).collect()
     }

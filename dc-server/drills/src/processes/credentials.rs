@@ -50,7 +50,16 @@ pub(super) fn write(
     for instance in &layout.instances {
         write_config(&instance.dir, &services::render(instance))?;
     }
+    create_proxy_dirs(layout)?;
     Ok(issuer.map(|issuer| CertificateIssuer { may_have_issued: true, ..issuer }))
+}
+
+/// Creates the directories for the logs of proxies, which have no configuration file.
+pub(crate) fn create_proxy_dirs(layout: &FederationLayout) -> Result<(), ProcessesError> {
+    layout.proxies.iter().try_for_each(|proxy| {
+        let path = proxy.dir.clone();
+        files::create_dir(&path).map_err(|source| ProcessesError::File { path, source })
+    })
 }
 
 /// Generates a gossip key, in base64.

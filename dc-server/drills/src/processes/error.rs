@@ -37,6 +37,8 @@ pub enum ProcessesError {
     NoCertificates,
     #[error("{node} could not reload its certificates: {reason}")]
     Reload { node: String, reason: String },
+    #[error("cannot replace the root certificate of the service mesh: {reason}")]
+    MeshRoot { reason: String },
     #[error("cannot change maintenance mode of {node}: {reason}")]
     Maintenance { node: String, reason: String },
     #[error("cannot start {binary}")]

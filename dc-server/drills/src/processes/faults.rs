@@ -11,7 +11,7 @@ use crate::{
     http_client::HttpClient,
     processes::{
         LaunchConfig, LocalFederation, RelayScope, disk_stall, error::ProcessesError,
-        process::ChildProcess,
+        mesh_authority, process::ChildProcess,
     },
 };
 
@@ -190,12 +190,17 @@ const FAULT_KINDS: &[FaultKind] = &[
         clear: Some(|federation, _, labels| Box::pin(federation.renew_certificates(labels))),
         ..NODE_FAULT
     },
-    // Replace the certificate authority.
+    // Replace the certificate authority of the nodes, then that of the service mesh.
     FaultKind {
         name: "rotate-ca",
         scope: FaultScope::Federation,
         effect: FaultEffect::None,
-        inject: |federation, _, _| Box::pin(federation.rotate_authority()),
+        inject: |federation, http, _| {
+            Box::pin(async move {
+                federation.rotate_authority().await?;
+                mesh_authority::rotate(http, federation.layout()).await
+            })
+        },
         ..NODE_FAULT
     },
     // Let other datacenters answer the lookups, in steps.

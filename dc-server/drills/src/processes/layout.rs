@@ -7,10 +7,13 @@ use std::{
 
 use topology::{
     Datacenter, NodeName, NodeRole,
-    plan::{PlannedService, TopologyPlan},
+    plan::{PlannedMesh, PlannedService, TopologyPlan},
 };
 
-use crate::processes::services::{self, ServiceInstance};
+use crate::processes::{
+    proxies::{self, ProxyLayout},
+    services::{self, ServiceInstance},
+};
 
 pub const HTTP_PORT: u16 = 8500;
 pub const DNS_PORT: u16 = 8600;
@@ -69,7 +72,9 @@ pub struct FederationLayout {
     pub nodes: Vec<NodeLayout>,
     pub gateways: Vec<GatewayLayout>,
     pub instances: Vec<ServiceInstance>,
+    pub proxies: Vec<ProxyLayout>,
     pub services: Vec<PlannedService>,
+    pub mesh: PlannedMesh,
     pub primary: Option<Datacenter>,
 }
 
@@ -116,7 +121,9 @@ impl FederationLayout {
         }
         let instances = services::instances(plan, &nodes, dir);
         let (services, primary) = (plan.services.clone(), plan.primary.clone());
-        Self { nodes, gateways, instances, services, primary }
+        let proxies_in = |site| proxies::of_datacenter(plan, site, &nodes, &instances, dir);
+        let proxies = plan.datacenters.iter().flat_map(proxies_in).collect();
+        Self { nodes, gateways, instances, proxies, services, mesh: plan.mesh.clone(), primary }
     }
 
     /// Returns a copy with other addresses, calculated from own and WAN address of each node and

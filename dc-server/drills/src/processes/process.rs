@@ -1,4 +1,4 @@
-//! A node, gateway or service instance as a child process, or in a container.
+//! A node, gateway, proxy or service instance as a child process, or in a container.
 //!
 //! The child reads from a pipe on its standard input and exits when the pipe closes. The kernel
 //! closes it however the parent dies, so nothing survives a SIGKILL. The child has its own process
@@ -8,6 +8,7 @@
 //! when its parent dies ([`request_parent_death_signal`]).
 
 use std::{
+    ffi::OsString,
     fs::{self, OpenOptions},
     io,
     path::{Path, PathBuf},
@@ -48,11 +49,14 @@ pub fn allow_parent_to_trace() {
 /// Name of the configuration file of a node, gateway or service instance in its directory.
 pub const CONFIG_FILE: &str = "config.json";
 
-/// How to run a node, gateway or service instance.
+/// Name of the log of a process in its directory.
+pub const LOG_FILE: &str = "log.txt";
+
+/// How to run a node, gateway, proxy or service instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProgramSpec {
-    /// The causeway subcommand.
-    pub command: &'static str,
+    /// The command line without the program, beginning with the subcommand.
+    pub arguments: Vec<OsString>,
     /// Name in the federation.
     pub label: String,
     /// Directory of configuration and log.
@@ -60,8 +64,18 @@ pub struct ProgramSpec {
 }
 
 impl ProgramSpec {
+    /// Describes a subcommand that reads the configuration file in its directory.
+    pub(super) fn configured(command: &str, label: String, dir: &Path) -> Self {
+        let arguments = vec![command.into(), "-config-file".into(), dir.join(CONFIG_FILE).into()];
+        Self { arguments, label, dir: dir.to_owned() }
+    }
+
+    pub(super) fn runs(&self, command: &str) -> bool {
+        self.arguments.first().is_some_and(|first| first == command)
+    }
+
     pub(super) fn log(&self) -> PathBuf {
-        self.dir.join("log.txt")
+        self.dir.join(LOG_FILE)
     }
 }
 
@@ -78,7 +92,7 @@ pub struct ChildProcess {
 impl ChildProcess {
     pub fn spawn(binary: &Path, program: &ProgramSpec) -> io::Result<Self> {
         let mut command = Command::new(binary);
-        command.arg(program.command).arg("-config-file").arg(program.dir.join(CONFIG_FILE));
+        command.args(&program.arguments);
         command.env(PARENT_PIPE, "1").stdin(Stdio::piped());
         Self::start(command, None, program)
     }
@@ -233,8 +247,7 @@ mod tests {
         let binary = dir.join("agent.sh");
         fs::write(&binary, format!("#!/bin/sh\n{script}\n")).unwrap();
         fs::set_permissions(&binary, fs::Permissions::from_mode(0o700)).unwrap();
-        let program =
-            ProgramSpec { command: "agent", label: "server-1.dc1".to_owned(), dir: dir.to_owned() };
+        let program = ProgramSpec::configured("agent", "server-1.dc1".to_owned(), dir);
         ChildProcess::spawn(&binary, &program).unwrap()
     }
 

@@ -1,10 +1,10 @@
 //! Whether a federation is ready: every node knows a leader and all members of its datacenter,
-//! every server knows all servers, all service instances are healthy, and all services resolve
-//! where they should.
+//! every server knows all servers, all service instances and proxies are healthy, all services resolve
+//! where they should, and upstreams follow the intentions of the plan.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
 use topology::{
     NodeRole,
@@ -12,10 +12,10 @@ use topology::{
 };
 
 use crate::{
-    http_client::HttpClient,
+    http_client::{HttpClient, HttpError},
     processes::{
         layout::{FederationLayout, NodeLayout},
-        services::ServiceInstance,
+        proxies::UpstreamRoute,
     },
 };
 
@@ -54,10 +54,28 @@ pub async fn check(client: &HttpClient, layout: &FederationLayout) -> (bool, Str
     let results: Vec<Result<(), String>> = checks.buffered(QUERIES_MAX).collect().await;
     let (total, ready) = (results.len(), results.iter().filter(|result| result.is_ok()).count());
     let summary = format!("{ready} of {total} nodes ready");
-    match results.into_iter().find_map(Result::err) {
+    let missing = match results.into_iter().find_map(Result::err) {
+        None => check_routes(layout).await.err(),
+        missing => missing,
+    };
+    match missing {
         None => (true, summary),
         Some(missing) => (false, format!("{summary}; {missing}")),
     }
+}
+
+/// Returns an upstream that does not respond although it is allowed, or the other way round.
+async fn check_routes(layout: &FederationLayout) -> Result<(), String> {
+    let client = &HttpClient::without_reuse();
+    let checks = stream::iter(layout.routes()).map(|route| async move {
+        let UpstreamRoute { sidecar, destination, addr, is_allowed, .. } = route;
+        match (client.get(addr, "/", ANSWER_TIMEOUT).await, is_allowed) {
+            (Ok(_), true) | (Err(HttpError::Lost { .. }), false) => Ok(()),
+            (Ok(_), false) => Err(format!("{sidecar} still reaches {destination}")),
+            (Err(error), _) => Err(format!("{sidecar} does not reach {destination} yet: {error}")),
+        }
+    });
+    checks.buffered(QUERIES_MAX).try_collect().await
 }
 
 /// Returns what is missing if the node is not ready.
@@ -91,22 +109,25 @@ fn no_answer(node: &NodeLayout) -> String {
     format!("{} does not respond yet", node.label())
 }
 
-/// Returns an instance that the node registers and that is not healthy in the catalog.
+/// Returns an instance or proxy that the node registers and that is not healthy in the catalog.
 async fn failing_instance(
     client: &HttpClient,
     layout: &FederationLayout,
     node: &NodeLayout,
 ) -> Option<String> {
-    let assigned = |it: &&ServiceInstance| it.dc == node.dc && it.agent == node.name;
-    let mut assigned = layout.instances.iter().filter(assigned).peekable();
+    let instances = layout.instances.iter().filter(|it| it.dc == node.dc && it.agent == node.name);
+    let instances = instances.map(|it| (it.name.to_string(), it.label()));
+    let proxies = layout.proxies_of(node).map(|it| (it.service_id(), it.label()));
+    let mut assigned = instances.chain(proxies).peekable();
     assigned.peek()?;
     let path = format!("/v1/health/node/{}", node.name);
     let answer = client.get(node.http(), &path, ANSWER_TIMEOUT).await.ok();
     let checks: Vec<ReadinessCheck> = answer.and_then(|it| it.json()).unwrap_or_default();
-    let is_healthy = |instance: &ServiceInstance| {
-        checks.iter().any(|it| it.service_id == instance.name.as_str() && it.status == PASSING)
+    let is_healthy = |id: &str| {
+        let mut own = checks.iter().filter(|it| it.service_id == id).peekable();
+        own.peek().is_some() && own.all(|it| it.status == PASSING)
     };
-    assigned.find(|instance| !is_healthy(instance)).map(ServiceInstance::label)
+    assigned.find(|(id, _)| !is_healthy(id)).map(|(_, label)| label)
 }
 
 /// Returns a service that does not resolve although it runs in the datacenter or has failover.

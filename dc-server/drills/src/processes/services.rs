@@ -11,16 +11,19 @@ use std::{
 use serde_json::{Value, json};
 use topology::{
     Datacenter, NodeName, NodeRole,
-    plan::{PlannedFailover, TopologyPlan},
+    plan::{PlannedDatacenter, PlannedFailover, TopologyPlan},
 };
 
-use crate::processes::layout::{FederationLayout, NodeLayout};
+use crate::processes::{
+    layout::{FederationLayout, NodeLayout},
+    proxies,
+};
 
 /// Port of the first instance in a datacenter; the others follow.
 const FIRST_PORT: u16 = 9001;
 
 /// Interval and timeout of the health checks.
-const CHECK_INTERVAL: &str = "1s";
+pub(super) const CHECK_INTERVAL: &str = "1s";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceInstance {
@@ -48,16 +51,24 @@ impl ServiceInstance {
     }
 }
 
-/// Distributes the instances over the client agents of their datacenter, or over the servers if
+/// Returns the agents that register services: the client agents of a datacenter, or its servers if
 /// there are none.
+pub(super) fn hosting_agents<'a>(
+    site: &'a PlannedDatacenter,
+    nodes: &'a [NodeLayout],
+) -> impl Iterator<Item = &'a NodeLayout> + Clone {
+    let role = if site.clients > 0 { NodeRole::Client } else { NodeRole::Server };
+    nodes.iter().filter(move |node| node.dc == site.name && node.role == role)
+}
+
+/// Distributes the instances over the agents of their datacenter.
 pub(super) fn instances(
     plan: &TopologyPlan,
     nodes: &[NodeLayout],
     dir: &Path,
 ) -> Vec<ServiceInstance> {
     let assignments = plan.datacenters.iter().flat_map(|site| {
-        let role = if site.clients > 0 { NodeRole::Client } else { NodeRole::Server };
-        let agents = nodes.iter().filter(move |node| node.dc == site.name && node.role == role);
+        let agents = hosting_agents(site, nodes);
         let named = plan.services.iter().flat_map(|service| {
             service.instance_names(&site.name).map(|name| (service.name.clone(), name))
         });
@@ -88,7 +99,7 @@ pub fn render(instance: &ServiceInstance) -> Value {
 pub(super) fn registrations(node: &NodeLayout, layout: &FederationLayout) -> Vec<Value> {
     let assigned = layout.instances.iter().filter(|it| it.dc == node.dc && it.agent == node.name);
     let registered = assigned.map(|instance| {
-        json!({
+        let mut definition = json!({
             "id": instance.name.as_str(),
             "name": instance.service,
             "address": instance.ip.to_string(),
@@ -98,24 +109,24 @@ pub(super) fn registrations(node: &NodeLayout, layout: &FederationLayout) -> Vec
                 "interval": CHECK_INTERVAL,
                 "timeout": CHECK_INTERVAL,
             },
-        })
+        });
+        if let Some(sidecar) = proxies::sidecar_service(instance, layout) {
+            definition["connect"] = json!({ "sidecar_service": sidecar });
+        }
+        definition
     });
-    registered.collect()
+    registered.chain(layout.proxies_of(node).filter_map(proxies::gateway_service)).collect()
 }
 
 /// Adds the failover configuration of the services to a server's configuration.
 ///
 /// Failover to the nearest datacenter is a policy of the servers for all services. Services without
-/// failover therefore need an entry that disables it. Entries are written by the primary
-/// datacenter, or by each datacenter if there is none.
+/// failover therefore need an entry that disables it.
 pub(super) fn set_failover(config: &mut Value, node: &NodeLayout, layout: &FederationLayout) {
     let is_nearest = |failover: &PlannedFailover| *failover == PlannedFailover::Nearest;
     let any_nearest = layout.services.iter().any(|service| is_nearest(&service.failover));
     if any_nearest {
         config["failover"] = json!({ "min_healthy": 1 });
-    }
-    if layout.primary.as_ref().is_some_and(|primary| *primary != node.dc) {
-        return;
     }
     let entries = layout.services.iter().filter_map(|service| {
         let to = match &service.failover {
@@ -128,9 +139,26 @@ pub(super) fn set_failover(config: &mut Value, node: &NodeLayout, layout: &Feder
         };
         Some(json!({ "kind": "service-resolver", "name": service.name, "failover": { "*": to } }))
     });
-    let entries: Vec<Value> = entries.collect();
-    if !entries.is_empty() {
-        config["config_entries"] = json!({ "bootstrap": entries });
+    add_entries(config, node, layout, entries.collect());
+}
+
+/// Adds the service mesh to a server's configuration, if the plan has one.
+pub(super) fn set_mesh(config: &mut Value, node: &NodeLayout, layout: &FederationLayout) {
+    if !layout.mesh.is_empty() {
+        config["connect"] = json!({ "enabled": true });
+        add_entries(config, node, layout, proxies::intention_entries(layout));
+    }
+}
+
+/// Lets a server write configuration entries: in the primary datacenter, or in each datacenter if
+/// there is none.
+fn add_entries(config: &mut Value, node: &NodeLayout, layout: &FederationLayout, new: Vec<Value>) {
+    if new.is_empty() || layout.primary.as_ref().is_some_and(|primary| *primary != node.dc) {
+        return;
+    }
+    match &mut config["config_entries"]["bootstrap"] {
+        Value::Array(entries) => entries.extend(new),
+        missing => *missing = new.into(),
     }
 }
 

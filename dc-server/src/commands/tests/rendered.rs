@@ -20,6 +20,7 @@ use crate::config::{self, LoadedConfig, flags::ConfigSources};
 
 const PLAN: &str = "
 primary = 'b'
+mesh_gateways = 1
 [[datacenter]]
 name = 'a'
 servers = 3
@@ -28,6 +29,13 @@ clients = 1
 name = 'b'
 servers = 3
 gateways = 1
+[[service]]
+name = 'web'
+upstreams = 'web'
+[[intention]]
+source = '*'
+destination = '*'
+action = 'deny'
 ";
 
 /// Loads the configuration of a node as its agent does.

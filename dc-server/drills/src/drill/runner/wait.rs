@@ -8,11 +8,14 @@ use tokio::time::{Instant, sleep};
 use topology::Datacenter;
 
 use super::{DrillRunner, PROGRESS_INTERVAL};
-use crate::drill::{
-    DrillError,
-    config_entries::TestConfigEntries,
-    history::{AgentEndpoint, ExpectationResult},
-    script::ExpectedState,
+use crate::{
+    drill::{
+        DrillError,
+        config_entries::TestConfigEntries,
+        history::{AgentEndpoint, ExpectationResult},
+        script::ExpectedState,
+    },
+    processes::mesh_authority::outdated_sidecars,
 };
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,6 +28,9 @@ const PROBES_MAX: usize = 16;
 const OBSERVATION_FACTOR: u32 = 2;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Pause between checks that need a TLS handshake with every sidecar.
+const HANDSHAKE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// An entry of `/v1/federation/drain`.
 #[derive(Debug, Deserialize)]
@@ -95,6 +101,14 @@ impl DrillRunner<'_> {
             WaitCondition::Expected(ExpectedState::Drain(dc, state)) => {
                 self.check_drain(dc, state).await
             }
+            WaitCondition::Expected(ExpectedState::LeavesRenewed) => {
+                let outdated = outdated_sidecars(&self.http, self.federation.layout()).await;
+                if outdated.is_empty() {
+                    return Ok(self.start.elapsed());
+                }
+                sleep(HANDSHAKE_INTERVAL).await;
+                Err(outdated)
+            }
             WaitCondition::Expected(state) => self.check_expected(state),
             WaitCondition::Promoted { dc, writers } => {
                 let promoted = TestConfigEntries::promote(&self.http, dc, writers).await;
@@ -129,7 +143,7 @@ impl DrillRunner<'_> {
                 self.live.first_write(dc).ok_or_else(missing)
             }
             ExpectedState::LocksHeld(dc) => self.live.locks_held_since(dc),
-            ExpectedState::Drain(..) => Err(Vec::new()),
+            ExpectedState::Drain(..) | ExpectedState::LeavesRenewed => Err(Vec::new()),
         }
     }
 

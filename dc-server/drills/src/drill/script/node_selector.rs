@@ -1,6 +1,6 @@
 //! Node selectors in drill files. They are resolved when the step is executed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use topology::{
     Datacenter,
@@ -50,12 +50,15 @@ pub struct DatacenterInventory {
     pub clients: Vec<String>,
     pub gateways: Vec<String>,
     pub instances: Vec<String>,
+    /// Sidecars and mesh gateways, each with the agent that registers it.
+    pub proxies: BTreeMap<String, String>,
 }
 
 impl DatacenterInventory {
-    /// Returns the nodes whose links can be changed. Service instances use the links of clients.
+    /// Returns the nodes whose links can be changed. Service instances use the links of clients,
+    /// and proxies connect directly.
     pub fn without_instances(&self) -> Self {
-        Self { instances: Vec::new(), ..self.clone() }
+        Self { instances: Vec::new(), proxies: BTreeMap::new(), ..self.clone() }
     }
 }
 
@@ -108,7 +111,7 @@ impl NodeSelector {
         Ok(Self { dc, selection })
     }
 
-    /// Selects running nodes. Returns labels such as `server-1.dc2`.
+    /// Selects running nodes, together with their proxies. Returns labels such as `server-1.dc2`.
     pub fn select(&self, members: &DatacenterInventory) -> BTreeSet<String> {
         let leader_first = |count: usize| {
             let followers =
@@ -117,8 +120,10 @@ impl NodeSelector {
         };
         let servers = members.servers.len();
         let everybody = || {
-            let DatacenterInventory { servers, clients, gateways, instances, .. } = members;
-            servers.iter().chain(clients).chain(gateways).chain(instances).cloned()
+            let DatacenterInventory { servers, clients, gateways, instances, proxies, .. } =
+                members;
+            let nodes = servers.iter().chain(clients).chain(gateways);
+            nodes.chain(instances).chain(proxies.keys()).cloned()
         };
         let chosen: Vec<String> = match &self.selection {
             NodeSelection::All => everybody().collect(),
@@ -137,7 +142,9 @@ impl NodeSelector {
                 minority.into_iter().chain(members.clients.last().cloned()).collect()
             }
         };
-        chosen.into_iter().map(|name| format!("{name}.{}", self.dc)).collect()
+        let proxies = members.proxies.iter().filter(|(_, agent)| chosen.contains(agent));
+        let names = chosen.iter().chain(proxies.map(|(name, _)| name));
+        names.map(|name| format!("{name}.{}", self.dc)).collect()
     }
 }
 
@@ -200,6 +207,18 @@ mod tests {
         assert_eq!(selected(NodeSelection::Named("web-*".to_owned()), &members), "web-1.a web-2.a");
         assert_eq!(selected(NodeSelection::Named("web-2".to_owned()), &members), "web-2.a");
         assert_eq!(selected(NodeSelection::All, &members).split(' ').count(), 6);
+    }
+
+    #[test]
+    fn proxies_are_selected_by_name_and_with_their_agent() {
+        let proxies = [("sidecar-web-1".to_owned(), "client-1".to_owned())].into();
+        let members = DatacenterInventory { proxies, ..inventory() };
+        let named = |name: &str| selected(NodeSelection::Named(name.to_owned()), &members);
+        assert_eq!(named("sidecar-*"), "sidecar-web-1.a");
+        assert_eq!(named("client-1"), "client-1.a sidecar-web-1.a");
+        assert_eq!(named("server-1"), "server-1.a");
+        assert!(selected(NodeSelection::All, &members).contains("sidecar-web-1.a"));
+        assert!(!selected(NodeSelection::All, &members.without_instances()).contains("sidecar"));
     }
 
     #[test]

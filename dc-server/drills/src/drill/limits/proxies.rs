@@ -1,0 +1,195 @@
+//! The limits for requests through the proxies of a service mesh.
+
+use std::time::Duration;
+
+use super::{format_seconds, zero_limit};
+use crate::{
+    drill::history::{DrillHistory, ProxyCall, ProxyClientHistory},
+    report::LimitResult,
+};
+
+/// The longest time in which a client may get no response from an upstream.
+const OUTAGE_MAX: Duration = Duration::from_secs(5);
+
+pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
+    if history.proxy_clients.is_empty() {
+        return Vec::new();
+    }
+    let mut results = Vec::from_iter(outage(history));
+    results.extend([no_unaffected_failures(history), no_denied_responses(history)]);
+    results.extend(history.final_state.processes.iter().map(|processes| {
+        zero_limit("no proxy fails because of a certificate", &processes.certificate_errors)
+    }));
+    results
+}
+
+/// Returns the client that waited longest for a response, and how long. The time in which its own
+/// sidecar was the target of a fault does not count.
+pub(in crate::drill) fn longest_outage(
+    history: &DrillHistory,
+) -> Option<(&ProxyClientHistory, Duration)> {
+    let longest = |client: &ProxyClientHistory| {
+        let mut since = client.calls.first().map_or(Duration::ZERO, |call| call.start);
+        let mut longest = Duration::ZERO;
+        for ProxyCall { start, end, result } in &client.calls {
+            let is_target = history.was_unresponsive(&client.route.sidecar, *start, *end);
+            if !is_target {
+                // Requests that hang end after the others have stopped.
+                longest = longest.max((*end).min(history.ended).saturating_sub(since));
+            }
+            if is_target || result.is_ok() {
+                since = *end;
+            }
+        }
+        longest
+    };
+    let allowed = history.proxy_clients.iter().filter(|client| client.route.is_allowed);
+    allowed.map(|client| (client, longest(client))).max_by_key(|(_, outage)| *outage)
+}
+
+fn outage(history: &DrillHistory) -> Option<LimitResult> {
+    let (client, longest) = longest_outage(history)?;
+    Some(LimitResult {
+        what: "requests through proxies continue".to_owned(),
+        limit: format!("within {}", format_seconds(OUTAGE_MAX)),
+        measured: format!("after {} ({})", format_seconds(longest), client.route),
+        met: longest <= OUTAGE_MAX,
+    })
+}
+
+fn no_unaffected_failures(history: &DrillHistory) -> LimitResult {
+    let (mut failed, mut count) = (Vec::new(), 0);
+    for ProxyClientHistory { route, calls } in &history.proxy_clients {
+        for call in calls.iter().filter(|_| route.is_allowed) {
+            count += 1;
+            let is_explained = || history.faults.iter().any(|it| it.explains_call(route, call));
+            let reason = match &call.result {
+                Ok(identity) if identity.service == route.destination => continue,
+                Ok(identity) => &format!("{} responded", identity.service),
+                Err(_) if is_explained() => continue,
+                Err(reason) => reason,
+            };
+            let at = history.seconds_since_fault(call.start);
+            failed.push(format!("{route} at {at:.1} s: {reason}"));
+        }
+    }
+    none_of("no requests through proxies to unaffected services fail", &failed, count)
+}
+
+fn no_denied_responses(history: &DrillHistory) -> LimitResult {
+    let (mut reached, mut count) = (Vec::new(), 0);
+    for ProxyClientHistory { route, calls } in &history.proxy_clients {
+        for call in calls.iter().filter(|_| !route.is_allowed) {
+            count += 1;
+            let Ok(identity) = &call.result else { continue };
+            let at = history.seconds_since_fault(call.start);
+            let (instance, dc) = (&identity.instance, &identity.datacenter);
+            reached.push(format!("{} reached {instance}.{dc} at {at:.1} s", route.sidecar));
+        }
+    }
+    none_of("no request reaches a denied service", &reached, count)
+}
+
+/// Returns a limit of zero occurrences among `count` requests.
+fn none_of(what: &str, found: &[String], count: usize) -> LimitResult {
+    let first = found.first().map(|first| format!("; first: {first}")).unwrap_or_default();
+    LimitResult {
+        measured: format!("{} of {count}{first}", found.len()),
+        ..zero_limit(what, found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+    use crate::{
+        demo_service::ServiceIdentity,
+        drill::{
+            history::ProcessFindings,
+            sample::{self, ms},
+        },
+        processes::proxies::UpstreamRoute,
+    };
+
+    const OUTAGE: &str = "requests through proxies continue";
+    const UNAFFECTED: &str = "no requests through proxies to unaffected services fail";
+
+    /// A client that calls `api`, which runs in one datacenter, and fails during these seconds.
+    fn client(from: &str, to: &str, failing: Range<u64>) -> ProxyClientHistory {
+        let route = UpstreamRoute {
+            dc: from.parse().unwrap(),
+            sidecar: format!("sidecar-web-1.{from}"),
+            source: "web".to_owned(),
+            destination: "api".to_owned(),
+            served_in: vec![to.parse().unwrap()],
+            addr: ([127, 0, 0, 1], 10001).into(),
+            is_allowed: true,
+        };
+        let (service, instance) = ("api".to_owned(), "api-1".to_owned());
+        let identity = ServiceIdentity { datacenter: to.parse().unwrap(), service, instance };
+        let calls = (0..23).map(|second| ProxyCall {
+            start: ms(second * 1000),
+            end: ms(second * 1000 + 5),
+            result: match failing.contains(&second) {
+                true => Err("connection lost".to_owned()),
+                false => Ok(identity.clone()),
+            },
+        });
+        ProxyClientHistory { route, calls: calls.collect() }
+    }
+
+    /// Returns the exceeded limits while dc2 is down from 10 s to 20 s.
+    fn exceeded(client: ProxyClientHistory) -> Vec<String> {
+        let mut history = DrillHistory { proxy_clients: vec![client], ..sample::history() };
+        history.faults[0].affected.nodes.insert("sidecar-web-1.dc2".to_owned());
+        evaluate(&history).into_iter().filter(|it| !it.met).map(|it| it.what).collect()
+    }
+
+    #[test]
+    fn requests_must_continue_within_five_seconds() {
+        assert!(exceeded(client("dc1", "dc2", 10..14)).is_empty());
+        assert_eq!(exceeded(client("dc1", "dc2", 10..16)), [OUTAGE]);
+        assert_eq!(exceeded(client("dc1", "dc2", 15..23)), [OUTAGE, UNAFFECTED]);
+    }
+
+    #[test]
+    fn a_killed_sidecar_is_no_outage() {
+        assert!(exceeded(client("dc2", "dc1", 10..21)).is_empty());
+    }
+
+    #[test]
+    fn a_failure_needs_a_fault_at_its_time_and_in_its_datacenters() {
+        assert_eq!(exceeded(client("dc1", "dc2", 3..4)), [UNAFFECTED]);
+        assert_eq!(exceeded(client("dc1", "dc1", 12..13)), [UNAFFECTED]);
+    }
+
+    #[test]
+    fn a_response_of_another_service_is_a_failure() {
+        let mut client = client("dc1", "dc2", 0..0);
+        client.calls[12].result.as_mut().unwrap().service = "db".to_owned();
+        assert_eq!(exceeded(client), [UNAFFECTED]);
+    }
+
+    #[test]
+    fn a_denied_service_must_never_respond() {
+        let denied = |failing| {
+            let mut client = client("dc1", "dc2", failing);
+            client.route.is_allowed = false;
+            exceeded(client)
+        };
+        assert!(denied(0..23).is_empty());
+        assert_eq!(denied(0..22), ["no request reaches a denied service"]);
+    }
+
+    #[test]
+    fn a_warning_about_a_certificate_exceeds_its_limit() {
+        let mut history = sample::history();
+        history.proxy_clients.push(client("dc1", "dc2", 0..0));
+        let certificate_errors = vec!["expired".to_owned()];
+        history.final_state.processes =
+            Some(ProcessFindings { certificate_errors, ..ProcessFindings::default() });
+        assert!(!evaluate(&history).last().unwrap().met);
+    }
+}

@@ -27,6 +27,10 @@ const TRANSMITS_PER_DIGIT: usize = 4;
 /// one interval, so that the traffic grows more slowly than the pool.
 const PULL_SCALE_FROM: usize = 32;
 
+/// Average time between two pulls in a large pool. Each one has the size of the pool, so that their
+/// cost would otherwise grow with its square.
+const PULL_SPACING_MIN: Duration = Duration::from_millis(200);
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PoolScope {
     /// All nodes of one datacenter, by node name.
@@ -182,7 +186,8 @@ impl GossipConfig {
     /// Returns the interval of full state pulls for this number of members.
     pub(crate) fn pull_interval(&self, members: usize) -> Duration {
         let doublings = (members / PULL_SCALE_FROM).checked_ilog2().map_or(0, |n| n + 1);
-        self.pull_interval * (1 + doublings)
+        let members = u32::try_from(members).unwrap_or(u32::MAX);
+        (self.pull_interval * (1 + doublings)).max(PULL_SPACING_MIN * members)
     }
 }
 
@@ -201,6 +206,6 @@ mod tests {
         assert_eq!(config.pull_interval(3), Duration::from_secs(30));
         assert_eq!(config.pull_interval(31), Duration::from_secs(30));
         assert_eq!(config.pull_interval(64), Duration::from_secs(90));
-        assert_eq!(config.pull_interval(5_000), Duration::from_secs(30 * 9));
+        assert_eq!(config.pull_interval(5_000), Duration::from_secs(1_000));
     }
 }

@@ -48,7 +48,7 @@ fn exchange(members: u16) -> (usize, Duration) {
 }
 
 #[test]
-fn member_lists_of_5000_agents_take_less_than_50_megabytes_per_second() {
+fn member_lists_take_about_2_kilobytes_per_second_for_each_member() {
     for members in [50, 500, 5_000] {
         let (len, took) = exchange(members);
         let interval = GossipConfig::lan().pull_interval(members.into());
@@ -58,6 +58,6 @@ fn member_lists_of_5000_agents_take_less_than_50_megabytes_per_second() {
             "{members} members: {len} bytes and {took:.1?} every {interval:?} for each; all \
              servers together: {bytes:.0} bytes/s, {cpu:.2} % of a core"
         );
-        assert!(bytes < 50e6, "{bytes} bytes/s with {members} members");
+        assert!(bytes < 2100.0 * f64::from(members), "{bytes} bytes/s with {members} members");
     }
 }

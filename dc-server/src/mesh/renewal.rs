@@ -39,6 +39,9 @@ const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// Longest delay after failures.
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
+/// Failures in sequence until one is reported: about 20 seconds. Fewer are normal while servers start.
+const FAILURES_UNTIL_WARNING: u32 = 6;
+
 /// An external root is reported from this time before it expires.
 const EXTERNAL_ROOT_WARNING: Duration = Duration::from_hours(30 * 24);
 
@@ -87,14 +90,15 @@ impl CaRenewal {
             match round {
                 Ok(next) => (index, failures) = (next, 0),
                 Err(error) => {
-                    if failures == 0 && (ca.is_some() || self.activation == MeshActivation::AtStart)
+                    if failures == FAILURES_UNTIL_WARNING
+                        && (ca.is_some() || self.activation == MeshActivation::AtStart)
                     {
                         metrics.failures.increment(1);
                         warn!(primary = %primary.dc, %error, "could not update the mesh CA, retrying");
                     } else {
                         debug!(primary = %primary.dc, %error, "could not update the mesh CA");
                     }
-                    (index, failures) = (0, failures + 1);
+                    (index, failures) = (0, failures.saturating_add(1));
                 }
             }
             sleep((ROUND_INTERVAL_MIN * (1 << failures.min(8))).min(RETRY_MAX)).await;

@@ -224,6 +224,8 @@ fn only_mesh_gateways_connect_the_proxies_of_datacenters() {
     let layout = create_layout(&plan, DEFAULT, Path::new("/run")).unwrap();
     let text = project::text(&layout, DEFAULT, Audience::Users);
     let services = &text[text.find("  dc1-sidecar-web-1:").unwrap()..];
+    let services = services[..services.find("  dc2-server-1:").unwrap()].lines();
+    let unindented: String = services.map(|line| format!("{}\n", &line[2..])).collect();
     expect_test::expect![[r#"
           dc1-sidecar-web-1:
             <<: *node
@@ -248,7 +250,7 @@ fn only_mesh_gateways_connect_the_proxies_of_datacenters() {
             networks:
               dc1: { ipv4_address: 10.77.1.16 }
               wan: { ipv4_address: 10.77.129.16 }
-    "#]].assert_eq(&services[..services.find("  dc2-server-1:").unwrap()]);
+    "#]].assert_eq(&unindented);
     plan.mesh.gateways = 0;
     let error = create_layout(&plan, DEFAULT, Path::new("/run")).unwrap_err();
     assert!(matches!(error, RenderError::NoMeshGateways), "{error}");

@@ -3,6 +3,7 @@
 
 pub mod acl;
 pub mod blocking;
+mod ca_renewal;
 pub mod catalog_replication;
 pub mod cluster_id;
 pub mod commands;

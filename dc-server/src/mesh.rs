@@ -7,12 +7,11 @@
 //!              intermediate ──▶ leaf certificates                       any server, without Raft
 //! ```
 //!
-//! [`authority`] decides what changes, [`renewal`] carries that out on each leader. Requests are
+//! [`authority`] decides what changes, `ca_renewal` carries that out on each leader. Requests are
 //! answered by `dispatch::mesh` and `query::mesh`. Intentions are configuration entries
 //! ([`api::intention`]).
 
 pub mod authority;
-pub mod renewal;
 pub mod traffic;
 
 use api::mesh_ca::CaConfiguration;

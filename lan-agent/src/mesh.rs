@@ -2,11 +2,9 @@
 //! certificates.
 //!
 //! Roots and intentions are in the agent's cache, so that it answers while no server does.
-//! [`leaves`] has the certificates, and [`renewal`] decides when they are replaced.
+//! [`leaves`] requests and renews the certificates.
 
-pub mod renewal;
-
-pub(crate) mod leaves;
+mod leaves;
 
 use std::{sync::Arc, time::Duration};
 

@@ -5,7 +5,8 @@ use api::{
     catalog::Text,
     config_entry::SERVICE_INTENTIONS,
     go_json,
-    intention::{WILDCARD, change::IntentionChange, entry::ServiceIntentions},
+    intention::{WILDCARD, entry::ServiceIntentions},
+    intention_change::IntentionChange,
     mesh_ca::{CaConfiguration, MeshCa, TrustBundle},
     rpc::{
         Answer, AnswerOutcome, Operation, RpcError, RpcRequest,
@@ -24,7 +25,6 @@ use crate::{
     mesh::{
         MeshActivation,
         authority::{self, CaContext},
-        renewal::decode,
     },
     metrics::MeshMetrics,
     query,
@@ -102,7 +102,8 @@ impl Dispatcher {
         });
         let found = answers.await.into_iter().filter_map(|(_, answer)| answer.ok());
         let found = found.filter(|answer| answer.outcome == AnswerOutcome::Found);
-        let bundles = found.filter_map(|answer| decode::<TrustBundle>(&answer).ok());
+        let bundles =
+            found.filter_map(|answer| serde_json::from_slice::<TrustBundle>(&answer.body).ok());
         let (known, foreign): (Vec<_>, Vec<_>) = bundles.partition(|it| it.primary == *self.home());
         if let Some(TrustBundle { primary, .. }) = foreign.first() {
             warn!(%primary, "another datacenter has a mesh CA of its own, whose proxies reject those of this one: set the same primary_datacenter everywhere");

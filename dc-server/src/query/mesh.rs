@@ -4,7 +4,8 @@ use api::{
     acl::{Access, Authorizer, DefaultPolicy, Permission, Resource},
     config_entry::SERVICE_INTENTIONS,
     go_json,
-    intention::{self, Intention, WILDCARD, change::IntentionKey, entry::ServiceIntentions},
+    intention::{self, Intention, WILDCARD, entry::ServiceIntentions},
+    intention_change::IntentionKey,
     mesh_ca::{CaRoot, MeshCa, PROVIDER},
     rpc::{RpcError, mesh::MeshRead},
 };

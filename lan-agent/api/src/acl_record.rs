@@ -16,7 +16,6 @@
 mod builtin;
 mod grants;
 mod policy;
-mod timestamp;
 mod token;
 
 pub mod fields;
@@ -28,10 +27,10 @@ use std::{fmt, sync::Arc};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
+pub use crate::timestamp::Timestamp;
 pub use builtin::{ANONYMOUS_SECRET, GLOBAL_MANAGEMENT_ID, builtin, builtins, is_reserved};
 pub use grants::{Grants, Link, NodeIdentity, ServiceIdentity, TemplatedPolicy};
 pub use policy::{Policy, content_hash};
-pub use timestamp::Timestamp;
 pub use token::{Role, Token};
 
 use crate::{catalog::Text, rpc::acl::AclKind};

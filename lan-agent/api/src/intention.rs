@@ -12,7 +12,6 @@
 //!
 //! Without a match, the default policy decides. Names are case-insensitive, as in the catalog.
 
-pub mod change;
 pub mod entry;
 
 use serde::{Deserialize, Serialize};

@@ -11,14 +11,14 @@ use serde_json::{Map, Value};
 use topology::{Datacenter, duration};
 
 use crate::{
-    acl_record::Timestamp,
     catalog::Text,
+    confidential::Confidential,
     json_record::{
         FieldError,
         FieldType::{self, Any, Flag, Ignored, Number},
         ObjectSchema, RecordFields, RecordFormat,
     },
-    rpc::acl::Confidential,
+    timestamp::Timestamp,
 };
 
 /// The only provider: the built-in one.

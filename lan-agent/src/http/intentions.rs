@@ -5,10 +5,8 @@
 use api::{
     acl::{Access, Permission, Resource},
     catalog::Text,
-    intention::{
-        self, DEFAULT_POLICY_HEADER, Intention,
-        change::{IntentionChange, IntentionKey, service_name},
-    },
+    intention::{self, DEFAULT_POLICY_HEADER, Intention},
+    intention_change::{IntentionChange, IntentionKey, service_name},
     json_record::{RecordFields, RecordFormat},
     rpc::{Answer, Operation, mesh::MeshRead, operation::CONFIG_ENTRY_LEN_MAX},
 };

@@ -2,9 +2,9 @@
 //!
 //! The agent creates the keys and keeps them in memory only. Any server signs, also without a leader.
 //! If none is reachable, a fallback server of another datacenter does. A leaf is renewed when it is
-//! requested after its time ([`super::renewal`]); blocking queries check that every second.
+//! requested after its time ([`RenewalSchedule`]); blocking queries check that every second.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use api::{
     acl::{Access, Permission, Resource, Secret},
@@ -18,13 +18,17 @@ use api::{
 };
 use bytes::Bytes;
 use certs::mesh::authority::{CertificateDetails, MeshKey};
-use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
-use super::renewal::{RenewalSchedule, RootIds};
-use crate::{agent::Agent, coalescer::Coalescer};
+use crate::{
+    agent::Agent,
+    leaf_table::{
+        Leaf, LeafKey,
+        renewal::{RenewalSchedule, RootIds},
+    },
+};
 
 /// Maximum number of leaves: one for each service of the largest recommended agent, and more.
 const LEAVES_MAX: usize = 16 * 1024;
@@ -34,24 +38,6 @@ const RENEWAL_WAIT: Duration = Duration::from_millis(500);
 
 /// How often a blocking query checks its token, and whether a renewal is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A service and a token. A token only gets leaves that a server has signed for it.
-type LeafKey = (Text, Secret);
-
-#[derive(Default)]
-pub(crate) struct LeafTable {
-    leaves: Mutex<BTreeMap<LeafKey, (Leaf, RenewalSchedule)>>,
-    signings: Coalescer<LeafKey, Leaf>,
-}
-
-#[derive(Clone)]
-struct Leaf {
-    /// Grows with each renewal, also after a restart of the agent.
-    index: u64,
-    /// In Consul's JSON, with the key.
-    body: Bytes,
-    expires: Timestamp,
-}
 
 impl Agent {
     /// Returns the leaf of a service. A blocking query waits for another one than its index names.

@@ -110,6 +110,21 @@ async fn certificates_are_issued_without_the_primary_and_after_a_promotion() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rebuilt_primary_accepts_the_leaves_of_other_datacenters() {
+    let mut cluster = two_datacenters().await;
+    let (primary, client) = (cluster.agents[PRIMARY].client(), cluster.agents[CLIENT].client());
+    let (old_leaf, old_roots) = (leaf(&client, "web").await, client.json(ROOTS).await.unwrap());
+    cluster.agents[PRIMARY].kill();
+    std::fs::remove_dir_all(cluster.agents[PRIMARY].data_dir()).unwrap();
+    cluster.run(PRIMARY).await;
+    let roots =
+        wait_for(&client, ROOTS, |it| it["ActiveRootID"] != old_roots["ActiveRootID"]).await;
+    assert_eq!(roots["TrustDomain"], old_roots["TrustDomain"]);
+    assert_eq!(verify(&leaf(&primary, "db").await, &roots), "db in dc1");
+    assert_eq!(verify(&old_leaf, &primary.json(ROOTS).await.unwrap()), "web in dc2");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_without_servers_enforces_intentions_and_gets_certificates() {
     let mut cluster = two_datacenters().await;
     let client = cluster.agents[CLIENT].client();

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The only namespace.
-pub(super) const NAMESPACE: &str = "default";
+pub(crate) const NAMESPACE: &str = "default";
 
 /// The only type of sources: a service of the mesh.
 const SOURCE_TYPE: &str = "consul";
@@ -20,35 +20,35 @@ const SOURCE_TYPE: &str = "consul";
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServiceIntentions {
-    pub(super) name: Text,
-    pub(super) sources: Vec<IntentionSource>,
-    pub(super) meta: StrMap,
+    pub(crate) name: Text,
+    pub(crate) sources: Vec<IntentionSource>,
+    pub(crate) meta: StrMap,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(super) struct IntentionSource {
-    pub(super) name: Text,
+pub(crate) struct IntentionSource {
+    pub(crate) name: Text,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) action: Option<IntentionAction>,
+    pub(crate) action: Option<IntentionAction>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) permissions: Vec<Value>,
-    pub(super) precedence: u8,
+    pub(crate) permissions: Vec<Value>,
+    pub(crate) precedence: u8,
     #[serde(rename = "LegacyID", skip_serializing_if = "str::is_empty")]
-    pub(super) id: Text,
+    pub(crate) id: Text,
     #[serde(rename = "Type")]
-    pub(super) kind: Text,
+    pub(crate) kind: Text,
     #[serde(skip_serializing_if = "str::is_empty")]
-    pub(super) description: Text,
+    pub(crate) description: Text,
     #[serde(rename = "LegacyMeta", skip_serializing_if = "StrMap::is_empty")]
-    pub(super) meta: StrMap,
+    pub(crate) meta: StrMap,
     #[serde(rename = "LegacyCreateTime", skip_serializing_if = "str::is_empty")]
-    pub(super) created: Text,
+    pub(crate) created: Text,
     #[serde(rename = "LegacyUpdateTime", skip_serializing_if = "str::is_empty")]
-    pub(super) updated: Text,
+    pub(crate) updated: Text,
     /// Only in entries from snapshots of Consul: the source is a service of another cluster.
     #[serde(skip_serializing_if = "str::is_empty")]
-    pub(super) peer: Text,
+    pub(crate) peer: Text,
 }
 
 impl ServiceIntentions {

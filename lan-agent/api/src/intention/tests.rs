@@ -2,12 +2,12 @@
 
 use serde_json::json;
 
-use super::{
-    change::{IntentionChange, IntentionKey, service_name},
-    entry::ServiceIntentions,
-    *,
+use super::{entry::ServiceIntentions, *};
+use crate::{
+    acl_record::Timestamp,
+    config_entry::ConfigEntryDefinition,
+    intention_change::{IntentionChange, IntentionKey, service_name},
 };
-use crate::{acl_record::Timestamp, config_entry::ConfigEntryDefinition};
 
 fn entry(name: &str, sources: Value) -> Result<ConfigEntryDefinition, String> {
     let entry = json!({ "Kind": "service-intentions", "Name": name, "Sources": sources });

@@ -4,21 +4,15 @@
 //! so they are [`Confidential`]. The token that a request is about, if it is the client's own, is
 //! the one in [`super::RpcRequest::token`].
 
-use std::{fmt, ops::Deref};
-
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::catalog::Text;
+pub use crate::confidential::Confidential;
 
 /// Maximum size of a request body, in bytes. Consul limits it to the same size, because a record
 /// must fit into one entry of the Raft log.
 pub const ACL_BODY_LEN_MAX: usize = 512 * 1024;
-
-/// A value that may contain secrets. `Debug` never shows it.
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Confidential<T>(pub T);
 
 /// The kinds of records.
 #[derive(
@@ -165,26 +159,6 @@ impl AclSelect {
 impl Default for AclSelect {
     fn default() -> Self {
         Self::all()
-    }
-}
-
-impl<T> Deref for Confidential<T> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.0
-    }
-}
-
-impl<T> From<T> for Confidential<T> {
-    fn from(value: T) -> Self {
-        Self(value)
-    }
-}
-
-impl<T> fmt::Debug for Confidential<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("[hidden]")
     }
 }
 

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     acl::{Access, Resource},
     catalog::Text,
-    intention::change::IntentionKey,
+    intention_change::IntentionKey,
     mesh_ca::{TrustBundle, Validity},
 };
 

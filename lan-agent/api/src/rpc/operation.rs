@@ -37,7 +37,7 @@ use super::{
 use crate::{
     acl::{Access, Resource},
     catalog::{CatalogLookup, Deregistration, LookupSubject, Registration, Text},
-    intention::change::IntentionChange,
+    intention_change::IntentionChange,
 };
 use Effect::{Read, Write};
 use Place::{AnyServer, Leader, Primary};

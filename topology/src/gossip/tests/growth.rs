@@ -3,8 +3,6 @@
 //!
 //! `cargo test -p topology --lib member_lists -- --nocapture` prints the costs.
 
-use std::time::{Duration, Instant};
-
 use super::{
     encode_alive,
     network::{profile, secs},
@@ -33,30 +31,25 @@ fn engine(number: u16, members: u16) -> GossipEngine {
     engine
 }
 
-/// Returns the bytes of an exchange in both directions, and the shortest time that the server needs.
-#[allow(clippy::disallowed_methods, reason = "the time is only printed")]
-fn exchange(members: u16) -> (usize, Duration) {
+/// Returns the bytes of an exchange in both directions.
+fn exchange(members: u16) -> usize {
     let (mut server, request) = (engine(0, members), engine(1, members).admission_request());
-    let client = PeerCredentials { role: NodeRole::Client, node: None };
-    let attempts = (0..5).map(|_| {
-        let (began, mut out) = (Instant::now(), Vec::new());
-        let answer = server.admit(secs(2.0), &client, &request, &[], &mut out).unwrap();
-        assert_eq!(out, [], "an unchanged list has an effect");
-        (request.len() + answer.len(), began.elapsed())
-    });
-    attempts.min().unwrap()
+    let (client, mut out) = (PeerCredentials { role: NodeRole::Client, node: None }, Vec::new());
+    let answer = server.admit(secs(2.0), &client, &request, &[], &mut out).unwrap();
+    assert_eq!(out, [], "an unchanged list has an effect");
+    request.len() + answer.len()
 }
 
 #[test]
 fn member_lists_take_about_2_kilobytes_per_second_for_each_member() {
     for members in [50, 500, 5_000] {
-        let (len, took) = exchange(members);
+        let len = exchange(members);
         let interval = GossipConfig::lan().pull_interval(members.into());
         let rate = f64::from(members) / interval.as_secs_f64();
-        let (bytes, cpu) = (rate * len as f64, rate * took.as_secs_f64() * 100.0);
+        let bytes = rate * len as f64;
         println!(
-            "{members} members: {len} bytes and {took:.1?} every {interval:?} for each; all \
-             servers together: {bytes:.0} bytes/s, {cpu:.2} % of a core"
+            "{members} members: {len} bytes every {interval:?} for each; all \
+             servers together: {bytes:.0} bytes/s"
         );
         assert!(bytes < 2100.0 * f64::from(members), "{bytes} bytes/s with {members} members");
     }

@@ -3,20 +3,20 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{
-    entry::{IntentionSource, NAMESPACE, ServiceIntentions},
-    is_same_name,
-};
 use crate::{
-    acl_record::Timestamp,
     catalog::Text,
     config_entry::{ConfigEntryDefinition, SERVICE_INTENTIONS},
     error::RpcError,
+    intention::{
+        entry::{IntentionSource, NAMESPACE, ServiceIntentions},
+        is_same_name,
+    },
     json_record::{
         FieldError,
         FieldType::{self, Any, Ignored, OnlyDefault, TextMap, Unsupported},
         ObjectSchema, RecordFields, RecordFormat,
     },
+    timestamp::Timestamp,
 };
 
 /// What clients send. They may send back all that they have read.

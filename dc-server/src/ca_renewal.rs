@@ -21,12 +21,12 @@ use tokio::time::sleep;
 use topology::{Datacenter, Primary};
 use tracing::{debug, info, warn};
 
-use super::{
-    MeshActivation,
-    authority::{self, CaError, FollowStep, timestamp},
-};
 use crate::{
     dispatch::{Dispatcher, route::Origin},
+    mesh::{
+        MeshActivation,
+        authority::{self, CaError, FollowStep, timestamp},
+    },
     metrics::MeshMetrics,
 };
 
@@ -45,15 +45,15 @@ const FAILURES_UNTIL_WARNING: u32 = 6;
 /// An external root is reported from this time before it expires.
 const EXTERNAL_ROOT_WARNING: Duration = Duration::from_hours(30 * 24);
 
-pub struct CaRenewal {
-    pub raft: Raft,
-    pub dispatch: Arc<Dispatcher>,
-    pub activation: MeshActivation,
+pub(crate) struct CaRenewal {
+    pub(crate) raft: Raft,
+    pub(crate) dispatch: Arc<Dispatcher>,
+    pub(crate) activation: MeshActivation,
 }
 
 impl CaRenewal {
     /// Runs until it is dropped.
-    pub async fn run(self) {
+    pub(crate) async fn run(self) {
         let mut leadership = self.raft.leadership();
         let metrics = MeshMetrics::resolve();
         loop {
@@ -193,7 +193,7 @@ impl CaRenewal {
     }
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(answer: &Answer) -> Result<T, RpcError> {
+fn decode<T: DeserializeOwned>(answer: &Answer) -> Result<T, RpcError> {
     serde_json::from_slice(&answer.body)
         .map_err(|error| RpcError::Failed(format!("invalid response: {error}")))
 }

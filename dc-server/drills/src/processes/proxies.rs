@@ -152,7 +152,7 @@ impl FederationLayout {
         routes
     }
 
-    /// Returns the upstreams of the first sidecar that has some, which users are told to try.
+    /// Returns the upstreams of the first sidecar that has any, for the example commands.
     pub fn example_routes(&self) -> Vec<UpstreamRoute> {
         let routes = self.routes();
         let first = routes.chunk_by(|one, other| one.sidecar == other.sidecar).next();

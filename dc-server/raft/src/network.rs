@@ -58,8 +58,11 @@ pub const TRANSFER: u16 = 20;
 /// Maximum size of the entries in one message, well below the link's limit of 16 MiB.
 pub const APPEND_LEN_MAX: usize = 8 * 1024 * 1024;
 
-/// Additional time for each KiB that a follower has to receive and to store. openraft's own limit is
-/// that of a heartbeat: a follower that is behind would never catch up if a message took longer.
+/// Time for a follower to store entries. openraft suggests less than a heartbeat interval. With a
+/// slower disk, every response would be too late, and no write would be committed.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Additional time for each KiB that a follower has to receive and to store.
 const TIME_PER_KIB: Duration = Duration::from_millis(1);
 
 /// Time limit for a chunk of a small snapshot. The response to the last one is sent after the snapshot
@@ -282,13 +285,13 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     async fn append_entries(
         &mut self,
         mut rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         let full_len = rpc.entries.len();
         let sent_len = count_fitting(&rpc.entries);
         rpc.entries.truncate(sent_len);
         let len: usize = rpc.entries.iter().map(entry_size).sum();
-        let timeout = option.soft_ttl() + processing_time(len as u64);
+        let timeout = APPEND_TIMEOUT + processing_time(len as u64);
         let last = rpc.entries.last().map(RaftEntry::log_id);
         // Taken before the check below, so that the state is at least as fresh as this time.
         let sent_us = self.network.local_leader.time_us();

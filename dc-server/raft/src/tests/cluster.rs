@@ -128,6 +128,12 @@ impl RaftTestCluster {
         self.disks[&id].clone()
     }
 
+    /// Gives a server that has not started yet a disk whose flushes take this long.
+    pub(crate) fn set_flush_time(&mut self, id: u64, time: Duration) {
+        let latency = FlushLatency { min: time, max: time, seed: id };
+        self.disks.insert(id, MemoryDisk::new(Some(latency)));
+    }
+
     pub(crate) async fn start(&mut self, id: u64) {
         let disk = Arc::new(self.disks.entry(id).or_default().clone());
         self.start_on(id, disk).await;

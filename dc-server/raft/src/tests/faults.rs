@@ -255,3 +255,25 @@ async fn check_failed_snapshot(failure: fn() -> io::Error) {
     cluster.wait_until(|| (raft.status().snapshot_index > 0).then_some(())).await;
     assert!(cluster.disk(1).list().await.unwrap().iter().all(|(name, _)| name.ends_with(".snap")));
 }
+
+#[tokio::test(start_paused = true)]
+async fn steady_writes_are_committed_although_flushes_take_longer_than_a_heartbeat() {
+    let mut cluster = RaftTestCluster::new(1, 25);
+    let leader = cluster.bootstrap().await;
+    cluster.set_flush_time(2, Duration::from_millis(200));
+    cluster.start(2).await;
+    cluster.raft(leader).add_learner(2, cluster.peer(2)).await.unwrap();
+    cluster.wait_until_caught_up().await;
+    cluster.raft(leader).promote([2].into()).await.unwrap();
+    let mut writes = tokio::task::JoinSet::new();
+    for number in 0..200 {
+        let raft = cluster.raft(leader);
+        writes.spawn(async move {
+            tokio::time::timeout(Duration::from_secs(2), raft.write(set(number))).await
+        });
+        sleep(Duration::from_millis(50)).await;
+    }
+    for outcome in writes.join_all().await {
+        outcome.expect("the write is committed while further ones arrive").unwrap();
+    }
+}

@@ -33,6 +33,8 @@ async fn start_federation() -> Cluster {
     for agent in &mut cluster.agents {
         // Mirrors would add requests to the numbers that the tests check.
         agent.configure(json!({ "federation": { "mirrors": false } }));
+        // Without optimisations, a large answer may take longer than the default on a busy machine.
+        agent.configure(json!({ "limits": { "rpc_client_timeout": "60s" } }));
     }
     cluster.launch().await;
     cluster

@@ -15,6 +15,7 @@ use cli::CliCommand;
 
 pub const COMMANDS: &[&CliCommand] = &[
     &agent::COMMAND,
+    &connect::envoy::COMMAND,
     &connect::gateway::COMMAND,
     &connect::ingress::COMMAND,
     &connect::sidecar::COMMAND,

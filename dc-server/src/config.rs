@@ -51,6 +51,11 @@ pub struct LoadedConfig {
     pub host: HostInfo,
 }
 
+/// Evaluates the templates in an address, such as `{{ GetInterfaceIP "eth0" }}`.
+pub fn expand_address(text: &str) -> Result<String, String> {
+    sockaddr::evaluate(text, &HostInfo::detect().addresses)
+}
+
 /// Reads the configuration files and builds the configuration.
 pub fn load(sources: &ConfigSources, host: &HostInfo) -> Result<LoadedConfig, ConfigErrors> {
     let texts = config_text::read(&sources.paths, sources.format)?;

@@ -40,7 +40,7 @@ use std::{
 
 use api::{
     acl::Authorizer,
-    catalog::{AnswerFormat, CatalogLookup, LookupSubject, Selection},
+    catalog::{AnswerFormat, CatalogLookup, LookupSubject, Selection, TargetSelection},
     failover_policy::FailoverPolicy,
     prepared_query::QuerySpec,
     rpc::{Answer, AnswerMeta, AnswerOutcome, Blocking, RpcError},
@@ -125,7 +125,12 @@ impl Failover {
     /// Tells whether a resolver, a policy or a query decides how a lookup is answered.
     pub fn applies_to(&self, lookup: &CatalogLookup) -> bool {
         match FailoverSubject::from_lookup(lookup) {
-            Some(FailoverSubject::Service(service) | FailoverSubject::Mesh(service)) => {
+            Some(FailoverSubject::Target { target, .. })
+                if *target != TargetSelection::default() =>
+            {
+                true
+            }
+            Some(FailoverSubject::Service(service) | FailoverSubject::Target { service, .. }) => {
                 let state = self.local.view.load();
                 plan::has_policy(state.config_entries(), self.default.as_ref(), service)
             }

@@ -1,7 +1,7 @@
 //! Builds and runs a node from its configuration: a client agent or a server.
 //!
 //! ```text
-//!            ┌────── http, dns ◀── applications
+//!            ┌─ http, dns, xds ◀── applications
 //!            ▼
 //!          Agent ── pool (LAN) ◀──▶ other nodes
 //!            │ Caller
@@ -54,6 +54,7 @@ use lan_agent::{
     checks::{self, CheckRunner},
     coordinates,
     dns::{self, DnsHandle},
+    envoy_support::GrpcPorts,
     events,
     http::{self, AdjustableLimit, listen::BoundAddress},
     local, lookup,
@@ -129,6 +130,7 @@ pub struct LocalNode {
     http_addresses: Vec<BoundAddress>,
     dns: DnsHandle,
     acceptor: Option<HttpsAcceptor>,
+    grpc_acceptor: Option<HttpsAcceptor>,
     connections_max: AdjustableLimit,
     limiter: RequestLimiter,
     watches: WatchRunner,
@@ -290,6 +292,7 @@ fn agent_config(
     config: &config::AgentConfig,
     environment: &Environment,
     base: &NodeBase,
+    grpc_ports: GrpcPorts,
 ) -> agent::Config {
     let NodeBase { me, tokens, data_dir, .. } = base;
     agent::Config {
@@ -301,6 +304,7 @@ fn agent_config(
         drain_time: if config.is_server() { config.leave.drain_time } else { Duration::ZERO },
         remote_scripts: config.checks.remote_scripts,
         default_intention: config.mesh.default_intention,
+        grpc_ports,
         translate_wan: config.translate_wan,
         acl: config.acl.settings.clone(),
         tokens: tokens.clone(),
@@ -323,7 +327,7 @@ fn agent_tasks(agent: &Arc<Agent>, config: &config::AgentConfig, seed: u64) -> V
     tasks
 }
 
-/// Binds the HTTP and DNS interfaces and completes the node.
+/// Binds the HTTP, gRPC and DNS interfaces and completes the node.
 fn finish(
     config: &config::AgentConfig,
     environment: &Environment,
@@ -332,9 +336,11 @@ fn finish(
     rpc_client: Arc<dyn RpcClient>,
     core: NodeCore,
 ) -> anyhow::Result<LocalNode> {
-    let settings = agent_config(config, environment, &base);
+    let identity = Identity::new(base.me.dc.clone(), base.me.role, Some(base.me.name.clone()));
+    let (xds, grpc_acceptor) =
+        interface::bind_grpc(config, &identity, &environment.development_ca_dir);
+    let settings = agent_config(config, environment, &base, xds.ports());
     let NodeBase { me, keys, data_dir, .. } = base;
-    let identity = Identity::new(me.dc.clone(), me.role, Some(me.name.clone()));
     let NodeCore { link, limiter, server, joiner, mut tasks } = core;
     limiter.configure(&config.request_rates, Instant::now());
     let runner = CheckRunner::default();
@@ -370,7 +376,10 @@ fn finish(
     };
     let (dns, run) = dns::bind(settings, agent.clone())?;
     tasks.push(Box::pin(run));
-    tasks.extend(acceptor.clone().map(|acceptor| -> BackgroundTask { Box::pin(acceptor.watch()) }));
+    tasks.push(Box::pin(xds.run(agent.clone())));
+    for acceptor in acceptor.iter().chain(&grpc_acceptor) {
+        tasks.push(Box::pin(acceptor.clone().watch()));
+    }
     Ok(LocalNode {
         agent,
         link,
@@ -382,6 +391,7 @@ fn finish(
         http_addresses,
         dns,
         acceptor,
+        grpc_acceptor,
         connections_max,
         limiter,
         watches,

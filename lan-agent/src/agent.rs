@@ -32,6 +32,7 @@ use crate::{
     cache::{Cache, CacheKey},
     checks::CatalogReader,
     coalescer::Coalescer,
+    envoy_support::GrpcPorts,
     event_log::EventLog,
     large_bodies::LargeBodies,
     leaf_table::LeafTable,
@@ -82,6 +83,7 @@ pub struct Config {
     pub acl: AclSettings,
     /// For connections in the service mesh that match no intention.
     pub default_intention: DefaultPolicy,
+    pub grpc_ports: GrpcPorts,
     /// The agent's own tokens.
     pub tokens: AgentTokens,
     /// The file that preserves the cache across restarts; `None` disables it.

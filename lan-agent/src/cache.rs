@@ -30,7 +30,7 @@ use std::{
 
 use api::{
     acl::Secret,
-    catalog::CatalogLookup,
+    catalog::{CatalogLookup, Text},
     rpc::{Answer, Operation, mesh::MeshRead},
 };
 use arc_swap::ArcSwap;
@@ -78,9 +78,15 @@ pub struct CacheKey {
 /// The requests whose answers are cached.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(untagged)]
+#[expect(clippy::large_enum_variant, reason = "most reads are lookups")]
 pub enum CachedRead {
     Catalog(CatalogLookup),
     Mesh(MeshRead),
+    /// A configuration entry, or all of a kind.
+    Config {
+        kind: Text,
+        name: Option<Text>,
+    },
 }
 
 impl CachedRead {
@@ -88,6 +94,11 @@ impl CachedRead {
         match self {
             Self::Catalog(lookup) => Operation::Lookup(lookup.clone()),
             Self::Mesh(read) => Operation::MeshRead(read.clone()),
+            Self::Config { kind, name } => Operation::ConfigRead {
+                kind: Some(kind.clone()),
+                name: name.clone(),
+                replicate: false,
+            },
         }
     }
 }

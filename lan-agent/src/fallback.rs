@@ -109,7 +109,11 @@ impl FallbackServers {
 
     /// Returns whether fallback servers can answer a request: only stale reads, and leaf certificates.
     pub fn can_answer(request: &RpcRequest) -> bool {
+        // They apply no resolvers, so they would return the instances of all subsets.
+        let needs_resolver = matches!(&request.operation, Operation::Lookup(lookup)
+            if lookup.selection.target != Default::default());
         request.consistency == Consistency::Stale
+            && !needs_resolver
             && matches!(
                 request.operation,
                 Operation::Lookup(_)

@@ -11,6 +11,7 @@
 //! these types determine status codes. If a client disconnects, its handler and the pending request
 //! are dropped.
 
+pub mod in_process;
 pub mod listen;
 pub mod network;
 pub mod pages;
@@ -25,6 +26,7 @@ mod config;
 mod context;
 mod coordinate;
 mod debug_config;
+mod discovery_chain;
 mod encoding;
 mod error;
 mod event;

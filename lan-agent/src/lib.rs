@@ -16,7 +16,7 @@
 //!   datacenters if none is reachable. [`gossip_keys`] keeps the keys of the pool up to date.
 //! - [`pool`] is the LAN gossip pool, [`tokens`] are those that the agent itself uses, and
 //!   [`rpc_client`] is the interface for requests, which servers implement themselves.
-//! - [`long_work`] runs what would delay other requests.
+//! - [`long_work`] runs what would delay other requests. [`envoy_support`] has the versions of Envoy.
 
 pub mod address;
 pub mod agent;
@@ -27,6 +27,7 @@ mod coalescer;
 mod connections;
 pub mod coordinates;
 pub mod dns;
+pub mod envoy_support;
 pub mod event_log;
 pub mod events;
 pub mod fallback;

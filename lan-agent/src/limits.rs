@@ -31,6 +31,11 @@ pub(crate) fn http_connections() -> usize {
     (open_files() / 2).min(HTTP_CONNECTIONS_MAX)
 }
 
+/// Returns the limit for the connections of Envoy, which has one for each proxy.
+pub fn grpc_connections() -> usize {
+    (open_files() / 8).min(HTTP_CONNECTIONS_MAX)
+}
+
 /// Returns the limit for all DNS connections.
 pub(crate) fn dns_connections() -> usize {
     (open_files() / 8).min(DNS_CONNECTIONS_MAX)

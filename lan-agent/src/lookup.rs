@@ -254,7 +254,7 @@ impl Agent {
             status.mark_unchanged();
             // With a failover policy, the answering datacenter may change. Any different index then
             // means a change. So it does for proxies, which must not miss rules after a rebuild.
-            let is_mesh = matches!(entry.key.lookup, CachedRead::Mesh(_));
+            let is_mesh = !matches!(entry.key.lookup, CachedRead::Catalog(_));
             let is_newer = |cached: &Answer| {
                 let index = cached.meta.index;
                 index > blocking.index

@@ -21,7 +21,7 @@ const FILE_LINES_MAX: usize = 700;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Each crate with the workspace crates that it may depend on.
-const CRATES: [(&str, &[&str]); 13] = [
+const CRATES: [(&str, &[&str]); 15] = [
     ("topology", &[]),
     ("certs", &["topology"]),
     ("api", &["topology"]),
@@ -30,7 +30,9 @@ const CRATES: [(&str, &[&str]); 13] = [
     ("state", &["topology", "api"]),
     ("raft", &["topology", "certs", "api", "lan-agent", "state"]),
     ("cli", &["topology", "certs", "api", "lan-agent", "state"]),
-    ("proxy", &["topology", "certs", "api", "lan-agent", "cli"]),
+    ("discovery", &["topology", "api", "cli"]),
+    ("proxy", &["topology", "certs", "api", "lan-agent", "cli", "discovery"]),
+    ("xds", &["topology", "certs", "api", "lan-agent", "cli", "discovery"]),
     ("drills", &["topology", "certs", "api", "lan-agent", "wan-federation"]),
     ("web-ui", &["topology", "api", "lan-agent", "drills"]),
     (
@@ -44,7 +46,9 @@ const CRATES: [(&str, &[&str]); 13] = [
             "state",
             "raft",
             "cli",
+            "discovery",
             "proxy",
+            "xds",
             "drills",
             "web-ui",
         ],
@@ -60,7 +64,9 @@ const CRATES: [(&str, &[&str]); 13] = [
             "state",
             "raft",
             "cli",
+            "discovery",
             "proxy",
+            "xds",
             "drills",
             "web-ui",
             "dc-server",
@@ -156,7 +162,9 @@ fn directory_of(name: &str) -> &str {
         "state" => "dc-server/state",
         "raft" => "dc-server/raft",
         "cli" => "dc-server/cli",
+        "discovery" => "lan-agent/discovery",
         "proxy" => "lan-agent/proxy",
+        "xds" => "lan-agent/xds",
         "drills" => "dc-server/drills",
         "web-ui" => "dc-server/ui",
         other => other,
@@ -164,7 +172,7 @@ fn directory_of(name: &str) -> &str {
 }
 
 fn crate_of(path: &str) -> &str {
-    let nested = ["api", "state", "raft", "cli", "proxy", "drills", "web-ui"];
+    let nested = ["api", "state", "raft", "cli", "discovery", "proxy", "xds", "drills", "web-ui"];
     let nested =
         nested.into_iter().find(|name| path.starts_with(&format!("{}/", directory_of(name))));
     nested.unwrap_or_else(|| path.split('/').next().unwrap_or(path))

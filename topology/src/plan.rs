@@ -30,7 +30,7 @@ use std::collections::BTreeSet;
 
 pub use self::{
     links::PlannedLinks,
-    mesh::{PlannedIntention, PlannedMesh, PlannedSidecar},
+    mesh::{PlannedIntention, PlannedMesh, PlannedSidecar, ProxyProgram},
     service::{INSTANCES_MAX, PlannedFailover, PlannedService, SERVICES_MAX},
 };
 use crate::{

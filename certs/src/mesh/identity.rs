@@ -35,6 +35,11 @@ pub enum ServiceIdentityError {
 }
 
 impl ServiceIdentity {
+    /// Returns the end of the IDs of a service.
+    pub fn service_path(service: &str) -> String {
+        format!("/svc/{}", utf8_percent_encode(service, ESCAPED))
+    }
+
     /// Reads the identity from a certificate in DER form, without verifying the certificate.
     pub fn from_certificate(der: &[u8]) -> Result<Self, ServiceIdentityError> {
         let (_, certificate) =
@@ -77,8 +82,7 @@ impl FromStr for ServiceIdentity {
 impl fmt::Display for ServiceIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { trust_domain, dc, service } = self;
-        let service = utf8_percent_encode(service, ESCAPED);
-        write!(f, "spiffe://{trust_domain}/ns/default/dc/{dc}/svc/{service}")
+        write!(f, "spiffe://{trust_domain}/ns/default/dc/{dc}{}", Self::service_path(service))
     }
 }
 

@@ -52,6 +52,8 @@ pub enum MeshProtocol {
 pub struct Destination<'a> {
     pub service: &'a str,
     pub dc: &'a str,
+    /// Tells mesh gateways which instances to select; empty for all.
+    pub subset: &'a str,
 }
 
 /// A leaf certificate and the trusted roots. Replace the whole value if one of them changes.
@@ -73,12 +75,13 @@ struct OtherService {
 }
 
 impl<'a> Destination<'a> {
-    /// Parses `SERVICE.default.DC.internal.TRUST-DOMAIN`. The service may contain dots.
+    /// Parses `SERVICE.default.DC.internal.TRUST-DOMAIN`. The service may contain dots, so it
+    /// still begins with the subset, if there is one.
     pub fn from_server_name(name: &'a str) -> Option<Self> {
         let (before, _trust_domain) = name.rsplit_once(".internal.")?;
         let (before, dc) = before.rsplit_once('.')?;
         let service = before.strip_suffix(".default")?;
-        (!service.is_empty() && !dc.is_empty()).then_some(Self { service, dc })
+        (!service.is_empty() && !dc.is_empty()).then_some(Self { service, dc, subset: "" })
     }
 
     /// Returns the first message of a handshake, to find out whether a server responds.
@@ -96,7 +99,9 @@ impl<'a> Destination<'a> {
 
     /// For a service whose name is not valid in DNS, returns an address, which is not sent.
     fn server_name(self, trust_domain: &str) -> ServerName<'static> {
-        let name = format!("{}.default.{}.internal.{trust_domain}", self.service, self.dc);
+        let Self { service, dc, subset } = self;
+        let dot = if subset.is_empty() { "" } else { "." };
+        let name = format!("{subset}{dot}{service}.default.{dc}.internal.{trust_domain}");
         ServerName::try_from(name).unwrap_or(Ipv4Addr::UNSPECIFIED.into())
     }
 }

@@ -160,5 +160,8 @@ fn read_entry(call: &mut Invocation<'_>, path: &str) -> anyhow::Result<Value> {
                 .map_err(|error| anyhow!("Failed to load {path}: {}", go_error_text(&error)))?,
         ),
     };
+    let is_resource =
+        String::from_utf8_lossy(&data).lines().any(|it| it.starts_with("apiVersion:"));
+    ensure!(!is_resource, "{name}: {}", api::config_entry::NO_KUBERNETES);
     Ok(config_text::parse_value(name, text::decode(data))?)
 }

@@ -157,20 +157,24 @@ fn service_rows(service: &Value) -> Vec<Vec<String>> {
         row([
             name,
             text(caller, "Datacenter"),
-            &format_shares(caller, "Now"),
-            &format_shares(caller, "Then"),
+            &format_shares(name, caller, "Now"),
+            &format_shares(name, caller, "Then"),
             &format!("{outcome}{load}"),
         ])
     });
     rows.collect()
 }
 
-/// Formats instance counts, for example `3 in dc1, 1 in dc2`.
-fn format_shares(caller: &Value, field: &str) -> String {
-    let unit = if caller["Proxies"] == true { " proxies" } else { "" };
-    let shares = list(caller, field)
-        .iter()
-        .map(|share| format!("{}{unit} in {}", share["Instances"], text(share, "Datacenter")));
+/// Formats instance counts, for example `3 in dc1, 1 in dc2`. Proxies of other services have their name.
+fn format_shares(service: &str, caller: &Value, field: &str) -> String {
+    let shares = list(caller, field).iter().map(|share| {
+        let unit = match text(share, "Service") {
+            _ if caller["Proxies"] != true => String::new(),
+            own if own.eq_ignore_ascii_case(service) => " proxies".to_owned(),
+            other => format!(" proxies of {other}"),
+        };
+        format!("{}{unit} in {}", share["Instances"], text(share, "Datacenter"))
+    });
     let shares: Vec<String> = shares.collect();
     if shares.is_empty() { EMPTY_CELL.to_owned() } else { shares.join(", ") }
 }

@@ -13,7 +13,6 @@ const COMMAND_NOT_FOUND: u8 = 127;
 /// Commands of Consul that do not exist here, and what to do instead.
 const UNSUPPORTED: &[(&str, &str)] = &[
     ("acl translate-rules", "write the rules in the syntax of Consul 1.4 and later"),
-    ("connect envoy", "Envoy is not supported; use connect proxy"),
     ("connect expose", "write an ingress-gateway entry and an intention"),
     ("connect redirect-traffic", "there is no transparent proxy; define upstreams"),
     ("peering", "join the servers of the datacenters with join -wan"),

@@ -21,10 +21,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lan_agent::files;
+use lan_agent::{envoy_support::ENVOY_VERSIONS, files};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
-use topology::{Datacenter, NodeRole, plan::TopologyPlan};
+use topology::{
+    Datacenter, NodeRole,
+    plan::{ProxyProgram, TopologyPlan},
+};
 
 use self::{
     elf::Linkage,
@@ -79,7 +82,8 @@ pub struct RenderSettings {
     pub dir: PathBuf,
     /// The binary for the containers.
     pub binary: PathBuf,
-    /// Image to which the binary is added, for example with its libraries; `None`: an empty one.
+    /// Image to which the binary is added, for example with its libraries; `None`: an empty one,
+    /// or that of Envoy.
     pub base: Option<String>,
     pub subnet: Subnet,
     pub audience: Audience,
@@ -126,6 +130,9 @@ pub struct RenderedPlan {
 
 pub fn render(settings: &RenderSettings) -> Result<RenderedPlan, RenderError> {
     let RenderSettings { plan, dir, binary, base, subnet, audience, relayed, now } = settings;
+    let envoy_image = || format!("envoyproxy/envoy:v{}", ENVOY_VERSIONS[0]);
+    let base =
+        base.clone().or_else(|| (plan.mesh.program == ProxyProgram::Envoy).then(envoy_image));
     let program =
         fs::read(binary).map_err(|source| RenderError::Program { path: binary.clone(), source })?;
     match elf::linkage(&program) {

@@ -3,6 +3,7 @@
 //!
 //! The first signal drains the connections; the second one ends the process at once.
 
+pub(super) mod envoy;
 pub(super) mod gateway;
 pub(super) mod ingress;
 pub(super) mod sidecar;
@@ -15,6 +16,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
+use api::discovery_chain::GatewayMode;
 use cli::{
     Invocation,
     flags::{Flag, ParsedArgs},
@@ -22,8 +24,9 @@ use cli::{
     logging::{self, LogOptions},
     release,
 };
+use discovery::instance::HostPort;
 use lan_agent::{address, limits, telemetry::MetricsRegistry};
-use proxy::{GatewayMode, HostPort, Limits, ProxyConfig, Role};
+use proxy::{Limits, ProxyConfig, Role};
 use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
 use topology::duration;
@@ -153,7 +156,7 @@ fn connection_limits(args: &ParsedArgs) -> anyhow::Result<Limits> {
 }
 
 fn gateway_mode(args: &ParsedArgs) -> anyhow::Result<Option<GatewayMode>> {
-    let mode = args.text("mesh-gateway").map(str::parse).transpose();
+    let mode = args.text("mesh-gateway").map(GatewayMode::parse).transpose();
     mode.map_err(|error| anyhow!("-mesh-gateway: {error}"))
 }
 

@@ -38,7 +38,10 @@ use drills::{
     },
     report::{DrillReport, files, text},
 };
-use topology::{Datacenter, plan::TopologyPlan};
+use topology::{
+    Datacenter,
+    plan::{ProxyProgram, TopologyPlan},
+};
 
 use crate::commands::plan_runner;
 
@@ -65,6 +68,7 @@ Usage: causeway drill <drill> [options]
   On a plan with a service mesh, clients also call services through their proxies.
 
       $ causeway drill rotate-ca -plan=mesh
+      $ causeway drill lose-datacenter -plan=mesh -proxy=envoy
 
   With -against it only monitors an existing federation while you inject faults
   yourself. Name one agent in each datacenter that you do not disrupt.
@@ -359,7 +363,7 @@ async fn run_drill(
         Some(name) => name.to_owned(),
         None => DrillScript::plan_of(&task.text).with_context(drill)?,
     };
-    let mut plan = plan_runner::load_plan(Some(&plan_name))?;
+    let mut plan = plan_runner::load_with_proxies(Some(&plan_name), args)?;
     DrillScript::adapt_plan(&task.text, &mut plan).with_context(drill)?;
     let dc = target_datacenter(args, &plan)?;
     let script = DrillScript::parse(&task.name, &task.text, ScriptContext { plan: &plan, dc: &dc })
@@ -464,8 +468,10 @@ fn describe_plan(plan: &TopologyPlan) -> String {
     let sum = |of: fn(&topology::plan::PlannedDatacenter) -> u16| {
         plan.datacenters.iter().map(of).sum::<u16>()
     };
+    let proxies =
+        if plan.mesh.program == ProxyProgram::Envoy { " The proxies are Envoy." } else { "" };
     format!(
-        "{} with {} servers and {} client agents.",
+        "{} with {} servers and {} client agents.{proxies}",
         names.join(", "),
         sum(|site| site.servers),
         sum(|site| site.clients)

@@ -2,18 +2,25 @@
 
 use std::{fs, path::PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use cli::flags::{Flag, ParsedArgs};
 use drills::processes::{
     Keep, LaunchConfig, LocalFederation, RelayScope, Security, progress::ProgressReporter,
 };
 use topology::{
-    plan::{self, TopologyPlan},
+    plan::{self, ProxyProgram, TopologyPlan},
     text,
 };
 
+pub(super) const PROXY: Flag = Flag::value(
+    "proxy",
+    "builtin|envoy",
+    "Program for the sidecars and mesh gateways of the plan. envoy must be in PATH, or in the image of containers.",
+);
+
 /// Flags of all commands that run a plan.
-pub(super) const FLAGS: [Flag; 3] = [
+pub(super) const FLAGS: [Flag; 4] = [
+    PROXY,
     Flag::value(
         "dir",
         "path",
@@ -38,6 +45,23 @@ pub(super) fn load_plan(name: Option<&str>) -> anyhow::Result<TopologyPlan> {
         format!("cannot read plan {name} (embedded plans: {embedded})")
     })?;
     TopologyPlan::parse(&text).with_context(|| format!("plan {name}"))
+}
+
+/// Like [`load_plan`], with the proxies of `-proxy`.
+pub(super) fn load_with_proxies(
+    name: Option<&str>,
+    args: &ParsedArgs,
+) -> anyhow::Result<TopologyPlan> {
+    let mut plan = load_plan(name)?;
+    plan.mesh.program = match args.value("proxy") {
+        None | Some("builtin") => ProxyProgram::BuiltIn,
+        Some("envoy") if plan.mesh.is_empty() => {
+            bail!("-proxy: the plan has no sidecars: use the plan mesh")
+        }
+        Some("envoy") => ProxyProgram::Envoy,
+        Some(other) => bail!("invalid -proxy {other:?}: use builtin or envoy"),
+    };
+    Ok(plan)
 }
 
 /// Returns the settings for running a plan.

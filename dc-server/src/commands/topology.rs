@@ -55,7 +55,8 @@ Subcommands:
 Options:
 ";
 
-const RENDER_FLAGS: [Flag; 5] = [
+const RENDER_FLAGS: [Flag; 6] = [
+    plan_runner::PROXY,
     Flag::value("dir", "path", "New or empty directory for the files."),
     Flag::value("format", "name", "Output format. Only compose (docker-compose) is supported."),
     Flag::value(
@@ -66,7 +67,7 @@ const RENDER_FLAGS: [Flag; 5] = [
     Flag::value(
         "base",
         "image",
-        "Image to add the binary to, with the libraries of a dynamically linked binary or a shell for script checks. The default is an empty image, for static binaries.",
+        "Image to add the binary to, with the libraries of a dynamically linked binary or a shell for script checks. The default is an empty image, for static binaries, or that of Envoy.",
     ),
     Flag::value(
         "subnet",
@@ -120,7 +121,7 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
     let plan_name = args.positional.first().map(String::as_str);
     match subcommand {
         "up" => {
-            let plan = plan_runner::load_plan(plan_name)?;
+            let plan = plan_runner::load_with_proxies(plan_name, &args)?;
             let interrupt = Interrupt::listen()?;
             up(
                 LocalFederation::start(plan_runner::run_config(&args, plan, executable))?,
@@ -128,7 +129,10 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
             )
             .await?;
         }
-        "render" => print!("{}", render(&args, plan_runner::load_plan(plan_name)?, executable)?),
+        "render" => print!(
+            "{}",
+            render(&args, plan_runner::load_with_proxies(plan_name, &args)?, executable)?
+        ),
         "show" => print!("{}", show::show(&args, &plan_runner::load_plan(plan_name)?)?),
         "down" => match plan_name {
             None => print!("{}", down::down(args.value("dir")).await?),

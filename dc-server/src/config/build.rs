@@ -231,7 +231,11 @@ impl<'a> ConfigBuilder<'a> {
     ) {
         let location = self.location(path);
         let (key, expected, found) = (path.to_owned(), expected.into(), found.into());
-        self.errors.push(ConfigError::BadValue { location, key, expected, found });
+        let error = ConfigError::BadValue { location, key, expected, found };
+        // Several listeners read the same keys.
+        if !self.errors.iter().any(|known| known.to_string() == error.to_string()) {
+            self.errors.push(error);
+        }
     }
 
     /// Adds an error about conflicting or missing settings.

@@ -19,6 +19,7 @@ impl AgentConfig {
         let found = [
             self.permissive_acls(),
             self.plain_http(),
+            self.plain_grpc(),
             self.remote_scripts(),
             self.remote_exec(),
             self.unencrypted_gossip(),
@@ -48,6 +49,14 @@ impl AgentConfig {
         Some(format!(
             "the HTTP API on {address} is not encrypted: others can read tokens and data. Set \
              ports.https, and addresses.http to a loopback address or a Unix socket"
+        ))
+    }
+
+    fn plain_grpc(&self) -> Option<String> {
+        let address = self.addresses.grpc.iter().find(|address| is_public(address))?;
+        Some(format!(
+            "gRPC on {address} is not encrypted: others can read tokens and the keys of services. Use \
+             ports.grpc_tls, or set addresses.grpc to a loopback address or a Unix socket"
         ))
     }
 
@@ -93,7 +102,7 @@ impl AgentConfig {
 /// Returns whether other machines can connect to the agent.
 fn is_reachable(addresses: &AgentAddresses) -> bool {
     !addresses.are_loopback_only()
-        || addresses.http.iter().chain(&addresses.https).any(is_public)
+        || addresses.http.iter().chain(&addresses.https).chain(&addresses.grpc).any(is_public)
         || addresses.dns.iter().any(|address| !address.ip().is_loopback())
 }
 

@@ -179,12 +179,11 @@ pub(super) const fn ignored(
 }
 
 pub(super) const NOT_IMPLEMENTED: &str = "not implemented in this version of Causeway";
-pub(super) const NO_ENVOY: &str = "it only applies to Envoy, which Causeway does not configure";
+pub(super) const NO_ENVOY: &str = "Causeway does not implement this setting for Envoy";
 pub(super) const ENTERPRISE: &str = "it is a feature of Consul Enterprise";
 pub(super) const OBSOLETE: &str = "current versions of Consul ignore it as well";
 pub(super) const NO_CLOUD: &str = "Causeway does not support HashiCorp Cloud Platform";
 pub(super) const CONSUL_INTERNAL: &str = "it configures an internal component of Consul";
-pub(super) const NO_GRPC: &str = "Causeway has no gRPC interface";
 pub(super) const ALWAYS_TLS: &str = "connections between agents always use mutual TLS";
 /// Help of flags for settings without effect.
 pub(super) const IGNORED_FLAG: &str = "Accepted and ignored.";

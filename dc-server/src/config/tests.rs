@@ -248,7 +248,7 @@ fn production_consul_configuration_is_accepted() {
     let loaded = built(&[], &[("consul.hcl", body)]).unwrap();
     assert_eq!(loaded.agent.bootstrap_expect, 3);
     assert_eq!(loaded.agent.addresses.link.advertise, addr("10.0.0.5:8300"));
-    assert_eq!(loaded.warnings.len(), 4, "{:#?}", loaded.warnings);
+    assert_eq!(loaded.warnings.len(), 3, "{:#?}", loaded.warnings);
 }
 
 proptest! {

@@ -41,8 +41,7 @@ pub(super) fn check_write(
         WriteOp::ConfigSet { definition, .. } => {
             let (kind, name) = (&definition.kind, &definition.name);
             authorizer.require(&config_entry_permission(Access::Write, kind, name))?;
-            let mut targets = definition.resolver().into_iter().flat_map(|it| it.target_services());
-            targets.try_for_each(|service| {
+            definition.target_services().iter().try_for_each(|service| {
                 authorizer.require(&Permission::exact(Resource::Service, Access::Read, service))
             })
         }

@@ -9,6 +9,7 @@ use std::{
 use api::{
     acl::{Authorizer, Resource},
     catalog::{CatalogLookup, LookupSubject},
+    discovery_chain::compile::check_entry,
     rpc::{
         Answer, AnswerMeta, Consistency, Operation, RpcError, RpcRequest,
         event::{EventError, UserEvent},
@@ -179,6 +180,12 @@ impl Dispatcher {
                 return Ok(self.queries.write_answer(&denied, authorizer)?);
             }
         };
+        if let WriteOp::ConfigSet { definition, .. } = &op {
+            // A new leader may not have all entries yet.
+            self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
+            let (state, home) = (self.context.raft.view().load(), &self.context.datacenters.home);
+            check_entry(state.config_entries(), definition, home).map_err(RpcError::Bad)?;
+        }
         let epoch = self.write_epoch(&request.operation)?;
         let applied = self.write(request, &op, epoch).await?;
         primary::log_recovery(&request.operation, &op);

@@ -4,7 +4,11 @@
 use std::sync::Arc;
 
 use api::{
-    catalog::Text, failover_policy::FailoverPolicy, prepared_query::QuerySpec, rpc::RpcError,
+    catalog::Text,
+    config_entry::{ConfigEntries, ServiceTarget},
+    failover_policy::{FailoverPolicy, InstanceCount},
+    prepared_query::QuerySpec,
+    rpc::RpcError,
 };
 use state::{
     ReplicatedState,
@@ -106,9 +110,16 @@ impl Failover {
         };
         let (entries, home) = (state.config_entries(), self.local.queries.home());
         Ok(match subject {
-            FailoverSubject::Service(service) | FailoverSubject::Mesh(service) => {
-                let mut plan = plan(entries, self.default.as_ref(), home, service, nearest);
-                let connect = matches!(subject, FailoverSubject::Mesh(_));
+            FailoverSubject::Service(service) => {
+                let start = ServiceTarget::new(service.clone());
+                let plan = plan(entries, self.default.as_ref(), home, start, nearest);
+                Some(LookupPlan { plan, query: None })
+            }
+            FailoverSubject::Target { service, connect, target } => {
+                let (subset, dc) = (target.subset.clone(), target.dc.clone());
+                let start = ServiceTarget { service: service.clone(), subset, dc };
+                check_subset(entries, &start)?;
+                let mut plan = plan(entries, self.default.as_ref(), home, start, nearest);
                 plan.targets.iter_mut().for_each(|target| target.selection.connect = connect);
                 Some(LookupPlan { plan, query: None })
             }
@@ -213,21 +224,21 @@ impl Failover {
             let is_sufficient = grade(&policy, &candidate.status) == Grade::Sufficient;
             let is_alone = candidate.status.drained == 0 && policy.weights.is_empty();
             candidates.push(candidate);
-            if is_sufficient && is_alone && versions.len() == 1 && rules.failover == 0 {
+            let is_settled = rules.failover == 0 && !subject.is_standby();
+            if is_sufficient && is_alone && is_settled && versions.len() == 1 {
                 // The remaining targets can't affect the choice.
                 break;
             }
         }
         healthy_first(&mut candidates, &verdicts);
         let parts = self.parts(state, subject, &policy, &candidates);
-        let mut drained = Vec::new();
-        if candidates.iter().any(|candidate| candidate.status.drained > 0) {
-            let mut undrained = candidates.clone();
-            undrained.iter_mut().for_each(|candidate| candidate.status.drained = 0);
-            let usual = self.parts(state, subject, &policy, &undrained).into_iter();
-            let usual = usual.map(|(target, _)| target);
-            drained = usual.filter(|it| parts.iter().all(|(target, _)| target != it)).collect();
-        }
+        let (parts, drained) = if subject.is_standby() {
+            (self.standby_parts(state, subject, &policy, candidates.clone(), &parts), Vec::new())
+        } else {
+            let mut drained = self.undrained_targets(state, subject, &policy, &candidates);
+            drained.retain(|it| parts.iter().all(|(target, _)| target != it));
+            (parts, drained)
+        };
         let sum =
             versions.iter().flat_map(|it| it.version).map(|version| version.index).sum::<u64>();
         let index = match before {
@@ -254,6 +265,42 @@ impl Failover {
             drained,
             index,
         }))
+    }
+
+    /// Returns the targets that would answer if no datacenter were drained; none if none is.
+    fn undrained_targets(
+        &self,
+        state: &CurrentState,
+        subject: FailoverSubject<'_>,
+        policy: &FailoverPolicy,
+        candidates: &[FailoverCandidate],
+    ) -> Vec<FailoverTarget> {
+        if candidates.iter().all(|candidate| candidate.status.drained == 0) {
+            return Vec::new();
+        }
+        let mut undrained = candidates.to_vec();
+        undrained.iter_mut().for_each(|candidate| candidate.status.drained = 0);
+        self.parts(state, subject, policy, &undrained).into_iter().map(|(it, _)| it).collect()
+    }
+
+    /// Returns the targets that would answer if all instances of the `answering` ones failed.
+    fn standby_parts(
+        &self,
+        state: &CurrentState,
+        subject: FailoverSubject<'_>,
+        policy: &FailoverPolicy,
+        mut candidates: Vec<FailoverCandidate>,
+        answering: &[(FailoverTarget, InstancePortion)],
+    ) -> Vec<(FailoverTarget, InstancePortion)> {
+        for FailoverCandidate { target, status } in &mut candidates {
+            if answering.iter().any(|(it, _)| it == target) {
+                status.count = InstanceCount::default();
+            }
+        }
+        let mut parts = self.parts(state, subject, policy, &candidates);
+        candidates.retain(|it| grade(policy, &it.status) != Grade::Unavailable);
+        parts.retain(|(target, _)| candidates.iter().any(|it| it.target == *target));
+        parts
     }
 
     /// Chooses the targets that answer, with the recorded failover.
@@ -316,6 +363,15 @@ impl Failover {
         };
         Ok(FailoverCandidate { target: target.clone(), status })
     }
+}
+
+/// Rejects a subset that is not defined, rather than answering with all instances.
+fn check_subset(entries: &impl ConfigEntries, target: &ServiceTarget) -> Result<(), RpcError> {
+    let ServiceTarget { service, subset: Some(subset), .. } = target else { return Ok(()) };
+    if entries.resolver(service).is_some_and(|resolver| resolver.subsets.contains_key(subset)) {
+        return Ok(());
+    }
+    Err(RpcError::Bad(format!("service {service:?} does not have a subset named {subset:?}")))
 }
 
 /// Sorts targets in healthy datacenters before those in degraded ones and otherwise keeps the

@@ -11,7 +11,12 @@ pub mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{catalog::Text, config_entry::SERVICE_RESOLVER, rpc::RpcError};
+use api::{
+    catalog::{TargetSelection, Text},
+    config_entry::{SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER},
+    discovery_chain::{ChainRequest, ChainTarget, Route, compile::compile},
+    rpc::RpcError,
+};
 use serde::{Deserialize, Serialize};
 use state::{
     catalog::fold,
@@ -52,8 +57,8 @@ pub struct ServiceForecast {
     pub now: Vec<AnsweringInstances>,
     /// Instances that would answer if the given datacenters were lost.
     pub then: Vec<AnsweringInstances>,
-    /// Whether the instances are the proxies of the service: if none of them would remain, or the
-    /// service only has proxies.
+    /// Whether the instances are the proxies of the service: if none of them would remain, if the
+    /// service only has proxies, or if it has a router or a splitter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proxies: bool,
 }
@@ -127,10 +132,18 @@ impl Failover {
         };
         let mut services = Vec::with_capacity(names.len());
         for name in &names {
-            let forecast = |subject| self.forecast_service(&state, name, subject, lost, &verdicts);
+            let forecast = |subject: FailoverSubject<'_>| {
+                self.forecast_service(&state, name, subject, lost, &verdicts)
+            };
             let plain = forecast(FailoverSubject::Service(name))?;
-            let mesh = forecast(FailoverSubject::Mesh(name))?;
-            let is_worse = mesh.then.is_empty() && !plain.then.is_empty();
+            let target = &TargetSelection::default();
+            let mut mesh =
+                forecast(FailoverSubject::Target { service: name, connect: true, target })?;
+            let routes = self.routes(&state, name);
+            if !routes.is_empty() {
+                mesh = Self::forecast_routes(mesh, &routes, forecast)?;
+            }
+            let is_worse = (mesh.then.is_empty() || !routes.is_empty()) && !plain.then.is_empty();
             let is_decisive = !mesh.now.is_empty() && (is_worse || plain.now.is_empty());
             let forecast = if is_decisive { mesh } else { plain };
             if forecast.has_instances() {
@@ -177,9 +190,52 @@ impl Failover {
         for mirror in self.mirrors.ages().keys().filter_map(|dc| self.mirrors.get(dc)) {
             application_names(&mirror.view().load()).for_each(&mut add);
         }
-        let resolvers = state.config_entries().of_kind(SERVICE_RESOLVER);
-        resolvers.for_each(|entry| add(entry.definition.name.clone()));
+        for kind in [SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER] {
+            state.config_entries().of_kind(kind).for_each(|it| add(it.definition.name.clone()));
+        }
         names.into_values().collect()
+    }
+
+    /// Returns the routes that proxies follow; none without a router or a splitter.
+    fn routes(&self, state: &CurrentState, service: &Text) -> Vec<Route> {
+        let entries = state.config_entries();
+        if [SERVICE_ROUTER, SERVICE_SPLITTER]
+            .iter()
+            .all(|kind| entries.get(kind, service).is_none())
+        {
+            return Vec::new();
+        }
+        let request = ChainRequest { service: service.clone(), ..ChainRequest::default() };
+        let chain = compile(entries, &request, self.local.queries.home(), "");
+        if chain.is_routed() { chain.routes() } else { Vec::new() }
+    }
+
+    /// Replaces the instances in a forecast by those of all targets. A service would be unavailable if
+    /// a route lost the instances of all its splits.
+    fn forecast_routes(
+        own: ServiceForecast,
+        routes: &[Route],
+        forecast: impl Fn(FailoverSubject<'_>) -> Result<ServiceForecast, RpcError>,
+    ) -> Result<ServiceForecast, RpcError> {
+        let mut targets = BTreeMap::new();
+        for split in routes.iter().flat_map(|route| &route.splits) {
+            let ChainTarget { id, service, service_subset, datacenter, .. } = &split.target;
+            let target = &TargetSelection {
+                subset: Some(service_subset.clone()).filter(|subset| !subset.is_empty()),
+                dc: Some(datacenter.clone()),
+                standby: false,
+            };
+            targets
+                .insert(id, forecast(FailoverSubject::Target { service, connect: true, target })?);
+        }
+        let would_fail = |route: &Route| {
+            let mut of_splits = route.splits.iter().filter_map(|it| targets.get(&it.target.id));
+            of_splits.clone().any(|it| !it.now.is_empty()) && of_splits.all(|it| it.then.is_empty())
+        };
+        let now = add_up(targets.values().flat_map(|target| &target.now));
+        let then = add_up(targets.values().flat_map(|target| &target.then));
+        let then = if routes.iter().any(would_fail) { Vec::new() } else { then };
+        Ok(ServiceForecast { policy: targets.values().any(|it| it.policy), now, then, ..own })
     }
 
     fn forecast_service(
@@ -213,15 +269,31 @@ impl Failover {
             .queries
             .count(state, &FailoverTarget::local(service.clone()).count_lookup())?
             .total;
+        let resolved = match subject {
+            FailoverSubject::Target { service, .. } => service,
+            FailoverSubject::Service(_) | FailoverSubject::Query(_) => service,
+        };
         Ok(ServiceForecast {
             service: service.clone(),
-            policy: has_policy(state.config_entries(), self.default.as_ref(), service),
+            policy: has_policy(state.config_entries(), self.default.as_ref(), resolved),
             registered,
             now,
             then,
-            proxies: matches!(subject, FailoverSubject::Mesh(_)),
+            proxies: matches!(subject, FailoverSubject::Target { .. }),
         })
     }
+}
+
+/// Returns one group for each service in each datacenter.
+fn add_up<'a>(groups: impl Iterator<Item = &'a AnsweringInstances>) -> Vec<AnsweringInstances> {
+    let mut sums = BTreeMap::new();
+    for group in groups {
+        let empty = || AnsweringInstances { instances: 0, weight: 0, ..group.clone() };
+        let sum = sums.entry((&group.service, &group.datacenter)).or_insert_with(empty);
+        sum.instances += group.instances;
+        sum.weight += group.weight;
+    }
+    sums.into_values().collect()
 }
 
 /// Returns the names that clients look up: that of its service instead of a proxy's, and none of a

@@ -7,16 +7,16 @@
 use std::{borrow::Cow, time::Duration};
 
 use api::{
-    catalog::{AnswerFormat, CatalogLookup, LookupSubject, PreparedQueryRun, Selection, Text},
-    config_entry::{self, ServiceResolver},
+    catalog::{
+        AnswerFormat, CatalogLookup, LookupSubject, PreparedQueryRun, Selection, TargetSelection,
+        Text,
+    },
+    config_entry::{ConfigEntries, ServiceResolver, ServiceTarget},
     failover_policy::{DatacenterPreference, FailoverPolicy},
     prepared_query::QuerySpec,
 };
 use state::{catalog::fold, config_entries::ConfigEntryTable};
 use topology::Datacenter;
-
-/// Maximum number of redirects, in case they form a loop.
-const REDIRECTS_MAX: usize = 8;
 
 /// Sorts by distance from the node that has the address of the client.
 pub const NEAR_CLIENT: &str = "_ip";
@@ -40,13 +40,6 @@ pub struct FailoverPlan {
     pub targets: Vec<FailoverTarget>,
 }
 
-/// The current position while redirects are followed.
-struct ResolutionStep {
-    dc: Option<Datacenter>,
-    service: Text,
-    subset: Option<Text>,
-}
-
 /// Tells whether a resolver or a default policy applies to a service.
 pub fn has_policy(
     entries: &ConfigEntryTable,
@@ -62,17 +55,15 @@ pub fn plan(
     entries: &ConfigEntryTable,
     default: Option<&FailoverPolicy>,
     home: &Datacenter,
-    service: &Text,
+    start: ServiceTarget,
     nearest: impl FnOnce(usize) -> Vec<Datacenter>,
 ) -> FailoverPlan {
-    let start = ResolutionStep { dc: None, service: service.clone(), subset: None };
-    let (requested, resolver) = resolve(entries, start);
+    let (requested, resolver) = start.resolve(entries);
     let local = target(home, &requested, resolver);
     let failover = resolver.and_then(|it| it.failover(requested.subset.as_deref()));
     if let Some(failover) = failover {
         let others = failover.targets.iter().map(|other| {
-            let step = follow_target(&requested, other);
-            let (step, resolver) = resolve(entries, step);
+            let (step, resolver) = requested.follow(other).resolve(entries);
             target(home, &step, resolver)
         });
         let targets = deduplicate([local].into_iter().chain(others));
@@ -109,40 +100,9 @@ pub fn plan_query(
     FailoverPlan { policy, targets: deduplicate([local].into_iter().chain(others)) }
 }
 
-/// Follows redirects. Returns the final service and subset, and the resolver of that service.
-fn resolve(
-    entries: &ConfigEntryTable,
-    mut step: ResolutionStep,
-) -> (ResolutionStep, Option<&ServiceResolver>) {
-    for _ in 0..REDIRECTS_MAX {
-        let resolver = entries.resolver(&step.service);
-        let Some(redirect) = resolver.and_then(|it| it.redirect.as_ref()) else { break };
-        let next = follow_target(&step, redirect);
-        let ends = next.service == step.service;
-        step = next;
-        if ends {
-            break;
-        }
-    }
-    let resolver = entries.resolver(&step.service).map(|resolver| &**resolver);
-    let default = resolver.and_then(|it| it.default_subset.clone());
-    step.subset = step.subset.or(default);
-    (step, resolver)
-}
-
-fn follow_target(step: &ResolutionStep, to: &config_entry::ResolverTarget) -> ResolutionStep {
-    let service = to.service.clone().unwrap_or_else(|| step.service.clone());
-    let same = service == step.service;
-    ResolutionStep {
-        dc: to.datacenter.clone().or_else(|| step.dc.clone()),
-        subset: to.subset.clone().or_else(|| step.subset.clone().filter(|_| same)),
-        service,
-    }
-}
-
 fn target(
     home: &Datacenter,
-    step: &ResolutionStep,
+    step: &ServiceTarget,
     resolver: Option<&ServiceResolver>,
 ) -> FailoverTarget {
     let subset = step.subset.as_ref().and_then(|name| resolver?.subsets.get(name));
@@ -197,6 +157,7 @@ impl FailoverTarget {
             return Cow::Borrowed(request);
         }
         let mut lookup = request.clone();
+        lookup.selection.target = TargetSelection::default();
         if let LookupSubject::Query(run) = &request.subject {
             lookup.subject =
                 LookupSubject::Health { service: self.service.clone(), passing: false };

@@ -3,7 +3,10 @@
 use std::{borrow::Cow, time::Duration};
 
 use api::{
-    catalog::{AnswerFormat, CatalogLookup, LookupSubject, PreparedQueryRun, Text},
+    catalog::{
+        AnswerFormat, CatalogLookup, LookupSubject, PreparedQueryRun, Selection, TargetSelection,
+        Text,
+    },
     config_entry::SERVICE_RESOLVER,
     prepared_query::QuerySpec,
     rpc::RpcError,
@@ -18,8 +21,13 @@ use crate::lan_segment;
 #[derive(Debug, Clone, Copy)]
 pub enum FailoverSubject<'a> {
     Service(&'a Text),
-    /// The proxies of a service. Its rules and its recorded failover apply to them.
-    Mesh(&'a Text),
+    /// The proxies of a service (`connect`), or a target of a discovery chain. The rules and the
+    /// recorded failover of the service apply.
+    Target {
+        service: &'a Text,
+        connect: bool,
+        target: &'a TargetSelection,
+    },
     Query(&'a PreparedQueryRun),
 }
 
@@ -28,7 +36,11 @@ pub enum FailoverSubject<'a> {
 pub enum SubjectKey {
     /// In lower case.
     Service(Text),
-    Mesh(Text),
+    Target {
+        service: Text,
+        connect: bool,
+        target: TargetSelection,
+    },
     Query {
         /// The name or ID of a query, or a name that matches a template.
         name: Text,
@@ -47,10 +59,13 @@ impl SubjectKey {
 impl<'a> FailoverSubject<'a> {
     /// Returns `None` for lookups without failover.
     pub fn from_lookup(lookup: &'a CatalogLookup) -> Option<Self> {
+        let Selection { connect, no_failover, ref target, .. } = lookup.selection;
         match &lookup.subject {
-            LookupSubject::Health { .. } if lookup.selection.no_failover => None,
-            LookupSubject::Health { service, .. } if lookup.selection.connect => {
-                Some(FailoverSubject::Mesh(service))
+            LookupSubject::Health { .. } if no_failover => None,
+            LookupSubject::Health { service, .. }
+                if connect || *target != TargetSelection::default() =>
+            {
+                Some(FailoverSubject::Target { service, connect, target })
             }
             LookupSubject::Health { service, .. } => Some(FailoverSubject::Service(service)),
             LookupSubject::Query(run) => Some(FailoverSubject::Query(run)),
@@ -61,7 +76,9 @@ impl<'a> FailoverSubject<'a> {
     pub fn key(self, state: &ReplicatedState) -> SubjectKey {
         match self {
             FailoverSubject::Service(service) => SubjectKey::service(service),
-            FailoverSubject::Mesh(service) => SubjectKey::Mesh(fold(service)),
+            FailoverSubject::Target { service, connect, target } => {
+                SubjectKey::Target { service: fold(service), connect, target: target.clone() }
+            }
             FailoverSubject::Query(run) => SubjectKey::Query {
                 name: run.name.clone(),
                 segment: lan_segment::of_node(state.catalog(), &run.agent).into(),
@@ -70,10 +87,15 @@ impl<'a> FailoverSubject<'a> {
         }
     }
 
+    /// Tells whether it asks for the instances that would answer next.
+    pub fn is_standby(self) -> bool {
+        matches!(self, FailoverSubject::Target { target, .. } if target.standby)
+    }
+
     /// Returns the index of the last change of all resolvers, or of all queries.
     pub fn rules_index(self, state: &ReplicatedState) -> u64 {
         match self {
-            FailoverSubject::Service(_) | FailoverSubject::Mesh(_) => {
+            FailoverSubject::Service(_) | FailoverSubject::Target { .. } => {
                 state.config_entries().index_of_kind(SERVICE_RESOLVER)
             }
             FailoverSubject::Query(_) => state.queries().index(),
@@ -83,7 +105,7 @@ impl<'a> FailoverSubject<'a> {
     /// Returns the recorded failover; `None` for queries, which return to their datacenter at once.
     pub fn failover(self, state: &ReplicatedState) -> Option<&StoredFailover> {
         match self {
-            FailoverSubject::Service(service) | FailoverSubject::Mesh(service) => {
+            FailoverSubject::Service(service) | FailoverSubject::Target { service, .. } => {
                 state.failovers().get(&fold(service))
             }
             FailoverSubject::Query(_) => None,
@@ -93,7 +115,7 @@ impl<'a> FailoverSubject<'a> {
     /// Returns the topics that are notified about changes of the rules.
     pub fn topics(self) -> Vec<WatchTopic> {
         let own = match self {
-            FailoverSubject::Service(service) | FailoverSubject::Mesh(service) => {
+            FailoverSubject::Service(service) | FailoverSubject::Target { service, .. } => {
                 let resolvers = WatchTopic::ConfigKind(SERVICE_RESOLVER.into());
                 vec![resolvers, WatchTopic::Failover(fold(service))]
             }

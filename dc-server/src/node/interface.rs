@@ -1,4 +1,4 @@
-//! Configuration of the HTTP interface: addresses, certificate, limits and access rules.
+//! Configuration of the HTTP and gRPC interfaces: addresses, certificate, limits and access rules.
 //!
 //! HTTPS uses the configured certificate. A node that is only reachable from this machine may use
 //! one of the user's development CA instead, as links do. Unix sockets never use TLS, as in Consul:
@@ -20,14 +20,16 @@ use lan_agent::http::{
     pages::WebPages,
     rules::{AccessRules, HttpLimits},
 };
-use tracing::info;
+use tracing::{error, info};
 use web_ui::WebUi;
+use xds::server::XdsServer;
 
 use super::keys::files;
 use crate::config::{
     self,
     agent::{
         addresses::{ListenAddress, UnixSockets},
+        tls::InterfaceTls,
         ui::UiOptions,
     },
 };
@@ -41,25 +43,10 @@ pub(super) fn settings(
     me: &Identity,
     development: &Path,
 ) -> anyhow::Result<(http::Config, Option<HttpsAcceptor>)> {
-    let acceptor = acceptor(config, me, development)?;
-    let mut listen = Vec::new();
-    for address in &config.addresses.http {
-        listen.push(match address {
-            ListenAddress::Tcp(addr) => ListenConfig::Http(*addr),
-            ListenAddress::Unix(path) => ListenConfig::Unix(socket(path, &config.addresses.unix)?),
-        });
-    }
-    for address in &config.addresses.https {
-        listen.extend(match (address, &acceptor) {
-            (ListenAddress::Tcp(addr), Some(acceptor)) => {
-                Some(ListenConfig::Https(*addr, acceptor.clone()))
-            }
-            (ListenAddress::Tcp(_), None) => None,
-            (ListenAddress::Unix(path), _) => {
-                Some(ListenConfig::Unix(socket(path, &config.addresses.unix)?))
-            }
-        });
-    }
+    let addresses = &config.addresses;
+    let acceptor =
+        acceptor(config, "HTTPS", &addresses.https, config.tls.of_https(), me, development)?;
+    let listen = listeners(config, [&addresses.http, &addresses.https], acceptor.as_ref())?;
     let mut settings = http::Config::new(Vec::new());
     settings.listen = listen;
     settings.connections_per_client_max = AdjustableLimit::new(connections_max(config));
@@ -81,6 +68,49 @@ pub(super) fn settings(
     Ok((settings, acceptor))
 }
 
+/// Opens the listeners for Envoy. Agents of version 0.1 start whatever these settings are, so a listener
+/// that is not possible is only logged.
+pub(super) fn bind_grpc(
+    config: &config::AgentConfig,
+    me: &Identity,
+    development: &Path,
+) -> (XdsServer, Option<HttpsAcceptor>) {
+    let log =
+        |error: &anyhow::Error| error!(error = format!("{error:#}"), "cannot listen for gRPC");
+    let addresses = &config.addresses;
+    let tls = config
+        .tls
+        .grpc
+        .clone()
+        .map(|tls| acceptor(config, "gRPC", &addresses.grpc_tls, tls, me, development));
+    let acceptor = tls.and_then(|tls| tls.inspect_err(log).ok()?);
+    let listen = listeners(config, [&addresses.grpc, &addresses.grpc_tls], acceptor.as_ref());
+    (XdsServer::bind(&listen.inspect_err(log).unwrap_or_default()), acceptor)
+}
+
+/// Without an acceptor, the TCP addresses for TLS are left out.
+fn listeners(
+    config: &config::AgentConfig,
+    [plain, with_tls]: [&[ListenAddress]; 2],
+    acceptor: Option<&HttpsAcceptor>,
+) -> anyhow::Result<Vec<ListenConfig>> {
+    let mut listen = Vec::new();
+    for (address, has_tls) in
+        plain.iter().map(|it| (it, false)).chain(with_tls.iter().map(|it| (it, true)))
+    {
+        listen.extend(match address {
+            ListenAddress::Tcp(addr) if has_tls => {
+                acceptor.map(|it| ListenConfig::Https(*addr, it.clone()))
+            }
+            ListenAddress::Tcp(addr) => Some(ListenConfig::Http(*addr)),
+            ListenAddress::Unix(path) => {
+                Some(ListenConfig::Unix(socket(path, &config.addresses.unix)?))
+            }
+        });
+    }
+    Ok(listen)
+}
+
 fn pages(config: &config::AgentConfig, ui: &UiOptions) -> Arc<dyn WebPages> {
     Arc::new(WebUi::new(web_ui::Config {
         root: ui.content_path.clone(),
@@ -99,39 +129,45 @@ pub(super) fn connections_max(config: &config::AgentConfig) -> usize {
     }
 }
 
-/// Returns the certificate for HTTPS; `None` if nothing listens with TLS.
+/// Returns the certificate for an interface; `None` if nothing listens with TLS.
 fn acceptor(
     config: &config::AgentConfig,
+    interface: &str,
+    addresses: &[ListenAddress],
+    tls: InterfaceTls,
     me: &Identity,
     development: &Path,
 ) -> anyhow::Result<Option<HttpsAcceptor>> {
-    let addrs: Vec<IpAddr> = config.addresses.https.iter().filter_map(ListenAddress::ip).collect();
+    let addrs: Vec<IpAddr> = addresses.iter().filter_map(ListenAddress::ip).collect();
     if addrs.is_empty() {
         return Ok(None);
     }
     let settings = https::AcceptorConfig {
-        client_auth: match config.tls.https_verify_incoming {
+        client_auth: match tls.verify_incoming {
             true => ClientAuthMode::Required,
             false => ClientAuthMode::Disabled,
         },
-        min_version: config.tls.https_min_version,
+        min_version: tls.min_version,
         handshake_timeout: config.limits.https_handshake_timeout,
         clock: WallClock::System,
     };
-    // As in Consul, a certificate that a server issued is also valid for HTTPS.
+    // As in Consul, a certificate that a server issued is also valid here.
     let issued = config.enrolment.as_ref().and_then(|_| config.agent_certificate());
-    let acceptor = match config.tls.https.as_ref().or(issued.as_ref()) {
+    let acceptor = match tls.files.as_ref().or(issued.as_ref()) {
         Some(pem) => HttpsAcceptor::from_files(files(pem), settings)
-            .context("invalid certificate for HTTPS")?,
+            .with_context(|| format!("invalid certificate for {interface}"))?,
+        None if !config.addresses.are_loopback_only() => {
+            bail!("{interface} with TLS requires cert_file and key_file in tls.defaults")
+        }
         None => {
             let ca_file = development.join(local::CERTIFICATE_FILE);
-            info!(ca_file = %ca_file.display(), "using a certificate of the development CA for HTTPS");
+            info!(ca_file = %ca_file.display(), "using a certificate of the development CA for {interface}");
             local::bundle(development, me, &addrs, settings.clock)
                 .and_then(|bundle| HttpsAcceptor::from_memory(bundle, settings))
                 .context("could not use the development CA")?
         }
     };
-    info!(until = %acceptor.validity().not_after, "loaded certificate for HTTPS");
+    info!(until = %acceptor.validity().not_after, "loaded certificate for {interface}");
     Ok(Some(acceptor))
 }
 

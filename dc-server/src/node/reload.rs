@@ -56,6 +56,7 @@ struct ReloadTargets {
     agent: std::sync::Arc<lan_agent::Agent>,
     keys: KeyStore,
     acceptor: Option<HttpsAcceptor>,
+    grpc_acceptor: Option<HttpsAcceptor>,
     connections_max: AdjustableLimit,
     limiter: RequestLimiter,
     dns: DnsHandle,
@@ -84,6 +85,7 @@ impl Reloader {
             agent: node.agent.clone(),
             keys: node.keys.clone(),
             acceptor: node.acceptor.clone(),
+            grpc_acceptor: node.grpc_acceptor.clone(),
             connections_max: node.connections_max.clone(),
             limiter: node.limiter.clone(),
             dns: node.dns.clone(),
@@ -147,9 +149,16 @@ impl ReloadTargets {
             let refused = |error| ReloadError::Certificate { of: "links", error };
             prepared.push(self.keys.prepare(files(pem)).map_err(refused)?);
         }
-        if let (Some(pem), Some(acceptor)) = (&config.tls.https, &self.acceptor) {
-            let refused = |error| ReloadError::Certificate { of: "HTTPS", error };
-            prepared.push(acceptor.prepare(files(pem)).map_err(refused)?);
+        let of_grpc = config.tls.grpc.as_ref().and_then(|tls| tls.files.as_ref());
+        let interfaces = [
+            ("HTTPS", config.tls.https.as_ref(), &self.acceptor),
+            ("gRPC", of_grpc, &self.grpc_acceptor),
+        ];
+        for (of, pem, acceptor) in interfaces {
+            if let (Some(pem), Some(acceptor)) = (pem, acceptor) {
+                let refused = |error| ReloadError::Certificate { of, error };
+                prepared.push(acceptor.prepare(files(pem)).map_err(refused)?);
+            }
         }
         Ok(prepared)
     }

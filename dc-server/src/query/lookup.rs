@@ -39,7 +39,7 @@ pub(super) type PlacedInstance<'a> = (&'a CatalogHost, &'a CatalogInstance);
 pub(super) type PlacedCheck<'a> = (&'a CatalogHost, &'a IndexedRecord<HealthCheck>);
 
 /// Service names with their tags.
-pub(super) type ServiceTags<'a> = BTreeMap<&'a Text, BTreeSet<&'a Text>>;
+pub(super) type ServiceTags<'a> = BTreeMap<&'a str, BTreeSet<&'a Text>>;
 
 /// A node with its selected instances.
 pub(super) struct NodeInstances<'a> {
@@ -93,7 +93,7 @@ pub(super) fn parts(catalog: &Catalog, lookup: &CatalogLookup) -> Vec<CatalogPar
 
 /// Tells whether service names are selected by their instances.
 pub(super) fn is_filtered(selection: &Selection) -> bool {
-    !(selection.node_meta.is_empty() && selection.filter.is_empty())
+    selection.connect || !(selection.node_meta.is_empty() && selection.filter.is_empty())
 }
 
 /// Returns the group of the instances that a lookup of a service is about.
@@ -351,7 +351,7 @@ fn names<'a>(catalog: &'a Catalog, selector: &RecordSelector<'_>) -> ServiceTags
     if !is_filtered(selector.selection) {
         let names =
             catalog.names().iter().filter(|(name, _)| selector.visibility.shows_service(name));
-        return names.map(|(name, usage)| (name, usage.tags().collect())).collect();
+        return names.map(|(name, usage)| (&**name, usage.tags().collect())).collect();
     }
     let mut names = ServiceTags::new();
     // The fields of the nodes determine the selection, so it must not depend on hidden ones.
@@ -362,7 +362,14 @@ fn names<'a>(catalog: &'a Catalog, selector: &RecordSelector<'_>) -> ServiceTags
             .filter(|it| selector.visibility.shows_service(&it.service().value.name));
         for instance in visible.filter(|it| selector.matches_filter(&(host, it))) {
             let service = &instance.service().value;
-            names.entry(&service.name).or_default().extend(&service.tags);
+            let name = if selector.selection.connect {
+                service.connect_service().filter(|name| selector.visibility.shows_service(name))
+            } else {
+                Some(&*service.name)
+            };
+            if let Some(name) = name {
+                names.entry(name).or_default().extend(&service.tags);
+            }
         }
     }
     names

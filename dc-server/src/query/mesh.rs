@@ -1,8 +1,10 @@
-//! Reads of the service mesh: its certificate authority and intentions as JSON. No answer contains a key.
+//! Reads of the service mesh: its certificate authority, intentions and discovery chains as JSON. No
+//! answer contains a key.
 
 use api::{
     acl::{Access, Authorizer, DefaultPolicy, Permission, Resource},
     config_entry::SERVICE_INTENTIONS,
+    discovery_chain::compile::{CHAIN_KINDS, compile},
     go_json,
     intention::{self, Intention, WILDCARD, entry::ServiceIntentions},
     intention_change::IntentionKey,
@@ -29,6 +31,8 @@ enum MeshSource<'a> {
     /// The entries of a destination and of the wildcard.
     Destination([&'a str; 2]),
     AllIntentions,
+    /// The entries of chains, and the trust domain.
+    Chain,
 }
 
 impl<'a> MeshSource<'a> {
@@ -46,6 +50,7 @@ impl<'a> MeshSource<'a> {
             MeshRead::Intentions
             | MeshRead::IntentionsFrom(_)
             | MeshRead::Intention(IntentionKey::Id(_)) => Self::AllIntentions,
+            MeshRead::DiscoveryChain(_) => Self::Chain,
         }
     }
 }
@@ -58,6 +63,10 @@ pub(super) fn topics(read: &MeshRead) -> Vec<WatchTopic> {
             names.map(|name| WatchTopic::ConfigEntry(RecordKey::new(&kind, name))).into()
         }
         MeshSource::AllIntentions => vec![WatchTopic::ConfigKind(kind)],
+        MeshSource::Chain => {
+            let kinds = CHAIN_KINDS.map(|kind| WatchTopic::ConfigKind(kind.into()));
+            kinds.into_iter().chain([WatchTopic::MeshCa]).collect()
+        }
     }
 }
 
@@ -84,6 +93,11 @@ pub(super) fn head(state: &ReplicatedState, read: &MeshRead) -> (u64, bool) {
                 .fold(0, u64::max)
         }
         MeshSource::AllIntentions => of_kind,
+        MeshSource::Chain => {
+            let kinds =
+                CHAIN_KINDS.into_iter().filter_map(|kind| entries.last_change_of_kind(kind));
+            kinds.fold(state.mesh_ca().index(), u64::max)
+        }
     };
     match read {
         MeshRead::Intention(key) => (index, find(entries, key).is_some()),
@@ -109,6 +123,10 @@ pub(super) fn body(
         MeshRead::CaConfiguration => ca.map(|ca| configuration(ca, index)),
         MeshRead::CaStatus => ca.map(|ca| status(ca, home)).transpose()?,
         MeshRead::TrustBundle => ca.map(|ca| json!(ca.bundle)),
+        MeshRead::DiscoveryChain(request) => {
+            let trust_domain = ca.map_or("consul", |ca| &ca.bundle.trust_domain);
+            Some(json!({ "Chain": compile(entries, request, home, trust_domain) }))
+        }
         MeshRead::Intentions => {
             let is_visible = |it: &Intention| {
                 authorizer.may_read(Resource::Intention, &it.source_name)

@@ -1,11 +1,9 @@
 //! The configuration entries of a datacenter, by kind and name. They are written in the primary
 //! datacenter and replicated to all others.
 
-use std::sync::Arc;
-
 use api::{
     catalog::Text,
-    config_entry::{ConfigEntryDefinition, SERVICE_RESOLVER, ServiceResolver},
+    config_entry::{ConfigEntries, ConfigEntryDefinition},
 };
 
 use super::record_table::{Record, RecordDefinition, RecordTable};
@@ -38,10 +36,9 @@ impl RecordDefinition for ConfigEntryDefinition {
     }
 }
 
-impl ConfigEntryTable {
-    /// Returns the resolver of a service, if there is one.
-    pub fn resolver(&self, service: &str) -> Option<&Arc<ServiceResolver>> {
-        self.get(SERVICE_RESOLVER, service)?.definition.resolver()
+impl ConfigEntries for ConfigEntryTable {
+    fn entry(&self, kind: &str, name: &str) -> Option<&ConfigEntryDefinition> {
+        Some(&self.get(kind, name)?.definition)
     }
 }
 

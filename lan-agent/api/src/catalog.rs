@@ -384,9 +384,24 @@ pub struct Selection {
     /// Whether to ignore resolvers, failover policies and drains.
     #[serde(rename = "nf", default, skip_serializing_if = "std::ops::Not::not")]
     pub no_failover: bool,
+    #[serde(rename = "tg", default, skip_serializing_if = "crate::go_json::is_default")]
+    pub target: TargetSelection,
     /// Whether to return WAN addresses.
     #[serde(rename = "wan", default, skip_serializing_if = "std::ops::Not::not")]
     pub wan: bool,
+}
+
+/// Where the resolution of a service starts, for the targets of a discovery chain. Only lookups with
+/// failover use it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TargetSelection {
+    /// `None` for the default subset.
+    pub subset: Option<Text>,
+    /// The preferred datacenter; `None` for that of the server.
+    pub dc: Option<Datacenter>,
+    /// Whether to return the instances that would answer if those that answer now failed.
+    pub standby: bool,
 }
 
 fn is_empty(text: &Text) -> bool {

@@ -7,29 +7,42 @@
 //! ```
 //!
 //! Field names are accepted in either spelling (`DefaultSubset`, `default_subset`) and returned in
-//! Consul's. All fields that Consul knows are stored; lookups only use [`ServiceResolver`]. Errors
+//! Consul's. All fields that Consul knows are stored. Errors
 //! contain the path of the invalid field. Entries read back from storage are not validated again
 //! ([`ConfigEntryDefinition::from_stored`]): a later version may have written them.
 
 mod kinds;
+mod resolution;
 mod resolver;
 mod rules;
+mod traffic;
 
 use std::sync::Arc;
 
+use serde::Deserialize;
 use serde_json::{Map, Value};
 
+pub use resolution::ServiceTarget;
 pub use resolver::{ResolverFailover, ResolverTarget, ServiceResolver, ServiceSubset};
+pub(crate) use traffic::TrafficEntry;
 
 use crate::{
     catalog::Text,
     error::RpcError,
-    go_json, intention,
+    go_json,
+    http_route::{HeaderChanges, check_each},
+    intention,
     json_record::{FieldError, ObjectSchema, RecordFields, RecordFormat},
 };
 
 /// Kind of the entries that define how a service is resolved.
 pub const SERVICE_RESOLVER: &str = "service-resolver";
+
+/// Kind of the entries that send HTTP requests to services by their path, method and headers.
+pub const SERVICE_ROUTER: &str = "service-router";
+
+/// Kind of the entries that divide HTTP requests by weight.
+pub const SERVICE_SPLITTER: &str = "service-splitter";
 
 /// Kind of the entries with defaults for the instances of a service.
 pub const SERVICE_DEFAULTS: &str = "service-defaults";
@@ -47,8 +60,10 @@ pub const INGRESS_GATEWAY: &str = "ingress-gateway";
 pub const TERMINATING_GATEWAY: &str = "terminating-gateway";
 
 /// The kinds that have an effect, with their fields.
-const KINDS: [(&str, ObjectSchema); 6] = [
+const KINDS: [(&str, ObjectSchema); 8] = [
     (SERVICE_RESOLVER, kinds::SERVICE_RESOLVER),
+    (SERVICE_ROUTER, kinds::SERVICE_ROUTER),
+    (SERVICE_SPLITTER, kinds::SERVICE_SPLITTER),
     (SERVICE_DEFAULTS, kinds::SERVICE_DEFAULTS),
     (PROXY_DEFAULTS, kinds::PROXY_DEFAULTS),
     (SERVICE_INTENTIONS, kinds::SERVICE_INTENTIONS),
@@ -58,7 +73,7 @@ const KINDS: [(&str, ObjectSchema); 6] = [
 
 /// Kinds that this version does not use. Snapshots of Consul may contain them: they are stored, and can
 /// be read and deleted.
-const UNUSED_KINDS: [&str; 13] = [
+const UNUSED_KINDS: [&str; 11] = [
     "api-gateway",
     "bound-api-gateway",
     "control-plane-request-limit",
@@ -69,8 +84,6 @@ const UNUSED_KINDS: [&str; 13] = [
     "jwt-provider",
     "mesh",
     "sameness-group",
-    "service-router",
-    "service-splitter",
     "tcp-route",
 ];
 
@@ -80,7 +93,11 @@ pub fn is_kind(name: &str) -> bool {
 }
 
 /// The only valid name for `proxy-defaults`.
-const GLOBAL: &str = "global";
+pub const GLOBAL: &str = "global";
+
+/// Why a custom resource of Consul on Kubernetes is rejected.
+pub const NO_KUBERNETES: &str = "Kubernetes resources are not supported: write a configuration entry \
+    in HCL or JSON, with Kind, Name and the fields of spec";
 
 /// The longest DNS name.
 const NAME_LEN_MAX: usize = 253;
@@ -96,6 +113,22 @@ pub struct ConfigEntryDefinition {
     resolver: Option<Arc<ServiceResolver>>,
 }
 
+/// A set of entries.
+pub trait ConfigEntries {
+    /// `name` is case-insensitive.
+    fn entry(&self, kind: &str, name: &str) -> Option<&ConfigEntryDefinition>;
+
+    fn resolver(&self, service: &str) -> Option<&ServiceResolver> {
+        self.entry(SERVICE_RESOLVER, service)?.resolver.as_deref()
+    }
+}
+
+impl ConfigEntries for Vec<ConfigEntryDefinition> {
+    fn entry(&self, kind: &str, name: &str) -> Option<&ConfigEntryDefinition> {
+        self.iter().find(|it| *it.kind == *kind && intention::is_same_name(&it.name, name))
+    }
+}
+
 impl ConfigEntryDefinition {
     /// Parses and validates an entry that a client sent.
     pub fn parse(text: &str) -> Result<Self, RpcError> {
@@ -106,6 +139,9 @@ impl ConfigEntryDefinition {
 
     /// Validates an entry and brings it into its normalized form.
     pub fn from_json(value: &Value) -> Result<Self, FieldError> {
+        if value.get("apiVersion").is_some() {
+            return Err(FieldError::new(NO_KUBERNETES));
+        }
         let fields = RecordFields::new(value, RecordFormat::Converted)?;
         let (kind, schema) = kind_schema(&fields.clone().text("kind")?)?;
         let name = fields.clone().text("name").unwrap_or_default();
@@ -115,9 +151,15 @@ impl ConfigEntryDefinition {
         };
         let mut entry = fields.normalize(schema).map_err(at)?;
         check_name(kind, &name).map_err(at)?;
-        if kind == SERVICE_INTENTIONS {
-            intention::entry::complete(&name, &mut entry).map_err(at)?;
-        }
+        let traffic = |entry| TrafficEntry::deserialize(entry).map_err(FieldError::new);
+        let checked = match kind {
+            SERVICE_INTENTIONS => intention::entry::complete(&name, &mut entry),
+            SERVICE_ROUTER => traffic(&entry).and_then(|router| router.check_router()),
+            SERVICE_SPLITTER => traffic(&entry).and_then(|splitter| splitter.check_splitter()),
+            INGRESS_GATEWAY => check_ingress_headers(&Value::Object(entry.clone())),
+            _ => Ok(()),
+        };
+        checked.map_err(at)?;
         let resolver = match kind {
             SERVICE_RESOLVER => {
                 let resolver = ServiceResolver::parse(&entry).map_err(at)?;
@@ -149,6 +191,17 @@ impl ConfigEntryDefinition {
     /// Returns the parsed form of a service-resolver; `None` for other kinds.
     pub fn resolver(&self) -> Option<&Arc<ServiceResolver>> {
         self.resolver.as_ref()
+    }
+
+    /// Returns the services that the entry sends lookups or requests to, as far as it names them.
+    pub fn target_services(&self) -> Vec<Text> {
+        match &*self.kind {
+            SERVICE_ROUTER | SERVICE_SPLITTER => {
+                let entry = serde_json::from_str::<TrafficEntry>(&self.body);
+                entry.into_iter().flat_map(TrafficEntry::services).collect()
+            }
+            _ => self.resolver.iter().flat_map(|it| it.target_services()).cloned().collect(),
+        }
     }
 }
 
@@ -196,6 +249,17 @@ fn check_name(kind: &str, name: &str) -> Result<(), FieldError> {
         _ => return Ok(()),
     };
     Err(FieldError::new(reason).in_field("Name"))
+}
+
+fn check_ingress_headers(entry: &Value) -> Result<(), FieldError> {
+    fn list(value: &Value) -> &[Value] {
+        value.as_array().map_or(&[], Vec::as_slice)
+    }
+    check_each("Listeners", list(&entry["Listeners"]), |listener| {
+        check_each("Services", list(&listener["Services"]), |service| {
+            HeaderChanges::deserialize(service).map_err(FieldError::new)?.check()
+        })
+    })
 }
 
 fn parse_stored_resolver(name: &str, body: &str) -> Option<Arc<ServiceResolver>> {

@@ -38,6 +38,24 @@ pub fn duration<S: Serializer>(time: &Duration, serializer: S) -> Result<S::Ok, 
     serializer.serialize_str(&topology::duration::format(*time))
 }
 
+/// For fields that are durations in Go's text form: `#[serde(with = "duration_text")]`.
+pub(crate) mod duration_text {
+    use std::time::Duration;
+
+    use serde::{Deserialize, Deserializer, de::Error};
+
+    pub(crate) use super::duration as serialize;
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+        topology::duration::parse(&String::deserialize(from)?).map_err(D::Error::custom)
+    }
+}
+
+/// For fields that Go omits if they have their zero value.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 /// Tells whether a character that starts with this byte may need an escape in Go only. The line
 /// separators start with the last one, as many other characters do.
 fn may_need_escape(byte: u8) -> bool {

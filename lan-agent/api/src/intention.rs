@@ -13,6 +13,7 @@
 //! Without a match, the default policy decides. Names are case-insensitive, as in the catalog.
 
 pub mod entry;
+pub mod permission;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -54,7 +55,7 @@ pub struct Intention {
     /// `None` if it has permissions instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub action: Option<IntentionAction>,
-    /// Rules for HTTP requests. Proxies that only see connections deny them all, as in Consul.
+    /// See [`permission`]. Proxies that only see connections deny them all, as in Consul.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub permissions: Vec<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]

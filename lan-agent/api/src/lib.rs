@@ -7,6 +7,7 @@
 //!   records that operators write. [`json_record`] reads records from Consul's JSON.
 //! - [`acl`] evaluates what a token permits, [`filter`] evaluates filter expressions.
 //! - [`intention`] tells which services may connect, [`mesh_ca`] is the authority that identifies them.
+//!   [`discovery_chain`] tells where their traffic goes, with the rules of [`http_route`].
 //! - [`failover_policy`] tells which datacenters may stand in for a service. [`hcl`] reads the
 //!   language of rules and configuration files.
 //!
@@ -18,11 +19,13 @@ pub mod catalog;
 mod confidential;
 pub mod config_entry;
 pub mod definition;
+pub mod discovery_chain;
 mod error;
 pub mod failover_policy;
 pub mod filter;
 pub mod go_json;
 pub mod hcl;
+pub mod http_route;
 pub mod intention;
 pub mod intention_change;
 pub mod json_record;

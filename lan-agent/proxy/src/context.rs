@@ -7,6 +7,7 @@ use std::{
 
 use certs::{resolver::HostResolver, warning_limiter::WarningLimiter};
 use cli::client::AgentConnection;
+use discovery::query::AgentApi;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -26,8 +27,7 @@ pub struct Limits {
 }
 
 pub(crate) struct Context {
-    /// Not used itself: each task opens another one.
-    pub(crate) agent: AgentConnection,
+    pub(crate) agent: AgentApi,
     pub(crate) limits: Limits,
     /// Differs between processes, so that they do not all start with the same instance.
     pub(crate) seed: u64,
@@ -47,7 +47,16 @@ impl Context {
     ) -> Self {
         let (metrics, usage) = (ProxyMetrics::resolve(), Usage::default());
         let (resolver, warnings) = (HostResolver::default(), Mutex::default());
-        Self { agent, limits, seed, stopping, metrics, usage, resolver, warnings }
+        Self {
+            agent: AgentApi::new(agent),
+            limits,
+            seed,
+            stopping,
+            metrics,
+            usage,
+            resolver,
+            warnings,
+        }
     }
 
     /// Returns an ID for the reports of a proxy that is not registered.

@@ -14,12 +14,13 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use certs::mesh::tls::{Destination, MeshProtocol, handshake_error};
+use discovery::{instance::InstanceKind, routing::Endpoint};
 use lan_agent::http_client::IoStream;
 use tokio::io::AsyncReadExt;
 
 use crate::{
-    context::Context, credentials::Credentials, error::ConnectionError, instance::InstanceKind,
-    member::Member, pool::Pool, routing::Endpoint, socket::Socket,
+    context::Context, credentials::Credentials, error::ConnectionError, member::Member, pool::Pool,
+    socket::Socket,
 };
 
 /// The first byte of a destination in [`MeshProtocol::Confirmed`].
@@ -38,14 +39,13 @@ pub(crate) struct Upstream {
     pub(crate) pool: Pool,
     /// Those of the source.
     pub(crate) credentials: Credentials,
-    pub(crate) connect_timeout: Duration,
 }
 
 impl Upstream {
     /// Forwards the connection of a client to an instance.
-    pub(crate) async fn serve(self: Arc<Self>, socket: Socket, client: IpAddr) {
+    pub(crate) async fn serve(&self, socket: Socket, client: IpAddr, connect_timeout: Duration) {
         // Boxed, so that open connections do not keep the memory of their handshakes.
-        let dialing = self.pool.dial(self.connect_timeout, |member| self.connect(member));
+        let dialing = self.pool.dial(connect_timeout, |member| self.connect(member));
         match Box::pin(dialing).await {
             Ok((server, member)) => member.lease().forward(socket, server).await,
             Err(error) => self.context.record_failure(&self.name, client, &error),
@@ -57,7 +57,7 @@ impl Upstream {
         &self,
         member: Arc<Member>,
     ) -> Result<Box<dyn IoStream>, ConnectionError> {
-        let Endpoint { service, dc, kind, .. } = &member.endpoint;
+        let Endpoint { service, dc, subset, kind, .. } = &member.endpoint;
         let socket = member.connect().await?;
         let offered = match kind {
             InstanceKind::Plain => return Ok(Box::new(socket)),
@@ -65,7 +65,8 @@ impl Upstream {
             InstanceKind::Native => MeshProtocol::Bare,
         };
         let tls = self.credentials.get().await;
-        let handshake = tls.connect(Destination { service, dc }, offered, socket.reading_ahead());
+        let handshake =
+            tls.connect(Destination { service, dc, subset }, offered, socket.reading_ahead());
         let (mut stream, protocol) = handshake.await?;
         if protocol == MeshProtocol::Confirmed {
             match stream.read_u8().await.map_err(|error| handshake_error(&error))? {

@@ -2,11 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use discovery::registrar::Registrar;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::{context::Context, listener::Listeners, registrar::Registrar};
+use crate::{context::Context, listener::Listeners};
 
 pub(crate) struct Frontend {
     /// For other machines.

@@ -7,13 +7,14 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use certs::{https::HttpsConnector, mesh::tls::MeshProtocol};
+use discovery::{intentions::Rules, watch::Watched};
 use lan_agent::http_client::IoStream;
 use tokio::{io::AsyncWriteExt, time::timeout};
 use tracing::{debug, info};
 
 use crate::{
     context::Context, credentials::Credentials, dialer::Admission, error::ConnectionError,
-    intentions::Rules, member::Member, pool::Pool, socket::Socket, watch::Watched,
+    member::Member, pool::Pool, socket::Socket,
 };
 
 /// Default time for a client to complete its handshake, as in Consul.

@@ -4,37 +4,41 @@
 //! Services in the mesh see the identity of the gateway, and their intentions apply to it. Other
 //! services get plain connections.
 
-pub mod routes;
-
-mod exchange;
-mod headers;
-mod http;
-
-use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, sync::Arc};
-
-use api::config_entry::INGRESS_GATEWAY;
-
-use self::{
-    exchange::HttpUpstream,
-    routes::{IngressPort, IngressPorts, Target},
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
 };
-use crate::{
-    context::Context,
-    defaults::Defaults,
-    dialer::Upstream,
-    error::ProxyError,
-    frontend::Frontend,
-    instance::{self, Scope},
-    listener::handler,
-    pool::CONNECT_TIMEOUT,
-    pool_cache::PoolCache,
+
+use api::{
+    config_entry::INGRESS_GATEWAY,
+    discovery_chain::{GatewayMode, Protocol},
+    http_route::HeaderChanges,
+};
+use discovery::{
+    chain::ChainQuery,
+    ingress_ports::{self, IngressPort, Target},
     records::watch_entry,
     registrar::OwnService,
-    routing::GatewayMode,
-    source::Source,
-    usage::Reporter,
     watch::Watched,
 };
+use hyper::{StatusCode, http::uri::Authority};
+use serde_json::Value;
+
+use crate::{
+    chain_upstream::{ChainUpstream, UpstreamPlan},
+    context::Context,
+    error::ProxyError,
+    frontend::Frontend,
+    http_session::{self, HttpPort, Rejection},
+    listener::handler,
+    pool_cache::PoolCache,
+    source::Source,
+    usage::Reporter,
+};
+
+pub type IngressPorts = BTreeMap<SocketAddr, IngressPort>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IngressConfig {
@@ -53,13 +57,14 @@ pub struct IngressConfig {
 }
 
 struct Ingress {
-    source: Source,
+    source: Arc<Source>,
     ports: Watched<IngressPorts>,
-    defaults: Watched<Defaults>,
     domain: String,
     gateway_mode: Option<GatewayMode>,
-    http_upstreams: PoolCache<(Target, GatewayMode), HttpUpstream>,
+    http_upstreams: PoolCache<UpstreamPlan, ChainUpstream>,
 }
+
+struct IngressHttpPort(Arc<Ingress>, SocketAddr);
 
 pub(crate) async fn run(
     context: &Arc<Context>,
@@ -68,36 +73,39 @@ pub(crate) async fn run(
 ) -> Result<Infallible, ProxyError> {
     let IngressConfig { service, ports, entry_ip, domain, register_as, gateway_mode } = config;
     let mut ports = if ports.is_empty() {
-        watch_entry(&context.agent, INGRESS_GATEWAY, &service)
-            .map(move |it| routes::from_entry(it, entry_ip))
+        watch_entry(&context.agent, INGRESS_GATEWAY, &service).map(move |entry| {
+            let ports = ingress_ports::from_entry(entry).into_iter();
+            ports.map(|(port, served)| ((entry_ip, port).into(), served)).collect()
+        })
     } else {
         Watched::fixed(ports)
     };
-    let mut defaults = Defaults::watch(&context.agent);
     let proxy = register_as.clone().unwrap_or_else(|| context.unique_id(&service));
     let ingress = Arc::new(Ingress {
         source: Source::load(context, Reporter { proxy, service: service.clone() }).await,
         ports: ports.clone(),
-        defaults: defaults.clone(),
         domain,
         gateway_mode,
         http_upstreams: PoolCache::new(),
     });
-    let mut tcp_upstreams = BTreeMap::new();
+    let (mut defaults, mut tcp_upstreams) = (ingress.source.defaults.clone(), BTreeMap::new());
     loop {
-        let (wanted, settings) = (ports.latest().await, defaults.latest().await);
+        let (wanted, _) = (ports.latest().await, defaults.latest().await);
         let mut former = std::mem::take(&mut tcp_upstreams);
         frontend.public.update(wanted.iter().map(|(addr, port)| match port {
-            IngressPort::Http(_) => {
-                (*addr, handler(Arc::new((ingress.clone(), *addr)), http::serve))
-            }
+            IngressPort::Http(_) => (
+                *addr,
+                handler(Arc::new(IngressHttpPort(ingress.clone(), *addr)), http_session::serve),
+            ),
             IngressPort::Tcp(service) => {
-                let target = Target { service: service.clone(), scope: Scope::Nearest };
-                let key = (ingress.mode(&target, &settings), target);
-                let upstream = tcp_upstreams.entry(key).or_insert_with_key(|key| {
-                    former.remove(key).unwrap_or_else(|| Arc::new(ingress.look_up(&key.1, key.0)))
+                let plan = ingress
+                    .plan(Target { service: service.clone(), dc: None }, Some(Protocol::Tcp));
+                let upstream = tcp_upstreams.entry(plan).or_insert_with_key(|plan| {
+                    former
+                        .remove(plan)
+                        .unwrap_or_else(|| ChainUpstream::new(&ingress.source, plan.clone()))
                 });
-                (*addr, handler(upstream.clone(), Upstream::serve))
+                (*addr, handler(upstream.clone(), ChainUpstream::serve_tcp))
             }
         }))?;
         drop(former);
@@ -113,20 +121,47 @@ pub(crate) async fn run(
 }
 
 impl Ingress {
-    /// Returns `None` if there are too many.
-    fn upstream(&self, target: &Target, defaults: &Defaults) -> Option<Arc<HttpUpstream>> {
-        let mode = self.mode(target, defaults);
-        let create = || HttpUpstream::new(self.look_up(target, mode));
-        self.http_upstreams.get(&(target.clone(), mode), create)
+    fn plan(&self, Target { service, dc }: Target, protocol: Option<Protocol>) -> UpstreamPlan {
+        let defaults = self.source.defaults.current().unwrap_or_default();
+        let settings = defaults.upstream(&service, &Value::Null, &Value::Null);
+        UpstreamPlan {
+            gateway_mode: self.gateway_mode.or(settings.gateway_mode),
+            connect_timeout: settings.connect_timeout(),
+            chain: ChainQuery { service, dc, protocol },
+            allows_plain: true,
+        }
+    }
+}
+
+impl HttpPort for IngressHttpPort {
+    const IS_INGRESS: bool = true;
+
+    fn context(&self) -> &Context {
+        &self.0.source.context
     }
 
-    fn mode(&self, target: &Target, defaults: &Defaults) -> GatewayMode {
-        let configured = || defaults.gateway_mode(&self.source.reporter.service, &target.service);
-        self.gateway_mode.unwrap_or_else(configured)
-    }
-
-    fn look_up(&self, Target { service, scope }: &Target, mode: GatewayMode) -> Upstream {
-        let instances = instance::watch_mesh_or_plain(&self.source.context.agent, service, scope);
-        self.source.upstream(service, instances, mode, CONNECT_TIMEOUT)
+    fn upstream(
+        self: &Arc<Self>,
+        host: &Authority,
+    ) -> Result<(Arc<ChainUpstream>, HeaderChanges), Rejection> {
+        let Self(ingress, addr) = &**self;
+        let ports = ingress.ports.current().unwrap_or_default();
+        let found = match ports.get(addr) {
+            Some(IngressPort::Http(routes)) => {
+                routes.resolve(host.host(), &ingress.domain).zip(Some(routes))
+            }
+            Some(IngressPort::Tcp(_)) | None => None,
+        };
+        let Some((target, routes)) = found else {
+            self.context().metrics.failures.with(["", "unknown_name"]).increment(1);
+            return Err(Rejection(StatusCode::NOT_FOUND, format!("no route for the host {host}")));
+        };
+        let changes = routes.headers_of(&target.service).cloned().unwrap_or_default();
+        let plan = ingress.plan(target, None);
+        let upstream =
+            ingress.http_upstreams.get(&plan, || ChainUpstream::new(&ingress.source, plan.clone()));
+        let too_many =
+            || Rejection(StatusCode::SERVICE_UNAVAILABLE, "too many different services".to_owned());
+        Ok((upstream.ok_or_else(too_many)?, changes))
     }
 }

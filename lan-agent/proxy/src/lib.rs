@@ -2,16 +2,16 @@
 //! HTTP API, and continue with its last answers while it is away.
 //!
 //! ```text
-//! agent ─▶ watch ─▶ instance ─▶ routing ─▶ pool ─▶ member
+//! agent ─▶ discovery ─▶ chain_upstream ───▶ pool ─▶ member
 //!                                           │ dial     │ forward
 //!               client ─▶ listener ─▶ handler ─────────┴─▶ copy ─▶ server
 //! ```
 //!
 //! | role | its handlers |
 //! | --- | --- |
-//! | [`sidecar`] | `inbound` for its service, `dialer` for each upstream |
+//! | [`sidecar`] | `inbound` for its service, for each upstream `dialer`, or `http_session` if it has routes |
 //! | [`mesh_gateway`] | reads the server name, and passes the handshake on |
-//! | [`ingress`] | `dialer` for TCP; for HTTP, once for each request |
+//! | [`ingress`] | `dialer` for TCP, `http_session` for HTTP |
 //! | [`terminating`] | reads the server name, then `inbound` of that service |
 
 pub mod ingress;
@@ -20,29 +20,28 @@ pub mod sidecar;
 pub mod terminating;
 
 mod balancer;
+mod chain_upstream;
 mod context;
 mod copy;
 mod credentials;
-mod defaults;
 mod dialer;
 mod error;
 mod frontend;
+mod http_exchange;
+mod http_headers;
+mod http_router;
+mod http_session;
 mod inbound;
-mod instance;
-mod intentions;
 mod listener;
 mod member;
 mod metrics;
 mod metrics_endpoint;
 mod pool;
 mod pool_cache;
-mod records;
-mod registrar;
-mod routing;
+mod registration;
 mod socket;
 mod source;
 mod usage;
-mod watch;
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -59,7 +58,7 @@ use self::{
     sidecar::SidecarConfig,
     terminating::TerminatingConfig,
 };
-pub use self::{context::Limits, error::ProxyError, instance::HostPort, routing::GatewayMode};
+pub use self::{context::Limits, error::ProxyError};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
@@ -112,6 +111,6 @@ pub async fn run(config: ProxyConfig) -> Result<(), ProxyError> {
     };
     tokio::select! {
         outcome = serving => outcome,
-        never = context.usage.report(context.agent.another()) => match never {},
+        never = context.usage.report(context.agent.connect()) => match never {},
     }
 }

@@ -16,6 +16,7 @@ use std::{
 };
 
 use certs::mesh::tls::Destination;
+use discovery::routing::Endpoint;
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -32,7 +33,6 @@ use crate::{
     context::Context,
     copy::copy,
     error::ConnectionError,
-    routing::Endpoint,
     socket::Socket,
     usage::{Flow, Meter},
 };
@@ -159,11 +159,13 @@ impl Member {
 
 /// Returns when the endpoint has reacted in any way.
 async fn probe(context: Arc<Context>, endpoint: Endpoint) -> io::Result<()> {
-    let Endpoint { addr, service, dc, is_gateway, .. } = endpoint;
+    let Endpoint { addr, service, dc, subset, is_gateway, .. } = endpoint;
     let mut socket = Socket::connect(&context.resolver, &addr.host, addr.port).await?;
     if is_gateway {
         // The gateway passes it on, so that the whole route is probed.
-        socket.write_all(&Destination { service: &service, dc: &dc }.client_hello()?).await?;
+        socket
+            .write_all(&Destination { service: &service, dc: &dc, subset: &subset }.client_hello()?)
+            .await?;
     } else {
         socket.shutdown().await?;
     }

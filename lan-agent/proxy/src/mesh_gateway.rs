@@ -2,7 +2,7 @@
 //!
 //! | datacenter in the name | forwarded to |
 //! | --- | --- |
-//! | its own | a healthy instance of the service |
+//! | its own | a healthy instance of the service, or of its subset |
 //! | another one | a healthy mesh gateway of that datacenter |
 //!
 //! It has no keys; the proxies at both ends authenticate each other. It holds the ClientHello back
@@ -12,9 +12,18 @@ use std::{
     convert::Infallible,
     net::{IpAddr, SocketAddr},
     sync::Arc,
+    time::Duration,
 };
 
 use certs::mesh::tls::Destination;
+use discovery::{
+    instance::{self, HostPort, InstanceQuery, Scope, Subject},
+    records::{own_or_any, registered_addr, text},
+    registrar::OwnService,
+    routing,
+    subsets::Subsets,
+    watch::Watched,
+};
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tracing::warn;
@@ -24,17 +33,17 @@ use crate::{
     error::{ConnectionError, ProxyError},
     frontend::Frontend,
     inbound::requested_name,
-    instance::{self, HostPort, Scope, Subject},
     listener::handler,
     member::Member,
     pool::{CONNECT_TIMEOUT, Pool},
     pool_cache::PoolCache,
-    records::{registered_addr, text, watch_registration},
-    registrar::OwnService,
-    routing,
-    socket::{Socket, own_or_any},
+    registration,
+    socket::Socket,
     usage::Flow,
 };
+
+/// How long connections wait for the subsets after the start. The servers may be away.
+const SUBSETS_TIMEOUT: Duration = Duration::from_secs(2);
 
 const KIND: &str = "mesh-gateway";
 
@@ -58,13 +67,14 @@ pub struct GatewayRegistration {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum NextHop {
-    Service(String),
+    Service(InstanceQuery),
     Datacenter(String),
 }
 
 struct MeshGateway {
     context: Arc<Context>,
     dc: String,
+    subsets: Watched<Subsets>,
     pools: PoolCache<NextHop, Pool>,
 }
 
@@ -78,9 +88,11 @@ pub(crate) async fn run(
     // Only the registration tells the datacenter without further permissions.
     let starting = |own| OwnService { problem: Some("The gateway is starting."), ..own };
     frontend.registrar.set(own.clone().map(starting).into_iter().collect());
-    let mut registrations = watch_registration(&context.agent, &config.id, KIND).await?;
+    let mut registrations = registration::watch(&context.agent, &config.id, KIND).await?;
     let dc = text(&registrations.get().await["Datacenter"]).unwrap_or_default().to_owned();
-    let gateway = Arc::new(MeshGateway { context: context.clone(), dc, pools: PoolCache::new() });
+    let subsets = Subsets::watch(&context.agent).or_after(SUBSETS_TIMEOUT, Subsets::default());
+    let gateway =
+        Arc::new(MeshGateway { context: context.clone(), dc, subsets, pools: PoolCache::new() });
     loop {
         let addr = config.bind.or(own_addr).or(registered_addr(&*registrations.latest().await));
         frontend
@@ -103,11 +115,16 @@ impl GatewayRegistration {
 impl MeshGateway {
     async fn serve(self: Arc<Self>, mut socket: Socket, client: IpAddr) {
         let Some(name) = requested_name(&mut socket, client).await else { return };
-        let Some(Destination { service, dc }) = Destination::from_server_name(&name) else {
+        let Some(Destination { service, dc, .. }) = Destination::from_server_name(&name) else {
             return self.context.record_unknown_name(&name, client);
         };
         let next = if dc.eq_ignore_ascii_case(&self.dc) {
-            NextHop::Service(service.to_owned())
+            let (service, subset) = self.subsets.get().await.split(service);
+            // The source has chosen this datacenter, and only accepts its identities.
+            NextHop::Service(InstanceQuery {
+                subset,
+                ..InstanceQuery::new(Subject::Mesh, service, Scope::Local)
+            })
         } else {
             NextHop::Datacenter(dc.to_owned())
         };
@@ -128,8 +145,8 @@ impl MeshGateway {
             (Err(_), _) if !pool.was_ever_filled() => {
                 self.context.record_unknown_name(&name, client)
             }
-            (Err(error), NextHop::Service(_)) => {
-                self.context.record_failure(service, client, &error)
+            (Err(error), NextHop::Service(query)) => {
+                self.context.record_failure(&query.name, client, &error)
             }
             (Err(error), NextHop::Datacenter(_)) => {
                 self.context.record_failure(KIND, client, &error)
@@ -140,11 +157,9 @@ impl MeshGateway {
     fn pool(&self, next: &NextHop) -> Pool {
         let agent = &self.context.agent;
         let endpoints = match next {
-            // The source has chosen this datacenter, and only accepts its identities.
-            NextHop::Service(service) => {
-                instance::watch(agent, Subject::Mesh, service, &Scope::Local)
-                    .map(|instances| routing::direct(instances, |instance| &instance.addr))
-            }
+            NextHop::Service(query) => query
+                .watch(agent)
+                .map(|instances| routing::direct(instances, |instance| &instance.addr)),
             NextHop::Datacenter(dc) => instance::watch_gateways(agent, dc)
                 .map(|gateways| routing::direct(gateways, |gateway| &gateway.wan_addr)),
         };

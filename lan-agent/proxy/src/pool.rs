@@ -20,6 +20,10 @@ use std::{
     time::Duration,
 };
 
+use discovery::{
+    routing::{Endpoint, Endpoints},
+    watch::{Publisher, Watched},
+};
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
@@ -29,9 +33,7 @@ use crate::{
     context::Context,
     error::ConnectionError,
     member::Member,
-    routing::{Endpoint, Endpoints},
     usage::Flow,
-    watch::{Publisher, Watched},
 };
 
 /// Default time for all attempts of a connection.
@@ -65,6 +67,11 @@ impl Pool {
     /// Tells whether the pool has ever had a member.
     pub(crate) fn was_ever_filled(&self) -> bool {
         self.members.current().is_some_and(|members| members.was_ever_filled)
+    }
+
+    /// Tells whether it is known that there is no member.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.members.current().is_some_and(|members| members.weighted.is_empty())
     }
 
     /// Tells whether there is a member that has not failed recently.

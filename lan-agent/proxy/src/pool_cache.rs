@@ -19,9 +19,14 @@ const EMPTY_POOLS_MAX: usize = 64;
 /// Time after which an unused pool may be removed.
 const UNUSED_TIME: Duration = Duration::from_secs(3600);
 
+/// One pool, or several for one name.
+pub(crate) trait CachedPool {
+    fn was_ever_filled(&self) -> bool;
+}
+
 pub(crate) struct PoolCache<K, V>(Mutex<BTreeMap<K, (Arc<V>, Instant)>>);
 
-impl<K: Ord + Clone, V: AsRef<Pool>> PoolCache<K, V> {
+impl<K: Ord + Clone, V: CachedPool> PoolCache<K, V> {
     pub(crate) fn new() -> Self {
         Self(Mutex::default())
     }
@@ -33,7 +38,7 @@ impl<K: Ord + Clone, V: AsRef<Pool>> PoolCache<K, V> {
             *used_at = now;
             return Some(value.clone());
         }
-        let exists = |value: &V| value.as_ref().was_ever_filled();
+        let exists = V::was_ever_filled;
         pools.retain(|_, (value, used_at)| {
             Arc::strong_count(value) > 1 || (exists(value) && now < *used_at + UNUSED_TIME)
         });
@@ -47,8 +52,8 @@ impl<K: Ord + Clone, V: AsRef<Pool>> PoolCache<K, V> {
     }
 }
 
-impl AsRef<Pool> for Pool {
-    fn as_ref(&self) -> &Pool {
-        self
+impl CachedPool for Pool {
+    fn was_ever_filled(&self) -> bool {
+        Pool::was_ever_filled(self)
     }
 }

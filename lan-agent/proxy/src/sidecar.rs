@@ -4,33 +4,41 @@
 //! other proxies ══▶ Inbound ──▶ service ──▶ Upstream ══▶ other proxies
 //! ```
 //!
-//! It follows its registration. Parts that have not changed keep their state.
+//! An upstream with a router or a splitter gets HTTP requests; all others get connections.
+//! The proxy follows its registration. Parts that have not changed keep their state.
 
 pub mod plan;
 
-use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
+use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, sync::Arc};
 
-use api::catalog::CONNECT_PROXY;
-use serde_json::{Value, json};
-
-use self::plan::{PublicListener, SidecarPlan, UpstreamListener};
-use crate::{
-    context::Context,
+use api::{catalog::CONNECT_PROXY, discovery_chain::GatewayMode};
+use discovery::{
+    chain::ChainQuery,
     defaults::Defaults,
-    dialer::Upstream,
+    instance::{InstanceKind, InstanceQuery},
+    intentions::Rules,
+    query::Query,
+    records::{UpstreamName, sidecars_of},
+    registrar::OwnService,
+    routing::{Endpoint, Endpoints, Routing, SubsetNames},
+    watch::Watched,
+};
+use serde_json::json;
+
+use self::plan::{PublicListener, SidecarPlan};
+use crate::{
+    chain_upstream::{ChainUpstream, UpstreamPlan},
+    context::Context,
     error::ProxyError,
     frontend::Frontend,
+    http_session,
     inbound::Inbound,
-    instance::{self, InstanceKind},
-    intentions::Rules,
-    listener::handler,
-    pool::Pool,
-    records::{text, watch_registration},
-    registrar::OwnService,
-    routing::{Endpoint, Endpoints},
+    listener::{Handler, handler},
+    pool::{CONNECT_TIMEOUT, Pool},
+    registration,
+    socket::Socket,
     source::Source,
     usage::{Flow, Reporter},
-    watch::{Query, Watched},
 };
 
 /// Where a sidecar proxy gets its plan.
@@ -49,9 +57,10 @@ pub enum SidecarConfig {
 
 /// The parts that exist for one identity.
 struct Sidecar {
-    source: Source,
+    source: Arc<Source>,
     inbound: Option<(PublicListener, Arc<Inbound>)>,
-    upstreams: BTreeMap<UpstreamListener, Arc<Upstream>>,
+    /// By their plan, and whether they are prepared queries.
+    upstreams: BTreeMap<(UpstreamPlan, bool), Handler>,
 }
 
 pub(crate) async fn run(
@@ -59,7 +68,6 @@ pub(crate) async fn run(
     config: SidecarConfig,
     frontend: &mut Frontend,
 ) -> Result<Infallible, ProxyError> {
-    let mut defaults = Defaults::watch(&context.agent);
     let mut own_services = Vec::new();
     let (id, mut plans) = match config {
         SidecarConfig::ProxyId(id) => watch_plan(context, id).await?,
@@ -82,11 +90,9 @@ pub(crate) async fn run(
                 Sidecar { source, inbound: None, upstreams: BTreeMap::new() }
             }
         };
-        sidecar.update_upstreams(&plan, &*defaults.latest().await);
-        let upstreams = sidecar.upstreams.iter();
-        frontend.local.update(
-            upstreams.map(|(it, upstream)| (it.addr, handler(upstream.clone(), Upstream::serve))),
-        )?;
+        let mut defaults = sidecar.source.defaults.clone();
+        let handlers = sidecar.update_upstreams(&plan, &*defaults.latest().await);
+        frontend.local.update(plan.upstreams.iter().map(|it| it.addr).zip(handlers))?;
         sidecar.update_inbound(plan.public.as_ref()).await;
         let inbound = sidecar.inbound.clone();
         frontend
@@ -103,32 +109,47 @@ pub(crate) async fn run(
 }
 
 impl Sidecar {
-    fn update_upstreams(&mut self, plan: &SidecarPlan, defaults: &Defaults) {
+    /// Returns the handler of each upstream of the plan.
+    fn update_upstreams(&mut self, plan: &SidecarPlan, defaults: &Defaults) -> Vec<Handler> {
         let mut former = std::mem::take(&mut self.upstreams);
+        let proxy = json!({ "MeshGateway": { "Mode": plan.gateway_mode } });
+        let mut handlers = Vec::new();
         for listener in &plan.upstreams {
-            let UpstreamListener { name, subject, scope, connect_timeout, .. } = listener;
-            let mode = listener.gateway_mode.or(plan.gateway_mode);
-            let mode = mode.unwrap_or_else(|| defaults.gateway_mode(&plan.service, name));
-            let key = UpstreamListener { gateway_mode: Some(mode), ..listener.clone() };
-            let upstream = former.remove(&key).unwrap_or_else(|| {
-                let instances = instance::watch(&self.source.context.agent, *subject, name, scope);
-                Arc::new(self.source.upstream(name, instances, mode, *connect_timeout))
-            });
-            self.upstreams.insert(key, upstream);
+            let UpstreamName { name, is_query, dc } = listener.name.clone();
+            let settings = defaults.upstream(&name, &proxy, &listener.settings);
+            let global_mode = GatewayMode::of(&defaults.global).filter(|_| is_query);
+            let plan = UpstreamPlan {
+                chain: ChainQuery { service: name, dc, protocol: settings.protocol() },
+                gateway_mode: settings.gateway_mode.or(global_mode),
+                connect_timeout: settings.connect_timeout(),
+                allows_plain: false,
+            };
+            let create = |(plan, is_query): &(UpstreamPlan, bool)| match is_query {
+                true => query_handler(&self.source, plan),
+                false => handler(ChainUpstream::new(&self.source, plan.clone()), serve_upstream),
+            };
+            let handler = self.upstreams.entry((plan, is_query));
+            handlers.push(
+                handler
+                    .or_insert_with_key(|key| former.remove(key).unwrap_or_else(|| create(key)))
+                    .clone(),
+            );
         }
+        handlers
     }
 
     /// Waits for the intentions, so that health checks only find a port that works.
     async fn update_inbound(&mut self, wanted: Option<&PublicListener>) {
         self.inbound.take_if(|(listener, _)| Some(&*listener) != wanted);
         let (Some(listener), None) = (wanted, &self.inbound) else { return };
-        let Source { context, reporter, credentials, dc, .. } = &self.source;
+        let Source { context, reporter, credentials, dc, .. } = &*self.source;
         let endpoint = Endpoint {
             addr: listener.service_addr.clone(),
             service: reporter.service.clone(),
-            dc: dc.clone(),
+            dc: dc.to_string(),
             kind: InstanceKind::Plain,
             is_gateway: false,
+            subset: String::new(),
         };
         let endpoints = Watched::fixed(Endpoints::from([(endpoint, 1)]));
         let inbound = Inbound {
@@ -146,32 +167,44 @@ impl Sidecar {
     }
 }
 
+async fn serve_upstream(upstream: Arc<ChainUpstream>, socket: Socket, client: IpAddr) {
+    if upstream.targets().await.chain.is_routed {
+        // Boxed, so that TCP connections do not have room for it.
+        Box::pin(http_session::serve(upstream, socket, client)).await;
+    } else {
+        upstream.serve_tcp(socket, client).await;
+    }
+}
+
+/// Prepared queries have no chain.
+fn query_handler(source: &Source, plan: &UpstreamPlan) -> Handler {
+    let (agent, ChainQuery { service, dc, .. }) = (&source.context.agent, &plan.chain);
+    let (mode, own_dc) = (plan.gateway_mode.unwrap_or_default(), source.dc.to_string());
+    let instances = InstanceQuery::prepared(service, dc.as_ref()).watch(agent);
+    let endpoints =
+        Routing { mode, own_dc, subsets: SubsetNames::default() }.watch(agent, instances);
+    let timeout = plan.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
+    handler(
+        Arc::new((source.upstream(service, endpoints), timeout)),
+        |it, socket, client| async move {
+            it.0.serve(socket, client, it.1).await;
+        },
+    )
+}
+
 async fn watch_plan(
     context: &Context,
     id: String,
 ) -> Result<(String, Watched<SidecarPlan>), ProxyError> {
-    let registration = watch_registration(&context.agent, &id, CONNECT_PROXY).await?;
+    let registration = registration::watch(&context.agent, &id, CONNECT_PROXY).await?;
     Ok((id, registration.map(SidecarPlan::from_registration)))
 }
 
 /// Waits until the agent has a proxy for the service with this ID, and returns the ID of the proxy.
 async fn find_sidecar(context: &Context, service: String) -> Result<String, ProxyError> {
     let wanted = service.clone();
-    let found = Query::new("/v1/agent/services").watch(&context.agent, move |response| {
-        let is_sidecar = |it: &Value| {
-            let destination = text(&it["Proxy"]["DestinationServiceID"]).unwrap_or_default();
-            it["Kind"] == CONNECT_PROXY && destination.eq_ignore_ascii_case(&wanted)
-        };
-        let services = response.json::<BTreeMap<String, Value>>()?.into_iter();
-        let ids: Vec<String> =
-            services.filter(|(_, it)| is_sidecar(it)).map(|(id, _)| id).collect();
-        anyhow::ensure!(
-            !ids.is_empty(),
-            "no sidecar proxy is registered for the service ID {wanted}, or the token may not read \
-             it: add connect.sidecar_service to the definition of the service"
-        );
-        Ok(ids)
-    });
+    let query = Query::new("/v1/agent/services");
+    let found = query.watch(&context.agent, move |response| sidecars_of(response.json()?, &wanted));
     match found.get().await.as_slice() {
         [id] => Ok(id.clone()),
         proxies => Err(ProxyError::AmbiguousSidecar { service, proxies: proxies.to_vec() }),

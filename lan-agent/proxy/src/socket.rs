@@ -5,7 +5,7 @@
 
 use std::{
     io::{self, IoSlice},
-    net::{Ipv4Addr, SocketAddr, UdpSocket},
+    net::SocketAddr,
     pin::{Pin, pin},
     sync::{
         Arc,
@@ -59,13 +59,6 @@ pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind(addr)?;
     socket.listen(BACKLOG)
-}
-
-/// Returns where to listen for a registered address: there if it is an address of this machine, or
-/// else on all addresses, as for a container behind a forwarded port.
-pub(crate) fn own_or_any(addr: SocketAddr) -> SocketAddr {
-    let is_own = UdpSocket::bind((addr.ip(), 0)).is_ok();
-    if is_own { addr } else { (Ipv4Addr::UNSPECIFIED, addr.port()).into() }
 }
 
 /// Accepted connections inherit the options of their listener.

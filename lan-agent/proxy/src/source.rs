@@ -1,49 +1,45 @@
-//! A service as the source of connections: its certificates, and how it reaches upstreams.
+//! A service as the source of connections: its certificates, and its settings.
 
 use std::{sync::Arc, time::Duration};
+
+use discovery::{defaults::Defaults, routing::Endpoints, watch::Watched};
+use topology::Datacenter;
 
 use crate::{
     context::Context,
     credentials::{self, Credentials},
     dialer::Upstream,
-    instance::Instances,
     pool::Pool,
-    routing::{GatewayMode, Gateways},
     usage::{Flow, Reporter},
 };
+
+/// How long the start waits for the defaults. The servers may be away.
+const DEFAULTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Source {
     pub(crate) context: Arc<Context>,
     pub(crate) reporter: Reporter,
     pub(crate) credentials: Credentials,
-    pub(crate) dc: String,
-    gateways: Arc<Gateways>,
+    pub(crate) defaults: Watched<Defaults>,
+    pub(crate) dc: Datacenter,
 }
 
 impl Source {
     /// Waits for the first certificate.
-    pub(crate) async fn load(context: &Arc<Context>, reporter: Reporter) -> Self {
-        let roots = credentials::watch_roots(context);
-        let credentials = credentials::watch(context, roots, &reporter.service);
-        let dc = credentials.get().await.identity().dc.to_string();
-        let gateways = Gateways::new(&context.agent);
-        Self { context: context.clone(), reporter, credentials, dc, gateways }
+    pub(crate) async fn load(context: &Arc<Context>, reporter: Reporter) -> Arc<Self> {
+        let credentials = credentials::watch(context, &reporter.service);
+        let defaults = Defaults::watch(&context.agent, &reporter.service);
+        let dc = credentials.get().await.identity().dc.clone();
+        let defaults = defaults.or_after(DEFAULTS_TIMEOUT, Defaults::default());
+        Arc::new(Self { context: context.clone(), reporter, credentials, defaults, dc })
     }
 
-    pub(crate) fn upstream(
-        &self,
-        name: &str,
-        instances: Instances,
-        mode: GatewayMode,
-        connect_timeout: Duration,
-    ) -> Upstream {
-        let endpoints = self.gateways.route(instances, mode, self.dc.clone());
+    pub(crate) fn upstream(&self, name: &str, endpoints: Watched<Endpoints>) -> Upstream {
         Upstream {
             context: self.context.clone(),
             name: name.to_owned(),
             pool: Pool::new(&self.context, Flow::Outbound(self.reporter.clone()), endpoints),
             credentials: self.credentials.clone(),
-            connect_timeout,
         }
     }
 }

@@ -62,6 +62,7 @@ pub(crate) fn agent(
         drain_time: Duration::ZERO,
         remote_scripts: false,
         default_intention: Default::default(),
+        grpc_ports: Default::default(),
         translate_wan: false,
         acl: AclSettings::default(),
         tokens: AgentTokens::default(),

@@ -11,8 +11,10 @@ use super::{
     context::RequestContext,
     error::RequestError,
     json_filter::{JsonFilter, MissingField},
+    lookup::CachePolicy,
     reply::{ApiReply, ApiResult, IndexHeader},
 };
+use crate::cache::CachedRead;
 
 /// `PUT`: sets an entry; with `?cas` only if its index matches.
 pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
@@ -22,7 +24,7 @@ pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
     cx.answer_call(Operation::ConfigSet { entry, cas }).await
 }
 
-/// `GET`: one entry, or all entries of a kind or of all kinds, with `?filter`.
+/// `GET`: one entry, or all entries of a kind or of all kinds, with `?filter` and `?cached`.
 pub(super) async fn get(cx: RequestContext) -> ApiResult {
     let (kind, name) = kind_and_name(&cx)?;
     if !kind.is_empty() && !is_kind(&kind) {
@@ -34,7 +36,12 @@ pub(super) async fn get(cx: RequestContext) -> ApiResult {
         name: name.clone(),
         replicate: false,
     };
-    let mut answer = cx.read(operation).await?;
+    let mut answer = if cx.query.has("cached") && !kind.is_empty() {
+        let read = CachedRead::Config { kind: kind.clone(), name: name.clone() };
+        cx.look_up(read, CachePolicy::IfRequested).await?.answer
+    } else {
+        cx.read(operation).await?
+    };
     if name.is_none() && !filter.is_empty() {
         let entries = serde_json::from_slice(&answer.body)
             .map_err(|error| RequestError::internal(format!("cannot filter entries: {error}")))?;

@@ -27,6 +27,7 @@ use topology::{
 use uuid::Uuid;
 
 use super::{
+    encoding::COMPRESSORS_MAX,
     error::RequestError,
     go_json::first_value,
     lookup::CachePolicy,
@@ -96,6 +97,26 @@ struct RequestOptions {
     cached: Option<CacheControl>,
     /// Empty for the default token of the agent.
     token: Secret,
+}
+
+impl HttpState {
+    pub(super) fn new(
+        agent: Arc<Agent>,
+        rules: AccessRules,
+        origins: OriginRules,
+        bounds: HttpLimits,
+    ) -> Self {
+        Self {
+            agent,
+            rules,
+            origins,
+            bounds,
+            compressors: Arc::new(Semaphore::new(COMPRESSORS_MAX)),
+            tree_reads: TreeReads::without_join_window(),
+            bodies: BodyReceiver::new(),
+            long_work: LongWork::default(),
+        }
+    }
 }
 
 impl RequestContext {

@@ -31,6 +31,7 @@ fn consul_settings(
     let me = &agent.config.me;
     let [lan, link, wan] = ["lan", "link", "wan"].map(|name| &own["addresses"][name]);
     let [http, https, dns] = ["http", "https", "dns"].map(|name| listeners(own, name));
+    let [grpc, grpc_tls] = agent.config.grpc_ports.numbers();
     // Like Consul, a server that bootstraps alone expects no others.
     let expected = own["bootstrap_expect"].as_u64().unwrap_or_default();
     let (tagged_addresses, meta) = agent.local.read(|state| {
@@ -44,8 +45,8 @@ fn consul_settings(
         ("ClientAddrs", client_addresses(&http)),
         ("DNSAddrs", urls(&["tcp", "udp"], &dns)),
         ("DNSPort", port(dns.first().copied())),
-        ("GRPCPort", DISABLED.into()),
-        ("GRPCTLSPort", DISABLED.into()),
+        ("GRPCPort", grpc.into()),
+        ("GRPCTLSPort", grpc_tls.into()),
         ("HTTPAddrs", urls(&["tcp"], &http)),
         ("HTTPPort", port(http.first().copied())),
         ("HTTPSAddrs", urls(&["tcp"], &https)),
@@ -65,7 +66,10 @@ fn consul_settings(
         ("ACLsEnabled", agent.config.acl.enabled.into()),
         ("Bootstrap", (expected == 1).into()),
         ("BootstrapExpect", if expected == 1 { 0.into() } else { expected.into() }),
-        ("ConnectEnabled", false.into()),
+        (
+            "ConnectEnabled",
+            own["mesh"]["activation"].as_str().is_some_and(|it| it != "never").into(),
+        ),
         ("DNSDomain", format!("{}.", own["domain"].as_str().unwrap_or_default()).into()),
         ("DataDir", own["data_dir"].as_str().unwrap_or_default().into()),
         ("Datacenter", json!(me.dc)),

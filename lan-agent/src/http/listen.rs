@@ -70,13 +70,13 @@ pub struct HttpBindError {
     pub source: io::Error,
 }
 
-pub(super) enum HttpListener {
+pub enum HttpListener {
     /// With or without TLS.
     Tcp(TcpListener, Option<HttpsAcceptor>),
     Unix(UnixListener, SocketFile),
 }
 
-pub(super) enum IncomingConnection {
+pub enum IncomingConnection {
     Tcp(TcpStream, Option<HttpsAcceptor>),
     Unix(UnixStream),
 }
@@ -93,7 +93,7 @@ impl ListenConfig {
 
 impl HttpListener {
     /// Starts to listen. Also returns the actual address.
-    pub(super) fn bind(listen: &ListenConfig) -> Result<(Self, BoundAddress), HttpBindError> {
+    pub fn bind(listen: &ListenConfig) -> Result<(Self, BoundAddress), HttpBindError> {
         let failed = |source| HttpBindError { address: listen.address(), source };
         match listen {
             ListenConfig::Http(addr) => {
@@ -111,7 +111,7 @@ impl HttpListener {
         }
     }
 
-    pub(super) async fn accept(&self) -> io::Result<(IncomingConnection, PeerAddress)> {
+    pub async fn accept(&self) -> io::Result<(IncomingConnection, PeerAddress)> {
         match self {
             Self::Tcp(listener, acceptor) => {
                 let (stream, peer) = listener.accept().await?;
@@ -169,7 +169,7 @@ fn remove_stale_socket(path: &Path) -> io::Result<()> {
 }
 
 /// A socket file, removed on drop.
-pub(super) struct SocketFile {
+pub struct SocketFile {
     path: Arc<Path>,
     /// Device and inode, to detect that another process has replaced the file.
     id: (u64, u64),

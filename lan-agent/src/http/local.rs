@@ -87,7 +87,7 @@ pub(super) async fn agent_self(cx: RequestContext) -> ApiResult {
         .find(|member| member.profile.name == me.name)
         .cloned()
         .unwrap_or_else(|| PoolMember { profile: me.clone(), status: MemberStatus::Alive });
-    Ok(ApiReply::value(&json!({
+    let mut shown = json!({
         "Config": {
             "Datacenter": me.dc,
             "PrimaryDatacenter": config.primary_dc,
@@ -103,7 +103,11 @@ pub(super) async fn agent_self(cx: RequestContext) -> ApiResult {
         "Member": member_json(&member),
         "Stats": stats(&cx.agent, &members),
         "Meta": cx.agent.local.read(|state| state.node().meta.clone()),
-    })))
+    });
+    if let Some(xds) = config.grpc_ports.describe() {
+        shown["xDS"] = xds;
+    }
+    Ok(ApiReply::value(&shown))
 }
 
 /// `/v1/agent/version`.

@@ -3,13 +3,14 @@
 
 use api::{
     catalog::{
-        AnswerFormat, CatalogLookup, CheckStatus, LookupSubject, MESH_GATEWAY, Selection, Text,
+        AnswerFormat, CatalogLookup, CheckStatus, LookupSubject, MESH_GATEWAY, Selection,
+        TargetSelection, Text,
     },
     filter::{Filter, FilterSchema},
     rpc::RpcError,
 };
 use axum::http::{HeaderName, HeaderValue, header::AGE};
-use topology::boolean;
+use topology::{Datacenter, boolean};
 
 use super::{
     context::RequestContext,
@@ -91,7 +92,18 @@ pub(super) async fn service_health(cx: RequestContext, connect: bool) -> ApiResu
             .ok_or_else(|| RequestError::bad_request("Invalid value for ?passing"))?,
     };
     let (subject, selection) = (LookupSubject::Health { service, passing }, selection(&cx));
-    let selection = Selection { connect, no_failover: cx.query.has("no-failover"), ..selection };
+    let no_failover = cx.query.has("no-failover");
+    let target = TargetSelection {
+        subset: cx.query.get("subset").filter(|name| !name.is_empty()).map(Text::from),
+        dc: datacenter(&cx, "prefer-dc")?,
+        standby: cx.query.has("standby"),
+    };
+    let names_dc = cx.query.get("dc").is_some_and(|dc| !dc.is_empty());
+    if target != TargetSelection::default() && (no_failover || names_dc) {
+        let text = "?subset, ?prefer-dc and ?standby are not possible with ?dc or ?no-failover";
+        return Err(RequestError::bad_request(text));
+    }
+    let selection = Selection { connect, no_failover, target, ..selection };
     answer_selected(&cx, subject, selection, CachePolicy::IfRequested).await
 }
 
@@ -100,6 +112,12 @@ pub(super) async fn mesh_gateways(cx: RequestContext) -> ApiResult {
     let subject = LookupSubject::Health { service: MESH_GATEWAY.into(), passing: false };
     let selection = Selection { by_kind: true, no_failover: true, ..selection(&cx) };
     answer_selected(&cx, subject, selection, CachePolicy::IfRequested).await
+}
+
+/// `/v1/federation/mesh/services`: the names of the services that have proxies or native instances.
+pub(super) async fn mesh_services(cx: RequestContext) -> ApiResult {
+    let selection = Selection { connect: true, ..selection(&cx) };
+    answer_selected(&cx, LookupSubject::Services, selection, CachePolicy::IfRequested).await
 }
 
 /// `/v1/catalog/connect/:service`: the proxies of a service, and its native instances.
@@ -178,6 +196,15 @@ pub(super) fn with_cache_miss(reply: ApiReply, cx: &RequestContext) -> ApiReply 
 pub(super) fn filter(cx: &RequestContext, schema: FilterSchema) -> Result<Filter, RequestError> {
     let text = cx.query.get("filter").unwrap_or_default();
     Ok(Filter::compile(text, schema).map_err(RpcError::from)?)
+}
+
+/// Reads a parameter that names a datacenter.
+pub(super) fn datacenter(
+    cx: &RequestContext,
+    name: &str,
+) -> Result<Option<Datacenter>, RequestError> {
+    let dc = cx.query.get(name).filter(|dc| !dc.is_empty()).map(Datacenter::new).transpose();
+    dc.map_err(|error| RequestError::bad_request(format!("Invalid value for ?{name}: {error}")))
 }
 
 /// Returns the node to sort by distance from; empty for no sorting.

@@ -37,7 +37,7 @@ use super::{
     checks::{self, report_note},
     config,
     context::{HttpState, RequestContext, TRACEPARENT_HEADER, find_header},
-    coordinate,
+    coordinate, discovery_chain,
     error::RequestError,
     event, federation, intentions, internal_ui, keyring, kv, local,
     lookup::{
@@ -295,6 +295,9 @@ fn mesh_endpoints() -> Router<Arc<HttpState>> {
             GET ByOperation intentions::get,
             PUT ByOperation intentions::put,
             DELETE ByOperation intentions::delete;
+        "/v1/discovery-chain/*" =>
+            GET ByOperation discovery_chain::read, POST ByOperation discovery_chain::read;
+        "/v1/federation/mesh/services" => GET ByOperation lookup::mesh_services;
         "/v1/federation/mesh/ca" => GET ByOperation mesh::status;
         "/v1/federation/mesh/rotate-ca" =>
             PUT ByOperation |cx| cx.answer_call(Operation::CaChange(CaChange::Rotate));

@@ -72,7 +72,7 @@ impl HttpLimits {
 
 /// The client's end of a connection.
 #[derive(Debug, Clone)]
-pub(super) enum PeerAddress {
+pub enum PeerAddress {
     Addr(SocketAddr),
     /// The path of the socket file. Its clients have no address.
     Socket(Arc<Path>),

@@ -31,7 +31,6 @@ use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
-    sync::Semaphore,
     time::{Instant, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -41,20 +40,16 @@ use super::{
     AdjustableLimit, Config,
     activity::{ConnectionActivity, ResponseBody},
     context::HttpState,
-    encoding::COMPRESSORS_MAX,
     listen::{BoundAddress, HttpBindError, HttpListener, IncomingConnection},
     origin::OriginRules,
-    request_body::BodyReceiver,
     routes,
     rules::PeerAddress,
     stall::StallTimeoutStream,
-    tree_reads::TreeReads,
 };
 use crate::{
     agent::Agent,
     connections::{ConnectionLimiter, ConnectionPermit, ExceededLimit},
     limits,
-    long_work::LongWork,
 };
 
 /// How long a client may neither complete a request head nor read a part of a response. Longer than
@@ -125,16 +120,8 @@ pub fn bind(
     }
     let Config { rules, headers, domains, pages, .. } = config;
     let bounds = config.bounds.capped();
-    let state = HttpState {
-        agent: agent.clone(),
-        rules,
-        origins: OriginRules::new(&agent, &headers, domains, &places),
-        bounds,
-        compressors: Arc::new(Semaphore::new(COMPRESSORS_MAX)),
-        tree_reads: TreeReads::without_join_window(),
-        bodies: BodyReceiver::new(),
-        long_work: LongWork::default(),
-    };
+    let origins = OriginRules::new(&agent, &headers, domains, &places);
+    let state = HttpState::new(agent.clone(), rules, origins, bounds);
     let server = Arc::new(HttpServer {
         router: routes::router(state, headers.into(), pages),
         connections: ConnectionLimiter::new(

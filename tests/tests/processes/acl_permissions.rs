@@ -477,8 +477,14 @@ fn table_contains_every_command_that_calls_an_agent() {
     };
     // `import` requires a management token, and a cluster of Consul. Proxies do not end: they wait
     // until their requests, which are in the table, are permitted.
-    let skipped =
-        ["import", "connect proxy", "connect gateway", "connect ingress", "connect terminating"];
+    let skipped = [
+        "import",
+        "connect envoy",
+        "connect proxy",
+        "connect gateway",
+        "connect ingress",
+        "connect terminating",
+    ];
     let commands = commands.filter(|command| !skipped.contains(command));
     let missing: Vec<&str> = commands.filter(|command| !is_listed(command)).collect();
     assert!(missing.is_empty(), "not in the table: {missing:?}");

@@ -73,11 +73,16 @@ const DETECTION_MAX: Duration = Duration::from_secs(40);
 
 /// Starts a drill that writes its reports below `dir`.
 pub(crate) fn start_drill(dir: &Path, args: &[&str]) -> Child {
+    drill_command(dir, args).spawn().unwrap()
+}
+
+pub(crate) fn drill_command(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(binary());
     command.arg("drill").args(args).arg("-format=json");
     command.arg(format!("-report={}", dir.join("reports").display()));
     command.env("TMPDIR", dir).env("HOME", dir).stdin(Stdio::null());
-    command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
 }
 
 /// Waits for a progress line that contains this text.

@@ -12,7 +12,8 @@ use tokio::{
 };
 
 use crate::{
-    drills::{SAFETY_LIMITS, check_report, start_drill},
+    drills::{SAFETY_LIMITS, check_report, drill_command},
+    envoy::fixture::Envoy,
     topology_runs::TopologyRun,
 };
 
@@ -98,10 +99,25 @@ async fn request_to_another_datacenter_is_cut_when_its_intention_changes() {
 
 #[test]
 fn drill_with_a_new_root_meets_safety_limits() {
+    check_rotation(None);
+}
+
+#[test]
+fn drill_with_a_new_root_meets_safety_limits_with_envoy() {
+    if let Some(envoy) = Envoy::find("newest") {
+        check_rotation(Some(envoy));
+    }
+}
+
+fn check_rotation(envoy: Option<Envoy>) {
     let dir = tempfile::tempdir().unwrap();
     let drill = dir.path().join("faults.toml");
     fs::write(&drill, ROTATION).unwrap();
-    let child = start_drill(dir.path(), &["run", drill.to_str().unwrap()]);
+    let mut command = drill_command(dir.path(), &["run", drill.to_str().unwrap()]);
+    if let Some(Envoy(program)) = envoy {
+        command.arg("-proxy=envoy").env("PATH", program.parent().unwrap());
+    }
+    let child = command.spawn().unwrap();
     let report = check_report(child, &[&SAFETY_LIMITS[..], &MESH_LIMITS].concat());
     // Agents wait at least this long before they renew, so the old certificates were rejected.
     assert!(report["figures"]["renewal_seconds"].as_f64().unwrap() >= 2.0, "{}", report["figures"]);

@@ -38,6 +38,16 @@ pub struct PlannedMesh {
     pub intentions: Vec<PlannedIntention>,
     /// Mesh gateways in each datacenter: at most [`GATEWAYS_MAX`].
     pub gateways: u16,
+    /// Chosen on the command line, so that the same plan runs with both.
+    pub program: ProxyProgram,
+}
+
+/// What runs the sidecars and the mesh gateways.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum ProxyProgram {
+    #[default]
+    BuiltIn,
+    Envoy,
 }
 
 /// The sidecar of each instance of a service.

@@ -12,7 +12,7 @@ use crate::{
 };
 
 const DAY: Duration = Duration::from_hours(24);
-const DB: Destination<'_> = Destination { service: "db", dc: "dc1" };
+const DB: Destination<'_> = Destination { service: "db", dc: "dc1", subset: "" };
 
 fn root() -> MeshAuthority {
     MeshAuthority::create_root("x.consul", WallClock::System.now(), DAY).unwrap()
@@ -87,10 +87,10 @@ async fn both_sides_report_a_certificate_of_another_root() {
 #[test]
 fn server_names_name_a_service_and_a_datacenter() {
     for (service, dc) in [("db", "dc1"), ("a.internal.default", "default"), ("a", "internal")] {
-        let name = Destination { service, dc }.server_name("x.consul");
+        let name = Destination { service, dc, ..DB }.server_name("x.consul");
         assert_eq!(
             Destination::from_server_name(&name.to_str()),
-            Some(Destination { service, dc })
+            Some(Destination { service, dc, ..DB })
         );
     }
     for name in ["", "example.com", ".default.dc1.internal.x", "db.other.dc1.internal.x"] {

@@ -10,7 +10,10 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use certs::https;
 use hyper::{HeaderMap, Method, Request, header, header::HeaderValue};
-use lan_agent::http_client::{ExchangeError, HttpConnection, HttpReply, RequestBody, full_body};
+use lan_agent::{
+    http::in_process::InProcessApi,
+    http_client::{ExchangeError, HttpConnection, HttpReply, RequestBody, full_body},
+};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{ApiResponse, StreamingResponse, target::AgentTarget, token};
@@ -78,6 +81,15 @@ impl AgentConnection {
         Ok(Self { target, headers, query, open: None })
     }
 
+    /// For parts of an agent that act for a client with this token.
+    pub fn in_process(api: InProcessApi, token: Option<HeaderValue>) -> Self {
+        let mut headers = HeaderMap::new();
+        if let Some(token) = token {
+            headers.insert(token::HEADER, token);
+        }
+        Self { target: AgentTarget::InProcess(api), headers, query: Vec::new(), open: None }
+    }
+
     /// Creates another connection with the same settings.
     pub fn another(&self) -> Self {
         Self {
@@ -120,6 +132,11 @@ impl AgentConnection {
         timeout: Duration,
     ) -> anyhow::Result<ApiResponse> {
         let exchange = async {
+            if let AgentTarget::InProcess(api) = &self.target {
+                let (head, body) = api.send(request).await?.into_parts();
+                let hint = token::hint(&self.headers);
+                return Ok(ApiResponse { status: head.status, headers: head.headers, body, hint });
+            }
             let reply = self.send_head(request).await?;
             self.read(reply).await
         };

@@ -14,7 +14,7 @@ use certs::{
     },
     store::WallClock,
 };
-use lan_agent::http_client::HttpConnection;
+use lan_agent::{http::in_process::InProcessApi, http_client::HttpConnection};
 use tokio::net::{TcpStream, UnixStream};
 use topology::boolean;
 
@@ -34,6 +34,7 @@ pub(super) enum AgentTarget {
     /// `host:port`
     Https(String, HttpsConnector),
     Unix(PathBuf),
+    InProcess(InProcessApi),
 }
 
 /// Address as written.
@@ -64,7 +65,7 @@ impl AgentTarget {
     pub(super) fn host(&self) -> &str {
         match self {
             Self::Http(addr) | Self::Https(addr, _) => addr,
-            Self::Unix(_) => "localhost",
+            Self::Unix(_) | Self::InProcess(_) => "localhost",
         }
     }
 
@@ -83,6 +84,7 @@ impl AgentTarget {
                 })?;
                 HttpConnection::open(stream).await
             }
+            Self::InProcess(_) => bail!("responses cannot be streamed within the agent"),
         };
         connection.map_err(with_causes)
     }
@@ -94,6 +96,7 @@ impl fmt::Display for AgentTarget {
             Self::Http(addr) => write!(f, "http://{addr}"),
             Self::Https(addr, _) => write!(f, "https://{addr}"),
             Self::Unix(path) => write!(f, "unix://{}", path.display()),
+            Self::InProcess(_) => Ok(()),
         }
     }
 }

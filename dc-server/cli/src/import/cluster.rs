@@ -9,7 +9,8 @@ use anyhow::{Context, anyhow};
 use api::{
     catalog::SERF_HEALTH,
     config_entry::{
-        INGRESS_GATEWAY, PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_RESOLVER, TERMINATING_GATEWAY,
+        INGRESS_GATEWAY, PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_RESOLVER, SERVICE_ROUTER,
+        SERVICE_SPLITTER, TERMINATING_GATEWAY,
     },
 };
 use bytes::Bytes;
@@ -36,8 +37,15 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(700);
 const READS_MAX: usize = 5;
 
 /// The configuration entries that are copied, except for intentions.
-const ENTRY_KINDS: [&str; 5] =
-    [SERVICE_DEFAULTS, PROXY_DEFAULTS, SERVICE_RESOLVER, INGRESS_GATEWAY, TERMINATING_GATEWAY];
+const ENTRY_KINDS: [&str; 7] = [
+    SERVICE_DEFAULTS,
+    PROXY_DEFAULTS,
+    SERVICE_RESOLVER,
+    SERVICE_ROUTER,
+    SERVICE_SPLITTER,
+    INGRESS_GATEWAY,
+    TERMINATING_GATEWAY,
+];
 
 pub(super) struct Cluster {
     /// For messages.

@@ -14,15 +14,8 @@ use super::{
 use crate::response::{list, text};
 
 /// Kinds of configuration entries that have no equivalent.
-const UNUSED_ENTRIES: [&str; 7] = [
-    "service-router",
-    "service-splitter",
-    "api-gateway",
-    "http-route",
-    "tcp-route",
-    "mesh",
-    "jwt-provider",
-];
+const UNUSED_ENTRIES: [&str; 5] =
+    ["api-gateway", "http-route", "tcp-route", "mesh", "jwt-provider"];
 
 /// What an import depends on.
 #[derive(Debug)]

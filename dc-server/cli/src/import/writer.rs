@@ -58,8 +58,9 @@ pub(super) async fn apply(
         RecordKind::Key | RecordKind::External => batches(changes),
         _ => changes.chunks(1).collect(),
     };
-    // The services of a node follow in a later transaction than the node.
-    let count = if kind == RecordKind::External { 1 } else { cluster.connections.len() };
+    // Services must follow their node, and routers and splitters the defaults and resolvers.
+    let is_ordered = matches!(kind, RecordKind::External | RecordKind::ConfigEntry);
+    let count = if is_ordered { 1 } else { cluster.connections.len() };
     let batches = &batches;
     let shares =
         cluster.connections[..count].iter_mut().enumerate().map(|(at, connection)| async move {

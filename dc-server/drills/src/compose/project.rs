@@ -128,7 +128,9 @@ fn other_service(command: &str, dc: &Datacenter, name: &NodeName, networks: &str
 fn proxy_service(proxy: &ProxyLayout, published: &[UpstreamRoute]) -> String {
     let ProxyLayout { dc, name, ip, port, .. } = proxy;
     let mut arguments = proxy.arguments();
-    arguments.extend(proxy.wan().map(|_| format!("-bind-address=0.0.0.0:{port}")));
+    // Envoy listens on all addresses by itself, because its address is not that of its agent.
+    let needs_address = proxy.wan().is_some() && proxy.admin_addr().is_none();
+    arguments.extend(needs_address.then(|| format!("-bind-address=0.0.0.0:{port}")));
     let mut out = format!(
         "  {dc}-{name}:\n    <<: *node\n    hostname: {dc}-{name}\n    command: {arguments:?}\n    \
          healthcheck: {{ disable: true }}\n{}",

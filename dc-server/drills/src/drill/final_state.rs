@@ -1,7 +1,7 @@
 //! The state of the federation after a drill: stored keys, registrations, consistency between
 //! servers, resource usage.
 
-use std::{collections::BTreeMap, fs, time::Duration};
+use std::{collections::BTreeMap, fs, net::SocketAddr, time::Duration};
 
 use topology::NodeRole;
 
@@ -85,12 +85,19 @@ pub async fn check_processes(
     federation: &LocalFederation,
     baseline: &UsageBaseline,
 ) -> ProcessFindings {
-    let proxies = &federation.layout().proxies;
     let mut processes = ProcessFindings {
         grown: baseline.grown(&federation.usage().await),
-        certificate_errors: proxies.iter().flat_map(certificate_errors).collect(),
         ..ProcessFindings::default()
     };
+    for proxy in &federation.layout().proxies {
+        let errors = match proxy.admin_addr() {
+            Some(admin) => failed_verifications(http, admin).await,
+            None => certificate_errors(proxy),
+        };
+        processes
+            .certificate_errors
+            .extend(errors.iter().map(|it| format!("{}: {it}", proxy.label())));
+    }
     for dc in targets.datacenters() {
         let servers = targets.agents.iter().filter(|it| it.dc == dc && it.role == NodeRole::Server);
         let servers: Vec<_> = servers.cloned().collect();
@@ -104,14 +111,24 @@ pub async fn check_processes(
 /// Returns the warnings of a proxy about certificates. Clients see only a closed connection, and the
 /// metrics of a proxy are lost when it is killed.
 fn certificate_errors(proxy: &ProxyLayout) -> Vec<String> {
-    let lines = match fs::read(proxy.dir.join(LOG_FILE)) {
+    match fs::read(proxy.dir.join(LOG_FILE)) {
         Ok(log) => {
             let log = String::from_utf8_lossy(&log);
             log.lines().filter(|line| is_certificate_error(line)).map(str::to_owned).collect()
         }
         Err(error) => vec![format!("cannot read its log: {error}")],
-    };
-    lines.iter().map(|line| format!("{}: {line}", proxy.label())).collect()
+    }
+}
+
+/// Returns Envoy's counters of rejected certificates that are not 0. It does not log them.
+async fn failed_verifications(http: &HttpClient, admin: SocketAddr) -> Vec<String> {
+    // A listener counts denied sources as `fail_verify_san`.
+    let path = "/stats?usedonly&filter=ssl.fail_verify_error%7C%5Ecluster.*ssl.fail_verify";
+    let answer = http.get(admin, path, CONVERGENCE_TIMEOUT).await;
+    match answer.map_err(|error| error.to_string()).and_then(|answer| answer.ok()) {
+        Ok(answer) => String::from_utf8_lossy(&answer.body).lines().map(str::to_owned).collect(),
+        Err(error) => vec![format!("cannot read its statistics: {error}")],
+    }
 }
 
 /// Whether a log line of a proxy reports a handshake that failed because of a certificate.

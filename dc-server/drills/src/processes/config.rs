@@ -7,6 +7,7 @@ use topology::NodeRole;
 
 use crate::processes::{
     layout::{FederationLayout, GatewayLayout, NodeLayout, WAN_PORT},
+    proxies::GRPC_PORT,
     services,
 };
 
@@ -72,6 +73,9 @@ pub fn render(
             config["federation"] = json!({ "gateways": gateways });
         }
         services::set_mesh(&mut config, node, layout);
+    }
+    if layout.proxies_of(node).any(|proxy| proxy.admin_addr().is_some()) {
+        config["ports"] = json!({ "grpc": GRPC_PORT });
     }
     let registered = services::registrations(node, layout);
     if !registered.is_empty() {

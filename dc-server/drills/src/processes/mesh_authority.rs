@@ -131,7 +131,7 @@ async fn presented_chain(
     let MeshRoots { roots } = read(http, proxy.agent_http, "/v1/connect/ca/roots").await?;
     let authorities = roots.into_iter().map(|root| root.root_cert).collect();
     let tls = MeshTls::new(&PemBundle { certificates: chain, key, authorities })?;
-    let destination = Destination { service, dc: proxy.dc.as_str() };
+    let destination = Destination { service, dc: proxy.dc.as_str(), subset: "" };
     let stream = TcpStream::connect(proxy.addr()).await?;
     let (stream, _) = tls.connect(destination, MeshProtocol::Bare, stream).await?;
     let presented = stream.get_ref().1.peer_certificates().unwrap_or_default().iter();

@@ -14,7 +14,7 @@ use api::definition::sidecar_id;
 use serde_json::{Value, json};
 use topology::{
     Datacenter, NodeName,
-    plan::{PlannedDatacenter, TopologyPlan},
+    plan::{PlannedDatacenter, ProxyProgram, TopologyPlan},
 };
 
 use crate::processes::{
@@ -26,6 +26,12 @@ use crate::processes::{
 const FIRST_SIDECAR_PORT: u16 = 21000;
 const FIRST_UPSTREAM_PORT: u16 = 10001;
 const FIRST_GATEWAY_PORT: u16 = 8443;
+
+/// Of agents with Envoy.
+pub(super) const GRPC_PORT: u16 = 8502;
+
+/// Envoy's admin interface is this far below the port of its proxy: at 19000 for the first sidecar.
+const ADMIN_PORT_DISTANCE: u16 = 2000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyLayout {
@@ -40,6 +46,7 @@ pub struct ProxyLayout {
     /// Accepts connections of other proxies. Unique in its datacenter.
     pub port: u16,
     pub role: ProxyRole,
+    pub program: ProxyProgram,
     /// Directory of the log.
     pub dir: PathBuf,
 }
@@ -99,7 +106,18 @@ impl ProxyLayout {
             ProxyRole::Gateway { .. } => ("gateway", format!("-proxy-id={}", self.name)),
         };
         let agent = format!("-http-addr={}", self.agent_http);
-        vec!["connect".to_owned(), command.to_owned(), id, agent]
+        let Some(admin) = self.admin_addr() else {
+            return vec!["connect".to_owned(), command.to_owned(), id, agent];
+        };
+        let admin = format!("-admin-bind={admin}");
+        let words = ["connect", "envoy", &id, &agent, &admin, "--", "--concurrency", "1"];
+        words.map(str::to_owned).into()
+    }
+
+    /// Returns `None` for the built-in proxy.
+    pub fn admin_addr(&self) -> Option<SocketAddr> {
+        (self.program == ProxyProgram::Envoy)
+            .then(|| (self.ip, self.port - ADMIN_PORT_DISTANCE).into())
     }
 
     /// Returns the address of a mesh gateway for other datacenters.
@@ -181,6 +199,7 @@ pub(super) fn of_datacenter(
         ip: agent.ip,
         port,
         role,
+        program: plan.mesh.program,
         dir: dir.join(agent.dc.as_str()).join(name.as_str()),
         name,
     };

@@ -6,12 +6,10 @@ use cli::{
     CliCommand,
     flags::{Flag, ParsedArgs},
 };
+use discovery::ingress_ports::{HostRoutes, IngressPort};
 use proxy::{
     Role,
-    ingress::{
-        IngressConfig,
-        routes::{HostRoutes, IngressPort, IngressPorts},
-    },
+    ingress::{IngressConfig, IngressPorts},
 };
 
 use super::{GATEWAY_MODE, gateway_mode, named_ports, socket_addr};

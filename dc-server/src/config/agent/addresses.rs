@@ -18,7 +18,7 @@ use topology::NodeRole;
 use crate::config::{
     build::ConfigBuilder,
     keys::{
-        ConfigKey, IGNORED_FLAG, NO_ENVOY, NO_GRPC, NOT_IMPLEMENTED,
+        ConfigKey, IGNORED_FLAG, NO_ENVOY, NOT_IMPLEMENTED,
         ValueKind::{Block, Port, Text, TextList, Time},
         ignored, used,
     },
@@ -27,6 +27,9 @@ use crate::config::{
 pub(super) const SERVER_PORT: u16 = 8300;
 pub(super) const LAN_PORT: u16 = 8301;
 pub(super) const WAN_PORT: u16 = 8302;
+
+/// For `-dev`, as in Consul.
+const DEV_GRPC_PORT: u16 = 8502;
 
 pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("bind_addr", Text)
@@ -63,8 +66,8 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("addresses.http", Text).templates(),
     used("addresses.https", Text).templates(),
     used("addresses.dns", Text).templates(),
-    ignored("addresses.grpc", Text, NO_GRPC),
-    ignored("addresses.grpc_tls", Text, NO_GRPC),
+    used("addresses.grpc", Text).templates(),
+    used("addresses.grpc_tls", Text).templates(),
     used("ports", Block),
     used("ports.http", Port).default_integer(8500).flag("http-port=port", "Port of the HTTP API."),
     used("ports.https", Port).flag(
@@ -84,8 +87,14 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("ports.serf_wan", Port)
         .default_integer(WAN_PORT as i64)
         .flag("serf-wan-port=port", "Port of the WAN pool."),
-    ignored("ports.grpc", Port, NO_GRPC).flag("grpc-port=port", IGNORED_FLAG),
-    ignored("ports.grpc_tls", Port, NO_GRPC).flag("grpc-tls-port=port", IGNORED_FLAG),
+    used("ports.grpc", Port).flag(
+        "grpc-port=port",
+        "Port for Envoy, without TLS. The default is none, and 8502 with -dev.",
+    ),
+    used("ports.grpc_tls", Port).flag(
+        "grpc-tls-port=port",
+        "Port for Envoy, with TLS. Requires certificates (tls.grpc or tls.defaults).",
+    ),
     ignored("ports.expose_min_port", Port, NO_ENVOY),
     ignored("ports.expose_max_port", Port, NO_ENVOY),
     ignored("ports.proxy_min_port", Port, NO_ENVOY),
@@ -123,6 +132,9 @@ pub struct AgentAddresses {
     pub wan: Option<AdvertisedEndpoint>,
     pub http: Vec<ListenAddress>,
     pub https: Vec<ListenAddress>,
+    /// For Envoy.
+    pub grpc: Vec<ListenAddress>,
+    pub grpc_tls: Vec<ListenAddress>,
     pub dns: Vec<SocketAddr>,
     /// Permissions of Unix sockets.
     pub unix: UnixSockets,
@@ -200,6 +212,8 @@ impl<'a> ConfigBuilder<'a> {
         let http_port = self.port("ports.http");
         let https_port = self.port("ports.https");
         let dns_port = self.port("ports.dns");
+        let is_default = self.dev && self.value("ports.grpc").is_none();
+        let grpc_port = if is_default { Some(DEV_GRPC_PORT) } else { self.port("ports.grpc") };
         let addresses = AgentAddresses {
             lan: endpoint(lan, advertise, lan_port),
             link: endpoint(bind, advertise, link_port),
@@ -209,6 +223,8 @@ impl<'a> ConfigBuilder<'a> {
                 .map(|port| endpoint(wan, advertise_wan, port)),
             http: self.listeners("addresses.http", http_port),
             https: self.listeners("addresses.https", https_port),
+            grpc: self.grpc_listeners("addresses.grpc", grpc_port),
+            grpc_tls: self.grpc_listeners("addresses.grpc_tls", self.port("ports.grpc_tls")),
             dns: self.dns_listeners(dns_port),
             unix: self.unix_sockets(),
         };
@@ -301,6 +317,14 @@ impl<'a> ConfigBuilder<'a> {
                 None => self.ip(path, text).map(|ip| ListenAddress::Tcp(SocketAddr::new(ip, port))),
             });
         listeners.collect()
+    }
+
+    /// A socket file in `client_addr` is that of the HTTP API.
+    fn grpc_listeners(&mut self, path: &'static str, port: Option<u16>) -> Vec<ListenAddress> {
+        let is_own = self.client_addrs(path).0 == path;
+        let mut listeners = self.listeners(path, port);
+        listeners.retain(|listener| is_own || listener.ip().is_some());
+        listeners
     }
 
     fn dns_listeners(&mut self, port: Option<u16>) -> Vec<SocketAddr> {

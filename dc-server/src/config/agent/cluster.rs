@@ -17,7 +17,7 @@ use super::{
 use crate::config::{
     build::ConfigBuilder,
     keys::{
-        CONSUL_INTERNAL, ConfigKey, ENTERPRISE, IGNORED_FLAG, NO_ENVOY, NO_GRPC, NOT_IMPLEMENTED,
+        CONSUL_INTERNAL, ConfigKey, ENTERPRISE, IGNORED_FLAG, NO_ENVOY, NOT_IMPLEMENTED,
         ValueKind::{Block, Bool, Integer, Secret, Text, TextList, Time},
         alias, ignored, used,
     },
@@ -66,8 +66,8 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("skip_leave_on_interrupt", Bool),
     used("performance.leave_drain_time", Time).default_time(Duration::from_secs(5)),
     used("performance.raft_multiplier", Integer).default_integer(1),
-    ignored("performance.grpc_keepalive_interval", Time, NO_GRPC),
-    ignored("performance.grpc_keepalive_timeout", Time, NO_GRPC),
+    ignored("performance.grpc_keepalive_interval", Time, NO_ENVOY),
+    ignored("performance.grpc_keepalive_timeout", Time, NO_ENVOY),
     ignored("performance.enable_xds_load_balancing", Bool, NO_ENVOY),
     used("raft_snapshot_threshold", Integer),
     ignored("raft_trailing_logs", Integer, FIXED_LOG_RETENTION),

@@ -14,7 +14,7 @@ use super::duration_string;
 use crate::config::{
     build::ConfigBuilder,
     keys::{
-        ConfigKey, NO_ENVOY,
+        ConfigKey, NOT_IMPLEMENTED,
         ValueKind::{Block, Bool, Integer, Raw, Time},
         used,
     },
@@ -145,7 +145,7 @@ impl<'a> ConfigBuilder<'a> {
             match entry {
                 Ok(entry) => supported.push(entry),
                 Err(kind) => self.warnings.push(format!(
-                    "config_entries.bootstrap: an entry of kind {kind} is ignored: {NO_ENVOY}"
+                    "config_entries.bootstrap: an entry of kind {kind} is ignored: {NOT_IMPLEMENTED}"
                 )),
             }
         }

@@ -1,4 +1,4 @@
-//! Certificates for connections between agents, and for the HTTPS API.
+//! Certificates for connections between agents, and for the HTTPS and gRPC interfaces.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use super::addresses::AgentAddresses;
 use crate::config::{
     build::ConfigBuilder,
     keys::{
-        ALWAYS_TLS, ConfigKey, NO_GRPC, NOT_IMPLEMENTED, OBSOLETE,
+        ALWAYS_TLS, ConfigKey, NOT_IMPLEMENTED, OBSOLETE,
         ValueKind::{Block, Bool, Text},
         alias, ignored, used,
     },
@@ -48,15 +48,19 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     ignored("tls.https.verify_outgoing", Bool, NOT_IMPLEMENTED),
     used("tls.https.tls_min_version", Text),
     ignored("tls.https.tls_cipher_suites", Text, CIPHER_SUITES),
-    ignored("tls.grpc", Block, NO_GRPC),
-    ignored("tls.grpc.ca_file", Text, NO_GRPC),
-    ignored("tls.grpc.ca_path", Text, NO_GRPC),
-    ignored("tls.grpc.cert_file", Text, NO_GRPC),
-    ignored("tls.grpc.key_file", Text, NO_GRPC),
-    ignored("tls.grpc.tls_min_version", Text, NO_GRPC),
-    ignored("tls.grpc.tls_cipher_suites", Text, NO_GRPC),
-    ignored("tls.grpc.verify_incoming", Bool, NO_GRPC),
-    ignored("tls.grpc.use_auto_cert", Bool, NO_GRPC),
+    used("tls.grpc", Block),
+    used("tls.grpc.ca_file", Text).certificate(),
+    used("tls.grpc.ca_path", Text).certificate(),
+    used("tls.grpc.cert_file", Text).certificate(),
+    used("tls.grpc.key_file", Text).certificate(),
+    used("tls.grpc.tls_min_version", Text),
+    ignored("tls.grpc.tls_cipher_suites", Text, CIPHER_SUITES),
+    used("tls.grpc.verify_incoming", Bool),
+    ignored(
+        "tls.grpc.use_auto_cert",
+        Bool,
+        "gRPC always uses an issued certificate if it has no other one",
+    ),
     alias("ca_file", Text, "tls.defaults.ca_file"),
     alias("ca_path", Text, "tls.defaults.ca_path"),
     alias("cert_file", Text, "tls.defaults.cert_file"),
@@ -85,6 +89,25 @@ pub struct TlsOptions {
     pub https_verify_incoming: bool,
     /// Oldest TLS version that HTTPS clients can use.
     pub https_min_version: TlsVersion,
+    /// `None` if `ports.grpc_tls` is not set.
+    pub grpc: Option<InterfaceTls>,
+}
+
+/// The settings of an interface for applications.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct InterfaceTls {
+    /// `None`: the certificate that a server has issued, or one of the development CA.
+    pub files: Option<CertificateFiles>,
+    /// Whether clients need a certificate.
+    pub verify_incoming: bool,
+    pub min_version: TlsVersion,
+}
+
+impl TlsOptions {
+    pub fn of_https(&self) -> InterfaceTls {
+        let (verify_incoming, min_version) = (self.https_verify_incoming, self.https_min_version);
+        InterfaceTls { files: self.https.clone(), verify_incoming, min_version }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -101,10 +124,13 @@ impl ConfigBuilder<'_> {
         let tls = TlsOptions {
             link: self.certificate_files("tls.internal_rpc"),
             https: self.certificate_files("tls.https"),
-            https_verify_incoming: self
-                .optional_bool("tls.https.verify_incoming")
-                .unwrap_or(self.bool("tls.defaults.verify_incoming")),
-            https_min_version: self.https_min_version(),
+            https_verify_incoming: self.verifies_clients("tls.https"),
+            https_min_version: self.min_version("tls.https"),
+            grpc: addresses.filter(|it| !it.grpc_tls.is_empty()).map(|_| InterfaceTls {
+                files: self.certificate_files("tls.grpc"),
+                verify_incoming: self.verifies_clients("tls.grpc"),
+                min_version: self.min_version("tls.grpc"),
+            }),
         };
         let Some(addresses) = addresses.filter(|addresses| !addresses.https.is_empty()) else {
             return tls;
@@ -124,9 +150,15 @@ impl ConfigBuilder<'_> {
         tls
     }
 
-    /// Returns the oldest TLS version for HTTPS. Names without "v" are those of Consul before 1.12.
-    fn https_min_version(&mut self) -> TlsVersion {
-        let paths = ["tls.https.tls_min_version", "tls.defaults.tls_min_version"];
+    fn verifies_clients(&self, interface: &str) -> bool {
+        let own = self.optional_bool(&format!("{interface}.verify_incoming"));
+        own.unwrap_or(self.bool("tls.defaults.verify_incoming"))
+    }
+
+    /// Returns the oldest TLS version. Names without "v" are those of Consul before 1.12.
+    fn min_version(&mut self, interface: &str) -> TlsVersion {
+        let own = format!("{interface}.tls_min_version");
+        let paths = [own.as_str(), "tls.defaults.tls_min_version"];
         let configured = paths.map(|path| Some((path, self.text(path)?)));
         let Some((path, text)) = configured.into_iter().flatten().next() else {
             return TlsVersion::default();

@@ -49,9 +49,7 @@ fn invalid_addresses_and_names_are_rejected() {
     fails(
         &["-dev"],
         "client_addr = \"127.0.0.1 foo\"",
-        expect![[r#"
-            a.hcl:1:1: client_addr: expected an IP address, found "foo"
-            a.hcl:1:1: client_addr: expected an IP address, found "foo""#]],
+        expect![[r#"a.hcl:1:1: client_addr: expected an IP address, found "foo""#]],
     );
     fails(
         &["-dev", "-datacenter", "a b"],

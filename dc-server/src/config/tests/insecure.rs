@@ -55,7 +55,7 @@ fn agents_that_only_this_machine_can_reach_have_no_insecure_settings() {
     let open = "client_addr = \"0.0.0.0\" enable_script_checks = true";
     let local = "enable_script_checks = true";
     assert_eq!(insecure(&["-dev"], &[local]), Vec::<String>::new());
-    assert_eq!(insecure(&["-dev"], &[open]).len(), 3);
+    assert_eq!(insecure(&["-dev"], &[open]).len(), 4);
     assert_eq!(insecure(&["-data-dir=/d", "-bind=127.0.0.1"], &[local]), Vec::<String>::new());
     assert_eq!(insecure(&["-data-dir=/d", "-bind=127.0.0.1"], &[open]).len(), 3);
 }

@@ -8,7 +8,7 @@ fn unsupported_keys_warn_once_each_even_if_null() {
     let loaded = built(&["-dev"], &[("a.json", body)]).unwrap();
     assert_eq!(loaded.agent.primary_datacenter.unwrap().as_str(), "dc9");
     expect![[r#"
-        a.json: xds.update_max_per_second is ignored: it only applies to Envoy, which Causeway does not configure
+        a.json: xds.update_max_per_second is ignored: Causeway does not implement this setting for Envoy
         a.json: session_ttl_min is ignored: the minimum TTL of sessions is 10s
         a.json: acl_datacenter is deprecated: use primary_datacenter
         a.json: ui is deprecated: use ui_config.enabled
@@ -18,7 +18,10 @@ fn unsupported_keys_warn_once_each_even_if_null() {
 
 #[test]
 fn every_used_key_is_read() {
-    let (settings, host) = (MergedSettings::default(), host());
+    let (mut settings, host) = (MergedSettings::default(), host());
+    // `tls.grpc` is only read with this port.
+    let flags = request(&["-grpc-tls-port=8503"]).check_flags();
+    flags.settings.into_iter().for_each(|setting| settings.merge(setting));
     let mut build = build::ConfigBuilder::new(&settings, &host, false);
     build.agent().unwrap();
     let keys_read = build.keys_read.into_inner();

@@ -12,10 +12,10 @@ fn durations_in_definitions_need_a_unit() {
 #[test]
 fn config_entries_of_the_service_mesh_are_ignored_with_a_warning() {
     let body = r#"config_entries { bootstrap = [
-        { kind = "service-router" name = "a" }, { kind = "service-defaults" name = "b" }] }"#;
+        { kind = "http-route" name = "a" }, { kind = "service-defaults" name = "b" }] }"#;
     let loaded = built(&["-dev"], &[("a.hcl", body)]).unwrap();
     assert_eq!(loaded.agent.config_entries.len(), 1);
-    assert!(loaded.warnings[0].contains("kind service-router is ignored"), "{:?}", loaded.warnings);
+    assert!(loaded.warnings[0].contains("kind http-route is ignored"), "{:?}", loaded.warnings);
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn bootstrap_config_entries_are_validated() {
         "config_entries {\n  bootstrap = [{ Kind = \"proxy-defaults\", Name = \"a\" }, { Kind = \"x\" }]\n}",
         expect![[r#"
             a.hcl:2:3: config_entries.bootstrap 1 (""): proxy-defaults/a: Name: the name must be "global"
-            a.hcl:2:3: config_entries.bootstrap 2 (""): unsupported config entry kind "x": use one of service-resolver, service-defaults, proxy-defaults, service-intentions, ingress-gateway, terminating-gateway"#]],
+            a.hcl:2:3: config_entries.bootstrap 2 (""): unsupported config entry kind "x": use one of service-resolver, service-router, service-splitter, service-defaults, proxy-defaults, service-intentions, ingress-gateway, terminating-gateway"#]],
     );
 }
 

@@ -20,7 +20,8 @@ fn targets(all: &[Value], default: Option<&FailoverPolicy>) -> Vec<String> {
     let home = "dc1".parse().unwrap();
     let nearest = |limit| ["dc3", "dc2"].into_iter().take(limit).map(|it| it.parse().unwrap());
     let nearest = |limit| nearest(limit).collect();
-    let FailoverPlan { targets, .. } = plan(&entries(all), default, &home, &"web".into(), nearest);
+    let FailoverPlan { targets, .. } =
+        plan(&entries(all), default, &home, ServiceTarget::new("web".into()), nearest);
     let format = |it: &FailoverTarget| {
         let dc = it.dc.as_ref().map_or("", Datacenter::as_str);
         format!("{dc}/{}/{}", it.service, it.selection.filter)
@@ -56,7 +57,8 @@ fn a_resolver_defines_targets_and_hold_down() {
     let (all, default, home) = ([entry], FailoverPolicy::default(), "dc1".parse().unwrap());
     // The local datacenter is the one that failed.
     assert_eq!(targets(&all, Some(&default)), ["/web/", "dc2/web/", "dc3/web/"]);
-    let planned = plan(&entries(&all), None, &home, &"web".into(), |_| Vec::new());
+    let planned =
+        plan(&entries(&all), None, &home, ServiceTarget::new("web".into()), |_| Vec::new());
     assert_eq!(planned.policy.min_healthy, MinHealthy::Instances(2));
     assert_eq!(planned.policy.hold_down.as_secs(), 5);
 }

@@ -87,8 +87,7 @@ pub fn restrict(
     mut entry: Map<String, Value>,
     notes: &mut Vec<IntentionNote>,
 ) -> Option<Map<String, Value>> {
-    let jwt = entry.shift_remove("JWT").unwrap_or_default();
-    let needs_jwt = jwt["Providers"].as_array().is_some_and(|providers| !providers.is_empty());
+    let needs_jwt = take_jwt(&mut entry);
     let destination = entry.get("Name")?.as_str()?.to_owned();
     let given = entry.get_mut("Sources")?.as_array_mut()?;
     given.sort_by_key(|it| (Reverse(it["Precedence"].as_u64()), it["Name"] == WILDCARD));
@@ -105,17 +104,25 @@ pub fn restrict(
             note("left out, because one with a higher precedence always applies");
             continue;
         }
-        if text(&source, "Action").is_empty() {
-            note("denies all connections, because proxies do not check HTTP permissions");
-        } else if needs_jwt && source["Action"] == "allow" {
+        let permissions = source.get_mut("Permissions").and_then(Value::as_array_mut);
+        let permissions = permissions.into_iter().flatten().filter_map(Value::as_object_mut);
+        let has_own_jwt = permissions.map(take_jwt).fold(false, |any, has_jwt| any | has_jwt);
+        if (needs_jwt || has_own_jwt) && source["Action"] != "deny" {
             note("denies all connections, because proxies do not check JSON web tokens");
             source["Action"] = "deny".into();
+            source.as_object_mut()?.shift_remove("Permissions");
         }
         source.as_object_mut()?.retain(|field, _| !ORIGIN_FIELDS.contains(&field.as_str()));
         sources.insert(name.to_lowercase(), source);
     }
     given.extend(sources.into_values());
     (!given.is_empty()).then_some(entry)
+}
+
+/// Removes the field `JWT`, and returns whether it has required one.
+fn take_jwt(object: &mut Map<String, Value>) -> bool {
+    let jwt = object.shift_remove("JWT").unwrap_or_default();
+    jwt["Providers"].as_array().is_some_and(|providers| !providers.is_empty())
 }
 
 /// Returns the intentions of a stored entry for Consul 1.8.
@@ -207,7 +214,21 @@ mod tests {
             ],
         });
         let (sources, notes) = restricted(entry.as_object().unwrap().clone());
-        assert_eq!(sources, ["api ", "web deny"]);
+        assert_eq!(sources, ["api deny", "web deny"]);
         assert_eq!(notes, ["api => db", "remote => db", "web => db"]);
+
+        let permission = json!({ "Action": "allow", "HTTP": { "PathExact": "/" } });
+        let mut with_jwt = permission.clone();
+        with_jwt["JWT"] = entry["JWT"].clone();
+        let entry = json!({
+            "Kind": SERVICE_INTENTIONS, "Name": "db",
+            "Sources": [
+                { "Name": "api", "Permissions": [permission] },
+                { "Name": "web", "Permissions": [permission, with_jwt] },
+            ],
+        });
+        let (sources, notes) = restricted(entry.as_object().unwrap().clone());
+        assert_eq!(sources, ["api ", "web deny"]);
+        assert_eq!(notes, ["web => db"]);
     }
 }

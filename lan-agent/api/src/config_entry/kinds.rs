@@ -3,7 +3,8 @@
 use crate::json_record::{
     FieldType::{
         Any, Bool, Duration, Flag, Ignored, Number, Object, ObjectList, ObjectMap, OnlyDefault,
-        Opaque, SmallNumber, Text, TextList, TextMap, TextOr, Unsupported,
+        Opaque, Percent, SmallNumber, SmallNumberList, Text, TextList, TextMap, TextOr,
+        Unsupported,
     },
     ObjectSchema,
 };
@@ -76,6 +77,76 @@ const LOAD_BALANCER: ObjectSchema = &[
     ),
 ];
 
+pub(super) const SERVICE_ROUTER: ObjectSchema = &[
+    ("Kind", Text),
+    ("Name", Text),
+    (
+        "Routes",
+        ObjectList(&[
+            ("Match", Object(&[("HTTP", Object(HTTP_MATCH))])),
+            ("Destination", Object(ROUTE_DESTINATION)),
+        ]),
+    ),
+    ("Meta", TextMap),
+];
+
+const HTTP_MATCH: ObjectSchema = &[
+    ("PathExact", Text),
+    ("PathPrefix", Text),
+    ("PathRegex", Text),
+    ("CaseInsensitive", Flag),
+    ("Header", ObjectList(HEADER_MATCH)),
+    (
+        "QueryParam",
+        ObjectList(&[("Name", Text), ("Present", Flag), ("Exact", Text), ("Regex", Text)]),
+    ),
+    ("Methods", TextList),
+];
+
+const HEADER_MATCH: ObjectSchema = &[
+    ("Name", Text),
+    ("Present", Flag),
+    ("Exact", Text),
+    ("Prefix", Text),
+    ("Suffix", Text),
+    ("Contains", Text),
+    ("Regex", Text),
+    ("Invert", Flag),
+    ("IgnoreCase", Flag),
+];
+
+const ROUTE_DESTINATION: ObjectSchema = &[
+    ("Service", Text),
+    ("ServiceSubset", Text),
+    ("PrefixRewrite", Text),
+    ("RequestTimeout", Duration),
+    ("IdleTimeout", Duration),
+    ("NumRetries", SmallNumber),
+    ("RetryOnConnectFailure", Flag),
+    ("RetryOn", TextList),
+    ("RetryOnStatusCodes", SmallNumberList),
+    ("RequestHeaders", Object(HEADER_MODIFIERS)),
+    ("ResponseHeaders", Object(HEADER_MODIFIERS)),
+];
+
+const HEADER_MODIFIERS: ObjectSchema = &[("Add", TextMap), ("Set", TextMap), ("Remove", TextList)];
+
+pub(super) const SERVICE_SPLITTER: ObjectSchema = &[
+    ("Kind", Text),
+    ("Name", Text),
+    (
+        "Splits",
+        ObjectList(&[
+            ("Weight", Percent),
+            ("Service", Text),
+            ("ServiceSubset", Text),
+            ("RequestHeaders", Object(HEADER_MODIFIERS)),
+            ("ResponseHeaders", Object(HEADER_MODIFIERS)),
+        ]),
+    ),
+    ("Meta", TextMap),
+];
+
 pub(super) const SERVICE_DEFAULTS: ObjectSchema = &[
     ("Kind", Text),
     ("Name", Text),
@@ -107,26 +178,24 @@ const UPSTREAM: ObjectSchema = &[
     ("EnvoyClusterJSON", Text),
     ("Protocol", Text),
     ("ConnectTimeoutMs", Number),
-    (
-        "Limits",
-        Object(&[
-            ("MaxConnections", Number),
-            ("MaxPendingRequests", Number),
-            ("MaxConcurrentRequests", Number),
-        ]),
-    ),
-    (
-        "PassiveHealthCheck",
-        Object(&[
-            ("Interval", Duration),
-            ("MaxFailures", Number),
-            ("EnforcingConsecutive5xx", Number),
-            ("MaxEjectionPercent", Number),
-            ("BaseEjectionTime", Duration),
-        ]),
-    ),
+    ("Limits", Object(LIMITS)),
+    ("PassiveHealthCheck", Object(PASSIVE_HEALTH_CHECK)),
     ("MeshGateway", Object(MODE)),
     ("BalanceOutboundConnections", Text),
+];
+
+const LIMITS: ObjectSchema = &[
+    ("MaxConnections", Number),
+    ("MaxPendingRequests", Number),
+    ("MaxConcurrentRequests", Number),
+];
+
+const PASSIVE_HEALTH_CHECK: ObjectSchema = &[
+    ("Interval", Duration),
+    ("MaxFailures", Number),
+    ("EnforcingConsecutive5xx", Number),
+    ("MaxEjectionPercent", Number),
+    ("BaseEjectionTime", Duration),
 ];
 
 const TRANSPARENT_PROXY: ObjectSchema =
@@ -230,20 +299,7 @@ const HTTP_PERMISSION: ObjectSchema = &[
     ("PathPrefix", Text),
     ("PathRegex", Text),
     ("Methods", TextList),
-    (
-        "Header",
-        ObjectList(&[
-            ("Name", Text),
-            ("Present", Flag),
-            ("Exact", Text),
-            ("Prefix", Text),
-            ("Suffix", Text),
-            ("Contains", Text),
-            ("Regex", Text),
-            ("Invert", Flag),
-            ("IgnoreCase", Flag),
-        ]),
-    ),
+    ("Header", ObjectList(HEADER_MATCH)),
 ];
 
 pub(super) const INGRESS_GATEWAY: ObjectSchema = &[
@@ -275,8 +331,8 @@ const INGRESS_SERVICE: ObjectSchema = &[
     ("Name", Text),
     ("Hosts", TextList),
     ("TLS", Opaque),
-    ("RequestHeaders", Opaque),
-    ("ResponseHeaders", Opaque),
+    ("RequestHeaders", Object(HEADER_MODIFIERS)),
+    ("ResponseHeaders", Object(HEADER_MODIFIERS)),
     ("MaxConnections", Number),
     ("MaxPendingRequests", Number),
     ("MaxConcurrentRequests", Number),

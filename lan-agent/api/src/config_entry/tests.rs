@@ -335,7 +335,7 @@ fn invalid_kinds_and_names_are_rejected() {
         (json!({ "kind": [] }), "kind: expected a string, found a list"),
         (
             json!({ "Kind": "mesh", "Name": "x" }),
-            "unsupported config entry kind \"mesh\": use one of service-resolver, service-defaults, proxy-defaults, service-intentions, ingress-gateway, terminating-gateway",
+            "unsupported config entry kind \"mesh\": use one of service-resolver, service-router, service-splitter, service-defaults, proxy-defaults, service-intentions, ingress-gateway, terminating-gateway",
         ),
         (json!({ "Kind": "service-defaults" }), "service-defaults: Name: required"),
         (

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{Intention, IntentionAction, WILDCARD, precedence};
+use super::{Intention, IntentionAction, WILDCARD, permission::HttpPermission, precedence};
 use crate::{
     catalog::{StrMap, Text},
     json_record::FieldError,
@@ -123,6 +123,7 @@ fn read_source(destination: &str, source: &Value) -> Result<IntentionSource, Fie
     }
     let source = IntentionSource::deserialize(source).map_err(FieldError::new)?;
     check_name(&source.name).map_err(|error| error.in_field("Name"))?;
+    HttpPermission::parse_all(&source.permissions)?;
     if !["", SOURCE_TYPE].contains(&&*source.kind) {
         return invalid("Type", "must be \"consul\"");
     }

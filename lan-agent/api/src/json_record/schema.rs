@@ -32,6 +32,9 @@ pub enum FieldType {
     Number,
     /// From 0 to 65535. Stored only if it is not 0.
     SmallNumber,
+    SmallNumberList,
+    /// From 0 to 100, rounded to two decimal places. Always stored.
+    Percent,
     /// Stored as text, such as `10s`.
     Duration,
     /// A duration, stored as a number.
@@ -110,6 +113,8 @@ impl FieldType {
             FieldType::Flag => filled(bool::from_json(value)?),
             FieldType::FixedFlag => Some(bool::from_json(value)?.into()),
             FieldType::SmallNumber => filled(u16::from_json(value)?),
+            FieldType::SmallNumberList => filled(Vec::<u16>::from_json(value)?),
+            FieldType::Percent => Some(percent(value)?),
             FieldType::Duration => {
                 let time = Duration::from_json(value)?;
                 (!time.is_zero()).then(|| duration::format(time).into())
@@ -141,6 +146,20 @@ impl FieldType {
 
 fn record(value: JsonField<'_>, schema: ObjectSchema) -> Result<Map<String, Value>, FieldError> {
     RecordFields::from_json(value)?.normalize(schema)
+}
+
+fn percent(value: JsonField<'_>) -> Result<Value, FieldError> {
+    let number = match value.json {
+        Value::Null => Some(0.0),
+        Value::String(text) => text.parse().ok(),
+        other => other.as_f64(),
+    };
+    let number = number.filter(|number| (0.0..=100.0).contains(number));
+    let hundredths = number.ok_or_else(|| value.mismatch("a number from 0 to 100"))? * 100.0;
+    Ok(match hundredths.round() as u32 {
+        whole if whole % 100 == 0 => (whole / 100).into(),
+        hundredths => (f64::from(hundredths) / 100.0).into(),
+    })
 }
 
 /// Returns a value as JSON, unless it is the zero value of its type.

@@ -1,4 +1,4 @@
-//! Requests about the service mesh: its certificate authority, intentions, and traffic.
+//! Requests about the service mesh: its certificate authority, intentions, discovery chains and traffic.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -11,6 +11,7 @@ use super::{
 use crate::{
     acl::{Access, Resource},
     catalog::Text,
+    discovery_chain::ChainRequest,
     intention_change::IntentionKey,
     mesh_ca::{TrustBundle, Validity},
 };
@@ -37,6 +38,8 @@ pub enum MeshRead {
     DecidingIntention { source: Text, destination: Text },
     /// One intention, which may be absent.
     Intention(IntentionKey),
+    /// `/v1/discovery-chain/:service`.
+    DiscoveryChain(Box<ChainRequest>),
 }
 
 /// Changes of the authority in the primary datacenter.
@@ -122,6 +125,7 @@ impl MeshRead {
             Self::DecidingIntention { destination, .. } => {
                 exact(Resource::Service, Access::Read, destination)
             }
+            Self::DiscoveryChain(chain) => exact(Resource::Service, Access::Read, &chain.service),
             Self::Intention(_) => Requirement::Records,
         }
     }

@@ -3,16 +3,13 @@
 use std::future::pending;
 
 use cli::{client::ApiClient, flags::ParsedArgs};
+use discovery::instance::{HostPort, InstanceKind};
 use parking_lot::Mutex;
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::{
-    context::Limits,
-    instance::{HostPort, InstanceKind},
-    pool_cache::PoolCache,
-};
+use crate::{context::Limits, pool_cache::PoolCache};
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -39,6 +36,7 @@ fn endpoints(hosts: &[&str]) -> Endpoints {
         dc: "dc1".to_owned(),
         kind: InstanceKind::Proxy,
         is_gateway: host.ends_with("gateway"),
+        subset: String::new(),
     };
     hosts.iter().map(endpoint).zip([1 << 48, 1 << 32, 1 << 16, 1]).collect()
 }

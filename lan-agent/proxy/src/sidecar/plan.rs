@@ -1,27 +1,19 @@
 //! What a sidecar proxy listens on and connects to, from its registration or from flags.
 
-use std::{
-    net::{Ipv4Addr, SocketAddr},
-    time::Duration,
-};
+use std::{net::SocketAddr, time::Duration};
 
+use api::discovery_chain::GatewayMode;
+use discovery::{
+    instance::HostPort,
+    records::{UpstreamName, list, milliseconds, port, registered_addr, text, upstream_addr},
+};
 use serde_json::Value;
 use tracing::warn;
 
-use crate::{
-    defaults::gateway_mode,
-    inbound::HANDSHAKE_TIMEOUT,
-    instance::{HostPort, Scope, Subject},
-    pool::CONNECT_TIMEOUT,
-    records::{list, number, port, registered_addr, text},
-    routing::GatewayMode,
-};
+use crate::inbound::HANDSHAKE_TIMEOUT;
 
 /// Default time to connect to the local service. It allows for one lost packet.
 const LOCAL_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Longest timeout in a registration.
-const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SidecarPlan {
@@ -42,14 +34,12 @@ pub struct PublicListener {
     pub(super) connect_timeout: Duration,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpstreamListener {
-    pub(crate) addr: SocketAddr,
-    pub(crate) name: String,
-    pub(super) subject: Subject,
-    pub(crate) scope: Scope,
-    pub(super) gateway_mode: Option<GatewayMode>,
-    pub(super) connect_timeout: Duration,
+    pub(super) addr: SocketAddr,
+    pub(super) name: UpstreamName,
+    /// Its object in the registration, or `null`.
+    pub(super) settings: Value,
 }
 
 impl SidecarPlan {
@@ -75,14 +65,14 @@ impl SidecarPlan {
         }
         let upstreams = list(&proxy["Upstreams"]).iter().filter_map(|upstream| {
             let name = text(&upstream["DestinationName"])?;
-            let listener = UpstreamListener::from_registration(name, upstream);
+            let listener = UpstreamListener::from_registration(upstream);
             listener.inspect_err(|reason| warn!(upstream = name, reason, "upstream ignored")).ok()
         });
         Self {
             service: text(&proxy["DestinationServiceName"]).unwrap_or_default().to_owned(),
             public,
             upstreams: upstreams.collect(),
-            gateway_mode: gateway_mode(proxy),
+            gateway_mode: GatewayMode::of(proxy),
         }
     }
 }
@@ -97,38 +87,20 @@ impl PublicListener {
 impl UpstreamListener {
     /// As in Consul, `NAME.query` is a prepared query, and `NAME.service` the same as `NAME`.
     pub fn new(name: &str, addr: SocketAddr) -> Self {
-        let (name, subject) = match name.strip_suffix(".query") {
-            Some(query) => (query, Subject::PreparedQuery),
-            None => (name.strip_suffix(".service").unwrap_or(name), Subject::Mesh),
-        };
-        let (name, scope, connect_timeout) = (name.to_owned(), Scope::Nearest, CONNECT_TIMEOUT);
-        Self { addr, name, subject, scope, gateway_mode: None, connect_timeout }
+        let query = name.strip_suffix(".query");
+        let name = query.or(name.strip_suffix(".service")).unwrap_or(name).to_owned();
+        let name = UpstreamName { name, is_query: query.is_some(), dc: None };
+        Self { addr, name, settings: Value::Null }
     }
 
-    fn from_registration(name: &str, upstream: &Value) -> Result<Self, &'static str> {
-        if text(&upstream["DestinationPeer"]).is_some() {
-            return Err("cluster peers are not supported");
-        }
-        let port = port(&upstream["LocalBindPort"]).ok_or("it has no LocalBindPort")?;
-        let ip = match text(&upstream["LocalBindAddress"]) {
-            None | Some("localhost") => Ipv4Addr::LOCALHOST.into(),
-            Some(ip) => ip.parse().map_err(|_| "its LocalBindAddress is no IP address")?,
-        };
-        let is_query = upstream["DestinationType"] == "prepared_query";
-        let dc = text(&upstream["Datacenter"]);
-        Ok(Self {
-            addr: SocketAddr::new(ip, port),
-            name: name.to_owned(),
-            subject: if is_query { Subject::PreparedQuery } else { Subject::Mesh },
-            scope: dc.map_or(Scope::Nearest, |dc| Scope::Datacenter(dc.to_owned())),
-            gateway_mode: gateway_mode(upstream),
-            connect_timeout: timeout(&upstream["Config"]["connect_timeout_ms"], CONNECT_TIMEOUT),
-        })
+    fn from_registration(upstream: &Value) -> Result<Self, &'static str> {
+        let (addr, name) = (upstream_addr(upstream)?, UpstreamName::of(upstream)?);
+        Ok(Self { addr, name, settings: upstream.clone() })
     }
 }
 
-fn timeout(milliseconds: &Value, default: Duration) -> Duration {
-    number(milliseconds).map_or(default, Duration::from_millis).min(TIMEOUT_MAX)
+fn timeout(setting: &Value, default: Duration) -> Duration {
+    milliseconds(setting).unwrap_or(default)
 }
 
 #[cfg(test)]
@@ -162,18 +134,11 @@ mod tests {
             connect_timeout: Duration::from_millis(50),
             ..PublicListener::new("127.0.0.9:21001".parse().unwrap(), service_addr)
         };
-        let query = UpstreamListener {
-            scope: Scope::Datacenter("dc2".to_owned()),
-            gateway_mode: Some(GatewayMode::None),
-            connect_timeout: Duration::from_millis(70),
-            ..UpstreamListener::new("near.query", "[::1]:2".parse().unwrap())
-        };
-        let expected = SidecarPlan {
-            service: "web".to_owned(),
-            public: Some(public),
-            upstreams: vec![UpstreamListener::new("db", "127.0.0.1:1".parse().unwrap()), query],
-            gateway_mode: Some(GatewayMode::Local),
-        };
-        assert_eq!(plan, expected);
+        assert_eq!((&*plan.service, plan.public), ("web", Some(public)));
+        assert_eq!(plan.gateway_mode, Some(GatewayMode::Local));
+        let [db, near] = &plan.upstreams[..] else { panic!("{:?}", plan.upstreams) };
+        assert_eq!(db.name, UpstreamListener::new("db.service", db.addr).name);
+        assert_eq!([db.addr.to_string(), near.addr.to_string()], ["127.0.0.1:1", "[::1]:2"]);
+        assert!(near.name.is_query && near.name.dc == "dc2".parse().ok());
     }
 }

@@ -70,6 +70,12 @@ pub(crate) async fn wait_for_metric(addr: SocketAddr, series: &str, min: f64) {
 impl ProxyProcess {
     /// Runs `causeway connect` with these arguments, and waits until it listens.
     pub(crate) async fn start(agent: &AgentProcess, args: &str) -> Self {
+        let proxy = Self::spawn(agent, args);
+        proxy.wait_for_log("proxy ready", 1).await;
+        proxy
+    }
+
+    pub(crate) fn spawn(agent: &AgentProcess, args: &str) -> Self {
         let log = agent.dir.join(format!("proxy-{}.log", uuid::Uuid::new_v4()));
         let file = File::create(&log).unwrap();
         let child = Command::new(binary())
@@ -81,9 +87,7 @@ impl ProxyProcess {
             .stdout(file.try_clone().unwrap())
             .stderr(file)
             .spawn();
-        let proxy = Self { child: child.unwrap(), log };
-        proxy.wait_for_log("proxy ready", 1).await;
-        proxy
+        Self { child: child.unwrap(), log }
     }
 
     /// Starts a registered proxy in front of the service at `port`. It listens on the next port.

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use api::http_route::HeaderModifiers;
 use hyper::{
     HeaderMap, Uri, Version,
     header::{
@@ -28,7 +29,7 @@ const HOP_BY_HOP: [&str; 8] = [
 ];
 
 /// Returns the host that a request is for; `None` if it has none, or several.
-pub(super) fn authority(head: &request::Parts) -> Option<Authority> {
+pub(crate) fn authority(head: &request::Parts) -> Option<Authority> {
     let mut hosts = head.headers.get_all(HOST).iter();
     let authority = match (head.uri.authority(), hosts.next(), hosts.next()) {
         (Some(authority), ..) => authority.clone(),
@@ -40,18 +41,20 @@ pub(super) fn authority(head: &request::Parts) -> Option<Authority> {
 
 /// Returns the protocol that a client wants to switch to. Not HTTP/2, whose requests could then have
 /// any host.
-pub(super) fn requested_upgrade(head: &request::Parts) -> Option<HeaderValue> {
+pub(crate) fn requested_upgrade(head: &request::Parts) -> Option<HeaderValue> {
     let headers = &head.headers;
     let is_requested =
         head.version == Version::HTTP_11 && has_token(headers, &CONNECTION, "upgrade");
     headers.get(UPGRADE).filter(|_| is_requested && !has_token(headers, &UPGRADE, "h2c")).cloned()
 }
 
-/// Prepares a request for an instance that speaks this version.
-pub(super) fn rewrite_request(
+/// Prepares a request for an instance that speaks this version. `path` replaces its path. `client`
+/// is set for clients outside the mesh.
+pub(crate) fn rewrite_request(
     head: &mut request::Parts,
     authority: &Authority,
-    client: IpAddr,
+    path: Option<String>,
+    client: Option<IpAddr>,
     version: Version,
 ) -> Result<(), hyper::http::Error> {
     let headers = &mut head.headers;
@@ -62,13 +65,18 @@ pub(super) fn rewrite_request(
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
     let host = HeaderValue::from_str(authority.as_str())?;
-    headers.append(FORWARDED_FOR, HeaderValue::from_str(&client.to_string())?);
-    join(headers, FORWARDED_FOR, b", ")?;
-    headers.insert(FORWARDED_HOST, host.clone());
-    // A load balancer in front of the gateway may have terminated TLS.
-    headers.entry(FORWARDED_PROTO).or_insert(HeaderValue::from_static("http"));
-    let uri =
-        Uri::builder().path_and_query(head.uri.path_and_query().map_or("/", |it| it.as_str()));
+    if let Some(client) = client {
+        headers.append(FORWARDED_FOR, HeaderValue::from_str(&client.to_string())?);
+        join(headers, FORWARDED_FOR, b", ")?;
+        headers.insert(FORWARDED_HOST, host.clone());
+        // A load balancer in front of the gateway may have terminated TLS.
+        headers.entry(FORWARDED_PROTO).or_insert(HeaderValue::from_static("http"));
+    }
+    let path = path.as_deref().unwrap_or(head.uri.path());
+    let uri = Uri::builder().path_and_query(match head.uri.query() {
+        Some(query) => format!("{path}?{query}"),
+        None => path.to_owned(),
+    });
     if version == Version::HTTP_2 {
         headers.remove(HOST);
         head.uri = uri.scheme("http").authority(authority.clone()).build()?;
@@ -85,7 +93,24 @@ pub(super) fn rewrite_request(
     Ok(())
 }
 
-pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
+/// The names and values have been validated.
+pub(crate) fn modify(
+    headers: &mut HeaderMap,
+    HeaderModifiers { add, set, remove }: &HeaderModifiers,
+) {
+    let header = |name: &str, value: &str| HeaderName::try_from(name).ok().zip(value.parse().ok());
+    for name in remove {
+        headers.remove(&**name);
+    }
+    for (name, value) in add.iter().filter_map(|(name, value)| header(name, value)) {
+        headers.append(name, value);
+    }
+    for (name, value) in set.iter().filter_map(|(name, value)| header(name, value)) {
+        headers.insert(name, value);
+    }
+}
+
+pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     // With both, the length is wrong, and the next hop must not see it (RFC 9112, section 6.3).
     if headers.contains_key(TRANSFER_ENCODING) {
         headers.remove(CONTENT_LENGTH);
@@ -96,7 +121,7 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-pub(super) fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
+pub(crate) fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
     headers.insert(UPGRADE, protocol);
 }
@@ -141,7 +166,7 @@ mod tests {
 
     fn rewritten(mut head: request::Parts, version: Version) -> String {
         let authority = authority(&head).unwrap();
-        rewrite_request(&mut head, &authority, [10, 0, 0, 2].into(), version).unwrap();
+        rewrite_request(&mut head, &authority, None, Some([10, 0, 0, 2].into()), version).unwrap();
         let mut lines: Vec<_> =
             head.headers.iter().map(|(name, it)| format!("{name}={it:?}")).collect();
         lines.sort();

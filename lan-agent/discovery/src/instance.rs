@@ -5,30 +5,37 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use api::catalog::{CONNECT_PROXY, CheckStatus};
-use cli::client::{AgentConnection, ApiResponse};
+use api::{
+    catalog::{CONNECT_PROXY, CheckStatus},
+    discovery_chain::SubsetSelection,
+};
+use cli::client::ApiResponse;
 use serde::Deserialize;
+use topology::Datacenter;
 
-use crate::watch::{Query, Watched, any_changed};
+use crate::{
+    query::{AgentApi, Query},
+    watch::{Watched, any_changed},
+};
 
 /// Header of answers that lack records.
 const FILTERED: &str = "x-consul-results-filtered-by-acls";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Instance {
+pub struct Instance {
     /// For a proxy, the service that it represents.
-    pub(crate) service: String,
-    pub(crate) dc: String,
-    pub(crate) kind: InstanceKind,
-    pub(crate) addr: HostPort,
+    pub service: String,
+    pub dc: String,
+    pub kind: InstanceKind,
+    pub addr: HostPort,
     /// The address for other datacenters.
-    pub(crate) wan_addr: HostPort,
+    pub wan_addr: HostPort,
     /// 0 if it must not get connections.
-    pub(crate) weight: u32,
+    pub weight: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum InstanceKind {
+pub enum InstanceKind {
     /// Gets the bytes as they are.
     Plain,
     Proxy,
@@ -47,7 +54,7 @@ pub struct HostPort {
 
 /// Which instances of a name are wanted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Subject {
+pub enum Subject {
     /// Proxies and native instances of a service.
     Mesh,
     /// Those of a prepared query.
@@ -58,12 +65,32 @@ pub(crate) enum Subject {
 
 /// Which datacenters may answer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Scope {
+pub enum Scope {
     /// The one of the agent, with failover.
     Nearest,
     /// The one of the agent, without failover.
     Local,
+    /// This one, with the failover of its resolver.
+    Preferring(String),
+    /// Only this one.
     Datacenter(String),
+}
+
+/// A subset of a resolver.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Subset {
+    pub name: String,
+    pub selection: SubsetSelection,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InstanceQuery {
+    pub subject: Subject,
+    pub name: String,
+    pub scope: Scope,
+    pub subset: Option<Subset>,
+    /// Whether it asks for the instances that would take over. See [`Self::standby`].
+    pub is_standby: bool,
 }
 
 /// Which instances of an answer are healthy.
@@ -74,38 +101,95 @@ enum Health {
     Listed,
 }
 
-pub(crate) type Instances = Watched<Vec<Instance>>;
+pub type Instances = Watched<Vec<Instance>>;
 
-pub(crate) fn watch(
-    agent: &AgentConnection,
-    subject: Subject,
-    name: &str,
-    scope: &Scope,
-) -> Instances {
-    let query = match subject {
-        Subject::Mesh => Query::new(format!("/v1/health/connect/{name}")),
-        Subject::Plain => Query::new(format!("/v1/health/service/{name}")),
-        Subject::PreparedQuery => {
-            Query::new(format!("/v1/query/{name}/execute")).with("connect", "true")
-        }
-    };
-    let query = match scope {
-        Scope::Nearest => query,
-        Scope::Local => query.with("no-failover", ""),
-        Scope::Datacenter(dc) => query.with("dc", dc),
-    };
-    let query = query.with("cached", "");
-    // A prepared query only returns instances with critical checks that it ignores.
-    let health = if subject == Subject::PreparedQuery { Health::Listed } else { Health::ByChecks };
-    let all = query.clone().watch(agent, move |response| parse(response, subject, health));
-    if health == Health::Listed || *scope != Scope::Nearest {
-        return all;
+impl InstanceQuery {
+    pub fn new(subject: Subject, name: &str, scope: Scope) -> Self {
+        Self { subject, name: name.to_owned(), scope, subset: None, is_standby: false }
     }
-    let agent = agent.another();
-    or_passing(all, move || {
-        let query = query.clone().with("passing", "");
-        query.watch(&agent, move |response| parse(response, subject, Health::Listed))
-    })
+
+    pub fn prepared(name: &str, dc: Option<&Datacenter>) -> Self {
+        let scope = dc.map_or(Scope::Nearest, |dc| Scope::Datacenter(dc.to_string()));
+        Self::new(Subject::PreparedQuery, name, scope)
+    }
+
+    /// Returns the query for the instances that would answer if those of this one failed; `None` if it
+    /// has no failover.
+    pub fn standby(&self) -> Option<Self> {
+        self.has_failover().then(|| Self { is_standby: true, ..self.clone() })
+    }
+
+    pub fn watch(&self, agent: &AgentApi) -> Instances {
+        let (query, subject) = (self.request(), self.subject);
+        // A prepared query only returns instances with critical checks that it ignores.
+        let health =
+            if subject == Subject::PreparedQuery { Health::Listed } else { Health::ByChecks };
+        let all = query.clone().watch(agent, move |response| parse(response, subject, health));
+        if !self.has_failover() || self.is_standby {
+            return all;
+        }
+        let agent = agent.clone();
+        or_passing(all, move || {
+            let query = query.clone().with("passing", "");
+            query.watch(&agent, move |response| parse(response, subject, Health::Listed))
+        })
+    }
+
+    /// Follows the instances in the mesh, or the plain ones of a service that is not in the mesh. A
+    /// service that has been in the mesh never gets plain connections, which no intention would check.
+    pub fn watch_mesh_or_plain(&self, agent: &AgentApi) -> Instances {
+        let mut mesh = self.watch(agent);
+        // A subset may be empty although the service is in the mesh.
+        let mut whole = Self { subset: None, ..self.clone() }.watch(agent);
+        let (agent, plain_query) =
+            (agent.clone(), Self { subject: Subject::Plain, ..self.clone() });
+        Watched::computed(|publisher| async move {
+            let mut plain = None;
+            while mesh.latest().await.is_empty() && whole.latest().await.is_empty() {
+                let plain = plain.get_or_insert_with(|| plain_query.watch(&agent));
+                if let Some(instances) = plain.observe() {
+                    publisher.set_if_different(instances.to_vec());
+                }
+                any_changed(vec![&mut mesh, &mut whole, plain]).await;
+            }
+            drop((plain, whole));
+            loop {
+                publisher.set_if_different(mesh.latest().await.to_vec());
+                mesh.changed().await;
+            }
+        })
+    }
+
+    fn has_failover(&self) -> bool {
+        self.subject != Subject::PreparedQuery
+            && matches!(self.scope, Scope::Nearest | Scope::Preferring(_))
+    }
+
+    fn request(&self) -> Query {
+        let Self { subject, name, scope, subset, is_standby } = self;
+        let query = match subject {
+            Subject::Mesh => Query::new(format!("/v1/health/connect/{name}")),
+            Subject::Plain => Query::new(format!("/v1/health/service/{name}")),
+            Subject::PreparedQuery => {
+                Query::new(format!("/v1/query/{name}/execute")).with("connect", "true")
+            }
+        };
+        let query = match scope {
+            Scope::Nearest => query,
+            Scope::Local => query.with("no-failover", ""),
+            Scope::Preferring(dc) => query.with("prefer-dc", dc),
+            Scope::Datacenter(dc) => query.with("dc", dc),
+        };
+        // Only lookups with failover apply resolvers.
+        let query = match subset {
+            None => query,
+            Some(Subset { name, .. }) if self.has_failover() => query.with("subset", name),
+            Some(Subset { selection: SubsetSelection { filter, only_passing }, .. }) => {
+                query.with("filter", filter).with_some("passing", only_passing.then_some(""))
+            }
+        };
+        query.with_some("standby", is_standby.then_some("")).with("cached", "")
+    }
 }
 
 /// While the checks of all instances fail, asks which ones pass nevertheless: the servers ignore
@@ -124,34 +208,9 @@ fn or_passing(mut all: Instances, ask: impl Fn() -> Instances + Send + 'static) 
     })
 }
 
-pub(crate) fn watch_gateways(agent: &AgentConnection, dc: &str) -> Instances {
+pub fn watch_gateways(agent: &AgentApi, dc: &str) -> Instances {
     let query = Query::new("/v1/federation/mesh/gateways").with("dc", dc).with("cached", "");
     query.watch(agent, |response| parse(response, Subject::Plain, Health::ByChecks))
-}
-
-/// Follows the instances in the mesh, or the plain ones of a service that is not in the mesh. A
-/// service that has been in the mesh never gets plain connections, which no intention would check.
-pub(crate) fn watch_mesh_or_plain(agent: &AgentConnection, name: &str, scope: &Scope) -> Instances {
-    let mut mesh = watch(agent, Subject::Mesh, name, scope);
-    let (agent, name, scope) = (agent.another(), name.to_owned(), scope.clone());
-    Watched::computed(|publisher| async move {
-        let mut plain = None;
-        while mesh.latest().await.is_empty() {
-            let plain = plain.get_or_insert_with(|| watch(&agent, Subject::Plain, &name, &scope));
-            if let Some(instances) = plain.observe() {
-                publisher.set_if_different(instances.to_vec());
-            }
-            tokio::select! {
-                () = mesh.changed() => {}
-                () = plain.changed() => {}
-            }
-        }
-        drop(plain);
-        loop {
-            publisher.set_if_different(mesh.latest().await.to_vec());
-            mesh.changed().await;
-        }
-    })
 }
 
 impl fmt::Display for HostPort {

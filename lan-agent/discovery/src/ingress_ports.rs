@@ -1,34 +1,17 @@
 //! Which ports an ingress gateway listens on, and which service a host name stands for.
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
-};
+use std::collections::BTreeMap;
 
-use api::intention::WILDCARD;
+use api::{http_route::HeaderChanges, intention::WILDCARD};
+use serde::Deserialize;
 use serde_json::Value;
+use topology::Datacenter;
 use tracing::warn;
 
-use crate::{
-    instance::Scope,
-    records::{list, port, text},
-};
+use crate::records::{list, port, text};
 
 /// Longest name in DNS.
 const HOST_LEN_MAX: usize = 253;
-
-/// Fields of an entry and of its services that only Envoy applies.
-const IGNORED_FIELDS: [&str; 7] = [
-    "Defaults",
-    "MaxConcurrentRequests",
-    "MaxConnections",
-    "MaxPendingRequests",
-    "PassiveHealthCheck",
-    "RequestHeaders",
-    "ResponseHeaders",
-];
-
-pub type IngressPorts = BTreeMap<SocketAddr, IngressPort>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IngressPort {
@@ -44,24 +27,26 @@ pub struct HostRoutes {
     pub hosts: BTreeMap<String, String>,
     /// Services that are found by their names in DNS; `*` for all.
     pub by_dns_name: Vec<String>,
+    /// By the name of the service, or `*`.
+    pub headers: BTreeMap<String, HeaderChanges>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Target {
-    pub(super) service: String,
-    pub(super) scope: Scope,
+pub struct Target {
+    pub service: String,
+    /// `None` for the own one, with failover.
+    pub dc: Option<Datacenter>,
 }
 
 impl HostRoutes {
     /// `host` has no port. `domain` is that of the agent's DNS names.
-    pub(super) fn resolve(&self, host: &str, domain: &str) -> Option<Target> {
+    pub fn resolve(&self, host: &str, domain: &str) -> Option<Target> {
         if host.len() > HOST_LEN_MAX {
             return None;
         }
         let host = host.trim_end_matches('.').to_ascii_lowercase();
-        let configured = |pattern: &str| {
-            Some(Target { service: self.hosts.get(pattern)?.clone(), scope: Scope::Nearest })
-        };
+        let configured =
+            |pattern: &str| Some(Target { service: self.hosts.get(pattern)?.clone(), dc: None });
         let is_exposed = |target: &Target| {
             self.by_dns_name.iter().any(|name| name == WILDCARD || *name == target.service)
         };
@@ -70,6 +55,11 @@ impl HostRoutes {
             .or_else(|| parse_dns_name(&host, domain).filter(is_exposed))
             .or_else(|| suffixes.find_map(|pattern| configured(&pattern)))
             .or_else(|| configured(WILDCARD))
+    }
+
+    /// Returns the changes of the messages of a service.
+    pub fn headers_of(&self, service: &str) -> Option<&HeaderChanges> {
+        self.headers.get(service).or_else(|| self.headers.get(WILDCARD))
     }
 }
 
@@ -80,19 +70,19 @@ fn parse_dns_name(host: &str, domain: &str) -> Option<Target> {
         !label.is_empty()
             && label.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
     };
-    let scope = match labels[..] {
-        [_, "service" | "ingress" | "connect"] => Scope::Nearest,
-        [_, "service" | "ingress" | "connect", dc] => Scope::Datacenter(dc.to_owned()),
+    let dc = match labels[..] {
+        [_, "service" | "ingress" | "connect"] => None,
+        [_, "service" | "ingress" | "connect", dc] => Some(dc.parse().ok()?),
         _ => return None,
     };
-    labels.iter().all(is_valid).then(|| Target { service: labels[0].to_owned(), scope })
+    labels.iter().all(is_valid).then(|| Target { service: labels[0].to_owned(), dc })
 }
 
 /// Reads an `ingress-gateway` entry. Listeners that ask for TLS are left out, rather than opened
 /// without it.
-pub(super) fn from_entry(entry: &Value, ip: IpAddr) -> IngressPorts {
+pub fn from_entry(entry: &Value) -> BTreeMap<u16, IngressPort> {
     let wants_tls = |it: &Value| it["TLS"]["Enabled"] == true || it["TLS"]["SDS"].is_object();
-    let mut ports = IngressPorts::new();
+    let mut ports = BTreeMap::new();
     for listener in list(&entry["Listeners"]) {
         let Some(port) = port(&listener["Port"]) else { continue };
         let services = list(&listener["Services"]);
@@ -108,16 +98,10 @@ pub(super) fn from_entry(entry: &Value, ip: IpAddr) -> IngressPorts {
                 .map(IngressPort::Tcp),
             _ => Some(IngressPort::Http(host_routes(services))),
         };
-        ports.extend(served.map(|served| (SocketAddr::new(ip, port), served)));
-    }
-    let services = list(&entry["Listeners"]).iter().flat_map(|it| list(&it["Services"]));
-    for field in IGNORED_FIELDS {
-        if services.clone().chain([entry]).any(|it| !it[field].is_null()) {
-            warn!(field, "a field of the ingress-gateway entry has no effect");
-        }
+        ports.extend(served.map(|served| (port, served)));
     }
     if ports.is_empty() {
-        warn!("no listeners: write an ingress-gateway entry, or use -listen or -tcp");
+        warn!("no listeners: write an ingress-gateway entry with the name of the gateway");
     }
     ports
 }
@@ -130,6 +114,8 @@ fn host_routes(services: &[Value]) -> HostRoutes {
             let host = host.rsplit_once(':').map_or(host, |(host, _port)| host);
             routes.hosts.insert(host.to_ascii_lowercase(), name.clone());
         }
+        let headers = HeaderChanges::deserialize(service).ok().filter(|it| it.check().is_ok());
+        routes.headers.extend(headers.map(|headers| (name.clone(), headers)));
         if list(&service["Hosts"]).is_empty() {
             routes.by_dns_name.push(name);
         }
@@ -146,9 +132,9 @@ mod tests {
     fn routes(services: Value) -> impl Fn(&str) -> Option<String> {
         let routes = host_routes(list(&services));
         move |host| {
-            routes.resolve(host, "consul").map(|Target { service, scope }| match scope {
-                Scope::Datacenter(dc) => format!("{service} in {dc}"),
-                Scope::Nearest | Scope::Local => service,
+            routes.resolve(host, "consul").map(|Target { service, dc }| match dc {
+                Some(dc) => format!("{service} in {dc}"),
+                None => service,
             })
         }
     }
@@ -187,10 +173,9 @@ mod tests {
             { "Port": 1, "Services": services },
             { "Port": 2, "Services": services, "TLS": { "Enabled": true } },
         ] });
-        let ip = IpAddr::from([127, 0, 0, 1]);
-        let expected = [(SocketAddr::new(ip, 1), IngressPort::Tcp("db".to_owned()))];
-        assert_eq!(from_entry(&entry, ip), expected.into());
+        let expected = [(1, IngressPort::Tcp("db".to_owned()))];
+        assert_eq!(from_entry(&entry), expected.into());
         entry["TLS"] = json!({ "Enabled": true });
-        assert_eq!(from_entry(&entry, ip), IngressPorts::new());
+        assert_eq!(from_entry(&entry), BTreeMap::new());
     }
 }

@@ -1,35 +1,49 @@
 //! Follows the intentions for a destination. The last known ones apply while the agent is away.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
     acl::DefaultPolicy,
-    intention::{DEFAULT_POLICY_HEADER, Intention, decide},
+    intention::{DEFAULT_POLICY_HEADER, Intention, WILDCARD, decide},
 };
-use cli::client::{AgentConnection, ApiResponse};
+use cli::client::ApiResponse;
 
-use crate::watch::{Query, Watched};
+use crate::{
+    query::{AgentApi, Query},
+    watch::Watched,
+};
 
 /// Used by agents without [`DEFAULT_POLICY_HEADER`].
 const ACL_POLICY_HEADER: &str = "x-consul-default-acl-policy";
 
 #[derive(Debug, PartialEq)]
-pub(crate) struct Rules {
-    destination: String,
-    intentions: Vec<Intention>,
-    default: DefaultPolicy,
+pub struct Rules {
+    pub destination: String,
+    /// The highest precedence first.
+    pub intentions: Vec<Intention>,
+    pub default: DefaultPolicy,
 }
 
 impl Rules {
-    pub(crate) fn watch(agent: &AgentConnection, destination: &str) -> Watched<Self> {
+    pub fn watch(agent: &AgentApi, destination: &str) -> Watched<Self> {
         let query = Query::new("/v1/connect/intentions/match").with("by", "destination");
         let query = query.with("name", destination).with("cached", "");
         let destination = destination.to_owned();
         query.watch(agent, move |response| Self::parse(response, &destination))
     }
 
-    pub(crate) fn allows(&self, source: &str) -> bool {
+    pub fn allows(&self, source: &str) -> bool {
         decide(&self.intentions, source, &self.destination, self.default).is_allowed
+    }
+
+    /// Returns the intention that decides about each named source, and the one for all others.
+    pub fn by_source(&self) -> (Vec<&Intention>, Option<&Intention>) {
+        // It hides all intentions of lower precedence.
+        let wildcard = self.intentions.iter().position(|it| *it.source_name == *WILDCARD);
+        let (named, rest) = self.intentions.split_at(wildcard.unwrap_or(self.intentions.len()));
+        let mut seen = BTreeSet::new();
+        let named = named.iter().filter(|it| seen.insert(it.source_name.to_lowercase()));
+        (named.collect(), rest.first())
     }
 
     fn parse(response: ApiResponse, destination: &str) -> anyhow::Result<Self> {

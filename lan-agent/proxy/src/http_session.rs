@@ -1,29 +1,26 @@
-//! Serves the HTTP/1.1 and HTTP/2 connections of clients, and routes each request by its host.
+//! Serves the HTTP/1.1 and HTTP/2 connections of clients, of an ingress gateway, or of a sidecar
+//! whose upstream has routes.
 //!
-//! | status of the gateway | cause |
+//! | status of the proxy | cause |
 //! | --- | --- |
 //! | 400, 405 | no valid host; `CONNECT` |
-//! | 403 | an intention denies the gateway |
+//! | 403 | an intention denies the proxy |
 //! | 404 | no route for the host |
 //! | 502 | the instances failed |
 //! | 503 | no healthy instance |
-//! | 504 | no instance accepted a connection in time |
+//! | 504 | no instance accepted a connection, or responded, in time |
 
-use std::{
-    convert::Infallible,
-    net::{IpAddr, SocketAddr},
-    pin::pin,
-    sync::Arc,
-    time::Duration,
-};
+use std::{convert::Infallible, net::IpAddr, pin::pin, sync::Arc, time::Duration};
 
+use api::http_route::HeaderChanges;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full, combinators::BoxBody};
 use hyper::{
-    HeaderMap, Method, Request, Response, StatusCode, Version,
+    Method, Request, Response, StatusCode, Version,
     body::Incoming,
     header::{CONTENT_TYPE, HeaderValue, UPGRADE},
+    http::uri::Authority,
     service::service_fn,
     upgrade::{self, OnUpgrade},
 };
@@ -34,8 +31,16 @@ use hyper_util::{
 use parking_lot::Mutex;
 use tracing::debug;
 
-use super::{Ingress, headers, routes::IngressPort};
-use crate::{error::ConnectionError, member::Lease, socket::Socket};
+use crate::{
+    chain_upstream::ChainUpstream,
+    context::Context,
+    error::ConnectionError,
+    http_headers as headers,
+    http_router::{self, RequestOrigin},
+    member::Lease,
+    pool_cache::CachedPool,
+    socket::Socket,
+};
 
 /// Time for the head of a request, also between requests. Longer than the minute for which load
 /// balancers usually keep their connections.
@@ -46,25 +51,33 @@ const HEAD_LEN_MAX: u32 = 64 << 10;
 
 type ResponseBody = BoxBody<Bytes, hyper::Error>;
 
-/// An answer of the gateway itself.
-struct Rejection(StatusCode, String);
+/// An answer of the proxy itself.
+pub(crate) struct Rejection(pub(crate) StatusCode, pub(crate) String);
+
+/// The services of a port.
+pub(crate) trait HttpPort: Send + Sync + 'static {
+    /// Whether its clients are outside of the mesh.
+    const IS_INGRESS: bool;
+
+    fn context(&self) -> &Context;
+
+    /// Returns the upstream for a host, and how the port changes its messages.
+    fn upstream(
+        self: &Arc<Self>,
+        host: &Authority,
+    ) -> Result<(Arc<ChainUpstream>, HeaderChanges), Rejection>;
+}
 
 /// A connection of a client.
-struct Session {
-    ingress: Arc<Ingress>,
-    port: SocketAddr,
+struct Session<P> {
+    port: Arc<P>,
     client: IpAddr,
     /// Takes over the connection after an upgrade.
     tunnel: Mutex<Option<BoxFuture<'static, ()>>>,
 }
 
-pub(super) async fn serve(
-    listener: Arc<(Arc<Ingress>, SocketAddr)>,
-    socket: Socket,
-    client: IpAddr,
-) {
-    let (ingress, port) = (listener.0.clone(), listener.1);
-    let session = Arc::new(Session { ingress, port, client, tunnel: Mutex::default() });
+pub(crate) async fn serve(port: Arc<impl HttpPort>, socket: Socket, client: IpAddr) {
+    let session = Arc::new(Session { port, client, tunnel: Mutex::default() });
     let service = service_fn(|request| {
         let session = session.clone();
         async move {
@@ -79,7 +92,7 @@ pub(super) async fn serve(
     builder.http2().max_header_list_size(HEAD_LEN_MAX);
     let mut connection =
         pin!(builder.serve_connection_with_upgrades(TokioIo::new(socket), service));
-    let stopping = &session.ingress.source.context.stopping;
+    let stopping = &session.port.context().stopping;
     let outcome = match stopping.run_until_cancelled(connection.as_mut()).await {
         Some(outcome) => outcome,
         None => {
@@ -95,7 +108,20 @@ pub(super) async fn serve(
     }
 }
 
-impl Session {
+/// The port of a sidecar for one upstream.
+impl HttpPort for ChainUpstream {
+    const IS_INGRESS: bool = false;
+
+    fn context(&self) -> &Context {
+        &self.source.context
+    }
+
+    fn upstream(self: &Arc<Self>, _: &Authority) -> Result<(Arc<Self>, HeaderChanges), Rejection> {
+        Ok((self.clone(), HeaderChanges::default()))
+    }
+}
+
+impl<P: HttpPort> Session<P> {
     async fn forward(
         &self,
         request: Request<Incoming>,
@@ -110,42 +136,26 @@ impl Session {
         let invalid = |text: &str| Rejection(StatusCode::BAD_REQUEST, text.to_owned());
         let authority =
             headers::authority(&head).ok_or_else(|| invalid("expected one valid host"))?;
-        let Ingress { source, ports, defaults, domain, .. } = &*self.ingress;
-        let target = match ports.get().await.get(&self.port) {
-            Some(IngressPort::Http(routes)) => routes.resolve(authority.host(), domain),
-            Some(IngressPort::Tcp(_)) | None => None,
-        };
-        let Some(target) = target else {
-            source.context.metrics.failures.with(["", "unknown_name"]).increment(1);
-            return Err(Rejection(
-                StatusCode::NOT_FOUND,
-                format!("no route for the host {authority}"),
-            ));
-        };
-        let defaults = defaults.get().await;
+        let (upstream, changes) = self.port.upstream(&authority)?;
         let upgrade = headers::requested_upgrade(&head).zip(head.extensions.remove::<OnUpgrade>());
-        let needs_http2 = is_grpc(&head.headers) || defaults.speaks_http2(&target.service);
-        let version =
-            if needs_http2 && upgrade.is_none() { Version::HTTP_2 } else { Version::HTTP_11 };
-        headers::rewrite_request(&mut head, &authority, self.client, version)
-            .map_err(|error| invalid(&error.to_string()))?;
-        if let Some((protocol, _)) = &upgrade {
-            headers::set_upgrade(&mut head.headers, protocol.clone());
-        }
-        let upstream = self.ingress.upstream(&target, &defaults).ok_or_else(|| {
-            Rejection(StatusCode::SERVICE_UNAVAILABLE, "too many different services".to_owned())
-        })?;
-        match upstream.send(Request::from_parts(head, body)).await {
+        let origin = RequestOrigin {
+            authority: &authority,
+            outsider: P::IS_INGRESS.then_some(self.client),
+            upgrade: upgrade.as_ref().map(|(protocol, _)| protocol),
+            headers: &changes,
+        };
+        match http_router::send(&upstream, Request::from_parts(head, body), origin).await {
             Ok((response, lease)) => {
                 self.respond(response, lease, upgrade.map(|(_, client)| client))
             }
             Err(error) => {
-                if upstream.upstream.pool.was_ever_filled() {
-                    source.context.record_failure(&target.service, self.client, &error);
+                let (context, service) = (self.port.context(), &upstream.plan.chain.service);
+                if upstream.was_ever_filled() || !P::IS_INGRESS {
+                    context.record_failure(service, self.client, &error);
                 } else {
-                    source.context.record_unknown_name(authority.host(), self.client);
+                    context.record_unknown_name(authority.host(), self.client);
                 }
-                Err(Rejection::of(&target.service, &error))
+                Err(Rejection::of(service, &error))
             }
         }
     }
@@ -179,7 +189,7 @@ impl Session {
 }
 
 impl Rejection {
-    /// Clients are outside of the mesh: the details are only in the log.
+    /// Clients may be outside of the mesh: the details are only in the log.
     fn of(service: &str, error: &ConnectionError) -> Self {
         let (status, reason) = match error {
             ConnectionError::Denied | ConnectionError::SourceDenied(_) => {
@@ -206,9 +216,4 @@ impl Rejection {
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         response
     }
-}
-
-fn is_grpc(headers: &HeaderMap) -> bool {
-    let content_type = headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
-    content_type == b"application/grpc" || content_type.starts_with(b"application/grpc+")
 }

@@ -1,18 +1,21 @@
-//! Values that follow the agent with blocking queries, and values that are computed from them.
-//!
-//! A value is never taken away: while the agent restarts or answers with errors, the last one stays.
-//! The task that updates a value ends when nobody holds it any more.
+//! Follows the answers of the agent with blocking queries. While the agent restarts or answers with
+//! errors, the last answer stays. Those who ask the same question share one query.
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{
+    any::{Any, TypeId},
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use cli::client::{AgentConnection, ApiRequest, ApiResponse};
 use hyper::Method;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep, sleep_until},
-};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{info, warn};
+
+use crate::watch::{Publisher, Watched};
 
 /// How long the agent may hold a query.
 const WAIT: &str = "60s";
@@ -35,15 +38,21 @@ const ERRORS_UNTIL_WARNING: u32 = 4;
 /// Shortest time until another error of the same query is logged.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A value that changes over time. It is missing until the agent has answered once.
-pub(crate) struct Watched<T>(watch::Receiver<Option<Arc<T>>>);
+/// An agent, and the token for it. Clones share their queries.
+#[derive(Clone)]
+pub struct AgentApi(Arc<(AgentConnection, Mutex<RunningQueries>)>);
 
-/// Sets a [`Watched`] value.
-pub(crate) struct Publisher<T>(watch::Sender<Option<Arc<T>>>);
+#[derive(Default)]
+struct RunningQueries {
+    /// By the query and the type of its value.
+    values: BTreeMap<(Query, TypeId), Weak<dyn Any + Send + Sync>>,
+    /// Those that have ended are removed when there are more entries than this.
+    len_max: usize,
+}
 
 /// A GET request to the agent.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Query {
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Query {
     path: String,
     parameters: Vec<(&'static str, String)>,
 }
@@ -51,133 +60,65 @@ pub(crate) struct Query {
 /// The parameter that makes a query wait for a change.
 type Cursor = (&'static str, String);
 
-impl<T: Send + Sync + 'static> Watched<T> {
-    pub(crate) fn fixed(value: T) -> Self {
-        Self(watch::channel(Some(Arc::new(value))).1)
+impl AgentApi {
+    pub fn new(connection: AgentConnection) -> Self {
+        Self(Arc::new((connection, Mutex::default())))
     }
 
-    /// Runs a task that sets the value.
-    pub(crate) fn computed<F>(task: impl FnOnce(Publisher<T>) -> F) -> Self
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let (sender, receiver) = watch::channel(None);
-        let task = task(Publisher(sender.clone()));
-        tokio::spawn(async move {
-            tokio::select! {
-                () = sender.closed() => {}
-                () = task => {}
-            }
-        });
-        Self(receiver)
+    /// Returns a new connection.
+    pub fn connect(&self) -> AgentConnection {
+        self.0.0.another()
     }
 
-    /// Returns a value that is a function of this one.
-    pub(crate) fn map<U>(mut self, convert: impl Fn(&T) -> U + Send + 'static) -> Watched<U>
-    where
-        U: PartialEq + Send + Sync + 'static,
-    {
-        Watched::computed(|publisher| async move {
-            loop {
-                let value = self.latest().await;
-                publisher.set_if_different(convert(&value));
-                self.changed().await;
-            }
-        })
-    }
-
-    pub(crate) fn current(&self) -> Option<Arc<T>> {
-        self.0.borrow().clone()
-    }
-
-    /// Returns the value. [`Self::changed`] then waits for the next one.
-    pub(crate) fn observe(&mut self) -> Option<Arc<T>> {
-        self.0.borrow_and_update().clone()
-    }
-
-    /// Like [`Self::observe`], but waits until there is a value.
-    pub(crate) async fn latest(&mut self) -> Arc<T> {
-        loop {
-            match self.observe() {
-                Some(value) => return value,
-                None => self.changed().await,
-            }
-        }
-    }
-
-    /// Waits until there is a value.
-    pub(crate) async fn get(&self) -> Arc<T> {
-        match self.current() {
-            Some(value) => value,
-            None => self.clone().latest().await,
-        }
-    }
-
-    pub(crate) async fn changed(&mut self) {
-        if self.0.changed().await.is_err() {
-            pending().await
-        }
-    }
-}
-
-impl<T> Clone for Watched<T> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
-}
-
-/// Waits until one of the values changes.
-pub(crate) async fn any_changed<T: Send + Sync + 'static>(values: Vec<&mut Watched<T>>) {
-    let changes: Vec<_> = values.into_iter().map(|value| Box::pin(value.changed())).collect();
-    if changes.is_empty() {
-        return pending().await;
-    }
-    futures::future::select_all(changes).await;
-}
-
-impl<T> Publisher<T> {
-    pub(crate) fn set(&self, value: T) {
-        self.0.send_replace(Some(Arc::new(value)));
-    }
-
-    pub(crate) fn set_if_different(&self, value: T)
-    where
-        T: PartialEq,
-    {
-        if self.0.borrow().as_deref() != Some(&value) {
-            self.set(value);
-        }
+    /// Tells whether there is a clone.
+    pub fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
     }
 }
 
 impl Query {
-    pub(crate) fn new(path: impl Into<String>) -> Self {
+    pub fn new(path: impl Into<String>) -> Self {
         Self { path: path.into(), parameters: Vec::new() }
     }
 
     /// Adds a parameter; a switch has an empty value.
-    pub(crate) fn with(mut self, name: &'static str, value: &str) -> Self {
+    pub fn with(mut self, name: &'static str, value: &str) -> Self {
         self.parameters.push((name, value.to_owned()));
         self
     }
 
-    /// Repeats the query on a connection of its own. `parse` gets all responses, also errors.
-    pub(crate) fn watch<T>(
+    pub fn with_some(self, name: &'static str, value: Option<&str>) -> Self {
+        value.into_iter().fold(self, |query, value| query.with(name, value))
+    }
+
+    /// Repeats the query on a connection of its own. `parse` gets all responses, also errors. It is
+    /// not used if the query already runs for values of this type.
+    pub fn watch<T>(
         self,
-        agent: &AgentConnection,
-        parse: impl Fn(ApiResponse) -> anyhow::Result<T> + Send + 'static,
+        agent: &AgentApi,
+        parse: impl FnMut(ApiResponse) -> anyhow::Result<T> + Send + 'static,
     ) -> Watched<T>
     where
         T: PartialEq + Send + Sync + 'static,
     {
-        let agent = agent.another();
-        Watched::computed(|publisher| self.repeat(agent, parse, publisher))
+        let (mut running, key) = (agent.0.1.lock(), (self.clone(), TypeId::of::<T>()));
+        let known = running.values.get(&key).and_then(Weak::upgrade);
+        if let Some(Ok(origin)) = known.map(Arc::downcast) {
+            return Watched::of(origin);
+        }
+        if running.values.len() > running.len_max {
+            running.values.retain(|_, value| value.strong_count() > 0);
+            running.len_max = 2 * running.values.len();
+        }
+        let watched = Watched::computed(|publisher| self.repeat(agent.connect(), parse, publisher));
+        running.values.insert(key, Arc::downgrade(&watched.origin) as Weak<_>);
+        watched
     }
 
     async fn repeat<T: PartialEq>(
         self,
         mut agent: AgentConnection,
-        parse: impl Fn(ApiResponse) -> anyhow::Result<T>,
+        mut parse: impl FnMut(ApiResponse) -> anyhow::Result<T>,
         publisher: Publisher<T>,
     ) {
         let (mut cursor, mut errors, mut logged) = (None, 0_u32, None);

@@ -17,7 +17,12 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
+use crate::query::AgentApi;
+
 const TTL: &str = "15s";
+
+/// The agent removes the services of a process that has been gone for this time.
+const REMOVAL_DELAY: &str = "1h";
 
 /// Two reports may be lost within the TTL.
 const REPORT_INTERVAL: Duration = Duration::from_secs(4);
@@ -31,15 +36,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct OwnService {
-    pub(crate) id: String,
+pub struct OwnService {
+    pub id: String,
     /// Without ID and checks.
-    pub(crate) definition: Value,
+    pub definition: Value,
     /// Why it must not get connections; `None` if it is healthy.
-    pub(crate) problem: Option<&'static str>,
+    pub problem: Option<&'static str>,
 }
 
-pub(crate) struct Registrar {
+pub struct Registrar {
     wanted: watch::Sender<Vec<OwnService>>,
     task: AbortOnDropHandle<()>,
 }
@@ -52,35 +57,35 @@ struct Synchronizer {
 
 impl OwnService {
     /// Without a specific IP address, the service has that of its node.
-    pub(crate) fn new(kind: &str, name: &str, id: &str, addr: SocketAddr) -> Self {
+    pub fn new(kind: &str, name: &str, id: &str, addr: SocketAddr) -> Self {
         let host = if addr.ip().is_unspecified() { String::new() } else { addr.ip().to_string() };
         let definition =
             json!({ "Kind": kind, "Name": name, "Address": host, "Port": addr.port() });
         Self { id: id.to_owned(), definition, problem: None }
     }
 
-    pub(crate) fn with(mut self, field: &str, value: Value) -> Self {
+    pub fn with(mut self, field: &str, value: Value) -> Self {
         self.definition[field] = value;
         self
     }
 }
 
 impl Registrar {
-    pub(crate) fn start(agent: &AgentConnection) -> Self {
+    pub fn start(agent: &AgentApi) -> Self {
         let (wanted, changes) = watch::channel(Vec::new());
-        let synchronizer = Synchronizer { agent: agent.another(), registered: BTreeMap::new() };
+        let synchronizer = Synchronizer { agent: agent.connect(), registered: BTreeMap::new() };
         Self { wanted, task: AbortOnDropHandle::new(tokio::spawn(synchronizer.run(changes))) }
     }
 
     /// Registers exactly these services.
-    pub(crate) fn set(&self, services: Vec<OwnService>) {
+    pub fn set(&self, services: Vec<OwnService>) {
         if *self.wanted.borrow() != services {
             self.wanted.send_replace(services);
         }
     }
 
     /// Removes all services.
-    pub(crate) async fn shutdown(self) {
+    pub async fn shutdown(self) {
         drop(self.wanted);
         if timeout(REMOVAL_TIMEOUT, self.task).await.is_err() {
             warn!("could not deregister: the agent does not answer");
@@ -133,8 +138,10 @@ impl Synchronizer {
         if self.registered.insert(id.clone(), None).flatten().as_ref() != Some(definition) {
             let mut body = definition.clone();
             body["ID"] = id.as_str().into();
-            body["Check"] =
-                json!({ "CheckID": check, "Name": "Proxy running", "TTL": TTL, "Status": status });
+            body["Check"] = json!({
+                "CheckID": check, "Name": "Proxy running", "TTL": TTL, "Status": status,
+                "DeregisterCriticalServiceAfter": REMOVAL_DELAY,
+            });
             self.put("/v1/agent/service/register", Some(body)).await?;
             info!(id, "service registered");
         }

@@ -14,6 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use discovery::routing::Endpoint;
 use http_body_util::{Either, Empty};
 use hyper::{
     Request, Response, Version,
@@ -30,8 +31,6 @@ use crate::{
     dialer::Upstream,
     error::ConnectionError,
     member::{Lease, Member},
-    pool::Pool,
-    routing::Endpoint,
 };
 
 /// How often a request is sent at most.
@@ -50,10 +49,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often unused connections are closed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-type RequestBody = Either<Incoming, Empty<Bytes>>;
+pub(crate) type RequestBody = Either<Incoming, Empty<Bytes>>;
 
-pub(super) struct HttpUpstream {
-    pub(super) upstream: Upstream,
+pub(crate) struct HttpUpstream {
+    pub(crate) upstream: Upstream,
     idle: Mutex<BTreeMap<(Endpoint, Version), Vec<IdleConnection>>>,
 }
 
@@ -74,7 +73,7 @@ enum Sender {
 struct UntilClosed(CancellationToken);
 
 impl HttpUpstream {
-    pub(super) fn new(upstream: Upstream) -> Arc<Self> {
+    pub(crate) fn new(upstream: Upstream) -> Arc<Self> {
         let this = Arc::new(Self { upstream, idle: Mutex::default() });
         tokio::spawn(sweep(Arc::downgrade(&this)));
         this
@@ -82,19 +81,20 @@ impl HttpUpstream {
 
     /// The version of the request selects the protocol. The caller keeps the lease until the body of
     /// the response has ended.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         self: &Arc<Self>,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
+        connect_timeout: Duration,
     ) -> Result<(Response<Incoming>, Lease), ConnectionError> {
         let (head, body) = request.into_parts();
         let spare_head =
             (body.is_end_stream() && head.method.is_idempotent()).then(|| head.clone());
         let (version, mut sends) = (head.version, 0);
-        let mut request = Request::from_parts(head, Either::Left(body));
+        let mut request = Request::from_parts(head, body);
         loop {
             sends += 1;
-            let Upstream { pool, connect_timeout, .. } = &self.upstream;
-            let dialing = pool.dial(*connect_timeout, |member| self.sender(member, version));
+            let dialing =
+                self.upstream.pool.dial(connect_timeout, |member| self.sender(member, version));
             let (mut sender, member) = dialing.await?;
             let lease = member.lease();
             let may_repeat = spare_head.is_some() && sends < SENDS_MAX;
@@ -183,12 +183,6 @@ impl HttpUpstream {
         if connections.len() < IDLE_MAX {
             connections.push(IdleConnection { sender, member, since: Instant::now() });
         }
-    }
-}
-
-impl AsRef<Pool> for HttpUpstream {
-    fn as_ref(&self) -> &Pool {
-        &self.upstream.pool
     }
 }
 

@@ -1,0 +1,352 @@
+//! Compiles configuration entries into a discovery chain. Pure functions.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde::Deserialize;
+use serde_json::Value;
+use topology::{Datacenter, duration};
+
+use super::{
+    ChainEdge, ChainFailover, ChainNode, ChainRequest, ChainSplit, ChainTarget, DiscoveryChain,
+    GatewayMode, MeshGatewaySetting, Protocol, ResolverNode, SubsetSelection, server_name,
+};
+use crate::{
+    catalog::Text,
+    config_entry::{
+        ConfigEntries, ConfigEntryDefinition, GLOBAL, PROXY_DEFAULTS, SERVICE_DEFAULTS,
+        SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER, ServiceResolver, ServiceTarget,
+        TrafficEntry,
+    },
+    http_route::{RouteDestination, ServiceRoute, ServiceSplit},
+    intention::is_same_name,
+    json_record::FieldError,
+};
+
+/// The kinds of entries that a chain depends on.
+pub const CHAIN_KINDS: [&str; 5] =
+    [PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER];
+
+/// As in Consul.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Splitters that are read for one chain. Nested ones multiply their splits.
+const SPLITTERS_MAX: usize = 128;
+
+/// The only namespace, and the only partition.
+const DEFAULT: &str = "default";
+
+struct Compiler<'a, E> {
+    entries: &'a E,
+    request: &'a ChainRequest,
+    trust_domain: &'a str,
+    global: Value,
+    splitters_read: usize,
+    chain: DiscoveryChain,
+}
+
+/// The entries as they would be after a write.
+struct WithEntry<'a, E>(&'a E, &'a ConfigEntryDefinition);
+
+/// `home` is the datacenter of the server.
+pub fn compile(
+    entries: &impl ConfigEntries,
+    request: &ChainRequest,
+    home: &Datacenter,
+    trust_domain: &str,
+) -> DiscoveryChain {
+    let service = &request.service;
+    let chain = DiscoveryChain {
+        service_name: service.clone(),
+        namespace: DEFAULT.into(),
+        partition: DEFAULT.into(),
+        datacenter: request.dc.as_ref().unwrap_or(home).clone(),
+        default: true,
+        protocol: Protocol::default(),
+        service_meta: Deserialize::deserialize(&body(entries, SERVICE_DEFAULTS, service)["Meta"])
+            .unwrap_or_default(),
+        start_node: Text::default(),
+        nodes: BTreeMap::new(),
+        targets: BTreeMap::new(),
+        problems: Vec::new(),
+    };
+    let global = body(entries, PROXY_DEFAULTS, GLOBAL);
+    Compiler { entries, request, trust_domain, global, splitters_read: 0, chain }.run()
+}
+
+/// Rejects a router or a splitter that would be ignored, in whole or in part. Problems that other
+/// entries cause are no reason: they may be repaired in any order.
+pub fn check_entry(
+    entries: &impl ConfigEntries,
+    entry: &ConfigEntryDefinition,
+    home: &Datacenter,
+) -> Result<(), String> {
+    let ConfigEntryDefinition { kind, name, .. } = entry;
+    if ![SERVICE_ROUTER, SERVICE_SPLITTER].contains(&&**kind) {
+        return Ok(());
+    }
+    let request = ChainRequest { service: name.clone(), ..ChainRequest::default() };
+    let before = compile(entries, &request, home, "").problems;
+    let mut after = compile(&WithEntry(entries, entry), &request, home, "").problems.into_iter();
+    let own = format!("{kind}/{name}:");
+    after.find(|problem| problem.starts_with(&own) || !before.contains(problem)).map_or(Ok(()), Err)
+}
+
+impl<'a, E: ConfigEntries> Compiler<'a, E> {
+    fn run(mut self) -> DiscoveryChain {
+        let service = &self.request.service;
+        let own = self.protocol(service).unwrap_or_else(|reason| {
+            self.report(SERVICE_DEFAULTS, service, FieldError::new(reason));
+            Protocol::Tcp
+        });
+        self.chain.protocol = self.request.protocol.unwrap_or(own);
+        self.chain.start_node = if self.chain.protocol.is_http() {
+            self.router(service).unwrap_or_else(|| self.splitter_or_resolver(service))
+        } else {
+            if !own.is_http() {
+                self.report_unused(service);
+            }
+            self.resolver(self.target(service, &Text::default()))
+        };
+        self.chain.default &= !self.chain.is_routed();
+        self.chain
+    }
+
+    /// Reports the entries that a service would need HTTP for, in Consul's words.
+    fn report_unused(&mut self, service: &Text) {
+        for kind in [SERVICE_ROUTER, SERVICE_SPLITTER] {
+            if self.entries.entry(kind, service).is_some() {
+                let reason = format!(
+                    "discovery chain {service:?} uses a protocol \"tcp\" that does not permit \
+                     advanced routing or splitting behavior: set Protocol to http, http2 or grpc \
+                     in its service-defaults"
+                );
+                self.report(kind, service, FieldError::new(reason));
+            }
+        }
+    }
+
+    /// Returns the key of the node; `None` if the service has no router.
+    fn router(&mut self, service: &Text) -> Option<Text> {
+        let entry = self.traffic_entry(SERVICE_ROUTER, service)?;
+        let destination = RouteDestination { service: service.clone(), ..Default::default() };
+        let mut last = ServiceRoute { destination, ..Default::default() };
+        last.matcher.http.path_prefix = "/".into();
+        let mut routes = Vec::new();
+        for (at, definition) in entry.routes.into_iter().chain([last]).enumerate() {
+            match self.route_destination(service, &definition) {
+                Ok(next_node) => routes.push(ChainEdge { definition, next_node }),
+                Err(error) => {
+                    self.report(SERVICE_ROUTER, service, error.in_item(at).in_field("Routes"));
+                }
+            }
+        }
+        let name: Text = format!("{service}.{DEFAULT}.{DEFAULT}").into();
+        Some(self.add_node(format!("router:{name}"), ChainNode::Router { name, routes }))
+    }
+
+    fn route_destination(&mut self, own: &Text, route: &ServiceRoute) -> Result<Text, FieldError> {
+        route.check()?;
+        let RouteDestination { service, service_subset, .. } = &route.destination;
+        let service = if service.is_empty() { own } else { service };
+        if service_subset.is_empty() {
+            return Ok(self.splitter_or_resolver(service));
+        }
+        self.subset_resolver(service, service_subset).map_err(|error| error.in_field("Destination"))
+    }
+
+    fn splitter_or_resolver(&mut self, service: &Text) -> Text {
+        let name: Text = format!("{service}.{DEFAULT}.{DEFAULT}").into();
+        let key = format!("splitter:{name}");
+        if self.chain.nodes.contains_key(&*key) {
+            return key.into();
+        }
+        match self.splits(service, &mut Vec::new()) {
+            Some(splits) => self.add_node(key, ChainNode::Splitter { name, splits }),
+            None => self.resolver(self.target(service, &Text::default())),
+        }
+    }
+
+    /// Returns the splits of a service and of the splitters that they lead to; `None` if there is no
+    /// valid one with a weight. `outer` has the services whose splitters have led here.
+    fn splits(&mut self, service: &Text, outer: &mut Vec<Text>) -> Option<Vec<ChainSplit>> {
+        let entry = self.traffic_entry(SERVICE_SPLITTER, service)?;
+        self.splitters_read += 1;
+        outer.push(service.clone());
+        let mut splits = Vec::new();
+        for (at, split) in entry.splits.into_iter().enumerate() {
+            match self.split(service, split, outer) {
+                Ok(found) => splits.extend(found),
+                Err(error) => {
+                    self.report(SERVICE_SPLITTER, service, error.in_item(at).in_field("Splits"));
+                }
+            }
+        }
+        outer.pop();
+        splits.iter().any(|split| split.weight > 0.0).then_some(splits)
+    }
+
+    fn split(
+        &mut self,
+        own: &Text,
+        definition: ServiceSplit,
+        outer: &mut Vec<Text>,
+    ) -> Result<Vec<ChainSplit>, FieldError> {
+        definition.headers.check()?;
+        let ServiceSplit { weight, service, service_subset, headers } = &definition;
+        let (service, weight) = (if service.is_empty() { own } else { service }, *weight);
+        if service_subset.is_empty() && !is_same_name(service, own) {
+            if outer.iter().any(|other| is_same_name(other, service)) {
+                return Err(FieldError::new(format!("the splitter of {service} leads back here")));
+            }
+            if self.splitters_read >= SPLITTERS_MAX {
+                return Err(FieldError::new(format!("more than {SPLITTERS_MAX} splitters")));
+            }
+            if let Some(mut inner) = self.splits(service, outer) {
+                for ChainSplit { edge, weight: share } in &mut inner {
+                    *share = (*share * weight * 100.0).round() / 10_000.0;
+                    edge.definition.headers = headers.followed_by(&edge.definition.headers);
+                }
+                return Ok(inner);
+            }
+        }
+        let next_node = self.subset_resolver(service, service_subset)?;
+        Ok(vec![ChainSplit { edge: ChainEdge { definition, next_node }, weight }])
+    }
+
+    /// Like [`Self::resolver`], but requires that the subset is empty or defined.
+    fn subset_resolver(&mut self, service: &Text, subset: &Text) -> Result<Text, FieldError> {
+        let target = self.target(service, subset);
+        let (resolved, resolver) = target.clone().resolve(self.entries);
+        let is_defined = resolver.is_some_and(|it| it.subsets.contains_key(subset));
+        if resolved.subset.as_ref() == Some(subset) && !is_defined {
+            let reason = format!(
+                "service {service:?} does not have a subset named {subset:?}: define it in its \
+                 service-resolver"
+            );
+            return Err(FieldError::new(reason).in_field("ServiceSubset"));
+        }
+        Ok(self.resolver(target))
+    }
+
+    fn resolver(&mut self, requested: ServiceTarget) -> Text {
+        self.chain.default &= self.entries.resolver(&requested.service).is_none();
+        let (target, resolver) = requested.resolve(self.entries);
+        let entry = body(self.entries, SERVICE_RESOLVER, &target.service);
+        let connect_timeout = self.request.connect_timeout.or(time(&entry["ConnectTimeout"]));
+        let connect_timeout = connect_timeout.unwrap_or(CONNECT_TIMEOUT);
+        let name = self.add_target(&target, resolver, connect_timeout);
+        let failover = resolver.and_then(|resolver| resolver.failover(target.subset.as_deref()));
+        let mut targets = Vec::new();
+        for other in failover.iter().flat_map(|failover| &failover.targets) {
+            let (other, resolver) = target.follow(other).resolve(self.entries);
+            let id = self.add_target(&other, resolver, connect_timeout);
+            if id != name && !targets.contains(&id) {
+                targets.push(id);
+            }
+        }
+        let resolver = ResolverNode {
+            default: resolver.is_none(),
+            connect_timeout,
+            request_timeout: time(&entry["RequestTimeout"]).unwrap_or_default(),
+            target: name.clone(),
+            failover: ChainFailover { targets },
+        };
+        let load_balancer = entry["LoadBalancer"].clone();
+        self.add_node(
+            format!("resolver:{name}"),
+            ChainNode::Resolver { name, resolver, load_balancer },
+        )
+    }
+
+    /// Returns its ID.
+    fn add_target(
+        &mut self,
+        target: &ServiceTarget,
+        resolver: Option<&ServiceResolver>,
+        connect_timeout: Duration,
+    ) -> Text {
+        let service = &target.service;
+        // A redirect or a failover to an undefined subset leads to the service itself.
+        let defined = resolver
+            .zip(target.subset.as_ref())
+            .and_then(|(it, name)| it.subsets.get_key_value(name));
+        let subset = defined.map(|(name, _)| name.clone()).unwrap_or_default();
+        let dc = target.dc.as_ref().unwrap_or(&self.chain.datacenter);
+        let dot = if subset.is_empty() { "" } else { "." };
+        let id: Text = format!("{subset}{dot}{service}.{DEFAULT}.{DEFAULT}.{dc}").into();
+        let name: Text = server_name(&subset, service, dc.as_str(), self.trust_domain).into();
+        let defaults = body(self.entries, SERVICE_DEFAULTS, service);
+        let modes = [GatewayMode::of(&defaults), GatewayMode::of(&self.global)];
+        let selection = defined.map(|(_, subset)| SubsetSelection {
+            filter: subset.filter_text.clone(),
+            only_passing: subset.only_passing,
+        });
+        let protocol = self.protocol(service).ok().filter(|protocol| protocol.is_http());
+        let target = ChainTarget {
+            id: id.clone(),
+            service: service.clone(),
+            service_subset: subset,
+            namespace: DEFAULT.into(),
+            partition: DEFAULT.into(),
+            datacenter: dc.clone(),
+            mesh_gateway: MeshGatewaySetting {
+                mode: self.request.gateway_mode.or(modes[0]).or(modes[1]),
+            },
+            subset: selection.unwrap_or_default(),
+            connect_timeout,
+            server_name: name.clone(),
+            name,
+            protocol: self.request.protocol.or(protocol).unwrap_or(self.chain.protocol),
+        };
+        self.chain.targets.insert(id.clone(), target);
+        id
+    }
+
+    fn add_node(&mut self, key: String, node: ChainNode) -> Text {
+        let key = Text::from(key);
+        self.chain.nodes.insert(key.clone(), node);
+        key
+    }
+
+    fn target(&self, service: &Text, subset: &Text) -> ServiceTarget {
+        let subset = Some(subset.clone()).filter(|subset| !subset.is_empty());
+        ServiceTarget { service: service.clone(), subset, dc: self.request.dc.clone() }
+    }
+
+    fn protocol(&self, service: &str) -> Result<Protocol, String> {
+        let defaults = body(self.entries, SERVICE_DEFAULTS, service);
+        let settings = [&defaults["Protocol"], &self.global["Config"]["protocol"]];
+        let name = settings.into_iter().filter_map(Value::as_str).find(|name| !name.is_empty());
+        name.map_or(Ok(Protocol::Tcp), Protocol::parse)
+    }
+
+    fn traffic_entry(&mut self, kind: &str, service: &Text) -> Option<TrafficEntry> {
+        let parsed = serde_json::from_str(&self.entries.entry(kind, service)?.body);
+        parsed.map_err(|error| self.report(kind, service, FieldError::new(error))).ok()
+    }
+
+    fn report(&mut self, kind: &str, service: &str, error: FieldError) {
+        let problem = format!("{kind}/{service}: {error}");
+        if !self.chain.problems.contains(&problem) {
+            self.chain.problems.push(problem);
+        }
+    }
+}
+
+impl<E: ConfigEntries> ConfigEntries for WithEntry<'_, E> {
+    fn entry(&self, kind: &str, name: &str) -> Option<&ConfigEntryDefinition> {
+        let Self(others, written) = self;
+        let is_written = *written.kind == *kind && is_same_name(&written.name, name);
+        if is_written { Some(written) } else { others.entry(kind, name) }
+    }
+}
+
+/// Returns `null` for a missing entry.
+fn body(entries: &impl ConfigEntries, kind: &str, name: &str) -> Value {
+    let entry = entries.entry(kind, name);
+    entry.and_then(|entry| serde_json::from_str(&entry.body).ok()).unwrap_or_default()
+}
+
+fn time(value: &Value) -> Option<Duration> {
+    duration::parse(value.as_str()?).ok()
+}

@@ -1,0 +1,158 @@
+//! An upstream that follows its discovery chain: a pool for each target, and the routes to them.
+//!
+//! Without a router or a splitter, one pool follows the only target, also when a resolver replaces
+//! it. So connections to the former instances are drained, as after a failover.
+
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
+
+use api::{
+    catalog::Text,
+    discovery_chain::{GatewayMode, Route, Split},
+};
+use discovery::{
+    chain::{Chain, ChainQuery, subset_names},
+    instance::InstanceQuery,
+    routing::{Endpoints, Routing},
+    watch::{Publisher, Watched},
+};
+
+use crate::{
+    balancer::{self, Candidate},
+    http_exchange::HttpUpstream,
+    pool_cache::CachedPool,
+    socket::Socket,
+    source::Source,
+};
+
+/// How long connections wait for the first chain. The servers may be away.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct UpstreamPlan {
+    pub(crate) chain: ChainQuery,
+    /// `None`: as in the chain, like the next one.
+    pub(crate) gateway_mode: Option<GatewayMode>,
+    pub(crate) connect_timeout: Option<Duration>,
+    /// Whether services that are not in the mesh get plain connections.
+    pub(crate) allows_plain: bool,
+}
+
+pub(crate) struct ChainUpstream {
+    pub(crate) source: Arc<Source>,
+    /// For [`Targets::select`].
+    pub(crate) tickets: AtomicU64,
+    pub(crate) plan: UpstreamPlan,
+    targets: Watched<Targets>,
+}
+
+/// A chain with the pools of its targets.
+pub(crate) struct Targets {
+    pub(crate) chain: Arc<Chain>,
+    /// By the ID of the target.
+    upstreams: BTreeMap<Text, Arc<HttpUpstream>>,
+}
+
+/// All that the endpoints of a target depend on.
+type TargetLookup = (InstanceQuery, Routing);
+
+impl ChainUpstream {
+    pub(crate) fn new(source: &Arc<Source>, plan: UpstreamPlan) -> Arc<Self> {
+        let targets = Watched::computed(|it| follow(source.clone(), plan.clone(), it));
+        Arc::new(Self {
+            source: source.clone(),
+            tickets: source.context.seed.into(),
+            plan,
+            targets,
+        })
+    }
+
+    pub(crate) async fn targets(&self) -> Arc<Targets> {
+        self.targets.get().await
+    }
+
+    /// Returns the time for all attempts of a connection.
+    pub(crate) fn connect_timeout(&self, split: &Split) -> Duration {
+        self.plan.connect_timeout.unwrap_or(split.target.connect_timeout)
+    }
+
+    /// Forwards a connection without looking at its content.
+    pub(crate) async fn serve_tcp(self: Arc<Self>, socket: Socket, client: IpAddr) {
+        let targets = self.targets().await;
+        let route = targets.chain.routes.last();
+        let Some((split, upstream)) = route.and_then(|route| targets.select(route, 0)) else {
+            return;
+        };
+        let (upstream, timeout) = (upstream.clone(), self.connect_timeout(split));
+        drop(targets);
+        upstream.upstream.serve(socket, client, timeout).await;
+    }
+}
+
+impl CachedPool for ChainUpstream {
+    fn was_ever_filled(&self) -> bool {
+        let is_filled = |it: &Arc<HttpUpstream>| it.upstream.pool.was_ever_filled();
+        self.targets.current().is_some_and(|targets| targets.upstreams.values().any(is_filled))
+    }
+}
+
+impl Targets {
+    /// Selects a split of a route by weight. Consecutive tickets follow the weights closely.
+    pub(crate) fn select<'a>(
+        &'a self,
+        route: &'a Route,
+        ticket: u64,
+    ) -> Option<(&'a Split, &'a Arc<HttpUpstream>)> {
+        let upstream = |split: &Split| self.upstreams.get(&split.target.id);
+        let usable =
+            route.usable_splits(|it| upstream(it).is_some_and(|it| !it.upstream.pool.is_empty()));
+        let candidate =
+            |item: &'a Split| Candidate { item, weight: item.weight.into(), avoided_since: None };
+        let split =
+            balancer::select(&usable.into_iter().map(candidate).collect::<Vec<_>>(), ticket)?;
+        Some((split, upstream(split)?))
+    }
+}
+
+async fn follow(source: Arc<Source>, plan: UpstreamPlan, publisher: Publisher<Targets>) {
+    let mut chains = plan.chain.watch_or_plain(&source.context.agent, &source.dc, LOAD_TIMEOUT);
+    let endpoints = {
+        let (source, allows_plain) = (source.clone(), plan.allows_plain);
+        move |(query, routing): &TargetLookup| -> Watched<Endpoints> {
+            let agent = &source.context.agent;
+            let instances =
+                if allows_plain { query.watch_mesh_or_plain(agent) } else { query.watch(agent) };
+            routing.clone().watch(agent, instances)
+        }
+    };
+    let upstream = |endpoints| HttpUpstream::new(source.upstream(&plan.chain.service, endpoints));
+    let (direct_lookup, lookups) = Watched::channel();
+    let direct = upstream(lookups.switch(endpoints.clone()));
+    let mut routed = BTreeMap::<TargetLookup, Arc<HttpUpstream>>::new();
+    loop {
+        let chain = chains.latest().await;
+        let (mut former, mut upstreams) = (std::mem::take(&mut routed), BTreeMap::new());
+        for split in chain.routes.iter().flat_map(|route| &route.splits) {
+            let mode = plan.gateway_mode.or(split.target.mesh_gateway.mode).unwrap_or_default();
+            let routing =
+                Routing { mode, own_dc: source.dc.to_string(), subsets: subset_names(split) };
+            let lookup = (plan.chain.instances(split, source.dc.as_str()), routing);
+            let selected = if chain.is_routed {
+                &*routed.entry(lookup).or_insert_with_key(|lookup| {
+                    former.remove(lookup).unwrap_or_else(|| upstream(endpoints(lookup)))
+                })
+            } else {
+                direct_lookup.set_if_different(lookup);
+                &direct
+            };
+            upstreams.insert(split.target.id.clone(), selected.clone());
+        }
+        drop(former);
+        publisher.set(Targets { chain, upstreams });
+        chains.changed().await;
+    }
+}

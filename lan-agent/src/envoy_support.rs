@@ -1,0 +1,35 @@
+//! What an agent tells about its support for Envoy, as `xDS` in `/v1/agent/self`.
+
+use serde_json::{Value, json};
+
+/// The newest patch release of each supported version. Nomad runs the image of the first one.
+pub const ENVOY_VERSIONS: [&str; 3] = ["1.38.3", "1.37.0", "1.36.4"];
+
+/// How Consul shows a port that is not open.
+const CLOSED: i32 = -1;
+
+/// The gRPC ports that the agent listens on.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct GrpcPorts {
+    pub plaintext: Option<u16>,
+    pub tls: Option<u16>,
+    /// Whether it listens on a Unix socket.
+    pub has_socket: bool,
+}
+
+impl GrpcPorts {
+    /// Returns the plaintext port and the TLS port.
+    pub(crate) fn numbers(self) -> [i32; 2] {
+        [self.plaintext, self.tls].map(|port| port.map_or(CLOSED, i32::from))
+    }
+
+    /// Returns `None` if the agent does not serve Envoy.
+    pub(crate) fn describe(self) -> Option<Value> {
+        let [plaintext, tls] = self.numbers();
+        Some(json!({
+            "SupportedProxies": { "envoy": ENVOY_VERSIONS },
+            "Port": self.tls.or(self.plaintext).map(i32::from).or(self.has_socket.then_some(CLOSED))?,
+            "Ports": { "Plaintext": plaintext, "TLS": tls },
+        }))
+    }
+}

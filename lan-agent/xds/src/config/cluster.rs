@@ -1,0 +1,295 @@
+//! A cluster: where its instances come from, and how Envoy connects to them and selects one.
+//!
+//! Envoy only gets healthy instances. Like the built-in proxy, it avoids one for ten seconds after
+//! connections to it have failed, unless that has happened to all.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::Duration,
+};
+
+use discovery::{
+    instance::{HostPort, InstanceQuery},
+    links::Link,
+    records::{field, number, text},
+    routing::{self, Gateways, Routing},
+};
+use serde_json::Value;
+
+use super::{
+    Builder,
+    endpoints::{self, Host, PEER_KEY},
+    tls::{self, Peer},
+};
+use crate::{
+    encoding::{duration, from_stream, pack, pipe_address, socket_address, struct_of},
+    messages::{
+        CircuitBreakers, Cluster, CommonLbConfig, DiscoveryType, EdsClusterConfig,
+        ExplicitHttpConfig, Http2ProtocolOptions, HttpProtocolOptions, LbPolicy,
+        LeastRequestLbConfig, LocalityWeightedLbConfig, OutlierDetection, Percent,
+        RingHashLbConfig, Thresholds, TransportSocketMatch,
+    },
+};
+
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// For connections and requests, as in the built-in proxy. Envoy's defaults are 1024, and 3 retries.
+const LIMIT: u32 = 10_000;
+
+const AVOID_TIME: Duration = Duration::from_secs(10);
+
+/// How often Envoy looks for instances that have been avoided long enough.
+const AVOID_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Envoy's limit and default for the largest ring, and its default for the smallest.
+const RING_LEN_MAX: u64 = 8 << 20;
+const RING_LEN_MIN: u64 = 1024;
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct ClusterPlan {
+    pub(super) source: HostSource,
+    pub(super) security: Security,
+    pub(super) is_http2: bool,
+    pub(super) connect_timeout: Duration,
+    /// These three are objects of an upstream or a resolver, or `null`.
+    pub(super) limits: Value,
+    pub(super) passive_health_check: Value,
+    pub(super) load_balancer: Value,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum HostSource {
+    Lookup(InstanceQuery, Routing),
+    /// The mesh gateways of another datacenter.
+    Gateways(String),
+    /// The service of a sidecar.
+    Local(HostPort),
+    LocalSocket(String),
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Security {
+    Plain,
+    /// Mutual TLS, with the peer that is expected while there is no failover.
+    Mesh(Peer),
+    External(Link),
+}
+
+/// The addresses of a priority with their weights.
+type Reachable = BTreeMap<(SocketAddr, Peer), u64>;
+
+impl ClusterPlan {
+    pub(super) fn new(source: HostSource, security: Security) -> Self {
+        Self {
+            source,
+            security,
+            is_http2: false,
+            connect_timeout: CONNECT_TIMEOUT,
+            limits: Value::Null,
+            passive_health_check: Value::Null,
+            load_balancer: Value::Null,
+        }
+    }
+}
+
+impl Builder<'_> {
+    /// Adds a cluster with its endpoints. Returns its name, which has a prefix if another cluster has
+    /// the wanted one, and whether it may have instances.
+    pub(super) fn add_cluster(&mut self, wanted: &str, plan: ClusterPlan) -> (String, bool) {
+        let mut name = wanted.to_owned();
+        for number in 1.. {
+            match self.clusters.get(&name) {
+                Some((other, has_hosts)) if *other == plan => return (name, *has_hosts),
+                Some(_) => name = format!("{number}~{wanted}"),
+                None => break,
+            }
+        }
+        let misses = self.proxy.inputs.misses();
+        let hosts = self.hosts(&plan.source);
+        let has_hosts = hosts.iter().any(|hosts| !hosts.is_empty());
+        let is_provisional = self.proxy.inputs.misses() > misses && hosts[0].is_empty();
+        let cluster = self.cluster(&name, &plan, &hosts);
+        self.config.snapshot.add(&name, &cluster, is_provisional);
+        self.config.snapshot.add(&name, &endpoints::assignment(&name, hosts), is_provisional);
+        self.clusters.insert(name.clone(), (plan, has_hosts || is_provisional));
+        (name, has_hosts || is_provisional)
+    }
+
+    /// Returns at least one priority.
+    fn hosts(&mut self, source: &HostSource) -> Vec<Vec<Host>> {
+        let own = Peer::new(self.service, self.dc, "");
+        let priorities = match source {
+            HostSource::Lookup(query, routing) => {
+                let queries = [Some(query.clone()), query.standby()].into_iter().flatten();
+                queries.map(|query| self.look_up(&query, routing)).collect()
+            }
+            HostSource::Gateways(dc) => {
+                let gateways = self.proxy.inputs.gateways(dc).unwrap_or_default();
+                vec![self.resolve(routing::direct(gateways.iter(), |gateway| &gateway.wan_addr))]
+            }
+            HostSource::Local(addr) => {
+                let addrs = self.proxy.inputs.addresses(addr).into_iter();
+                vec![addrs.map(|addr| ((addr, own.clone()), 1)).collect()]
+            }
+            HostSource::LocalSocket(path) => {
+                return vec![vec![Host { address: pipe_address(path, 0), peer: own, weight: 1 }]];
+            }
+        };
+        self.distinct_hosts(priorities)
+    }
+
+    fn look_up(&mut self, query: &InstanceQuery, routing: &Routing) -> Reachable {
+        let instances = self.proxy.inputs.instances(query).unwrap_or_default();
+        let dcs: BTreeSet<&str> =
+            instances.iter().filter_map(|it| routing.gateway_dc(it)).collect();
+        let gateways: Gateways<'_> =
+            dcs.into_iter().filter_map(|dc| Some((dc, self.proxy.inputs.gateways(dc)?))).collect();
+        self.resolve(routing.endpoints(&instances, &gateways))
+    }
+
+    fn resolve(&mut self, endpoints: routing::Endpoints) -> Reachable {
+        let mut reachable = Reachable::new();
+        for (endpoint, weight) in endpoints.iter().filter(|(it, _)| it.addr.port != 0) {
+            let addrs = self.proxy.inputs.addresses(&endpoint.addr);
+            for addr in &addrs {
+                *reachable.entry((*addr, Peer::of(endpoint))).or_default() +=
+                    weight.div_ceil(addrs.len() as u64);
+            }
+        }
+        reachable
+    }
+
+    /// Gives each peer at an address one host, at its best priority.
+    fn distinct_hosts(&mut self, priorities: Vec<Reachable>) -> Vec<Vec<Host>> {
+        let mut seen = BTreeMap::<SocketAddr, BTreeSet<Peer>>::new();
+        let mut host = |((addr, peer), weight): ((SocketAddr, Peer), u64)| {
+            self.addresses.insert(addr);
+            let peers = seen.entry(addr).or_default();
+            let address = match (peers.insert(peer.clone()), peers.len()) {
+                (true, 1) => socket_address(addr),
+                (true, _) if self.proxy.has_relays => {
+                    self.proxy.relays.insert(addr);
+                    endpoints::relayed(addr, &peer)
+                }
+                _ => return None,
+            };
+            Some(Host { address, peer, weight })
+        };
+        priorities.into_iter().map(|it| it.into_iter().filter_map(&mut host).collect()).collect()
+    }
+
+    fn cluster(&mut self, name: &str, plan: &ClusterPlan, hosts: &[Vec<Host>]) -> Cluster {
+        let mut cluster = Cluster {
+            name: name.to_owned(),
+            r#type: Some(DiscoveryType::Eds.into()),
+            eds_cluster_config: Some(EdsClusterConfig { eds_config: from_stream() }),
+            connect_timeout: Some(duration(plan.connect_timeout)),
+            circuit_breakers: Some(circuit_breakers(&plan.limits)),
+            outlier_detection: Some(outlier_detection(&plan.passive_health_check)),
+            common_lb_config: Some(CommonLbConfig {
+                // With 0, Envoy would try no instance at all if it avoids all of them.
+                healthy_panic_threshold: Some(Percent { value: 1.0 }),
+                locality_weighted_lb_config: Some(LocalityWeightedLbConfig {}),
+            }),
+            ..load_balancing(&plan.load_balancer)
+        };
+        if plan.is_http2 {
+            let explicit =
+                ExplicitHttpConfig { http2_protocol_options: Some(Http2ProtocolOptions {}) };
+            let options = pack(&HttpProtocolOptions { explicit_http_config: Some(explicit) });
+            let key = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+            cluster.typed_extension_protocol_options.extend(options.map(|it| (key.to_owned(), it)));
+        }
+        match &plan.security {
+            Security::Plain => {}
+            Security::External(link) => cluster.transport_socket = tls::external_client(link),
+            Security::Mesh(usual) => {
+                let socket =
+                    |peer| tls::client(self.service, peer, self.trust_domain, plan.is_http2);
+                let peers = self.proxy.peers.entry(name.to_owned()).or_default();
+                peers.extend(
+                    hosts.iter().flatten().map(|it| &it.peer).filter(|it| *it != usual).cloned(),
+                );
+                cluster.transport_socket = socket(usual);
+                cluster.transport_socket_matches.extend(peers.iter().map(|peer| {
+                    TransportSocketMatch {
+                        name: peer.key(),
+                        r#match: Some(struct_of(PEER_KEY, &peer.key())),
+                        transport_socket: socket(peer),
+                    }
+                }));
+            }
+        }
+        cluster
+    }
+}
+
+/// Returns a number that is not 0.
+fn setting(object: &Value, name: &str) -> Option<u32> {
+    number(field(object, name)).map(|number| u32::try_from(number).unwrap_or(u32::MAX))
+}
+
+fn circuit_breakers(limits: &Value) -> CircuitBreakers {
+    let limit = |name| setting(limits, name).or(Some(LIMIT));
+    let thresholds = Thresholds {
+        max_connections: limit("max_connections"),
+        max_pending_requests: limit("max_pending_requests"),
+        max_requests: limit("max_concurrent_requests"),
+        max_retries: Some(LIMIT),
+    };
+    CircuitBreakers { thresholds: vec![thresholds] }
+}
+
+/// Responses with errors only count if the upstream has a `passive_health_check`.
+fn outlier_detection(check: &Value) -> OutlierDetection {
+    let time = |name, default| {
+        let value = field(check, name);
+        let time = number(value)
+            .map(Duration::from_nanos)
+            .or_else(|| topology::duration::parse(text(value)?).ok());
+        Some(duration(time.filter(|time| time.as_millis() > 0).unwrap_or(default)))
+    };
+    let percent = |name| field(check, name).as_u64().map(|percent| percent.min(100) as u32);
+    let enforcing = if check.is_null() { 0 } else { 100 };
+    OutlierDetection {
+        consecutive_5xx: setting(check, "max_failures"),
+        enforcing_consecutive_5xx: percent("enforcing_consecutive_5xx").or(Some(enforcing)),
+        interval: time("interval", AVOID_CHECK_INTERVAL),
+        base_ejection_time: time("base_ejection_time", AVOID_TIME),
+        max_ejection_time: time("base_ejection_time", AVOID_TIME),
+        max_ejection_percent: percent("max_ejection_percent").or(Some(100)),
+        split_external_local_origin_errors: true,
+        // One failure may be a request that has timed out, or an idle connection that was closed.
+        consecutive_local_origin_failure: Some(2),
+        enforcing_success_rate: Some(0),
+        enforcing_local_origin_success_rate: Some(0),
+    }
+}
+
+/// Returns a cluster with only these settings. Values that Envoy would reject are corrected.
+fn load_balancing(balancer: &Value) -> Cluster {
+    let mut cluster = Cluster::default();
+    let policy = match text(&balancer["Policy"]) {
+        Some("least_request") => {
+            let choice_count =
+                setting(&balancer["LeastRequestConfig"], "ChoiceCount").map(|it| it.max(2));
+            cluster.least_request_lb_config = Some(LeastRequestLbConfig { choice_count });
+            LbPolicy::LeastRequest
+        }
+        Some("ring_hash") => {
+            let len = |name| number(&balancer["RingHashConfig"][name]);
+            let max = len("MaximumRingSize").unwrap_or(RING_LEN_MAX).min(RING_LEN_MAX);
+            let min = len("MinimumRingSize").unwrap_or(RING_LEN_MIN).min(max);
+            cluster.ring_hash_lb_config = Some(RingHashLbConfig {
+                minimum_ring_size: Some(min),
+                maximum_ring_size: Some(max),
+            });
+            LbPolicy::RingHash
+        }
+        Some("maglev") => LbPolicy::Maglev,
+        Some("random") => LbPolicy::Random,
+        _ => LbPolicy::RoundRobin,
+    };
+    Cluster { lb_policy: policy.into(), ..cluster }
+}

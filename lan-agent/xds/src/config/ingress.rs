@@ -1,0 +1,109 @@
+//! An ingress gateway: the listeners of its entry, for clients outside the mesh.
+
+use std::collections::BTreeMap;
+
+use api::{discovery_chain::Protocol, intention::WILDCARD};
+use discovery::{
+    chain::ChainQuery,
+    ingress_ports::{HostRoutes, IngressPort},
+};
+use serde_json::Value;
+
+use super::{Builder, listener, route, upstream::Forwarding};
+use crate::{
+    encoding::socket_address,
+    messages::{Filter, HttpConnectionManager, TrafficDirection},
+};
+
+impl Builder<'_> {
+    pub(super) fn ingress_gateway(&mut self) {
+        let (name, has_leaf) = (self.service, self.add_leaf(self.service));
+        let ports = self.require(|inputs| inputs.ingress_ports(name)).filter(|_| has_leaf);
+        for (port, served) in ports.iter().flat_map(|ports| ports.iter()) {
+            let stat_prefix = format!("ingress_upstream_{port}");
+            let filter = match served {
+                IngressPort::Http(routes) => self.ingress_routes(&stat_prefix, routes),
+                IngressPort::Tcp(service) => {
+                    match self.ingress_upstream(service, Some(Protocol::Tcp)) {
+                        Some(Forwarding::Tcp(cluster)) => {
+                            listener::filter(&listener::tcp_proxy(&stat_prefix, &cluster))
+                        }
+                        Some(Forwarding::Http(_)) | None => continue,
+                    }
+                }
+            };
+            for addr in listener::gateway_addresses(self.registration, Some(*port)) {
+                let (name, chains) =
+                    (format!("ingress:{addr}"), vec![listener::chain(vec![filter.clone()])]);
+                let direction = TrafficDirection::Outbound;
+                let ingress = listener::listener(
+                    &name,
+                    socket_address(addr),
+                    direction,
+                    &Value::Null,
+                    chains,
+                );
+                self.config.snapshot.add(&name, &ingress, false);
+            }
+        }
+    }
+
+    fn ingress_routes(&mut self, name: &str, routes: &HostRoutes) -> Filter {
+        let misses = self.proxy.inputs.misses();
+        let mut domains = BTreeMap::<String, Vec<String>>::new();
+        for (domain, service) in self.services_by_domain(routes) {
+            domains.entry(service).or_default().push(domain);
+        }
+        let mut is_provisional = self.proxy.inputs.misses() > misses;
+        let mut hosts = Vec::new();
+        for (service, domains) in domains {
+            let is_named = routes.by_dns_name.contains(&service)
+                || routes.hosts.values().any(|it| *it == service);
+            // As in Consul, the wildcard only stands for services whose protocol is HTTP.
+            let query = ChainQuery { service: service.clone(), dc: None, protocol: None };
+            let protocol = match self.require(|inputs| inputs.chain(&query)) {
+                Some(chain) if chain.protocol.is_http() => None,
+                Some(_) if is_named => Some(Protocol::Http),
+                Some(_) => continue,
+                None => None,
+            };
+            let Some(Forwarding::Http(found)) = self.ingress_upstream(&service, protocol) else {
+                is_provisional = true;
+                continue;
+            };
+            let changes = routes.headers_of(&service).cloned().unwrap_or_default();
+            hosts.push(route::virtual_host(&service, domains, found, &changes));
+        }
+        self.config.snapshot.add(name, &route::configuration(name, hosts), is_provisional);
+        listener::filter(&HttpConnectionManager {
+            use_remote_address: Some(true),
+            ..listener::http(name, name)
+        })
+    }
+
+    /// Envoy rejects all hosts if two of them have the same domain, or one has two wildcards.
+    fn services_by_domain(&mut self, routes: &HostRoutes) -> BTreeMap<String, String> {
+        let mut named = routes.by_dns_name.clone();
+        if named.iter().any(|name| name == WILDCARD) {
+            named
+                .extend(self.require(|inputs| inputs.services()).iter().flat_map(|it| it.to_vec()));
+        }
+        let by_name = named.into_iter().map(|service| (format!("{service}.ingress.*"), service));
+        let all = by_name.chain(routes.hosts.clone()).filter(|(_, service)| service != WILDCARD);
+        all.filter(|(it, _)| it.matches('*').count() <= 1 && !it.contains(char::is_control))
+            .collect()
+    }
+
+    fn ingress_upstream(
+        &mut self,
+        service: &str,
+        protocol: Option<Protocol>,
+    ) -> Option<Forwarding> {
+        let defaults = self.defaults;
+        let settings = defaults.upstream(service, &self.registration["Proxy"], &Value::Null);
+        self.service_upstream(
+            &ChainQuery { service: service.to_owned(), dc: None, protocol },
+            &settings,
+        )
+    }
+}

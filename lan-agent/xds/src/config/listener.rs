@@ -1,0 +1,177 @@
+//! Listeners and their filters.
+//!
+//! Envoy closes the connections of a filter chain that has changed, after its drain time. So a listener
+//! for HTTP only names its routes, which can change at any time.
+
+use std::{
+    collections::BTreeSet,
+    net::{Ipv4Addr, SocketAddr},
+    time::Duration,
+};
+
+use discovery::records::{field, port, registered_addr, text};
+use serde_json::Value;
+
+use crate::{
+    encoding::{duration, from_stream, pack, socket_address},
+    messages::{
+        Address, BackoffStrategy, ConnectionBalanceConfig, ExactBalance, Filter, FilterChain,
+        FilterChainMatch, HttpConnectionManager, HttpFilter, Listener, ListenerFilter, Named, Rds,
+        Router, TcpProxy, TlsInspector, TrafficDirection, UpgradeConfig,
+    },
+};
+
+/// Enough to get past an instance that fails, or past all instances of a small datacenter.
+const CONNECT_ATTEMPTS: u32 = 6;
+
+/// Gives Envoy the time to notice that it should avoid an instance.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+
+/// `balance` is a setting that may be `exact_balance`.
+pub(super) fn listener(
+    name: &str,
+    address: Address,
+    direction: TrafficDirection,
+    balance: &Value,
+    filter_chains: Vec<FilterChain>,
+) -> Listener {
+    let needs_server_name = filter_chains.iter().any(|chain| chain.filter_chain_match.is_some());
+    let inspector = || ListenerFilter {
+        name: "tls_inspector".to_owned(),
+        typed_config: pack(&TlsInspector {}),
+    };
+    let exact = || ConnectionBalanceConfig { exact_balance: Some(ExactBalance {}) };
+    Listener {
+        name: name.to_owned(),
+        address: Some(address),
+        filter_chains,
+        listener_filters: needs_server_name.then(inspector).into_iter().collect(),
+        traffic_direction: direction.into(),
+        connection_balance_config: (balance == "exact_balance").then(exact),
+        internal_listener: None,
+    }
+}
+
+/// Returns the listeners of a gateway that selects a filter chain by the server name. Without a chain,
+/// they close all connections.
+pub(super) fn gateway_listeners(
+    registration: &Value,
+    mut chains: Vec<FilterChain>,
+) -> Vec<Listener> {
+    if chains.is_empty() {
+        chains.push(chain(Vec::new()));
+    }
+    let listen = |addr| {
+        let direction = TrafficDirection::Inbound;
+        listener(
+            &format!("gateway:{addr}"),
+            socket_address(addr),
+            direction,
+            &Value::Null,
+            chains.clone(),
+        )
+    };
+    gateway_addresses(registration, None).into_iter().map(listen).collect()
+}
+
+/// Returns where a gateway listens. `fixed_port` replaces all ports.
+pub(super) fn gateway_addresses(
+    registration: &Value,
+    fixed_port: Option<u16>,
+) -> BTreeSet<SocketAddr> {
+    let setting = |name: &str| {
+        let config = &registration["Proxy"]["Config"];
+        let older = &config[format!("envoy_mesh_gateway_{name}")];
+        config.get(format!("envoy_gateway_{name}")).unwrap_or(older)
+    };
+    let is_set = |name| *setting(name) == true || *setting(name) == "true";
+    let mut groups = vec![setting("bind_addresses")];
+    groups.extend(is_set("bind_tagged_addresses").then_some(&registration["TaggedAddresses"]));
+    let named = groups.into_iter().filter_map(|it| it.get(0).unwrap_or(it).as_object()).flatten();
+    let mut addrs: BTreeSet<SocketAddr> = named
+        .filter_map(|(_, addr)| {
+            let ip =
+                text(field(addr, "address")).map_or(Ok(Ipv4Addr::UNSPECIFIED.into()), str::parse);
+            Some(SocketAddr::new(ip.ok()?, fixed_port.or(port(field(addr, "port")))?))
+        })
+        .collect();
+    if !is_set("no_default_bind") {
+        let mut registration = registration.clone();
+        registration["Port"] = fixed_port.or(port(&registration["Port"])).into();
+        addrs.extend(registered_addr(&registration));
+    }
+    let all = addrs.clone();
+    let is_covered = |addr: &SocketAddr| all.contains(&(Ipv4Addr::UNSPECIFIED, addr.port()).into());
+    addrs.retain(|addr| addr.ip().is_unspecified() || addr.is_ipv6() || !is_covered(addr));
+    addrs
+}
+
+pub(super) fn chain(filters: Vec<Filter>) -> FilterChain {
+    FilterChain { filters, ..FilterChain::default() }
+}
+
+/// Restricts a chain to server names, which may begin with `*.`.
+pub(super) fn for_names(server_names: Vec<String>, chain: FilterChain) -> FilterChain {
+    FilterChain { filter_chain_match: Some(FilterChainMatch { server_names }), ..chain }
+}
+
+pub(super) fn filter<M: Named>(config: &M) -> Filter {
+    let name = M::TYPE_URL.rsplit('.').next().unwrap_or_default().to_owned();
+    Filter { name, typed_config: pack(config) }
+}
+
+pub(super) fn tcp_proxy(stat_prefix: &str, cluster: &str) -> TcpProxy {
+    TcpProxy {
+        stat_prefix: stat_prefix.to_owned(),
+        cluster: Some(cluster.to_owned()),
+        idle_timeout: None,
+        max_connect_attempts: Some(CONNECT_ATTEMPTS),
+        backoff_options: Some(BackoffStrategy {
+            base_interval: Some(duration(RETRY_DELAY)),
+            max_interval: None,
+        }),
+    }
+}
+
+/// Serves HTTP/1.1, HTTP/2 and WebSocket with the routes of this name.
+pub(super) fn http(stat_prefix: &str, routes: &str) -> HttpConnectionManager {
+    HttpConnectionManager {
+        stat_prefix: stat_prefix.to_owned(),
+        rds: Some(Rds { config_source: from_stream(), route_config_name: routes.to_owned() }),
+        http_filters: vec![HttpFilter {
+            name: "router".to_owned(),
+            typed_config: pack(&Router {}),
+        }],
+        upgrade_configs: vec![UpgradeConfig { upgrade_type: "websocket".to_owned() }],
+        ..HttpConnectionManager::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_gateway_listens_on_the_addresses_that_consul_and_nomad_configure() {
+        let addrs = |config: Value, port| {
+            let tagged = json!({ "wan": { "Address": "127.0.0.3", "Port": 2 }, "dns": { "Address": "gw.example", "Port": 3 } });
+            let registration = json!({ "Address": "127.0.0.2", "Port": 1, "TaggedAddresses": tagged, "Proxy": { "Config": config } });
+            gateway_addresses(&registration, port)
+                .iter()
+                .map(|it| format!("{it} "))
+                .collect::<String>()
+        };
+        assert_eq!(addrs(json!({}), None), "127.0.0.2:1 ");
+        assert_eq!(
+            addrs(json!({ "envoy_mesh_gateway_bind_tagged_addresses": true }), Some(9)),
+            "127.0.0.2:9 127.0.0.3:9 "
+        );
+        let any = |port| json!({ "envoy_gateway_bind_addresses": { "a": { "Address": "0.0.0.0", "Port": port } } });
+        assert_eq!(addrs(any(1), None), "0.0.0.0:1 ");
+        let mut only = any(5);
+        only["envoy_gateway_no_default_bind"] = true.into();
+        assert_eq!(addrs(only, None), "0.0.0.0:5 ");
+    }
+}

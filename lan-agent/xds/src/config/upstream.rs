@@ -1,0 +1,118 @@
+//! The clusters and routes with which a sidecar or an ingress gateway reaches a service.
+
+use std::collections::BTreeMap;
+
+use api::{
+    discovery_chain::{GatewayMode, Protocol, Split},
+    http_route::{HttpMatch, RouteDestination},
+};
+use discovery::{
+    chain::{ChainQuery, subset_names},
+    defaults::UpstreamSettings,
+    instance::InstanceQuery,
+    records::UpstreamName,
+    routing::{Routing, SubsetNames},
+};
+use serde_json::Value;
+
+use super::{
+    Builder,
+    cluster::{CONNECT_TIMEOUT, ClusterPlan, HostSource, Security},
+    route,
+    tls::Peer,
+};
+use crate::messages::{HttpRoute, RouteAction};
+
+/// Where the traffic of an upstream goes.
+pub(super) enum Forwarding {
+    /// To this cluster.
+    Tcp(String),
+    Http(Vec<HttpRoute>),
+}
+
+impl Builder<'_> {
+    /// Adds the clusters of a service; `None` if its chain is missing.
+    pub(super) fn service_upstream(
+        &mut self,
+        query: &ChainQuery,
+        settings: &UpstreamSettings<'_>,
+    ) -> Option<Forwarding> {
+        let chain = self.require(|inputs| inputs.chain(query))?;
+        let mut clusters = BTreeMap::new();
+        for split in chain.routes.iter().flat_map(|route| &route.splits) {
+            let plan = self.target_plan(query, split, settings);
+            let plan = ClusterPlan { is_http2: chain.protocol.is_http() && plan.is_http2, ..plan };
+            clusters.insert(&split.target.id, self.add_cluster(&split.target.name, plan));
+        }
+        if !chain.protocol.is_http() {
+            return clusters.into_values().next().map(|(name, _)| Forwarding::Tcp(name));
+        }
+        let routes = chain.routes.iter().map(|route| {
+            let usable = route.usable_splits(|split| clusters[&split.target.id].1).into_iter();
+            let splits: Vec<_> =
+                usable.map(|it| (it, clusters[&it.target.id].0.as_str())).collect();
+            route::of_chain(route, &splits)
+        });
+        Some(Forwarding::Http(routes.collect()))
+    }
+
+    /// Adds the cluster of a prepared query, which has no chain.
+    pub(super) fn query_upstream(
+        &mut self,
+        UpstreamName { name, dc, .. }: &UpstreamName,
+        settings: &UpstreamSettings<'_>,
+    ) -> Forwarding {
+        let mode = settings.gateway_mode.or(GatewayMode::of(&self.defaults.global));
+        let routing = self.routing(mode, SubsetNames::default());
+        let source = HostSource::Lookup(InstanceQuery::prepared(name, dc.as_ref()), routing);
+        let dc = dc.as_ref().map_or(self.dc, |dc| dc.as_str());
+        let protocol = settings.protocol().unwrap_or(Protocol::Tcp);
+        let plan = ClusterPlan {
+            is_http2: protocol.is_http2(),
+            connect_timeout: settings.connect_timeout().unwrap_or(CONNECT_TIMEOUT),
+            ..mesh_plan(source, Peer::new(name, dc, ""), settings)
+        };
+        let (cluster, _) =
+            self.add_cluster(&format!("{name}.default.{dc}.query.{}", self.trust_domain), plan);
+        if !protocol.is_http() {
+            return Forwarding::Tcp(cluster);
+        }
+        let retry_policy = Some(route::retry_policy(&RouteDestination::default()));
+        let action = RouteAction { retry_policy, ..RouteAction::default() };
+        Forwarding::Http(vec![route::direct(&HttpMatch::default(), &cluster, action)])
+    }
+
+    pub(super) fn routing(&self, mode: Option<GatewayMode>, subsets: SubsetNames) -> Routing {
+        Routing { mode: mode.unwrap_or_default(), own_dc: self.dc.to_owned(), subsets }
+    }
+
+    fn target_plan(
+        &self,
+        query: &ChainQuery,
+        split: &Split,
+        settings: &UpstreamSettings<'_>,
+    ) -> ClusterPlan {
+        let target = &split.target;
+        let routing =
+            self.routing(settings.gateway_mode.or(target.mesh_gateway.mode), subset_names(split));
+        let source = HostSource::Lookup(query.instances(split, self.dc), routing);
+        ClusterPlan {
+            is_http2: target.protocol.is_http2(),
+            connect_timeout: settings.connect_timeout().unwrap_or(target.connect_timeout),
+            load_balancer: split.load_balancer.clone(),
+            ..mesh_plan(
+                source,
+                Peer::new(&target.service, target.datacenter.as_str(), ""),
+                settings,
+            )
+        }
+    }
+}
+
+fn mesh_plan(source: HostSource, peer: Peer, settings: &UpstreamSettings<'_>) -> ClusterPlan {
+    ClusterPlan {
+        limits: Value::clone(settings.get("limits")),
+        passive_health_check: Value::clone(settings.get("passive_health_check")),
+        ..ClusterPlan::new(source, Security::Mesh(peer))
+    }
+}

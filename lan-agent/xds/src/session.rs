@@ -1,0 +1,148 @@
+//! The stream with which one Envoy gets its configuration. It drives a [`DeltaStream`].
+//!
+//! When it ends, Envoy keeps what it has, logs the reason, and connects again.
+
+use std::{sync::Arc, time::Duration};
+
+use api::acl::Secret;
+use discovery::{query::AgentApi, registrar::Registrar};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+use tonic::{Code, Status, Streaming};
+use tracing::{info, warn};
+
+use crate::{
+    bootstrap::RELAYS_KEY,
+    config::{self, ProxyConfig},
+    delta::{DeltaStream, Rejection},
+    inputs::Inputs,
+    messages::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, Node},
+    proxies::{Proxies, ProxyClient},
+};
+
+/// Time for the first request of a stream.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often the token is checked while nothing is sent.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Names that a client can make the agent store: a gateway has four for each service.
+const NAMES_MAX: usize = 500_000;
+
+pub(crate) type Responses<T> = mpsc::Sender<Result<T, Status>>;
+
+struct Session<'a> {
+    proxies: &'a Proxies,
+    client: ProxyClient,
+    api: AgentApi,
+    stream: DeltaStream,
+    /// Exists as soon as there is something to register. Its services expire after the stream.
+    registrar: Option<Registrar>,
+    /// The settings that have been logged as unsupported.
+    logged: Vec<String>,
+}
+
+pub(crate) async fn serve(
+    proxies: Arc<Proxies>,
+    token: Secret,
+    mut requests: Streaming<DeltaDiscoveryRequest>,
+    responses: Responses<DeltaDiscoveryResponse>,
+) -> Result<(), Status> {
+    let first = timeout(START_TIMEOUT, requests.message()).await;
+    let Some(first) = first.map_err(|_| Status::deadline_exceeded("no request"))?? else {
+        return Ok(());
+    };
+    let Node { id, metadata } = first.node.clone().unwrap_or_default();
+    let client = ProxyClient { id, token };
+    proxies.authorize(&client).await?;
+    let api = proxies.api(&client.token);
+    let has_relays = metadata.is_some_and(|metadata| metadata.fields.contains_key(RELAYS_KEY));
+    let inputs = Inputs::new(api.clone(), proxies.resolver.clone());
+    let mut configs = config::watch(client.id.clone(), has_relays, inputs);
+    let mut session = Session {
+        proxies: &proxies,
+        client,
+        api,
+        stream: DeltaStream::default(),
+        registrar: None,
+        logged: Vec::new(),
+    };
+    proxies.metrics.streams.increment(1);
+    info!(proxy = session.client.id, "Envoy connected");
+    session.handle(first)?;
+    loop {
+        session.check_access().await?;
+        if let Some(config) = configs.observe() {
+            for response in session.update(&config)? {
+                proxies.metrics.updates.increment(1);
+                responses
+                    .send(Ok(response))
+                    .await
+                    .map_err(|_| Status::cancelled("the client is gone"))?;
+            }
+        }
+        tokio::select! {
+            biased;
+            request = requests.message() => match request? {
+                Some(request) => session.handle(request)?,
+                None => return Ok(()),
+            },
+            () = configs.changed() => {}
+            () = sleep(CHECK_INTERVAL) => {}
+        }
+    }
+}
+
+impl Session<'_> {
+    /// A stream continues while the servers cannot confirm its token. Its queries are checked, too.
+    async fn check_access(&self) -> Result<(), Status> {
+        match self.proxies.authorize(&self.client).await {
+            Err(status) if status.code() != Code::Unavailable => Err(status),
+            _ => Ok(()),
+        }
+    }
+
+    fn handle(&mut self, request: DeltaDiscoveryRequest) -> Result<(), Status> {
+        if let Some(Rejection { kind, name, reason }) = self.stream.handle(request) {
+            self.proxies.metrics.rejected.increment(1);
+            warn!(proxy = self.client.id, ?kind, name, reason, "Envoy rejected a resource");
+        }
+        if self.stream.len() > NAMES_MAX {
+            return Err(Status::resource_exhausted(format!("more than {NAMES_MAX} resources")));
+        }
+        Ok(())
+    }
+
+    fn update(&mut self, config: &ProxyConfig) -> Result<Vec<DeltaDiscoveryResponse>, Status> {
+        let ProxyConfig { snapshot, unsupported, own_services } = config;
+        if *unsupported != self.logged {
+            // One that is serving must not lose its certificates and intentions because of a new entry.
+            if !self.stream.has_configuration() {
+                return Err(Status::failed_precondition(unsupported.join("; ")));
+            }
+            for setting in unsupported.iter().filter(|it| !self.logged.contains(it)) {
+                warn!(
+                    proxy = self.client.id,
+                    setting, "a setting has no effect, and Envoy will not start with it"
+                );
+            }
+            self.logged.clone_from(unsupported);
+        }
+        let is_registering = self.registrar.is_some() || !own_services.is_empty();
+        if is_registering && self.stream.has_listeners_of(snapshot) {
+            self.registrar
+                .get_or_insert_with(|| Registrar::start(&self.api))
+                .set(own_services.clone());
+        }
+        Ok(self.stream.respond(snapshot))
+    }
+}
+
+impl Drop for Session<'_> {
+    fn drop(&mut self) {
+        self.proxies.metrics.streams.decrement(1);
+        info!(proxy = self.client.id, "Envoy disconnected");
+    }
+}

@@ -9,6 +9,7 @@ run at the same time share the machine, which makes recovery slower. Sections of
 
 import argparse
 import json
+import os
 import statistics
 import subprocess
 import sys
@@ -17,7 +18,10 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 TABLE = ROOT / "docs/drills-results.md"
-PLANS = ["two-dc", "three-dc", "five-dc-gateways", "mesh"]
+PLANS = ["two-dc", "three-dc", "five-dc-gateways", "mesh", "mesh-envoy"]
+# The flags for the plans with proxies. tests/get_envoy.sh fetches Envoy.
+MESHES = {"mesh": ["-plan=mesh"], "mesh-envoy": ["-plan=mesh", "-proxy=envoy"]}
+ENVOY = ROOT / "target/envoy/newest"
 MESH_DRILLS = ["lose-datacenter", "lose-primary", "rotate-ca"]
 
 # Seconds for one drill. The longest one takes two minutes on the largest plan.
@@ -75,6 +79,7 @@ def main():
     options.add_argument("--drill", action="append")
     options.add_argument("--reports", type=Path, default=ROOT / "reports/all")
     args = options.parse_args()
+    os.environ["PATH"] += f":{ENVOY}"
     drills = [path.stem for path in (ROOT / "dc-server/drills/definitions").glob("*.toml")]
     order = subprocess.run([args.binary, "drill", "-help"], stdout=subprocess.PIPE, text=True, check=True).stdout
     drills.sort(key=order.split("Drills:\n")[1].find)
@@ -84,7 +89,7 @@ def main():
         for nth in range(1, args.runs + 1)
         for drill in args.drill or drills
         for plan in args.plan or PLANS
-        if (plan != "mesh" or drill in (args.drill or MESH_DRILLS)) and not report(args.reports, plan, drill, nth).exists()
+        if (plan not in MESHES or drill in (args.drill or MESH_DRILLS)) and not report(args.reports, plan, drill, nth).exists()
     ]
     with ThreadPoolExecutor(args.at_once) as pool:
         for done, (run, result) in enumerate(pool.map(lambda run: run_drill(args, *run), runs), 1):
@@ -100,7 +105,7 @@ def report(reports, plan, drill, nth):
 def run_drill(args, plan, drill, nth):
     """Runs a drill once. Without a report, the next call of this script runs it again."""
     directory = report(args.reports, plan, drill, nth).parent.parent
-    command = [args.binary, "drill", drill, f"-plan={plan}", f"-report={directory}", f"-seed={nth}"]
+    command = [args.binary, "drill", drill, *MESHES.get(plan, [f"-plan={plan}"]), f"-report={directory}", f"-seed={nth}"]
     name = f"{drill} on {plan}, run {nth}"
     try:
         result = subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, timeout=DRILL_TIMEOUT)
@@ -117,13 +122,13 @@ def table(reports, drills):
     sections = dict(section.split("\n", 1) for section in sections)
     counts = set()
     for plan in PLANS:
-        kinds = (MESH_TIMES, MESH_FAILED) if plan == "mesh" else (TIMES, FAILED)
+        kinds = (MESH_TIMES, MESH_FAILED) if plan in MESHES else (TIMES, FAILED)
         rows = []
         for drill in drills:
             results = [json.loads(path.read_text()) for path in reports.glob(f"{plan}/*/{drill}/report.json")]
             if results:
                 rows.append(row(drill, results, *kinds))
-            if results and plan != "mesh":
+            if results and plan not in MESHES:
                 counts.add(len(results))
         if rows:
             columns = ["drill", *(name for name, _ in kinds[0]), *kinds[1], "passed"]

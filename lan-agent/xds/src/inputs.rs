@@ -65,18 +65,41 @@ enum InputKey {
 
 struct Input {
     value: Box<dyn AnyWatched>,
-    is_used: bool,
+    /// What the current build has read; `None` if it has not asked.
+    read: Option<Option<AnyValue>>,
     /// Until when builds wait for it; `None` as soon as one has seen it.
     awaited_until: Option<Instant>,
 }
 
-trait AnyWatched: Any + Send {
+type AnyValue = Arc<dyn Any + Send + Sync>;
+
+trait AnyWatched: Send {
+    fn observe(&mut self) -> Option<AnyValue>;
+
     fn changed(&mut self) -> BoxFuture<'_, ()>;
 }
 
 impl<T: Send + Sync + 'static> AnyWatched for Watched<T> {
+    fn observe(&mut self) -> Option<AnyValue> {
+        Some(Watched::observe(self)?)
+    }
+
     fn changed(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(Watched::changed(self))
+    }
+}
+
+impl Input {
+    fn new(value: impl AnyWatched + 'static) -> Self {
+        let awaited_until = Some(Instant::now() + LOAD_TIMEOUT);
+        Self { value: Box::new(value), read: None, awaited_until }
+    }
+
+    /// A build sees one value, however often it asks. A later one causes the next build.
+    fn read<T: Send + Sync + 'static>(&mut self) -> Option<Arc<T>> {
+        let value = self.read.get_or_insert_with(|| self.value.observe()).clone()?;
+        self.awaited_until = None;
+        value.downcast().ok()
     }
 }
 
@@ -98,7 +121,7 @@ impl Inputs {
     /// waiting for missing ones; `None` if the result should be used.
     pub(crate) fn end_build(&mut self, now: Instant) -> Option<Instant> {
         self.misses = 0;
-        self.followed.retain(|_, input| std::mem::take(&mut input.is_used));
+        self.followed.retain(|_, input| input.read.take().is_some());
         let deadlines = self.followed.values().filter_map(|input| input.awaited_until);
         deadlines.filter(|until| *until > now).min()
     }
@@ -189,18 +212,9 @@ impl Inputs {
         key: InputKey,
         watch: impl FnOnce(&AgentApi) -> Watched<T>,
     ) -> Option<Arc<T>> {
-        let input = self.followed.entry(key).or_insert_with(|| Input {
-            value: Box::new(watch(&self.agent)),
-            is_used: false,
-            awaited_until: Some(Instant::now() + LOAD_TIMEOUT),
-        });
-        input.is_used = true;
-        let watched: &mut dyn Any = &mut *input.value;
-        let value = watched.downcast_mut::<Watched<T>>().and_then(Watched::observe);
-        match value {
-            Some(_) => input.awaited_until = None,
-            None => self.misses += 1,
-        }
+        let input = self.followed.entry(key).or_insert_with(|| Input::new(watch(&self.agent)));
+        let value = input.read();
+        self.misses += usize::from(value.is_none());
         value
     }
 }
@@ -229,5 +243,24 @@ async fn resolve(resolver: HostResolver, host: String, publisher: Publisher<Vec<
         }
         publisher.set_if_different(ips.clone());
         sleep(RESOLVE_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_value_that_arrives_during_a_build_causes_another_one() {
+        let (publisher, watched) = Watched::channel();
+        let mut input = Input::new(watched);
+        assert_eq!(input.read::<u8>(), None);
+        publisher.set(1_u8);
+        assert_eq!(input.read::<u8>(), None);
+        assert!(input.value.changed().now_or_never().is_some());
+        input.read = None;
+        assert_eq!(input.read(), Some(Arc::new(1_u8)));
     }
 }

@@ -113,11 +113,11 @@ class Processes(contextlib.ExitStack):
 class Agent:
     """An agent of Causeway or Consul in development mode."""
 
-    def __init__(self, processes, name, binary):
+    def __init__(self, processes, name, binary, grpc_port=-1):
         self.processes, self.name, self.binary, self.port = processes, name, binary, free_port()
         ports = {name: free_port() for name in ("server", "serf_lan", "serf_wan")}
         config = {
-            "ports": ports | {"http": self.port, "dns": -1, "grpc": -1},
+            "ports": ports | {"http": self.port, "dns": -1, "grpc": grpc_port},
             "connect": {"enabled": True},
             "limits": {"http_max_conns_per_client": 2 * PROXIES + 100},
             "disable_update_check": True,
@@ -125,7 +125,7 @@ class Agent:
         }
         file = processes.directory / f"{name}.json"
         file.write_text(json.dumps(config))
-        processes.start(name, binary, "agent", "-dev", "-config-file", file)
+        self.process = processes.start(name, binary, "agent", "-dev", "-config-file", file)
         until(f"{name} issues certificates", lambda: self.call("GET", "/v1/agent/connect/ca/leaf/db"))
 
     def call(self, method, path, body=None):

@@ -69,7 +69,7 @@ impl Pool {
         self.members.current().is_some_and(|members| members.was_ever_filled)
     }
 
-    /// Tells whether it is known that there is no member.
+    /// Returns `false` until the first lookup has answered.
     pub(crate) fn is_empty(&self) -> bool {
         self.members.current().is_some_and(|members| members.weighted.is_empty())
     }

@@ -62,7 +62,7 @@ pub(crate) struct ProxyConfig {
     pub(crate) own_services: Vec<OwnService>,
 }
 
-/// What lasts from one build to the next.
+/// The state of a proxy between builds.
 struct Proxy {
     id: String,
     /// Whether its bootstrap file enables internal listeners.
@@ -84,9 +84,9 @@ struct Builder<'a> {
     service: &'a str,
     dc: &'a str,
     trust_domain: &'a str,
-    /// With whether each one may have instances.
+    /// The clusters by name, and whether each one may have instances.
     clusters: BTreeMap<String, (ClusterPlan, bool)>,
-    /// Those of all endpoints.
+    /// The addresses of all endpoints.
     addresses: BTreeSet<SocketAddr>,
     is_complete: bool,
 }

@@ -48,7 +48,7 @@ struct Subscription {
     sent: BTreeMap<String, SentResource>,
     /// To be sent even if Envoy has them.
     awaited: BTreeSet<String>,
-    /// To be sent alone.
+    /// Were part of a rejected response, and are sent one by one.
     suspected: BTreeSet<String>,
     rejected: BTreeSet<String>,
     /// The nonce of a response, and its resources.

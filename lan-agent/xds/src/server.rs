@@ -46,7 +46,7 @@ const DELTA_METHOD: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
 const LOAD_METHOD: &str = "/envoy.service.load_stats.v3.LoadReportingService/StreamLoadStats";
 
-/// Envoy opens two.
+/// Limit for the streams of one connection. Envoy opens two.
 const STREAMS_MAX: u32 = 16;
 
 /// A connection is closed if a ping after this time gets no answer within the same time.

@@ -28,7 +28,7 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the token is checked while nothing is sent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Names that a client can make the agent store: a gateway has four for each service.
+/// Limit for the resource names of one stream. A gateway has four for each service.
 const NAMES_MAX: usize = 500_000;
 
 pub(crate) type Responses<T> = mpsc::Sender<Result<T, Status>>;

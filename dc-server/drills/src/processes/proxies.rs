@@ -27,7 +27,7 @@ const FIRST_SIDECAR_PORT: u16 = 21000;
 const FIRST_UPSTREAM_PORT: u16 = 10001;
 const FIRST_GATEWAY_PORT: u16 = 8443;
 
-/// Of agents with Envoy.
+/// The port at which agents serve Envoy.
 pub(super) const GRPC_PORT: u16 = 8502;
 
 /// Envoy's admin interface is this far below the port of its proxy: at 19000 for the first sidecar.

@@ -1,5 +1,5 @@
-//! The intentions of an HTTP service as rules of Envoy's access control: one condition for all that is
-//! allowed.
+//! The intentions of an HTTP service as one rule of Envoy's RBAC filter, which matches all allowed
+//! requests.
 //!
 //! ```text
 //! (source is a AND its request is allowed) OR ... OR (source is none of them AND the rest is allowed)

@@ -2,7 +2,7 @@
 """Measures the cost of ACLs: key/value reads with a token that may read only some keys, alternately in dc1, which has no
 ACLs, and in dc2, which enforces them.
 
-    BENCH=../shared/bench tests/bench/acl.py --only acl_reads \\
+    tests/bench/acl.py --only acl_reads \\
         --system tests/bench/acl.py:ConsulWithAcls --system tests/bench/acl.py:CandidateWithAcls
 
 Takes the options of the harness. ROUNDS sets the number of rounds (5); the results are their medians.
@@ -12,20 +12,17 @@ import json
 import os
 import re
 import subprocess
-import sys
 import tempfile
 from http.client import HTTPConnection
 from pathlib import Path
 
-BENCH = Path(os.environ.get("BENCH", Path(__file__).parents[3] / "shared/bench"))
-sys.path.insert(0, str(BENCH))
-
-import peers  # noqa: E402
-from clients import get, put  # noqa: E402
-from cluster import Cluster, until  # noqa: E402
-from load import wrk  # noqa: E402
-from results import medians  # noqa: E402
-from systems import Candidate, Consul  # noqa: E402
+from harness import peers
+from harness.clients import get, put
+from harness.cluster import Cluster, until
+from harness.load import wrk
+from harness.results import medians
+from harness.settings import PROGRAMS
+from harness.systems import Candidate, Consul
 
 ROUNDS = int(os.environ.get("ROUNDS", "5"))
 RULES = 'key_prefix "" { policy = "deny" } key_prefix "bench/" { policy = "read" }'
@@ -86,7 +83,7 @@ class Counted(CandidateWithAcls):
 
     def command(self, node, peers, remotes):
         output = f"--callgrind-out-file={node.dir}/callgrind"
-        return ["valgrind", "--tool=callgrind", output, *super().command(node, peers, [])]
+        return [PROGRAMS / "valgrind", "--tool=callgrind", output, *super().command(node, peers, [])]
 
 
 def token_check():
@@ -111,12 +108,12 @@ def instructions(server, path):
     connection = HTTPConnection(*server.http)
 
     def count(reads):
-        subprocess.run(["callgrind_control", "--zero", str(server.pid)], check=True, capture_output=True)
+        subprocess.run([PROGRAMS / "callgrind_control", "--zero", str(server.pid)], check=True, capture_output=True)
         for _ in range(reads):
             connection.request("GET", path)
             response = connection.getresponse()
             assert response.read() and response.status == 200
-        subprocess.run(["callgrind_control", "--dump", str(server.pid)], check=True, capture_output=True)
+        subprocess.run([PROGRAMS / "callgrind_control", "--dump", str(server.pid)], check=True, capture_output=True)
         latest = max(server.dir.glob("callgrind.*"), key=lambda file: file.stat().st_mtime_ns)
         return int(re.search(r"^totals: (\d+)", latest.read_text(), re.M)[1])
 

@@ -7,7 +7,7 @@ PROXIES (1000) sidecars of 100 services are registered at one server. All have t
 Each one is simulated by a gRPC connection that subscribes and acknowledges like Envoy: incremental xDS version 3 for
 Causeway, and version 2 for Consul 1.8, which has no other one. The systems run one after the other.
 
-It needs Consul unpacked below PEERS, like mesh.py.
+It needs Consul, which tests/bench/get_peers.sh fetches.
 """
 
 import contextlib
@@ -22,11 +22,12 @@ import threading
 import time
 from pathlib import Path
 
+from harness.settings import sized
 from mesh import CHANGES, CONSUL, PROXIES, Agent, Processes, cpu_seconds, free_port, memory_mib, print_table
 
 SERVICES = 100
 INSTANCES = 10
-IDLE_SECONDS = 10
+IDLE_SECONDS = sized(10, 1)
 TIMEOUT = 300
 
 # HTTP/2: types of frames, flags, and the largest window.
@@ -253,7 +254,7 @@ def main():
     if len(sys.argv) != 2:
         sys.exit(__doc__)
     if not CONSUL.exists():
-        sys.exit(f"{CONSUL} is missing: `make bench-envoy` fetches it")
+        sys.exit(f"{CONSUL} is missing: tests/bench/get_peers.sh fetches it")
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     changes = {"new instance": register_instance, "changed route": set_route}

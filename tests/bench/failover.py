@@ -2,7 +2,7 @@
 """Measures failover: lookups with and without a policy, prepared queries, the time from the loss of a datacenter to the
 first answer from another one, and the drain of a datacenter with 5,000 services.
 
-    BENCH=../shared/bench tests/bench/failover.py --system tests/bench/failover.py:Relayed --only policy_cost
+    tests/bench/failover.py --system tests/bench/failover.py:Relayed --only policy_cost
     REPETITIONS=20 ... --only failovers                     HOWS="kill cut" selects the faults
     ... --system candidate --system consul --only prepared_queries
     ... --system tests/bench/failover.py:WithPolicy --only drains
@@ -10,28 +10,20 @@ first answer from another one, and the drain of a datacenter with 5,000 services
 Takes the options of the harness.
 """
 
-import importlib.util
 import json
 import os
-import sys
 import threading
 import time
-from pathlib import Path
 
-BENCH = Path(os.environ.get("BENCH", Path(__file__).parents[3] / "shared/bench"))
-sys.path.insert(0, str(BENCH))
+import federation as wan
+from harness import peers
+from harness.clients import Conn, dns, get, put
+from harness.cluster import Cluster, until
+from harness.load import percentile, pump, wrk
+from harness.machine import Window
+from harness.settings import sized
+from harness.systems import Candidate
 
-import peers  # noqa: E402
-from clients import Conn, dns, get, put  # noqa: E402
-from cluster import Cluster, until  # noqa: E402
-from load import percentile, pump, wrk  # noqa: E402
-from machine import Window  # noqa: E402
-from systems import Candidate  # noqa: E402
-
-# Imported by path: the harness also has a module named federation.
-spec = importlib.util.spec_from_file_location("wan", Path(__file__).with_name("federation.py"))
-wan = importlib.util.module_from_spec(spec)
-spec.loader.exec_module(wan)
 Relayed, REPETITIONS = wan.Relayed, wan.REPETITIONS
 
 ROUNDS = int(os.environ.get("ROUNDS", "3"))
@@ -158,7 +150,7 @@ class WithPolicy(Candidate):
 
 def drains(f):
     """Drains dc2 with 5,000 services in 20 steps and at once, while 100 of them are looked up there in turn."""
-    dcs, services, seconds = ("dc1", "dc2"), 5000, 60
+    dcs, services, seconds = ("dc1", "dc2"), sized(5000, 100), sized(60, 3)
     leaders = {dc: f.cluster.leader(dc).http for dc in dcs}
     for dc in dcs:
         pump(leaders[dc], (instance(f"service-{number}", 0) for number in range(services)))
@@ -172,7 +164,7 @@ def drains(f):
         start = time.monotonic()
         with Window(f.cluster.pids) as w:
             loop.start()
-            until(condition, 4 * seconds, 0.05, name)
+            until(condition, 240, 0.05, name)
             loop.stopping = True
             loop.join(60)
         f.results.add(f"drains.{name}.time", time.monotonic() - start, "s", w.foreign)

@@ -2,7 +2,7 @@
 """Measures federation: reads from other datacenters at several latencies, WAN traffic of mirrors, detection of a lost
 datacenter, and the effect of a frozen datacenter on local requests.
 
-    BENCH=../shared/bench tests/bench/federation.py --system tests/bench/federation.py:Relayed \\
+    tests/bench/federation.py --system tests/bench/federation.py:Relayed \\
         --only remote_reads --only mirror_traffic --only crowd
     REPETITIONS=20 ... --only losses
 
@@ -14,22 +14,18 @@ import asyncio
 import os
 import signal
 import socket
-import sys
 import threading
 import time
 from collections import Counter
-from pathlib import Path
 
-BENCH = Path(os.environ.get("BENCH", Path(__file__).parents[3] / "shared/bench"))
-sys.path.insert(0, str(BENCH))
-
-import peers  # noqa: E402
-from clients import Conn, get, put  # noqa: E402
-from cluster import Cluster, until  # noqa: E402
-from federation import registration  # noqa: E402
-from load import dnsperf, percentile, wrk  # noqa: E402
-from machine import Window, memory  # noqa: E402
-from systems import Candidate  # noqa: E402
+from harness import peers
+from harness.clients import Conn, get, put
+from harness.cluster import Cluster, until
+from harness.federation import registration
+from harness.load import dnsperf, percentile, wrk
+from harness.machine import Window, memory
+from harness.settings import sized
+from harness.systems import Candidate
 
 REPETITIONS = int(os.environ.get("REPETITIONS", "5"))
 WAN_PORT = 8302
@@ -119,7 +115,7 @@ def remote_reads(f):
     until(lambda: b"web-9" in get(client, path + "&dc=dc2").body, 30, 0.1, "the mirror to be complete")
     for rtt in (0, 50, 150):
         relay.delay = rtt / 2e3
-        time.sleep(5)
+        time.sleep(sized(5, 1))
         for role, addr in (("follower", follower), ("client", client)):
             f.load(f"rtt{rtt}.stale.{role}.own", wrk, addr, path, 64)
             f.load(f"rtt{rtt}.stale.{role}.dc2", wrk, addr, path + "&dc=dc2", 64)
@@ -136,7 +132,7 @@ def remote_reads(f):
 def mirror_traffic(f):
     """Measures WAN traffic without changes, and with 10,000 instances and 100 changes per second."""
     relay, servers = require_relay(), len(f.cluster.servers("dc1"))
-    seconds = 20
+    seconds, count = sized(20, 1), sized(10_000, 100)
 
     def measure(name, work=lambda: time.sleep(seconds)):
         relay.bytes.clear(), relay.packets.clear()
@@ -150,13 +146,13 @@ def mirror_traffic(f):
         f.results.add(f"{name}.sent_by_a_server", total / took / 1e3 / (2 * servers), "kB/s", w.foreign)
         f.results.add(f"{name}.packets_of_a_server", packets / took / (2 * servers), "packets/s", w.foreign)
 
-    time.sleep(35)  # wait until the traffic of joining ends
+    time.sleep(sized(35, 0))  # wait until the traffic of joining ends
     measure("traffic.idle")
     leader, far = f.cluster.leader("dc2").http, f.addr("follower")
     relay.bytes.clear()
-    f.need_instances("dc2", "big", 10_000)
+    f.need_instances("dc2", "big", count)
     path = "/v1/health/service/big?dc=dc2&stale"
-    until(lambda: get(far, path, 30).body.count(b"big-node-9999\"") > 0, 60, 0.5, "the mirror to be complete")
+    until(lambda: get(far, path, 30).body.count(b'big-node-%d"' % (count - 1)) > 0, 60, 0.5, "the mirror to be complete")
     f.results.add("traffic.loading_10000.dc2_to_dc1", relay.bytes[("dc2", "dc1")] / 1e6, "MB")
     lags, stop = [], time.monotonic() + seconds
 
@@ -164,8 +160,8 @@ def mirror_traffic(f):
         conn, number = Conn(leader, 30), 0
         while time.monotonic() < stop:
             due = time.monotonic() + 0.01
-            method, url, body = registration("big", number % 10_000)
-            body = body.replace(b'"passing"', b'"warning"' if number // 10_000 % 2 == 0 else b'"passing"')
+            method, url, body = registration("big", number % count)
+            body = body.replace(b'"passing"', b'"warning"' if number // count % 2 == 0 else b'"passing"')
             assert conn.request(method, url, body).ok
             number += 1
             time.sleep(max(0.0, due - time.monotonic()))
@@ -213,7 +209,7 @@ class Prober(threading.Thread):
 def losses(f):
     """Kills, freezes and isolates dc2 repeatedly in federations of 2, 3 and 5 datacenters. Stops the federation."""
     f.cluster.stop()
-    for count in (2, 3, 5):
+    for count in sized((2, 3, 5), (2,)):
         dcs = tuple(f"dc{n + 1}" for n in range(count))
         cluster = f.cluster = Cluster(f.system, f.root / f"losses-{count}", f.net, dcs)
         for dc in dcs:

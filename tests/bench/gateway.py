@@ -1,27 +1,22 @@
 #!/usr/bin/env python3
 """Measures requests from one datacenter to another, alternately direct and through a gateway.
 
-    BENCH=../shared/bench tests/bench/gateway.py --system tests/bench/gateway.py:Gatewayed --only gateway
+    tests/bench/gateway.py --system tests/bench/gateway.py:Gatewayed --only gateway
 
 dc1 sends the requests. dc2 is reached directly, dc3 is identical but behind a gateway. Takes the options of the harness.
 """
 
-import os
-import sys
-from pathlib import Path
 
-BENCH = Path(os.environ.get("BENCH", Path(__file__).parents[3] / "shared/bench"))
-sys.path.insert(0, str(BENCH))
-
-import peers  # noqa: E402
-from clients import get, put  # noqa: E402
-from cluster import Cluster, until  # noqa: E402
-from load import wrk  # noqa: E402
-from machine import spawn  # noqa: E402
-from systems import Candidate  # noqa: E402
+from harness import peers
+from harness.clients import get, put
+from harness.cluster import Cluster, until
+from harness.load import wrk
+from harness.machine import spawn
+from harness.settings import sized
+from harness.systems import Candidate
 
 DIRECT, BEHIND = "dc2", "dc3"
-ROUNDS = 3
+ROUNDS = sized(3, 1)
 
 
 def gateway_address(node):

@@ -26,6 +26,8 @@ import time
 import uuid
 from pathlib import Path
 
+from harness.settings import sized
+
 SIZES = [int(size) for size in os.environ.get("SIZES", "1000,10000,100000").split(",")]
 AGENTS = [int(count) for count in os.environ.get("AGENTS", "0,50,100").split(",")]
 SECONDS = float(os.environ.get("SECONDS", "1"))
@@ -43,7 +45,7 @@ WATCHED = 20
 STREAMS_MAX = 400
 
 # Long enough for the periodic messages of each agent.
-IDLE_SECONDS = 60
+IDLE_SECONDS = sized(60, 1)
 
 # Operations in a transaction, and requests that are sent at the same time while the server is filled.
 BATCH = 128

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Counts the instructions of a request outside the kernel, with valgrind, without those of idle agents.
 
-    BENCH=../shared/bench CANDIDATE=target/release/causeway tests/bench/instructions.py [LOAD...]
+    CANDIDATE=target/release/causeway tests/bench/instructions.py [LOAD...]
 
 Two datacenters have one server each, and the first has a client agent. PROFILES names a directory for the profile of each
 load and agent, which `callgrind_annotate` shows by function. The profiles include the idle work. On a busy machine, its
@@ -19,14 +19,12 @@ import tempfile
 import time
 from pathlib import Path
 
-BENCH = Path(os.environ.get("BENCH", Path(__file__).parents[3] / "shared/bench"))
-sys.path.insert(0, str(BENCH))
-
-from clients import Conn, dns, put  # noqa: E402
-from cluster import Cluster  # noqa: E402
-from federation import registration  # noqa: E402
-from load import pump  # noqa: E402
-from systems import Candidate  # noqa: E402
+from harness.clients import Conn, dns, put
+from harness.cluster import Cluster
+from harness.federation import registration
+from harness.load import pump
+from harness.settings import PROGRAMS
+from harness.systems import Candidate
 
 PROFILES = os.environ.get("PROFILES")
 KEY = "/v1/kv/bench"
@@ -44,7 +42,7 @@ class Counted(Candidate):
 
     def command(self, node, peers, remotes):
         output = f"--callgrind-out-file={node.dir}/callgrind"
-        return ["valgrind", "--tool=callgrind", output, *super().command(node, peers, remotes)]
+        return [PROGRAMS / "valgrind", "--tool=callgrind", output, *super().command(node, peers, remotes)]
 
     def env(self, node):
         # glibc copies long blocks with `rep movsb`, which valgrind counts once for each byte.
@@ -91,7 +89,7 @@ def profile(nodes, work):
     """Returns for each node its instructions during the work, the duration and the profile."""
 
     def control(action):
-        started = [subprocess.Popen(["callgrind_control", action, str(it.pid)], **SILENT) for it in nodes]
+        started = [subprocess.Popen([PROGRAMS / "callgrind_control", action, str(it.pid)], **SILENT) for it in nodes]
         assert not any([process.wait() for process in started]), f"callgrind_control {action} failed"
         return time.monotonic()
 

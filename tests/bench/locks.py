@@ -2,7 +2,7 @@
 """Measures locks and sessions: the time to hand over a lock that others wait for, renewals per second, and what 10,000
 sessions cost the leader.
 
-    BENCH=../shared/bench tests/bench/locks.py --system consul --system candidate --only handover --only sessions
+    tests/bench/locks.py --system consul --system candidate --only handover --only sessions
 
 Takes the options of the harness. SESSIONS sets the number of sessions (10,000), ROUNDS how often a lock is handed over
 (100).
@@ -13,18 +13,15 @@ import os
 import re
 import selectors
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
 
-BENCH = Path(os.environ.get("BENCH", Path(__file__).parents[3] / "shared/bench")).resolve()
-sys.path.insert(0, str(BENCH))
-
-import peers  # noqa: E402
-from clients import Conn, get, put  # noqa: E402
-from load import Load, percentile, pump  # noqa: E402
-from machine import Window, memory  # noqa: E402
+from harness import peers
+from harness.clients import Conn, get, put
+from harness.load import WRK_SCRIPT, Load, percentile, pump
+from harness.machine import Window, memory
+from harness.settings import PROGRAMS, sized
 
 MIB = 2**20
 ROUNDS = int(os.environ.get("ROUNDS", "100"))
@@ -34,7 +31,7 @@ KEY = "/v1/kv/bench/lock"
 
 # Long enough to create all sessions before the first renewal. Each session is renewed every RENEWAL_INTERVAL seconds.
 TTL = "60s"
-RENEWAL_INTERVAL = 15
+RENEWAL_INTERVAL = sized(15, 1)
 
 
 class Contender:
@@ -113,9 +110,9 @@ def handover(f):
 
 def renew(addr, ids, conns, seconds):
     """Renews the sessions in the file `ids` in turn, as fast as possible."""
-    argv = ["wrk", "-t1", f"-c{conns}", f"-d{seconds}s", "--timeout", "30s", "-s", Path(__file__).with_name("renew.lua")]
+    argv = [PROGRAMS / "wrk", "-t1", f"-c{conns}", f"-d{seconds}s", "--timeout", "30s", "-s", Path(__file__).with_name("renew.lua")]
     argv += [f"http://{addr[0]}:{addr[1]}/", "--", ids]
-    environment = os.environ | {"BENCH": str(BENCH)}
+    environment = os.environ | {"WRK_SCRIPT": str(WRK_SCRIPT)}
     out = subprocess.run(argv, env=environment, capture_output=True, text=True, check=True, timeout=seconds + 60).stdout
     seen = json.loads(re.search(r"^JSON (.*)$", out, re.M)[1])
     errors = seen["status"] + seen["socket"]

@@ -10,7 +10,7 @@ thread for each proxy; Consul uses all cores. Values are medians of ROUNDS (3) r
 take turns. PROXIES (1000) is the number of open connections, and of proxies that wait for a change: these are simulated
 by their blocking queries at one agent.
 
-It needs wrk, and Consul and nginx with its stream module unpacked below PEERS (`peers` in the temporary directory).
+It needs wrk, Consul and nginx, which tests/bench/get_peers.sh fetches.
 """
 
 import contextlib
@@ -29,9 +29,10 @@ import time
 import urllib.request
 from pathlib import Path
 
-PEERS = Path(os.environ.get("PEERS", Path(tempfile.gettempdir()) / "peers"))
+from harness.settings import PEERS, PROGRAMS, sized
+
 CONSUL = PEERS / "consul/usr/bin/consul"
-NGINX = PEERS / "nginx/usr/sbin/nginx"
+NGINX = PROGRAMS / "nginx"
 STREAM_MODULE = PEERS / "nginx/usr/lib/nginx/modules/ngx_stream_module.so"
 
 ROUNDS = int(os.environ.get("ROUNDS", "3"))
@@ -39,7 +40,7 @@ SECONDS = int(os.environ.get("SECONDS", "2"))
 PROXIES = int(os.environ.get("PROXIES", "1000"))
 
 LARGE_MIB = 1
-CHANGES = 6
+CHANGES = sized(6, 1)
 TIMEOUT = 30
 TICKS = os.sysconf("SC_CLK_TCK")
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -215,14 +216,14 @@ def memory_mib(proxies):
 def run_wrk(script, port, proxies, load):
     path, options = LOADS[load]
     before = cpu_seconds(proxies)
-    command = ["wrk", "-t1", f"-d{SECONDS}s", "--timeout=10s", f"-s{script}", *options, f"http://127.0.0.1:{port}{path}"]
+    command = [PROGRAMS / "wrk", "-t1", f"-d{SECONDS}s", "--timeout=10s", f"-s{script}", *options, f"http://127.0.0.1:{port}{path}"]
     figures = json.loads(subprocess.run(command, check=True, capture_output=True, text=True).stdout.splitlines()[-1])
     return figures | {"cpu": (cpu_seconds(proxies) - before) / max(figures["requests"], 1)}
 
 
 def print_table(title, columns, rows):
     """A row has its name and a value for each column; None where there is none."""
-    print(f"\n| {title} | {' | '.join(columns)} |\n|{' --- |' * (len(columns) + 1)}")
+    print(f"\n| {title} | {' | '.join(columns)} |\n| --- |{' --: |' * len(columns)}")
     for name, values in rows:
         cells = ("-" if value is None else f"{value:,.{0 if value >= 100 or value == 0 else 1}f}" for value in values)
         print(f"| {name} | {' | '.join(cells)} |", flush=True)
@@ -329,7 +330,7 @@ def main():
         sys.exit(__doc__)
     for file in (CONSUL, NGINX, STREAM_MODULE):
         if not file.exists():
-            sys.exit(f"{file} is missing: `make bench-mesh` fetches it")
+            sys.exit(f"{file} is missing: tests/bench/get_peers.sh fetches it")
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     with tempfile.TemporaryDirectory() as directory, Processes(Path(directory)) as processes:

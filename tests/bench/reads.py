@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares reads of a key with the smallest server that uses the same HTTP library and with nginx, and DNS with dnsmasq.
 
-    BENCH=../shared/bench SMALLEST=target/release/examples/smallest_server tests/bench/reads.py --system candidate \\
+    SMALLEST=target/release/examples/smallest_server tests/bench/reads.py --system candidate \\
         --only reads --only dns_reads
 
 The HTTP servers return the same headers and body, the DNS servers three addresses. Takes the options of the harness.
@@ -9,18 +9,14 @@ The HTTP servers return the same headers and body, the DNS servers three address
 
 import os
 import subprocess
-import sys
 from pathlib import Path
 
-BENCH = Path(os.environ.get("BENCH", Path(__file__).parents[3] / "shared/bench"))
-sys.path.insert(0, str(BENCH))
-
-import peers  # noqa: E402
-from clients import dns, get, put  # noqa: E402
-from cluster import until  # noqa: E402
-from load import dnsperf, wrk  # noqa: E402
-from machine import spawn  # noqa: E402
-from systems import PEERS  # noqa: E402
+from harness import peers
+from harness.clients import dns, get, put
+from harness.cluster import until
+from harness.load import dnsperf, wrk
+from harness.machine import spawn
+from harness.settings import PROGRAMS
 
 PATH = "/v1/kv/bench"
 NAME = "web.service.consul"
@@ -42,7 +38,7 @@ def nginx(root, addr, headers, body):
             server {{ listen {addr[0]}:{addr[1]}; location / {{ return 200 '{body}'; }} }}
         }}"""
     )
-    return spawn([PEERS / "nginx/usr/sbin/nginx", "-c", config, "-e", "stderr"], root / "nginx.log")
+    return spawn([PROGRAMS / "nginx", "-c", config, "-e", "stderr"], root / "nginx.log")
 
 
 def smallest(root, addr, headers, body):
@@ -80,11 +76,10 @@ def reads(f):
 
 def dnsmasq(root, addr):
     """Starts dnsmasq with three addresses for the name."""
-    home = PEERS / "dnsmasq/usr"
-    argv = [home / "sbin/dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv", "--no-hosts"]
+    argv = [PROGRAMS / "dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv", "--no-hosts"]
     argv += ["--bind-interfaces", f"--listen-address={addr[0]}", f"--port={addr[1]}", "--user=root", "--pid-file"]
     argv += [f"--host-record={NAME},10.0.0.{number}" for number in range(3)]
-    return spawn(argv, root / "dnsmasq.log", {"LD_LIBRARY_PATH": str(home / "lib/x86_64-linux-gnu")})
+    return spawn(argv, root / "dnsmasq.log")
 
 
 def dns_reads(f):

@@ -1,8 +1,8 @@
--- BENCH=DIRECTORY wrk -s renew.lua URL -- IDS
+-- WRK_SCRIPT=harness/wrk.lua wrk -s renew.lua URL -- IDS
 --
--- Renews the sessions whose IDs are in the file IDS, one per line, in turn. The harness in DIRECTORY prints the summary.
+-- Renews the sessions whose IDs are in the file IDS, one per line, in turn. WRK_SCRIPT prints the summary.
 
-dofile(os.getenv("BENCH") .. "/wrk.lua")
+dofile(os.getenv("WRK_SCRIPT"))
 
 function init(args)
    local requests, count = {}, 0

@@ -2,7 +2,7 @@
 """Scenarios for services, in addition to those of the harness: blocking queries, agents with many checks or a large
 cache, catalogs of 100,000 instances, DNS from the cache, and agents without reachable servers.
 
-    BENCH=../shared/bench tests/bench/services.py --system consul --system candidate \\
+    tests/bench/services.py --system consul --system candidate \\
         --only service_watch --only idle_checks --only cut_off --only cached_services --only catalog
 
 Takes the options of the harness. The systems `tests/bench/services.py:ConsulCached` and
@@ -10,24 +10,19 @@ Takes the options of the harness. The systems `tests/bench/services.py:ConsulCac
 """
 
 import json
-import os
 import signal
-import sys
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 
-BENCH = Path(os.environ.get("BENCH", Path(__file__).parents[3] / "shared/bench"))
-sys.path.insert(0, str(BENCH))
-
-import peers  # noqa: E402
-from clients import Conn, Watchers, dns, get, put  # noqa: E402
-from cluster import Cluster, until  # noqa: E402
-from federation import registration  # noqa: E402
-from load import percentile, pump  # noqa: E402
-from machine import Window, memory  # noqa: E402
-from systems import Candidate, Consul  # noqa: E402
+from harness import peers
+from harness.clients import Conn, Watchers, dns, get, put
+from harness.cluster import Cluster, until
+from harness.federation import registration
+from harness.load import percentile, pump
+from harness.machine import Window, memory
+from harness.settings import sized
+from harness.systems import Candidate, Consul
 
 MIB = 2**20
 
@@ -81,7 +76,7 @@ def service_watch(f):
         f.meter.wait_quiet(f.cluster.pids)
         medians, lasts = [], []
         with Window(f.cluster.pids) as w:
-            for round_ in range(6):
+            for round_ in range(sized(6, 2)):
                 _, arrivals = watchers.wake(leader, 9000 + round_ + (role == "client") * 100, 1.0)
                 if round_:
                     medians.append(percentile(arrivals, 50))
@@ -90,7 +85,7 @@ def service_watch(f):
         name = f"service_watch.{role}.1000_watchers"
         f.results.add(f"{name}.median_watcher", percentile(medians, 50), "ms", w.foreign)
         f.results.add(f"{name}.last_watcher", percentile(lasts, 50), "ms", w.foreign)
-        f.results.add(f"{name}.cpu_of_a_wake", w.own * 1e3 / 6, "ms", w.foreign)
+        f.results.add(f"{name}.cpu_of_a_wake", w.own * 1e3 / sized(6, 2), "ms", w.foreign)
 
 
 class HealthEndpoint(BaseHTTPRequestHandler):
@@ -116,10 +111,10 @@ def idle_checks(f):
         assert reply.ok, reply.text
     passing = lambda: sum(it["Status"] == "passing" for it in get(client.http, "/v1/agent/checks").json().values())
     until(lambda: passing() >= 100, 40, 0.5, "all checks pass")
-    time.sleep(5)
+    time.sleep(sized(5, 0))
     f.meter.wait_quiet(f.cluster.pids)
     with Window([client.pid]) as w:
-        time.sleep(20)
+        time.sleep(sized(20, 1))
     f.results.add("idle_checks.client.cpu", 100 * w.own / w.seconds, "% of a core")
     f.results.add("idle_checks.client.rss", memory(client.pid)[0] / MIB, "MiB")
     server.shutdown()
@@ -127,7 +122,7 @@ def idle_checks(f):
 
 def cached_services(f):
     """Measures a client agent with 10,000 services in its cache."""
-    client, leader, count = f.cluster.client("dc1"), f.cluster.leader("dc1"), 10_000
+    client, leader, count = f.cluster.client("dc1"), f.cluster.leader("dc1"), sized(10_000, 100)
     one = lambda number: json.dumps({
         "Node": f"node-{number % 100}", "Address": f"10.1.0.{number % 100}",
         "Service": {"ID": f"kept-{number}", "Service": f"kept-{number}", "Port": 8080, "Tags": ["v1"]},
@@ -139,14 +134,14 @@ def cached_services(f):
         asks = (("GET", f"/v1/health/service/kept-{number}?cached", b"") for number in range(count))
         pump(client.http, asks, 8)
     f.results.add("cached_services.10000_cold.seconds", time.monotonic() - began, "s", w.foreign)
-    time.sleep(5)
+    time.sleep(sized(5, 0))
     f.results.add("cached_services.10000.memory", (memory(client.pid)[1] - before) / MIB, "MiB")
     with Window([client.pid]) as w:
-        time.sleep(10)
+        time.sleep(sized(10, 1))
     f.results.add("cached_services.10000.idle_cpu", 100 * w.own / w.seconds, "% of a core")
     leaders = Window([leader.pid])
     with leaders:
-        time.sleep(10)
+        time.sleep(sized(10, 1))
     f.results.add("cached_services.10000.idle_cpu_of_leader", 100 * leaders.own / leaders.seconds, "% of a core")
 
 
@@ -191,11 +186,11 @@ def cut_off(f):
     suspended = time.monotonic()
     for server in servers:
         server.process.send_signal(signal.SIGSTOP)
-    time.sleep(10)
+    time.sleep(sized(10, 3))
     resumed = time.monotonic()
     for server in servers:
         server.process.send_signal(signal.SIGCONT)
-    time.sleep(10)
+    time.sleep(sized(10, 3))
     for requester in requesters.values():
         requester.stopping = True
     for kind, requester in requesters.items():
@@ -229,12 +224,12 @@ def catalog(f):
         }).encode()
 
     done = 0
-    for count in (10_000, 100_000):
+    for count in sized((10_000, 100_000), (100, 200)):
         began = time.monotonic()
         pump(roles["leader"].http, map(one, range(done, count)))
         f.results.add(f"catalog.{count}.load_rate", (count - done) / (time.monotonic() - began), "instances/s")
         done = count
-        time.sleep(5)
+        time.sleep(sized(5, 0))
         for role, node in roles.items():
             f.results.add(f"catalog.{count}.{role}.rss", memory(node.pid)[0] / MIB, "MiB")
 

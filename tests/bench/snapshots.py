@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures how long it takes to save and restore a snapshot, the memory of the servers, and the longest write meanwhile.
 
-    BENCH=../shared/bench CANDIDATE=target/release/causeway tests/bench/snapshots.py candidate consul
+    CANDIDATE=target/release/causeway tests/bench/snapshots.py candidate consul
 
 Every system runs three servers and a client agent. A client writes keys through the agent all the time, reads them back
 and compares the values. KEYS sets the numbers of keys (100000,1000000), VALUE the size of a value in bytes (100).
@@ -17,12 +17,10 @@ import threading
 import time
 from pathlib import Path
 
-BENCH = Path(os.environ.get("BENCH", Path(__file__).parents[3] / "shared/bench"))
-sys.path.insert(0, str(BENCH))
-
-from clients import Conn, get  # noqa: E402
-from cluster import Cluster  # noqa: E402
-from systems import load  # noqa: E402
+from harness.clients import Conn, get
+from harness.cluster import Cluster
+from harness.results import Results, report
+from harness.systems import load
 
 KEYS = [int(number) for number in os.environ.get("KEYS", "100000,1000000").split(",")]
 VALUE = int(os.environ.get("VALUE", "100"))
@@ -68,7 +66,7 @@ def fill(addr, start, end):
 
 
 def memory(nodes, field):
-    """Returns the largest value of a field in /proc/PID/status, in MB."""
+    """Returns the largest value of a field in /proc/PID/status, in MiB."""
     sizes = []
     for node in nodes:
         for line in Path(f"/proc/{node.pid}/status").read_text().splitlines():
@@ -77,8 +75,8 @@ def memory(nodes, field):
     return max(sizes)
 
 
-def measure(system, servers, writer, name, args):
-    """Runs a command, and prints its duration, the peak memory of a server, and the longest write."""
+def measure(system, servers, writer, results, name, args):
+    """Runs a command, and records its duration, the peak memory of a server, and the longest write."""
     for node in servers:
         Path(f"/proc/{node.pid}/clear_refs").write_text("5")
     writer.window()
@@ -90,10 +88,16 @@ def measure(system, servers, writer, name, args):
     time.sleep(1)
     longest, failed = writer.window()
     peak = memory(servers, "VmHWM")
-    print(f"  {name:8} {took:7.1f} s   peak {peak:6.0f} MB   longest write {longest * 1e3:6.0f} ms   failed {failed}")
+    assert writer.is_alive(), "the writer has failed"
+    results.add(f"{name}.time", took, "s")
+    results.add(f"{name}.peak_memory", peak, "MiB")
+    results.add(f"{name}.longest_write", longest, "s")
+    results.add(f"{name}.failed_writes", failed, "writes")
 
 
 def run(system, root):
+    print(f"== {system.name}", flush=True)
+    results = Results()
     cluster = Cluster(system, root, net="127.77", dcs=("dc1",))
     cluster.start(*cluster.nodes)
     try:
@@ -105,19 +109,23 @@ def run(system, root):
             fill(cluster.leader("dc1").http, filled, keys)
             filled = keys
             file = root / "backup.snap"
-            print(f"{system.name}, {keys} keys: {memory(servers, 'VmRSS'):.0f} MB per server", flush=True)
-            measure(system, servers, writer, "save", ["save", file])
-            print(f"  {'size':8} {file.stat().st_size / 1e6:7.1f} MB")
-            measure(system, servers, writer, "restore", ["restore", file])
+            results.add(f"{keys}.memory", memory(servers, "VmRSS"), "MiB")
+            measure(system, servers, writer, results, f"{keys}.save", ["save", file])
+            results.add(f"{keys}.file", file.stat().st_size / 1e6, "MB")
+            measure(system, servers, writer, results, f"{keys}.restore", ["restore", file])
             found = get(client.http, f"/v1/kv/fixed/{(keys - 1) % 1000}/{keys - 1}?raw", 60)
             assert found.body.startswith(b"fixed/"), found
         writer.running = False
         writer.join()
+        return results.json()
     finally:
         cluster.stop()
 
 
 if __name__ == "__main__":
-    for wanted in sys.argv[1:] or ["candidate"]:
+    runs, versions = {}, {}
+    for system in map(load, sys.argv[1:] or ["candidate"]):
         with tempfile.TemporaryDirectory(prefix="snapshots-") as directory:
-            run(load(wanted), Path(directory))
+            runs[system.name] = [run(system, Path(directory))]
+        versions[system.name] = system.version()
+    report(runs, versions)

@@ -1,0 +1,16 @@
+"""Measures Consul and Causeway as a federation of two datacenters on loopback addresses.
+
+    peers        command line and runs; a script adds its scenarios to `peers.SCENARIOS`
+    scenarios    measurements of a healthy federation
+    failures     measurements with injected faults
+    federation   what a scenario gets: the cluster, its data and the results
+    cluster      agents as processes
+    systems      how to start an agent of each system
+    load         load generators
+    clients      single HTTP and DNS requests, and blocking queries
+    results      metrics, noise, medians and the report
+    machine      processes, CPU time and memory
+    settings     paths and sizes from the environment
+
+It uses only Python's standard library, and the programs that tests/bench/get_peers.sh fetches.
+"""

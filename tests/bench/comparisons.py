@@ -1,0 +1,424 @@
+"""All comparisons: the scripts that they run, and the tables that they write. tables.py explains the placeholders."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from tables import PrintedTable, Row, Table
+
+DEFAULT = ("kv", "acl", "locks")
+
+
+@dataclass(frozen=True)
+class Step:
+    """A script in tests/bench and its arguments. `BINARY` stands for the path of Causeway."""
+
+    script: str
+    arguments: Sequence[str]
+    # Whether it takes the options of the harness, and therefore BENCH_FLAGS.
+    takes_flags: bool = False
+
+
+@dataclass(frozen=True)
+class Comparison:
+    name: str
+    description: str
+    minutes: int
+    # What get_peers.sh must fetch.
+    programs: Sequence[str]
+    steps: Sequence[Step]
+    tables: Sequence[Table | PrintedTable]
+    # All environment variables that change what its scripts measure, with their values for --quick.
+    settings: Mapping[str, str] = field(default_factory=dict)
+    # The values of a full run, where they differ from the defaults of the scripts.
+    defaults: Mapping[str, str] = field(default_factory=dict)
+    # Cargo examples that must be built next to the binary, by the variable that passes their path.
+    examples: Mapping[str, str] = field(default_factory=dict)
+
+
+def scenarios(script: str, systems: str, names: str) -> Step:
+    """Returns a step that runs scenarios. A system with a capital letter is a class of the script."""
+    chosen = [f"tests/bench/{script}:{system}" if system[0].isupper() else system for system in systems.split()]
+    arguments = [*(f"--system={system}" for system in chosen), *(f"--only={name}" for name in names.split())]
+    return Step(script, arguments, takes_flags=True)
+
+
+def both(metric: str, variant: str = "") -> Row:
+    """Returns the cells for Consul, Causeway and their ratio."""
+    consul, causeway = f"consul{variant}:{metric}", f"candidate{variant}:{metric}"
+    return f"<{consul}>", f"<{causeway}>", f"<{causeway} / {consul}>"
+
+
+def loads(block: str, patterns: str, variant: str = "") -> Table:
+    """Returns a table with the rate, the latency and the CPU time of load tests."""
+    rates = ("Consul, requests/s", "Causeway, requests/s", "ratio")
+    header = ("load", *rates, "Consul, ms", "Causeway, ms", "Consul, CPU µs", "Causeway, CPU µs", "ratio")
+    rows = []
+    for name in patterns.split():
+        latencies = [f"<{it}{variant}:{name}.p50_ms> / <{it}{variant}:{name}.p99_ms>" for it in ("consul", "candidate")]
+        rows.append((f"`{name}`", *both(f"{name}.rps", variant), *latencies, *both(f"{name}.cpu_us", variant)))
+    return Table(block, header, rows)
+
+
+def values(block: str, *patterns: str) -> Table:
+    """Returns a table with one metric in each row."""
+    rows = [(f"`{name}`", f"<consul:{name} unit>", *both(name)) for name in patterns]
+    return Table(block, ("measurement", "unit", "Consul", "Causeway", "ratio"), rows)
+
+
+def spread(metric: str) -> str:
+    return f"<relayed:{metric}.p50> / <relayed:{metric}.worst>"
+
+
+def unreachable(label: str, kind: str) -> list[Row]:
+    counts = [f"<{it}:cut_off.{kind}.answered>, <{it}:cut_off.{kind}.failed>" for it in ("consul", "candidate")]
+    return [(f"{label}: succeeded, failed", *counts), (f"{label}: slowest, s", *both(f"cut_off.{kind}.longest")[:2])]
+
+
+def gateway(load: str, metric: str) -> Row:
+    direct, behind = (f"gatewayed:gateway.{load}.{dc}.*.{metric}" for dc in ("dc2", "dc3"))
+    return f"<{direct}>", f"<{behind}>", f"<{behind} / {direct}>"
+
+
+STARTUP = values(
+    "kv-startup",
+    "cold_start.#",
+    "idle.#",
+    "watch.#.put_ack",
+    "watch.#.median_watcher",
+    "watch.#.last_watcher",
+    "leader_kill.until_first_write",
+    "leader_kill.until_write_via_client",
+    "leader_kill.until_writes_everywhere",
+)
+
+TOKEN_CHECK = Table(
+    "acl-token-check",
+    ("measurement", "Causeway"),
+    [("token check, % of the instructions of a read", "<candidate:acl_reads.token_check>")],
+)
+
+HTTP_READS = Table(
+    "reads-http",
+    ("server", "1 connection, requests/s", "CPU µs", "64 connections, requests/s", "CPU µs"),
+    [
+        (label, *(f"<candidate:reads.{name}.{it}>" for it in ("c1.rps", "c1.cpu_us", "c64.rps", "c64.cpu_us")))
+        for name, label in (
+            ("nginx", "nginx"),
+            ("smallest", "smallest server with the library"),
+            ("causeway", "Causeway"),
+        )
+    ],
+)
+
+DNS_READS = Table(
+    "reads-dns",
+    ("server", "queries/s", "CPU µs", "ratio to dnsmasq's queries/s"),
+    [
+        (
+            label,
+            f"<candidate:dns_reads.{name}.q64.rps>",
+            f"<candidate:dns_reads.{name}.q64.cpu_us>",
+            f"<candidate:dns_reads.{name}.q64.rps / candidate:dns_reads.dnsmasq.q64.rps>",
+        )
+        for name, label in (("dnsmasq", "dnsmasq"), ("follower", "follower"), ("client", "client agent"))
+    ],
+)
+
+SNAPSHOTS = Table(
+    "snapshots",
+    ("measurement", "keys", "Consul", "Causeway", "ratio"),
+    [
+        (label, "<#>", *both(f"#.{name}"))
+        for name, label in (
+            ("save.time", "save, s"),
+            ("restore.time", "restore, s"),
+            ("restore.longest_write", "longest write during the restore, s"),
+            ("restore.failed_writes", "failed writes during the restore"),
+            ("memory", "memory of a server before, MiB"),
+            ("save.peak_memory", "peak while saving, MiB"),
+            ("restore.peak_memory", "peak while restoring, MiB"),
+            ("file", "file, MB"),
+        )
+    ],
+)
+
+SERVICES = values(
+    "services-other", "register.#_catalog", "service_watch.#", "idle_checks.#", "cached_services.#", "catalog.#"
+)
+
+UNREACHABLE = Table(
+    "services-unreachable",
+    ("requests during the 10 seconds", "Consul", "Causeway"),
+    [
+        *unreachable("`?stale`", "stale"),
+        *unreachable("`?cached`", "cached"),
+        *unreachable("DNS", "dns"),
+        *unreachable("default consistency", "default"),
+        ("time until default reads fail immediately, s (10: never)", *both("cut_off.until_known")[:2]),
+        ("time until default reads succeed after the servers resume, s", *both("cut_off.until_return_known")[:2]),
+    ],
+)
+
+REMOTE_READS = Table(
+    "federation-reads",
+    ("WAN RTT", "request", "local, requests/s", "dc2, requests/s", "local, CPU µs", "dc2, CPU µs"),
+    [
+        (
+            f"{rtt} ms",
+            label,
+            *(f"<relayed:rtt{rtt}.{name}.{it}>" for it in ("own.rps", "dc2.rps", "own.cpu_us", "dc2.cpu_us")),
+        )
+        for rtt in (0, 50, 150)
+        for name, label in (
+            ("stale.follower", "`?stale` at a follower"),
+            ("stale.client", "`?stale` at a client agent"),
+            ("dns", "DNS at a client agent"),
+        )
+    ],
+)
+
+REMOTE_LATENCY = Table(
+    "federation-latency",
+    ("WAN RTT", "default consistency, median, ms", "age of the mirror, median / worst, ms"),
+    [("# ms", "<relayed:rtt#.fresh.follower.dc2.c1.p50_ms>", spread("rtt#.mirror_age"))],
+)
+
+TRAFFIC = Table(
+    "federation-traffic",
+    ("measurement", "value"),
+    [
+        ("idle: sent per server, kB/s", "<relayed:traffic.idle.sent_by_a_server>"),
+        ("idle: sent per server, packets/s", "<relayed:traffic.idle.packets_of_a_server>"),
+        ("idle: dc2 to dc1, kB/s", "<relayed:traffic.idle.dc2_to_dc1>"),
+        ("registering 10,000 instances: dc2 to dc1, MB", "<relayed:traffic.loading_10000.dc2_to_dc1>"),
+        ("changing them: changes/s", "<relayed:traffic.changes>"),
+        ("changing them: dc2 to dc1, kB/s", "<relayed:traffic.changing.dc2_to_dc1>"),
+        ("from the acknowledgement until dc1 shows a change, median / worst, ms", spread("traffic.change_until_seen")),
+        ("memory of a server that mirrors these instances, MiB", "<relayed:traffic.rss_of_mirroring_*>"),
+    ],
+)
+
+LOSSES = Table(
+    "federation-losses",
+    ("datacenters", "failure", "marked as lost", "first failed request", "slowest request", "recovery"),
+    [
+        (
+            "<#>",
+            how,
+            *(spread(f"losses.#_dcs.{how}.{it}") for it in ("known", "first_error", "slowest_request", "back")),
+        )
+        for how in ("kill", "freeze", "cut")
+    ],
+)
+
+LOCAL_READS = Table(
+    "federation-local-reads",
+    ("state of dc2", "requests/s", "99th percentile, ms"),
+    [
+        (label, f"<relayed:crowd.{name}.c16.rps>", f"<relayed:crowd.{name}.c16.p99_ms>")
+        for name, label in (
+            ("before", "healthy"),
+            ("frozen", "frozen, not yet marked as lost"),
+            ("known", "marked as lost"),
+        )
+    ],
+)
+
+FAILOVERS = Table(
+    "failover-times",
+    ("failure", "HTTP", "DNS", "lookups that failed or returned nothing: HTTP, DNS"),
+    [
+        (
+            "#",
+            spread("failovers.#.http.first_answer"),
+            spread("failovers.#.dns.first_answer"),
+            "<relayed:failovers.#.http.failed>, <relayed:failovers.#.dns.failed>",
+        )
+    ],
+)
+
+POLICY_COST = Table(
+    "failover-policy",
+    ("request", *(f"{policy} policy, {unit}" for unit in ("requests/s", "CPU µs") for policy in ("without", "with"))),
+    [
+        (
+            label,
+            *(f"<relayed:{name}.{service}.c64.*.{it}>" for it in ("rps", "cpu_us") for service in ("plain", "ruled")),
+        )
+        for name, label in (("policy_cost", "default, at the leader"), ("policy_cost.stale", "`?stale`, at the leader"))
+    ],
+)
+
+DRAINS = Table(
+    "failover-drains",
+    ("measurement", "duration, s", "CPU, s", "failed lookups"),
+    [
+        *(
+            (label, *(f"<with-policy:drains.{name}.{it}>" for it in ("time", "cpu", "failed")))
+            for name, label in (
+                ("none", "no drain"),
+                ("steps", "drain in 20 steps (`-over=60s`)"),
+                ("at_once", "drain at once (`-now`), until all lookups have moved"),
+            )
+        ),
+        ("`causeway federation ready dc2`", "<with-policy:drains.readiness.time>", "", ""),
+    ],
+)
+
+GATEWAY = Table(
+    "gateway",
+    ("request", "direct", "through a gateway", "ratio to direct"),
+    [
+        ("256 bytes, 1 connection, median ms", *gateway("small.c1", "p50_ms")),
+        ("256 bytes, 64 connections, requests/s", *gateway("small.c64", "rps")),
+        ("128 KiB, 8 connections, requests/s", *gateway("large.c8", "rps")),
+    ],
+)
+
+COMPARISONS = (
+    Comparison(
+        name="kv",
+        description="key/value requests, startup, idle agents, watches and leader loss",
+        minutes=5,
+        programs=["consul", "wrk"],
+        steps=[scenarios("kv.py", "consul candidate", "idle kv_put kv_get cross_dc watch leader_kill")],
+        tables=[loads("kv-requests", "kv_put.# kv_get.# cross_dc.#"), STARTUP],
+    ),
+    Comparison(
+        name="acl",
+        description="reads with and without ACLs",
+        minutes=2,
+        programs=["consul", "valgrind", "wrk"],
+        steps=[scenarios("acl.py", "ConsulWithAcls CandidateWithAcls", "acl_reads")],
+        tables=[loads("acl-reads", "acl_reads.#"), TOKEN_CHECK],
+        settings={"ROUNDS": "1"},
+    ),
+    Comparison(
+        name="locks",
+        description="locks and sessions",
+        minutes=4,
+        programs=["consul", "wrk"],
+        steps=[scenarios("locks.py", "consul candidate", "handover sessions")],
+        tables=[values("locks", "handover.#.median", "renew.#.rps", "renew.#.cpu_us", "sessions.#")],
+        settings={"ROUNDS": "3", "SESSIONS": "100"},
+    ),
+    Comparison(
+        name="reads",
+        description="reads compared with nginx and the smallest server with the same HTTP library, DNS with dnsmasq",
+        minutes=1,
+        programs=["dnsmasq", "dnsperf", "nginx", "wrk"],
+        steps=[scenarios("reads.py", "candidate", "reads dns_reads")],
+        tables=[HTTP_READS, DNS_READS],
+        examples={"SMALLEST": "smallest_server"},
+    ),
+    Comparison(
+        name="snapshots",
+        description="backups and restores with 100,000 and a million keys",
+        minutes=5,
+        programs=["consul"],
+        steps=[Step("snapshots.py", ["candidate", "consul"])],
+        tables=[SNAPSHOTS],
+        settings={"KEYS": "1000", "VALUE": "100"},
+    ),
+    Comparison(
+        name="services",
+        description="services, checks, DNS, and agents without reachable servers",
+        minutes=13,
+        programs=["consul", "dnsperf", "wrk"],
+        steps=[
+            scenarios(
+                "services.py",
+                "candidate consul",
+                "register health name_service service_watch idle_checks cached_services cut_off catalog",
+            ),
+            scenarios("services.py", "ConsulCached CandidateCached", "name_service"),
+        ],
+        tables=[
+            loads("services-requests", "register.# health.# dns.#"),
+            loads("services-cached-dns", "dns.#", variant="-cached"),
+            SERVICES,
+            UNREACHABLE,
+        ],
+    ),
+    Comparison(
+        name="growth",
+        description="how the cost of requests grows with the datacenter",
+        minutes=8,
+        programs=[],
+        steps=[Step("growth.py", ["BINARY"])],
+        tables=[
+            PrintedTable("growth-requests", "request"),
+            PrintedTable("growth-blocking-queries", "blocking queries for a key"),
+            PrintedTable("growth-agents", "idle client agents"),
+        ],
+        settings={"SIZES": "100", "AGENTS": "0,2", "SECONDS": "0.05"},
+    ),
+    Comparison(
+        name="federation",
+        description="remote reads, WAN traffic, and detection of a lost datacenter",
+        minutes=40,
+        programs=["dnsperf", "wrk"],
+        steps=[scenarios("federation.py", "Relayed", "remote_reads mirror_traffic crowd losses")],
+        tables=[REMOTE_READS, REMOTE_LATENCY, TRAFFIC, LOSSES, LOCAL_READS],
+        settings={"REPETITIONS": "1"},
+        defaults={"REPETITIONS": "20"},
+    ),
+    Comparison(
+        name="failover",
+        description="failover, prepared queries and drains",
+        minutes=20,
+        programs=["consul", "wrk"],
+        steps=[
+            scenarios("failover.py", "Relayed", "policy_cost failovers"),
+            scenarios("failover.py", "candidate consul", "prepared_queries"),
+            scenarios("failover.py", "WithPolicy", "drains"),
+        ],
+        tables=[FAILOVERS, POLICY_COST, loads("failover-prepared-queries", "prepared.#"), DRAINS],
+        settings={"REPETITIONS": "1", "ROUNDS": "1", "HOWS": "cut"},
+        defaults={"REPETITIONS": "20"},
+    ),
+    Comparison(
+        name="gateway",
+        description="requests through a gateway",
+        minutes=2,
+        programs=["wrk"],
+        steps=[scenarios("gateway.py", "Gatewayed", "gateway")],
+        tables=[GATEWAY],
+    ),
+    Comparison(
+        name="mesh",
+        description="the built-in proxy compared with Consul's and nginx, and how fast changes reach proxies",
+        minutes=3,
+        programs=["consul", "nginx", "wrk"],
+        steps=[Step("mesh.py", ["BINARY"])],
+        tables=[
+            PrintedTable("mesh-traffic", "through two proxies"),
+            PrintedTable("mesh-ratios", "Causeway's rate in % of"),
+            PrintedTable("mesh-memory", "resident memory of a proxy, MiB"),
+            PrintedTable("mesh-changes", "time until a change has arrived everywhere, ms"),
+        ],
+        settings={"ROUNDS": "1", "SECONDS": "1", "PROXIES": "10"},
+    ),
+    Comparison(
+        name="envoy",
+        description="how fast changes reach 1,000 simulated instances of Envoy",
+        minutes=3,
+        programs=["consul"],
+        steps=[Step("envoy.py", ["BINARY"])],
+        tables=[PrintedTable("envoy", "proxies at one server")],
+        settings={"PROXIES": "10"},
+    ),
+)
+
+
+class SelectionError(Exception):
+    pass
+
+
+def select(only: str) -> list[Comparison]:
+    """Returns the comparisons for a comma-separated list of names, for `all`, or the default ones for no name."""
+    known = {comparison.name: comparison for comparison in COMPARISONS}
+    names = [name.strip() for name in only.split(",") if name.strip()] or list(DEFAULT)
+    if unknown := [name for name in names if name not in known and name != "all"]:
+        raise SelectionError(f"unknown comparison {', '.join(unknown)}: use {', '.join(known)}, all or list")
+    return [known[name] for name in (known if "all" in names else dict.fromkeys(names))]

@@ -1,0 +1,219 @@
+#!/usr/bin/env python3
+"""Runs comparisons, and writes their tables to docs/benchmarks.md. `make bench` calls it.
+
+    tests/bench/run.py --only list
+    tests/bench/run.py --binary target/optimized/causeway --only kv,locks -- --runs 3
+
+Options after `--` go to the scripts that use the harness (tests/bench/kv.py --help). The raw results are saved in
+target/bench. Only a complete run with an optimised binary and the standard settings changes docs/benchmarks.md.
+"""
+
+import argparse
+import os
+import platform
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from comparisons import COMPARISONS, DEFAULT, Comparison, SelectionError, select
+from harness.machine import CORES
+from harness.settings import ROOT
+from page import BlockError, replace_blocks, write_blocks
+from tables import Measurements, MissingResultError
+
+SCRIPTS = ROOT / "tests/bench"
+PAGE = ROOT / "docs/benchmarks.md"
+RESULTS = ROOT / "target/bench"
+
+# Cargo puts a binary into a directory with the name of its profile.
+OPTIMISED_PROFILES = ("optimized", "release")
+# Options of the harness that do not change what is measured.
+NEUTRAL_FLAGS = ("--runs", "--patience", "--net", "--root", "--keep", "--out")
+
+
+class StepError(Exception):
+    pass
+
+
+@dataclass(frozen=True)
+class Config:
+    binary: Path
+    page: Path
+    quick: bool
+    flags: Sequence[str]
+    environment: Mapping[str, str]
+
+    def changed_settings(self, comparison: Comparison) -> dict[str, str]:
+        """Returns the environment variables that differ from those of a full run."""
+        names = [*comparison.settings, "BENCH_QUICK"]
+        chosen = {name: value for name in names if (value := self.environment.get(name))}
+        if self.quick:
+            chosen = {**comparison.settings, **chosen, "BENCH_QUICK": "1"}
+        return {name: value for name, value in chosen.items() if value != comparison.defaults.get(name)}
+
+    def flags_for(self, comparison: Comparison) -> Sequence[str]:
+        return self.flags if any(step.takes_flags for step in comparison.steps) else []
+
+    def deviations(self, comparison: Comparison) -> list[str]:
+        """Returns the reasons why the figures of this run do not belong in docs/benchmarks.md."""
+        reasons = [f"{name} is set" for name in self.changed_settings(comparison)]
+        if self.quick:
+            reasons = ["--quick shortens the run"]
+        options = [flag.partition("=")[0] for flag in self.flags_for(comparison) if flag.startswith("-")]
+        reasons += [f"{option} changes the measurement" for option in options if option not in NEUTRAL_FLAGS]
+        if self.binary.parent.name not in OPTIMISED_PROFILES:
+            reasons.append(f"the binary is not from Cargo's profile {' or '.join(OPTIMISED_PROFILES)}")
+        return reasons
+
+    def example(self, name: str) -> Path:
+        return self.binary.parent / "examples" / name
+
+
+def main() -> int:
+    parser = argument_parser()
+    options = parser.parse_args()
+    if options.only.strip() == "list":
+        print(listing())
+        return 0
+    config = Config(options.binary.resolve(), options.page.resolve(), options.quick, options.flags, os.environ)
+    try:
+        chosen = select(options.only)
+        check(chosen, config)
+    except (SelectionError, BlockError, OSError) as error:
+        parser.exit(2, f"{error}\n")
+    programs = sorted({program for comparison in chosen for program in comparison.programs})
+    if programs and subprocess.run([SCRIPTS / "get_peers.sh", *programs]).returncode:
+        return 1
+
+    outcomes, status = [], 0
+    for comparison in chosen:
+        try:
+            outcomes.append(f"{comparison.name}: {run(comparison, config)}")
+        except (StepError, MissingResultError, BlockError) as error:
+            outcomes.append(f"{comparison.name}: FAILED, page not changed: {error}")
+            status = 1
+    print("", *outcomes, sep="\n")
+    return status
+
+
+def argument_parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("--binary", type=Path, default=ROOT / "target/optimized/causeway", help="Measure this binary")
+    add("--only", default="", metavar="NAMES", help="Run these comparisons (comma-separated), or `all`; `list` them")
+    add("--page", type=Path, default=PAGE, help="Write the tables to this copy of the page, also after a shortened run")
+    add("--quick", action="store_true", help="Test the scripts with the smallest sizes; the figures mean nothing")
+    add("flags", nargs="*", help="Pass these options to the harness")
+    return parser
+
+
+def listing() -> str:
+    lines = [f"{it.name:<11}{it.minutes:>3} min  {it.description}" for it in COMPARISONS]
+    total = sum(comparison.minutes for comparison in COMPARISONS)
+    return "\n".join([*lines, f"{'all':<11}{total:>3} min  all of these; the default is {','.join(DEFAULT)}"])
+
+
+def check(chosen: Sequence[Comparison], config: Config) -> None:
+    """Finds the errors that would otherwise show only after a long run."""
+    examples = [config.example(name) for comparison in chosen for name in comparison.examples.values()]
+    for program in (config.binary, *examples):
+        if not (program.is_file() and os.access(program, os.X_OK)):
+            raise FileNotFoundError(f"cannot run {program}: no such program; `make bench` builds it")
+    if not os.access(config.page.parent, os.W_OK):
+        raise PermissionError(f"cannot write {config.page}: its directory is missing or not writable")
+    page = (config.page if config.page.exists() else PAGE).read_text(encoding="utf-8")
+    replace_blocks(page, {table.block: "" for comparison in chosen for table in comparison.tables})
+
+
+def run(comparison: Comparison, config: Config) -> str:
+    """Measures, and writes the tables. Returns where they are."""
+    print(f"=== {comparison.name}: {comparison.description}", flush=True)
+    if config.page == PAGE and (reasons := config.deviations(comparison)):
+        print(f"{PAGE.name} will not be changed: {'; '.join(reasons)}", flush=True)
+    RESULTS.mkdir(parents=True, exist_ok=True)
+    directory = Path(tempfile.mkdtemp(prefix=time.strftime(f"{comparison.name}-%Y%m%d-%H%M%S-"), dir=RESULTS))
+    blocks = render(comparison, config, measure(comparison, config, directory))
+    text = "\n\n".join(blocks.values())
+    print(f"\n{text}\n", flush=True)
+    (directory / "tables.md").write_text(text + "\n", encoding="utf-8")
+    return f"{publish(comparison, config, blocks)}; results in {os.path.relpath(directory)}"
+
+
+def measure(comparison: Comparison, config: Config, directory: Path) -> Measurements:
+    # make passes a variable without a value as an empty text.
+    environment = {name: value for name, value in config.environment.items() if value}
+    environment |= {**comparison.defaults, **config.changed_settings(comparison), "CANDIDATE": str(config.binary)}
+    environment |= {variable: str(config.example(name)) for variable, name in comparison.examples.items()}
+    measurements = Measurements()
+    for number, step in enumerate(comparison.steps, 1):
+        arguments = [str(config.binary) if argument == "BINARY" else argument for argument in step.arguments]
+        command = [sys.executable, "-u", str(SCRIPTS / step.script), *arguments]
+        if step.takes_flags:
+            command += config.flags
+        report, log = directory / f"{number}.json", directory / f"{number}.log"
+        if status := execute(command, environment | {"BENCH_RESULTS": str(report)}, log):
+            raise StepError(f"{step.script} exited with status {status}; results in {os.path.relpath(directory)}")
+        measurements.output += log.read_text(encoding="utf-8")
+        if report.exists():
+            measurements.read_report(report)
+    return measurements
+
+
+def execute(command: Sequence[str], environment: Mapping[str, str], log: Path) -> int:
+    """Runs a script, and copies its standard output to the terminal and to `log`. Returns its exit status."""
+    with log.open("wb") as file, subprocess.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE) as script:
+        assert script.stdout, "the output is a pipe"
+        try:
+            for line in script.stdout:
+                file.write(line)
+                sys.stdout.buffer.write(line)
+                sys.stdout.buffer.flush()
+        except SystemExit:
+            # After SIGTERM. On SIGINT, every script stops its agents.
+            script.send_signal(signal.SIGINT)
+            raise
+    return script.returncode
+
+
+def render(comparison: Comparison, config: Config, measurements: Measurements) -> dict[str, str]:
+    """Returns the text of each block: the command and the conditions, then the table."""
+    command = f"make bench ONLY={comparison.name}"
+    if flags := config.flags_for(comparison):
+        command += f" BENCH_FLAGS={shlex.quote(shlex.join(flags))}"
+    deviations = config.deviations(comparison)
+    build = (
+        f"**not a standard run** ({'; '.join(deviations)})" if deviations else f"profile `{config.binary.parent.name}`"
+    )
+    blocks = {}
+    for table in comparison.tables:
+        rendered = table.render(measurements)
+        noise = "" if rendered.noise is None else f", up to {rendered.noise * 100:.0f} % noise"
+        blocks[table.block] = f"`{command}` on {hardware()}, {build}{noise}:\n\n{rendered.markdown}"
+    return blocks
+
+
+def hardware() -> str:
+    model = re.search(r"^model name\s*: (.*)$", Path("/proc/cpuinfo").read_text(), re.M)
+    return f"{CORES} cores ({model[1] if model else platform.machine()})"
+
+
+def publish(comparison: Comparison, config: Config, blocks: Mapping[str, str]) -> str:
+    if config.page == PAGE and (reasons := config.deviations(comparison)):
+        return f"page not changed ({'; '.join(reasons)})"
+    write_blocks(config.page, blocks, PAGE)
+    return f"tables written to {os.path.relpath(config.page)}"
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit("interrupted")

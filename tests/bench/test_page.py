@@ -1,0 +1,72 @@
+"""Tests the tables and the page writer."""
+
+import re
+import tempfile
+import unittest
+from pathlib import Path
+
+from comparisons import COMPARISONS
+from page import BlockError, replace_blocks, write_blocks
+from run import PAGE
+from tables import Measurements, MissingResultError, PrintedTable, Table
+
+TEXT = "before\n<!-- begin a -->\nold\n\n<!-- end a -->\nbetween\n<!-- begin b -->\nother\n\n<!-- end b -->\n"
+
+
+def measurements(metrics: dict[str, float]) -> Measurements:
+    return Measurements({"s": {name: {"value": value, "unit": "ms"} for name, value in metrics.items()}})
+
+
+class BlockTest(unittest.TestCase):
+    def test_only_the_named_block_changes(self) -> None:
+        self.assertEqual(replace_blocks(TEXT, {"a": r"new \1"}), TEXT.replace("old", r"new \1"))
+
+    def test_missing_repeated_reversed_and_nested_comments_are_errors(self) -> None:
+        begin, end = "<!-- begin a -->\n", "<!-- end a -->\n"
+        for page in ("", begin, end, end + begin, TEXT + TEXT, begin + "<!-- begin b -->\n" + end):
+            with self.subTest(page), self.assertRaises(BlockError):
+                replace_blocks(page, {"a": "new"})
+
+    def test_file_does_not_change_if_one_block_is_missing(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            path = Path(directory, "page.md")
+            path.write_text(TEXT)
+            with self.assertRaises(BlockError):
+                write_blocks(path, {"a": "new", "c": "new"}, path)
+            self.assertEqual(path.read_text(), TEXT)
+
+    def test_page_has_exactly_the_blocks_of_the_comparisons(self) -> None:
+        page = PAGE.read_text(encoding="utf-8")
+        blocks = [table.block for comparison in COMPARISONS for table in comparison.tables]
+        self.assertCountEqual(re.findall(r"<!-- begin (\S+) -->", page), blocks)
+        replace_blocks(page, dict.fromkeys(blocks, ""))
+
+
+class TableTest(unittest.TestCase):
+    def test_cells_have_values_units_and_ratios(self) -> None:
+        table = Table("t", ("name", "unit", "value", "ratio"), [("a", "<s:a unit>", "<s:a>", "<s:b / s:a>")])
+        self.assertEqual(
+            table.render(measurements({"a": 1234.5, "b": 300})).markdown,
+            "| name | unit | value | ratio |\n| --- | --- | --: | --: |\n| a | ms | 1,234 | 0.24 |",
+        )
+
+    def test_row_is_repeated_for_each_match(self) -> None:
+        table = Table("t", ("keys", "s"), [("<#>", "<s:#.save>")])
+        rendered = table.render(measurements({"1000.save": 0.5, "1000.size": 9, "20000.save": 2}))
+        self.assertEqual(rendered.markdown.splitlines()[2:], ["| 1,000 | 0.5 |", "| 20,000 | 2 |"])
+
+    def test_wildcard_is_the_median_of_the_rounds(self) -> None:
+        rendered = Table("t", ("s",), [("<s:a.*>",)]).render(measurements({"a.0": 9, "a.1": 1, "a.2": 2}))
+        self.assertEqual(rendered.markdown.splitlines()[2], "| 2 |")
+
+    def test_missing_metric_is_an_error(self) -> None:
+        for cell in ("<s:b>", "<s:b.#>", "<other:a>", "<s:a / s:b>"):
+            with self.subTest(cell), self.assertRaises(MissingResultError):
+                Table("t", ("s",), [(cell,)]).render(measurements({"a": 1}))
+
+    def test_printed_table_is_found_by_its_title(self) -> None:
+        wanted = "| 10 proxies | a |\n| --- | --: |\n| x | 1 |\n| y | 2 |"
+        output = Measurements(output=f"| other | a |\n| --- | --: |\n| proxies | 0 |\n\n{wanted}\n\nprogress\n")
+        self.assertEqual(PrintedTable("t", "proxies").render(output).markdown, wanted)
+        with self.assertRaises(MissingResultError):
+            PrintedTable("t", "agents").render(output)

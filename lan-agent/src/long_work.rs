@@ -147,7 +147,12 @@ mod tests {
             let long_work = long_work.clone();
             async move { long_work.run(&client, move || order.lock().push(name)).await }
         });
-        assert!(join_all(requests).await.iter().all(Result::is_ok));
+        // All requests are queued before any work ends.
+        let turn = acquire(long_work.0.turn.clone()).await;
+        let mut results = join_all(requests);
+        assert!(futures::poll!(&mut results).is_pending());
+        drop(turn);
+        assert!(results.await.iter().all(Result::is_ok));
         assert_eq!(*order.lock(), ["a1", "b1", "c1", "a2", "b2", "a3"]);
         assert!(long_work.0.clients.lock().is_empty());
     }
@@ -155,6 +160,8 @@ mod tests {
     #[tokio::test]
     async fn a_client_with_too_many_requests_does_not_exclude_others() {
         let long_work = LongWork::default();
+        // No work can start, and so none can end, before the queue is full.
+        let turn = acquire(long_work.0.turn.clone()).await;
         let mut waiting = Vec::new();
         for _ in 0..CLIENT_REQUESTS_MAX {
             let mut request = Box::pin(long_work.run(&1, || ()));
@@ -162,6 +169,7 @@ mod tests {
             waiting.push(request);
         }
         assert!(matches!(long_work.run(&1, || ()).await, Err(LongWorkError::Busy)));
+        drop(turn);
         let other = long_work.run(&2, || 7);
         let (other, waited) = futures::join!(other, join_all(waiting));
         assert_eq!(other.unwrap(), 7);

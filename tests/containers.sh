@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
 # Runs the federation that `causeway topology render` writes in containers: sends requests between datacenters, kills
-# one datacenter and starts it again. Then calls services of the plan `mesh` through their proxies, runs drills in
-# containers and keeps their reports. Needs Docker and docker-compose, removes everything except the reports, and takes
-# five minutes.
+# one datacenter and starts it again. Then calls services of the plan `mesh` through the built-in proxies and through
+# Envoy, runs drills in containers and keeps their reports. Needs Docker, docker-compose and tests/get_envoy.sh, removes
+# everything except the reports, and takes five minutes.
 #
 #   tests/containers.sh BINARY REPORTS       BINARY must be static, REPORTS is a directory
 set -euo pipefail
 
 binary=$(realpath "$1")
 reports=$(realpath -m "$2")
+envoy=$(realpath "$(dirname "$0")/../target/envoy/newest/envoy")
 work=$(mktemp -d)
 project=causeway$$
 compose() {
@@ -25,6 +26,7 @@ finish() {
     if [ $status -ne 0 ]; then compose logs --tail 20; fi
     compose down -v --rmi all >"$work/down.log" 2>&1 || cat "$work/down.log"
   fi
+  docker image rm "$project-envoy" >/dev/null 2>&1 || true
   rm -rf "$work"
   exit $status
 }
@@ -84,18 +86,28 @@ await "dc2 is healthy again" health dc2 healthy
 await "dc2 still has its data" reads 3 'kv/greeting?raw&dc=dc2' hello
 echo "a killed datacenter was marked as lost and recovered with its data"
 
-compose down -v >"$work/down.log" 2>&1 || cat "$work/down.log"
-cd "$work" && rm -rf federation
-"$binary" topology render -dir="$work/federation" mesh >/dev/null
-cd "$work/federation"
-compose up -d --build >"$work/up.log" 2>&1 || { cat "$work/up.log"; exit 1; }
-await "web in dc1 calls api in dc2" calls 10001 dc2
-await "web may not call db" is_denied 10002
-compose kill dc2-server-1 dc2-client-1 dc2-mesh-gateway-1 >/dev/null 2>&1
-await "web in dc1 calls api in dc3" calls 10001 dc3
-put 1 'connect/intentions/exact?source=web&destination=api' '{"Action":"deny"}' >/dev/null
-await "web may no longer call api" is_denied 10001
-echo "services call each other through proxies, fail over, and follow intentions"
+check_mesh() { # FLAGS...
+  compose down -v --rmi all >"$work/down.log" 2>&1 || cat "$work/down.log"
+  cd "$work" && rm -rf federation
+  "$binary" topology render -dir="$work/federation" "$@" mesh >/dev/null
+  cd "$work/federation"
+  compose up -d --build >"$work/up.log" 2>&1 || { cat "$work/up.log"; exit 1; }
+  await "web in dc1 calls api in dc2" calls 10001 dc2
+  await "web may not call db" is_denied 10002
+  compose kill dc2-server-1 dc2-client-1 dc2-mesh-gateway-1 >/dev/null 2>&1
+  await "web in dc1 calls api in dc3" calls 10001 dc3
+  put 1 'connect/intentions/exact?source=web&destination=api' '{"Action":"deny"}' >/dev/null
+  await "web may no longer call api" is_denied 10001
+  echo "$1: services call each other through proxies, fail over, and follow intentions"
+}
+check_mesh -proxy=builtin
+
+# An image with Envoy and its libraries, so that no registry is needed.
+install -D "$envoy" "$work/envoy/usr/local/bin/envoy"
+install -d -m 1777 "$work/envoy/tmp"
+ldd "$envoy" | grep -o '/[^ ]*' | xargs cp --dereference --parents --target-directory="$work/envoy"
+tar --create --directory="$work/envoy" . | docker import - "$project-envoy" >/dev/null
+check_mesh -proxy=envoy -base="$project-envoy"
 
 compose down -v >"$work/down.log" 2>&1 || cat "$work/down.log"
 # One drill for two faults, because starting a federation takes longer than a fault.

@@ -445,10 +445,10 @@ def migrate(work, binary, consul):
 
 def main():
     binary = Path(sys.argv[1]).resolve()
-    peers = os.environ.get("PEERS") or f"{tempfile.gettempdir()}/peers"
+    peers = os.environ.get("PEERS") or Path(__file__).resolve().parent.parent / "target/peers"
     consul = Path(os.environ.get("CONSUL") or f"{peers}/consul/usr/bin/consul")
     if not consul.exists():
-        raise SystemExit(f"migration.py: {consul} is missing: run get_peers.sh, or set CONSUL")
+        raise SystemExit(f"migration.py: {consul} is missing: run tests/bench/get_peers.sh consul, or set CONSUL")
     if "ISOLATED" not in os.environ:
         # Ends all processes with this one.
         isolate = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]

@@ -1,33 +1,30 @@
 #!/usr/bin/env bash
-# Runs the drill rolling-upgrade from an earlier version, and writes its report to reports/rolling-upgrade. Takes two
-# minutes, plus a build of the earlier version the first time.
+# Upgrades from each release in tests/data. Takes two minutes for each, plus its build the first time.
 #
 #   tests/upgrade.sh BINARY       the new version
 #
-# UPGRADE_FROM is the binary of the earlier version. Default: build it from the Git history.
+# The drill rolling-upgrade replaces one node after the other under load; its reports are in reports/upgrade. Then the new
+# version opens data that the release has just written, with ACLs, sessions, a mesh CA, intentions, routes, a drain and a
+# failover. UPGRADE_FROM is the binary of one earlier version to use instead.
 set -euo pipefail
-
-# The oldest version whose data and protocols must be supported.
-first=03f0308
-
 cd "$(dirname "$0")/.."
 new=$(realpath "$1")
-old=${UPGRADE_FROM:-}
-if [ -z "$old" ]; then
-  old=target/upgrade/causeway-$first
-  if [ ! -x "$old" ]; then
-    commit=$(git rev-parse --verify --quiet "$first^{commit}") || {
-      echo "$0: commit $first is not in this clone: run git fetch --unshallow, or set UPGRADE_FROM to its binary" >&2
-      exit 1
-    }
-    source=target/upgrade/$first
-    rm -rf "$source"
-    mkdir -p "$source"
-    git archive "$commit" | tar -x -C "$source"
-    # Separate target directory, so that the build does not replace the binary of the new version.
-    (cd "$source" && ${CARGO:-cargo} build --locked --bin causeway --target-dir ../build)
-    mv target/upgrade/build/debug/causeway "$old"
-    rm -rf "$source" target/upgrade/build
+
+upgrade() { # NAME BINARY
+  echo "upgrading from $1"
+  "$new" drill rolling-upgrade -from="$2" -report="reports/upgrade/$1"
+  # The first release has neither ACLs nor sessions. `make test` opens all that it stores.
+  if "$2" acl -help >/dev/null 2>&1; then
+    RELEASE_BINARY=$2 CAUSEWAY_BINARY=$new ${CARGO:-cargo} nextest run --locked --workspace stored_data::
   fi
+}
+
+if [ -n "${UPGRADE_FROM:-}" ]; then
+  upgrade "$(basename "$UPGRADE_FROM")" "$(realpath "$UPGRADE_FROM")"
+  exit
 fi
-exec "$new" drill rolling-upgrade -from="$(realpath "$old")" -report=reports
+for dir in tests/data/*/; do
+  release=$(basename "$dir")
+  binary=$(tests/release_binary.sh "$release")
+  upgrade "$release" "$binary"
+done

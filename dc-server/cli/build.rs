@@ -1,10 +1,10 @@
 //! Sets the commit and its date as environment variables for release builds.
 //!
-//! Development builds omit them, because every commit would otherwise trigger a rebuild. A commit
-//! with modified sources gets the suffix `+CHANGES`, as in Consul. Without git, or outside of a
-//! repository, the variables are not set, and `causeway version` omits the revision.
+//! Development builds and the profile `optimized` omit them, because every commit would otherwise
+//! trigger a rebuild. A commit with modified sources gets the suffix `+CHANGES`, as in Consul. Without
+//! git, or outside of a repository, the variables are not set, and `causeway version` omits the revision.
 
-use std::{env, path::Path, process::Command};
+use std::{env, ffi::OsString, path::Path, process::Command};
 
 /// Paths relative to this directory that trigger a rebuild.
 const SOURCE_PATHS: [&str; 14] = [
@@ -29,7 +29,11 @@ const MODIFIED_SUFFIX: &str = "+CHANGES";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    if env::var_os("PROFILE").is_none_or(|profile| profile != "release") {
+    // `PROFILE` is also `release` for profiles that inherit from it.
+    let is_for_benchmarks = |dir: OsString| Path::new(&dir).iter().any(|name| name == "optimized");
+    if env::var_os("PROFILE").is_none_or(|profile| profile != "release")
+        || env::var_os("OUT_DIR").is_some_and(is_for_benchmarks)
+    {
         return;
     }
     // Sources that were unpacked inside another repository are not part of its commits.

@@ -85,6 +85,8 @@ def main() -> int:
     config = Config(options.binary.resolve(), options.page.resolve(), options.quick, options.flags, os.environ)
     try:
         chosen = select(options.only)
+        if options.check_names:
+            return 0
         check(chosen, config)
     except (SelectionError, BlockError, OSError) as error:
         parser.exit(2, f"{error}\n")
@@ -110,6 +112,7 @@ def argument_parser() -> argparse.ArgumentParser:
     add("--only", default="", metavar="NAMES", help="Run these comparisons (comma-separated), or `all`; `list` them")
     add("--page", type=Path, default=PAGE, help="Write the tables to this copy of the page, also after a shortened run")
     add("--quick", action="store_true", help="Test the scripts with the smallest sizes; the figures mean nothing")
+    add("--check-names", action="store_true", help="Only check the names in --only")
     add("flags", nargs="*", help="Pass these options to the harness")
     return parser
 

@@ -3,14 +3,14 @@
 #
 #   tests/clients/exec.sh [BINARY]       default: target/debug/causeway
 #
-# CONSUL is the path of Consul's program. Default: where get_peers.sh of the benchmark harness unpacks it.
+# CONSUL is the path of Consul's program. Default: where tests/bench/get_peers.sh unpacks it.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 binary=$(realpath "${1:-target/debug/causeway}")
-consul=${CONSUL:-${PEERS:-${TMPDIR:-/tmp}/peers}/consul/usr/bin/consul}
+consul=${CONSUL:-${PEERS:-$PWD/target/peers}/consul/usr/bin/consul}
 [ -x "$consul" ] || {
-  echo "$0: $consul is missing: run get_peers.sh, or set CONSUL" >&2
+  echo "$0: $consul is missing: run tests/bench/get_peers.sh consul, or set CONSUL" >&2
   exit 2
 }
 here=$PWD/tests/clients

@@ -1,7 +1,7 @@
 //! Controls Chromium through its DevTools protocol, over pipes: opens pages, runs scripts in them, and
 //! takes screenshots. The browser reaches only loopback addresses.
 
-use std::{path::Path, process::Stdio, time::Duration};
+use std::{path::Path, process::Stdio};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rustix::{
@@ -17,17 +17,12 @@ use tokio::{
     time::timeout,
 };
 
+use crate::harness::timeouts;
 use crate::harness::until;
 
 /// Names of the executable.
 const BROWSERS: [&str; 4] =
     ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
-
-/// Timeout for an answer of the browser.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
-
-/// Timeout for a condition on a page.
-const CONDITION_MAX: Duration = Duration::from_secs(40);
 
 /// A page that is shown in the given size and colours.
 #[derive(Debug, Clone, Copy)]
@@ -58,23 +53,16 @@ pub struct Browser {
     _dir: TempDir,
 }
 
-/// Tells whether tests must fail if there is no browser.
-#[allow(clippy::disallowed_methods, reason = "CI sets the option in the environment")]
-fn is_required() -> bool {
-    std::env::var_os("BROWSER").is_some_and(|value| value == "required")
-}
-
 impl Browser {
     /// Starts a browser. Returns `None` if there is none, so that the test is skipped.
     ///
     /// # Panics
     ///
-    /// If there is none and `BROWSER=required` is set.
+    /// If there is none in CI.
     pub async fn start() -> Option<Self> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let Some(child) = BROWSERS.iter().find_map(|name| spawn(name, dir.path())) else {
-            assert!(!is_required(), "BROWSER=required, but none of {BROWSERS:?} is installed");
-            println!("skipped: Chromium is not installed (Debian package: chromium)");
+            crate::harness::skip("Chromium is not installed (Debian package: chromium)");
             return None;
         };
         let mut open = OpenOptions::new();
@@ -111,7 +99,7 @@ impl Browser {
         }
         let message = format!("{command}\0");
         self.commands.write_all(message.as_bytes()).await.expect("the browser runs");
-        let answer = timeout(ANSWER_MAX, self.answer()).await;
+        let answer = timeout(timeouts::RECOVERY, self.answer()).await;
         let answer = answer.unwrap_or_else(|_| panic!("no answer to {method}"));
         let error = &answer["error"];
         if error.is_null() { Ok(answer["result"].clone()) } else { Err(error.clone()) }
@@ -176,7 +164,7 @@ impl Browser {
             "(() => {{ try {{ return Boolean({condition}) }} catch {{ return false }} }})()"
         );
         let text = "document.body && document.body.innerText.slice(0, 2000)";
-        until(CONDITION_MAX, condition, async || match self.try_evaluate(&wrapped).await {
+        until(timeouts::CHANGE, condition, async || match self.try_evaluate(&wrapped).await {
             Ok(Value::Bool(true)) => Ok(()),
             Ok(_) => Err(format!("{:?}", self.try_evaluate(text).await)),
             Err(error) => Err(error.to_string()),

@@ -43,6 +43,8 @@ pub enum FaultType {
     DiskFull,
     /// The disk completes no writes until the fault ends.
     DiskStalled,
+    /// Each flush takes up to a second.
+    DiskSlow,
 }
 
 /// Parameters of a random schedule.
@@ -80,6 +82,8 @@ pub enum FaultEffect {
     PacketLoss(u8),
     /// Additional latency.
     Latency(Duration),
+    /// Additional time for each flush.
+    SlowDisk(FaultTarget, Duration),
     AllServersCrashed,
 }
 
@@ -113,14 +117,16 @@ pub struct ActiveFaults {
     pub down: BTreeSet<usize>,
     pub full_disks: BTreeSet<usize>,
     pub stalled_disks: BTreeSet<usize>,
+    /// Additional time for each flush.
+    pub slow_disks: BTreeMap<usize, Duration>,
 }
 
 /// Prints a schedule if the test fails while this exists.
 pub struct PrintOnFailure<'a>(&'a FaultSchedule);
 
 /// Tracks the active faults of a schedule.
-pub struct ScheduleRunner<'a> {
-    schedule: &'a FaultSchedule,
+pub struct ScheduleRunner {
+    schedule: FaultSchedule,
     /// Index of each active fault, with the affected node.
     active: BTreeMap<usize, Option<usize>>,
 }
@@ -164,8 +170,8 @@ impl FaultSchedule {
     }
 
     /// Returns a runner at the start of the schedule.
-    pub fn runner(&self) -> ScheduleRunner<'_> {
-        ScheduleRunner { schedule: self, active: BTreeMap::new() }
+    pub fn runner(&self) -> ScheduleRunner {
+        ScheduleRunner { schedule: self.clone(), active: BTreeMap::new() }
     }
 }
 
@@ -188,6 +194,10 @@ fn random_fault(kind: FaultType, config: &ScheduleConfig<'_>, rng: &mut SmallRng
             FaultEffect::Latency(Duration::from_millis(rng.random_range(20..400)))
         }
         FaultType::AllServersCrashed => FaultEffect::AllServersCrashed,
+        FaultType::DiskSlow => {
+            let delay = Duration::from_millis(rng.random_range(20..1_000));
+            FaultEffect::SlowDisk(random_server(config, rng), delay)
+        }
         FaultType::DiskFull | FaultType::DiskStalled => {
             FaultEffect::Node(kind, random_server(config, rng))
         }
@@ -210,7 +220,7 @@ fn random_server(config: &ScheduleConfig<'_>, rng: &mut SmallRng) -> FaultTarget
     }
 }
 
-impl ScheduleRunner<'_> {
+impl ScheduleRunner {
     /// Advances to `now`, relative to the start of the schedule. `leader` returns the current
     /// leader. Returns the active faults if they have changed.
     pub fn advance(
@@ -227,8 +237,11 @@ impl ScheduleRunner<'_> {
                 self.active.remove(&number);
             } else if let Entry::Vacant(free) = self.active.entry(number) {
                 let node = match scheduled.fault {
-                    FaultEffect::Node(_, FaultTarget::Leader) => Some(leader().unwrap_or(0)),
-                    FaultEffect::Node(_, FaultTarget::Node(node)) => Some(node),
+                    FaultEffect::Node(_, target) | FaultEffect::SlowDisk(target, _) => match target
+                    {
+                        FaultTarget::Leader => Some(leader().unwrap_or(0)),
+                        FaultTarget::Node(node) => Some(node),
+                    },
                     _ => None,
                 };
                 free.insert(node);
@@ -288,7 +301,10 @@ impl ScheduleRunner<'_> {
                 let pairs = others(node).flat_map(|other| [(node, other), (other, node)]);
                 faults.cut_links.extend(pairs);
             }
-            (FaultEffect::Node(..), None) => {}
+            (FaultEffect::SlowDisk(_, delay), Some(node)) => {
+                faults.slow_disks.insert(node, *delay);
+            }
+            (FaultEffect::Node(..) | FaultEffect::SlowDisk(..), None) => {}
         }
     }
 }
@@ -320,7 +336,7 @@ impl fmt::Display for FaultSchedule {
 mod tests {
     use super::*;
 
-    const ALL: [FaultType; 12] = [
+    const ALL: [FaultType; 13] = [
         FaultType::Partition,
         FaultType::Isolated,
         FaultType::InboundCut,
@@ -333,6 +349,7 @@ mod tests {
         FaultType::AllServersCrashed,
         FaultType::DiskFull,
         FaultType::DiskStalled,
+        FaultType::DiskSlow,
     ];
 
     fn config(kinds: &[FaultType]) -> ScheduleConfig<'_> {

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Tests do not sleep to wait for a result: [`until`] polls until a condition holds and fails with
-//! the last reason why it did not. A failing test prints the end of every agent's log.
+//! the last reason why it did not, after one of the [`timeouts`]. A failing test prints the end of every agent's log.
 
 pub mod agent;
 pub mod block;
@@ -21,6 +21,7 @@ pub mod gateway;
 pub mod namespaces;
 pub mod object_storage;
 pub mod relay;
+pub mod timeouts;
 
 use std::{env, path::PathBuf, time::Duration};
 
@@ -50,6 +51,16 @@ pub fn binary() -> PathBuf {
         let program = program.display();
         panic!("no causeway near {program}: run `make build` or `cargo build --workspace --bins`")
     })
+}
+
+/// Reports that a test cannot run as intended, because this machine lacks something.
+///
+/// # Panics
+///
+/// If `CI` is set: there, every test must run.
+pub fn skip(reason: &str) {
+    assert!(env::var_os("CI").is_none(), "CI skips no test: {reason}");
+    println!("skipped: {reason}");
 }
 
 /// Polls until `ask` succeeds; panics after `timeout` with the last error.

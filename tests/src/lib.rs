@@ -2,10 +2,9 @@
 //!
 //! - [`source`] scans Rust source for `tidy`.
 //! - [`fuzz`] fuzzes parsers of untrusted bytes.
-//! - [`seeds`] runs randomised tests for many seeds and reports the seed of a failure.
 //! - [`fault_schedule`] generates random faults.
 //! - [`workload`] runs clients that record what they observe; [`freshness`] checks their stale
-//!   reads.
+//!   reads. [`tree_history`] does the same for transactions and blocking queries.
 //! - [`simulated_network`] is an in-memory network with latency, loss and cuts. The same seed gives
 //!   the same packets.
 //! - [`simulated_federation`] runs federation handles on that network.
@@ -32,9 +31,9 @@ pub mod lookup_history;
 pub mod machine;
 pub mod rpc_store;
 pub mod sample_report;
-pub mod seeds;
 pub mod simulated_cluster;
 pub mod simulated_federation;
 pub mod simulated_network;
 pub mod source;
+pub mod tree_history;
 pub mod workload;

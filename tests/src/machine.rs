@@ -59,6 +59,12 @@ impl Machine {
         self.runtime.block_on(future)
     }
 
+    /// Calls a function that reads the machine's clock.
+    pub fn enter<T>(&self, call: impl FnOnce() -> T) -> T {
+        let _inside = self.runtime.enter();
+        call()
+    }
+
     /// Starts a task that runs in the machine's slices.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(task);

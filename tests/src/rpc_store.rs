@@ -65,7 +65,8 @@ impl RpcStore {
     ) -> Result<Answer, RpcError> {
         let number = self.request_count.fetch_add(1, Ordering::Relaxed);
         let id = Uuid::from_u64_pair(self.client_id, number);
-        let request = rpc_request(id, REQUEST_TIMEOUT, operation);
+        let wait = blocking.map_or(Duration::ZERO, |blocking| blocking.wait);
+        let request = rpc_request(id, REQUEST_TIMEOUT + wait, operation);
         self.client.call(RpcRequest { consistency, blocking, ..request }).await
     }
 

@@ -10,18 +10,20 @@
 //!   =====+================ SimulatedNetwork =============+=====
 //! ```
 //!
-//! Each node runs the same components as a process, except HTTP, DNS and the agent's local state.
+//! Each node runs the same components as a process, except HTTP and DNS; its agent only on request.
 //! Sockets, disk and clocks are simulated. While a node runs, its workload sends requests through
 //! its [`RpcClient`], as the HTTP interface does.
 //!
-//! A crash is a power failure: the node loses its memory, and its disk loses everything that was
+//! A crash is a power failure: the node loses its memory, and its disk loses any part of what was
 //! not synced. Each start sets new clocks: the wall clock may be wrong by years in either
 //! direction, and the monotonic clock runs slightly fast or slow.
 
+mod agent;
+mod operations;
 mod start;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
@@ -40,14 +42,16 @@ use raft::{
 };
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use state::{ReplicatedState, command::support::CommandGroup};
+use tempfile::TempDir;
 use time::OffsetDateTime;
 use topology::{Datacenter, MemberProfile, NodeId, NodeName, NodeRole};
 use uuid::Uuid;
 
 use self::start::NodeStart;
+pub use self::start::ServerSettings;
 use crate::{
     credentials::Credentials,
-    fault_schedule::{ActiveFaults, FaultSchedule},
+    fault_schedule::{ActiveFaults, FaultSchedule, ScheduleRunner},
     machine::{Machine, TIME_SLICE},
     simulated_network::{Clock, Link, SimulatedNetwork},
 };
@@ -81,9 +85,20 @@ pub struct SimulatedCluster {
     failover: Option<FailoverPolicy>,
     /// The setting `encrypt` of all nodes; `None` if gossip is not encrypted.
     pub gossip_key: Option<Text>,
+    /// For servers that start from now on.
+    pub settings: ServerSettings,
     workload: NodeWorkload,
+    faults: ActiveFaults,
+    schedule: Option<RunningSchedule>,
     rng: SmallRng,
     now: Duration,
+}
+
+struct RunningSchedule {
+    runner: ScheduleRunner,
+    begin: Duration,
+    /// The remaining times at which faults start or end.
+    changes: VecDeque<Duration>,
 }
 
 struct SimulatedNode {
@@ -95,6 +110,10 @@ struct SimulatedNode {
     starts: u64,
     /// How often the disk was replaced by an empty one.
     rebuilds: u64,
+    /// A retired node stays off when faults end.
+    is_retired: bool,
+    /// The directory with a `peers.json`, until the server has removed that.
+    recovery: Option<Arc<TempDir>>,
     running: Option<RunningNode>,
 }
 
@@ -107,7 +126,8 @@ struct RunningNode {
     pool: Slot<LanPool>,
 }
 
-type Slot<T> = Arc<Mutex<Option<T>>>;
+/// A value that a task of a node provides later.
+pub type Slot<T> = Arc<Mutex<Option<T>>>;
 
 impl SimulatedCluster {
     /// Creates a datacenter whose nodes are not started yet. Servers have the lowest numbers.
@@ -130,7 +150,10 @@ impl SimulatedCluster {
             bootstrap_expect: servers,
             failover: None,
             gossip_key: None,
+            settings: ServerSettings::default(),
             workload,
+            faults: ActiveFaults::default(),
+            schedule: None,
             rng,
             now: Duration::ZERO,
         }
@@ -191,6 +214,7 @@ impl SimulatedCluster {
                     running.machine.run_until(self.now);
                 }
             }
+            self.advance_schedule();
         }
     }
 
@@ -203,13 +227,14 @@ impl SimulatedCluster {
     ) {
         let end = self.now + timeout;
         while !condition(self) {
-            assert!(self.now < end, "timed out after {timeout:?}: {what}");
+            assert!(self.now < end, "timed out after {timeout:?}: {what}\n{}", self.describe());
             self.run(10 * TIME_SLICE);
         }
     }
 
     /// Replaces the active faults.
     pub fn apply_faults(&mut self, faults: &ActiveFaults) {
+        self.faults = faults.clone();
         self.network.heal_all();
         for (from, to) in &faults.cut_links {
             self.network.cut_one_way(&[self.nodes[*from].host], &[self.nodes[*to].host]);
@@ -222,7 +247,9 @@ impl SimulatedCluster {
             }
             self.nodes[number].disk.set_full(faults.full_disks.contains(&number));
             self.nodes[number].disk.set_stalled(faults.stalled_disks.contains(&number));
-            if !faults.down.contains(&number) {
+            let delay = faults.slow_disks.get(&number).copied();
+            self.nodes[number].disk.set_delay(delay.unwrap_or_default());
+            if !faults.down.contains(&number) && !self.nodes[number].is_retired {
                 self.start(number);
                 self.freeze(number, faults.frozen.contains(&number));
             }
@@ -231,14 +258,32 @@ impl SimulatedCluster {
 
     /// Runs until all faults of a schedule have ended.
     pub fn run_schedule(&mut self, schedule: &FaultSchedule) {
-        let begin = self.now;
-        let mut runner = schedule.runner();
-        for time in schedule.change_times() {
-            self.run(time.saturating_sub(self.now - begin));
-            if let Some(faults) = runner.advance(self.now - begin, || self.leader()) {
-                self.apply_faults(&faults);
-            }
+        self.start_schedule(schedule);
+        self.finish_schedule();
+    }
+
+    /// Injects the faults of a schedule while the simulation runs.
+    pub fn start_schedule(&mut self, schedule: &FaultSchedule) {
+        let (runner, changes) = (schedule.runner(), schedule.change_times().into());
+        self.schedule = Some(RunningSchedule { runner, begin: self.now, changes });
+    }
+
+    /// Runs until all faults of the started schedule have ended.
+    pub fn finish_schedule(&mut self) {
+        while self.schedule.is_some() {
+            self.run(TIME_SLICE);
         }
+    }
+
+    fn advance_schedule(&mut self) {
+        let Some(mut schedule) = self.schedule.take() else { return };
+        let elapsed = self.now - schedule.begin;
+        if schedule.changes.pop_front_if(|time| *time <= elapsed).is_some()
+            && let Some(faults) = schedule.runner.advance(elapsed, || self.leader())
+        {
+            self.apply_faults(&faults);
+        }
+        self.schedule = Some(schedule).filter(|schedule| !schedule.changes.is_empty());
     }
 
     /// Returns the running server with the highest term that considers itself the leader.
@@ -269,11 +314,21 @@ impl SimulatedCluster {
         self.nodes[number].running.as_ref().map(|running| running.machine.clock())
     }
 
-    /// Starts a task on a node if it runs.
-    pub fn spawn(&self, number: usize, task: impl Future<Output = ()> + Send + 'static) {
+    /// Starts a task on a node if it runs. Returns the slot for its result.
+    pub fn spawn<T: Send + 'static>(
+        &self,
+        number: usize,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Slot<T> {
+        let result = Slot::default();
         if let Some(running) = &self.nodes[number].running {
-            running.machine.spawn(task);
+            let result = result.clone();
+            running.machine.spawn(async move {
+                let value = task.await;
+                *result.lock() = Some(value);
+            });
         }
+        result
     }
 
     /// Returns the state of a server if it runs.
@@ -301,7 +356,7 @@ impl SimulatedCluster {
         let at =
             |port: u16| move |node: &SimulatedNode| SocketAddr::new(node.host, port).to_string();
         let start = NodeStart {
-            me: node.profile(number, self.bootstrap_expect, self.failover.is_some()),
+            me: self.profile(number),
             primary: self.nodes[0].dc.clone(),
             credentials: self.credentials.clone(),
             network: self.network.with_clock(machine.clock()),
@@ -311,6 +366,8 @@ impl SimulatedCluster {
             bootstrap_expect: self.bootstrap_expect,
             failover: self.failover.clone(),
             gossip_key: self.gossip_key.clone(),
+            settings: self.settings,
+            recovery: node.recovery.clone(),
             wall_time,
             seed: self.rng.random(),
         };
@@ -355,6 +412,7 @@ impl SimulatedCluster {
         self.crash(number);
         let node = &mut self.nodes[number];
         node.disk = empty_disk(self.rng.random());
+        node.recovery = None;
         node.rebuilds += 1;
     }
 
@@ -391,6 +449,8 @@ impl SimulatedNode {
             disk: empty_disk(seed),
             starts: 0,
             rebuilds: 0,
+            is_retired: false,
+            recovery: None,
             running: None,
         }
     }

@@ -1,8 +1,8 @@
 //! The storage that Raft needs: a log, and files that appear either completely or not at all.
 //!
 //! [`FileDisk`] is a directory. [`MemoryDisk`] keeps everything in memory, for `-dev` and for
-//! simulations: it can be slow, fail, and lose unsynced data in a crash. All disk access of Raft
-//! uses these traits, so a simulation needs neither threads nor real files.
+//! simulations: it can be slow, fail, and tear unsynced writes in a crash. Both run the same log. All
+//! disk access of Raft uses these traits, so a simulation needs neither threads nor real files.
 //!
 //! ```text
 //! <data_dir>/raft/log/r-....wal              the log
@@ -10,8 +10,10 @@
 //! <data_dir>/raft/snapshots/*.part           a snapshot being written or received
 //! ```
 
+mod directory;
 mod files;
 mod memory;
+mod memory_directory;
 mod record;
 mod recovery;
 mod wal;

@@ -53,8 +53,7 @@ async fn a_write_to_a_follower_names_the_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn acknowledged_writes_survive_a_leader_crash() {
-    for seed in 0..10 {
-        println!("seed {seed}");
+    for seed in seeds::of(0..4) {
         let mut cluster = RaftTestCluster::new(3, seed);
         let first = cluster.bootstrap().await;
         for i in 0..10 {
@@ -76,8 +75,7 @@ async fn acknowledged_writes_survive_a_leader_crash() {
 
 #[tokio::test(start_paused = true)]
 async fn acknowledged_writes_survive_a_crash_of_all_servers() {
-    for seed in 0..10 {
-        println!("seed {seed}");
+    for seed in seeds::of(0..4) {
         let mut cluster = RaftTestCluster::new(3, seed);
         let leader = cluster.bootstrap().await;
         for i in 0..50 {
@@ -145,8 +143,7 @@ async fn a_request_that_is_repeated_applies_once() {
 
 #[tokio::test(start_paused = true)]
 async fn the_agreed_time_continues_across_leader_changes() {
-    for seed in 0..5 {
-        println!("seed {seed}");
+    for seed in seeds::of(0..3) {
         let mut cluster = RaftTestCluster::new(3, seed);
         let mut leader = cluster.bootstrap().await;
         cluster.write(leader, set(0)).await.unwrap();

@@ -12,10 +12,7 @@ use std::{
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::{Value, json};
 
-use super::{binary, client::Client, namespaces::Namespace, until};
-
-/// Maximum time until an agent answers HTTP requests.
-pub const START_MAX: Duration = Duration::from_secs(20);
+use super::{binary, client::Client, namespaces::Namespace, timeouts, until};
 
 /// Bytes of an agent's log that a failing test prints.
 const LOG_TAIL: usize = 6_000;
@@ -42,6 +39,8 @@ pub struct AgentProcess {
     /// Directory with configuration, data and log.
     pub dir: PathBuf,
     pub config: Value,
+    /// The program, if it is not the one under test.
+    pub binary: Option<PathBuf>,
     child: Option<Child>,
 }
 
@@ -50,7 +49,16 @@ impl AgentProcess {
     pub fn new(name: &str, host: IpAddr, dir: PathBuf, config: Value) -> Self {
         fs::create_dir_all(&dir).expect("a directory for the agent");
         let name = name.to_owned();
-        Self { name, host, http_host: host, namespace: None, dir, config, child: None }
+        Self {
+            name,
+            host,
+            http_host: host,
+            namespace: None,
+            dir,
+            config,
+            binary: None,
+            child: None,
+        }
     }
 
     pub fn http_addr(&self) -> SocketAddr {
@@ -89,7 +97,7 @@ impl AgentProcess {
             .append(true)
             .open(self.log_path())
             .expect("could not open the log");
-        let mut command = Command::new(binary());
+        let mut command = Command::new(self.binary.clone().unwrap_or_else(binary));
         command
             .arg("agent")
             .arg(format!("-config-file={}", file.display()))
@@ -122,8 +130,8 @@ impl AgentProcess {
 
     /// Waits until the agent answers HTTP requests; panics with the log if the process exits.
     pub async fn wait_for_http(&mut self) {
-        let client = self.client().with_timeout(Duration::from_secs(2));
-        until(START_MAX, &format!("{} responds", self.name), async || {
+        let client = self.client().with_timeout(timeouts::IMMEDIATE);
+        until(timeouts::ANSWER, &format!("{} responds", self.name), async || {
             if let Some(status) = self.exit_status() {
                 panic!("{} exited with {status}:\n{}", self.name, self.log_tail());
             }

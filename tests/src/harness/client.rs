@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use super::timeouts;
 use anyhow::{Context, Result, bail};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -12,10 +13,6 @@ use hyper_util::{
     rt::TokioExecutor,
 };
 use serde_json::Value;
-
-/// Default request timeout. Longer than the server's own deadline, so the server answers with an
-/// error first.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A client of one agent. Clones share connections.
 #[derive(Debug, Clone)]
@@ -44,7 +41,7 @@ impl Client {
         let inner = legacy::Client::builder(TokioExecutor::new())
             .retry_canceled_requests(false)
             .build_http();
-        Self { addr, inner, timeout: REQUEST_TIMEOUT }
+        Self { addr, inner, timeout: timeouts::ANSWER }
     }
 
     /// Creates a client that sends all requests over one connection (HTTP/2 without TLS).
@@ -56,7 +53,7 @@ impl Client {
             .retry_canceled_requests(false)
             .http2_only(true)
             .build(connector);
-        Self { addr, inner, timeout: REQUEST_TIMEOUT }
+        Self { addr, inner, timeout: timeouts::ANSWER }
     }
 
     /// Returns a client with another request timeout.
@@ -147,7 +144,10 @@ impl StoredValue {
     /// Parses the first entry of a list.
     pub fn parse(body: &[u8]) -> Result<Self> {
         let list: Value = serde_json::from_slice(body)?;
-        let entry = &list[0];
+        Self::from_entry(&list[0])
+    }
+
+    pub fn from_entry(entry: &Value) -> Result<Self> {
         let value = entry["Value"].as_str().unwrap_or_default();
         Ok(StoredValue {
             value: String::from_utf8(STANDARD.decode(value)?)?,

@@ -22,11 +22,8 @@ use super::{
     block::Block,
     namespaces::Namespaces,
     relay::Relay,
-    until,
+    timeouts, until,
 };
-
-/// Maximum time until a new datacenter has a leader and all members see each other.
-pub const READY_MAX: Duration = Duration::from_secs(40);
 
 /// Offset of an agent's advertised address from its own, if a relay is used.
 const ADVERTISED_OFFSET: u8 = 100;
@@ -283,7 +280,7 @@ impl Cluster {
             for dc in self.datacenters() {
                 let peers = self.servers(&dc).len();
                 let what = format!("{} reaches {dc}", agent.name);
-                until(READY_MAX, &what, async || {
+                until(timeouts::CHANGE, &what, async || {
                     let path = format!("/v1/status/peers?dc={dc}");
                     let found = client.json(&path).await.map_err(|error| format!("{error:#}"))?;
                     let count = found.as_array().map_or(0, Vec::len);
@@ -315,7 +312,7 @@ impl Cluster {
         for (pool, names) in expected {
             let names: Vec<String> = names;
             let what = format!("{} sees all members", agent.name);
-            until(READY_MAX, &what, async || {
+            until(timeouts::CHANGE, &what, async || {
                 let found = agent.client().json(&format!("/v1/agent/members{pool}")).await;
                 let found = found.map_err(|error| format!("{error:#}"))?;
                 let alive = |name: &String| {
@@ -365,7 +362,7 @@ impl Cluster {
             .into_iter()
             .filter(|index| Some(*index) != without && self.agents[*index].is_running())
             .collect();
-        until(READY_MAX, "the servers agree on a leader", async || {
+        until(timeouts::CHANGE, "the servers agree on a leader", async || {
             let mut leaders = Vec::new();
             for index in &running {
                 leaders.push(self.leader_of(*index, Duration::from_secs(2)).await?);

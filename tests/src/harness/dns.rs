@@ -1,10 +1,8 @@
 //! A DNS client.
 
-use std::{
-    net::{Ipv4Addr, SocketAddr},
-    time::Duration,
-};
+use std::net::{Ipv4Addr, SocketAddr};
 
+use super::timeouts;
 use hickory_proto::{
     op::{Edns, Message, Query, ResponseCode},
     rr::{Name, RecordType},
@@ -14,9 +12,6 @@ use tokio::{
     net::{TcpStream, UdpSocket},
     time::timeout,
 };
-
-/// Response timeout. An agent needs up to 2 s to detect that it cannot answer.
-const ANSWER_MAX: Duration = Duration::from_secs(4);
 
 /// Maximum UDP payload that the client accepts (EDNS).
 pub const PAYLOAD_MAX: u16 = 1232;
@@ -69,7 +64,8 @@ impl DnsClient {
             answer.truncate(len);
             Ok::<_, std::io::Error>(answer)
         };
-        let answer = timeout(ANSWER_MAX, exchange).await.map_err(|_| "no response".to_owned())?;
+        let answer =
+            timeout(timeouts::IMMEDIATE, exchange).await.map_err(|_| "no response".to_owned())?;
         answer.map_err(|error| error.to_string())
     }
 
@@ -92,6 +88,6 @@ impl DnsClient {
             }
             Ok(answers)
         };
-        timeout(ANSWER_MAX, exchange).await.map_err(|_| "no response".to_owned())?
+        timeout(timeouts::IMMEDIATE, exchange).await.map_err(|_| "no response".to_owned())?
     }
 }

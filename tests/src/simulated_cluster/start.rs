@@ -1,6 +1,6 @@
 //! Assembles and starts a simulated node, as a process does.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use api::{
     acl::AclSettings,
@@ -41,23 +41,54 @@ use lan_agent::{
     link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller},
     pool::{self, LanPool, encryption::KeyRing},
 };
-use raft::{Raft, disk::MemoryDisk, network::link::RaftLinkTransport};
+use raft::{
+    Raft, StartError,
+    disk::{Disk, DiskError, MemoryDisk},
+    network::link::RaftLinkTransport,
+    recovery::{self, RecoveryError},
+};
+use rand::{RngExt, rngs::SmallRng};
 use state::autopilot::AutopilotSettings;
+use tempfile::TempDir;
 use time::OffsetDateTime;
 use topology::{Datacenter, MemberProfile, NodeRole, gossip};
 use wan_federation::{Detours, Federation, Randomness, Runner};
 
 use crate::{credentials::Credentials, simulated_network::SimulatedNetwork};
 
-/// Log entries between snapshots. Low enough that short simulations take and transfer some.
-const SNAPSHOT_ENTRIES: u64 = 100;
-
-/// How long a server must be alive before it votes, or failed before it is removed from Raft. Short
-/// enough to occur in short simulations.
-const STABILIZATION: Duration = Duration::from_secs(4);
-
 /// How long requests wait for a leader; the default of real servers.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// Time until a server is started again that could not use its disk, as by systemd.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// Sizes and timeouts of servers, small enough to matter in short simulations.
+#[derive(Debug, Clone, Copy)]
+pub struct ServerSettings {
+    pub raft_multiplier: u8,
+    /// Log entries between snapshots.
+    pub snapshot_entries: u64,
+    /// How long a server must be alive before it votes, or failed before it is removed from Raft.
+    pub stabilization: Duration,
+}
+
+impl Default for ServerSettings {
+    fn default() -> Self {
+        Self { raft_multiplier: 1, snapshot_entries: 100, stabilization: Duration::from_secs(4) }
+    }
+}
+
+impl ServerSettings {
+    pub fn random(rng: &mut SmallRng) -> Self {
+        let settings = Self {
+            raft_multiplier: [1, 1, 2, 3][rng.random_range(0..4)],
+            snapshot_entries: rng.random_range(20..200),
+            stabilization: Duration::from_millis(rng.random_range(2_000..6_000)),
+        };
+        println!("{settings:?}");
+        settings
+    }
+}
 
 pub(super) struct NodeStart {
     pub me: MemberProfile,
@@ -75,6 +106,9 @@ pub(super) struct NodeStart {
     pub failover: Option<FailoverPolicy>,
     /// The setting `encrypt`; `None` if gossip is not encrypted.
     pub gossip_key: Option<Text>,
+    pub settings: ServerSettings,
+    /// The directory that may have a `peers.json`.
+    pub recovery: Option<Arc<TempDir>>,
     pub wall_time: OffsetDateTime,
     pub seed: u64,
 }
@@ -99,7 +133,7 @@ impl NodeStart {
         let (federation, runner) = self.federation(&link, &raft).unzip();
         let mirrors = Mirrors::new(mirror::MirrorSettings::default());
         let failover = self.failover(&raft, &mirrors, federation.clone());
-        let autopilot = autopilot();
+        let autopilot = autopilot(self.settings.stabilization);
         let context = dispatch::Context {
             mesh: Default::default(),
             datacenters: names.clone(),
@@ -323,15 +357,29 @@ impl NodeStart {
             id: self.me.id.raft_id(),
             name: self.me.name.clone(),
             addr: link.local_addr(),
-            multiplier: 1,
-            snapshot_entries: SNAPSHOT_ENTRIES,
+            multiplier: self.settings.raft_multiplier,
+            snapshot_entries: self.settings.snapshot_entries,
             seed: self.seed,
             boot_ms: self.boot_ms(),
         };
         let transport =
             Arc::new(RaftLinkTransport::new(link.clone(), self.me.dc.clone(), pool.clone()));
-        let raft = Raft::start(config, Arc::new(self.disk.clone()), transport).await;
-        raft.expect("Raft starts from a disk with all synced data")
+        let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
+        let start = || async {
+            if let Some(dir) = &self.recovery {
+                recovery::recover(dir.path(), &self.me, &disk).await?;
+            }
+            Ok(Raft::start(config.clone(), disk.clone(), transport.clone()).await?)
+        };
+        loop {
+            match start().await {
+                Ok(raft) => return raft,
+                Err(RecoveryError::Start(StartError::Disk(DiskError::Io { source, .. })))
+                    if source.kind() == io::ErrorKind::StorageFull => {}
+                Err(error) => panic!("{} does not start: {error}", self.me.name),
+            }
+            tokio::time::sleep(RESTART_DELAY).await;
+        }
     }
 
     fn boot_ms(&self) -> u64 {
@@ -350,8 +398,7 @@ fn timeouts() -> RequestTimeouts {
     RequestTimeouts { leader: LEADER_TIMEOUT, waits }
 }
 
-fn autopilot() -> AutopilotHandle {
-    let server_stabilization_time = STABILIZATION;
+fn autopilot(server_stabilization_time: Duration) -> AutopilotHandle {
     AutopilotHandle::new(AutopilotSettings {
         server_stabilization_time,
         ..AutopilotSettings::default()

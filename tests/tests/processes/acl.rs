@@ -1,15 +1,10 @@
 //! Clusters with access control, and their records.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
-use tests::harness::{client::Client, cluster::Cluster, until};
+use tests::harness::{client::Client, cluster::Cluster, timeouts, until};
 
 /// The secret of the first management token. The agents use it for their own requests.
 pub(crate) const MANAGEMENT: &str = "5f1d8e0c-33a1-4a5e-9c1e-6f0f4ad0b001";
-
-/// Maximum time until the first server accepts writes.
-const LEADER_MAX: Duration = Duration::from_secs(40);
 
 pub(crate) struct Token {
     pub(crate) accessor: String,
@@ -32,7 +27,7 @@ pub(crate) async fn launch(cluster: &mut Cluster) {
         cluster.spawn(index);
     }
     let server = cluster.agents[0].client();
-    until(LEADER_MAX, "the first management token is created", async || {
+    until(timeouts::CHANGE, "the first management token is created", async || {
         let body = json!({ "BootstrapSecret": MANAGEMENT }).to_string();
         let created = server.put("/v1/acl/bootstrap", body).await;
         created.and_then(|response| response.ok()).map_err(|error| format!("{error:#}"))

@@ -1,14 +1,12 @@
 //! Access control in two datacenters: replication, caches, blocking queries, the time without
 //! servers, and another primary datacenter.
 
-use std::time::Duration;
-
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
 
 use crate::acl::{self, MANAGEMENT, Token, create_policy, create_token, write};
@@ -21,9 +19,6 @@ const DC2: usize = 1;
 /// one permit anything while no server is reachable.
 const CLIENTS: [(usize, &str, bool, bool); 3] =
     [(2, "extend-cache", true, false), (3, "deny", false, false), (4, "allow", true, true)];
-
-/// Maximum time until a change has spread, or the loss of a datacenter is detected.
-const SPREAD_MAX: Duration = Duration::from_secs(60);
 
 async fn start() -> Cluster {
     let mut cluster = Cluster::plan(&[
@@ -46,7 +41,7 @@ async fn start() -> Cluster {
 
 /// Waits until an agent accepts or denies a request with a token.
 async fn wait_for(client: &Client, path: &str, secret: &str, is_permitted: bool) {
-    until(SPREAD_MAX, "the agent decides as expected", async || {
+    until(timeouts::RECOVERY, "the agent decides as expected", async || {
         let response = client.get(&format!("{path}?token={secret}")).await;
         let response = response.map_err(|error| format!("{error:#}"))?;
         let is_expected = match is_permitted {
@@ -118,7 +113,7 @@ async fn check_stored_answers(agent: &Client, dc1: &Client, token: &Token, usele
     ] {
         for (secret, is_visible) in [(&*token.secret, true), (&*useless.secret, false), ("", false)]
         {
-            until(SPREAD_MAX, "a stored answer", async || {
+            until(timeouts::RECOVERY, "a stored answer", async || {
                 let answer = client.get(&format!("{path}&token={secret}")).await.unwrap();
                 let is_found = answer.text().contains("open-1");
                 assert!(is_visible || !is_found, "{}", answer.text());
@@ -149,7 +144,7 @@ async fn check_return(cluster: &Cluster, late: &Token, new: &Token, deleted: &To
         }
     }
     let restored = json!([format!("acl-token/{}", late.accessor)]);
-    until(SPREAD_MAX, "dc1 reports what only it had", async || {
+    until(timeouts::RECOVERY, "dc1 reports what only it had", async || {
         let status = dc1.json(&format!("/v1/federation/status?token={MANAGEMENT}")).await;
         let status: Value = status.map_err(|error| format!("{error:#}"))?;
         let primary = &status["Primary"];

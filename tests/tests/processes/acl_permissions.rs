@@ -32,7 +32,7 @@ use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
     dns::DnsClient,
-    until,
+    timeouts, until,
 };
 use tokio::{process::Command, time::timeout};
 
@@ -77,8 +77,6 @@ const FAIL_ANYWAY: [&str; 11] = [
     "federation ready",
     "federation return",
 ];
-
-const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 /// The log of an agent never ends: after this time, the request counts as permitted.
 const STREAM_TIME: Duration = Duration::from_millis(500);
@@ -275,7 +273,7 @@ impl Requests {
         let exact = &self.tokens[&row.rules().to_string()];
         if row.required.is_empty() {
             for token in [None, Some(exact)] {
-                let reply = self.send(request, token, ANSWER_MAX).await;
+                let reply = self.send(request, token, timeouts::CHANGE).await;
                 if reply.lacks_permission() {
                     unexpected.push(format!("{request}: not public: {reply:?}"));
                 }
@@ -288,7 +286,7 @@ impl Requests {
         });
         let mut is_filtered = false;
         for (token, missing) in iter::once((None, &*row.required)).chain(lacking) {
-            let reply = self.send(request, token, ANSWER_MAX).await;
+            let reply = self.send(request, token, timeouts::CHANGE).await;
             if reply.is_rejected(token, missing) {
                 continue;
             }
@@ -298,7 +296,7 @@ impl Requests {
             }
         }
         let is_stream = request.ends_with("monitor") || request.ends_with("stream");
-        let max = if is_stream { STREAM_TIME } else { ANSWER_MAX };
+        let max = if is_stream { STREAM_TIME } else { timeouts::CHANGE };
         let reply = self.send(request, Some(exact), max).await;
         let is_complete = !is_filtered || reply.text.contains(row.record());
         let fails_anyway = FAIL_ANYWAY.iter().any(|change| request.contains(change));
@@ -311,7 +309,7 @@ impl Requests {
             self.id = id.to_owned();
         }
         if request.ends_with("/v1/agent/leave") {
-            self.cluster.agents[self.agent].wait_for_exit(ANSWER_MAX).await;
+            self.cluster.agents[self.agent].wait_for_exit(timeouts::CHANGE).await;
             self.agent = SERVER;
         }
         unexpected
@@ -348,7 +346,7 @@ async fn create_tokens(server: &Client, rows: &[Row]) -> HashMap<String, Token> 
     }
     let last = create_token(server, "policy-0", false).await;
     let path = format!("/v1/acl/token/self?dc=dc2&token={}", last.secret);
-    until(ANSWER_MAX, "dc2 knows the tokens", async || {
+    until(timeouts::CHANGE, "dc2 knows the tokens", async || {
         server.json(&path).await.map(drop).map_err(|error| format!("{error:#}"))
     })
     .await;

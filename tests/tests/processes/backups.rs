@@ -4,18 +4,14 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tests::harness::{
-    agent::AgentProcess, binary, cluster::Cluster, object_storage::ObjectStorage, until,
+    agent::AgentProcess, binary, cluster::Cluster, object_storage::ObjectStorage, timeouts, until,
 };
 
 use crate::dc1;
-
-/// Maximum time for any reaction.
-const REACTION_MAX: Duration = Duration::from_secs(30);
 
 /// A running `causeway snapshot agent` that saves snapshots each second.
 struct SnapshotAgent {
@@ -42,7 +38,7 @@ impl SnapshotAgent {
 
     /// Waits until the snapshots satisfy a condition.
     async fn wait_for_snapshots(&self, matches: impl Fn(&[String]) -> bool) -> Vec<String> {
-        until(REACTION_MAX, &format!("snapshots in {}", self.dir.display()), async || {
+        until(timeouts::CHANGE, &format!("snapshots in {}", self.dir.display()), async || {
             let names = snapshots(&self.dir);
             if matches(&names) { Ok(names) } else { Err(format!("{names:?}")) }
         })
@@ -69,7 +65,7 @@ fn snapshots(dir: &Path) -> Vec<String> {
 /// Waits until the health of a service has this check with this status; `None`: no such check.
 async fn wait_for_check(agent: &AgentProcess, service: &str, check: &str, status: Option<&str>) {
     let path = format!("/v1/health/checks/{service}");
-    until(REACTION_MAX, &format!("{service}: {check} is {status:?}"), async || {
+    until(timeouts::CHANGE, &format!("{service}: {check} is {status:?}"), async || {
         let checks = agent.client().json(&path).await.map_err(|error| format!("{error:#}"))?;
         let mut all = checks.as_array().into_iter().flatten();
         let found = all.find(|it| it["Name"] == check).and_then(|it| it["Status"].as_str());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tests::harness::{client::Client, cluster::Cluster};
+use tests::harness::{client::Client, cluster::Cluster, timeouts};
 use tokio::task::JoinSet;
 
 use crate::dc1;
@@ -53,7 +53,7 @@ async fn blocking_query_wakes_on_deletion_below_its_prefix() {
     assert!(client.kv_put("tree/a", "1").await.unwrap());
     assert!(client.kv_put("tree/b", "2").await.unwrap());
     let index = client.get("/v1/kv/tree/?recurse").await.unwrap().index();
-    let watcher = client.with_timeout(Duration::from_secs(90));
+    let watcher = client.with_timeout(timeouts::LONG);
     let path = format!("/v1/kv/tree/?recurse&index={index}&wait=60s");
     let query = tokio::spawn(async move { watcher.get(&path).await });
     let deleted = client.send(hyper::Method::DELETE, "/v1/kv/tree/b", "").await.unwrap();

@@ -9,7 +9,7 @@ use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
     dns::{DnsClient, summarize},
-    until,
+    timeouts, until,
 };
 use tokio::task::JoinSet;
 
@@ -88,7 +88,7 @@ async fn registration_wakes_only_queries_for_its_service() {
     let mut queries = JoinSet::new();
     for number in 0..WATCHERS {
         let agent = &cluster.agents[number % cluster.agents.len()];
-        let client = Client::multiplexed(agent.http_addr()).with_timeout(Duration::from_secs(90));
+        let client = Client::multiplexed(agent.http_addr()).with_timeout(timeouts::LONG);
         let service = if number < 4 { "db" } else { "web" };
         let path = format!("/v1/health/service/{service}?passing");
         let index = client.get(&path).await.unwrap().index();
@@ -202,7 +202,7 @@ async fn translate_wan_addrs_returns_wan_addresses_of_remote_datacenters() {
     }
     let dns = DnsClient((cluster.agents[1].host, 8600).into());
     for (name, address) in [("web.service.dc2.consul", wan.1), ("a.node.dc2.consul", wan.0)] {
-        until(Duration::from_secs(20), "the mirror of dc2 is complete", async || {
+        until(timeouts::ANSWER, "the mirror of dc2 is complete", async || {
             let found = summarize(&dns.query(name, RecordType::A).await?).1;
             if found == [address] { Ok(()) } else { Err(format!("{found:?}")) }
         })

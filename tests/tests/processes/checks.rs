@@ -1,20 +1,14 @@
 //! Health checks run by an agent: their results reach the catalog, and their processes end.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 use serde_json::{Value, json};
-use tests::harness::{client::Client, cluster::Cluster, until};
+use tests::harness::{client::Client, cluster::Cluster, timeouts, until};
 use tokio::net::TcpListener;
-
-/// Maximum time until the catalog shows the result of a check that runs every second.
-const PROPAGATION_MAX: Duration = Duration::from_secs(30);
-
-/// Maximum time until an agent exits.
-const EXIT_MAX: Duration = Duration::from_secs(20);
 
 /// Waits until the catalog shows a status for a check, and returns the output.
 async fn wait_for_status(client: &Client, check: &str, status: &str) -> String {
-    until(PROPAGATION_MAX, &format!("{check} is {status}"), async || {
+    until(timeouts::CHANGE, &format!("{check} is {status}"), async || {
         let list = client.json("/v1/health/state/any").await.map_err(|e| format!("{e:#}"))?;
         let checks = list.as_array().map(Vec::as_slice).unwrap_or_default();
         match checks.iter().find(|it| it["CheckID"] == check) {
@@ -62,12 +56,12 @@ async fn hanging_checks_run_concurrently_and_delay_no_other_check() {
     cluster.launch().await;
     let mut connections = Vec::new();
     while connections.len() < HANGING_CHECKS {
-        let accepted = tokio::time::timeout(PROPAGATION_MAX, silent.accept()).await;
+        let accepted = tokio::time::timeout(timeouts::CHANGE, silent.accept()).await;
         connections.push(
             accepted.unwrap_or_else(|_| panic!("only {} checks run", connections.len())).unwrap(),
         );
     }
-    until(PROPAGATION_MAX, "all scripts run", async || {
+    until(timeouts::CHANGE, "all scripts run", async || {
         let running = recorded_pids(&file).len();
         if running == HANGING_CHECKS / 3 { Ok(()) } else { Err(running.to_string()) }
     })
@@ -81,7 +75,7 @@ async fn hanging_checks_run_concurrently_and_delay_no_other_check() {
         client.put("/v1/agent/check/register", check.to_string()).await.unwrap().ok().unwrap();
     }
     wait_for_status(&client, "request", "passing").await;
-    until(PROPAGATION_MAX, "the check ran", async || {
+    until(timeouts::CHANGE, "the check ran", async || {
         let checks = client.json("/v1/agent/checks").await.map_err(|e| format!("{e:#}"))?;
         let output = checks["program"]["Output"].as_str().unwrap_or_default().to_owned();
         if output.is_empty() { Err(checks["program"].to_string()) } else { Ok(()) }
@@ -125,15 +119,15 @@ async fn check_results_reach_the_catalog_and_check_processes_end_with_the_agent(
     let tcp = wait_for_status(&client, "tcp", "passing").await;
     assert_eq!(tcp, format!("TCP connect {addr}: Success"));
 
-    let ids = until(PROPAGATION_MAX, "the script and its child process run", async || {
+    let ids = until(timeouts::CHANGE, "the script and its child process run", async || {
         let ids = recorded_pids(&file);
         if ids.len() == 2 { Ok(ids) } else { Err(format!("{ids:?}")) }
     })
     .await;
     assert!(ids.iter().all(|id| is_running(*id)));
     cluster.agents[0].signal("TERM");
-    cluster.agents[0].wait_for_exit(EXIT_MAX).await;
-    until(EXIT_MAX, "all processes have ended", async || {
+    cluster.agents[0].wait_for_exit(timeouts::ANSWER).await;
+    until(timeouts::ANSWER, "all processes have ended", async || {
         let left: Vec<u32> = ids.iter().copied().filter(|id| is_running(*id)).collect();
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     })

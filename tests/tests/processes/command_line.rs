@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use serde_json::Value;
-use tests::harness::{agent::run, cluster::Cluster, until};
+use tests::harness::{agent::run, cluster::Cluster, timeouts, until};
 
 use crate::dc1;
 
@@ -142,19 +142,18 @@ async fn info_shows_server_and_agent_statistics() {
     let body = r#"{"Name":"web","Checks":[{"TTL":"1h","Status":"passing"},{"TTL":"1h"}]}"#;
     let client = cluster.agents[1].client();
     client.put("/v1/agent/service/register", body).await.unwrap().ok().unwrap();
-    let synced =
-        until(std::time::Duration::from_secs(30), "the service is synchronized", async || {
-            let info = info(1);
-            let agent = &info["agent"];
-            let known = agent["sync_pending"] == "0" && agent["sync_failures"] == "0";
-            let times = ["sync_last", "sync_last_full"].map(|key| agent[key].to_string());
-            if known && times.iter().all(|it| it.ends_with(" ago\"")) {
-                Ok(info)
-            } else {
-                Err(info.to_string())
-            }
-        })
-        .await;
+    let synced = until(timeouts::CHANGE, "the service is synchronized", async || {
+        let info = info(1);
+        let agent = &info["agent"];
+        let known = agent["sync_pending"] == "0" && agent["sync_failures"] == "0";
+        let times = ["sync_last", "sync_last_full"].map(|key| agent[key].to_string());
+        if known && times.iter().all(|it| it.ends_with(" ago\"")) {
+            Ok(info)
+        } else {
+            Err(info.to_string())
+        }
+    })
+    .await;
     for (section, key, value) in [
         ("agent", "services", "1"),
         ("agent", "checks_passing", "1"),

@@ -1,20 +1,14 @@
 //! Config entries: replicated to all datacenters and available if any of them is lost.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
-
-/// Maximum time until a change is replicated everywhere.
-const REPLICATION_MAX: Duration = Duration::from_secs(60);
-
-/// Request timeout that allows for an election.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
 
 const WEB: &str = "/v1/config/service-resolver/web";
 
@@ -53,8 +47,8 @@ async fn put_text(client: &Client, path: &str, body: String) -> String {
 /// Waits until all given agents return an entry with this timeout; `None` means no entry.
 async fn wait_everywhere(cluster: &Cluster, agents: &[usize], path: &str, timeout: Option<&str>) {
     for agent in agents {
-        let client = cluster.agents[*agent].client().with_timeout(ANSWER_MAX);
-        until(REPLICATION_MAX, "the entry is replicated", async || {
+        let client = cluster.agents[*agent].client().with_timeout(timeouts::ANSWER);
+        until(timeouts::RECOVERY, "the entry is replicated", async || {
             let response = client.get(path).await.map_err(|error| format!("{error:#}"))?;
             let found = match response.status {
                 StatusCode::NOT_FOUND => None,
@@ -77,7 +71,7 @@ async fn config_entries_replicate_everywhere_and_survive_loss_of_the_primary() {
     wait_everywhere(&cluster, &all, "/v1/config/proxy-defaults/global", Some("")).await;
 
     // Write through a client agent outside the primary datacenter. The `dc` parameter is ignored.
-    let agent = cluster.agents[4].client().with_timeout(ANSWER_MAX);
+    let agent = cluster.agents[4].client().with_timeout(timeouts::ANSWER);
     let response = agent.put("/v1/config?dc=dc3", resolver("1s")).await.unwrap();
     response.ok().unwrap();
     assert_eq!(response.header("x-causeway-path"), "dc2, dc1");
@@ -98,7 +92,7 @@ async fn config_entries_replicate_everywhere_and_survive_loss_of_the_primary() {
     // A new leader continues the replication.
     let leader = cluster.leader("dc2", None).await;
     cluster.agents[leader].kill();
-    let dc3 = cluster.agents[5].client().with_timeout(ANSWER_MAX);
+    let dc3 = cluster.agents[5].client().with_timeout(timeouts::ANSWER);
     assert_eq!(put_text(&dc3, "/v1/config", resolver("4s")).await, "true");
     let left: Vec<usize> = all.into_iter().filter(|agent| *agent != leader).collect();
     wait_everywhere(&cluster, &left, WEB, Some("4s")).await;
@@ -108,7 +102,7 @@ async fn config_entries_replicate_everywhere_and_survive_loss_of_the_primary() {
     // Without the primary datacenter reads work and writes fail with an explanation.
     cluster.agents[0].kill();
     for agent in [4, 5] {
-        let client = cluster.agents[agent].client().with_timeout(ANSWER_MAX);
+        let client = cluster.agents[agent].client().with_timeout(timeouts::ANSWER);
         let rejected = client.put("/v1/config", resolver("5s")).await.unwrap();
         assert_eq!(rejected.status, StatusCode::INTERNAL_SERVER_ERROR);
         assert!(
@@ -120,7 +114,7 @@ async fn config_entries_replicate_everywhere_and_survive_loss_of_the_primary() {
     wait_everywhere(&cluster, &others, WEB, Some("4s")).await;
 
     cluster.run(0).await;
-    let deleted = until(REPLICATION_MAX, "writes work again", async || {
+    let deleted = until(timeouts::RECOVERY, "writes work again", async || {
         let deleted = dc3.send(Method::DELETE, WEB, String::new()).await;
         let deleted = deleted.map_err(|error| format!("{error:#}"))?;
         deleted.ok().map_err(|error| format!("{error:#}"))?;
@@ -148,9 +142,9 @@ fn copy_directory(from: &Path, to: &Path) {
 
 /// Writes a service-resolver in the primary datacenter as soon as it accepts writes.
 async fn write_resolver(cluster: &Cluster, name: &str, timeout: &str) {
-    let client = cluster.agents[0].client().with_timeout(ANSWER_MAX);
+    let client = cluster.agents[0].client().with_timeout(timeouts::ANSWER);
     let body = resolver(timeout).replace("web", name);
-    until(REPLICATION_MAX, "the primary datacenter accepts writes", async || {
+    until(timeouts::RECOVERY, "the primary datacenter accepts writes", async || {
         let written = client.put("/v1/config", body.clone()).await;
         written.and_then(|response| response.ok().map(drop)).map_err(|error| format!("{error:#}"))
     })
@@ -184,7 +178,7 @@ async fn rebuilt_primary_restores_config_entries_from_other_datacenters() {
     for (name, timeout) in [("web", "3s"), ("api", "1s")] {
         write_resolver(&cluster, name, timeout).await;
     }
-    let client = cluster.agents[0].client().with_timeout(ANSWER_MAX);
+    let client = cluster.agents[0].client().with_timeout(timeouts::ANSWER);
     client.send(Method::DELETE, &path("old"), String::new()).await.unwrap().ok().unwrap();
     wait_everywhere(&cluster, &all, &path("old"), None).await;
     cluster.agents[0].kill();

@@ -1,14 +1,9 @@
 //! What clients of Consul read to find out what an agent supports.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
-use tests::harness::{cluster::Cluster, until};
+use tests::harness::{cluster::Cluster, timeouts, until};
 
 use crate::dc1;
-
-/// Maximum time until an agent has written its log.
-const LOG_MAX: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_reports_the_compatible_consul_version() {
@@ -36,7 +31,7 @@ async fn failed_requests_name_their_cause() {
         let failed = client.get("/v1/catalog/nodes?dc=dc9").await.unwrap();
         let text = "No path to datacenter: unknown datacenter dc9; known datacenters: dc1";
         assert_eq!((failed.status.as_u16(), failed.text().as_str()), (500, text));
-        until(LOG_MAX, "the failure is logged with its request", async || {
+        until(timeouts::IMMEDIATE, "the failure is logged with its request", async || {
             let log = agent.full_log();
             let line = log.lines().find(|line| line.contains("request failed")).unwrap_or_default();
             let parts = ["method=GET", "path=\"/v1/catalog/nodes\"", "client=127."];

@@ -1,22 +1,14 @@
 //! Network coordinates: measured by agents, stored by servers, set manually, and used for sorting.
 
-use std::time::Duration;
-
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
 
 use crate::dc1;
-
-/// Maximum time until agents have published their first coordinates.
-const COORDINATE_MAX: Duration = Duration::from_secs(60);
-
-/// Request timeout that allows for an election.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 /// Number of log entries between snapshots.
 const SNAPSHOT_ENTRIES: u64 = 40;
@@ -57,7 +49,7 @@ async fn node_order(client: &Client, query: &str) -> Result<String, String> {
 async fn agents_publish_coordinates_and_rtt_estimates_between_them() {
     let cluster = Cluster::start(&dc1(3, 1)).await;
     let (agent, client) = (&cluster.agents[3], cluster.agents[3].client());
-    until(COORDINATE_MAX, "all agents have published their coordinates", async || {
+    until(timeouts::RECOVERY, "all agents have published their coordinates", async || {
         let list = client.json("/v1/coordinate/nodes").await.unwrap();
         let found = nodes(&list);
         // An error of 1.5 is the initial value.
@@ -99,7 +91,7 @@ async fn manual_coordinates_sort_lookups_wake_queries_and_survive_restarts() {
         }));
     }
     cluster.launch().await;
-    let client = cluster.agents[3].client().with_timeout(ANSWER_MAX);
+    let client = cluster.agents[3].client().with_timeout(timeouts::CHANGE);
     for node in ["a", "b", "c", "d"] {
         register(&client, node).await;
     }
@@ -114,7 +106,7 @@ async fn manual_coordinates_sort_lookups_wake_queries_and_survive_restarts() {
     assert_eq!(node_order(&client, "").await.unwrap(), "a b c d");
 
     let waiting = |path: String| {
-        let client = client.clone().with_timeout(Duration::from_secs(90));
+        let client = client.clone().with_timeout(timeouts::LONG);
         tokio::spawn(async move { client.get(&path).await.unwrap().index() })
     };
     let of = async |path: &str| client.get(path).await.unwrap().index();
@@ -130,7 +122,7 @@ async fn manual_coordinates_sort_lookups_wake_queries_and_survive_restarts() {
 
     let leader = cluster.leader("dc1", None).await;
     cluster.agents[leader].kill();
-    until(ANSWER_MAX, "the new leader has the coordinates", async || {
+    until(timeouts::CHANGE, "the new leader has the coordinates", async || {
         let found = node_order(&client, "near=b").await?;
         if found == "b a c d" { Ok(()) } else { Err(found) }
     })
@@ -145,7 +137,7 @@ async fn manual_coordinates_sort_lookups_wake_queries_and_survive_restarts() {
     }
     cluster.launch().await;
     for agent in &cluster.agents {
-        let client = agent.client().with_timeout(ANSWER_MAX);
+        let client = agent.client().with_timeout(timeouts::CHANGE);
         assert_eq!(node_order(&client, "near=b").await.unwrap(), "b d a c", "{}", agent.name);
     }
     let what = json!({ "Node": "d" }).to_string();
@@ -159,7 +151,7 @@ async fn wan_coordinates_cover_servers_of_all_datacenters() {
     let one = |dc| DatacenterSpec { dc, servers: 1, clients: 0 };
     let cluster = Cluster::start(&[one("dc1"), one("dc2")]).await;
     let agent = &cluster.agents[0];
-    until(COORDINATE_MAX, "both datacenters have coordinates", async || {
+    until(timeouts::RECOVERY, "both datacenters have coordinates", async || {
         let areas = agent.client().json("/v1/coordinate/datacenters").await.unwrap();
         let shown = |index: usize, dc: &str| {
             let area = &areas[index];

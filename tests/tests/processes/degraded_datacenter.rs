@@ -19,18 +19,12 @@ use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
     dns::{DnsClient, summarize},
-    until,
+    timeouts, until,
 };
 use tokio::{task::JoinSet, time::Instant};
 
-/// Maximum time until the outage or the recovery is detected.
-const DETECTION_MAX: Duration = Duration::from_secs(60);
-
 /// How long requests are observed before the fault and after its detection.
 const OBSERVATION: Duration = Duration::from_secs(3);
-
-/// Maximum duration of any request: its deadline of 7 s, plus time for a busy machine.
-const REQUEST_MAX: Duration = Duration::from_secs(20);
 
 /// Each type of request is sent at this interval, even if earlier ones are still in progress.
 const PROBE_INTERVAL: Duration = Duration::from_millis(150);
@@ -105,23 +99,25 @@ impl Prober {
                     let (client, results) = (client.clone(), results.clone());
                     under_way.spawn(async move {
                         let started = start.elapsed();
-                        let outcome = probe(kind, &client, dns).await;
+                        let outcome = probe(kind, &client, dns);
+                        let outcome = tokio::time::timeout(timeouts::ANSWER, outcome).await;
+                        let outcome = outcome.unwrap_or_else(|_| panic!("{kind:?} hangs"));
                         let took = start.elapsed() - started;
                         let result = ProbeResult { kind, started, took, outcome };
                         results.lock().push(result);
                     });
                     tokio::time::sleep(PROBE_INTERVAL).await;
                 }
-                while under_way.join_next().await.is_some() {}
+                under_way.join_all().await;
             });
         }
         prober
     }
 
     /// Stops the requests and returns all results.
-    async fn end(mut self) -> Vec<ProbeResult> {
+    async fn end(self) -> Vec<ProbeResult> {
         self.stop.store(true, Relaxed);
-        while self.running.join_next().await.is_some() {}
+        self.running.join_all().await;
         std::mem::take(&mut *self.results.lock())
     }
 }
@@ -190,7 +186,7 @@ async fn start_federation() -> Cluster {
     assert!(source.kv_put("far", "x").await.unwrap());
     let (client, dns) = probe_clients(&cluster);
     for kind in KINDS {
-        until(DETECTION_MAX, "all requests succeed", async || probe(kind, &client, dns).await)
+        until(timeouts::RECOVERY, "all requests succeed", async || probe(kind, &client, dns).await)
             .await;
     }
     cluster
@@ -199,7 +195,7 @@ async fn start_federation() -> Cluster {
 /// Returns clients of the client agent in dc1.
 fn probe_clients(cluster: &Cluster) -> (Client, DnsClient) {
     let agent = &cluster.agents[cluster.clients("dc1")[0]];
-    let client = Client::multiplexed(agent.http_addr()).with_timeout(REQUEST_MAX);
+    let client = Client::multiplexed(agent.http_addr()).with_timeout(timeouts::ANSWER);
     (client, DnsClient((agent.host, DNS_PORT).into()))
 }
 
@@ -212,7 +208,7 @@ fn hosts(cluster: &Cluster, dc: &str) -> Vec<IpAddr> {
 async fn wait_for_health(cluster: &Cluster, healths: &[&str]) {
     for server in cluster.servers("dc1") {
         let client = cluster.agents[server].client();
-        until(DETECTION_MAX, "dc1 reports the health of dc2", async || {
+        until(timeouts::RECOVERY, "dc1 reports the health of dc2", async || {
             let status = client.json("/v1/federation/status").await;
             let status = status.map_err(|error| format!("{error:#}"))?;
             let all = status["Datacenters"].as_array().expect("a list");
@@ -246,7 +242,7 @@ async fn run_outage(
     clear(cluster).await;
     wait_for_health(cluster, &["healthy"]).await;
     for kind in KINDS {
-        until(DETECTION_MAX, "all requests succeed again", async || {
+        until(timeouts::RECOVERY, "all requests succeed again", async || {
             probe(kind, &client, dns).await
         })
         .await;
@@ -259,7 +255,7 @@ async fn run_outage(
     (results, times)
 }
 
-/// Checks what must hold during any outage: no request hangs, and local requests, DNS lookups and
+/// Checks what must hold during any outage: local requests, DNS lookups and
 /// stale reads succeed. All requests succeed before the fault and after the recovery.
 fn check_unaffected_requests(results: &[ProbeResult], times: &PhaseTimes) {
     for result in results {
@@ -270,7 +266,6 @@ fn check_unaffected_requests(results: &[ProbeResult], times: &PhaseTimes) {
             ProbeRequest::LocalWrite | ProbeRequest::StaleLookup | ProbeRequest::DnsQuery
         );
         assert!(result.outcome.is_ok() || !(healthy || unaffected), "{result:?}");
-        assert!(result.took < REQUEST_MAX, "{result:?}");
     }
     let mut by_kind: BTreeMap<ProbeRequest, usize> = BTreeMap::new();
     results.iter().for_each(|result| *by_kind.entry(result.kind).or_default() += 1);
@@ -315,7 +310,7 @@ async fn frozen_datacenter_with_a_thousand_clients_affects_only_its_own_requests
         servers.iter().for_each(|server| cluster.agents[*server].signal(name));
     };
     let agent = &cluster.agents[cluster.servers("dc1")[0]];
-    let client = Client::multiplexed(agent.http_addr()).with_timeout(REQUEST_MAX);
+    let client = Client::multiplexed(agent.http_addr()).with_timeout(timeouts::ANSWER);
     let stop = Arc::<AtomicBool>::default();
     let mut asking = JoinSet::new();
     let freeze = async |cluster: &mut Cluster| {

@@ -8,15 +8,8 @@ use serde_json::json;
 use tests::harness::{
     client::{Client, Response},
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
-use tokio::time::Instant;
-
-/// Maximum time until a change is visible everywhere.
-const CONVERGENCE_MAX: Duration = Duration::from_secs(60);
-
-/// Maximum duration of a request while links are cut. It normally takes much less.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
 
 /// How often the link is cut.
 const ROUNDS: u32 = 6;
@@ -65,7 +58,7 @@ async fn health(client: &Client, dc: &str) -> Result<String, String> {
 }
 
 async fn wait_until_lost(client: &Client, dc: &str) {
-    until(CONVERGENCE_MAX, "the loss is detected", async || match health(client, dc).await? {
+    until(timeouts::RECOVERY, "the loss is detected", async || match health(client, dc).await? {
         health if health.starts_with("lost") => Ok(()),
         health => Err(health),
     })
@@ -84,8 +77,10 @@ async fn put(client: &Client, path: &str, value: &str) -> Response {
 async fn partitioned_datacenters_communicate_through_a_third() {
     let cluster = start_federation(&three_datacenters(), true).await;
     let [server, agent] = [&cluster.agents[0], &cluster.agents[1]];
-    let clients =
-        [server.client().with_timeout(ANSWER_MAX), agent.client().with_timeout(ANSWER_MAX)];
+    let clients = [
+        server.client().with_timeout(timeouts::ANSWER),
+        agent.client().with_timeout(timeouts::ANSWER),
+    ];
     for client in &clients {
         let direct = put(client, "/v1/kv/before?dc=dc2", "yes").await;
         assert_eq!(direct.header(PATH_HEADER), "dc1, dc2");
@@ -120,7 +115,7 @@ async fn partitioned_datacenters_communicate_through_a_third() {
     assert_eq!(remote.expect("an acknowledged write").value, "more");
 
     cluster.relay.as_ref().unwrap().heal();
-    until(CONVERGENCE_MAX, "requests take the direct path again", async || {
+    until(timeouts::RECOVERY, "requests take the direct path again", async || {
         let read = clients[0].get("/v1/kv/before?dc=dc2").await.map_err(|e| e.to_string())?;
         if read.header(PATH_HEADER) == "dc1, dc2" {
             Ok(())
@@ -136,7 +131,7 @@ async fn partitioned_datacenters_communicate_through_a_third() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_retried_over_another_route_are_applied_once() {
     let cluster = start_federation(&three_datacenters(), true).await;
-    let agent = cluster.agents[1].client().with_timeout(ANSWER_MAX);
+    let agent = cluster.agents[1].client().with_timeout(timeouts::ANSWER);
     let relay = cluster.relay.as_ref().unwrap();
     let mut detours = 0;
     for round in 0..ROUNDS {
@@ -162,7 +157,7 @@ async fn writes_retried_over_another_route_are_applied_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_detours_unreachable_datacenter_is_an_error() {
     let cluster = start_federation(&three_datacenters(), false).await;
-    let client = cluster.agents[0].client().with_timeout(ANSWER_MAX);
+    let client = cluster.agents[0].client().with_timeout(timeouts::ANSWER);
     cut_dc1_from_dc2(&cluster);
     wait_until_lost(&client, "dc2").await;
     for path in ["/v1/kv/a?dc=dc2", "/v1/kv/a?dc=dc2&stale"] {
@@ -185,10 +180,10 @@ async fn server_cut_from_its_leader_reaches_it_through_another_datacenter() {
     for peers in [vec![leader], vec![leader, others[1]]] {
         let (some, remaining) = (hosts(&cluster, &[isolated_server]), hosts(&cluster, &peers));
         cluster.relay.as_ref().unwrap().cut(&some, &remaining);
-        let client = cluster.agents[isolated_server].client().with_timeout(ANSWER_MAX);
+        let client = cluster.agents[isolated_server].client().with_timeout(timeouts::ANSWER);
         let round = peers.len();
         let key = format!("/v1/kv/round-{round}");
-        let written = until(CONVERGENCE_MAX, "writes work again", async || {
+        let written = until(timeouts::RECOVERY, "writes work again", async || {
             let response = client.put(&key, "yes").await.map_err(|error| format!("{error:#}"))?;
             response.ok().map_err(|error| format!("{error:#}"))?;
             // The first writes may still reach the leader directly.
@@ -219,7 +214,7 @@ async fn server_cut_from_its_leader_reaches_it_through_another_datacenter() {
     }
     cluster.relay.as_ref().unwrap().heal();
     let client = cluster.agents[isolated_server].client();
-    until(CONVERGENCE_MAX, "the leader is reachable again", async || {
+    until(timeouts::RECOVERY, "the leader is reachable again", async || {
         let read = client.get("/v1/kv/round-1").await.map_err(|error| error.to_string())?;
         if read.header(PATH_HEADER).is_empty() {
             Ok(())
@@ -235,10 +230,7 @@ async fn isolated_server_without_detour_fails_writes_immediately() {
     for detours in [true, false] {
         let mut cluster = Cluster::plan_relayed(&two_datacenters());
         for agent in &mut cluster.agents {
-            agent.configure(json!({
-                "federation": { "detours": detours },
-                "performance": { "rpc_hold_timeout": "1s" },
-            }));
+            agent.configure(json!({ "federation": { "detours": detours } }));
         }
         cluster.launch().await;
         let leader = cluster.leader("dc1", None).await;
@@ -252,14 +244,12 @@ async fn isolated_server_without_detour_fails_writes_immediately() {
             let (some, remaining) = (hosts(&cluster, &[isolated]), hosts(&cluster, &remaining));
             cluster.relay.as_ref().unwrap().cut(&some, &remaining);
         }
-        let client = cluster.agents[isolated].client().with_timeout(ANSWER_MAX);
-        until(CONVERGENCE_MAX, "writes fail immediately", async || {
-            let begin = Instant::now();
+        let client = cluster.agents[isolated].client().with_timeout(timeouts::IMMEDIATE);
+        until(timeouts::RECOVERY, "writes fail without waiting for a leader", async || {
             let response = client.put("/v1/kv/a", "no").await.map_err(|error| error.to_string())?;
-            let took = begin.elapsed();
             assert_ne!(response.status, StatusCode::OK, "{}", response.text());
             assert!(response.text().contains("No cluster leader"), "{}", response.text());
-            if took < Duration::from_millis(50) { Ok(()) } else { Err(format!("{took:?}")) }
+            Ok(())
         })
         .await;
     }

@@ -11,14 +11,11 @@ use tests::harness::{
     client::{Client, Response},
     cluster::Cluster,
     dns::{DnsClient, summarize},
-    until,
+    timeouts, until,
 };
 use tokio::task::JoinSet;
 
 use crate::dc1;
-
-/// Maximum time until a change is visible everywhere.
-pub(crate) const CONVERGENCE_MAX: Duration = Duration::from_secs(40);
 
 /// Blocking queries in progress when the connection is lost.
 const BLOCKED_QUERIES: usize = 1000;
@@ -45,7 +42,7 @@ pub(crate) fn nodes(response: &Response) -> Result<Vec<String>, String> {
 
 /// Waits until a lookup returns exactly these nodes, and returns the response.
 pub(crate) async fn wait_for_nodes(client: &Client, path: &str, expected: &[&str]) -> Response {
-    until(CONVERGENCE_MAX, &format!("{path} returns {expected:?}"), async || {
+    until(timeouts::CHANGE, &format!("{path} returns {expected:?}"), async || {
         let response = client.get(path).await.map_err(|error| format!("{error:#}"))?;
         let found = nodes(&response)?;
         if found == expected { Ok(response) } else { Err(format!("{found:?}")) }
@@ -55,7 +52,7 @@ pub(crate) async fn wait_for_nodes(client: &Client, path: &str, expected: &[&str
 
 /// Waits until DNS returns this number of addresses.
 pub(crate) async fn wait_for_dns_count(dns: &DnsClient, count: usize) {
-    until(CONVERGENCE_MAX, &format!("DNS returns {count} addresses"), async || {
+    until(timeouts::CHANGE, &format!("DNS returns {count} addresses"), async || {
         let (code, answers) = summarize(&dns.query("web.service.consul", RecordType::A).await?);
         if answers.len() == count { Ok(()) } else { Err(format!("{code}: {answers:?}")) }
     })
@@ -69,7 +66,7 @@ async fn server_status(client: &Client) -> Result<String, String> {
 }
 
 pub(crate) async fn wait_for_server_status(client: &Client, expected: &str) {
-    until(CONVERGENCE_MAX, expected, async || match server_status(client).await? {
+    until(timeouts::CHANGE, expected, async || match server_status(client).await? {
         status if status == expected => Ok(()),
         status => Err(status),
     })
@@ -110,7 +107,7 @@ async fn disconnected_agent_answers_from_its_cache_across_restarts() {
     let index = client.get(WEB).await.unwrap().index();
     let mut queries = JoinSet::new();
     let multiplexed =
-        Client::multiplexed(cluster.agents[1].http_addr()).with_timeout(2 * CONVERGENCE_MAX);
+        Client::multiplexed(cluster.agents[1].http_addr()).with_timeout(2 * timeouts::CHANGE);
     for number in 0..BLOCKED_QUERIES {
         let path = format!("{WEB}?index={index}&wait=300s&number={number}");
         let client = multiplexed.clone();
@@ -134,7 +131,7 @@ async fn disconnected_agent_answers_from_its_cache_across_restarts() {
     }
     // The agent still answers and accepts registrations after a restart.
     cluster.agents[1].signal("INT");
-    cluster.agents[1].wait_for_exit(CONVERGENCE_MAX).await;
+    cluster.agents[1].wait_for_exit(timeouts::CHANGE).await;
     cluster.agents[1].start().await;
     register(&cluster.agents[1], "late").await;
     for path in [STALE, CACHED] {
@@ -150,7 +147,7 @@ async fn disconnected_agent_answers_from_its_cache_across_restarts() {
         wait_for_nodes(&client, &format!("/v1/health/service/{service}?consistent"), &expected)
             .await;
     }
-    until(CONVERGENCE_MAX, "the cache is refreshed", async || {
+    until(timeouts::CHANGE, "the cache is refreshed", async || {
         let answer = client.get(CACHED).await.map_err(|error| format!("{error:#}"))?;
         let age = answer.header("age").to_owned();
         if nodes(&answer)? == expected && age == "0" { Ok(()) } else { Err(age) }
@@ -166,7 +163,7 @@ async fn unreadable_or_unwritable_cache_is_logged_and_ignored() {
     let client = cluster.agents[1].client();
     wait_for_nodes(&client, CACHED, &[name.as_str()]).await;
     cluster.agents[1].signal("INT");
-    cluster.agents[1].wait_for_exit(CONVERGENCE_MAX).await;
+    cluster.agents[1].wait_for_exit(timeouts::CHANGE).await;
     let file = cluster.agents[1].data_dir().join("cache");
     let whole = fs::read(&file).unwrap();
     let mut damaged = whole.clone();
@@ -182,7 +179,7 @@ async fn unreadable_or_unwritable_cache_is_logged_and_ignored() {
         cluster.agents[1].start().await;
         wait_for_nodes(&client, CACHED, &[name.as_str()]).await;
         cluster.agents[1].signal("INT");
-        cluster.agents[1].wait_for_exit(CONVERGENCE_MAX).await;
+        cluster.agents[1].wait_for_exit(timeouts::CHANGE).await;
         let log = cluster.agents[1].full_log();
         assert!(log.contains(message), "{message}: {log}");
         assert_eq!(fs::read(&file).unwrap()[..17], whole[..17], "the cache file was not replaced");
@@ -193,7 +190,7 @@ async fn unreadable_or_unwritable_cache_is_logged_and_ignored() {
     cluster.agents[1].start().await;
     wait_for_nodes(&client, CACHED, &[name.as_str()]).await;
     cluster.agents[1].signal("INT");
-    assert!(cluster.agents[1].wait_for_exit(CONVERGENCE_MAX).await.success());
+    assert!(cluster.agents[1].wait_for_exit(timeouts::CHANGE).await.success());
     assert!(cluster.agents[1].full_log().contains("could not save the cache"));
 }
 
@@ -201,7 +198,7 @@ async fn unreadable_or_unwritable_cache_is_logged_and_ignored() {
 async fn frozen_server_fails_no_request_at_its_agents() {
     let mut cluster = Cluster::start(&dc1(3, 1)).await;
     register(&cluster.agents[3], "web").await;
-    let client = cluster.agents[3].client().with_timeout(Duration::from_secs(15));
+    let client = cluster.agents[3].client().with_timeout(timeouts::ANSWER);
     let index = wait_for_nodes(&client, WEB, &["dc1-c1"]).await.index();
     // This includes the leader and the server that the agent uses.
     for server in 0..3 {

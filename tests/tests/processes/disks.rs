@@ -5,19 +5,12 @@ use std::{
     io::{Read, Seek, SeekFrom, Write},
     path::{Path, PathBuf},
     process::Command,
-    time::Duration,
 };
 
 use serde_json::json;
-use tests::harness::{agent::AgentProcess, client::Client, cluster::Cluster, until};
+use tests::harness::{agent::AgentProcess, client::Client, cluster::Cluster, timeouts, until};
 
 use crate::dc1;
-
-/// Maximum time until an agent that cannot start exits.
-const START_FAILURE_MAX: Duration = Duration::from_secs(20);
-
-/// Maximum time until writes work after the problem is solved.
-const RECOVERY_MAX: Duration = Duration::from_secs(15);
 
 /// Writes the keys `k/0`, `k/1`, ... and kills the server.
 async fn write_and_kill(cluster: &mut Cluster, keys: u32) {
@@ -73,7 +66,7 @@ async fn corrupt_log_prevents_start_and_names_the_file() {
     drop(file);
 
     cluster.spawn(0);
-    let status = cluster.agents[0].wait_for_exit(START_FAILURE_MAX).await;
+    let status = cluster.agents[0].wait_for_exit(timeouts::ANSWER).await;
     assert!(!status.success(), "{status}");
     let log = cluster.agents[0].full_log();
     let name = path.file_name().unwrap().to_string_lossy().into_owned();
@@ -133,7 +126,7 @@ async fn write_until_error(client: &Client, from: usize, max: usize) -> (usize, 
 
 /// Waits until writes work, and checks all acknowledged large values.
 async fn check_recovery(agent: &AgentProcess, client: &Client, written: usize) {
-    until(RECOVERY_MAX, "writes work again", async || {
+    until(timeouts::ANSWER, "writes work again", async || {
         let put = client.kv_put("after", "works").await;
         put.map(drop).map_err(|error| format!("{error:#}"))
     })
@@ -214,7 +207,7 @@ async fn follower_with_wiped_disk_rejoins_as_a_new_server() {
     // The new server votes: without the other follower, writes need it.
     let other = (leader + 2) % 3;
     cluster.agents[other].kill();
-    until(START_FAILURE_MAX, "writes work with two servers", async || {
+    until(timeouts::ANSWER, "writes work with two servers", async || {
         let put = client.kv_put("after", "works").await;
         put.map(drop).map_err(|error| format!("{error:#}"))
     })

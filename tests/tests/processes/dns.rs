@@ -1,7 +1,7 @@
 //! DNS names of services and nodes, from servers and client agents, in both datacenters, one of
 //! which is lost.
 
-use std::{io, net::Ipv4Addr, time::Duration};
+use std::{io, net::Ipv4Addr};
 
 use hickory_proto::{
     op::{Message, ResponseCode},
@@ -13,7 +13,7 @@ use tests::harness::{
     agent::AgentProcess,
     cluster::{Cluster, DatacenterSpec},
     dns::{DnsClient, question, summarize},
-    until,
+    timeouts, until,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -22,9 +22,6 @@ use tokio::{
 };
 
 const PORT: u16 = 8600;
-
-/// Maximum time until DNS shows a change.
-const PROPAGATION_MAX: Duration = Duration::from_secs(40);
 
 /// Starts agents with DNS and the given settings.
 async fn start_cluster(specs: &[DatacenterSpec], dns_config: Value) -> Cluster {
@@ -58,7 +55,7 @@ async fn wait_for_answer(
     kind: RecordType,
     expected: (ResponseCode, &[&str]),
 ) -> Message {
-    until(PROPAGATION_MAX, &format!("{name} {kind} at {}", agent.name), async || {
+    until(timeouts::CHANGE, &format!("{name} {kind} at {}", agent.name), async || {
         let answer = dns_client(agent).query(name, kind).await?;
         let (code, answers) = summarize(&answer);
         match (code, answers.iter().map(String::as_str).collect::<Vec<_>>().as_slice()) == expected
@@ -131,13 +128,13 @@ async fn tcp_connections_carry_several_questions_and_large_answers() {
         let web = json!({ "ID": format!("web{number}"), "Name": "web", "Address": format!("10.9.0.{number}") });
         register(agent, web).await;
     }
-    let cut = until(PROPAGATION_MAX, "a UDP answer is truncated", async || {
+    let cut = until(timeouts::CHANGE, "a UDP answer is truncated", async || {
         let answer = dns_client(agent).query("web.service.consul.", A).await?;
         if answer.truncation { Ok(answer) } else { Err(answer.to_string()) }
     })
     .await;
     assert!(cut.answers.len() > 50, "{cut}");
-    let all = until(PROPAGATION_MAX, "a TCP answer is complete", async || {
+    let all = until(timeouts::CHANGE, "a TCP answer is complete", async || {
         let questions = [
             question("web.service.consul.", A),
             question("dc1-s1.node.consul.", A),
@@ -191,7 +188,7 @@ async fn names_of_a_lost_datacenter_still_resolve() {
         wait_for_answer(agent, "web.service.nowhere.consul.", A, (NX_DOMAIN, &[])).await;
     }
     let client = cluster.agents[0].client();
-    until(PROPAGATION_MAX, "dc2 is mirrored", async || {
+    until(timeouts::CHANGE, "dc2 is mirrored", async || {
         let found = client.get("/v1/health/service/web?dc=dc2&stale").await;
         let found = found.map_err(|error| format!("{error:#}"))?;
         let mirrored = found.header("x-causeway-source") == "mirror";
@@ -255,10 +252,6 @@ async fn reverse_lookups_and_recursors_work() {
     assert!(answer.recursion_available && !answer.authoritative, "{answer}");
 }
 
-/// Maximum time to resolve a local name while other queries wait for recursors. Less than they
-/// wait.
-const ANSWERED_MAX: Duration = Duration::from_secs(20);
-
 /// Sends several queries over one connection and returns the first response with answers.
 async fn first_answer_over_tcp(agent: &AgentProcess, questions: &[Message]) -> io::Result<Message> {
     let mut stream = TcpStream::connect((agent.host, PORT)).await?;
@@ -308,7 +301,8 @@ async fn silent_recursors_do_not_delay_local_names() {
         let mut questions: Vec<Message> =
             (0..300).map(|number| question(&format!("y{number}.example.org."), A)).collect();
         questions.push(question(own, A));
-        let found = timeout(ANSWERED_MAX, first_answer_over_tcp(agent, &questions)).await.unwrap();
+        let found =
+            timeout(timeouts::ANSWER, first_answer_over_tcp(agent, &questions)).await.unwrap();
         assert_eq!(summarize(&found.unwrap()), (NO_ERROR, vec![host.clone()]), "{}", agent.name);
     }
 }

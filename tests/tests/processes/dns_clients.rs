@@ -1,7 +1,7 @@
 //! What DNS clients of Consul rely on: complete answers, addresses beside SRV records, and recursors
 //! of any kind.
 
-use std::{net::SocketAddr, time::Duration};
+use std::net::SocketAddr;
 
 use hickory_proto::{
     op::{Edns, Message, OpCode, ResponseCode},
@@ -19,14 +19,11 @@ use tests::harness::{
     agent::AgentProcess,
     cluster::Cluster,
     dns::{DnsClient, question, summarize},
-    until,
+    timeouts, until,
 };
 use tokio::{net::UdpSocket, task::JoinSet};
 
 const PORT: u16 = 8600;
-
-/// Maximum time until DNS shows a change.
-const PROPAGATION_MAX: Duration = Duration::from_secs(40);
 
 async fn start(clients: u8) -> Cluster {
     let mut cluster = Cluster::plan(&crate::dc1(1, clients));
@@ -75,7 +72,7 @@ fn records(message: &Message) -> Vec<String> {
 /// Asks until the answer has these records.
 async fn wait_for_records(agent: &AgentProcess, question: &Message, expected: &[&str]) {
     let name = question.queries[0].to_string();
-    until(PROPAGATION_MAX, &name, async || {
+    until(timeouts::CHANGE, &name, async || {
         let found = records(&ask(agent, question).await?);
         if found == expected { Ok(()) } else { Err(format!("{found:?}")) }
     })

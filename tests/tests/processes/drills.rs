@@ -8,11 +8,10 @@ use std::{
     io::{BufRead, BufReader},
     path::Path,
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use serde_json::Value;
-use tests::harness::{binary, client::Client, until};
+use tests::harness::{binary, client::Client, timeouts, until};
 
 use crate::topology_runs::TopologyRun;
 
@@ -67,9 +66,6 @@ pub(crate) const SAFETY_LIMITS: [&str; 8] = [
     "all servers of a datacenter have the same data at the end",
     "no process exits unexpectedly",
 ];
-
-/// Maximum detection time on a busy machine.
-const DETECTION_MAX: Duration = Duration::from_secs(40);
 
 /// Starts a drill that writes its reports below `dir`.
 pub(crate) fn start_drill(dir: &Path, args: &[&str]) -> Child {
@@ -181,7 +177,7 @@ async fn drill_against_a_running_federation_cleans_up() {
     let client = Client::new(server);
     for (done, health) in [("STOP", "lost"), ("CONT", "healthy")] {
         signal(&run, "dc2", done);
-        until(DETECTION_MAX, health, async || {
+        until(timeouts::CHANGE, health, async || {
             let status = client.json("/v1/federation/status").await;
             let status = status.map_err(|error| format!("{error:#}"))?;
             let mut datacenters = status["Datacenters"].as_array().into_iter().flatten();

@@ -1,18 +1,15 @@
 //! Client agents that get their certificate from the servers (`auto_encrypt`).
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 use serde_json::json;
-use tests::harness::{agent::AgentProcess, cluster::Cluster, until};
+use tests::harness::{agent::AgentProcess, cluster::Cluster, timeouts, until};
 use topology::NodeRole;
 
 use crate::{
     acl::{self, MANAGEMENT, create_policy, create_token},
     dc1,
 };
-
-/// Maximum time until the server has answered an agent, which retries with increasing delays.
-const ANSWER_MAX: Duration = Duration::from_secs(40);
 
 const SERVER: usize = 0;
 const CLIENT: usize = 1;
@@ -28,7 +25,7 @@ fn enrol(agent: &mut AgentProcess, ca_file: &Path) {
 /// Waits until the client agent gets an answer from the server.
 async fn wait_for_server(cluster: &Cluster) {
     let path = format!("/v1/kv/none?consistent&token={MANAGEMENT}");
-    until(ANSWER_MAX, "the agent reaches the server", async || {
+    until(timeouts::CHANGE, "the agent reaches the server", async || {
         let response = cluster.agents[CLIENT].client().get(&path).await;
         let response = response.map_err(|error| format!("{error:#}"))?;
         if response.status == 404 { Ok(()) } else { Err(response.text()) }
@@ -72,7 +69,7 @@ async fn client_agents_get_certificates_with_their_tokens() {
         "token with AccessorID '{}' lacks permission 'node:write' on \"dc1-c2\"",
         token.accessor
     );
-    until(ANSWER_MAX, "the agent is refused", async || {
+    until(timeouts::CHANGE, "the agent is refused", async || {
         let log = cluster.agents[other].full_log().replace('\\', "");
         if log.contains(&reason) { Ok(()) } else { Err(log) }
     })

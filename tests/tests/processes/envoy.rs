@@ -4,15 +4,13 @@ mod command;
 pub(crate) mod fixture;
 
 use serde_json::{Value, json};
-use tests::harness::{agent::AgentProcess, client::Client, until};
+use tests::harness::{agent::AgentProcess, client::Client, timeouts, until};
 
 use self::fixture::{
     Envoy, EnvoyProcess, add_service, call, expect, expect_shares, http_service, plan, set_entry,
     set_maintenance, with_sidecar,
 };
-use crate::mesh_proxies::fixture::{
-    CHANGE_MAX, EchoClient, EchoService, ProxyProcess, at, put, register,
-};
+use crate::mesh_proxies::fixture::{EchoClient, EchoService, ProxyProcess, at, put, register};
 
 async fn set_http(agent: &AgentProcess, service: &str) {
     set_entry(agent, "service-defaults", service, json!({ "Protocol": "http" })).await;
@@ -84,7 +82,7 @@ async fn intentions_decide_about_each_request_and_close_denied_connections() {
 
 /// Waits until a statistic has grown, and checks meanwhile that no request fails.
 async fn serve_until(client: &Client, proxy: &EnvoyProcess, stat: &str, above: u64) {
-    until(2 * CHANGE_MAX, stat, async || {
+    until(2 * timeouts::CHANGE, stat, async || {
         assert_eq!(call(client, "GET /").await, "200 api /");
         let value = proxy.stat(stat).await;
         (value > above).then_some(()).ok_or(value.to_string())
@@ -148,7 +146,7 @@ async fn traffic_continues_through_restarts_of_the_agent_and_renewals() {
     add_service(agent, "web", "web", 7010, &[("db", 7002), ("api", 9193), ("db", 9194)]).await;
     expect(&Client::new(at(agent, 9193)), "GET /", "200").await;
     EchoClient::reach(at(agent, 9194), "db").await;
-    until(CHANGE_MAX, "the agent names the listener", async || {
+    until(timeouts::CHANGE, "the agent names the listener", async || {
         let log = agent.full_log();
         log.lines()
             .any(|it| it.contains("Envoy rejected") && it.contains(":7002"))
@@ -163,7 +161,7 @@ async fn traffic_continues_through_restarts_of_the_agent_and_renewals() {
 }
 
 async fn expect_priorities(proxy: &EnvoyProcess, expected: &str) {
-    until(CHANGE_MAX, expected, async || {
+    until(timeouts::CHANGE, expected, async || {
         let found = proxy.priorities("all.api").await;
         (found == expected).then_some(()).ok_or(found)
     })
@@ -210,7 +208,7 @@ async fn failover_and_weights_become_priorities_and_localities_behind_one_gatewa
     resolve(json!({ "dc1": 20, "dc2": 50, "dc3": 30 })).await;
     expect_priorities(&web, "0 dc1, 0 dc2, 0 dc3").await;
     expect_shares(&client, &[("dc1", 20), ("dc2", 50), ("dc3", 30)]).await;
-    until(CHANGE_MAX, "readiness knows the rate of requests", async || {
+    until(timeouts::CHANGE, "readiness knows the rate of requests", async || {
         for _ in 0..10 {
             call(&client, "GET /").await;
         }

@@ -1,16 +1,13 @@
 //! User events: filters, other datacenters, blocking queries, watches, and restarts of agents.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 use serde_json::{Value, json};
 use tests::harness::{
     agent::AgentProcess,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
-
-/// Maximum time until an agent or a handler gets an event.
-const DELIVERY_MAX: Duration = Duration::from_secs(20);
 
 /// Fires an event with the command line and returns its ID.
 fn fire(agent: &AgentProcess, args: &[&str]) -> String {
@@ -31,7 +28,7 @@ async fn names(agent: &AgentProcess) -> Vec<String> {
 
 async fn wait_for_names(agent: &AgentProcess, expected: &[&str]) {
     let what = format!("{} receives {expected:?}", agent.name);
-    until(DELIVERY_MAX, &what, async || {
+    until(timeouts::ANSWER, &what, async || {
         let names = names(agent).await;
         if names == expected { Ok(()) } else { Err(format!("{names:?}")) }
     })
@@ -73,7 +70,7 @@ fn handled(file: &Path) -> Vec<String> {
 }
 
 async fn wait_for_handler(file: &Path, expected: &[&str]) {
-    until(DELIVERY_MAX, &format!("the handler gets {expected:?}"), async || {
+    until(timeouts::ANSWER, &format!("the handler gets {expected:?}"), async || {
         let handled = handled(file);
         if handled == expected { Ok(()) } else { Err(format!("{handled:?}")) }
     })
@@ -107,7 +104,7 @@ async fn handlers_get_each_event_once() {
     wait_for_handler(&file, &["deploy", "deploy", "deploy"]).await;
     watching.kill();
     watching.start().await;
-    let found = until(DELIVERY_MAX, "the restarted agent receives events", async || {
+    let found = until(timeouts::ANSWER, "the restarted agent receives events", async || {
         fire(server, &["-name=deploy", "4"]);
         let events = watching.client().json("/v1/event/list?name=deploy").await.unwrap();
         let events = events.as_array().unwrap().clone();
@@ -115,7 +112,7 @@ async fn handlers_get_each_event_once() {
     })
     .await;
     assert!(found.iter().all(|event| event["Payload"] == "NA=="), "{found:?}");
-    until(DELIVERY_MAX, "the handler of the restarted agent runs", async || {
+    until(timeouts::ANSWER, "the handler of the restarted agent runs", async || {
         let text = fs::read_to_string(&file).unwrap();
         if text.contains("NA==") { Ok(()) } else { Err(text) }
     })

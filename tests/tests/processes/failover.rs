@@ -18,11 +18,8 @@ use tests::harness::{
     client::{Client, Response},
     cluster::{Cluster, DatacenterSpec},
     dns::{DnsClient, summarize},
-    until,
+    timeouts, until,
 };
-
-/// Maximum time until a change, loss or recovery is visible everywhere.
-const CONVERGENCE_MAX: Duration = Duration::from_secs(40);
 
 /// How long a service must be healthy before lookups return to it.
 const HOLD_DOWN: Duration = Duration::from_secs(3);
@@ -85,7 +82,7 @@ async fn wait_until_served_by(client: &Client, path: &str, dcs: &[usize]) -> Res
     let served: Vec<String> = dcs.iter().map(|dc| format!("dc{}", dc + 1)).collect();
     let what = format!("{path} is served by {}", served.join(", "));
     let mut last = None;
-    until(CONVERGENCE_MAX, &what, async || {
+    until(timeouts::CHANGE, &what, async || {
         let found = get(client, path).await?;
         let matches = addresses(&found)? == expected
             && found.header("x-causeway-served-dc") == served.join(", ");
@@ -135,7 +132,7 @@ async fn failover_answers_every_lookup_through_three_failures() {
     wait_until_served_by(&client, WEB, &[0]).await;
     // Wait until both other datacenters are mirrored.
     for dc in ["dc2", "dc3"] {
-        until(CONVERGENCE_MAX, "the service is mirrored", async || {
+        until(timeouts::CHANGE, "the service is mirrored", async || {
             let found = get(&client, &format!("{WEB}&stale&dc={dc}")).await?;
             let is_mirror = found.header("x-causeway-source") == "mirror";
             if is_mirror && !addresses(&found)?.is_empty() { Ok(()) } else { Err(found.text()) }
@@ -147,7 +144,7 @@ async fn failover_answers_every_lookup_through_three_failures() {
     // Blocking queries return when the service fails over.
     let index = get(&client, WEB).await.unwrap().header("x-consul-index").to_owned();
     let waiting = tokio::spawn({
-        let client = client.clone().with_timeout(CONVERGENCE_MAX);
+        let client = client.clone().with_timeout(timeouts::CHANGE);
         async move { get(&client, &format!("{WEB}&index={index}&wait=60s")).await }
     });
     tokio::time::sleep(Duration::from_millis(300)).await;
@@ -180,7 +177,7 @@ async fn failover_answers_every_lookup_through_three_failures() {
 
     // Without any instance the answer is empty.
     cluster.agents[third].kill();
-    until(CONVERGENCE_MAX, "no datacenter serves web", async || {
+    until(timeouts::CHANGE, "no datacenter serves web", async || {
         let found = get(&client, WEB).await?;
         let by = found.header("x-causeway-served-dc").to_owned();
         if found.text() == "[]" && by == "dc1" {
@@ -205,7 +202,7 @@ async fn lookups_return_after_the_hold_down_and_spill_adds_remote_instances() {
     // Otherwise, the instance could recover before the leader sees that it has failed.
     let index = server(&cluster, "dc1");
     let leader = cluster.agents[index].client();
-    until(CONVERGENCE_MAX, "the failover is recorded", async || {
+    until(timeouts::CHANGE, "the failover is recorded", async || {
         let metrics = get(&leader, "/v1/agent/metrics?format=prometheus").await?;
         let is_recorded = metrics.text().contains("\ncauseway_failover_services 1\n");
         is_recorded.then_some(()).ok_or_else(|| "not yet".to_owned())
@@ -237,7 +234,7 @@ async fn service_resolver_sets_the_policy_until_it_is_deleted() {
     }
     let client = cluster.agents[cluster.clients("dc1")[0]].client();
     set_status(&cluster, 0, "critical").await;
-    until(CONVERGENCE_MAX, "no datacenter serves web", async || {
+    until(timeouts::CHANGE, "no datacenter serves web", async || {
         let found = get(&client, WEB).await?;
         let plain = found.header("x-causeway-served-dc").is_empty() && found.text() == "[]";
         if plain { Ok(()) } else { Err(found.text()) }
@@ -251,7 +248,7 @@ async fn service_resolver_sets_the_policy_until_it_is_deleted() {
     });
     client.put("/v1/config", entry.to_string()).await.unwrap().ok().unwrap();
     wait_until_served_by(&client, WEB, &[2]).await;
-    until(CONVERGENCE_MAX, "dc2 is mirrored", async || {
+    until(timeouts::CHANGE, "dc2 is mirrored", async || {
         let found = get(&client, &format!("{WEB}&stale&dc=dc2")).await?;
         let is_there = found.header("x-causeway-source") == "mirror" && found.text() != "[]";
         if is_there { Ok(()) } else { Err(found.text()) }
@@ -262,7 +259,7 @@ async fn service_resolver_sets_the_policy_until_it_is_deleted() {
     // Blocking queries return when the policy changes.
     let index = remote.header("x-consul-index").to_owned();
     let waiting = tokio::spawn({
-        let client = client.clone().with_timeout(CONVERGENCE_MAX);
+        let client = client.clone().with_timeout(timeouts::CHANGE);
         async move { get(&client, &format!("{WEB}&index={index}&wait=60s")).await }
     });
     tokio::time::sleep(Duration::from_millis(300)).await;
@@ -303,7 +300,7 @@ async fn blocking_query_wakes_when_a_datacenter_joins() {
     cluster.agents[remote].kill();
     cluster.agents[home].kill();
     cluster.run(home).await;
-    let index = until(CONVERGENCE_MAX, "the answer is empty", async || {
+    let index = until(timeouts::CHANGE, "the answer is empty", async || {
         let found = get(&client, WEB).await?;
         let is_empty = addresses(&found)?.is_empty();
         if is_empty { Ok(found.header("x-consul-index").to_owned()) } else { Err(found.text()) }
@@ -312,7 +309,7 @@ async fn blocking_query_wakes_when_a_datacenter_joins() {
     let waiting =
         tokio::spawn(async move { get(&client, &format!("{WEB}&wait=300s&index={index}")).await });
     cluster.run(remote).await;
-    let answer = tokio::time::timeout(CONVERGENCE_MAX, waiting).await.unwrap().unwrap().unwrap();
+    let answer = tokio::time::timeout(timeouts::CHANGE, waiting).await.unwrap().unwrap().unwrap();
     assert_eq!(addresses(&answer).unwrap(), [ADDRESSES[1]]);
 }
 
@@ -339,7 +336,7 @@ async fn failover_explain_predicts_the_result_of_a_loss() {
     }
     let client = cluster.agents[cluster.clients("dc1")[0]].client();
     wait_until_served_by(&client, WEB, &[1]).await;
-    until(CONVERGENCE_MAX, "dc3 is mirrored", async || {
+    until(timeouts::CHANGE, "dc3 is mirrored", async || {
         let (code, found, then) = explain(&cluster, "dc2");
         if (code, &*then) == (0, &["dc3".to_owned()]) { Ok(()) } else { Err(found.to_string()) }
     })
@@ -367,13 +364,13 @@ async fn failover_explain_predicts_the_result_of_a_loss() {
     let (code, _, then) = explain(&cluster, "dc3");
     assert_eq!((code, then.len()), (2, 0));
     cluster.agents[index].kill();
-    until(CONVERGENCE_MAX, "the answer is empty", async || {
+    until(timeouts::CHANGE, "the answer is empty", async || {
         let found = get(&client, WEB).await?;
         if addresses(&found)?.is_empty() { Ok(()) } else { Err(found.text()) }
     })
     .await;
     // Without an assumption, the report includes what is lost now.
-    until(CONVERGENCE_MAX, "the lost datacenters are reported", async || {
+    until(timeouts::CHANGE, "the lost datacenters are reported", async || {
         let (code, found, _) = explain(&cluster, "");
         let lost = found["Lost"].as_array().map_or(0, Vec::len);
         let is_complete = found["Nowhere"] == json!(["web"]) && found["Unknown"] == json!([]);

@@ -3,7 +3,6 @@
 use std::{
     io::{BufRead, BufReader},
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use hyper::StatusCode;
@@ -13,11 +12,8 @@ use tests::harness::{
     binary,
     client::Client,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
-
-/// Maximum time until a loss or recovery is detected.
-const DETECTION_MAX: Duration = Duration::from_secs(60);
 
 fn two_datacenters() -> [DatacenterSpec; 2] {
     [
@@ -37,7 +33,7 @@ fn datacenter<'a>(status: &'a Value, name: &str) -> &'a Value {
 async fn wait_for_health(client: &Client, dc: &str, health: &str) -> Value {
     let mut index = 0;
     let what = format!("{dc} is {health}");
-    until(DETECTION_MAX, &what, async || {
+    until(timeouts::RECOVERY, &what, async || {
         let path = format!("/v1/federation/status?index={index}&wait=10s");
         let response = client.get(&path).await.map_err(|error| format!("{error:#}"))?;
         assert_eq!(response.status, StatusCode::OK, "{}", response.text());
@@ -83,7 +79,7 @@ async fn status_and_timeline_show_loss_and_recovery() {
     assert_eq!(row.unwrap()["To"][0]["Health"], "lost", "{status}");
 
     let both = ["dc1-s1", "dc1-s2"];
-    let timeline = until(DETECTION_MAX, "both servers report the loss", async || {
+    let timeline = until(timeouts::RECOVERY, "both servers report the loss", async || {
         let found = client.json("/v1/federation/timeline?dc=dc2").await;
         let found = found.map_err(|error| format!("{error:#}"))?;
         let mut servers = servers_reporting(&found, "verdict", "healthy -> lost");
@@ -100,7 +96,7 @@ async fn status_and_timeline_show_loss_and_recovery() {
 
     cluster.run(lost).await;
     let mut index = 0;
-    until(DETECTION_MAX, "all three servers report the recovery", async || {
+    until(timeouts::RECOVERY, "all three servers report the recovery", async || {
         let path = format!("/v1/federation/timeline?index={index}&wait=10s");
         let response = client.get(&path).await.map_err(|error| format!("{error:#}"))?;
         response.ok().map_err(|error| format!("{error:#}"))?;
@@ -155,7 +151,7 @@ async fn federation_commands_show_status_and_follow_the_timeline() {
 async fn status_of_a_remote_datacenter_shows_its_own_view() {
     let cluster = Cluster::start(&two_datacenters()).await;
     let client = cluster.agents[2].client();
-    until(DETECTION_MAX, "dc2 reports dc1 as healthy", async || {
+    until(timeouts::RECOVERY, "dc2 reports dc1 as healthy", async || {
         let status = client.json("/v1/federation/status?dc=dc2").await;
         let status = status.map_err(|error| format!("{error:#}"))?;
         let health = &datacenter(&status, "dc1")["Health"];

@@ -1,21 +1,13 @@
 //! Large answers, abandoned requests and timeouts between datacenters.
 
-use std::time::Duration;
-
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
-use tokio::{task::JoinSet, time::Instant};
-
-/// Maximum time until a change is visible everywhere.
-const CONVERGENCE_MAX: Duration = Duration::from_secs(60);
-
-/// Timeout for large answers, which normally take much less.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+use tokio::task::JoinSet;
 
 /// The maximum length of a value.
 const VALUE_LEN: usize = 512 * 1024;
@@ -45,7 +37,7 @@ async fn cut_direct_path(cluster: &Cluster) {
     let hosts = |index: usize| vec![cluster.agents[index].host];
     cluster.relay.as_ref().unwrap().cut(&hosts(0), &hosts(2));
     let client = cluster.agents[0].client();
-    until(CONVERGENCE_MAX, "requests take a detour", async || {
+    until(timeouts::RECOVERY, "requests take a detour", async || {
         let read = client.get("/v1/kv/any?dc=dc2").await.map_err(|error| error.to_string())?;
         match read.header("x-causeway-path") {
             "dc1, dc3, dc2" => Ok(()),
@@ -63,7 +55,7 @@ async fn wan_stat(client: &Client, key: &str) -> Result<usize, String> {
 }
 
 async fn wait_for_stat(client: &Client, key: &str, expected: usize) {
-    until(CONVERGENCE_MAX, key, async || match wan_stat(client, key).await? {
+    until(timeouts::RECOVERY, key, async || match wan_stat(client, key).await? {
         found if found == expected => Ok(()),
         found => Err(found.to_string()),
     })
@@ -80,7 +72,7 @@ async fn large_answers_arrive_complete_directly_and_by_detour() {
     }
     let expected = remote.get("/v1/kv/large?recurse").await.unwrap();
     assert!(expected.body.len() > VALUE_LEN * VALUES);
-    let client = cluster.agents[1].client().with_timeout(ANSWER_MAX);
+    let client = cluster.agents[1].client().with_timeout(timeouts::RECOVERY);
     let direct = client.get("/v1/kv/large?recurse&dc=dc2").await.unwrap();
     assert!(direct.body == expected.body, "received {} bytes", direct.body.len());
     cut_direct_path(&cluster).await;
@@ -103,7 +95,7 @@ async fn abandoned_queries_end_in_every_datacenter_on_the_path() {
         for number in 0..BLOCKED_QUERIES {
             // Each query has its own connection, which closes with it.
             let client =
-                Client::new(cluster.agents[1].http_addr()).with_timeout(10 * CONVERGENCE_MAX);
+                Client::new(cluster.agents[1].http_addr()).with_timeout(5 * timeouts::LONG);
             let path = format!("/v1/kv/waited?dc=dc2&index={index}&wait=10m&number={number}");
             queries.spawn(async move { client.get(&path).await.map(|answer| answer.status) });
         }
@@ -135,18 +127,16 @@ async fn request_fails_after_the_configured_client_timeout() {
     [leader, follower].into_iter().for_each(|index| cluster.agents[index].kill());
     // The remaining server waits for a leader longer than its clients do.
     for index in [0, 1] {
-        let client = cluster.agents[index].client().with_timeout(ANSWER_MAX);
-        let begin = Instant::now();
+        let client = cluster.agents[index].client().with_timeout(timeouts::ANSWER);
         let read = client.get("/v1/kv/any?dc=dc2").await.unwrap();
         let write = client.put("/v1/kv/any?dc=dc2", "x").await.unwrap();
-        let took = begin.elapsed();
         for response in [read, write] {
             // Client and server time out at the same moment, so either may report the error.
             let error = response.text();
             assert_eq!(response.status, StatusCode::INTERNAL_SERVER_ERROR, "{error}");
             let is_clear =
                 ["deadline exceeded", "No cluster leader"].iter().any(|it| error.contains(it));
-            assert!(is_clear && took < Duration::from_secs(60), "{took:?}: {error}");
+            assert!(is_clear, "{error}");
         }
     }
 }

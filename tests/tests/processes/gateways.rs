@@ -16,14 +16,11 @@ use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
     gateway::GatewayProcess,
-    until,
+    timeouts, until,
 };
 use topology::gateway::connection_id_prefix;
 
 use crate::disconnected_agent::nodes;
-
-/// Maximum recovery time after gateways have failed.
-const CONVERGENCE_MAX: Duration = Duration::from_secs(60);
 
 /// A ClientHello for `dc2-s1`.
 const INITIAL: &[u8] = include_bytes!("../../corpus/initial/classic");
@@ -65,9 +62,9 @@ impl GatewayTestbed {
     /// current.
     async fn check_requests(&self, what: &str) {
         for (from, to) in [("dc1", "dc2"), ("dc2", "dc1")] {
-            let client = self.client(from).with_timeout(Duration::from_secs(5));
+            let client = self.client(from).with_timeout(timeouts::IMMEDIATE);
             let (path, key) = (format!("{what}-{from}?dc={to}"), format!("{what}-{from}"));
-            until(CONVERGENCE_MAX, &format!("{what}: {from} writes in {to}"), async || {
+            until(timeouts::RECOVERY, &format!("{what}: {from} writes in {to}"), async || {
                 let put = client.kv_put(&path, what).await.map_err(|error| format!("{error:#}"))?;
                 let read = client.kv_get(&path).await.map_err(|error| format!("{error:#}"))?;
                 let remote = self.client(to).kv_get(&key).await;
@@ -77,7 +74,7 @@ impl GatewayTestbed {
             .await;
         }
         let client = self.client("dc1");
-        until(CONVERGENCE_MAX, &format!("{what}: the mirror is current"), async || {
+        until(timeouts::RECOVERY, &format!("{what}: the mirror is current"), async || {
             let response = client.get("/v1/health/service/web?dc=dc2&stale").await;
             let response = response.map_err(|error| format!("{error:#}"))?;
             let is_mirror = response.header("x-causeway-source") == "mirror";
@@ -93,7 +90,7 @@ impl GatewayTestbed {
     /// Waits until dc1 reports this health for dc2.
     async fn wait_for_health(&self, health: &str) {
         let client = self.client("dc1");
-        until(CONVERGENCE_MAX, &format!("dc2 is {health}"), async || {
+        until(timeouts::RECOVERY, &format!("dc2 is {health}"), async || {
             let status = client.json("/v1/federation/status").await;
             let status = status.map_err(|error| format!("{error:#}"))?;
             let dcs = status["Datacenters"].as_array().cloned().unwrap_or_default();
@@ -245,7 +242,7 @@ async fn disconnected_agent_uses_fallback_servers_behind_gateways() {
     let mut testbed = GatewayTestbed::start().await;
     register(&testbed.client("dc1")).await;
     let dc2 = testbed.client("dc2");
-    until(CONVERGENCE_MAX, "dc2 mirrors dc1", async || {
+    until(timeouts::RECOVERY, "dc2 mirrors dc1", async || {
         let found = dc2.get("/v1/health/service/web?dc=dc1&stale").await;
         let found = nodes(&found.map_err(|error| format!("{error:#}"))?)?;
         if found == ["ext"] { Ok(()) } else { Err(format!("{found:?}")) }
@@ -254,7 +251,7 @@ async fn disconnected_agent_uses_fallback_servers_behind_gateways() {
     let agent = testbed.cluster.clients("dc1")[0];
     let list = testbed.cluster.agents[agent].data_dir().join("refuges.json");
     let gateway = testbed.gateways[1].addr.to_string();
-    until(CONVERGENCE_MAX, "the agent knows dc2 and its gateways", async || {
+    until(timeouts::RECOVERY, "the agent knows dc2 and its gateways", async || {
         let found = std::fs::read_to_string(&list).map_err(|error| error.to_string())?;
         if found.contains(&gateway) { Ok(()) } else { Err(found) }
     })
@@ -262,7 +259,7 @@ async fn disconnected_agent_uses_fallback_servers_behind_gateways() {
     let server = testbed.cluster.servers("dc1")[0];
     testbed.cluster.agents[server].kill();
     let client = testbed.cluster.agents[agent].client();
-    until(CONVERGENCE_MAX, "dc2 answers for dc1", async || {
+    until(timeouts::RECOVERY, "dc2 answers for dc1", async || {
         let found = client.get("/v1/health/service/web?stale").await;
         let found = found.map_err(|error| format!("{error:#}"))?;
         let is_mirrored = found.header("x-causeway-source") == "mirror";

@@ -1,16 +1,9 @@
 //! Rotation of the gossip key with `causeway keyring`.
 
-use std::time::Duration;
-
-use tests::harness::{cluster::Cluster, until};
+use tests::harness::{cluster::Cluster, timeouts, until};
 use topology::NodeRole;
 
 use crate::dc1;
-
-const LEAVE_MAX: Duration = Duration::from_secs(20);
-
-/// Maximum time until all agents report their keys.
-const REPORT_MAX: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn key_is_rotated_while_agents_join_and_are_offline() {
@@ -21,7 +14,7 @@ async fn key_is_rotated_while_agents_join_and_are_offline() {
     let offline = 4;
     let left = cluster.agents[offline].client().put("/v1/agent/leave", "").await.unwrap();
     left.ok().unwrap();
-    cluster.agents[offline].wait_for_exit(LEAVE_MAX).await;
+    cluster.agents[offline].wait_for_exit(timeouts::ANSWER).await;
     let joining = cluster.add("dc1", NodeRole::Client);
     let steps = [
         (format!("-install={new}"), "Installing new gossip encryption key..."),
@@ -41,7 +34,7 @@ async fn key_is_rotated_while_agents_join_and_are_offline() {
 
     let expected =
         format!("==> Gathering installed encryption keys...\n\ndc1 (LAN):\n  {new} [6/6]\n");
-    until(REPORT_MAX, "all agents have only the new key", async || {
+    until(timeouts::CHANGE, "all agents have only the new key", async || {
         match cluster.agents[offline].run(&["keyring", "-list"]) {
             (Some(0), listed, _) if listed == expected => Ok(()),
             other => Err(format!("{other:?}")),

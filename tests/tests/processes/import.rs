@@ -1,11 +1,11 @@
 //! `import -follow`, with another Causeway in the place of Consul.
 
-use std::{process::Stdio, time::Duration};
+use std::process::Stdio;
 
 use tests::harness::{
     binary,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
 use tokio::process::Command;
 
@@ -26,7 +26,7 @@ async fn keys_are_still_copied_after_a_session_has_changed_their_index() {
         .spawn()
         .unwrap();
     let is_copied = async |expected: &str| {
-        until(Duration::from_secs(20), expected, async || {
+        until(timeouts::ANSWER, expected, async || {
             let found = target.get("/v1/kv/lock?raw").await.unwrap().text();
             if found == expected { Ok(()) } else { Err(found) }
         })

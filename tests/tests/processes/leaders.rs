@@ -1,16 +1,11 @@
 //! Leaders and datacenters that are killed (SIGKILL) or frozen (SIGSTOP), with and without load.
 
-use std::time::Duration;
-
 use tests::{
-    harness::{cluster::Cluster, until},
+    harness::{cluster::Cluster, timeouts, until},
     workload::Workload,
 };
 
 use crate::dc1;
-
-/// Maximum time until writes work again, with a margin for busy machines.
-const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
 const ROUNDS: usize = 10;
 
@@ -25,7 +20,7 @@ async fn ten_leader_failures_neither_lose_nor_duplicate_writes() {
         cluster.agents[leader].kill();
         let next = cluster.leader("dc1", Some(leader)).await;
         let client = cluster.agents[next].client();
-        until(RECOVERY_MAX, "writes work again", async || {
+        until(timeouts::CHANGE, "writes work again", async || {
             let put = client.kv_put("rounds", &round.to_string()).await;
             put.map(drop).map_err(|error| format!("{error:#}"))
         })

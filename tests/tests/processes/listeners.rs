@@ -18,7 +18,7 @@ use tests::harness::{
     agent::{AgentProcess, run},
     binary,
     cluster::Cluster,
-    until,
+    timeouts, until,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -27,12 +27,6 @@ use tokio::{
 };
 
 use crate::dc1;
-
-/// Maximum time until replaced files are used. The agent checks them every three seconds.
-const RELOAD_MAX: Duration = Duration::from_secs(20);
-
-/// Maximum time until an agent that cannot start exits, including attempts to join.
-const START_FAILURE_MAX: Duration = Duration::from_secs(30);
 
 const HTTPS_PORT: u16 = 8501;
 
@@ -103,7 +97,7 @@ async fn server(changes: impl FnOnce(&Cluster) -> Value) -> Cluster {
 /// Starts an agent that must fail to start. Returns its exit code and log.
 async fn start_failure(agent: &mut AgentProcess) -> (Option<i32>, String) {
     agent.spawn();
-    let status = agent.wait_for_exit(START_FAILURE_MAX).await;
+    let status = agent.wait_for_exit(timeouts::CHANGE).await;
     (status.code(), agent.full_log())
 }
 
@@ -194,7 +188,7 @@ async fn replaced_https_certificate_is_used_without_restart() {
     for name in ["dc1-server-consul-0.pem", "dc1-server-consul-0-key.pem"] {
         fs::copy(next.path().join(name), ca.path().join(name)).unwrap();
     }
-    until(RELOAD_MAX, "the new certificate is used", async || match trusting(next.path()) {
+    until(timeouts::ANSWER, "the new certificate is used", async || match trusting(next.path()) {
         (Some(0), _) => Ok(()),
         (_, output) => Err(output),
     })
@@ -247,7 +241,7 @@ async fn unix_socket_serves_http_and_is_removed_on_exit() {
     cluster.run(0).await;
     UnixStream::connect(&socket).unwrap();
     cluster.agents[0].signal("TERM");
-    cluster.agents[0].wait_for_exit(START_FAILURE_MAX).await;
+    cluster.agents[0].wait_for_exit(timeouts::CHANGE).await;
     assert!(!socket.exists(), "a stopped process must remove its socket");
 }
 
@@ -295,11 +289,11 @@ async fn blocking_queries_respect_configured_wait_times() {
     let client = cluster.agents[0].client();
     assert!(client.kv_put("a", "1").await.unwrap());
     let index = client.get("/v1/kv/a").await.unwrap().index();
+    let client = client.with_timeout(timeouts::IMMEDIATE);
     for (wait, at_least) in [("", 1), ("&wait=90s", 2)] {
         let started = Instant::now();
         client.get(&format!("/v1/kv/a?index={index}{wait}")).await.unwrap().ok().unwrap();
-        let (took, at_least) = (started.elapsed(), Duration::from_secs(at_least));
-        assert!(took >= at_least && took < at_least * 5, "{took:?} for {wait:?}");
+        assert!(started.elapsed() >= Duration::from_secs(at_least), "too early for {wait:?}");
     }
 }
 
@@ -309,10 +303,10 @@ async fn unanswered_request_fails_after_the_configured_timeout() {
     cluster.agents[0].configure(json!({ "limits": { "rpc_client_timeout": "1s" } }));
     cluster.run(0).await;
     let started = Instant::now();
-    let rejected = cluster.agents[0].client().get("/v1/kv/a").await.unwrap();
-    let took = started.elapsed();
+    let client = cluster.agents[0].client().with_timeout(timeouts::IMMEDIATE);
+    let rejected = client.get("/v1/kv/a").await.unwrap();
     assert_eq!(rejected.status, StatusCode::INTERNAL_SERVER_ERROR);
-    assert!(took >= Duration::from_secs(1) && took < Duration::from_secs(5), "{took:?}");
+    assert!(started.elapsed() >= Duration::from_secs(1), "too early");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,7 +4,6 @@ use std::{
     fs,
     path::PathBuf,
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use serde_json::Value;
@@ -12,14 +11,10 @@ use tests::harness::{
     agent::AgentProcess,
     binary,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
 
 use crate::dc1;
-
-/// Maximum time for any reaction. The longest one is the end of a program whose session is not
-/// renewed: 14 s.
-const REACTION_MAX: Duration = Duration::from_secs(30);
 
 /// A running `causeway lock`. Its programs write to a journal.
 struct LockCommand {
@@ -56,7 +51,7 @@ impl LockCommand {
     /// Waits for a line that starts with a word, and returns the rest as numbers.
     async fn wait_for(&self, word: &str) -> Vec<u64> {
         let what = format!("{}: {word}", self.journal.display());
-        until(REACTION_MAX, &what, async || {
+        until(timeouts::CHANGE, &what, async || {
             let journal = fs::read_to_string(&self.journal).unwrap_or_default();
             let line = journal.lines().find_map(|line| line.strip_prefix(word));
             let numbers = line.map(|line| line.split(' ').filter_map(|it| it.parse().ok()));
@@ -72,7 +67,7 @@ impl LockCommand {
 
     /// Waits for the exit code.
     async fn ended(&mut self) -> Option<i32> {
-        until(REACTION_MAX, "causeway lock exits", async || {
+        until(timeouts::CHANGE, "causeway lock exits", async || {
             let status = self.process.try_wait().unwrap();
             status.map(|status| status.code()).ok_or_else(|| self.errors())
         })
@@ -92,7 +87,7 @@ async fn start(specs: &[DatacenterSpec]) -> Cluster {
     let cluster = Cluster::start(specs).await;
     for agent in &cluster.agents {
         let path = format!("/v1/health/node/{}", agent.name);
-        until(REACTION_MAX, &path, async || {
+        until(timeouts::CHANGE, &path, async || {
             let checks = agent.client().json(&path).await.map_err(|error| format!("{error:#}"))?;
             if checks[0].is_object() { Ok(()) } else { Err(checks.to_string()) }
         })
@@ -103,7 +98,7 @@ async fn start(specs: &[DatacenterSpec]) -> Cluster {
 
 /// Waits until a process has ended.
 async fn wait_until_gone(pid: u64) {
-    until(REACTION_MAX, "the program has ended", async || {
+    until(timeouts::CHANGE, "the program has ended", async || {
         let status = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         // A zombie has ended.
         if status.is_empty() || status.contains(") Z ") { Ok(()) } else { Err(status) }
@@ -229,7 +224,7 @@ async fn lock_in_a_lost_datacenter_stops_its_holder_and_is_acquired_later() {
     let first = holder.wait_for("started").await[0];
     let mut waiting = LockCommand::start(&cluster.agents[0], "waiting", &args, "true");
     let client = cluster.agents[1].client();
-    let sessions = until(REACTION_MAX, "both commands have a session", async || {
+    let sessions = until(timeouts::CHANGE, "both commands have a session", async || {
         let sessions = client.json("/v1/session/list").await.unwrap();
         if sessions[1].is_object() { Ok(sessions) } else { Err(sessions.to_string()) }
     })

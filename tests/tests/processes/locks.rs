@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::rpc::session::SessionBehavior;
 use tests::{
-    harness::{agent::AgentProcess, cluster::Cluster, until},
+    harness::{agent::AgentProcess, cluster::Cluster, timeouts, until},
     locks::{
         Acquisition, Hold, LockStore, LockedBy, SessionNumber, SessionRequest,
         http::HttpLocks,
@@ -14,9 +14,6 @@ use tests::{
 use tokio::time::Instant;
 
 use crate::dc1;
-
-/// Maximum time until a lock changes hands after a failure, or a datacenter has recovered.
-const RECOVERY_MAX: Duration = Duration::from_secs(40);
 
 pub(crate) const KEY: &str = "service/leader";
 
@@ -46,7 +43,7 @@ impl Contender {
         request: &SessionRequest,
     ) -> Self {
         let locks = HttpLocks::new(agent, dc, begin);
-        let session = until(RECOVERY_MAX, "the session is created", async || {
+        let session = until(timeouts::CHANGE, "the session is created", async || {
             locks.create_session(request).await.map_err(|failure| format!("{failure:?}"))
         });
         let session = session.await;
@@ -55,7 +52,7 @@ impl Contender {
 
     /// Tries to acquire the lock until it succeeds.
     pub(crate) async fn acquire(&self) -> LockHolder {
-        until(RECOVERY_MAX, "the lock is acquired", async || {
+        until(timeouts::CHANGE, "the lock is acquired", async || {
             let requested_at = self.locks.now();
             match self.locks.acquire(KEY, &self.session).await {
                 Ok(Acquisition::Acquired { fence }) => Ok(LockHolder {
@@ -71,7 +68,7 @@ impl Contender {
 
     /// Waits until a renewal has an answer, and returns whether the session still exists.
     pub(crate) async fn renew(&self) -> bool {
-        until(RECOVERY_MAX, "the renewal is answered", async || {
+        until(timeouts::CHANGE, "the renewal is answered", async || {
             let renewed = self.locks.renew_session(&self.session).await;
             renewed.map_err(|failure| format!("{failure:?}"))
         })
@@ -80,7 +77,7 @@ impl Contender {
 
     /// Waits until the datacenter answers, and checks that the contender still holds the lock.
     async fn check_holds(&self, holder: LockHolder) {
-        let found = until(RECOVERY_MAX, "the lock is read", async || {
+        let found = until(timeouts::CHANGE, "the lock is read", async || {
             self.locks.holder(KEY).await.map_err(|failure| format!("{failure:?}"))
         });
         let expected = LockedBy { session: self.session.clone(), fence: holder.hold.fence };

@@ -10,6 +10,7 @@ mod acl_federation;
 mod acl_permissions;
 mod backups;
 mod blocking_queries;
+mod browser;
 mod catalog;
 mod checks;
 mod command_line;

@@ -1,16 +1,10 @@
 //! Servers that join later, fail or leave.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
-use tests::harness::{agent::AgentProcess, client::Client, cluster::Cluster, until};
+use tests::harness::{agent::AgentProcess, client::Client, cluster::Cluster, timeouts, until};
 use topology::NodeRole;
 
 use crate::dc1;
-
-/// Maximum time until a new server votes or a failed one is removed. Stabilization and failure
-/// detection each take about ten seconds.
-const CHANGE_MAX: Duration = Duration::from_secs(90);
 
 async fn voters(client: &Client) -> Result<Vec<String>, String> {
     let found = client.json("/v1/operator/raft/configuration").await;
@@ -24,7 +18,7 @@ async fn voters(client: &Client) -> Result<Vec<String>, String> {
 }
 
 async fn until_voters(client: &Client, expected: &[&str]) {
-    until(CHANGE_MAX, &format!("{expected:?} vote"), async || match voters(client).await? {
+    until(timeouts::LONG, &format!("{expected:?} vote"), async || match voters(client).await? {
         found if found == expected => Ok(()),
         found => Err(format!("the voters are {found:?}")),
     })
@@ -47,7 +41,7 @@ async fn new_server_becomes_voter_and_dead_server_is_removed() {
     cluster.run(fourth).await;
     until_voters(&client, &["dc1-s1", "dc1-s2", "dc1-s3", "dc1-s4"]).await;
     let stale = cluster.agents[fourth].client();
-    until(CHANGE_MAX, "the new server has all data", async || {
+    until(timeouts::LONG, "the new server has all data", async || {
         match stale.kv_get("k/19?stale").await {
             Ok(Some(_)) => Ok(()),
             other => Err(format!("{other:?}")),
@@ -67,7 +61,7 @@ async fn without_quorum_no_server_is_removed() {
     cluster.agents[1].kill();
     cluster.agents[2].kill();
     let remaining = cluster.agents[0].client();
-    until(CHANGE_MAX, "the remaining server has detected both failures", async || {
+    until(timeouts::LONG, "the remaining server has detected both failures", async || {
         let members =
             remaining.json("/v1/agent/members").await.map_err(|error| error.to_string())?;
         match (member_status(&members, "dc1-s2"), member_status(&members, "dc1-s3")) {
@@ -89,9 +83,9 @@ async fn clients_are_shown_as_left_or_failed() {
     let client = cluster.agents[0].client();
     let response = cluster.agents[1].client().put("/v1/agent/leave", "").await.unwrap();
     response.ok().unwrap();
-    cluster.agents[1].wait_for_exit(Duration::from_secs(20)).await;
+    cluster.agents[1].wait_for_exit(timeouts::ANSWER).await;
     cluster.agents[2].kill();
-    until(CHANGE_MAX, "one client has left and one has failed", async || {
+    until(timeouts::LONG, "one client has left and one has failed", async || {
         let members = client.json("/v1/agent/members").await.map_err(|error| error.to_string())?;
         match (member_status(&members, "dc1-c1"), member_status(&members, "dc1-c2")) {
             (Some(3), Some(4)) => Ok(()),
@@ -117,7 +111,7 @@ async fn cloned_machine_is_rejected_and_logs_the_reason() {
     cluster.agents[1].client().put("/v1/agent/service/register", body).await.unwrap().ok().unwrap();
     let first = cluster.agents[1].host.to_string();
     let expected = (json!(first), vec!["web".to_owned()]);
-    until(CHANGE_MAX, "the service is registered", async || {
+    until(timeouts::LONG, "the service is registered", async || {
         match registration(&server, "dc1-c1").await? {
             found if found == expected => Ok(()),
             found => Err(format!("{found:?}")),
@@ -134,7 +128,7 @@ async fn cloned_machine_is_rejected_and_logs_the_reason() {
     for (index, reason) in [(same_name, "has the same name"), (same_id, "has the same node ID")] {
         cluster.run(index).await;
         let clone = &cluster.agents[index];
-        until(CHANGE_MAX, "both sides log the reason", async || {
+        until(timeouts::LONG, "both sides log the reason", async || {
             let (_, info, _) = clone.run(&["info"]);
             let texts = [info, clone.full_log(), cluster.agents[0].full_log()];
             match texts.iter().find(|text| !text.contains(reason)) {
@@ -151,7 +145,7 @@ async fn cloned_machine_is_rejected_and_logs_the_reason() {
     cluster.agents[1].kill();
     let second = cluster.agents[same_name].host.to_string();
     until(
-        CHANGE_MAX,
+        timeouts::LONG,
         "the second agent takes over the name after the first one has failed",
         async || match registration(&server, "dc1-c1").await? {
             (address, _) if address == json!(second) => Ok(()),
@@ -169,7 +163,7 @@ async fn cloned_server_does_not_join_raft() {
     let clone = cluster.add("dc1", NodeRole::Server);
     cluster.agents[clone].configure(json!({ "node_id": id.trim() }));
     cluster.run(clone).await;
-    until(CHANGE_MAX, "info shows the reason", async || {
+    until(timeouts::LONG, "info shows the reason", async || {
         let (_, info, _) = cluster.agents[clone].run(&["info"]);
         if info.contains("join_error = rejected by the servers") { Ok(()) } else { Err(info) }
     })
@@ -209,7 +203,7 @@ async fn clients_of_different_segments_share_the_catalog_but_no_gossip() {
     let row = |name: &str, segment: &str| (name.to_owned(), segment.to_owned());
     let clients = [row("dc1-c1", "<default>"), row("dc1-c2", "alpha")];
     let all = [&clients[..], &[row("dc1-s1", "<all>")]].concat();
-    until(CHANGE_MAX, "the server lists both clients", async || match listed(server, &[]) {
+    until(timeouts::LONG, "the server lists both clients", async || match listed(server, &[]) {
         found if found == all => Ok(()),
         found => Err(format!("{found:?}")),
     })
@@ -223,7 +217,7 @@ async fn clients_of_different_segments_share_the_catalog_but_no_gossip() {
 
     let client = default.client();
     assert_eq!(client.json("/v1/operator/segment").await.unwrap(), json!(["", "alpha"]));
-    until(CHANGE_MAX, "the catalog has the client of the other segment", async || {
+    until(timeouts::LONG, "the catalog has the client of the other segment", async || {
         let found = client.json("/v1/health/node/dc1-c2").await.map_err(|it| format!("{it:#}"))?;
         let node = client.json("/v1/catalog/node/dc1-c2").await.map_err(|it| format!("{it:#}"))?;
         let segment = &node["Node"]["Meta"]["consul-network-segment"];
@@ -233,7 +227,7 @@ async fn clients_of_different_segments_share_the_catalog_but_no_gossip() {
     .await;
     let (code, _, error) = default.run(&["event", "-name=deploy"]);
     assert_eq!(code, Some(0), "{error}");
-    until(CHANGE_MAX, "the event reaches the other segment", async || {
+    until(timeouts::LONG, "the event reaches the other segment", async || {
         let events = alpha.client().json("/v1/event/list?name=deploy").await;
         let events = events.map_err(|error| format!("{error:#}"))?;
         if events.as_array().map(Vec::len) == Some(1) { Ok(()) } else { Err(events.to_string()) }

@@ -1,8 +1,6 @@
 //! The control plane of the service mesh: certificates, intentions and lookups of proxies, while the
 //! primary datacenter or the servers are away.
 
-use std::time::Duration;
-
 use certs::mesh::authority::verify_leaf;
 use hickory_proto::rr::RecordType;
 use hyper::StatusCode;
@@ -11,14 +9,14 @@ use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
     dns::{DnsClient, summarize},
-    until,
+    timeouts, until,
 };
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
 
 use crate::{
     dc1,
-    disconnected_agent::{CONVERGENCE_MAX, DNS, wait_for_nodes, wait_for_server_status},
+    disconnected_agent::{DNS, wait_for_nodes, wait_for_server_status},
 };
 
 const ROOTS: &str = "/v1/agent/connect/ca/roots";
@@ -43,7 +41,7 @@ async fn two_datacenters() -> Cluster {
 
 /// Waits until a request succeeds with an answer that meets a condition.
 async fn wait_for(client: &Client, path: &str, is_met: impl Fn(&Value) -> bool) -> Value {
-    until(CONVERGENCE_MAX, path, async || {
+    until(timeouts::CHANGE, path, async || {
         let found = client.json(path).await.map_err(|error| format!("{error:#}"))?;
         if is_met(&found) { Ok(found) } else { Err(found.to_string()) }
     })
@@ -92,13 +90,13 @@ async fn certificates_are_issued_without_the_primary_and_after_a_promotion() {
     assert_eq!(verify(&leaf(&client, "api").await, &old_roots), "api in dc2");
 
     for path in ["/v1/federation/promote/dc2?force", "/v1/federation/mesh/rotate-ca"] {
-        until(CONVERGENCE_MAX, path, async || {
+        until(timeouts::CHANGE, path, async || {
             client.put(path, "").await.and_then(|it| it.ok()).map_err(|error| format!("{error:#}"))
         })
         .await;
     }
     let renewal = format!("/v1/agent/connect/ca/leaf/web?index={old_index}");
-    let new_leaf = client.with_timeout(CONVERGENCE_MAX).json(&renewal).await.unwrap();
+    let new_leaf = client.with_timeout(timeouts::CHANGE).json(&renewal).await.unwrap();
     assert_ne!(new_leaf["SerialNumber"], old_leaf["SerialNumber"]);
 
     cluster.run(PRIMARY).await;
@@ -130,13 +128,13 @@ async fn an_agent_without_servers_enforces_intentions_and_gets_certificates() {
     let client = cluster.agents[CLIENT].client();
     assert!(!is_authorized(&client, "web").await);
     set_intention(&client, "web", "db", "allow").await;
-    until(CONVERGENCE_MAX, "the intention applies", async || {
+    until(timeouts::CHANGE, "the intention applies", async || {
         is_authorized(&client, "web").await.then_some(()).ok_or_else(|| "denied".to_owned())
     })
     .await;
     let roots = wait_for(&client, ROOTS, |_| true).await;
     let fallback_servers = cluster.agents[CLIENT].data_dir().join("refuges.json");
-    until(Duration::from_secs(90), "the agent knows fallback servers", async || {
+    until(timeouts::LONG, "the agent knows fallback servers", async || {
         let known = std::fs::read_to_string(&fallback_servers).unwrap_or_default();
         if known.contains("dc1") { Ok(()) } else { Err(known) }
     })

@@ -1,15 +1,13 @@
 //! The commands of the service mesh with real agents: intentions, the certificate authority, watches and migration.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use serde_json::{Value, json};
 use tests::harness::{
     agent::AgentProcess,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
-
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 const SINGLE: [DatacenterSpec; 1] = [DatacenterSpec { dc: "dc1", servers: 1, clients: 0 }];
 
@@ -28,7 +26,7 @@ fn is_allowed(agent: &AgentProcess, source: &str, destination: &str) -> bool {
 }
 
 async fn active_root(agent: &AgentProcess) -> String {
-    until(TIMEOUT, "the certificate authority exists", async || {
+    until(timeouts::ANSWER, "the certificate authority exists", async || {
         let roots = agent.client().json("/v1/connect/ca/roots").await;
         let roots = roots.map_err(|error| format!("{error:#}"))?;
         roots["ActiveRootID"].as_str().map(str::to_owned).ok_or_else(|| roots.to_string())
@@ -72,7 +70,7 @@ async fn a_rotation_reaches_status_and_watches_and_no_command_prints_its_keys() 
     cluster.launch().await;
     let agent = &cluster.agents[0];
     let handler_gets = async |file: &str, wanted: &str| {
-        until(TIMEOUT, file, async || {
+        until(timeouts::ANSWER, file, async || {
             let text = fs::read_to_string(dir.join(file)).unwrap_or_default();
             if text.contains(wanted) { Ok(()) } else { Err(text) }
         })

@@ -1,10 +1,10 @@
 //! The built-in plan `mesh`: requests between datacenters through sidecars and mesh gateways.
 
-use std::{fs, net::SocketAddr, time::Duration};
+use std::{fs, net::SocketAddr};
 
 use drills::drill::final_state::is_certificate_error;
 use serde_json::json;
-use tests::harness::{binary, client::Client, until};
+use tests::harness::{binary, client::Client, timeouts, until};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
@@ -16,9 +16,6 @@ use crate::{
     envoy::fixture::Envoy,
     topology_runs::TopologyRun,
 };
-
-/// Maximum time until a change has reached the proxies of another datacenter, on a busy machine.
-const CHANGE_MAX: Duration = Duration::from_secs(30);
 
 /// Like `rotate-ca`, with time limits for a busy machine. `tests/containers.sh` kills a datacenter.
 const ROTATION: &str = r#"
@@ -74,11 +71,11 @@ async fn request_to_another_datacenter_is_cut_when_its_intention_changes() {
         Client::new(agent).put(path, body).await.unwrap().ok().unwrap();
     };
     set_action("deny").await;
-    let closed = timeout(CHANGE_MAX, open.read_u8()).await;
+    let closed = timeout(timeouts::CHANGE, open.read_u8()).await;
     assert!(closed.expect("the open connection must be closed").is_err());
     assert!(call(api).await.is_err(), "new connections must be denied");
     set_action("allow").await;
-    until(CHANGE_MAX, "web reaches api again", async || call(api).await).await;
+    until(timeouts::CHANGE, "web reaches api again", async || call(api).await).await;
 
     // The sidecar of api requires a certificate, and drills can see that in its log.
     let sidecar = SocketAddr::new(run.http("dc2/client-1").ip(), 21001);
@@ -91,7 +88,7 @@ async fn request_to_another_datacenter_is_cut_when_its_intention_changes() {
     assert!(
         !outsider.env("CONSUL_HTTP_SSL_VERIFY", "false").output().await.unwrap().status.success()
     );
-    until(CHANGE_MAX, "the sidecar logs the missing certificate", async || {
+    until(timeouts::CHANGE, "the sidecar logs the missing certificate", async || {
         if errors() { Ok(()) } else { Err(fs::read_to_string(&log).unwrap()) }
     })
     .await;

@@ -13,7 +13,7 @@ use lan_agent::http_client::{over_http1, over_http2};
 use serde_json::{Value, json};
 use tests::harness::{
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -22,8 +22,7 @@ use tokio::{
 };
 
 use crate::mesh_proxies::fixture::{
-    CHANGE_MAX, EchoClient, EchoService, ProxyProcess, at, put, register, serve, set_intention,
-    wait_for_metric,
+    EchoClient, EchoService, ProxyProcess, at, put, register, serve, set_intention, wait_for_metric,
 };
 
 /// Serves HTTP. Answers have the name, the version, the forwarded host and the body of the request.
@@ -67,7 +66,7 @@ async fn request(addr: SocketAddr, host: &str, body: &'static str) -> String {
 }
 
 async fn wait_for_response(addr: SocketAddr, host: &str, expected: &str) {
-    until(CHANGE_MAX, expected, async || {
+    until(timeouts::CHANGE, expected, async || {
         let response = request(addr, host, "").await;
         response.starts_with(expected).then_some(()).ok_or(response)
     })
@@ -198,7 +197,7 @@ async fn gateways_follow_their_entries_from_an_ingress_to_services_without_a_pro
         put(agent, "/v1/config", json!({ "Kind": name, "Name": name, "Services": services })).await;
     };
     let wait_for_proxies = async |lookup: &str, count: usize| {
-        until(CHANGE_MAX, lookup, async || {
+        until(timeouts::CHANGE, lookup, async || {
             let found = agent.client().json(&format!("/v1/health/connect/{lookup}")).await.unwrap();
             (found.as_array().unwrap().len() == count).then_some(()).ok_or(found.to_string())
         })

@@ -5,11 +5,10 @@ pub(crate) mod fixture;
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use tests::harness::{agent::AgentProcess, cluster::Cluster, until};
+use tests::harness::{agent::AgentProcess, cluster::Cluster, timeouts, until};
 
 use self::fixture::{
-    CHANGE_MAX, EchoClient, EchoService, ProxyProcess, at, put, register, set_intention,
-    wait_for_metric,
+    EchoClient, EchoService, ProxyProcess, at, put, register, set_intention, wait_for_metric,
 };
 
 /// Registers a service on the host of the agent, with a sidecar.
@@ -57,7 +56,7 @@ async fn sidecars_follow_registrations_and_intentions_and_report_their_usage() {
     open.assert_echoes(3_000_000).await;
 
     set_intention(agent, "other", "db", "deny").await;
-    until(CHANGE_MAX, "the open connection is reported", async || {
+    until(timeouts::CHANGE, "the open connection is reported", async || {
         let usage = agent.client().json("/v1/federation/mesh/usage").await.unwrap();
         let is_reported = |it: &Value| it["Service"] == "db" && it["OpenConnections"] == 1;
         usage.as_array().unwrap().iter().any(is_reported).then_some(()).ok_or(usage.to_string())
@@ -142,7 +141,7 @@ async fn no_connection_fails_while_the_root_is_replaced() {
     put(agent, "/v1/federation/mesh/rotate-ca", Value::Null).await;
     // Each proxy loads its first certificates, the new root, and its new leaf.
     let count = |proxy: &ProxyProcess| proxy.log().matches("certificates loaded").count();
-    until(CHANGE_MAX, "both proxies have new certificates", async || {
+    until(timeouts::CHANGE, "both proxies have new certificates", async || {
         let counts = proxies.each_ref().map(count);
         for _ in 0..5 {
             EchoClient::connect(upstream).await.unwrap().assert_echoes(1).await;

@@ -2,7 +2,7 @@
 //! and through Envoy as both, and what the API and `failover explain` say about them.
 
 use serde_json::{Value, json};
-use tests::harness::{agent::AgentProcess, client::Client, until};
+use tests::harness::{agent::AgentProcess, client::Client, timeouts, until};
 use tokio::task::JoinSet;
 
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
         Envoy, add_service, call, expect, expect_shares, http_service, plan, set_entry,
         set_maintenance,
     },
-    mesh_proxies::fixture::{CHANGE_MAX, ProxyProcess, at},
+    mesh_proxies::fixture::{ProxyProcess, at},
 };
 
 /// Services with their IDs and ports.
@@ -69,7 +69,7 @@ async fn check_routing(agent: &AgentProcess) {
     set_entry(agent, "service-router", "api", routes()).await;
     for client in clients {
         // The built-in sidecar does not look into connections that it has opened without routes.
-        until(CHANGE_MAX, "the router applies", async || {
+        until(timeouts::CHANGE, "the router applies", async || {
             let result = call(&client(), "GET /admin/a?b").await;
             (result == "200 admin /a?b").then_some(()).ok_or(result)
         })
@@ -142,7 +142,7 @@ async fn check_envoy(version: &str) {
         set_entry(agent, "service-resolver", "api", json!({ "LoadBalancer": balancer })).await;
         expect_shares(&web, &[("v1", 50), ("v2", 50)]).await;
     }
-    until(CHANGE_MAX, "a key selects one instance", async || {
+    until(timeouts::CHANGE, "a key selects one instance", async || {
         let mut results = std::collections::BTreeSet::new();
         for _ in 0..20 {
             results.insert(call(&web, "GET / x-key=7").await);
@@ -215,7 +215,7 @@ async fn api_and_explain_show_the_chain_that_proxies_follow() {
         json!({ "Failover": { "*": { "Datacenters": ["dc2"] } } }),
     )
     .await;
-    until(CHANGE_MAX, "the route to admin needs dc2", async || {
+    until(timeouts::CHANGE, "the route to admin needs dc2", async || {
         let (code, out, _) = dc1.run(&["failover", "explain", "-lose=dc2", "-service=api"]);
         let is_shown = out.contains("1 proxies of admin in dc2, 1 proxies in dc1")
             && out.contains("Unavailable: api");

@@ -1,11 +1,11 @@
 //! Commands as users of Consul call them, with the files that they have.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use serde_json::json;
 use tests::harness::{
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
 
 use crate::dc1;
@@ -73,7 +73,7 @@ async fn members_can_be_filtered_and_forced_out_in_another_datacenter() {
     cluster.agents[1].kill();
     let agent = &cluster.agents[0];
     let status = async |expected: &str| {
-        until(Duration::from_secs(30), expected, async || {
+        until(timeouts::CHANGE, expected, async || {
             let args = ["members", "-wan", "-filter=Name == \"dc2-s1.dc2\"", "-format=json"];
             let (_, out, err) = agent.run(&args);
             let is_alone = out.matches("\"Node\"").count() == 1;

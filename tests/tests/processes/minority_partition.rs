@@ -8,15 +8,15 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use tests::{
-    harness::{cluster::Cluster, dns::DnsClient, namespaces::Namespaces, until},
+    harness::{cluster::Cluster, dns::DnsClient, namespaces::Namespaces, timeouts, until},
     workload::Workload,
 };
 
 use crate::{
     dc1,
     disconnected_agent::{
-        CACHED, CONVERGENCE_MAX, DNS, STALE, WEB, check_rejected, register, wait_for_dns_count,
-        wait_for_nodes, wait_for_server_status,
+        CACHED, DNS, STALE, WEB, check_rejected, register, wait_for_dns_count, wait_for_nodes,
+        wait_for_server_status,
     },
 };
 
@@ -54,12 +54,6 @@ fn heal(cluster: &Cluster) {
     }
 }
 
-/// Tells whether the test must fail without network namespaces.
-#[allow(clippy::disallowed_methods, reason = "CI sets the option in the environment")]
-fn needs_namespaces() -> bool {
-    std::env::var_os("NAMESPACES").is_some_and(|value| value == "required")
-}
-
 #[test]
 fn minority_serves_stale_reads_and_rejects_other_requests() {
     let run = |hosts| {
@@ -70,9 +64,8 @@ fn minority_serves_stale_reads_and_rejects_other_requests() {
     let left = MINORITY.map(|index| u8::try_from(index).unwrap() + 1);
     match Namespaces::create(8, &BTreeSet::from(left)) {
         Ok(hosts) => Namespaces::run_in_management(|| run(Some(hosts))),
-        Err(error) if needs_namespaces() => panic!("no network namespaces: {error}"),
         Err(error) => {
-            eprintln!("no network namespaces, using a relay instead: {error}");
+            tests::harness::skip(&format!("no network namespaces, using a relay instead: {error}"));
             run(None);
         }
     }
@@ -121,7 +114,7 @@ async fn run_partition(hosts: Option<Namespaces>) {
     wait_for_dns_count(&dns, 1).await;
     // The majority continues without the minority.
     wait_for_nodes(&majority, "/v1/health/service/web?passing", &[majority_name]).await;
-    until(CONVERGENCE_MAX, "the majority accepts writes", async || {
+    until(timeouts::CHANGE, "the majority accepts writes", async || {
         majority.kv_put("majority", "yes").await.map_err(|error| format!("{error:#}"))
     })
     .await;

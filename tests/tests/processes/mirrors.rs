@@ -9,11 +9,8 @@ use tests::harness::{
     client::{Client, Response},
     cluster::{Cluster, DatacenterSpec},
     dns::{DnsClient, summarize},
-    until,
+    timeouts, until,
 };
-
-/// Maximum time until a change, loss or recovery is visible everywhere.
-const CONVERGENCE_MAX: Duration = Duration::from_secs(40);
 
 const DNS_PORT: u16 = 8600;
 
@@ -60,7 +57,7 @@ fn age(response: &Response) -> Duration {
 
 /// Waits until an agent answers about dc2 from the mirror with the same result as a server of dc2.
 async fn wait_for_mirror(client: &Client, source: &Client, path: &str) -> Response {
-    until(CONVERGENCE_MAX, "the mirror is current", async || {
+    until(timeouts::CHANGE, "the mirror is current", async || {
         let expected = get(source, &format!("{path}?stale")).await?;
         let found = get(client, &format!("{path}?dc=dc2&stale")).await?;
         let same = (found.status, found.index(), &found.body)
@@ -75,7 +72,7 @@ async fn wait_for_mirror(client: &Client, source: &Client, path: &str) -> Respon
 
 /// Waits until default reads from dc2 fail.
 async fn wait_until_lost(client: &Client) {
-    until(CONVERGENCE_MAX, "dc2 is lost", async || {
+    until(timeouts::CHANGE, "dc2 is lost", async || {
         let found = get(client, &format!("{WEB}?dc=dc2")).await?;
         if found.status == StatusCode::INTERNAL_SERVER_ERROR { Ok(()) } else { Err(found.text()) }
     })
@@ -139,7 +136,7 @@ async fn mirror_answers_stale_reads_of_a_lost_datacenter() {
     // After a restart of dc2, replication continues where it stopped.
     cluster.run(lost).await;
     let source = cluster.agents[lost].client();
-    until(CONVERGENCE_MAX, "dc2 accepts writes", async || {
+    until(timeouts::CHANGE, "dc2 accepts writes", async || {
         source.kv_put("config/a", "2").await.map_err(|error| format!("{error:#}"))
     })
     .await;
@@ -173,7 +170,7 @@ async fn mirrors_survive_leader_failure_and_follow_a_rebuilt_datacenter() {
     cluster.run(agent).await;
     let source = cluster.agents[agent].client();
     // The mirror keeps the old data until agents have registered their services again.
-    until(CONVERGENCE_MAX, "dc1 detects that dc2 was rebuilt", async || {
+    until(timeouts::CHANGE, "dc1 detects that dc2 was rebuilt", async || {
         let logs = rest.iter().map(|server| cluster.agents[*server].full_log());
         let matches = logs.into_iter().any(|log| log.contains("datacenter was rebuilt"));
         if matches { Ok(()) } else { Err("no log message".to_owned()) }
@@ -181,7 +178,7 @@ async fn mirrors_survive_leader_failure_and_follow_a_rebuilt_datacenter() {
     .await;
     for server in &rest {
         let client = cluster.agents[*server].client();
-        until(CONVERGENCE_MAX, "the old data is still shown", async || {
+        until(timeouts::CHANGE, "the old data is still shown", async || {
             let found = get(&client, &format!("{WEB}?dc=dc2&stale")).await?;
             let matches = is_mirrored(&found) && found.text().contains("10.9.0.2");
             if matches { Ok(()) } else { Err(found.text()) }
@@ -203,14 +200,14 @@ async fn disconnected_agent_reads_from_fallback_servers() {
     register(&source, "10.9.0.1").await;
     assert!(source.kv_put("config/a", "1").await.unwrap());
     let far = cluster.agents[cluster.servers("dc2")[0]].client();
-    until(CONVERGENCE_MAX, "dc2 mirrors dc1", async || {
+    until(timeouts::CHANGE, "dc2 mirrors dc1", async || {
         let found = get(&far, &format!("{WEB}?dc=dc1&stale")).await?;
         let matches = is_mirrored(&found) && found.text().contains("10.9.0.1");
         if matches { Ok(()) } else { Err(found.text()) }
     })
     .await;
     let list = cluster.agents[agent].data_dir().join("refuges.json");
-    until(CONVERGENCE_MAX, "the agent knows dc2", async || {
+    until(timeouts::CHANGE, "the agent knows dc2", async || {
         let found = std::fs::read_to_string(&list).map_err(|error| error.to_string())?;
         if found.contains("dc2-s1") { Ok(()) } else { Err(found) }
     })
@@ -224,7 +221,7 @@ async fn disconnected_agent_reads_from_fallback_servers() {
         }
         let client = cluster.agents[agent].client();
         for path in [WEB, "/v1/catalog/service/web", "/v1/kv/config/a"] {
-            until(CONVERGENCE_MAX, "dc2 answers for dc1", async || {
+            until(timeouts::CHANGE, "dc2 answers for dc1", async || {
                 let found = get(&client, &format!("{path}?stale&{restarted}")).await?;
                 if found.status == StatusCode::OK { Ok(()) } else { Err(found.text()) }
             })
@@ -243,7 +240,7 @@ async fn disconnected_agent_reads_from_fallback_servers() {
 
     cluster.run(server).await;
     let client = cluster.agents[agent].client();
-    until(CONVERGENCE_MAX, "the local server answers again", async || {
+    until(timeouts::CHANGE, "the local server answers again", async || {
         let found = get(&client, "/v1/kv/config/a?stale").await?;
         let is_local = found.status == StatusCode::OK && !is_mirrored(&found);
         if is_local { Ok(()) } else { Err(format!("{:?}", found.headers)) }
@@ -261,7 +258,7 @@ async fn mirror_replicates_through_a_third_datacenter() {
     wait_for_mirror(&local, &source, WEB).await;
     let host = |agent: usize| [cluster.agents[agent].host];
     cluster.relay.as_ref().unwrap().cut(&host(0), &host(1));
-    until(CONVERGENCE_MAX, "requests take a detour", async || {
+    until(timeouts::CHANGE, "requests take a detour", async || {
         let found = get(&local, "/v1/kv/any?dc=dc2").await?;
         match found.header("x-causeway-path") {
             "dc1, dc3, dc2" => Ok(()),
@@ -291,7 +288,7 @@ async fn mirror_skips_a_lagging_nearest_server() {
     relay.delay(&far, Duration::from_millis(20));
     relay.cut(&[cluster.agents[nearest].host], &far);
     let lagging = cluster.agents[nearest].client();
-    until(CONVERGENCE_MAX, "the nearest server has lost its leader", async || {
+    until(timeouts::CHANGE, "the nearest server has lost its leader", async || {
         let found = get(&lagging, &format!("{WEB}?stale")).await?;
         let behind = found.header("x-consul-knownleader") == "false";
         if behind && age(&found) > Duration::from_secs(4) { Ok(()) } else { Err(found.text()) }

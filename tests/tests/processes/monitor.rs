@@ -3,16 +3,12 @@
 use std::{
     fs,
     process::{Command, Stdio},
-    time::Duration,
 };
 
 use serde_json::{Value, json};
-use tests::harness::{binary, cluster::Cluster, until};
+use tests::harness::{binary, cluster::Cluster, timeouts, until};
 
 use crate::dc1;
-
-/// Maximum time until a log line arrives.
-const DELIVERY_MAX: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn monitor_streams_debug_logs_of_a_quiet_agent() {
@@ -31,7 +27,7 @@ async fn monitor_streams_debug_logs_of_a_quiet_agent() {
     let matches = |line: &Value| {
         line["fields"]["message"] == "HTTP request" && line["fields"]["path"] == "/v1/kv/listened"
     };
-    until(DELIVERY_MAX, "the request is streamed", async || {
+    until(timeouts::ANSWER, "the request is streamed", async || {
         agent.client().get("/v1/kv/listened").await.unwrap();
         let text = fs::read_to_string(&output).unwrap();
         let lines: Vec<Value> =
@@ -73,7 +69,7 @@ async fn agent_keeps_serving_when_its_output_is_not_read() {
     }
     let pid = unread.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
-    until(DELIVERY_MAX, "the agent exits", async || {
+    until(timeouts::ANSWER, "the agent exits", async || {
         unread.try_wait().unwrap().ok_or_else(|| "it is still running".to_owned()).map(drop)
     })
     .await;
@@ -94,7 +90,7 @@ async fn stopping_agent_ends_its_log_streams() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    until(DELIVERY_MAX, "the first log line arrives", async || {
+    until(timeouts::ANSWER, "the first log line arrives", async || {
         agent.client().get("/v1/kv/a").await.unwrap();
         match fs::metadata(&output).unwrap().len() {
             0 => Err("nothing".to_owned()),
@@ -103,7 +99,7 @@ async fn stopping_agent_ends_its_log_streams() {
     })
     .await;
     agent.signal("TERM");
-    agent.wait_for_exit(DELIVERY_MAX).await;
+    agent.wait_for_exit(timeouts::ANSWER).await;
     assert!(!agent.full_log().contains("HTTP requests dropped"), "{}", agent.full_log());
     assert_eq!(
         monitor.wait().unwrap().code(),

@@ -7,11 +7,8 @@ use serde_json::{Value, json};
 use tests::harness::{
     client::{Client, Response},
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
-
-/// Maximum time until a change, loss or recovery is visible everywhere.
-const CONVERGENCE_MAX: Duration = Duration::from_secs(40);
 
 const WEB: &str = "/v1/health/service/web?passing";
 
@@ -66,7 +63,7 @@ fn datacenters(response: &Response) -> Vec<String> {
 /// Waits until an answer has these parts, see [`datacenter_parts`].
 async fn wait_for_parts(client: &Client, path: &str, expected: &[&str]) -> Response {
     let mut last = None;
-    until(CONVERGENCE_MAX, &format!("{path} returns {expected:?}"), async || {
+    until(timeouts::CHANGE, &format!("{path} returns {expected:?}"), async || {
         let found = get(client, path).await?;
         let mut found_parts = datacenter_parts(&found);
         found_parts[1..].sort();
@@ -118,7 +115,7 @@ async fn lookup_combines_all_datacenters_and_uses_the_mirror_of_a_lost_one() {
     }
 
     // A lost datacenter is answered from its mirror, with its age.
-    until(CONVERGENCE_MAX, "dc3 is mirrored", async || {
+    until(timeouts::CHANGE, "dc3 is mirrored", async || {
         let found = get(&client, &format!("{WEB}&dc=dc3&stale")).await?;
         let is_there = found.header("x-causeway-source") == "mirror" && found.text() != "[]";
         if is_there { Ok(()) } else { Err(found.text()) }
@@ -138,7 +135,7 @@ async fn lookup_combines_all_datacenters_and_uses_the_mirror_of_a_lost_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn blocking_lookup_wakes_when_any_datacenter_changes() {
     let mut cluster = start().await;
-    let client = cluster.agents[cluster.clients("dc1")[0]].client().with_timeout(CONVERGENCE_MAX);
+    let client = cluster.agents[cluster.clients("dc1")[0]].client().with_timeout(timeouts::CHANGE);
     let path = format!("{WEB}&dc=*");
     let all = ["dc1 1 healthy", "dc2 1 healthy", "dc3 1 healthy"];
     let mut found = wait_for_parts(&client, &path, &all).await;

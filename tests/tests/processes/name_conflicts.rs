@@ -12,12 +12,9 @@ use serde_json::{Value, json};
 use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec, issue},
-    until,
+    timeouts, until,
 };
 use topology::NodeRole;
-
-/// Maximum time until a rejection, loss or recovery is visible everywhere.
-const CONVERGENCE_MAX: Duration = Duration::from_secs(60);
 
 const KEY: &str = "config/who";
 
@@ -40,7 +37,7 @@ async fn start() -> Cluster {
     assert!(cluster.agents[DC2_SERVER].client().kv_put(KEY, "first").await.unwrap());
     // The first cluster that dc1 knows keeps the name.
     let client = cluster.agents[DC1_SERVER].client();
-    until(CONVERGENCE_MAX, "dc1 knows the cluster of dc2", async || {
+    until(timeouts::RECOVERY, "dc1 knows the cluster of dc2", async || {
         let members = client.json("/v1/agent/members?wan=1").await;
         let members = members.map_err(|error| format!("{error:#}"))?;
         let mut all = members.as_array().unwrap().iter();
@@ -69,7 +66,7 @@ async fn start_conflicting_cluster(cluster: &mut Cluster, index: usize) {
     cluster.agents[index].configure(json!({ "retry_join_wan": [] }));
     cluster.agents[index].start().await;
     let client = cluster.agents[index].client();
-    until(CONVERGENCE_MAX, "the second cluster accepts writes", async || {
+    until(timeouts::RECOVERY, "the second cluster accepts writes", async || {
         client.kv_put(KEY, "second").await.map(drop).map_err(|error| format!("{error:#}"))
     })
     .await;
@@ -87,7 +84,7 @@ async fn read_key(client: &Client, query: &str) -> Result<String, String> {
 
 /// Waits until the key in dc2 has this value.
 async fn wait_for_value(client: &Client, query: &str, value: &str) {
-    until(CONVERGENCE_MAX, &format!("the key in dc2 is {value} ({query})"), async || {
+    until(timeouts::RECOVERY, &format!("the key in dc2 is {value} ({query})"), async || {
         let found = read_key(client, query).await?;
         if found == value { Ok(()) } else { Err(found) }
     })
@@ -96,7 +93,7 @@ async fn wait_for_value(client: &Client, query: &str, value: &str) {
 
 /// Waits until an agent reports exactly these servers as rejected, and returns the first reason.
 async fn wait_for_rejected(client: &Client, names: &[&str]) -> String {
-    until(CONVERGENCE_MAX, &format!("{names:?} are rejected"), async || {
+    until(timeouts::RECOVERY, &format!("{names:?} are rejected"), async || {
         let status = client.json("/v1/federation/status").await;
         let status = status.map_err(|error| format!("{error:#}"))?;
         let rejected = status["Refused"].as_array().unwrap();
@@ -109,7 +106,7 @@ async fn wait_for_rejected(client: &Client, names: &[&str]) -> String {
 
 /// Waits until an agent's timeline has a rejection with this text.
 async fn wait_for_rejection_event(client: &Client, text: &str) {
-    until(CONVERGENCE_MAX, &format!("the timeline contains {text:?}"), async || {
+    until(timeouts::RECOVERY, &format!("the timeline contains {text:?}"), async || {
         let timeline = client.json("/v1/federation/timeline?dc=dc2").await;
         let timeline = timeline.map_err(|error| format!("{error:#}"))?;
         let mut events = timeline["Events"].as_array().unwrap().iter();
@@ -196,7 +193,7 @@ async fn rebuilt_datacenter_rejoins_with_new_servers_data_and_ca() {
     let [client, server] = [DC1_CLIENT, DC1_SERVER].map(|index| cluster.agents[index].client());
     wait_for_value(&client, "stale", "first").await;
     // The cluster ID of the first server must be known. Otherwise it looks like any failed server.
-    until(CONVERGENCE_MAX, "the cluster ID of the first server is known", async || {
+    until(timeouts::RECOVERY, "the cluster ID of the first server is known", async || {
         let members = server.json("/v1/agent/members?wan=1").await;
         let members = members.map_err(|error| format!("{error:#}"))?;
         let first = members.as_array().into_iter().flatten().find(|it| it["Name"] == "dc2-s1.dc2");
@@ -220,7 +217,7 @@ async fn rebuilt_datacenter_rejoins_with_new_servers_data_and_ca() {
     let tls = issue(&authority, &dir.join("ca.pem"), &dir, identity, host);
     agent.configure(json!({ "tls": tls }));
     start_conflicting_cluster(&mut cluster, index).await;
-    until(CONVERGENCE_MAX, "the certificate of the new CA is rejected", async || {
+    until(timeouts::RECOVERY, "the certificate of the new CA is rejected", async || {
         let log = cluster.agents[DC1_SERVER].full_log();
         let matches = |line: &str| line.contains(&host.to_string()) && line.contains("certificate");
         if log.lines().any(matches) { Ok(()) } else { Err(log) }
@@ -236,13 +233,13 @@ async fn rebuilt_datacenter_rejoins_with_new_servers_data_and_ca() {
     }
     wait_for_value(&client, "consistent", "second").await;
     wait_for_value(&client, "stale", "second").await;
-    until(CONVERGENCE_MAX, "dc2 is healthy", async || {
+    until(timeouts::RECOVERY, "dc2 is healthy", async || {
         let found = dc2_status(&server).await;
         let matches = found == (vec!["dc2-s2".to_owned()], "healthy".to_owned());
         if matches { Ok(()) } else { Err(format!("{found:?}")) }
     })
     .await;
-    until(CONVERGENCE_MAX, "the key is mirrored", async || {
+    until(timeouts::RECOVERY, "the key is mirrored", async || {
         let mirrored = client.get(&format!("/v1/kv/{KEY}?dc=dc2&stale")).await;
         let mirrored = mirrored.map_err(|error| format!("{error:#}"))?;
         let source = mirrored.header("x-causeway-source").to_owned();

@@ -1,13 +1,8 @@
 //! A leader that is isolated from the other servers by the relay.
 
-use std::time::Duration;
-
-use tests::harness::{cluster::Cluster, until};
+use tests::harness::{cluster::Cluster, timeouts, until};
 
 use crate::dc1;
-
-/// Maximum time until the majority has a leader, or the minority has recovered.
-const RECOVERY_MAX: Duration = Duration::from_secs(40);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn minority_rejects_writes_and_majority_continues() {
@@ -19,18 +14,18 @@ async fn minority_rejects_writes_and_majority_continues() {
     cluster.relay.as_ref().unwrap().isolate(&[host]);
 
     // Without a quorum the old leader cannot acknowledge writes.
-    let isolated = cluster.agents[minority].client().with_timeout(Duration::from_secs(3));
+    let isolated = cluster.agents[minority].client().with_timeout(timeouts::IMMEDIATE);
     for number in 0..5 {
         let put = isolated.kv_put(&format!("alone/{number}"), "no").await;
         assert!(put.is_err(), "the minority accepted a write: {put:?}");
     }
     let majority = cluster.leader("dc1", Some(minority)).await;
     let client = cluster.agents[majority].client();
-    until(RECOVERY_MAX, "the majority accepts writes", async || {
+    until(timeouts::CHANGE, "the majority accepts writes", async || {
         client.kv_put("majority", "yes").await.map(drop).map_err(|error| format!("{error:#}"))
     })
     .await;
-    until(RECOVERY_MAX, "the minority rejects consistent reads", async || {
+    until(timeouts::CHANGE, "the minority rejects consistent reads", async || {
         match isolated.kv_get("majority").await {
             Err(_) => Ok(()),
             Ok(entry) => Err(format!("the read returned {entry:?}")),
@@ -42,7 +37,7 @@ async fn minority_rejects_writes_and_majority_continues() {
 
     cluster.relay.as_ref().unwrap().heal();
     let client = cluster.agents[minority].client();
-    let entry = until(RECOVERY_MAX, "the minority has recovered", async || {
+    let entry = until(timeouts::CHANGE, "the minority has recovered", async || {
         client.kv_get("majority").await.map_err(|error| format!("{error:#}"))
     })
     .await;

@@ -1,7 +1,5 @@
 //! Prepared queries over HTTP and DNS: selection, failover, and persistence.
 
-use std::time::Duration;
-
 use hickory_proto::{op::ResponseCode, rr::RecordType};
 use hyper::StatusCode;
 use serde_json::{Value, json};
@@ -9,11 +7,8 @@ use tests::harness::{
     client::{Client, Response},
     cluster::{Cluster, DatacenterSpec},
     dns::{DnsClient, summarize},
-    until,
+    timeouts, until,
 };
-
-/// Maximum time until a change, loss or recovery is visible everywhere.
-const CONVERGENCE_MAX: Duration = Duration::from_secs(40);
 
 const DNS_PORT: u16 = 8600;
 
@@ -73,7 +68,7 @@ async fn execute(client: &Client, path: &str) -> (Value, Vec<String>) {
 
 /// Waits until a query returns the instance of this datacenter.
 async fn wait_until_served_by(client: &Client, name: &str, dc: &str) -> Value {
-    until(CONVERGENCE_MAX, &format!("{name} is served by {dc}"), async || {
+    until(timeouts::CHANGE, &format!("{name} is served by {dc}"), async || {
         let answer = get(client, &format!("/v1/query/{name}/execute")).await?;
         let served = answer.header("x-causeway-served-dc").to_owned();
         let found: Value = serde_json::from_slice(&answer.body).map_err(|_| answer.text())?;
@@ -118,7 +113,7 @@ async fn prepared_query_selects_matching_instances() {
     assert_eq!(found.len(), 1);
     // The order is random.
     let mut first = std::collections::BTreeSet::new();
-    until(CONVERGENCE_MAX, "both instances are returned first at times", async || {
+    until(timeouts::CHANGE, "both instances are returned first at times", async || {
         let (answer, _) = execute(&client, "plain/execute").await;
         first.insert(answer["Nodes"][0]["Node"]["Address"].to_string());
         if first.len() == 2 { Ok(()) } else { Err(format!("{first:?}")) }
@@ -152,7 +147,7 @@ async fn prepared_query_runs_by_id_or_name_and_survives_restart() {
     let index = cluster.servers("dc1")[0];
     cluster.agents[index].kill();
     cluster.run(index).await;
-    until(CONVERGENCE_MAX, "the server has recovered", async || {
+    until(timeouts::CHANGE, "the server has recovered", async || {
         let answer = get(&client, "/v1/query/two/execute").await?;
         if answer.text().contains(&all[0]) { Ok(()) } else { Err(answer.text()) }
     })
@@ -200,7 +195,7 @@ async fn prepared_queries_fail_over_via_http_and_dns() {
     let found = wait_until_served_by(&client, "listed", "dc3").await;
     assert!(found["Failovers"].as_u64().unwrap() >= 1, "{found}");
     wait_until_served_by(&client, "targets", "dc2").await;
-    let nearest = until(CONVERGENCE_MAX, "the query fails over", async || {
+    let nearest = until(timeouts::CHANGE, "the query fails over", async || {
         let (answer, found) = execute(&client, "near/execute").await;
         if found.is_empty() {
             Err(answer.to_string())

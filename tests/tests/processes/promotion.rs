@@ -1,22 +1,15 @@
 //! Promotion of another primary datacenter, with real processes.
 
-use std::time::Duration;
-
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
 
-/// Maximum time until a loss is detected, or a promotion is known everywhere.
-const SPREAD_MAX: Duration = Duration::from_secs(60);
-
-const ANSWER_MAX: Duration = Duration::from_secs(15);
-
 fn client(cluster: &Cluster, agent: usize) -> Client {
-    cluster.agents[agent].client().with_timeout(ANSWER_MAX)
+    cluster.agents[agent].client().with_timeout(timeouts::ANSWER)
 }
 
 async fn write(client: &Client, name: &str) -> Result<(), String> {
@@ -28,7 +21,7 @@ async fn write(client: &Client, name: &str) -> Result<(), String> {
 /// Waits until a datacenter follows a primary, and has an entry.
 async fn wait_for(cluster: &Cluster, agent: usize, primary: &Value, name: &str) {
     let client = client(cluster, agent);
-    until(SPREAD_MAX, "the datacenter follows", async || {
+    until(timeouts::RECOVERY, "the datacenter follows", async || {
         let status = client.json("/v1/federation/status").await;
         let status = status.map_err(|error| format!("{error:#}"))?;
         let (dc, epoch) = (&status["Primary"]["Datacenter"], &status["Primary"]["Epoch"]);
@@ -50,8 +43,10 @@ async fn promoted_datacenter_stays_the_primary_after_restarts() {
         agent.configure(json!({ "primary_datacenter": "dc1" }));
     }
     cluster.launch().await;
-    until(SPREAD_MAX, "dc1 accepts writes", async || write(&client(&cluster, 0), "first").await)
-        .await;
+    until(timeouts::RECOVERY, "dc1 accepts writes", async || {
+        write(&client(&cluster, 0), "first").await
+    })
+    .await;
     for agent in 0..3 {
         wait_for(&cluster, agent, &json!(["dc1", 0]), "first").await;
     }
@@ -61,14 +56,16 @@ async fn promoted_datacenter_stays_the_primary_after_restarts() {
     assert!(refused.text().contains("dc1 is still healthy"), "{}", refused.text());
 
     cluster.agents[0].kill();
-    until(SPREAD_MAX, "dc2 is promoted", async || {
+    until(timeouts::RECOVERY, "dc2 is promoted", async || {
         let response = client(&cluster, 2).put(promote, "").await;
         response.and_then(|it| it.ok().map(drop)).map_err(|error| format!("{error:#}"))
     })
     .await;
     write(&client(&cluster, 1), "second").await.unwrap();
-    until(SPREAD_MAX, "dc3 writes there", async || write(&client(&cluster, 2), "elsewhere").await)
-        .await;
+    until(timeouts::RECOVERY, "dc3 writes there", async || {
+        write(&client(&cluster, 2), "elsewhere").await
+    })
+    .await;
 
     // The promotion is stored, although dc1 is still the configured primary.
     cluster.agents[1].kill();

@@ -1,9 +1,13 @@
-//! Commands, flags, routes, JSON fields and metrics of the first released version (03f0308) still exist.
+//! Commands, flags, routes, JSON fields and metrics of all releases still exist.
 //!
-//! `tests/interface` describes them. New ones may be added at any time. To record the interface of a version again:
-//! `CAUSEWAY_BINARY=path/to/causeway UPDATE=1 cargo nextest run -p tests public_interface`.
+//! `tests/interface/RELEASE` describes them; `tests/add_release.sh` records it. New ones may be added at
+//! any time. Each release is compared on its own cluster, with the requests that it has answered.
 
-use std::{collections::BTreeSet, env, fs, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeSet,
+    env, fs,
+    path::{Path, PathBuf},
+};
 
 use hyper::Method;
 use serde_json::{Map, Value, json};
@@ -11,29 +15,43 @@ use tests::harness::{
     agent::run,
     client::Client,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
+use uuid::Uuid;
 
-/// Requests in their order, with the body if there is one. The answer to each is recorded.
+use crate::acl::MANAGEMENT;
+
+/// Requests in their order, with the body if there is one: those of the first release, and those that
+/// follow with ACLs.
 const REQUESTS: &str = include_str!("../../interface/requests.txt");
+const REQUESTS_WITH_ACLS: &str = include_str!("../../interface/requests_with_acls.txt");
 
-fn path(name: &str) -> PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "interface", name].iter().collect()
+/// Returns the directories of the releases in `tests/KIND`.
+pub(crate) fn releases(kind: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(kind)).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    let releases: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
+    assert!(!releases.is_empty(), "no releases in tests/{kind}");
+    releases
 }
 
-fn is_recording() -> bool {
-    env::var_os("UPDATE").is_some()
+/// Returns the directory for the release that is being recorded.
+fn recording() -> Option<PathBuf> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("interface").join(env::var_os("RECORD")?);
+    fs::create_dir_all(&dir).unwrap();
+    Some(dir)
+}
+
+fn write_lines(path: &Path, lines: &BTreeSet<String>) {
+    let text: Vec<&str> = lines.iter().map(String::as_str).collect();
+    fs::write(path, text.join("\n") + "\n").unwrap();
 }
 
 /// Fails when a recorded line is missing now.
-fn check_lines(name: &str, lines: &BTreeSet<String>) {
-    if is_recording() {
-        let text: Vec<&str> = lines.iter().map(String::as_str).collect();
-        return fs::write(path(name), text.join("\n") + "\n").unwrap();
-    }
-    let recorded = fs::read_to_string(path(name)).unwrap();
+fn check_lines(path: &Path, lines: &BTreeSet<String>) {
+    let recorded = fs::read_to_string(path).unwrap();
     let missing: Vec<&str> = recorded.lines().filter(|line| !lines.contains(*line)).collect();
-    assert!(missing.is_empty(), "{name}: no longer there:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "{}: no longer there:\n{}", path.display(), missing.join("\n"));
 }
 
 /// Adds a command with its flags and subcommands, as its help lists them. Some subcommands have no help of their own
@@ -70,7 +88,12 @@ pub(crate) fn describe_command(command: &[&str], parent: &str, lines: &mut BTree
 fn commands_and_flags_still_exist() {
     let mut lines = BTreeSet::new();
     describe_command(&[], "", &mut lines);
-    check_lines("commands.txt", &lines);
+    match recording() {
+        Some(release) => write_lines(&release.join("commands.txt"), &lines),
+        None => releases("interface")
+            .iter()
+            .for_each(|it| check_lines(&it.join("commands.txt"), &lines)),
+    }
 }
 
 /// Replaces values by their types. The elements of a list are merged into one.
@@ -85,7 +108,11 @@ fn shape(value: &Value) -> Value {
             Value::Array(merged.into_iter().collect())
         }
         Value::Object(fields) => {
-            fields.iter().map(|(name, value)| (name.clone(), shape(value))).collect()
+            // Node IDs and gossip keys differ in every cluster.
+            let is_random = |name: &str| Uuid::try_parse(name).is_ok() || name.ends_with('=');
+            let stable =
+                |name: &String| if is_random(name) { "*".to_owned() } else { name.clone() };
+            fields.iter().map(|(name, value)| (stable(name), shape(value))).collect()
         }
     }
 }
@@ -129,16 +156,22 @@ fn differences(place: &str, before: &Value, now: &Value, found: &mut Vec<String>
     }
 }
 
-async fn record(client: &Client) -> Map<String, Value> {
-    let mut answers = Map::new();
-    for line in REQUESTS.lines().filter(|line| !line.is_empty()) {
-        let mut words = line.splitn(3, ' ');
+/// Sends requests, and returns the shape of each answer. `$ID` is the ID in the last answer with one.
+async fn send_all<'a>(client: &Client, lines: impl Iterator<Item = &'a str>) -> Map<String, Value> {
+    let (mut answers, mut id) = (Map::new(), String::new());
+    for line in lines {
+        let request = line.replace("$ID", &id).replace("$SECRET", MANAGEMENT);
+        let mut words = request.splitn(3, ' ');
         let method: Method = words.next().unwrap().parse().unwrap();
         let path = words.next().unwrap();
         let body = words.next().unwrap_or_default().to_owned();
         let response = client.send(method, path, body).await.unwrap();
         let answer = match serde_json::from_slice(&response.body) {
-            Ok(value) => shape(&value),
+            Ok::<Value, _>(value) => {
+                id =
+                    value["AccessorID"].as_str().or(value["ID"].as_str()).map_or(id, str::to_owned);
+                shape(&value)
+            }
             Err(_) if response.body.is_empty() => Value::Null,
             Err(_) => json!("text"),
         };
@@ -153,19 +186,26 @@ async fn record(client: &Client) -> Map<String, Value> {
     answers
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn routes_json_fields_and_metrics_still_exist() {
+/// Returns the shapes of the answers in a new federation, and its metrics afterwards.
+async fn observe(lines: &[&str]) -> (Map<String, Value>, BTreeSet<String>) {
     let shapes = ["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 });
-    let cluster = Cluster::start(&shapes).await;
+    let mut cluster = Cluster::plan(&shapes);
+    if lines.iter().any(|line| line.contains("/v1/acl/")) {
+        let acl = json!({ "enabled": true, "tokens": { "initial_management": MANAGEMENT } });
+        for agent in &mut cluster.agents {
+            agent.configure(json!({ "primary_datacenter": "dc1", "acl": acl }));
+        }
+    }
+    cluster.launch().await;
     let client = cluster.agents[0].client();
-    until(Duration::from_secs(30), "a mirror of dc2", async || {
+    until(timeouts::CHANGE, "a mirror of dc2", async || {
         match client.get("/v1/catalog/nodes?dc=dc2&stale").await {
             Ok(answer) if answer.status == 200 => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })
     .await;
-    until(Duration::from_secs(30), "the clusters know their IDs", async || {
+    until(timeouts::CHANGE, "the clusters know their IDs", async || {
         let members = client.get("/v1/agent/members?wan").await.unwrap().text();
         match members.matches("\"cluster\"").count() {
             2 => Ok(()),
@@ -173,19 +213,44 @@ async fn routes_json_fields_and_metrics_still_exist() {
         }
     })
     .await;
-    let answers = record(&client).await;
+    let answers = send_all(&client, lines.iter().copied()).await;
     let metrics = client.get("/v1/agent/metrics?format=prometheus").await.unwrap().text();
     let types = metrics.lines().filter(|line| line.starts_with("# TYPE "));
-    check_lines("metrics.txt", &types.map(str::to_owned).collect());
-    if is_recording() {
-        let text = serde_json::to_string_pretty(&answers).unwrap();
-        return fs::write(path("answers.json"), text + "\n").unwrap();
+    (answers, types.map(str::to_owned).collect())
+}
+
+async fn record(release: &Path) {
+    let lines = REQUESTS.lines().chain(REQUESTS_WITH_ACLS.lines());
+    let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
+    let (mut answers, metrics) = observe(&lines).await;
+    answers.retain(|request, answer| {
+        let is_supported = answer["status"] == 200 || REQUESTS.lines().any(|line| line == request);
+        if !is_supported {
+            println!("not recorded: {} for {request}", answer["status"]);
+        }
+        is_supported
+    });
+    write_lines(&release.join("metrics.txt"), &metrics);
+    let lines = answers.iter().map(|(request, answer)| format!("{}: {answer}", json!(request)));
+    let text = format!("{{\n{}\n}}\n", lines.collect::<Vec<_>>().join(",\n"));
+    fs::write(release.join("answers.json"), text).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn routes_json_fields_and_metrics_still_exist() {
+    if let Some(release) = recording() {
+        return record(&release).await;
     }
-    let recorded = fs::read_to_string(path("answers.json")).unwrap();
-    let recorded: Map<String, Value> = serde_json::from_str(&recorded).unwrap();
-    let mut found = Vec::new();
-    for (request, before) in &recorded {
-        differences(request, before, answers.get(request).unwrap_or(&Value::Null), &mut found);
+    for release in releases("interface") {
+        let recorded = fs::read_to_string(release.join("answers.json")).unwrap();
+        let recorded: Map<String, Value> = serde_json::from_str(&recorded).unwrap();
+        let lines: Vec<&str> = recorded.keys().map(String::as_str).collect();
+        let (answers, metrics) = observe(&lines).await;
+        check_lines(&release.join("metrics.txt"), &metrics);
+        let mut found = Vec::new();
+        for (request, before) in &recorded {
+            differences(request, before, &answers[request], &mut found);
+        }
+        assert!(found.is_empty(), "{}:\n{}", release.display(), found.join("\n"));
     }
-    assert!(found.is_empty(), "\n{}", found.join("\n"));
 }

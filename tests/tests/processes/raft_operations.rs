@@ -7,17 +7,13 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::Duration,
 };
 
 use serde_json::{Value, json};
-use tests::harness::{client::Client, cluster::Cluster, until};
+use tests::harness::{client::Client, cluster::Cluster, timeouts, until};
 use topology::NodeRole;
 
 use crate::dc1;
-
-/// Maximum time for a restart, with a margin for busy machines.
-const RESTART_MAX: Duration = Duration::from_secs(60);
 
 /// The client agent of [`dc1`] with three servers.
 const CLIENT: usize = 3;
@@ -43,7 +39,7 @@ async fn planned_restarts_of_the_leader_fail_no_write() {
     for _ in 0..3 {
         let leader = cluster.leader("dc1", None).await;
         cluster.agents[leader].signal("TERM");
-        let status = cluster.agents[leader].wait_for_exit(RESTART_MAX).await;
+        let status = cluster.agents[leader].wait_for_exit(timeouts::RECOVERY).await;
         assert!(status.success(), "{status}");
         let log = cluster.agents[leader].full_log();
         assert!(log.contains("leadership transferred"), "{log}");
@@ -100,7 +96,7 @@ async fn operators_transfer_leadership_and_remove_servers() {
     assert!(client.kv_put("after", "1").await.unwrap());
     // A new leader adds a server again that is still running.
     assert_eq!(run(&cluster, "transfer-leader").0, Some(0));
-    until(RESTART_MAX, "the server is a member again", async || {
+    until(timeouts::RECOVERY, "the server is a member again", async || {
         if is_member().await { Ok(()) } else { Err(format!("{removed} is missing")) }
     })
     .await;
@@ -121,14 +117,14 @@ async fn last_server_continues_alone_with_peers_json() {
     let file = cluster.agents[last].data_dir().join("raft/peers.json");
     fs::write(&file, "[]").unwrap();
     cluster.spawn(last);
-    let status = cluster.agents[last].wait_for_exit(RESTART_MAX).await;
+    let status = cluster.agents[last].wait_for_exit(timeouts::RECOVERY).await;
     let log = cluster.agents[last].log_tail();
     assert!(!status.success() && log.contains("does not contain this server"), "{log}");
 
     let address = format!("{}:8300", cluster.agents[last].host);
     fs::write(&file, json!([{ "id": id, "address": address }]).to_string()).unwrap();
     cluster.run(last).await;
-    until(RESTART_MAX, "the last server accepts writes", async || {
+    until(timeouts::RECOVERY, "the last server accepts writes", async || {
         client.kv_put("after", "1").await.map(drop).map_err(|error| format!("{error:#}"))
     })
     .await;
@@ -137,7 +133,7 @@ async fn last_server_continues_alone_with_peers_json() {
     let successor = cluster.add("dc1", NodeRole::Server);
     cluster.run(successor).await;
     let name = cluster.agents[successor].name.clone();
-    until(RESTART_MAX, "a new server joins", async || {
+    until(timeouts::RECOVERY, "a new server joins", async || {
         let members = servers(&client).await;
         let has_joined = members.len() == 2 && members.iter().any(|it| it["Node"] == *name);
         if has_joined { Ok(()) } else { Err(format!("{members:?}")) }
@@ -147,7 +143,7 @@ async fn last_server_continues_alone_with_peers_json() {
 
 /// Waits until a server votes, or until it is a member that does not.
 pub(crate) async fn until_votes(client: &Client, name: &str, votes: bool) {
-    until(RESTART_MAX, &format!("{name} votes: {votes}"), async || {
+    until(timeouts::RECOVERY, &format!("{name} votes: {votes}"), async || {
         // There may be no leader yet.
         let found = client.json("/v1/operator/raft/configuration").await;
         let found = found.map_err(|error| format!("{error:#}"))?;
@@ -174,19 +170,19 @@ async fn read_replica_answers_stale_reads_and_never_votes() {
         agent.wait_for_http().await;
     }
     let (client, name) = (cluster.agents[0].client(), cluster.agents[REPLICA].name.clone());
-    until(RESTART_MAX, "there is a leader", async || {
+    until(timeouts::RECOVERY, "there is a leader", async || {
         client.kv_put("key", "1").await.map(drop).map_err(|error| format!("{error:#}"))
     })
     .await;
     until_votes(&client, &name, false).await;
     let replica = cluster.agents[REPLICA].client();
-    until(RESTART_MAX, "the replica has the key", async || {
+    until(timeouts::RECOVERY, "the replica has the key", async || {
         let found = replica.json("/v1/kv/key?stale").await;
         found.map(drop).map_err(|error| format!("{error:#}"))
     })
     .await;
     let health = async |status: u16| {
-        until(RESTART_MAX, &format!("health has status {status}"), async || {
+        until(timeouts::RECOVERY, &format!("health has status {status}"), async || {
             let found = client.get("/v1/operator/autopilot/health").await;
             let found = found.map_err(|error| format!("{error:#}"))?;
             if found.status == status { Ok(()) } else { Err(found.text()) }
@@ -194,7 +190,7 @@ async fn read_replica_answers_stale_reads_and_never_votes() {
         .await;
     };
     health(200).await;
-    until(RESTART_MAX, "autopilot knows the replica", async || {
+    until(timeouts::RECOVERY, "autopilot knows the replica", async || {
         let (_, out, err) = cluster.agents[REPLICA].run(&["operator", "autopilot", "state"]);
         let is_known = out.contains("Node Type:       read-replica");
         if is_known { Ok(()) } else { Err(out + &err) }

@@ -11,7 +11,6 @@ use tests::{
     fault_schedule::{ActiveFaults, FaultSchedule, FaultType, ScheduleConfig},
     harness::cluster::{Cluster, DatacenterSpec},
     locks::{http::HttpLocks, workload::LockWorkload},
-    seeds,
     workload::Workload,
 };
 use tokio::{
@@ -141,15 +140,15 @@ async fn run_schedule(seed: u64, servers: u8) {
 fn run_seeds(seeds: std::ops::Range<u64>, servers: u8) {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(2).enable_all().build().unwrap();
-    seeds::each(seeds, |seed| runtime.block_on(run_schedule(seed, servers)));
+    seeds::of(seeds).for_each(|seed| runtime.block_on(run_schedule(seed, servers)));
 }
 
 #[test]
-fn three_servers_stay_linearizable_under_random_faults() {
+fn three_server_processes_stay_linearizable_under_random_faults() {
     run_seeds(1..3, 3);
 }
 
 #[test]
-fn five_servers_stay_linearizable_under_random_faults() {
+fn five_server_processes_stay_linearizable_under_random_faults() {
     run_seeds(3..4, 5);
 }

@@ -1,6 +1,6 @@
 //! Reloading the configuration: changed, unchanged and invalid settings.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 use certs::{
     https::{ConnectorConfig, HttpsConnector, ServerVerification},
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tests::harness::{
     agent::{AgentProcess, run},
     cluster::Cluster,
-    until,
+    timeouts, until,
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -18,9 +18,6 @@ use tokio::{
 };
 
 use crate::dc1;
-
-/// Maximum time until the catalog shows a change.
-const PROPAGATION_MAX: Duration = Duration::from_secs(30);
 
 const HTTPS_PORT: u16 = 8501;
 
@@ -39,7 +36,7 @@ async fn wait_for_json(
     matches: impl Fn(&Value) -> bool,
 ) -> Value {
     let client = agent.client();
-    until(PROPAGATION_MAX, path, async || {
+    until(timeouts::CHANGE, path, async || {
         let answer = client.json(path).await.map_err(|error| format!("{error:#}"))?;
         if matches(&answer) { Ok(answer) } else { Err(answer.to_string()) }
     })
@@ -102,7 +99,7 @@ async fn sighup_reloads_and_reports_settings_that_need_a_restart() {
     agent.signal("HUP");
     wait_for_json(agent, "/v1/agent/services", |it| it.get("web").is_some()).await;
     let warning = "needs a restart: domain, limits.kv_max_value_size";
-    until(PROPAGATION_MAX, "a warning", async || {
+    until(timeouts::CHANGE, "a warning", async || {
         let log = agent.full_log();
         if log.contains(warning) { Ok(()) } else { Err(log) }
     })

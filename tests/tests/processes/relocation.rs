@@ -1,17 +1,14 @@
 //! Servers that restart with their data at new addresses, like containers and pods.
 
-use std::{net::IpAddr, time::Duration};
+use std::net::IpAddr;
 
 use serde_json::{Value, json};
 use tests::harness::{
-    cluster::{Cluster, DatacenterSpec, READY_MAX},
-    until,
+    cluster::{Cluster, DatacenterSpec},
+    timeouts, until,
 };
 
 use crate::dc1;
-
-/// Maximum time until the other agents find the new addresses.
-const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
 /// Changes the address of a stopped agent.
 fn relocate(cluster: &mut Cluster, index: usize, host: IpAddr) {
@@ -25,7 +22,7 @@ fn relocate(cluster: &mut Cluster, index: usize, host: IpAddr) {
 async fn wait_until_saved(cluster: &Cluster, index: usize, file: &str, other: usize) {
     let path = cluster.agents[index].data_dir().join(file);
     let host = cluster.agents[other].host.to_string();
-    until(READY_MAX, &format!("{} has {host}", path.display()), async || {
+    until(timeouts::CHANGE, &format!("{} has {host}", path.display()), async || {
         let text = std::fs::read_to_string(&path).map_err(|error| error.to_string())?;
         if text.contains(&format!("{host}:")) { Ok(()) } else { Err(text) }
     })
@@ -38,7 +35,7 @@ async fn wait_for_addresses(cluster: &Cluster, index: usize) {
         cluster.servers("dc1").iter().map(|it| cluster.agents[*it].host.to_string()).collect();
     hosts.sort();
     let client = cluster.agents[index].client();
-    until(READY_MAX, "all APIs show the new addresses", async || {
+    until(timeouts::CHANGE, "all APIs show the new addresses", async || {
         for (path, list, field) in [
             ("/v1/status/peers", "", ""),
             ("/v1/operator/raft/configuration", "/Servers", "/Address"),
@@ -93,7 +90,7 @@ async fn servers_restarted_at_new_addresses_elect_a_leader_and_are_found() {
     assert!(leader < 3);
     for (index, path) in [(0, "kept"), (agent, "kept"), (b1, "kept?dc=dc1")] {
         let client = cluster.agents[index].client();
-        let kept = until(RECOVERY_MAX, "dc1 responds", async || {
+        let kept = until(timeouts::RECOVERY, "dc1 responds", async || {
             client.kv_get(path).await.map_err(|error| format!("{error:#}"))
         })
         .await;

@@ -5,7 +5,6 @@ use std::{
     io::Write,
     process::{Command, Output, Stdio},
     thread,
-    time::Duration,
 };
 
 use serde_json::{Value, json};
@@ -13,13 +12,10 @@ use tests::harness::{
     agent::AgentProcess,
     binary,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
 
 use crate::{acl, dc1};
-
-/// Maximum time until an agent has run a command.
-const RUN_MAX: Duration = Duration::from_secs(20);
 
 /// Ends without an answer for this time, also if the machine is busy.
 const WAIT: &str = "-wait=4s";
@@ -48,7 +44,7 @@ fn result(output: Output) -> (Option<i32>, Vec<String>) {
 async fn wait_for_health(cluster: &Cluster) {
     for agent in &cluster.agents {
         let path = format!("/v1/health/node/{}?token={}", agent.name, acl::MANAGEMENT);
-        until(RUN_MAX, &path, async || {
+        until(timeouts::ANSWER, &path, async || {
             let checks = agent.client().json(&path).await.map_err(|error| format!("{error:#}"))?;
             let is_known = checks.to_string().contains("serfHealth");
             if is_known { Ok(()) } else { Err(checks.to_string()) }
@@ -60,7 +56,7 @@ async fn wait_for_health(cluster: &Cluster) {
 /// Waits until no session and none of its keys are left.
 async fn wait_for_cleanup(agent: &AgentProcess) {
     let client = agent.client();
-    until(RUN_MAX, "sessions and keys are removed", async || {
+    until(timeouts::ANSWER, "sessions and keys are removed", async || {
         let sessions = client.json("/v1/session/list").await.unwrap();
         let keys = client.json("/v1/kv/?keys").await.unwrap();
         match sessions == json!([]) && keys == json!([]) {
@@ -143,7 +139,7 @@ async fn interrupted_commands_are_stopped_on_the_nodes() {
         file.display()
     );
     let wait_for_state = async |expected: &str| {
-        until(RUN_MAX, expected, async || {
+        until(timeouts::ANSWER, expected, async || {
             let state = fs::read_to_string(&file).unwrap_or_default();
             if state.trim() == expected { Ok(()) } else { Err(state) }
         })
@@ -188,7 +184,7 @@ async fn nodes_run_each_job_once_and_only_during_its_session() {
     fire(&second).await;
     for text in ["remote command ended", "this node has run the job before", "its client has ended"]
     {
-        until(RUN_MAX, text, async || {
+        until(timeouts::ANSWER, text, async || {
             if agent.full_log().contains(text) { Ok(()) } else { Err(agent.log_tail()) }
         })
         .await;

@@ -7,7 +7,7 @@ use api::rpc::session::{SessionBehavior, TTL_MIN};
 use tests::{
     harness::{
         cluster::{Cluster, DatacenterSpec},
-        until,
+        timeouts, until,
     },
     locks::{Acquisition, LockStore, SessionRequest, storage::FencedStorage},
 };
@@ -23,9 +23,6 @@ const SPECS: [DatacenterSpec; 2] = [
 /// Agents in each datacenter.
 const LOCAL: usize = 0;
 const REMOTE: usize = 1;
-
-/// Maximum time until datacenters reach each other again.
-const RECOVERY_MAX: Duration = Duration::from_secs(40);
 
 const LOCK_DELAY: Duration = Duration::from_secs(1);
 
@@ -79,7 +76,7 @@ async fn nobody_acquires_a_lock_of_a_lost_datacenter() {
     let before = holder.acquire().await;
 
     cluster.agents[LOCAL].kill();
-    until(RECOVERY_MAX, "dc1 is lost", async || {
+    until(timeouts::CHANGE, "dc1 is lost", async || {
         let states = cluster.agents[REMOTE].client().json("/v1/federation/status").await;
         let states = states.map_err(|error| format!("{error:#}"))?;
         if states.to_string().contains("\"lost\"") { Ok(()) } else { Err(states.to_string()) }

@@ -1,20 +1,12 @@
 //! Requests with `?dc=` from a client agent, a follower and the leader; unknown and lost
 //! datacenters.
 
-use std::time::Duration;
-
 use hyper::StatusCode;
 use tests::harness::{
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
 use tokio::{sync::watch, task::JoinSet};
-
-/// Maximum time until a stopping server exits.
-const STOP_MAX: Duration = Duration::from_secs(10);
-
-/// Maximum time until a loss or recovery is detected.
-const DETECTION_MAX: Duration = Duration::from_secs(60);
 
 fn two_datacenters() -> [DatacenterSpec; 2] {
     [
@@ -64,7 +56,7 @@ async fn lost_datacenter_fails_only_requests_for_it() {
     for index in 0..4 {
         let agent = &cluster.agents[index];
         let client = agent.client();
-        until(DETECTION_MAX, "the loss is detected", async || {
+        until(timeouts::RECOVERY, "the loss is detected", async || {
             let response = client.get("/v1/kv/kept?dc=dc2").await.map_err(|e| e.to_string())?;
             assert!(response.status.is_server_error(), "{}: {}", agent.name, response.text());
             match response.text().contains("Remote DC has no server currently reachable") {
@@ -83,7 +75,7 @@ async fn lost_datacenter_fails_only_requests_for_it() {
         cluster.agents[*index].wait_for_http().await;
     }
     let client = cluster.agents[3].client();
-    let kept = until(DETECTION_MAX, "dc2 has recovered", async || {
+    let kept = until(timeouts::RECOVERY, "dc2 has recovered", async || {
         client.kv_get("kept?dc=dc2").await.map_err(|error| format!("{error:#}"))
     })
     .await;
@@ -108,7 +100,7 @@ async fn rolling_restart_fails_no_remote_request() {
         .collect();
     for index in cluster.servers("dc1") {
         cluster.agents[index].signal("TERM");
-        cluster.agents[index].wait_for_exit(STOP_MAX).await;
+        cluster.agents[index].wait_for_exit(timeouts::ANSWER).await;
         cluster.run(index).await;
         cluster.ready().await;
     }

@@ -1,17 +1,12 @@
 //! Removing and readmitting datacenters, and servers that leave or are forced to leave.
 
-use std::time::Duration;
-
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
-
-/// Maximum time until a loss, removal or recovery is visible everywhere.
-const CONVERGENCE_MAX: Duration = Duration::from_secs(60);
 
 fn three_datacenters() -> [DatacenterSpec; 3] {
     let one = |dc| DatacenterSpec { dc, servers: 1, clients: 0 };
@@ -26,7 +21,7 @@ const DC3_SERVER: usize = 3;
 
 /// Waits until an agent lists exactly these datacenters.
 async fn wait_for_datacenters(client: &Client, names: &[&str]) {
-    until(CONVERGENCE_MAX, &format!("the datacenters are {names:?}"), async || {
+    until(timeouts::RECOVERY, &format!("the datacenters are {names:?}"), async || {
         let found = client.json("/v1/catalog/datacenters").await;
         let found = found.map_err(|error| format!("{error:#}"))?;
         let mut all: Vec<&str> = found.as_array().unwrap().iter().flat_map(Value::as_str).collect();
@@ -38,7 +33,7 @@ async fn wait_for_datacenters(client: &Client, names: &[&str]) {
 
 /// Waits until an agent reports this health for a datacenter.
 async fn wait_for_health(client: &Client, dc: &str, health: &str) {
-    until(CONVERGENCE_MAX, &format!("{dc} is {health}"), async || {
+    until(timeouts::RECOVERY, &format!("{dc} is {health}"), async || {
         let status = client.json("/v1/federation/status").await;
         let status = status.map_err(|error| format!("{error:#}"))?;
         let all = status["Datacenters"].as_array().unwrap();
@@ -50,7 +45,7 @@ async fn wait_for_health(client: &Client, dc: &str, health: &str) {
 
 /// Waits until a server shows a WAN member with this status; `None` means no such member.
 async fn wait_for_member(client: &Client, name: &str, status: Option<u64>) {
-    until(CONVERGENCE_MAX, &format!("{name} is {status:?}"), async || {
+    until(timeouts::RECOVERY, &format!("{name} is {status:?}"), async || {
         let found = client.json("/v1/agent/members?wan=1").await;
         let found = found.map_err(|error| format!("{error:#}"))?;
         let member = found.as_array().unwrap().iter().find(|member| member["Name"] == name);
@@ -91,7 +86,7 @@ async fn removed_datacenter_stays_out_until_readmitted() {
     cluster.run(DC1_SERVER).await;
     cluster.run(DC2_SERVER).await;
     let removed_server = client(&cluster, DC2_SERVER);
-    until(CONVERGENCE_MAX, "the server of dc2 is told that it was removed", async || {
+    until(timeouts::RECOVERY, "the server of dc2 is told that it was removed", async || {
         let path = format!("/v1/agent/join/{}?wan=1", cluster.agents[DC1_SERVER].host);
         let response = removed_server.put(&path, "").await.map_err(|error| format!("{error:#}"))?;
         let text = response.text();

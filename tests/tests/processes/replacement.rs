@@ -12,15 +12,11 @@ use serde_json::{Value, json};
 use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
 use topology::NodeRole;
 
 use crate::raft_operations::until_votes;
-
-/// Maximum time to replace a server. Failure detection and stabilization each take about ten
-/// seconds.
-const REPLACED_MAX: Duration = Duration::from_secs(120);
 
 /// Pause between two writes, so that the test leaves time for the servers.
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
@@ -44,7 +40,7 @@ fn two_datacenters() -> [DatacenterSpec; 2] {
 /// Waits until an agent reports dc1 as healthy with this number of servers.
 async fn until_healthy(client: &Client, servers: usize) {
     let evidence = format!("{servers} of {servers} servers up");
-    until(REPLACED_MAX, "dc1 is healthy", async || {
+    until(timeouts::LONG, "dc1 is healthy", async || {
         let status = client.json("/v1/federation/status").await;
         let status = status.map_err(|error| format!("{error:#}"))?;
         let mut all = status["Datacenters"].as_array().into_iter().flatten();
@@ -57,7 +53,7 @@ async fn until_healthy(client: &Client, servers: usize) {
 
 /// Waits until an agent shows a member with this status; `None` means no such member.
 async fn until_member(client: &Client, pool: &str, name: &str, status: Option<u64>) {
-    until(REPLACED_MAX, &format!("{name} is {status:?}"), async || {
+    until(timeouts::LONG, &format!("{name} is {status:?}"), async || {
         let found = client.json(&format!("/v1/agent/members{pool}")).await;
         let found = found.map_err(|error| format!("{error:#}"))?;
         let member = found.as_array().into_iter().flatten().find(|it| it["Name"] == name);
@@ -102,7 +98,7 @@ async fn all_servers_are_replaced_without_a_failed_or_lost_write() {
         if !fails {
             let (code, _, err) = cluster.agents[index].run(&["leave"]);
             assert_eq!(code, Some(0), "{err}");
-            cluster.agents[index].wait_for_exit(REPLACED_MAX).await;
+            cluster.agents[index].wait_for_exit(timeouts::LONG).await;
         }
         let former = format!("dc1-s{}.dc1", index + 1);
         until_member(&remote, "?wan=1", &former, Some(LEFT)).await;

@@ -1,16 +1,11 @@
 //! New servers do not create a second cluster of their datacenter.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use serde_json::{Value, json};
-use tests::harness::{agent::AgentProcess, client::Client, cluster::Cluster, until};
+use tests::harness::{agent::AgentProcess, client::Client, cluster::Cluster, timeouts, until};
 
 use crate::{dc1, raft_operations::until_votes};
-
-const JOIN_MAX: Duration = Duration::from_secs(60);
-
-/// Time to stop and start a server.
-const RESTART_MAX: Duration = Duration::from_secs(30);
 
 /// Index of the client agent.
 const CLIENT: usize = 3;
@@ -33,7 +28,7 @@ fn rotate_gossip_key(cluster: &Cluster) {
 }
 
 async fn write(client: &Client, value: &str) {
-    until(RESTART_MAX, "the datacenter accepts writes", async || {
+    until(timeouts::CHANGE, "the datacenter accepts writes", async || {
         client.kv_put("key", value).await.map(drop).map_err(|error| format!("{error:#}"))
     })
     .await;
@@ -53,7 +48,7 @@ async fn new_servers_with_an_outdated_key_wait_for_the_existing_cluster() {
     for index in [1, 2] {
         cluster.run(index).await;
     }
-    until(JOIN_MAX, "a new server names the existing cluster", async || {
+    until(timeouts::RECOVERY, "a new server names the existing cluster", async || {
         let log = cluster.agents[1].full_log() + &cluster.agents[2].full_log();
         let first = format!("dc1-s1 at {}:8300", cluster.agents[0].host);
         let names_it = |line: &str| line.contains("already has a cluster") && line.contains(&first);
@@ -87,7 +82,7 @@ async fn lost_cluster_is_replaced_with_the_configured_key() {
     for index in 0..CLIENT {
         cluster.run(index).await;
     }
-    until(2 * JOIN_MAX, "the client agent is in the new cluster", async || {
+    until(timeouts::LONG, "the client agent is in the new cluster", async || {
         let checks = client.json("/v1/health/node/dc1-c1").await;
         let checks = checks.map_err(|error| format!("{error:#}"))?;
         let is_passing =

@@ -1,23 +1,14 @@
 //! Services from registration to removal: their health, lookups from other datacenters, restarts of
 //! their agents.
 
-use std::time::Duration;
-
 use hyper::Method;
 use serde_json::{Value, json};
 use tests::harness::{
     agent::AgentProcess,
     client::Client,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
-
-/// Maximum time until the whole datacenter shows a change.
-const PROPAGATION_MAX: Duration = Duration::from_secs(30);
-
-/// Maximum time until an agent corrects changed catalog entries: the interval of the full
-/// synchronisation with its random spread.
-const REPAIRED_MAX: Duration = Duration::from_secs(140);
 
 async fn put(client: &Client, path: &str, body: Value) {
     let answer = client.send(Method::PUT, path, body.to_string()).await.unwrap();
@@ -34,7 +25,7 @@ async fn register(agent: &AgentProcess) {
 
 /// Waits until a lookup returns this number of instances, and returns them.
 async fn wait_for_count(client: &Client, path: &str, count: usize) -> Value {
-    until(PROPAGATION_MAX, &format!("{path} returns {count} instances"), async || {
+    until(timeouts::CHANGE, &format!("{path} returns {count} instances"), async || {
         let list = client.json(path).await.map_err(|error| format!("{error:#}"))?;
         match list.as_array().is_some_and(|list| list.len() == count) {
             true => Ok(list),
@@ -182,7 +173,7 @@ async fn blocking_query_ignores_changes_of_other_services() {
     };
     let first = client.get("/v1/health/service/web").await.unwrap();
     let path = format!("/v1/health/service/web?index={}&wait=1m", index(&first));
-    let watcher = cluster.agents[0].client().with_timeout(Duration::from_secs(70));
+    let watcher = cluster.agents[0].client().with_timeout(timeouts::LONG);
     let watching = tokio::spawn(async move { watcher.get(&path).await.unwrap() });
     put(&client, "/v1/agent/service/register", json!({ "Name": "db" })).await;
     wait_for_count(&client, "/v1/health/service/db", 1).await;
@@ -193,74 +184,6 @@ async fn blocking_query_ignores_changes_of_other_services() {
     let list: Value = serde_json::from_slice(&woken.body).unwrap();
     let up = list[0]["Checks"].as_array().unwrap().iter().find(|it| it["CheckID"] == "up").unwrap();
     assert_eq!(up["Status"], "passing");
-}
-
-/// Returns the agent's own node and service as in the catalog.
-async fn catalog_entry(client: &Client, node: &str) -> Result<Value, String> {
-    let path = format!("/v1/health/service/web?node-meta=rack:7&filter=Node.Node==%22{node}%22");
-    client.json(&path).await.map_err(|error| format!("{error:#}"))
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agent_repairs_changed_catalog_entries() {
-    let mut cluster = Cluster::plan(&crate::dc1(1, 1));
-    cluster.agents[1].configure(json!({ "node_meta": { "rack": "7" } }));
-    cluster.launch().await;
-    let (server, node) = (cluster.agents[0].client(), cluster.agents[1].name.clone());
-    register(&cluster.agents[1]).await;
-    put(&cluster.agents[1].client(), "/v1/agent/service/register", json!({ "Name": "db" })).await;
-    put(&cluster.agents[1].client(), "/v1/agent/check/pass/up", json!(null)).await;
-    wait_for_count(&server, PASSING, 1).await;
-    wait_for_count(&server, "/v1/health/service/db", 1).await;
-    let content = |list: &Value| {
-        let mut one = list[0].clone();
-        let timeless = |record: &mut Value| {
-            record["CreateIndex"] = Value::Null;
-            record["ModifyIndex"] = Value::Null;
-        };
-        if one.is_object() {
-            timeless(&mut one["Node"]);
-            timeless(&mut one["Service"]);
-            one["Checks"].as_array_mut().into_iter().flatten().for_each(timeless);
-        }
-        one
-    };
-    let before = content(&catalog_entry(&server, &node).await.unwrap());
-
-    // Add foreign entries, change existing ones, and delete one.
-    let foreign = json!({
-        "Node": node, "SkipNodeUpdate": true,
-        "Service": { "ID": "ghost", "Service": "ghost", "Port": 1 },
-        "Checks": [
-            { "Node": node, "CheckID": "haunted", "Name": "haunted", "Status": "critical" },
-            { "Node": node, "CheckID": "up", "Name": "up", "Status": "critical", "ServiceID": "web1" },
-        ],
-    });
-    put(&server, "/v1/catalog/register", foreign).await;
-    let other = json!({
-        "Node": node, "SkipNodeUpdate": true,
-        "Service": { "ID": "web1", "Service": "web", "Port": 666, "Tags": ["evil"] },
-    });
-    put(&server, "/v1/catalog/register", other).await;
-    let meta = json!({ "Node": node, "Address": "192.0.2.66", "NodeMeta": { "rack": "6" } });
-    put(&server, "/v1/catalog/register", meta).await;
-    let gone = json!({ "Node": node, "ServiceID": "db" });
-    put(&server, "/v1/catalog/deregister", gone).await;
-
-    let is_repaired = async || {
-        let list = catalog_entry(&server, &node).await?;
-        if list.as_array().is_none_or(|list| list.len() != 1) {
-            return Err(list.to_string());
-        }
-        let names = server.json("/v1/catalog/services").await.map_err(|e| e.to_string())?;
-        let all = json!({ "consul": [], "db": [], "web": ["v1"] });
-        match content(&list) == before && names == all {
-            true => Ok(()),
-            false => Err(format!("{list}, {names}")),
-        }
-    };
-    assert!(is_repaired().await.is_err());
-    until(REPAIRED_MAX, "the agent repairs its catalog entries", is_repaired).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -300,7 +223,7 @@ async fn agent_recovers_from_damaged_or_wiped_data_directory() {
     std::fs::remove_dir_all(cluster.agents[1].data_dir()).unwrap();
     cluster.agents[1].start().await;
     // A replaced machine takes over the name as soon as the old one is marked as failed.
-    until(REPAIRED_MAX, "the new machine takes over the name", async || {
+    until(timeouts::LONG, "the new machine takes over the name", async || {
         let now = id(&server).await;
         if now != before && now.is_string() { Ok(()) } else { Err(now.to_string()) }
     })

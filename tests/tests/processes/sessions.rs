@@ -6,13 +6,11 @@ use serde_json::{Value, json};
 use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
 use tokio::time::Instant;
 
 use crate::dc1;
-
-const RECOVERY_MAX: Duration = Duration::from_secs(40);
 
 const TTL: Duration = Duration::from_secs(10);
 
@@ -41,7 +39,7 @@ async fn exists(client: &Client, session: &str) -> bool {
 }
 
 async fn wait_for_end(client: &Client, session: &str) {
-    until(RECOVERY_MAX, "the session ends", async || {
+    until(timeouts::CHANGE, "the session ends", async || {
         let path = format!("/v1/session/info/{session}");
         match client.json(&path).await {
             Ok(sessions) if sessions == json!([]) => Ok(()),
@@ -64,7 +62,7 @@ async fn sessions_end_with_their_checks_their_node_or_their_ttl() {
     let killed_at = Instant::now();
     cluster.leader("dc1", Some(leader)).await;
 
-    until(RECOVERY_MAX, "a check is registered", async || {
+    until(timeouts::CHANGE, "a check is registered", async || {
         let check = json!({ "Name": "disk", "TTL": "1h", "Status": "passing" });
         let response = first.put("/v1/agent/check/register", check.to_string()).await;
         response.and_then(|response| response.ok()).map_err(|error| format!("{error:#}"))?;
@@ -83,7 +81,7 @@ async fn sessions_end_with_their_checks_their_node_or_their_ttl() {
     first.put("/v1/agent/check/fail/disk", "").await.unwrap().ok().unwrap();
     assert!(!exists(&second, &of_check).await, "the session outlived its check");
     assert_eq!(acquire(&second, "check", &without_ttl).await, None, "there is no lock delay");
-    let after = until(RECOVERY_MAX, "the lock delay ends", async || {
+    let after = until(timeouts::CHANGE, "the lock delay ends", async || {
         acquire(&second, "check", &without_ttl).await.ok_or_else(|| "locked".to_owned())
     })
     .await;

@@ -7,19 +7,13 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
-    time::Duration,
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hyper::StatusCode;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::{Value, json};
-use tests::harness::{
-    agent::AgentProcess,
-    client::Client,
-    cluster::{Cluster, READY_MAX},
-    until,
-};
+use tests::harness::{agent::AgentProcess, client::Client, cluster::Cluster, timeouts, until};
 use tokio::task::{JoinHandle, block_in_place};
 
 use crate::dc1;
@@ -53,7 +47,7 @@ impl Load {
     /// Waits until the clients have made some progress.
     async fn progress(&self) {
         let before = self.verified.load(Ordering::Relaxed);
-        until(READY_MAX, "the clients continue", async || {
+        until(timeouts::CHANGE, "the clients continue", async || {
             match self.verified.load(Ordering::Relaxed) >= before + 20 {
                 true => Ok(()),
                 false => Err("too few responses".to_owned()),
@@ -164,7 +158,7 @@ async fn a_snapshot_is_saved_and_restored_while_clients_verify_every_response() 
     cluster.agents[follower].kill();
     cluster.run(follower).await;
     for client in &clients[..3] {
-        until(READY_MAX, "every server has the restored keys", async || {
+        until(timeouts::CHANGE, "every server has the restored keys", async || {
             match count(client, "old").await? {
                 KEYS => Ok(()),
                 count => Err(format!("{count} keys")),
@@ -177,7 +171,7 @@ async fn a_snapshot_is_saved_and_restored_while_clients_verify_every_response() 
 /// Waits for changes of a key that is equal in both states, at every agent.
 fn watch_all(clients: &[Client]) -> Vec<JoinHandle<()>> {
     let watch = |client: &Client| {
-        let client = client.with_timeout(Duration::from_secs(120));
+        let client = client.with_timeout(timeouts::LONG);
         tokio::spawn(async move {
             let path = "/v1/kv/fixed/2";
             let index = client.get(path).await.unwrap().index();

@@ -5,7 +5,6 @@ use std::{
     io::{BufRead, BufReader},
     os::unix::net::UnixDatagram,
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use certs::identity::Identity;
@@ -13,17 +12,15 @@ use serde_json::json;
 use tests::harness::{
     binary,
     cluster::{Cluster, issue},
+    timeouts,
 };
 use topology::{NodeName, NodeRole};
 
 use crate::dc1;
 
-/// Maximum time until systemd is notified.
-const NOTIFY_MAX: Duration = Duration::from_secs(20);
-
 const KEEP_ALIVE: &str = "WATCHDOG=1";
 
-/// Number of keep-alive messages within [`NOTIFY_MAX`].
+/// Number of keep-alive messages within [`timeouts::ANSWER`].
 const KEEP_ALIVES_MAX: u32 = 200;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,7 +50,7 @@ fn systemd_is_notified() {
     let agent = &cluster.agents[0];
     let path = agent.dir.join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();
-    systemd.set_read_timeout(Some(NOTIFY_MAX)).unwrap();
+    systemd.set_read_timeout(Some(timeouts::ANSWER)).unwrap();
     let mut process = Command::new(binary())
         .arg("agent")
         .arg(format!("-config-file={}", agent.write_config().display()))

@@ -7,14 +7,10 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use serde_json::Value;
-use tests::harness::{binary, client::Client, until};
-
-/// Maximum time until agents notice that their run has ended, and exit.
-const EXIT_MAX: Duration = Duration::from_secs(20);
+use tests::harness::{binary, client::Client, timeouts, until};
 
 const PLAN: &str = "[[datacenter]]\nname = \"dc1\"\nservers = 1\nclients = 1\n";
 
@@ -94,7 +90,7 @@ async fn next_run_removes_files_of_a_killed_run() {
     let left = killed.dir.clone();
     let locks = ["server-1", "client-1"].map(|node| left.join("dc1").join(node).join("data/lock"));
     assert!(locks.iter().all(|lock| lock.exists()), "the data of both agents must still exist");
-    until(EXIT_MAX, "the agents exit", async || {
+    until(timeouts::ANSWER, "the agents exit", async || {
         let running: Vec<_> = locks.iter().filter(|lock| is_locked(lock)).collect();
         if running.is_empty() { Ok(()) } else { Err(format!("{running:?}")) }
     })

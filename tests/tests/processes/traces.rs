@@ -1,27 +1,21 @@
 //! A trace ID connects the log lines and the exported spans of a request on all agents involved.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc};
 
 use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tests::harness::{
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream, UdpSocket},
 };
 
-/// Maximum time until an agent has written its log.
-const LOG_MAX: Duration = Duration::from_secs(5);
-
 const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
-
-/// Maximum time until metrics and spans are exported: twice the longest interval.
-const EXPORT_MAX: Duration = Duration::from_secs(20);
 
 /// An OpenTelemetry collector that keeps the bodies of all requests.
 struct Collector {
@@ -123,7 +117,7 @@ async fn check_logs(cluster: &Cluster) {
         ["route=AsLeader", "origin=Federation", "routing request"],
     ]) {
         let what = format!("{} logs the trace", agent.name);
-        until(LOG_MAX, &what, async || {
+        until(timeouts::IMMEDIATE, &what, async || {
             let log = agent.full_log();
             let lines: Vec<&str> = log.lines().filter(|line| line.contains(&span)).collect();
             match expected.iter().find(|words| !lines.iter().any(|line| line.contains(*words))) {
@@ -138,7 +132,7 @@ async fn check_logs(cluster: &Cluster) {
 /// Waits for the spans of all agents. Each one is the parent of the next.
 async fn check_spans(collector: &Collector) {
     let expected = [("dc1-c1", "PUT /v1/kv/{*key}"), ("dc1-s1", "KvPut"), ("dc2-s1", "KvPut")];
-    until(EXPORT_MAX, "all agents export their spans", async || {
+    until(timeouts::ANSWER, "all agents export their spans", async || {
         let spans = collector.spans(TRACE);
         let mut parent = json!("00f067aa0ba902b7");
         for (agent, name) in expected {
@@ -160,7 +154,7 @@ async fn check_metrics(statsd: &UdpSocket) {
     let mut metrics = String::new();
     let mut packet = [0; 1500];
     let names = ["causeway.http.ok:", "causeway.http.ms:", "causeway.dc1-c1.lan.alive:2|g"];
-    let received = tokio::time::timeout(EXPORT_MAX, async {
+    let received = tokio::time::timeout(timeouts::ANSWER, async {
         while !names.iter().all(|name| metrics.contains(name)) {
             let len = statsd.recv(&mut packet).await.unwrap();
             metrics += std::str::from_utf8(&packet[..len]).unwrap();
@@ -176,7 +170,7 @@ async fn request_without_trace_id_gets_a_new_one() {
     let failed = cluster.agents[0].client().get("/v1/kv/a?dc=nowhere").await.unwrap();
     let trace = failed.header("x-causeway-trace").to_owned();
     assert_eq!(trace.len(), 32, "{trace:?}");
-    until(LOG_MAX, "the failure is logged", async || {
+    until(timeouts::IMMEDIATE, "the failure is logged", async || {
         let log = cluster.agents[0].full_log();
         let line = log
             .lines()

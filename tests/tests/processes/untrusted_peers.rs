@@ -16,14 +16,11 @@ use serde_json::json;
 use tests::harness::{
     cluster::{Cluster, issue},
     relay::PORTS,
-    until,
+    timeouts, until,
 };
 use topology::NodeRole;
 
 use crate::dc1;
-
-/// Maximum time until a rejected handshake is logged.
-const LOGGED_MAX: Duration = Duration::from_secs(30);
 
 /// Concurrent connections with incomplete or invalid requests.
 const HALF_OPEN: usize = 200;
@@ -40,12 +37,12 @@ async fn check_rejected(cluster: &mut Cluster, tls: serde_json::Value) {
     cluster.run(0).await;
     cluster.run(1).await;
     let server = cluster.agents[0].client();
-    until(LOGGED_MAX, "the server accepts writes", async || {
+    until(timeouts::CHANGE, "the server accepts writes", async || {
         server.kv_put("a", "1").await.map(drop).map_err(|error| format!("{error:#}"))
     })
     .await;
     let intruder = cluster.agents[1].client();
-    until(LOGGED_MAX, "both sides log the rejected certificate", async || {
+    until(timeouts::CHANGE, "both sides log the rejected certificate", async || {
         // A request makes the agent connect to a server.
         if let Ok(entry) = intruder.kv_get("a").await {
             panic!("the agent got an answer: {entry:?}");
@@ -69,7 +66,7 @@ async fn check_rejected(cluster: &mut Cluster, tls: serde_json::Value) {
 /// Checks that the second agent is neither a member nor in the catalog, and shows the reason.
 async fn assert_is_no_member(cluster: &Cluster) {
     let [server, untrusted] = &cluster.agents[..] else { panic!("two agents") };
-    until(LOGGED_MAX, "info shows the reason", async || {
+    until(timeouts::CHANGE, "info shows the reason", async || {
         let (_, info, _) = untrusted.run(&["info"]);
         let reason =
             info.lines().find(|line| line.contains("join_error = cannot call server dc1-s1"));
@@ -124,7 +121,7 @@ async fn expired_certificate_is_rejected() {
     cluster.run(0).await;
     cluster.spawn(1);
     // The agent may fail to start or be rejected by the others. Both log the reason.
-    until(LOGGED_MAX, "the log says that the certificate has expired", async || {
+    until(timeouts::CHANGE, "the log says that the certificate has expired", async || {
         let log = cluster.agents[1].full_log();
         if log.to_lowercase().contains("expired") { Ok(()) } else { Err(log) }
     })
@@ -145,7 +142,7 @@ async fn client_certificate_is_rejected_for_a_server() {
     let tls = issue(cluster.authority(), &cluster.ca_file(), &dir, identity, host);
     cluster.agents[index].configure(json!({ "tls": tls }));
     cluster.spawn(index);
-    until(LOGGED_MAX, "the log says what is wrong with the certificate", async || {
+    until(timeouts::CHANGE, "the log says what is wrong with the certificate", async || {
         let log = cluster.agents[index].full_log();
         if log.to_lowercase().contains("certificate") { Ok(()) } else { Err(log) }
     })
@@ -170,7 +167,7 @@ async fn wrong_gossip_key_is_replaced_only_with_a_valid_certificate() {
         cluster.run(index).await;
     }
     let server = &cluster.agents[0];
-    until(LOGGED_MAX, "the server names the agent with another key", async || {
+    until(timeouts::CHANGE, "the server names the agent with another key", async || {
         let log = server.full_log();
         let names_it = |line: &str| {
             line.contains(&host.to_string()) && line.contains("uses another gossip key")

@@ -4,20 +4,16 @@ use std::{
     fs,
     path::Path,
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use serde_json::{Value, json};
-use tests::harness::{binary, cluster::Cluster, until};
+use tests::harness::{binary, cluster::Cluster, timeouts, until};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
 };
 
 use crate::dc1;
-
-/// Maximum time until a handler runs after a change.
-const DELIVERY_MAX: Duration = Duration::from_secs(20);
 
 /// Returns a shell command that appends index and value to a file.
 fn record_command(file: &Path) -> String {
@@ -27,7 +23,7 @@ fn record_command(file: &Path) -> String {
 /// Waits until the file has a line with a matching value. The value is `null` if the key does not
 /// exist.
 async fn wait_for_record(file: &Path, matches: impl Fn(&Value) -> bool) -> String {
-    until(DELIVERY_MAX, &file.display().to_string(), async || {
+    until(timeouts::ANSWER, &file.display().to_string(), async || {
         let text = fs::read_to_string(file).unwrap_or_default();
         let values = text.lines().filter_map(|line| line.split_once(' '));
         let found = values.filter_map(|(index, json)| {

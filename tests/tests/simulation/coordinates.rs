@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
-use tests::{gossip_simulation::profile, seeds};
+use tests::gossip_simulation::profile;
 use topology::{
     coordinate::rtt_prober::{ProbeOutcome, RttProber},
     gossip::{GossipConfig, GossipEngine, GossipInput},
@@ -167,7 +167,7 @@ impl CoordinateSimulation {
 
 #[test]
 fn coordinates_of_300_agents_converge_within_minutes() {
-    seeds::each(1..6, |seed| {
+    for seed in seeds::of(1..3) {
         let mut simulation = CoordinateSimulation::new(seed);
         simulation.run(Duration::from_secs(180));
         let sent = simulation.sent;
@@ -187,7 +187,7 @@ fn coordinates_of_300_agents_converge_within_minutes() {
         assert!(rate < 0.5, "{rate} packets per second and agent");
         let errors = simulation.errors();
         assert!(errors[errors.len() / 2] <= median.max(0.2), "the error increased again");
-    });
+    }
 }
 
 #[test]

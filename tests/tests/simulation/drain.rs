@@ -1,4 +1,5 @@
-//! Drains of a datacenter while servers crash and links are cut.
+//! Drains of datacenters while servers crash, links are cut, and operators start, pause, resume, extend
+//! and end drains, and promote other primaries.
 //!
 //! All instances pass all the time. So no lookup may be empty, whatever happens to the drain. Every
 //! drain ends, all datacenters agree on that, and lookups are local again.
@@ -11,9 +12,8 @@ use api::rpc::{
 };
 use rand::RngExt;
 use serde_json::Value;
-use tests::seeds;
 
-use super::failover::{DATACENTERS, FailoverSimulation, INSTANCES, datacenter_name};
+use super::failover::{FailoverSimulation, datacenter_name};
 
 /// A drain that begins right before the faults end lasts this long, with the time to return.
 const END_MAX: Duration = Duration::from_secs(180);
@@ -32,9 +32,26 @@ fn start(dc: usize, practice: bool) -> Operation {
     })
 }
 
+/// Sends a random request of an operator to a random datacenter. It may fail for many reasons.
+fn act(simulation: &mut FailoverSimulation) {
+    let (dc, by) = (simulation.random_datacenter(), simulation.random_datacenter());
+    let change = |change| Operation::Drain(DrainRequest { dc: datacenter_name(dc), change });
+    let operation = match simulation.rng.random_range(0..12) {
+        0 => start(dc, simulation.rng.random()),
+        1 => change(DrainChange::Pause { reason: "test".to_owned() }),
+        2 => change(DrainChange::Resume),
+        3 => change(DrainChange::Extend { by: Duration::from_secs(10) }),
+        4 => change(DrainChange::Return { over: None }),
+        5 => Operation::FederationPromote { force: true },
+        _ => return,
+    };
+    let request = format!("{:?}: {operation:?} in dc{}", simulation.cluster.now(), by + 1);
+    println!("{request}: {:?}", simulation.cluster.request(by, operation).err());
+}
+
 /// Returns the drains that each datacenter knows, without what changes while they are read.
 fn drains(simulation: &mut FailoverSimulation) -> Vec<Value> {
-    let known = (0..DATACENTERS).map(|by| {
+    let known = (0..simulation.cluster.len()).map(|by| {
         let mut drains = simulation.ask(by, Operation::DrainStatus);
         for drain in drains.as_array_mut().unwrap() {
             let drain = drain.as_object_mut().unwrap();
@@ -49,26 +66,23 @@ fn drains(simulation: &mut FailoverSimulation) -> Vec<Value> {
 
 #[test]
 fn every_drain_ends_and_no_lookup_is_empty() {
-    seeds::in_parallel(0..3, |seed| {
+    for seed in seeds::of(0..2) {
         let mut simulation = FailoverSimulation::new(seed);
-        let all: [usize; DATACENTERS] = std::array::from_fn(|dc| dc);
-        simulation.check_stable([INSTANCES; DATACENTERS], &all);
+        simulation.check_healthy();
         let begin = simulation.cluster.now();
-        let (drained, by) = (
-            simulation.rng.random_range(0..DATACENTERS),
-            simulation.rng.random_range(0..DATACENTERS),
-        );
+        let (drained, by) = (simulation.random_datacenter(), simulation.random_datacenter());
         let practice = simulation.rng.random();
         let answer = simulation.ask(by, start(drained, practice));
         assert_eq!(answer["Drain"]["State"], "planned", "{answer}");
         let calm = simulation.rng.random_range(0..25);
         simulation.cluster.run(Duration::from_secs(calm));
-        simulation.disturb(Duration::from_secs(40));
+        simulation.disturb(Duration::from_secs(40), act);
         let end = simulation.cluster.now() + END_MAX;
         loop {
             simulation.cluster.run(Duration::from_secs(5));
             let known = drains(&mut simulation);
-            let has_ended = known.iter().all(|it| *it == known[0] && it[0]["State"] == "returned");
+            let has_ended = known.iter().all(|it| *it == known[0])
+                && known[0].as_array().unwrap().iter().all(|drain| drain["State"] == "returned");
             if has_ended {
                 break;
             }
@@ -77,6 +91,6 @@ fn every_drain_ends_and_no_lookup_is_empty() {
         for lookup in simulation.history.lookups_since(begin) {
             assert!(!lookup.instances.is_empty(), "{lookup:?}");
         }
-        simulation.check_stable([INSTANCES; DATACENTERS], &all);
-    });
+        simulation.check_healthy();
+    }
 }

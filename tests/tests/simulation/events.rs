@@ -12,10 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IteratorRandom};
-use tests::{
-    gossip_simulation::{PacketConditions, profile},
-    seeds,
-};
+use tests::gossip_simulation::{PacketConditions, profile};
 use topology::gossip::{
     GossipConfig, GossipEngine, GossipInput, MemberPresence,
     events::{EventGossip, EventOutcome},
@@ -168,7 +165,7 @@ impl EventSimulation {
 #[test]
 fn event_reaches_1000_agents_exactly_once() {
     const AGENTS: usize = 1000;
-    seeds::each(1..3, |seed| {
+    for seed in seeds::of(1..3) {
         let mut simulation = EventSimulation::new(AGENTS, seed);
         let id = simulation.fire(7);
         let begin = simulation.now;
@@ -188,23 +185,24 @@ fn event_reaches_1000_agents_exactly_once() {
             assert_eq!(agent.received, BTreeMap::from([(id, 1)]));
         }
         assert!(simulation.queue.is_empty(), "nothing is sent when there are no recent events");
-    });
+    }
 }
 
 #[test]
 fn restarted_agents_do_not_receive_events_again() {
     const AGENTS: usize = 300;
-    seeds::each(1..3, |seed| {
+    for seed in seeds::of(1..3) {
         let mut simulation = EventSimulation::new(AGENTS, seed);
         let mut rng = SmallRng::seed_from_u64(seed);
-        let mut fired = BTreeSet::new();
+        let mut fired = BTreeMap::new();
         let mut restarted = BTreeSet::new();
         // A tenth of the agents is isolated for some time.
         let isolated = (0..AGENTS).sample(&mut rng, AGENTS / 10);
         for round in 0..40 {
             let isolate = (10..30).contains(&round);
             isolated.iter().for_each(|agent| simulation.agents[*agent].is_isolated = isolate);
-            fired.insert(simulation.fire(rng.random_range(0..AGENTS)));
+            let origin = rng.random_range(0..AGENTS);
+            fired.insert(simulation.fire(origin), origin);
             // A process needs some time to start.
             simulation.run(Duration::from_millis(rng.random_range(100..1000)));
             for agent in (0..AGENTS).sample(&mut rng, 5) {
@@ -213,12 +211,14 @@ fn restarted_agents_do_not_receive_events_again() {
             }
         }
         simulation.run(RECENT_TIME);
+        // Events are not stored: one is lost if its origin restarts before it has sent it.
+        fired.retain(|id, origin| !restarted.contains(origin) || simulation.reached(*id) > 1);
         for (number, agent) in simulation.agents.iter().enumerate() {
             assert!(agent.received.values().all(|times| *times == 1), "agent {number}");
-            let missed = fired.len() - agent.received.len();
+            let missed = fired.keys().filter(|id| !agent.received.contains_key(id)).count();
             assert!(missed == 0 || restarted.contains(&number), "agent {number} missed {missed}");
         }
-    });
+    }
 }
 
 #[test]

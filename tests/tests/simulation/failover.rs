@@ -1,4 +1,4 @@
-//! Failover of lookups in three datacenters while instances change, links are cut and servers
+//! Failover of lookups in three to five datacenters while instances change, links are cut and servers
 //! crash.
 //!
 //! In each datacenter one client changes the instances of a service and another one looks it up.
@@ -24,7 +24,6 @@ use serde_json::Value;
 use tests::{
     lookup_history::{InstanceNumber, LookupHistory, LookupRecord},
     rpc_store::rpc_request,
-    seeds,
     simulated_cluster::SimulatedCluster,
     simulated_network::Clock,
 };
@@ -32,10 +31,8 @@ use tokio::time::sleep;
 use topology::Datacenter;
 use uuid::Uuid;
 
-pub(super) const DATACENTERS: usize = 3;
-
 /// Instances per datacenter.
-pub(super) const INSTANCES: InstanceNumber = 2;
+const INSTANCES: InstanceNumber = 2;
 
 /// Maximum time until all lookups use the datacenter that the policy selects. Includes failure
 /// detection, mirrors and the longest hold-down.
@@ -47,7 +44,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum WriterMode {
     /// Make this number of instances pass in each datacenter, and keep them unchanged.
-    Stable([InstanceNumber; DATACENTERS]),
+    Stable(Vec<InstanceNumber>),
     /// Change instances of this datacenter continuously and let all others pass; `None` means all
     /// datacenters.
     Flapping(Option<usize>),
@@ -72,7 +69,8 @@ impl FailoverSimulation {
     pub(super) fn new(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
         let hold_down = Duration::from_millis(rng.random_range(2_000..8_000));
-        let mut order: Vec<usize> = (0..DATACENTERS).collect();
+        let dcs = rng.random_range(3..=seeds::size(seed, 3, 5));
+        let mut order: Vec<usize> = (0..dcs).collect();
         order.shuffle(&mut rng);
         let to = DatacenterPreference::These(
             order.iter().map(|number| datacenter_name(*number)).collect(),
@@ -85,7 +83,7 @@ impl FailoverSimulation {
             return_over: Some(Duration::ZERO),
             ..FailoverPolicy::default()
         };
-        let mode = Arc::new(Mutex::new(WriterMode::Stable([INSTANCES; DATACENTERS])));
+        let mode = Arc::new(Mutex::new(WriterMode::Stable(vec![INSTANCES; dcs])));
         let history = LookupHistory::default();
         let (shared, record) = (mode.clone(), history.clone());
         let workload = move |node: usize, starts: u64, client: Arc<dyn RpcClient>, clock: Clock| {
@@ -99,8 +97,8 @@ impl FailoverSimulation {
         let workload = Arc::new(workload);
         let credentials = super::credentials();
         let mut cluster =
-            SimulatedCluster::federated(credentials, DATACENTERS, policy, rng.random(), workload);
-        (0..DATACENTERS).for_each(|number| cluster.start(number));
+            SimulatedCluster::federated(credentials, dcs, policy, rng.random(), workload);
+        (0..dcs).for_each(|number| cluster.start(number));
         Self { cluster, mode, history, rng, hold_down, preference: order }
     }
 
@@ -110,7 +108,7 @@ impl FailoverSimulation {
 
     /// Returns the datacenter that should serve lookups in `local`, for the number of passing
     /// instances per datacenter.
-    fn expected_datacenter(&self, local: usize, passing: &[InstanceNumber; DATACENTERS]) -> usize {
+    fn expected_datacenter(&self, local: usize, passing: &[InstanceNumber]) -> usize {
         let others = self.preference.iter().copied().filter(|other| *other != local);
         let mut all = [local].into_iter().chain(others);
         all.find(|dc| passing[*dc] > 0).unwrap_or(local)
@@ -118,14 +116,10 @@ impl FailoverSimulation {
 
     /// Sets the number of passing instances per datacenter, waits until the running datacenters use
     /// the expected ones, and checks that this does not change.
-    pub(super) fn check_stable(
-        &mut self,
-        passing: [InstanceNumber; DATACENTERS],
-        running: &[usize],
-    ) {
-        self.set_mode(WriterMode::Stable(passing));
-        let mut reachable = passing;
-        (0..DATACENTERS).filter(|dc| !running.contains(dc)).for_each(|dc| reachable[dc] = 0);
+    fn check_stable(&mut self, passing: &[InstanceNumber], running: &[usize]) {
+        self.set_mode(WriterMode::Stable(passing.to_vec()));
+        let mut reachable = passing.to_vec();
+        (0..passing.len()).filter(|dc| !running.contains(dc)).for_each(|dc| reachable[dc] = 0);
         let expected = running
             .iter()
             .map(|dc| (*dc, vec![datacenter_name(self.expected_datacenter(*dc, &reachable))]));
@@ -152,17 +146,25 @@ impl FailoverSimulation {
         }
     }
 
+    /// Lets all instances pass, and checks that all lookups become local.
+    pub(super) fn check_healthy(&mut self) {
+        self.check_stable(&vec![INSTANCES; self.cluster.len()], &self.cluster.active_nodes());
+    }
+
+    pub(super) fn random_datacenter(&mut self) -> usize {
+        self.rng.random_range(0..self.cluster.len())
+    }
+
     /// Changes the instances of one datacenter continuously and checks the hold-down. All others
     /// are healthy.
     fn check_hold_down(&mut self, unstable: usize) {
-        self.check_stable([INSTANCES; DATACENTERS], &[0, 1, 2]);
+        self.check_healthy();
         let begin = self.cluster.now();
         self.set_mode(WriterMode::Flapping(Some(unstable)));
         self.cluster.run(Duration::from_secs(60));
         let changes = self.history.availability_changes(&datacenter_name(unstable));
-        let fallback = vec![datacenter_name(
-            self.expected_datacenter(unstable, &std::array::from_fn(|dc| (dc != unstable).into())),
-        )];
+        let others: Vec<_> = (0..self.cluster.len()).map(|dc| (dc != unstable).into()).collect();
+        let fallback = vec![datacenter_name(self.expected_datacenter(unstable, &others))];
         let (mut before, mut returns) = (None, 0);
         for lookup in self.history.lookups_since(begin) {
             if lookup.node != unstable {
@@ -203,15 +205,15 @@ impl FailoverSimulation {
     /// Cuts links, crashes and restarts datacenters while all instances change.
     fn inject_faults(&mut self, time: Duration) {
         self.set_mode(WriterMode::Flapping(None));
-        self.disturb(time);
+        self.disturb(time, |_| {});
     }
 
-    /// Cuts links, crashes and restarts datacenters, and repairs everything in the end.
-    pub(super) fn disturb(&mut self, time: Duration) {
+    /// Cuts links, crashes and restarts datacenters, and repairs everything in the end. `act` runs
+    /// after each fault.
+    pub(super) fn disturb(&mut self, time: Duration, mut act: impl FnMut(&mut Self)) {
         let end = self.cluster.now() + time;
         while self.cluster.now() < end {
-            let (one, other) =
-                (self.rng.random_range(0..DATACENTERS), self.rng.random_range(0..DATACENTERS));
+            let (one, other) = (self.random_datacenter(), self.random_datacenter());
             let (from, to) = ([self.cluster.host(one)], [self.cluster.host(other)]);
             match self.rng.random_range(0..8) {
                 0 | 1 if one != other => self.cluster.network.cut(&from, &to),
@@ -220,10 +222,11 @@ impl FailoverSimulation {
                 5 => self.cluster.network.heal_all(),
                 _ => self.cluster.start(one),
             }
+            act(self);
             self.cluster.run(Duration::from_millis(self.rng.random_range(500..6_000)));
         }
         self.cluster.network.heal_all();
-        (0..DATACENTERS).for_each(|number| self.cluster.start(number));
+        (0..self.cluster.len()).for_each(|number| self.cluster.start(number));
     }
 
     /// Runs `failover explain` on a server. Returns for each datacenter where its lookups go now,
@@ -247,17 +250,7 @@ impl FailoverSimulation {
 
     /// Sends a request to a server, and returns the JSON body of the answer.
     pub(super) fn ask(&mut self, by: usize, operation: Operation) -> Value {
-        let (client, answer) = (self.cluster.client(by).unwrap(), Arc::new(Mutex::new(None)));
-        let client = NodeClient { node: by, client, clock: self.cluster.clock(by).unwrap(), id: 1 };
-        let slot = answer.clone();
-        let number = self.rng.random();
-        self.cluster.spawn(by, async move {
-            let response = client.call(operation, Consistency::Default, number).await.unwrap();
-            *slot.lock() = Some(response.body);
-        });
-        self.cluster.run_until(REQUEST_TIMEOUT, "answered", |_| answer.lock().is_some());
-        let body = answer.lock().take().unwrap();
-        serde_json::from_slice(&body).unwrap()
+        serde_json::from_slice(&self.cluster.request(by, operation).unwrap().body).unwrap()
     }
 
     /// Returns the datacenters of the last answer in each running datacenter, or none if it was
@@ -412,23 +405,22 @@ fn parse_instance(row: &Value, home: &Datacenter) -> Option<(Datacenter, Instanc
 
 #[test]
 fn lookups_return_only_passing_instances_and_match_failover_explain() {
-    seeds::in_parallel(0..2, |seed| {
+    for seed in seeds::of(0..1) {
         let mut simulation = FailoverSimulation::new(seed);
-        let unstable = simulation.rng.random_range(0..DATACENTERS);
+        let unstable = simulation.random_datacenter();
         simulation.check_hold_down(unstable);
         simulation.inject_faults(Duration::from_secs(60));
-        let passing = std::array::from_fn(|_| simulation.rng.random_range(0..=INSTANCES));
-        simulation.check_stable(passing, &[0, 1, 2]);
-        let (server, lost) = (
-            simulation.rng.random_range(0..DATACENTERS),
-            simulation.rng.random_range(0..DATACENTERS),
-        );
+        let all = simulation.cluster.active_nodes();
+        let passing: Vec<_> =
+            all.iter().map(|_| simulation.rng.random_range(0..=INSTANCES)).collect();
+        simulation.check_stable(&passing, &all);
+        let (server, lost) = (simulation.random_datacenter(), simulation.random_datacenter());
         let prediction = simulation.explain(server, &[lost]);
         let now = prediction.iter().map(|(dc, [now, _])| (dc.clone(), now.clone()));
-        assert_eq!(now.collect::<BTreeMap<_, _>>(), simulation.last_answers(&[0, 1, 2]));
+        assert_eq!(now.collect::<BTreeMap<_, _>>(), simulation.last_answers(&all));
         simulation.cluster.crash(lost);
-        let left: Vec<usize> = (0..DATACENTERS).filter(|dc| *dc != lost).collect();
-        simulation.check_stable(passing, &left);
+        let left: Vec<usize> = all.into_iter().filter(|dc| *dc != lost).collect();
+        simulation.check_stable(&passing, &left);
         let then =
             prediction.into_iter().filter(|(dc, _)| *dc != datacenter_name(lost).to_string());
         let then: BTreeMap<_, _> = then.map(|(dc, [_, then])| (dc, then)).collect();
@@ -436,5 +428,5 @@ fn lookups_return_only_passing_instances_and_match_failover_explain() {
         let (all, remote) = simulation.history.check(datacenter_name);
         println!("seed {seed}: {all} answers, {remote} of them from other datacenters");
         assert!(remote > 0, "no lookup failed over with seed {seed}");
-    });
+    }
 }

@@ -4,7 +4,6 @@ use std::{collections::BTreeSet, time::Duration};
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tests::{
-    seeds,
     simulated_federation::{ServerId, SimulatedFederation, datacenter},
     simulated_network::{Link, simulate},
 };
@@ -98,10 +97,10 @@ async fn measure_detection(
 
 #[test]
 fn lost_datacenter_is_detected_in_time_and_fails_only_its_own_requests() {
-    seeds::in_parallel(1..6, |seed| {
+    for seed in seeds::of(1..3) {
         simulate(async move {
             let mut federation = start_federation(seed, 3, Link::WAN).await;
-            tokio::time::sleep(Duration::from_millis(seed * 137)).await;
+            tokio::time::sleep(Duration::from_millis(seed * 137 % 1_000)).await;
             federation.kill_datacenter(2);
             let detected = measure_detection(&federation, 2, DETECTION_MAX).await;
             println!("loss detected after {detected:?}");
@@ -110,60 +109,64 @@ fn lost_datacenter_is_detected_in_time_and_fails_only_its_own_requests() {
             let recovered = wait_until_healthy(&federation).await;
             println!("recovered after {recovered:?}");
         });
-    });
+    }
 }
 
 #[test]
 fn packet_loss_and_latency_cause_no_false_detection() {
-    simulate(async {
-        let mut federation = start_federation(1, 5, SLOW_LINK).await;
-        let begin = Instant::now();
-        while begin.elapsed() < Duration::from_secs(60) {
-            for from in federation.servers_outside(0) {
-                for dc in 1..=5 {
-                    assert_ne!(
-                        federation.health(from, dc),
-                        Some(DatacenterHealth::Lost),
-                        "{from:?} marked dc{dc} as lost"
-                    );
+    for seed in seeds::of(1..2) {
+        simulate(async {
+            let mut federation = start_federation(seed, 5, SLOW_LINK).await;
+            let begin = Instant::now();
+            while begin.elapsed() < Duration::from_secs(60) {
+                for from in federation.servers_outside(0) {
+                    for dc in 1..=5 {
+                        assert_ne!(
+                            federation.health(from, dc),
+                            Some(DatacenterHealth::Lost),
+                            "{from:?} marked dc{dc} as lost"
+                        );
+                    }
                 }
+                tokio::time::sleep(Duration::from_millis(200)).await;
             }
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-        federation.kill_datacenter(3);
-        let lost =
-            |federation: &SimulatedFederation| federation.all_report(3, DatacenterHealth::Lost);
-        let detected = federation.wait_until(DETECTION_MAX, "dc3 is lost", lost).await;
-        println!("loss detected after {detected:?}");
-    });
+            federation.kill_datacenter(3);
+            let lost =
+                |federation: &SimulatedFederation| federation.all_report(3, DatacenterHealth::Lost);
+            let detected = federation.wait_until(DETECTION_MAX, "dc3 is lost", lost).await;
+            println!("loss detected after {detected:?}");
+        });
+    }
 }
 
 #[test]
 fn broken_links_of_one_server_do_not_mark_a_datacenter_as_lost() {
-    simulate(async {
-        let federation = start_federation(1, 3, Link::WAN).await;
-        let one = ServerId { dc: 1, number: 1 };
-        federation.network.cut(&[one.addr().ip()], &federation.hosts(2));
-        let begin = Instant::now();
-        let mut partial = false;
-        while begin.elapsed() < Duration::from_secs(30) {
-            for from in federation.servers_outside(0) {
-                for dc in 1..=3 {
-                    assert_ne!(
-                        federation.health(from, dc),
-                        Some(DatacenterHealth::Lost),
-                        "{from:?} marked dc{dc} as lost"
-                    );
+    for seed in seeds::of(1..2) {
+        simulate(async {
+            let federation = start_federation(seed, 3, Link::WAN).await;
+            let one = ServerId { dc: 1, number: 1 };
+            federation.network.cut(&[one.addr().ip()], &federation.hosts(2));
+            let begin = Instant::now();
+            let mut partial = false;
+            while begin.elapsed() < Duration::from_secs(30) {
+                for from in federation.servers_outside(0) {
+                    for dc in 1..=3 {
+                        assert_ne!(
+                            federation.health(from, dc),
+                            Some(DatacenterHealth::Lost),
+                            "{from:?} marked dc{dc} as lost"
+                        );
+                    }
                 }
+                partial |= federation.health(one, 2)
+                    == Some(DatacenterHealth::Degraded(Degradation::Partial));
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
-            partial |=
-                federation.health(one, 2) == Some(DatacenterHealth::Degraded(Degradation::Partial));
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        assert!(partial, "a1 must report dc2 as partial");
-        federation.network.heal_all();
-        wait_until_healthy(&federation).await;
-    });
+            assert!(partial, "a1 must report dc2 as partial");
+            federation.network.heal_all();
+            wait_until_healthy(&federation).await;
+        });
+    }
 }
 
 /// Checks that the WAN pool of every server shows exactly the running servers as alive.
@@ -183,7 +186,7 @@ fn check_membership(federation: &SimulatedFederation) -> Result<(), String> {
 
 #[test]
 fn five_datacenters_agree_on_membership_after_faults_stop() {
-    seeds::in_parallel(1..3, |seed| {
+    for seed in seeds::of(1..3) {
         simulate(async move {
             let link = Link::WAN.with_latency(Duration::from_millis(40)).with_loss(0.02);
             let mut federation = start_federation(seed, 5, link).await;
@@ -215,84 +218,90 @@ fn five_datacenters_agree_on_membership_after_faults_stop() {
             tokio::time::sleep(Duration::from_secs(30)).await;
             assert_eq!(check_membership(&federation), Ok(()), "a running server stays failed");
         });
-    });
+    }
 }
 
 #[test]
 fn datacenter_with_one_dead_server_still_answers() {
-    simulate(async {
-        let mut federation = start_federation(1, 2, Link::WAN).await;
-        federation.kill(ServerId { dc: 2, number: 1 });
-        let begin = Instant::now();
-        while begin.elapsed() < Duration::from_secs(10) {
-            let from = ServerId { dc: 1, number: 2 };
-            let at = Instant::now();
-            federation.request(from, 2).await.expect("dc2 still has two servers");
-            assert!(at.elapsed() <= REQUEST_MAX, "{:?}", at.elapsed());
-            assert_ne!(federation.health(from, 2), Some(DatacenterHealth::Lost));
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    });
+    for seed in seeds::of(1..2) {
+        simulate(async {
+            let mut federation = start_federation(seed, 2, Link::WAN).await;
+            federation.kill(ServerId { dc: 2, number: 1 });
+            let begin = Instant::now();
+            while begin.elapsed() < Duration::from_secs(10) {
+                let from = ServerId { dc: 1, number: 2 };
+                let at = Instant::now();
+                federation.request(from, 2).await.expect("dc2 still has two servers");
+                assert!(at.elapsed() <= REQUEST_MAX, "{:?}", at.elapsed());
+                assert_ne!(federation.health(from, 2), Some(DatacenterHealth::Lost));
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        });
+    }
 }
 
 #[test]
 fn force_left_server_does_not_degrade_its_datacenter() {
-    simulate(async {
-        let mut federation = start_federation(1, 3, Link::WAN).await;
-        let gone = ServerId { dc: 2, number: 3 };
-        federation.kill(gone);
-        let partial = DatacenterHealth::Degraded(Degradation::Partial);
-        federation
-            .wait_until(CONVERGENCE_MAX, "dc2 is partial", |federation| {
-                federation.all_report(2, partial)
-            })
-            .await;
-        let failed = |federation: &SimulatedFederation| {
-            let members = federation.server(ServerId { dc: 2, number: 1 }).members();
-            members
-                .iter()
-                .any(|it| it.profile.name == gone.name() && it.status == MemberStatus::Failed)
-        };
-        federation
-            .wait_until(CONVERGENCE_MAX, "the local servers have detected the failure", failed)
-            .await;
-        let peer = federation.server(ServerId { dc: 2, number: 1 });
-        peer.force_leave(gone.name().as_str(), false).await.expect("the server has failed");
-        federation
-            .wait_until(CONVERGENCE_MAX, "dc2 is healthy", |federation| {
-                federation.all_report(2, DatacenterHealth::Healthy)
-            })
-            .await;
-        federation.start(gone);
-        federation
-            .wait_until(CONVERGENCE_MAX, "the server is back", |federation| {
-                check_membership(federation).is_ok()
-            })
-            .await;
-        assert!(federation.all_report(2, DatacenterHealth::Healthy));
-    });
+    for seed in seeds::of(1..2) {
+        simulate(async {
+            let mut federation = start_federation(seed, 3, Link::WAN).await;
+            let gone = ServerId { dc: 2, number: 3 };
+            federation.kill(gone);
+            let partial = DatacenterHealth::Degraded(Degradation::Partial);
+            federation
+                .wait_until(CONVERGENCE_MAX, "dc2 is partial", |federation| {
+                    federation.all_report(2, partial)
+                })
+                .await;
+            let failed = |federation: &SimulatedFederation| {
+                let members = federation.server(ServerId { dc: 2, number: 1 }).members();
+                members
+                    .iter()
+                    .any(|it| it.profile.name == gone.name() && it.status == MemberStatus::Failed)
+            };
+            federation
+                .wait_until(CONVERGENCE_MAX, "the local servers have detected the failure", failed)
+                .await;
+            let peer = federation.server(ServerId { dc: 2, number: 1 });
+            peer.force_leave(gone.name().as_str(), false).await.expect("the server has failed");
+            federation
+                .wait_until(CONVERGENCE_MAX, "dc2 is healthy", |federation| {
+                    federation.all_report(2, DatacenterHealth::Healthy)
+                })
+                .await;
+            federation.start(gone);
+            federation
+                .wait_until(CONVERGENCE_MAX, "the server is back", |federation| {
+                    check_membership(federation).is_ok()
+                })
+                .await;
+            assert!(federation.all_report(2, DatacenterHealth::Healthy));
+        });
+    }
 }
 
 /// Response times of dc2 are known when its leader fails, and the failure is not detected yet.
 #[test]
 fn read_fails_over_before_a_dead_server_is_detected() {
-    simulate(async {
-        let mut federation = start_federation(1, 2, Link::WAN).await;
-        let from = ServerId { dc: 1, number: 2 };
-        for _ in 0..600 {
-            federation.request(from, 2).await.expect("dc2 is healthy");
-        }
-        federation.kill(ServerId { dc: 2, number: 1 });
-        for _ in 0..5 {
-            let at = Instant::now();
-            federation.request(from, 2).await.expect("dc2 still has two servers");
-            let took = at.elapsed();
-            assert!(
-                took <= Link::WAN.latency * 6,
-                "expected little more than two round trips, not {took:?}"
-            );
-        }
-    });
+    for seed in seeds::of(1..2) {
+        simulate(async {
+            let mut federation = start_federation(seed, 2, Link::WAN).await;
+            let from = ServerId { dc: 1, number: 2 };
+            for _ in 0..600 {
+                federation.request(from, 2).await.expect("dc2 is healthy");
+            }
+            federation.kill(ServerId { dc: 2, number: 1 });
+            for _ in 0..5 {
+                let at = Instant::now();
+                federation.request(from, 2).await.expect("dc2 still has two servers");
+                let took = at.elapsed();
+                assert!(
+                    took <= Link::WAN.latency * 6,
+                    "expected little more than two round trips, not {took:?}"
+                );
+            }
+        });
+    }
 }
 
 #[test]
@@ -337,7 +346,7 @@ fn both_sides_detect_a_partition_and_recover() {
 
 #[test]
 fn partitioned_datacenters_communicate_through_a_third() {
-    seeds::in_parallel(1..3, |seed| {
+    for seed in seeds::of(1..3) {
         simulate(async move {
             let federation = start_federation(seed, 4, Link::WAN).await;
             federation.network.cut(&federation.hosts(1), &federation.hosts(2));
@@ -369,12 +378,12 @@ fn partitioned_datacenters_communicate_through_a_third() {
             let direct = federation.request(ServerId { dc: 1, number: 1 }, 2).await.unwrap();
             assert!(!direct.is_detour());
         });
-    });
+    }
 }
 
 #[test]
 fn isolated_server_reaches_its_leader_through_another_datacenter() {
-    seeds::in_parallel(1..3, |seed| {
+    for seed in seeds::of(1..3) {
         simulate(async move {
             let federation = start_federation(seed, 3, Link::WAN).await;
             let isolated = ServerId { dc: 1, number: 3 };
@@ -392,26 +401,28 @@ fn isolated_server_reaches_its_leader_through_another_datacenter() {
                 assert_eq!((&path[0], &path[2]), (&datacenter(1), &datacenter(1)));
             }
         });
-    });
+    }
 }
 
 #[test]
 fn stopping_server_does_not_report_other_datacenters_as_unreachable() {
-    simulate(async {
-        let federation = start_federation(1, 2, Link::WAN).await;
-        let stopping = ServerId { dc: 1, number: 1 };
-        let in_progress = tokio::spawn(federation.request(stopping, 2));
-        tokio::time::sleep(Link::WAN.latency / 2).await;
-        federation.server(stopping).shutdown("the server is stopping").await;
-        let later = tokio::spawn(federation.request(stopping, 2));
-        // The server has exited long before that, and its clients have asked another one.
-        tokio::time::sleep(DETECTION_MAX).await;
-        for request in [in_progress, later] {
-            assert!(!request.is_finished(), "{:?}", request.await);
-            let error = request.await.unwrap().unwrap_err();
-            assert!(matches!(error, ForwardError::Deadline { .. }), "{error}");
-        }
-    });
+    for seed in seeds::of(1..2) {
+        simulate(async {
+            let federation = start_federation(seed, 2, Link::WAN).await;
+            let stopping = ServerId { dc: 1, number: 1 };
+            let in_progress = tokio::spawn(federation.request(stopping, 2));
+            tokio::time::sleep(Link::WAN.latency / 2).await;
+            federation.server(stopping).shutdown("the server is stopping").await;
+            let later = tokio::spawn(federation.request(stopping, 2));
+            // The server has exited long before that, and its clients have asked another one.
+            tokio::time::sleep(DETECTION_MAX).await;
+            for request in [in_progress, later] {
+                assert!(!request.is_finished(), "{:?}", request.await);
+                let error = request.await.unwrap().unwrap_err();
+                assert!(matches!(error, ForwardError::Deadline { .. }), "{error}");
+            }
+        });
+    }
 }
 
 #[test]
@@ -483,7 +494,7 @@ fn timelines_of_all_servers_show_loss_and_recovery_in_order() {
 
 #[test]
 fn removed_datacenter_disappears_everywhere_until_restored() {
-    seeds::in_parallel(1..3, |seed| {
+    for seed in seeds::of(1..3) {
         simulate(async move {
             let mut federation = start_federation(seed, 5, SLOW_LINK).await;
             federation.kill_datacenter(2);
@@ -512,5 +523,5 @@ fn removed_datacenter_disappears_everywhere_until_restored() {
             from.remove(datacenter(2), RemovalRequest::Restore).await.expect("dc2 is removed");
             wait_until_healthy(&federation).await;
         });
-    });
+    }
 }

@@ -13,7 +13,6 @@ use lan_agent::rpc_client::RpcClient;
 use tests::{
     fault_schedule::ActiveFaults,
     rpc_store::RpcStore,
-    seeds,
     simulated_cluster::SimulatedCluster,
     workload::{KvStore, ReadOptions, RequestFailure},
 };
@@ -73,7 +72,7 @@ fn freeze_each_server(seed: u64) {
 
 #[test]
 fn frozen_server_fails_no_request_of_an_agent_connected_only_to_it() {
-    seeds::in_parallel(0..2, freeze_each_server);
+    seeds::of(0..2).for_each(freeze_each_server);
 }
 
 /// Maximum time until an agent detects that all servers are frozen. It must be before their
@@ -107,5 +106,5 @@ fn freeze_all_servers(seed: u64) {
 
 #[test]
 fn requests_fail_fast_when_all_servers_freeze() {
-    seeds::in_parallel(0..2, freeze_all_servers);
+    seeds::of(0..2).for_each(freeze_all_servers);
 }

@@ -17,8 +17,7 @@ use api::rpc::{
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tests::{
-    fault_schedule::ActiveFaults, rpc_store::rpc_request, seeds,
-    simulated_cluster::SimulatedCluster,
+    fault_schedule::ActiveFaults, rpc_store::rpc_request, simulated_cluster::SimulatedCluster,
 };
 use tokio::time::sleep;
 use uuid::Uuid;
@@ -120,7 +119,7 @@ impl Rotation {
 
 #[test]
 fn rotation_loses_no_member() {
-    seeds::in_parallel(1..3, |seed| {
+    for seed in seeds::of(1..3) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let key = |key: &str| Confidential(key.into());
         let [late, offline, leaving] = [7, 6, 5];
@@ -154,5 +153,5 @@ fn rotation_loses_no_member() {
             assert!(rotation.cluster.now() < 8 * STEP_MAX, "some nodes do not report their keys");
         }
         assert_eq!((listed[0].num_nodes, listed[0].keys.len()), (nodes, 1));
-    });
+    }
 }

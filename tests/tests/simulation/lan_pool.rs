@@ -5,16 +5,16 @@ mod segments;
 use std::{collections::BTreeSet, time::Duration};
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IteratorRandom};
-use tests::{
-    gossip_simulation::{GossipSimulation, PacketConditions, profile},
-    seeds,
-};
+use tests::gossip_simulation::{GossipSimulation, PacketConditions, profile};
 use topology::gossip::{GossipConfig, GossipEngine, GossipInput, GossipOutput};
 
 const SERVERS: usize = 3;
 
 /// The time that a simulation takes grows faster than the square of this number.
-const NODES: usize = 400;
+const NODES: usize = 200;
+
+/// The same for fresh seeds.
+const NODES_FRESH: usize = 400;
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -39,21 +39,22 @@ const CONVERGENCE_MAX: Duration = secs(60);
 
 #[test]
 fn hundreds_of_nodes_agree_after_faults_stop() {
-    seeds::each(1..2, |seed| {
+    for seed in seeds::of(1..2) {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let mut pool = start_pool(seed, NODES);
+        let nodes = seeds::size(seed, NODES, NODES_FRESH);
+        let mut pool = start_pool(seed, nodes);
         let took = pool.run_until(
             secs(60),
             "all members know each other",
             GossipSimulation::check_membership,
         );
-        println!("seed {seed}: {NODES} nodes knew each other after {took:?}");
+        println!("seed {seed}: {nodes} nodes knew each other after {took:?}");
 
         // 14 s of packet loss: 20 nodes fail, 10 of them restart, and a tenth of all is partitioned.
         pool.set_conditions(PacketConditions::POOR);
-        let dead: BTreeSet<usize> = (SERVERS..NODES).sample(&mut rng, 20).into_iter().collect();
+        let dead: BTreeSet<usize> = (SERVERS..nodes).sample(&mut rng, 20).into_iter().collect();
         dead.iter().for_each(|node| pool.kill(*node));
-        for node in (0..NODES).sample(&mut rng, NODES / 10) {
+        for node in (0..nodes).sample(&mut rng, nodes / 10) {
             pool.set_partition(node, 1);
         }
         pool.run(secs(8));
@@ -62,7 +63,7 @@ fn hundreds_of_nodes_agree_after_faults_stop() {
         }
         pool.run(secs(6));
 
-        (0..NODES).for_each(|node| pool.set_partition(node, 0));
+        (0..nodes).for_each(|node| pool.set_partition(node, 0));
         pool.set_conditions(PacketConditions::GOOD);
         let took = pool.run_until(
             CONVERGENCE_MAX,
@@ -72,12 +73,12 @@ fn hundreds_of_nodes_agree_after_faults_stop() {
         println!("seed {seed}: all members agreed {took:?} after the faults stopped");
         pool.run(secs(5));
         assert_eq!(pool.check_membership(), Ok(()), "the members must still agree");
-    });
+    }
 }
 
 #[test]
 fn no_live_node_stays_failed_under_packet_loss() {
-    seeds::each(1..3, |seed| {
+    for seed in seeds::of(1..2) {
         let mut pool = start_pool(seed, 100);
         pool.run_until(secs(30), "all members know each other", GossipSimulation::check_membership);
         pool.set_conditions(PacketConditions::POOR);
@@ -87,12 +88,12 @@ fn no_live_node_stays_failed_under_packet_loss() {
             "all members agree despite packet loss",
             GossipSimulation::check_membership,
         );
-    });
+    }
 }
 
 #[test]
 fn nodes_join_despite_lost_packets() {
-    seeds::each(1..6, |seed| {
+    for seed in seeds::of(1..6) {
         let profiles = (0..50).map(|index| profile(index, SERVERS)).collect();
         let mut pool = GossipSimulation::new(GossipConfig::lan(), profiles, seed);
         pool.set_conditions(PacketConditions { loss: 0.7, ..PacketConditions::POOR });
@@ -100,12 +101,12 @@ fn nodes_join_despite_lost_packets() {
         pool.run(secs(5));
         pool.set_conditions(PacketConditions::GOOD);
         pool.run_until(secs(30), "all members have joined", GossipSimulation::check_membership);
-    });
+    }
 }
 
 #[test]
 fn dead_node_is_detected_by_all_within_fifteen_seconds() {
-    seeds::each(1..4, |seed| {
+    for seed in seeds::of(1..2) {
         let mut pool = start_pool(seed, 200);
         pool.run_until(secs(30), "all members know each other", GossipSimulation::check_membership);
         pool.kill(150);
@@ -115,12 +116,12 @@ fn dead_node_is_detected_by_all_within_fifteen_seconds() {
             GossipSimulation::check_membership,
         );
         println!("seed {seed}: {took:?}");
-    });
+    }
 }
 
 #[test]
 fn restarted_server_is_shown_as_alive() {
-    seeds::each(1..4, |seed| {
+    for seed in seeds::of(1..2) {
         let mut pool = start_pool(seed, 60);
         pool.run_until(secs(30), "all members know each other", GossipSimulation::check_membership);
         pool.kill(1);
@@ -133,7 +134,7 @@ fn restarted_server_is_shown_as_alive() {
         );
         pool.run(secs(20));
         assert_eq!(pool.check_membership(), Ok(()), "the members must still agree");
-    });
+    }
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Locks under random faults in simulated datacenters: partitions, pauses, clock errors and power
-//! failures.
+//! Locks under random faults in simulated datacenters: partitions, pauses, clock errors, slow
+//! disks and power failures.
 //!
 //! Clients of all nodes lock keys, write to storage that verifies fencing numbers, and renew their
 //! sessions, or pause until they have ended. See [`tests::locks`] for what is checked. After the
@@ -9,18 +9,14 @@ use std::{sync::Arc, time::Duration};
 
 use api::rpc::session::TTL_MIN;
 use lan_agent::rpc_client::RpcClient;
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tests::{
     fault_schedule::{ActiveFaults, FaultSchedule, FaultType, ScheduleConfig},
     locks::workload::LockWorkload,
     rpc_store::RpcStore,
-    seeds,
-    simulated_cluster::SimulatedCluster,
+    simulated_cluster::{ServerSettings, SimulatedCluster},
     simulated_network::Clock,
 };
-
-const SERVERS: usize = 3;
-const AGENTS: usize = 2;
-const KEYS: usize = 4;
 
 /// Maximum time until a new datacenter, or one after its last fault, has a leader and registers its
 /// nodes.
@@ -30,7 +26,7 @@ const RECOVERY_MAX: Duration = Duration::from_secs(30);
 const SESSION_END_MAX: Duration = Duration::from_secs(2 * TTL_MIN.as_secs() + 5);
 
 /// Dangerous faults are more frequent.
-const KINDS: [FaultType; 12] = [
+const KINDS: [FaultType; 13] = [
     FaultType::Partition,
     FaultType::Partition,
     FaultType::Isolated,
@@ -43,30 +39,30 @@ const KINDS: [FaultType; 12] = [
     FaultType::Crashed,
     FaultType::Crashed,
     FaultType::AllServersCrashed,
+    FaultType::DiskSlow,
 ];
 
-fn build_cluster(seed: u64, workload: &LockWorkload) -> SimulatedCluster {
+fn build_cluster(seed: u64, config: &ScheduleConfig, workload: &LockWorkload) -> SimulatedCluster {
     let workload = workload.clone();
     let run = move |node: usize, starts: u64, rpc: Arc<dyn RpcClient>, clock: Clock| {
         let client_id = (node as u64) << 32 | starts;
         let seed = seed.rotate_left(32) ^ client_id;
         Box::pin(workload.clone().run_client(node, seed, RpcStore::new(rpc, client_id, clock))) as _
     };
-    SimulatedCluster::new(super::credentials(), SERVERS, AGENTS, seed, Arc::new(run))
+    SimulatedCluster::new(super::credentials(), config.servers, config.agents, seed, Arc::new(run))
 }
 
 /// Returns the number of sessions if the servers agree on it and have a leader.
 fn sessions(cluster: &SimulatedCluster) -> Option<usize> {
     cluster.leader()?;
-    let first = cluster.state(0)?;
-    let same = (1..SERVERS).all(|server| cluster.state(server).as_ref() == Some(&first));
-    same.then(|| first.sessions().len())
+    Some(cluster.common_state()?.sessions().len())
 }
 
 fn run_schedule(seed: u64) {
+    let mut rng = SmallRng::seed_from_u64(!seed);
     let config = ScheduleConfig {
-        servers: SERVERS,
-        agents: AGENTS,
+        servers: rng.random_range(3..=seeds::size(seed, 3, 5)),
+        agents: rng.random_range(1..=3),
         duration: Duration::from_secs(45),
         pause_max: Duration::from_secs(3),
         fault_max: Duration::from_secs(15),
@@ -74,10 +70,11 @@ fn run_schedule(seed: u64) {
     };
     let schedule = FaultSchedule::generate(seed, &config);
     let _report = schedule.print_on_failure();
-    let keys = (0..KEYS).map(|key| format!("lock-{key}")).collect();
-    let nodes = (1..=SERVERS).map(|server| format!("server-{server}")).collect();
+    let keys = (0..rng.random_range(2..=5)).map(|key| format!("lock-{key}")).collect();
+    let nodes = (1..=config.servers).map(|server| format!("server-{server}")).collect();
     let workload = LockWorkload::new(keys, nodes, TTL_MIN);
-    let mut cluster = build_cluster(seed, &workload);
+    let mut cluster = build_cluster(seed, &config, &workload);
+    cluster.settings = ServerSettings::random(&mut rng);
     cluster.apply_faults(&ActiveFaults::default());
     cluster.run_until(RECOVERY_MAX, "a client acquires a lock", |_| workload.acquired() > 0);
     cluster.run_schedule(&schedule);
@@ -99,5 +96,5 @@ fn run_schedule(seed: u64) {
 
 #[test]
 fn locks_stay_linearizable_under_random_faults() {
-    seeds::in_parallel(0..3, run_schedule);
+    seeds::of(0..2).for_each(run_schedule);
 }

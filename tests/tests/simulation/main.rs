@@ -1,10 +1,12 @@
 //! Whole pools, federations and datacenters in one process, on simulated networks and disks.
 //!
-//! A failing test prints its seed; `SEED=n cargo nextest run -p tests name` runs only that seed.
+//! A failing test prints the command that repeats its seed.
 //! See `tests::simulated_network`, `tests::gossip_simulation`, `tests::simulated_federation` and
 //! `tests::simulated_cluster`.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
 
+mod agents;
+mod clients;
 mod coordinates;
 mod drain;
 mod events;
@@ -14,6 +16,7 @@ mod frozen_servers;
 mod gossip_keys;
 mod lan_pool;
 mod locks;
+mod operators;
 mod primary;
 mod random_faults;
 mod second_clusters;

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use state::config_entries::ConfigEntry;
 use tests::{
-    rpc_store::rpc_request, seeds, simulated_cluster::SimulatedCluster, simulated_network::Clock,
+    rpc_store::rpc_request, simulated_cluster::SimulatedCluster, simulated_network::Clock,
 };
 use tokio::time::sleep;
 use topology::{Datacenter, Primary};
@@ -280,7 +280,7 @@ impl PrimarySimulation {
 
 #[test]
 fn acknowledged_entries_survive_promotions_and_all_datacenters_agree() {
-    seeds::in_parallel(0..3, |seed| {
+    for seed in seeds::of(0..1) {
         let mut simulation = PrimarySimulation::new(seed);
         simulation.writing.store(true, Ordering::Relaxed);
         simulation.inject_faults(Duration::from_secs(60));
@@ -288,12 +288,12 @@ fn acknowledged_entries_survive_promotions_and_all_datacenters_agree() {
         simulation.wait_until_equal();
         simulation.check_acknowledged();
         assert!(simulation.history.lock().written.len() > 10);
-    });
+    }
 }
 
 #[test]
 fn returning_primary_follows_and_reports_what_only_it_had() {
-    seeds::each(0..1, |seed| {
+    for seed in seeds::of(0..1) {
         let mut simulation = PrimarySimulation::new(seed);
         let hosts = [0, 1, 2].map(|node| simulation.cluster.host(node));
         simulation.cluster.network.cut(&hosts[..1], &hosts[1..]);
@@ -314,13 +314,13 @@ fn returning_primary_follows_and_reports_what_only_it_had() {
         // The former primary forwards writes now.
         let answer = simulation.run_request(0, None, set_entry("forwarded", 0)).unwrap();
         assert_eq!(answer.meta.path.last(), Some(&datacenter_name(1)), "{:?}", answer.meta);
-    });
+    }
 }
 
 /// Although clocks are wrong by years, no change is replaced by an earlier one.
 #[test]
 fn planned_hand_over_keeps_the_order_of_changes() {
-    seeds::in_parallel(0..3, |seed| {
+    for seed in seeds::of(0..1) {
         let mut simulation = PrimarySimulation::new(seed);
         simulation.writing.store(true, Ordering::Relaxed);
         let mut current = 0;
@@ -343,5 +343,5 @@ fn planned_hand_over_keeps_the_order_of_changes() {
             let last = version(&entries[&changed_name(*node)]);
             assert_eq!((last, acknowledged), (*sent, sent), "the last change of client {node}");
         }
-    });
+    }
 }

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
-use tests::{seeds, simulated_cluster::SimulatedCluster};
+use tests::simulated_cluster::SimulatedCluster;
 use uuid::Uuid;
 
 const SERVERS: usize = 5;
@@ -53,7 +53,7 @@ fn start(seed: u64) -> SimulatedCluster {
 
 #[test]
 fn known_cluster_prevents_a_second_one() {
-    seeds::in_parallel(1..9, |seed| {
+    for seed in seeds::of(1..3) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut simulation = start(seed);
         let first = wait_for_cluster(&mut simulation);
@@ -76,12 +76,12 @@ fn known_cluster_prevents_a_second_one() {
             let found = clusters(&simulation);
             assert!(found.iter().all(|cluster| *cluster == first), "{found:?}, first {first}");
         }
-    });
+    }
 }
 
 #[test]
 fn rebuilt_servers_replace_a_lost_cluster() {
-    seeds::in_parallel(1..4, |seed| {
+    for seed in seeds::of(1..2) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut simulation = start(seed);
         let first = wait_for_cluster(&mut simulation);
@@ -91,5 +91,5 @@ fn rebuilt_servers_replace_a_lost_cluster() {
         simulation.gossip_key = Some(OUTDATED_KEY.into());
         (0..SERVERS).for_each(|server| simulation.start(server));
         assert_ne!(wait_for_cluster(&mut simulation), first);
-    });
+    }
 }

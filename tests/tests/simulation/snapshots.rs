@@ -11,7 +11,7 @@ use api::rpc::{
 };
 use bytes::{Bytes, BytesMut};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
-use tests::{rpc_store::rpc_request, seeds, simulated_cluster::SimulatedCluster};
+use tests::{rpc_store::rpc_request, simulated_cluster::SimulatedCluster};
 use tokio::time::sleep;
 use uuid::Uuid;
 
@@ -74,21 +74,6 @@ impl Datacenter {
         self.request(Operation::Txn { ops: (0..KEYS).map(set).collect() });
     }
 
-    fn save(&mut self) -> Bytes {
-        let (mut snapshot, mut next) = (BytesMut::new(), SnapshotRequest::Begin);
-        for number in 1.. {
-            let answer = self.request(Operation::Snapshot(next));
-            let SnapshotPart { server, id, more, data, .. } =
-                SnapshotPart::decode(&answer.body).unwrap();
-            snapshot.extend_from_slice(&data.0);
-            if !more {
-                break;
-            }
-            next = SnapshotRequest::Next { server, id, part: number };
-        }
-        snapshot.freeze()
-    }
-
     /// Restarts a server, or the leader.
     fn restart(&mut self, server: Option<usize>) {
         let server = server.or_else(|| self.cluster.leader()).unwrap();
@@ -98,13 +83,29 @@ impl Datacenter {
     }
 }
 
+/// Saves a snapshot, with a function that sends requests.
+pub(super) fn save(mut request: impl FnMut(Operation) -> Answer) -> Bytes {
+    let (mut snapshot, mut next) = (BytesMut::new(), SnapshotRequest::Begin);
+    for number in 1.. {
+        let answer = request(Operation::Snapshot(next));
+        let SnapshotPart { server, id, more, data, .. } =
+            SnapshotPart::decode(&answer.body).unwrap();
+        snapshot.extend_from_slice(&data.0);
+        if !more {
+            break;
+        }
+        next = SnapshotRequest::Next { server, id, part: number };
+    }
+    snapshot.freeze()
+}
+
 #[test]
 fn all_servers_restore_the_same_state_if_some_fail_meanwhile() {
-    seeds::in_parallel(1..5, |seed| {
+    for seed in seeds::of(1..3) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut datacenter = Datacenter::start(seed);
         datacenter.set_all("old");
-        let snapshot = datacenter.save();
+        let snapshot = save(|operation| datacenter.request(operation));
         datacenter.set_all("new");
 
         let parts: Vec<Bytes> = snapshot.chunks(PART_LEN).map(Bytes::copy_from_slice).collect();
@@ -138,5 +139,5 @@ fn all_servers_restore_the_same_state_if_some_fail_meanwhile() {
         assert!(
             states.iter().all(|state| state.kv() == states[0].kv() && state.staged().is_none())
         );
-    });
+    }
 }

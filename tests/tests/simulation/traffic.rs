@@ -33,9 +33,9 @@ struct Rate {
     bytes: f64,
 }
 
-fn measure_idle(dcs: u8, servers: u8) -> Rate {
+fn measure_idle(seed: u64, dcs: u8, servers: u8) -> Rate {
     simulate(async {
-        let mut federation = SimulatedFederation::new(1, servers, Link::WAN);
+        let mut federation = SimulatedFederation::new(seed, servers, Link::WAN);
         federation.start_all(dcs);
         federation
             .wait_until(
@@ -70,11 +70,12 @@ fn number_from_env(name: &str) -> Option<u8> {
 #[test]
 fn idle_federation_sends_little_traffic() {
     if let Some(dcs) = number_from_env("DATACENTERS") {
-        measure_idle(dcs, number_from_env("SERVERS").unwrap_or(3));
+        measure_idle(1, dcs, number_from_env("SERVERS").unwrap_or(3));
         return;
     }
-    for dcs in [2, 10] {
-        let rate = measure_idle(dcs, 3);
+    let sizes = |seed| [(seed, 2), (seed, seeds::size(seed, 5, 10))];
+    for (seed, dcs) in seeds::of(1..2).flat_map(sizes) {
+        let rate = measure_idle(seed, dcs, 3);
         let watched = f64::from(dcs - 1) * 2.0;
         assert!(
             rate.packets > watched,

@@ -98,7 +98,7 @@ fn a_member_reports_the_lifecycle_of_another() {
 
 #[test]
 fn profiles_spread_without_pulls() {
-    for seed in 0..5 {
+    for seed in seeds::of(0..5) {
         let mut net = GossipNetwork::lan(seed, 3, 17);
         net.run(secs(0.1));
         net.pulls = false;
@@ -153,7 +153,7 @@ fn no_false_failures_at_intercontinental_latency() {
 
 #[test]
 fn a_broken_path_between_two_members_fails_neither() {
-    for seed in 0..5 {
+    for seed in seeds::of(0..5) {
         let mut net = GossipNetwork::new(GossipConfig::wan(), seed);
         net.populate(6, 0);
         wait_until_converged(&mut net, 10.0);
@@ -168,7 +168,7 @@ fn a_broken_path_between_two_members_fails_neither() {
 
 #[test]
 fn a_leaving_node_is_marked_as_left_and_never_as_failed() {
-    for seed in 0..5 {
+    for seed in seeds::of(0..5) {
         let mut net = GossipNetwork::lan(seed, 3, 17);
         wait_until_converged(&mut net, 10.0);
         net.input(addr(4), GossipInput::Leave);
@@ -196,7 +196,7 @@ fn a_node_that_left_can_rejoin() {
 
 #[test]
 fn a_partition_heals() {
-    for seed in 0..3 {
+    for seed in seeds::of(0..3) {
         let mut net = GossipNetwork::lan(seed, 3, 17);
         net.loss = 0.01;
         wait_until_converged(&mut net, 10.0);
@@ -212,7 +212,7 @@ fn a_partition_heals() {
 
 #[test]
 fn datacenters_merge_as_soon_as_their_paths_reopen() {
-    for seed in 0..5 {
+    for seed in seeds::of(0..5) {
         let mut net = GossipNetwork::new(GossipConfig::wan(), seed);
         net.populate(15, 0);
         net.loss = 0.01;
@@ -237,7 +237,7 @@ fn datacenters_merge_as_soon_as_their_paths_reopen() {
 
 #[test]
 fn an_isolated_node_rejoins() {
-    for seed in 0..5 {
+    for seed in seeds::of(0..5) {
         let mut net = GossipNetwork::lan(seed, 3, 0);
         wait_until_converged(&mut net, 10.0);
         net.partition([addr(2)]);
@@ -299,7 +299,7 @@ fn a_node_rejoins_after_its_clock_went_backwards() {
 
 #[test]
 fn any_member_corrects_a_node_whose_clock_went_backwards() {
-    for seed in 0..20 {
+    for seed in seeds::of(0..20) {
         let mut net = GossipNetwork::lan(seed, 3, 2);
         wait_until_converged(&mut net, 10.0);
         // All servers restart, one of them with a clock that was set back. Only clients remember
@@ -547,7 +547,7 @@ fn a_closed_path_fails_a_dead_member_sooner() {
 
 #[test]
 fn a_closed_path_does_not_fail_a_live_member() {
-    for seed in 0..5 {
+    for seed in seeds::of(0..5) {
         let mut net = GossipNetwork::new(GossipConfig::wan(), seed);
         net.populate(6, 0);
         wait_until_converged(&mut net, 10.0);

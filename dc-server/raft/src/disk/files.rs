@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use lan_agent::rpc_client::SendFuture;
 
-use super::{Disk, DiskError, Wal, wal::FileLog};
+use super::{Disk, DiskError, Wal, directory::SystemDirectory, wal::FileLog};
 
 #[derive(Debug, Clone)]
 pub struct FileDisk {
@@ -58,7 +58,9 @@ impl Disk for FileDisk {
     }
 
     fn open_log(&self) -> Result<Box<dyn Wal>, DiskError> {
-        Ok(Box::new(FileLog::open(&self.log)?))
+        let directory =
+            SystemDirectory::new(&self.log).map_err(|source| DiskError::io(&self.log, source))?;
+        Ok(Box::new(FileLog::open(directory)?))
     }
 
     fn append(&self, name: &str, offset: u64, data: Bytes) -> SendFuture<io::Result<()>> {

@@ -22,15 +22,11 @@
 //! exist only in memory: the process was killed before a flush, or a flush failed, and the system
 //! does not retry it.
 
-use std::{
-    fs::{self, File, OpenOptions},
-    io,
-    os::unix::fs::FileExt,
-    path::{Path, PathBuf},
-};
+use std::{io, path::Path};
 
 use super::{
     DiskError,
+    directory::{Directory, OpenFile},
     record::{LogRecord, RECORD_KINDS, RECORD_LEN_MIN},
 };
 
@@ -48,53 +44,52 @@ pub struct DamagedLogFile {
 }
 
 /// Prepares the files of a log for opening. Returns them in their order.
-pub(super) fn recover(dir: &Path) -> Result<Vec<PathBuf>, DiskError> {
-    let mut files = log_files(dir).map_err(|source| DiskError::io(dir, source))?;
+pub(super) fn recover(dir: &impl Directory) -> Result<Vec<String>, DiskError> {
+    let mut files = dir.list().map_err(|source| DiskError::io(dir.path(), source))?;
+    files.retain(|name| name.ends_with(".wal"));
+    // The names have equal length.
+    files.sort();
     remove_empty_files(dir, &mut files)?;
     let Some((newest, ended)) = files.split_last() else { return Ok(files) };
-    for path in ended {
-        let bytes = read(path)?;
+    for name in ended {
+        let bytes = read(dir, name)?;
         if let Some(unreadable) = first_unreadable(&bytes) {
-            return Err(damage(path, unreadable, "there are later files"));
+            return Err(damage(&dir.path().join(name), unreadable, "there are later files"));
         }
     }
-    let mut bytes = read(newest)?;
+    let path = dir.path().join(newest);
+    let mut bytes = read(dir, newest)?;
     if let Some(unreadable) = first_unreadable(&bytes) {
         if let Some(valid) = proof_of_damage(&bytes, unreadable.offset) {
-            return Err(damage(
-                newest,
-                unreadable,
-                &format!("there is a valid record at offset {valid}"),
-            ));
+            let evidence = format!("there is a valid record at offset {valid}");
+            return Err(damage(&path, unreadable, &evidence));
         }
         let (offset, removed) =
             (unreadable.offset, used_len(&bytes).saturating_sub(unreadable.offset));
         if removed > 0 {
-            tracing::warn!(file = %newest.display(), offset, removed, why = unreadable.why, "removing an incomplete record from the Raft log");
+            tracing::warn!(file = %path.display(), offset, removed, why = unreadable.why, "removing an incomplete record from the Raft log");
         }
         bytes.truncate(offset);
     }
-    rewrite(newest, &bytes).map_err(|source| DiskError::io(newest, source))?;
+    rewrite(dir, newest, &bytes).map_err(|source| DiskError::io(&path, source))?;
     Ok(files)
 }
 
 /// Removes the files at the end of the log that have no complete first record.
-fn remove_empty_files(dir: &Path, files: &mut Vec<PathBuf>) -> Result<(), DiskError> {
+fn remove_empty_files(dir: &impl Directory, files: &mut Vec<String>) -> Result<(), DiskError> {
     while let Some(last) = files.last() {
-        let bytes = read(last)?;
+        let (path, bytes) = (dir.path().join(last), read(dir, last)?);
         if LogRecord::decode(&bytes).is_ok() || readable_after(&bytes, 0).next().is_some() {
             return Ok(());
         }
         if files.len() == 1 && !file_start(last).is_ok_and(|start| start == 0) {
             let unreadable =
                 UnreadableRecord { offset: 0, why: "it contains no record".to_owned() };
-            return Err(damage(last, unreadable, "the previous files are gone"));
+            return Err(damage(&path, unreadable, "the previous files are gone"));
         }
-        tracing::warn!(file = %last.display(), len = bytes.len(), "removing a Raft log file without records");
-        fs::remove_file(last).map_err(|source| DiskError::io(last, source))?;
-        File::open(dir)
-            .and_then(|dir| dir.sync_all())
-            .map_err(|source| DiskError::io(dir, source))?;
+        tracing::warn!(file = %path.display(), len = bytes.len(), "removing a Raft log file without records");
+        dir.remove(last).map_err(|source| DiskError::io(&path, source))?;
+        dir.sync().map_err(|source| DiskError::io(dir.path(), source))?;
         files.pop();
     }
     Ok(())
@@ -109,23 +104,9 @@ pub(super) fn file_name(start: u64) -> String {
 }
 
 /// Returns the offset of a file in the log, which is its name.
-pub(super) fn file_start(path: &Path) -> io::Result<u64> {
-    let name = path.file_stem().unwrap_or_default().to_string_lossy();
+pub(super) fn file_start(name: &str) -> io::Result<u64> {
     let digits: String = name.chars().filter(char::is_ascii_digit).collect();
     digits.parse().map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "its name is no offset"))
-}
-
-fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "wal") {
-            files.push(path);
-        }
-    }
-    // The names have equal length.
-    files.sort();
-    Ok(files)
 }
 
 struct UnreadableRecord {
@@ -166,19 +147,26 @@ fn readable_after(bytes: &[u8], offset: usize) -> impl Iterator<Item = (usize, L
 
 /// Returns the length without the zeros at the end, which is mostly free space.
 fn used_len(bytes: &[u8]) -> usize {
-    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+    const ZEROS: [u8; 1024] = [0; 1024];
+    let mut used = bytes;
+    while let Some(rest) = used.strip_suffix(&ZEROS) {
+        used = rest;
+    }
+    used.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
-/// Replaces the contents of a file durably.
-fn rewrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let file = OpenOptions::new().write(true).open(path)?;
+/// Replaces the contents of a file durably. Makes the names durable, too: a killed process may have
+/// created or removed one.
+fn rewrite(dir: &impl Directory, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let file = dir.open(name)?;
     file.set_len(bytes.len() as u64)?;
-    file.write_all_at(bytes, 0)?;
-    file.sync_all()
+    file.write(0, bytes)?;
+    file.sync_all()?;
+    dir.sync()
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, DiskError> {
-    fs::read(path).map_err(|source| DiskError::io(path, source))
+fn read(dir: &impl Directory, name: &str) -> Result<Vec<u8>, DiskError> {
+    dir.read(name).map_err(|source| DiskError::io(&dir.path().join(name), source))
 }
 
 fn damage(path: &Path, unreadable: UnreadableRecord, evidence: &str) -> DiskError {

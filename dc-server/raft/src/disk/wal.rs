@@ -1,4 +1,4 @@
-//! The log on a real disk: a sequence of files, of which the newest one is written.
+//! The log on a disk: a sequence of files, of which the newest one is written.
 //!
 //! ```text
 //! r-...0.wal   checkpoint | records ...                      ended, durable
@@ -12,39 +12,23 @@
 //! the new length of the file. That takes half as long again, and waits for other files on the same
 //! disk. [`recovery`] explains how the end of the log is found after a power failure.
 
-use std::{
-    collections::VecDeque,
-    fs::{self, File, OpenOptions},
-    io,
-    os::unix::fs::FileExt,
-    path::{Path, PathBuf},
-};
+use std::{collections::VecDeque, io};
 
 use openraft::entry::RaftEntry;
-use rustix::fs::{FallocateFlags, fallocate};
 
 use super::{
     DiskError, FlushCallback, StoredLogState, Wal,
+    directory::{Directory, OpenFile},
     record::{LogRecord, size_limit},
     recovery::{self, file_name, file_start},
 };
 use crate::protocol::{LogEntry, LogId, Vote};
 
-/// Size of a log file. Recovery reads one file at a time. This is small enough for a small server,
-/// and large enough that new files are rare.
-const FILE_LEN_MAX: u64 = 4 * 1024 * 1024;
-
-/// Reserved file descriptors for new files: enough for 32 MiB of entries while the process has no
-/// others.
-const DESCRIPTORS_RESERVED: usize = 8;
-
-#[derive(Debug)]
-pub(super) struct FileLog {
-    path: PathBuf,
-    dir: File,
+pub(super) struct FileLog<D: Directory> {
+    dir: D,
     state: StoredLogState,
     /// At least one; the last one is written.
-    files: VecDeque<LogFile>,
+    files: VecDeque<LogFile<D::File>>,
     /// The entries after the last purged one.
     entries: VecDeque<EntryLocation>,
     /// Records that are not in the file yet.
@@ -54,13 +38,11 @@ pub(super) struct FileLog {
     /// Whether an operation has failed: the content of the disk is unknown.
     is_failed: bool,
     /// Files without entries, removed after the next flush.
-    obsolete: Vec<PathBuf>,
-    reserved: Vec<File>,
+    obsolete: Vec<String>,
 }
 
-#[derive(Debug)]
-struct LogFile {
-    file: File,
+struct LogFile<F> {
+    file: F,
     /// Offset in the log.
     start: u64,
     /// Length of the records in the file.
@@ -71,10 +53,10 @@ struct LogFile {
     has_flush_marks: bool,
 }
 
-impl LogFile {
+impl<F: OpenFile> LogFile<F> {
     /// Allocates space. Without it, the file grows with each flush.
-    fn allocate(&self) {
-        if let Err(error) = fallocate(&self.file, FallocateFlags::empty(), 0, FILE_LEN_MAX) {
+    fn allocate(&self, len: u64) {
+        if let Err(error) = self.file.allocate(len) {
             tracing::debug!(%error, "cannot allocate space for the Raft log");
         }
     }
@@ -88,14 +70,12 @@ struct EntryLocation {
     len: usize,
 }
 
-impl FileLog {
-    /// Opens the log in an existing directory.
-    pub(super) fn open(path: &Path) -> Result<Self, DiskError> {
-        let files = recovery::recover(path)?;
-        let io_error = |source| DiskError::io(path, source);
+impl<D: Directory> FileLog<D> {
+    pub(super) fn open(dir: D) -> Result<Self, DiskError> {
+        let files = recovery::recover(&dir)?;
+        let path = dir.path().to_owned();
         let mut log = Self {
-            path: path.to_owned(),
-            dir: File::open(path).map_err(io_error)?,
+            dir,
             state: StoredLogState::default(),
             files: VecDeque::new(),
             entries: VecDeque::new(),
@@ -103,27 +83,26 @@ impl FileLog {
             is_dirty: false,
             is_failed: false,
             obsolete: Vec::new(),
-            reserved: Vec::new(),
         };
-        for path in files {
-            log.replay(&path).map_err(|source| DiskError::io(&path, source))?;
+        for name in files {
+            log.replay(&name).map_err(|source| DiskError::io(&path.join(&name), source))?;
         }
         log.retire_files();
-        log.reserve();
+        log.dir.reserve();
         match log.files.back() {
-            Some(newest) if newest.has_flush_marks => newest.allocate(),
-            Some(_) | None => log.start_file().map_err(io_error)?,
+            Some(newest) if newest.has_flush_marks => newest.allocate(log.dir.file_len_max()),
+            Some(_) | None => log.start_file().map_err(|source| DiskError::io(&path, source))?,
         }
         Ok(log)
     }
 
     /// Reads the records of a file.
-    fn replay(&mut self, path: &Path) -> io::Result<()> {
-        let (start, bytes) = (file_start(path)?, fs::read(path)?);
+    fn replay(&mut self, name: &str) -> io::Result<()> {
+        let (start, bytes) = (file_start(name)?, self.dir.read(name)?);
         if self.files.back().is_some_and(|previous| previous.start + previous.len != start) {
             return Err(invalid("the file before this one is missing or incomplete"));
         }
-        let file = OpenOptions::new().read(true).write(true).open(path)?;
+        let file = self.dir.open(name)?;
         let (mut at, mut has_flush_marks) = (0, false);
         while at < bytes.len() {
             let (record, len) = LogRecord::decode(&bytes[at..])?;
@@ -142,26 +121,15 @@ impl FileLog {
             Some(last) => last.start + last.len,
             None => 0,
         };
-        self.reserved.pop();
-        let path = self.path.join(file_name(start));
-        let file = OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
+        let file = self.dir.create(&file_name(start))?;
         let file = LogFile { file, start, len: 0, last: None, has_flush_marks: true };
-        file.allocate();
-        self.dir.sync_all()?;
+        file.allocate(self.dir.file_len_max());
+        self.dir.sync()?;
         self.files.push_back(file);
-        self.reserve();
+        self.dir.reserve();
         LogRecord::checkpoint(self.state.clone()).encode(&mut self.buffer)?;
         self.is_dirty = true;
         self.sync()
-    }
-
-    /// Reserves file descriptors, as long as there are any.
-    fn reserve(&mut self) {
-        while self.reserved.len() < DESCRIPTORS_RESERVED
-            && let Ok(file) = File::open("/dev/null")
-        {
-            self.reserved.push(file);
-        }
     }
 
     /// Writes a record. It is in the file after the next flush.
@@ -183,7 +151,7 @@ impl FileLog {
         record.encode(&mut self.buffer)?;
         self.apply(record, start, self.buffer.len() - before)?;
         let Some(file) = self.files.back() else { return Ok(()) };
-        if self.end() - file.start < FILE_LEN_MAX {
+        if self.end() - file.start < self.dir.file_len_max() {
             return Ok(());
         }
         self.sync()?;
@@ -193,7 +161,7 @@ impl FileLog {
 
     /// Returns the offset of the next record in the log.
     fn end(&self) -> u64 {
-        let end_of = |file: &LogFile| file.start + file.len + self.buffer.len() as u64;
+        let end_of = |file: &LogFile<D::File>| file.start + file.len + self.buffer.len() as u64;
         self.files.back().map_or(0, end_of)
     }
 
@@ -231,7 +199,7 @@ impl FileLog {
     /// Writes the buffered records into the file.
     fn write_buffer(&mut self) -> io::Result<()> {
         if let Some(file) = self.files.back_mut() {
-            file.file.write_all_at(&self.buffer, file.len)?;
+            file.file.write(file.len, &self.buffer)?;
             file.len += self.buffer.len() as u64;
         }
         self.buffer.clear();
@@ -274,17 +242,18 @@ impl FileLog {
         while self.files.len() > 1
             && let Some(file) = self.files.pop_front_if(|file| file.last <= purged)
         {
-            self.obsolete.push(self.path.join(file_name(file.start)));
+            self.obsolete.push(file_name(file.start));
         }
     }
 
-    /// Removes these files as soon as the purge is durable.
+    /// Removes these files as soon as the purge is durable. Each removal is durable before the next
+    /// one: otherwise, a power failure could leave a gap between the files.
     fn remove_obsolete(&mut self) -> io::Result<()> {
-        if self.obsolete.is_empty() {
-            return Ok(());
+        for name in self.obsolete.drain(..) {
+            self.dir.remove(&name)?;
+            self.dir.sync()?;
         }
-        self.obsolete.drain(..).try_for_each(fs::remove_file)?;
-        self.dir.sync_all()
+        Ok(())
     }
 
     fn read_entry(&self, location: &EntryLocation) -> io::Result<LogEntry> {
@@ -292,7 +261,7 @@ impl FileLog {
         let file = next.checked_sub(1).and_then(|at| self.files.get(at));
         let file = file.ok_or_else(|| invalid(format!("entry {} is in no file", location.id)))?;
         let mut bytes = vec![0; location.len];
-        file.file.read_exact_at(&mut bytes, location.start - file.start)?;
+        file.file.read(location.start - file.start, &mut bytes)?;
         match LogRecord::decode(&bytes)? {
             (LogRecord::Entry(entry), _) => Ok(entry),
             (other, _) => Err(invalid(format!("expected entry {}, found {other:?}", location.id))),
@@ -304,7 +273,7 @@ fn invalid(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
-impl Wal for FileLog {
+impl<D: Directory> Wal for FileLog<D> {
     fn stored_state(&self) -> StoredLogState {
         self.state.clone()
     }
@@ -358,7 +327,7 @@ impl Wal for FileLog {
     }
 }
 
-impl Drop for FileLog {
+impl<D: Directory> Drop for FileLog<D> {
     /// Stores what was written since the last flush, such as commit indexes. Losing it is harmless.
     fn drop(&mut self) {
         if !self.is_failed
@@ -370,11 +339,29 @@ impl Drop for FileLog {
 }
 
 #[cfg(test)]
+mod power_failures;
+
+#[cfg(test)]
 mod tests {
+    use std::{
+        fs::{self, OpenOptions},
+        os::unix::fs::FileExt,
+        path::Path,
+    };
+
     use openraft::EntryPayload;
 
     use super::*;
-    use crate::protocol::LeaderId;
+    use crate::{
+        disk::directory::{FILE_LEN_MAX, SystemDirectory},
+        protocol::LeaderId,
+    };
+
+    type FileLog = super::FileLog<SystemDirectory>;
+
+    fn open(dir: &Path) -> Result<FileLog, DiskError> {
+        FileLog::open(SystemDirectory::new(dir).unwrap())
+    }
 
     const LEADER: LeaderId = LeaderId { term: 1, node_id: 1 };
 
@@ -389,13 +376,16 @@ mod tests {
     fn open_without(log: &FileLog, part: std::ops::Range<u64>) -> Result<Option<u64>, DiskError> {
         let dir = tempfile::tempdir().unwrap();
         for file in &log.files {
-            fs::copy(log.path.join(file_name(file.start)), dir.path().join(file_name(file.start)))
-                .unwrap();
+            fs::copy(
+                log.dir.path().join(file_name(file.start)),
+                dir.path().join(file_name(file.start)),
+            )
+            .unwrap();
         }
         let newest = dir.path().join(file_name(log.files.back().unwrap().start));
         let newest = OpenOptions::new().write(true).open(newest).unwrap();
         newest.write_all_at(&vec![0; (part.end - part.start) as usize], part.start).unwrap();
-        let mut opened = FileLog::open(dir.path())?;
+        let mut opened = open(dir.path())?;
         let last = opened.stored_state().last.map(|last| last.index);
         let read = opened.read(1, u64::MAX, usize::MAX).unwrap();
         assert_eq!(read.last().map(|entry| entry.log_id().index), last);
@@ -405,7 +395,7 @@ mod tests {
     #[test]
     fn only_the_last_flush_may_be_incomplete_but_in_any_order() {
         let dir = tempfile::tempdir().unwrap();
-        let mut log = FileLog::open(dir.path()).unwrap();
+        let mut log = open(dir.path()).unwrap();
         log.save_vote(&Vote { leader_id: LEADER, committed: true }).unwrap();
         append(&mut log, 1..=10);
         let second = log.end();
@@ -422,15 +412,15 @@ mod tests {
     #[test]
     fn files_end_where_their_records_end() {
         let dir = tempfile::tempdir().unwrap();
-        let mut log = FileLog::open(dir.path()).unwrap();
+        let mut log = open(dir.path()).unwrap();
         log.save_vote(&Vote { leader_id: LEADER, committed: true }).unwrap();
         append(&mut log, 1..=3);
-        let path = log.path.join(file_name(0));
+        let path = log.dir.path().join(file_name(0));
         assert_eq!(fs::metadata(&path).unwrap().len(), FILE_LEN_MAX, "allocated in advance");
         drop(log);
         let len = fs::metadata(&path).unwrap().len();
         assert!(len < 4096, "{len}");
-        let mut log = FileLog::open(dir.path()).unwrap();
+        let mut log = open(dir.path()).unwrap();
         append(&mut log, 4..=5);
         assert_eq!(log.read(2, 5, usize::MAX).unwrap().len(), 3);
         log.purge(&LogId { leader_id: LEADER, index: 4 }).unwrap();

@@ -47,8 +47,9 @@ async fn write_until_failure(raft: &Raft) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn another_server_takes_over_while_the_leaders_disk_fails() {
-    for (seed, (inject, reason)) in (0..6).zip(FAULTS.into_iter().cycle()) {
-        println!("seed {seed}: {reason}");
+    for (seed, (inject, reason)) in
+        seeds::of(0..6).map(|seed| (seed, FAULTS[seed as usize % FAULTS.len()]))
+    {
         let mut cluster = RaftTestCluster::new(3, seed);
         let old = cluster.bootstrap().await;
         cluster.write(old, set(1)).await.unwrap();
@@ -92,8 +93,7 @@ async fn a_server_whose_disk_fails_still_knows_who_leads() {
 
 #[tokio::test(start_paused = true)]
 async fn a_single_server_waits_for_a_stalled_disk_and_recovers_from_a_longer_stall() {
-    for seed in 0..3 {
-        println!("seed {seed}");
+    for seed in seeds::of(0..3) {
         let mut cluster = RaftTestCluster::new(1, seed);
         let id = cluster.bootstrap().await;
         let (raft, disk) = (cluster.raft(id), cluster.disk(id));
@@ -118,8 +118,9 @@ async fn a_single_server_waits_for_a_stalled_disk_and_recovers_from_a_longer_sta
 
 #[tokio::test(start_paused = true)]
 async fn servers_recover_when_all_disks_fail_at_once() {
-    for (seed, (inject, reason)) in (0..4).zip(FAULTS.into_iter().cycle()) {
-        println!("seed {seed}: {reason}");
+    for (seed, (inject, _)) in
+        seeds::of(0..4).map(|seed| (seed, FAULTS[seed as usize % FAULTS.len()]))
+    {
         let mut cluster = RaftTestCluster::new(3, seed);
         let leader = cluster.bootstrap().await;
         for i in 0..50 {

@@ -71,7 +71,7 @@ async fn a_leaving_leader_transfers_leadership() {
 
 #[tokio::test(start_paused = true)]
 async fn leadership_is_transferred_only_to_servers_that_respond() {
-    for seed in 30..34 {
+    for seed in seeds::of(30..34) {
         let mut cluster = RaftTestCluster::new(3, seed);
         let old = cluster.bootstrap().await;
         cluster.write(old, set(1)).await.unwrap();

@@ -4,7 +4,7 @@ use std::{fs, process::Stdio};
 
 use hyper::Method;
 use serde_json::{Value, json};
-use tests::harness::{agent::AgentProcess, client::Client, until};
+use tests::harness::{agent::AgentProcess, client::Client, timeouts, until};
 use tokio::{
     io::AsyncReadExt,
     net::UnixStream,
@@ -12,15 +12,13 @@ use tokio::{
 };
 
 use super::fixture::{Envoy, add_service, expect, http_service, plan, set_entry, with_sidecar};
-use crate::mesh_proxies::fixture::{
-    CHANGE_MAX, EchoClient, EchoService, at, put, register, set_intention,
-};
+use crate::mesh_proxies::fixture::{EchoClient, EchoService, at, put, register, set_intention};
 
 const ROOT: &str = "11111111-1111-4111-8111-111111111111";
 const SOCKET: &str = "grpc.sock";
 
 async fn wait_for_log(agent: &AgentProcess, text: &str) {
-    until(CHANGE_MAX, text, async || {
+    until(timeouts::CHANGE, text, async || {
         agent.full_log().contains(text).then_some(()).ok_or(String::new())
     })
     .await;
@@ -92,7 +90,7 @@ async fn bootstrap_file_for_nomad_works_over_a_unix_socket_as_long_as_its_token_
     }));
     cluster.run(0).await;
     let agent = &cluster.agents[0];
-    until(CHANGE_MAX, "the token exists", async || {
+    until(timeouts::CHANGE, "the token exists", async || {
         let headers = [("x-consul-token", ROOT)];
         let own = agent.client().send_with(Method::GET, "/v1/acl/token/self", &headers, "").await;
         own.and_then(|response| response.ok().map(drop)).map_err(|error| format!("{error:#}"))
@@ -187,7 +185,7 @@ async fn terminating_gateway_sockets_queries_and_exposed_paths_work() {
     expect(&exposed, "GET /health", "200 web").await;
     expect(&exposed, "GET /other", "404").await;
     set_intention(agent, "web", "legacy", "deny").await;
-    until(CHANGE_MAX, "the gateway denies web", async || {
+    until(timeouts::CHANGE, "the gateway denies web", async || {
         EchoClient::connect(at(agent, 9191)).await.err().ok_or("allowed".to_owned())
     })
     .await;
@@ -234,7 +232,7 @@ async fn what_is_left_out_is_refused_with_a_reason() {
     }
     let entry = json!({ "Kind": "service-defaults", "Name": "web", "Protocol": "udp", "Mode": "transparent" });
     put(agent, "/v1/config", entry).await;
-    until(CHANGE_MAX, "the entry is refused", async || {
+    until(timeouts::CHANGE, "the entry is refused", async || {
         let (_, _, error) = agent.run(&["connect", "envoy", "-bootstrap", "-sidecar-for=web"]);
         (error.contains("UDP is not supported") && error.contains("transparent proxy is not"))
             .then_some(())

@@ -20,11 +20,11 @@ use tests::harness::{
     agent::AgentProcess,
     client::Client,
     cluster::{Cluster, DatacenterSpec},
-    until,
+    timeouts, until,
 };
 use tokio::task::JoinSet;
 
-use crate::mesh_proxies::fixture::{CHANGE_MAX, ProxyProcess, at, put, register, serve};
+use crate::mesh_proxies::fixture::{ProxyProcess, at, put, register, serve};
 
 /// A version of Envoy that `tests/get_envoy.sh` has fetched.
 pub(crate) struct Envoy(pub(crate) PathBuf);
@@ -36,16 +36,13 @@ pub(crate) struct EnvoyProcess {
 
 impl Envoy {
     /// `name` is `oldest` or `newest`. Returns `None` if it is missing, so that the test is skipped.
-    #[allow(clippy::disallowed_methods, reason = "CI sets the option in the environment")]
     pub(crate) fn find(name: &str) -> Option<Self> {
         let path =
             Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../target/envoy/{name}/envoy"));
         if path.exists() {
             return Some(Self(path));
         }
-        let is_required = std::env::var_os("ENVOY").is_some_and(|value| value == "required");
-        assert!(!is_required, "ENVOY=required, but {} is missing", path.display());
-        println!("skipped: run tests/get_envoy.sh");
+        tests::harness::skip("Envoy is missing: run tests/get_envoy.sh");
         None
     }
 
@@ -191,7 +188,7 @@ pub(crate) async fn call(client: &Client, request: &str) -> String {
 
 /// Repeats a request until its result begins with a text.
 pub(crate) async fn expect(client: &Client, request: &str, start: &str) {
-    until(CHANGE_MAX, &format!("{request} gives {start}"), async || {
+    until(timeouts::CHANGE, &format!("{request} gives {start}"), async || {
         let result = call(client, request).await;
         result.starts_with(start).then_some(()).ok_or(result)
     })
@@ -200,7 +197,7 @@ pub(crate) async fn expect(client: &Client, request: &str, start: &str) {
 
 /// Waits until the services that answer 200 requests have these shares, give or take 12 percent.
 pub(crate) async fn expect_shares(client: &Client, expected: &[(&str, usize)]) {
-    until(CHANGE_MAX, &format!("the shares are {expected:?}"), async || {
+    until(timeouts::CHANGE, &format!("the shares are {expected:?}"), async || {
         let mut counts = BTreeMap::<String, usize>::new();
         for _ in 0..200 {
             *counts.entry(call(client, "GET /").await).or_default() += 1;

@@ -5,20 +5,16 @@ use std::{
     net::SocketAddr,
     path::PathBuf,
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use serde_json::{Value, json};
-use tests::harness::{agent::AgentProcess, binary, client::Client, until};
+use tests::harness::{agent::AgentProcess, binary, client::Client, timeouts, until};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
     task::JoinSet,
     time::timeout,
 };
-
-/// Maximum time until a change has reached a proxy.
-pub(crate) const CHANGE_MAX: Duration = Duration::from_secs(30);
 
 /// A process of `causeway connect`.
 pub(crate) struct ProxyProcess {
@@ -58,7 +54,7 @@ pub(crate) async fn set_intention(agent: &AgentProcess, source: &str, to: &str, 
 
 /// Waits until a metric of a proxy has reached a value. `series` is the beginning of its line.
 pub(crate) async fn wait_for_metric(addr: SocketAddr, series: &str, min: f64) {
-    until(CHANGE_MAX, series, async || {
+    until(timeouts::CHANGE, series, async || {
         let text = Client::new(addr).get("/metrics").await.map_err(|it| it.to_string())?.text();
         let value = |line: &str| line.rsplit(' ').next()?.parse::<f64>().ok();
         let sum: f64 = text.lines().filter(|it| it.starts_with(series)).filter_map(value).sum();
@@ -105,7 +101,7 @@ impl ProxyProcess {
         let count = || self.log().matches(text).count();
         let has_logged =
             async || (count() >= times).then_some(()).ok_or(format!("{} times", count()));
-        until(CHANGE_MAX, text, has_logged).await;
+        until(timeouts::CHANGE, text, has_logged).await;
     }
 
     pub(crate) fn signal(&self, name: &str) {
@@ -116,7 +112,7 @@ impl ProxyProcess {
 
     pub(crate) async fn exit_code(&mut self) -> Option<i32> {
         let exited = async || self.child.try_wait().unwrap().ok_or("it runs".to_owned());
-        until(CHANGE_MAX, "the proxy exits", exited).await.code()
+        until(timeouts::CHANGE, "the proxy exits", exited).await.code()
     }
 }
 
@@ -172,7 +168,7 @@ impl EchoClient {
 
     /// Connects until the instance with this name answers.
     pub(crate) async fn reach(addr: SocketAddr, name: &str) -> Self {
-        until(CHANGE_MAX, &format!("{name} answers"), async || {
+        until(timeouts::CHANGE, &format!("{name} answers"), async || {
             let client = Self::connect(addr).await?;
             if client.name == name { Ok(client) } else { Err(client.name) }
         })
@@ -189,7 +185,7 @@ impl EchoClient {
 
     /// Waits for the end of the connection, for less than the drain timeout of proxies.
     pub(crate) async fn assert_closed(mut self) {
-        let read = timeout(Duration::from_secs(25), self.stream.read_u8()).await;
+        let read = timeout(timeouts::ANSWER, self.stream.read_u8()).await;
         read.expect("the connection is still open").unwrap_err();
     }
 }

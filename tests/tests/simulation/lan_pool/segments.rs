@@ -23,7 +23,6 @@ use lan_agent::{
 use parking_lot::Mutex;
 use tests::{
     gossip_simulation::profile,
-    seeds,
     simulated_network::{Link, SimulatedNetwork, simulate},
 };
 use tokio::time::Instant;
@@ -229,8 +228,8 @@ async fn partition_segment(seed: u64) -> u64 {
 
 #[test]
 fn partition_of_a_segment_affects_only_its_clients() {
-    seeds::in_parallel(1..5, |seed| {
+    for seed in seeds::of(1..5) {
         simulate(partition_segment(seed));
-    });
+    }
     assert_eq!(simulate(partition_segment(1)), simulate(partition_segment(1)));
 }

@@ -134,7 +134,7 @@ fn a_partitioned_node_whose_name_was_taken_does_not_rejoin() {
 
 #[test]
 fn one_of_two_duplicates_admitted_during_a_partition_stays() {
-    for seed in 0..5 {
+    for seed in seeds::of(0..5) {
         for (first, second) in [("twin", "twin"), ("one", "other")] {
             let mut net = pool(seed, 7);
             // Partitions one server and three clients from the others; a node joins each side.
@@ -178,7 +178,7 @@ fn a_copy_of_a_server_does_not_replace_it_when_it_fails() {
 
 #[test]
 fn the_first_servers_resolve_a_duplicate_node_id() {
-    for seed in 0..5 {
+    for seed in seeds::of(0..5) {
         let mut net = GossipNetwork::new(crate::gossip::GossipConfig::lan(), seed);
         let all: Vec<_> = (0..2).map(addr).collect();
         for number in 0..2 {
@@ -199,7 +199,7 @@ fn the_first_servers_resolve_a_duplicate_node_id() {
 
 #[test]
 fn a_restarted_single_server_learns_its_members() {
-    for seed in 0..10 {
+    for seed in seeds::of(0..10) {
         let mut net = GossipNetwork::lan(seed, 1, 10);
         wait_until_converged(&mut net, 10.0);
         net.kill(addr(0));
@@ -218,7 +218,7 @@ fn a_restarted_single_server_learns_its_members() {
 
 #[test]
 fn a_rebuilt_server_replaces_the_former_one_although_its_clock_is_behind() {
-    for seed in 0..10 {
+    for seed in seeds::of(0..10) {
         let mut net = GossipNetwork::lan(seed, 3, 5);
         wait_until_converged(&mut net, 10.0);
         net.kill(addr(2));

@@ -60,7 +60,7 @@ fn conflicts(net: &GossipNetwork, at: u16) -> Vec<SocketAddr> {
 
 #[test]
 fn a_second_cluster_is_rejected_and_reported_once() {
-    for seed in 1..6 {
+    for seed in seeds::of(1..6) {
         let mut net = old_cluster(seed, &[2, 3]);
         for number in [12, 13] {
             boot(&mut net, server(number, "dc2", Some(NEW)));
@@ -111,7 +111,7 @@ fn a_server_without_a_cluster_is_accepted_until_it_has_one() {
 
 #[test]
 fn the_accepted_cluster_does_not_change() {
-    for seed in 1..20 {
+    for seed in seeds::of(1..20) {
         let mut net = GossipNetwork::new(GossipConfig::wan(), seed);
         OBSERVERS.iter().for_each(|number| boot(&mut net, server(*number, "dc1", Some("one"))));
         for (number, cluster) in [(2, OLD), (12, NEW), (3, OLD), (13, NEW)] {
@@ -153,7 +153,7 @@ fn merged_federations_keep_their_known_clusters() {
 
 #[test]
 fn the_name_stays_while_a_server_of_the_first_cluster_lives() {
-    for seed in 1..16 {
+    for seed in seeds::of(1..16) {
         let numbers: &[u16] = if seed % 2 == 0 { &[2] } else { &[2, 3] };
         let mut net = old_cluster(seed, numbers);
         net.loss = 0.1;
@@ -213,7 +213,7 @@ fn the_name_stays_while_a_server_of_the_first_cluster_lives() {
 
 #[test]
 fn a_wiped_and_restarted_datacenter_rejoins_at_once() {
-    for (seed, with_new_names) in (1..9).zip([true, false].into_iter().cycle()) {
+    for (seed, with_new_names) in seeds::of(1..9).map(|seed| (seed, seed % 2 == 1)) {
         let mut net = old_cluster(seed, &[2, 3]);
         let wiped = |number: u16, cluster| {
             let name = if with_new_names { format!("s9{number}") } else { format!("s{number}") };
@@ -244,7 +244,7 @@ fn a_wiped_and_restarted_datacenter_rejoins_at_once() {
 
 #[test]
 fn a_new_cluster_gets_the_name_after_the_hold_duration() {
-    for seed in 1..6 {
+    for seed in seeds::of(1..6) {
         let mut net = old_cluster(seed, &[2, 3]);
         for number in [2, 3] {
             net.kill(addr(number));

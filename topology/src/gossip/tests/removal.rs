@@ -41,7 +41,7 @@ fn have_removed_dc3(net: &GossipNetwork, numbers: std::ops::Range<u16>) -> bool 
 
 #[test]
 fn a_removed_datacenter_disappears_everywhere_within_seconds() {
-    for seed in 1..6 {
+    for seed in seeds::of(1..6) {
         let mut net = three_datacenters(seed);
         net.kill(addr(4));
         net.kill(addr(5));

@@ -8,7 +8,7 @@ use super::{
     model::{MonitorSimulation, NetworkConditions, PathCondition, TICK, addr, dc},
 };
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const HOUR: Duration = Duration::from_secs(3600);
 
 /// The number of other datacenters.
 const OTHERS: u8 = 2;
@@ -26,12 +26,13 @@ const DETECTION_P99_MAX: Duration = Duration::from_secs(5);
 /// The maximum detection time.
 const DETECTION_MAX: Duration = Duration::from_secs(15);
 
-/// Simulates a day after a failure; returns the number of connections that were considered dead.
-fn simulate_day(seed: u64, inject: impl FnOnce(&mut MonitorSimulation)) -> u32 {
+/// Simulates an hour after a failure, or a day for fresh seeds. Returns the number of connections that
+/// were considered dead.
+fn simulate_long(seed: u64, inject: impl FnOnce(&mut MonitorSimulation)) -> u32 {
     let mut simulation = MonitorSimulation::new(seed, OTHERS + 1, 3, BAD_NETWORK);
     simulation.run(Duration::from_secs(60));
     inject(&mut simulation);
-    simulation.run(DAY);
+    simulation.run(seeds::size(seed, HOUR, 24 * HOUR));
     for (number, observer) in simulation.observers.iter().enumerate() {
         assert!(observer.lost.is_empty(), "a{}: {:?}", number + 1, observer.lost);
         for number in 2..=OTHERS + 1 {
@@ -42,22 +43,28 @@ fn simulate_day(seed: u64, inject: impl FnOnce(&mut MonitorSimulation)) -> u32 {
 }
 
 #[test]
-fn bad_network_for_a_day_causes_no_false_alarm() {
-    let failures = simulate_day(1, |_| {});
-    println!("{failures} connections were lost");
+fn bad_network_causes_no_false_alarm() {
+    for seed in seeds::of(1..2) {
+        let failures = simulate_long(seed, |_| {});
+        println!("{failures} connections were lost");
+    }
 }
 
 #[test]
-fn failed_server_for_a_day_causes_no_false_alarm() {
-    let failures =
-        simulate_day(2, |simulation| simulation.set_condition(addr(2, 1), PathCondition::Silent));
-    assert!(failures > 0, "failure not detected");
+fn failed_server_causes_no_false_alarm() {
+    for seed in seeds::of(2..3) {
+        let failures =
+            simulate_long(seed, |it| it.set_condition(addr(2, 1), PathCondition::Silent));
+        assert!(failures > 0, "failure not detected");
+    }
 }
 
 #[test]
-fn isolated_observer_for_a_day_causes_no_false_alarm() {
-    let failures = simulate_day(3, |simulation| simulation.isolate(0));
-    assert!(failures > 0, "failure not detected");
+fn isolated_observer_causes_no_false_alarm() {
+    for seed in seeds::of(3..4) {
+        let failures = simulate_long(seed, |simulation| simulation.isolate(0));
+        assert!(failures > 0, "failure not detected");
+    }
 }
 
 /// How a datacenter fails.
@@ -112,13 +119,17 @@ fn detection(seed: u64, mode: FailureMode) -> Vec<Duration> {
 
 #[test]
 fn lost_datacenter_is_detected_within_five_seconds() {
-    for mode in [FailureMode::Killed, FailureMode::Frozen, FailureMode::CutOff] {
-        let mut all: Vec<_> = (0..25).flat_map(|seed| detection(seed, mode)).collect();
-        all.sort();
-        let at = |part: usize| all[(all.len() - 1) * part / 100];
-        let (p50, p99, max) = (at(50), at(99), all[all.len() - 1]);
-        println!("{mode:?}: {} verdicts, p50 {p50:?}, p99 {p99:?}, all {max:?}", all.len());
-        assert!(p99 <= DETECTION_P99_MAX, "{mode:?}: {p99:?}");
-        assert!(all[0] > TICK, "{mode:?}: faster than possible");
+    for seed in seeds::of(0..1) {
+        let runs = seeds::size(seed, 5, 25);
+        for mode in [FailureMode::Killed, FailureMode::Frozen, FailureMode::CutOff] {
+            let mut all: Vec<_> =
+                (0..runs).flat_map(|run| detection(seed * runs + run, mode)).collect();
+            all.sort();
+            let at = |part: usize| all[(all.len() - 1) * part / 100];
+            let (p50, p99, max) = (at(50), at(99), all[all.len() - 1]);
+            println!("{mode:?}: {} verdicts, p50 {p50:?}, p99 {p99:?}, all {max:?}", all.len());
+            assert!(p99 <= DETECTION_P99_MAX, "{mode:?}: {p99:?}");
+            assert!(all[0] > TICK, "{mode:?}: faster than possible");
+        }
     }
 }

@@ -177,8 +177,7 @@ impl Simulation {
 
 #[test]
 fn certificates_stay_valid_for_weeks_of_random_losses() {
-    for seed in 0..2 {
-        println!("seed {seed}");
+    for seed in seeds::of(0..2) {
         Simulation::new(seed).run();
     }
 }

@@ -1,7 +1,5 @@
 //! The web UI of real agents: all pages, live updates, forms, tokens, and text that tries to be markup.
 
-use std::time::Duration;
-
 use serde_json::json;
 use tests::{
     browser::{Browser, Screen},
@@ -9,19 +7,17 @@ use tests::{
         agent::AgentProcess,
         client::Client,
         cluster::{Cluster, DatacenterSpec},
-        until,
+        timeouts, until,
     },
 };
 
-use crate::check_page;
+use super::check_page;
 
 /// A text that sets a variable if it ever becomes a part of the page.
 const MARKUP: &str = "<img src=x onerror=window.hacked=1>\"'</textarea>&amp;";
 
 /// The secret of the management token.
 const MANAGEMENT: &str = "5f1d8e0c-33a1-4a5e-9c1e-6f0f4ad0b001";
-
-const READY_MAX: Duration = Duration::from_secs(40);
 
 fn specs<const N: usize>(names: [&'static str; N]) -> [DatacenterSpec; N] {
     names.map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 })
@@ -127,7 +123,7 @@ async fn operators_sign_in_and_change_records_without_scripts() {
     cluster.spawn(0);
     let agent = &cluster.agents[0];
     let client = agent.client();
-    until(READY_MAX, "the management token works", async || {
+    until(timeouts::CHANGE, "the management token works", async || {
         let path = format!("/v1/kv/app/a?token={MANAGEMENT}");
         let written = client.put(&path, "old".to_owned()).await;
         written.and_then(|response| response.ok()).map_err(|error| format!("{error:#}"))
@@ -153,7 +149,7 @@ async fn operators_sign_in_and_change_records_without_scripts() {
     browser.wait_for("document.body.innerText.includes('of somebody else')").await;
     browser.follow("button[value=save]").await;
     let path = format!("/v1/kv/app/a?raw&token={MANAGEMENT}");
-    until(READY_MAX, "the value is saved", async || {
+    until(timeouts::CHANGE, "the value is saved", async || {
         let saved = client.get(&path).await.map_err(|error| format!("{error:#}"))?.text();
         if saved == "new\nvalue" { Ok(()) } else { Err(saved) }
     })

@@ -1,7 +1,5 @@
 //! Every link between the pages of the documentation leads to an existing file and heading.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
-
 use std::{collections::BTreeMap, fs, path::Path};
 
 /// Returns the anchor that GitHub gives a heading.

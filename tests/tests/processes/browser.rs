@@ -1,6 +1,4 @@
-//! Pages in a real browser. Without Chromium, these tests are skipped; `BROWSER=required` makes them
-//! fail instead.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
+//! Pages in a real browser. Without Chromium, these tests are skipped.
 
 mod reports;
 mod web_ui;
@@ -10,7 +8,7 @@ use tests::browser::Browser;
 
 /// Checks the page: all text is inside it, unobstructed and readable, every plot shows data, and headings
 /// and controls have what screen readers need.
-const CHECK_SCRIPT: &str = include_str!("check_page.js");
+const CHECK_SCRIPT: &str = include_str!("browser/check_page.js");
 
 /// Fails with all problems of the open page, and returns how many plots and texts it has.
 async fn check_page(browser: &mut Browser, name: &str) -> (u64, u64) {

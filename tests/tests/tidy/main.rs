@@ -5,6 +5,8 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
 
+mod links;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     env, fs,
@@ -21,14 +23,15 @@ const FILE_LINES_MAX: usize = 700;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Each crate with the workspace crates that it may depend on.
-const CRATES: [(&str, &[&str]); 15] = [
-    ("topology", &[]),
+const CRATES: [(&str, &[&str]); 16] = [
+    ("seeds", &[]),
+    ("topology", &["seeds"]),
     ("certs", &["topology"]),
     ("api", &["topology"]),
     ("lan-agent", &["topology", "certs", "api"]),
-    ("wan-federation", &["topology", "certs"]),
+    ("wan-federation", &["seeds", "topology", "certs"]),
     ("state", &["topology", "api"]),
-    ("raft", &["topology", "certs", "api", "lan-agent", "state"]),
+    ("raft", &["seeds", "topology", "certs", "api", "lan-agent", "state"]),
     ("cli", &["topology", "certs", "api", "lan-agent", "state"]),
     ("discovery", &["topology", "api", "cli"]),
     ("proxy", &["topology", "certs", "api", "lan-agent", "cli", "discovery"]),
@@ -38,6 +41,7 @@ const CRATES: [(&str, &[&str]); 15] = [
     (
         "dc-server",
         &[
+            "seeds",
             "topology",
             "certs",
             "api",
@@ -56,6 +60,7 @@ const CRATES: [(&str, &[&str]); 15] = [
     (
         "tests",
         &[
+            "seeds",
             "topology",
             "certs",
             "api",
@@ -124,7 +129,7 @@ fn root() -> PathBuf {
 
 /// Tells whether Git ignores a file: the output of builds and drills.
 fn is_ignored(name: &str) -> bool {
-    name == ".git" || name == "reports" || name.starts_with("target")
+    name == ".git" || name == "reports" || name == "__pycache__" || name.starts_with("target")
 }
 
 /// Returns the paths of all files, relative to the root.
@@ -167,6 +172,7 @@ fn directory_of(name: &str) -> &str {
         "xds" => "lan-agent/xds",
         "drills" => "dc-server/drills",
         "web-ui" => "dc-server/ui",
+        "seeds" => "tests/seeds",
         other => other,
     }
 }
@@ -341,7 +347,7 @@ fn top_level_contains_only_known_files() {
         };
         if !known {
             violations.push(format!(
-                "{name}: not allowed in the top-level directory: move it to a crate, docs/ or a dotfile, or add it to tests/tests/tidy.rs and docs/ARCHITECTURE.md"
+                "{name}: not allowed in the top-level directory: move it to a crate, docs/ or a dotfile, or add it to tests/tests/tidy/main.rs and docs/ARCHITECTURE.md"
             ));
         }
     }
@@ -438,6 +444,34 @@ fn no_unfinished_code_is_committed() {
 }
 
 #[test]
+fn process_tests_use_the_common_timeouts() {
+    let mut violations = Vec::new();
+    for source in sources().iter().filter(|it| it.path.starts_with("tests/tests/processes")) {
+        for (number, line) in source.text.lines().enumerate() {
+            if line.contains("_MAX: Duration") || line.contains("elapsed() <") {
+                violations.push(format!(
+                    "{}:{}: use tests::harness::timeouts, and check time limits in a simulation",
+                    source.path,
+                    number + 1
+                ));
+            }
+        }
+    }
+    assert_none(violations);
+}
+
+#[test]
+fn no_file_refers_to_a_directory_beside_the_repository() {
+    let outside = concat!("../", "shared");
+    let refers = |path: &String| {
+        let text = fs::read(root().join(path)).expect("a readable file");
+        String::from_utf8_lossy(&text).contains(outside)
+    };
+    let paths = files().into_iter().filter(refers);
+    assert_none(paths.map(|path| format!("{path}: a clone has no {outside}")).collect());
+}
+
+#[test]
 fn no_keys_or_certificates_are_committed() {
     let mut violations = Vec::new();
     for path in files() {
@@ -471,7 +505,7 @@ fn no_package_registry_is_named() {
         let text = fs::read(root().join(path)).expect("a readable file");
         let text = String::from_utf8_lossy(&text);
         for host in hosts.iter().filter(|host| text.contains(**host)) {
-            if path != "tests/tests/tidy.rs" {
+            if path != "tests/tests/tidy/main.rs" {
                 violations.push(format!(
                     "{path}: contains {host:?}: package sources are configured outside of the repository"
                 ));

@@ -6,7 +6,7 @@ use tests::{
     sample_report::SampleReport,
 };
 
-use crate::check_page;
+use super::check_page;
 
 /// Reports with very different contents.
 fn sample_reports() -> [(&'static str, SampleReport); 5] {

@@ -1,0 +1,28 @@
+#!/usr/bin/env bash
+# Records the stored data and the interface of a release in tests/data and tests/interface. From then on, `make test` and
+# `make upgrade-test` protect it.
+#
+#   tests/add_release.sh COMMIT
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+release=${1:?name the commit of the release: make add-release COMMIT=...}
+git rev-parse --verify --quiet "$release^{commit}" >/dev/null || {
+  echo "$0: $release is not a commit of this clone" >&2
+  exit 1
+}
+# A name such as HEAD would later mean another commit.
+[[ $release =~ ^[0-9a-f]{7,40}$ ]] || release=$(git rev-parse --short=8 "$release^{commit}")
+for dir in tests/data/*/; do
+  if [ "$(git rev-parse "$(basename "$dir")^{commit}")" = "$(git rev-parse "$release^{commit}")" ]; then
+    echo "$0: $dir has this release already; a recording is never replaced" >&2
+    exit 1
+  fi
+done
+binary=$(tests/release_binary.sh "$release")
+run() { ${CARGO:-cargo} nextest run --locked --workspace --no-capture "$@"; }
+trap 'rm -rf "tests/data/$release" "tests/interface/$release"' ERR
+set -o errtrace
+RECORD=$release RELEASE_BINARY=$binary run stored_data::
+RECORD=$release CAUSEWAY_BINARY=$binary run public_interface::
+echo "commit tests/data/$release and tests/interface/$release"

@@ -1,0 +1,70 @@
+#!/usr/bin/env bash
+# Installs what a group of checks needs, unless it is there. Debian packages need root; the rest goes to target/tools.
+#
+#   tests/install.sh [nextest|deny|python|test|clients|alerts|containers|dist]...
+set -euo pipefail
+cd "$(dirname "$0")/.."
+tools=$PWD/target/tools
+PATH=$PATH:/usr/sbin:$tools/bin
+
+python_packages=(ruff==0.17.8 mypy==2.5.0 xds-protos==1.85.0)
+
+# A program in PATH, or else the package itself, counts as installed.
+debian() { # [PROGRAM:]PACKAGE...
+  local entry missing=()
+  for entry; do
+    if [[ $entry == *:* ]] && command -v "${entry%:*}" >/dev/null; then continue; fi
+    dpkg-query --show --showformat='${Status}' "${entry#*:}" 2>/dev/null | grep -q ' installed' || missing+=("${entry#*:}")
+  done
+  [ ${#missing[@]} -gt 0 ] || return 0
+  if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
+    echo "$0: these Debian packages are missing: ${missing[*]}. Install them, or run this as root on Debian" >&2
+    exit 1
+  fi
+  echo "installing ${missing[*]}"
+  # The tests start the servers themselves.
+  local policy=/usr/sbin/policy-rc.d
+  (
+    if [ ! -e $policy ]; then
+      trap 'rm -f $policy' EXIT
+      printf '#!/bin/sh\nexit 101\n' >$policy && chmod +x $policy
+    fi
+    apt-get update -qq -o Acquire::Retries=3
+    DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends -o Acquire::Retries=3 "${missing[@]}"
+  ) >/dev/null
+}
+
+crate() { # NAME VERSION
+  command -v "$1" >/dev/null || ${CARGO:-cargo} install --locked --root "$tools" "$1@$2"
+}
+
+python() {
+  [ "$(cat "$tools/python/packages" 2>/dev/null)" != "${python_packages[*]}" ] || return 0
+  python3 -c 'import ensurepip' 2>/dev/null || debian python3-venv
+  python3 -m venv --clear "$tools/python"
+  "$tools/python/bin/pip" install --quiet --disable-pip-version-check "${python_packages[@]}"
+  echo "${python_packages[*]}" >"$tools/python/packages"
+}
+
+for group; do
+  case $group in
+    nextest) crate cargo-nextest 0.9.143 ;;
+    deny) crate cargo-deny 0.19.0 ;;
+    python) python ;;
+    test)
+      debian ip:iproute2 chromium:chromium shellcheck:shellcheck
+      python3 -m pip --version >/dev/null 2>&1 || debian python3-pip
+      ;;
+    clients)
+      debian curl:curl dig:bind9-dnsutils dnsmasq:dnsmasq-base haproxy:haproxy ip:iproute2 jq:jq named:bind9 \
+        openssl:openssl patroni:patroni prometheus:prometheus unbound:unbound postgresql python3-consul python3-venv
+      ;;
+    alerts) debian prometheus:prometheus ;;
+    containers) docker compose version >/dev/null 2>&1 || debian docker:docker.io docker-compose:docker-compose ;;
+    dist) debian ip:iproute2 mmdebstrap:mmdebstrap rpmbuild:rpm ;;
+    *)
+      echo "$0: unknown group $group" >&2
+      exit 2
+      ;;
+  esac
+done

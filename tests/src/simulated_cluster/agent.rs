@@ -1,0 +1,82 @@
+//! The agent of a simulated node: its services, their synchronisation, and its cache.
+
+use std::{sync::Arc, time::Duration};
+
+use api::{
+    catalog::{CatalogNode, StrMap, Text},
+    definition::{CheckDefinition, OUTPUT_LEN_MAX, SIDECAR_PORTS},
+};
+use lan_agent::{
+    agent::{self, Agent},
+    anti_entropy,
+    local::{self, CheckControl, LocalServices},
+    lookup,
+};
+use rand::RngExt;
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+
+use super::SimulatedCluster;
+
+/// Runs no checks. Tests report the results.
+struct NoChecks;
+
+impl CheckControl for NoChecks {
+    fn start(&self, _: &CheckDefinition) {}
+
+    fn stop(&self, _: &Text) {}
+}
+
+impl SimulatedCluster {
+    /// Starts the agent of a node, with metadata. It ends when the node crashes.
+    ///
+    /// # Panics
+    ///
+    /// If the node does not run.
+    pub fn start_agent(&mut self, number: usize, meta: StrMap) -> Arc<Agent> {
+        let me = self.profile(number);
+        let node = CatalogNode {
+            name: me.name.as_str().into(),
+            id: me.id.to_string().into(),
+            address: me.addr.ip().to_string().into(),
+            meta,
+            ..CatalogNode::default()
+        };
+        let local = local::Config {
+            node,
+            output_delay: Duration::ZERO,
+            discard_output: false,
+            output_len_max: OUTPUT_LEN_MAX,
+            remote_scripts: false,
+            sidecar_ports: SIDECAR_PORTS,
+        };
+        let seed = self.rng.random();
+        let config = agent::Config {
+            primary_dc: me.dc.clone(),
+            me,
+            revision: "",
+            build_date: None,
+            request_timeout: agent::REQUEST_TIMEOUT,
+            drain_time: Duration::ZERO,
+            remote_scripts: false,
+            translate_wan: false,
+            acl: Default::default(),
+            default_intention: Default::default(),
+            grpc_ports: Default::default(),
+            tokens: Default::default(),
+            cache_file: None,
+            seed,
+            started_ms: 1_800_000_000_000,
+        };
+        let (pool, client) = self.pool(number).zip(self.client(number)).expect("the node runs");
+        self.complete(number, async move {
+            let local = LocalServices::new(local, None, Arc::new(NoChecks));
+            let (process, stop) = (Default::default(), CancellationToken::new());
+            let agent = Agent::new(config, Value::Null, pool, client, local, process, stop);
+            tokio::spawn(anti_entropy::run(agent.clone(), seed));
+            tokio::spawn(lookup::maintain_cache(agent.clone()));
+            agent
+        })
+        .expect("the node runs")
+    }
+}

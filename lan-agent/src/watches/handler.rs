@@ -204,9 +204,8 @@ mod tests {
 
     #[tokio::test]
     async fn background_processes_do_not_delay_the_watch() {
-        let start = tokio::time::Instant::now();
-        notify_script("sleep 30 & echo started").await.unwrap();
-        assert!(start.elapsed() < std::time::Duration::from_secs(20));
+        let notified = notify_script("sleep 30 & echo started");
+        tokio::time::timeout(std::time::Duration::from_secs(20), notified).await.unwrap().unwrap();
     }
 
     #[tokio::test]

@@ -214,7 +214,12 @@ fn five_datacenters_agree_on_membership_after_faults_stop() {
                 })
                 .await;
             println!("seed {seed}: all servers agreed {took:?} after the faults stopped");
-            wait_until_healthy(&federation).await;
+            // The heartbeats that a short cut has lost count for a minute. With the 2 % of this link, they
+            // can make a datacenter lossy until then, and until the loss is next below the lower limit.
+            let timeout = seeds::size(seed, CONVERGENCE_MAX, 3 * CONVERGENCE_MAX);
+            federation
+                .wait_until(timeout, "all are healthy", SimulatedFederation::is_healthy)
+                .await;
             tokio::time::sleep(Duration::from_secs(30)).await;
             assert_eq!(check_membership(&federation), Ok(()), "a running server stays failed");
         });

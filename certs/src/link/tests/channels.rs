@@ -17,6 +17,10 @@ use crate::{
     link::{LinkRequest, channel, sockets::KernelSockets},
 };
 
+/// The kernel chooses a free UDP port. On 127.0.0.1, a connection of another test could have the same
+/// TCP port.
+const ADDRESS: &str = "127.0.1.83:0";
+
 /// Opens a channel from one node to the other.
 async fn open(from: &LinkNode, to: &LinkNode) {
     from.call(to, ECHO, b"").await.unwrap();
@@ -98,7 +102,7 @@ async fn calls_end_with_the_connection() {
 async fn in_a_lan_calls_use_tcp() {
     let ca = authority();
     let start = |me, seed| {
-        LinkNode::over(&KernelSockets, "127.0.0.1:0", &me, keys(bundle(&ca, &me, &[&ca])), seed)
+        LinkNode::over(&KernelSockets, ADDRESS, &me, keys(bundle(&ca, &me, &[&ca])), seed)
     };
     let (a, b) = (start(identity("dc1", NodeRole::Client, "a"), 1), start(server("dc1", "b"), 2));
     open(&a, &b).await;
@@ -115,8 +119,7 @@ async fn in_a_lan_calls_use_tcp() {
 async fn a_stranger_can_not_open_a_channel() {
     let ca = authority();
     let me = server("dc1", "b");
-    let node =
-        LinkNode::over(&KernelSockets, "127.0.0.1:0", &me, keys(bundle(&ca, &me, &[&ca])), 1);
+    let node = LinkNode::over(&KernelSockets, ADDRESS, &me, keys(bundle(&ca, &me, &[&ca])), 1);
     let mut stream = tokio::net::TcpStream::connect(node.endpoint.local_addr()).await.unwrap();
     stream.write_all(&channel::frame::encode_hello(1)).await.unwrap();
     let mut answer = Vec::new();

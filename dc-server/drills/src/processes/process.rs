@@ -238,17 +238,13 @@ pub fn log_tail(log: &Path, lines_max: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
-
     use super::*;
 
     /// Starts a shell script instead of an agent.
     fn spawn(dir: &Path, script: &str) -> ChildProcess {
-        let binary = dir.join("agent.sh");
-        fs::write(&binary, format!("#!/bin/sh\n{script}\n")).unwrap();
-        fs::set_permissions(&binary, fs::Permissions::from_mode(0o700)).unwrap();
-        let program = ProgramSpec::configured("agent", "server-1.dc1".to_owned(), dir);
-        ChildProcess::spawn(&binary, &program).unwrap()
+        let (arguments, label) = (vec!["-c".into(), script.into()], "server-1.dc1".to_owned());
+        let program = ProgramSpec { arguments, label, dir: dir.to_owned() };
+        ChildProcess::spawn(Path::new("/bin/sh"), &program).unwrap()
     }
 
     #[tokio::test]

@@ -64,34 +64,49 @@ async fn a_shared_body_is_marked_as_filtered_for_each_token() {
     assert_eq!(sent[1].body.as_ptr(), sent[2].body.as_ptr());
 }
 
-#[tokio::test]
-async fn encoding_a_large_answer_does_not_block_other_requests() {
-    let (view, answers) = (filled(), QueryEngine::new("dc1".parse().unwrap()));
-    // The test has only one thread. If the answer were encoded on it, it would be ready at once.
-    let (operation, everything) = (list("a/"), Authorizer::unrestricted());
-    let mut large = Box::pin(answers.read(&view, &operation, &everything));
-    assert!(futures::poll!(&mut large).is_pending());
-    assert!(
-        futures::poll!(Box::pin(answers.read(
-            &view,
-            &keys("a/0000", ""),
-            &Authorizer::unrestricted()
-        )))
-        .is_ready()
-    );
-    assert!(large.await.is_ok());
+/// Runs a test in which no long work starts, and so none ends, until it drops the argument.
+fn with_long_work_delayed(test: impl AsyncFnOnce(std::sync::mpsc::Sender<()>)) {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().max_blocking_threads(1).build().unwrap();
+    let (gate, opened) = std::sync::mpsc::channel();
+    runtime.spawn_blocking(move || opened.recv());
+    runtime.block_on(test(gate));
 }
 
-#[tokio::test]
-async fn checking_the_keys_of_a_large_tree_does_not_block_other_requests() {
-    let (view, answers) = (filled(), QueryEngine::new("dc1".parse().unwrap()));
-    let (operation, restricted) = (list("a/"), authorizer("a1", "key:a/00001"));
-    let mut head = Box::pin(answers.head(&view, &operation, &restricted));
-    assert!(futures::poll!(&mut head).is_pending());
-    assert_eq!(head.await.unwrap().index, 2);
-    let everything = Authorizer::unrestricted();
-    let head = Box::pin(answers.head(&view, &operation, &everything));
-    assert!(futures::poll!(head).is_ready());
+#[test]
+fn encoding_a_large_answer_does_not_block_other_requests() {
+    with_long_work_delayed(async |gate| {
+        let (view, answers) = (filled(), QueryEngine::new("dc1".parse().unwrap()));
+        // The test has only one thread. If the answer were encoded on it, it would be ready at once.
+        let (operation, everything) = (list("a/"), Authorizer::unrestricted());
+        let mut large = Box::pin(answers.read(&view, &operation, &everything));
+        assert!(futures::poll!(&mut large).is_pending());
+        assert!(
+            futures::poll!(Box::pin(answers.read(
+                &view,
+                &keys("a/0000", ""),
+                &Authorizer::unrestricted()
+            )))
+            .is_ready()
+        );
+        drop(gate);
+        assert!(large.await.is_ok());
+    });
+}
+
+#[test]
+fn checking_the_keys_of_a_large_tree_does_not_block_other_requests() {
+    with_long_work_delayed(async |gate| {
+        let (view, answers) = (filled(), QueryEngine::new("dc1".parse().unwrap()));
+        let (operation, restricted) = (list("a/"), authorizer("a1", "key:a/00001"));
+        let mut head = Box::pin(answers.head(&view, &operation, &restricted));
+        assert!(futures::poll!(&mut head).is_pending());
+        drop(gate);
+        assert_eq!(head.await.unwrap().index, 2);
+        let everything = Authorizer::unrestricted();
+        let head = Box::pin(answers.head(&view, &operation, &everything));
+        assert!(futures::poll!(head).is_ready());
+    });
 }
 
 #[test]

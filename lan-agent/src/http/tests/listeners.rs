@@ -119,13 +119,14 @@ async fn http_request_to_https_address_is_400() {
 #[tokio::test]
 async fn slow_tls_handshake_is_closed() {
     let rig = over_tls(ClientAuthMode::Disabled, Duration::from_millis(50));
-    let began = tokio::time::Instant::now();
-    let mut silent = TcpStream::connect(rig.addr).await.unwrap();
-    assert_eq!(silent.read(&mut [0]).await.unwrap(), 0);
-    let mut halfway = TcpStream::connect(rig.addr).await.unwrap();
-    halfway.write_all(&[22, 3, 1]).await.unwrap();
-    assert_eq!(halfway.read(&mut [0]).await.unwrap_or(0), 0);
-    assert!(began.elapsed() < HANDSHAKE_TIMEOUT);
+    let closed = async {
+        let mut silent = TcpStream::connect(rig.addr).await.unwrap();
+        assert_eq!(silent.read(&mut [0]).await.unwrap(), 0);
+        let mut halfway = TcpStream::connect(rig.addr).await.unwrap();
+        halfway.write_all(&[22, 3, 1]).await.unwrap();
+        assert_eq!(halfway.read(&mut [0]).await.unwrap_or(0), 0);
+    };
+    tokio::time::timeout(HANDSHAKE_TIMEOUT, closed).await.unwrap();
 }
 
 #[tokio::test]

@@ -13,12 +13,12 @@ struct RelayedNodes {
     relay: PacketRelay,
     hosts: [RelayedHost; 2],
     sockets: [UdpSocket; 2],
-    _block: LoopbackBlock,
 }
 
 impl RelayedNodes {
     async fn start() -> Self {
-        let block = LoopbackBlock::claim(60, PORT).unwrap();
+        // Reserved until the process ends, because the tasks of the relay outlive the test.
+        let block = Box::leak(Box::new(LoopbackBlock::claim(60, PORT).unwrap()));
         let hosts = [0, 1].map(|node| {
             let addresses = block.addresses(RelayScope::All)(0, node);
             RelayedHost {
@@ -29,7 +29,7 @@ impl RelayedNodes {
         });
         let relay = PacketRelay::bind(&hosts, 7).unwrap();
         let [first, second] = [0, 1].map(|nth| UdpSocket::bind((hosts[nth].bound, PORT)));
-        Self { relay, sockets: [first.await.unwrap(), second.await.unwrap()], hosts, _block: block }
+        Self { relay, sockets: [first.await.unwrap(), second.await.unwrap()], hosts }
     }
 
     fn set_link(&self, from: usize, to: usize, quality: LinkQuality) {

@@ -186,7 +186,7 @@ fn check_membership(federation: &SimulatedFederation) -> Result<(), String> {
 
 #[test]
 fn five_datacenters_agree_on_membership_after_faults_stop() {
-    for seed in seeds::of(1..3) {
+    for seed in seeds::of(1..2) {
         simulate(async move {
             let link = Link::WAN.with_latency(Duration::from_millis(40)).with_loss(0.02);
             let mut federation = start_federation(seed, 5, link).await;

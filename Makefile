@@ -182,7 +182,7 @@ dist-test: static
 fuzz: build
 	target/debug/fuzz --seconds $(or $(FUZZ_SECONDS),60) $(FUZZ_FLAGS)
 
-# Without access to the database, cargo-deny accepts a copy that is up to 90 days old.
+# Without access to the database, cargo-deny accepts a copy that was fetched within 90 days.
 advisories:
 	@tests/install.sh deny
 	$(CARGO) deny fetch db || echo "the advisory database could not be updated"

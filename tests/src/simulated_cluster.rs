@@ -85,6 +85,8 @@ pub struct SimulatedCluster {
     failover: Option<FailoverPolicy>,
     /// The setting `encrypt` of all nodes; `None` if gossip is not encrypted.
     pub gossip_key: Option<Text>,
+    /// Limits the error of the wall clocks of nodes that start from now on, in seconds.
+    pub clock_error_max: i64,
     /// For servers that start from now on.
     pub settings: ServerSettings,
     workload: NodeWorkload,
@@ -150,6 +152,7 @@ impl SimulatedCluster {
             bootstrap_expect: servers,
             failover: None,
             gossip_key: None,
+            clock_error_max: i64::MAX,
             settings: ServerSettings::default(),
             workload,
             faults: ActiveFaults::default(),
@@ -344,7 +347,10 @@ impl SimulatedCluster {
         }
         let drift = self.rng.random_range(-DRIFT_MAX..=DRIFT_MAX);
         let error = CLOCK_ERROR_MAX[self.rng.random_range(0..CLOCK_ERROR_MAX.len())];
-        let error = self.rng.random_range(-error..=error);
+        let error = self
+            .rng
+            .random_range(-error..=error)
+            .clamp(-self.clock_error_max, self.clock_error_max);
         let elapsed = i64::try_from(self.now.as_secs()).expect("a short simulation");
         let wall_time = OffsetDateTime::from_unix_timestamp(START_TIME + elapsed + error)
             .expect("a valid time");

@@ -67,7 +67,8 @@ fn drains(simulation: &mut FailoverSimulation) -> Vec<Value> {
 #[test]
 fn every_drain_ends_and_no_lookup_is_empty() {
     for seed in seeds::of(0..2) {
-        let mut simulation = FailoverSimulation::new(seed);
+        // A drain expires by the wall clock, so with some seeds it would last as long as a clock is wrong.
+        let mut simulation = FailoverSimulation::new(seed, seeds::size(seed, i64::MAX, 20));
         simulation.check_healthy();
         let begin = simulation.cluster.now();
         let (drained, by) = (simulation.random_datacenter(), simulation.random_datacenter());

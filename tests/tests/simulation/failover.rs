@@ -66,7 +66,7 @@ pub(super) fn datacenter_name(number: usize) -> Datacenter {
 }
 
 impl FailoverSimulation {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64, clock_error_max: i64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
         let hold_down = Duration::from_millis(rng.random_range(2_000..8_000));
         let dcs = rng.random_range(3..=seeds::size(seed, 3, 5));
@@ -98,6 +98,7 @@ impl FailoverSimulation {
         let credentials = super::credentials();
         let mut cluster =
             SimulatedCluster::federated(credentials, dcs, policy, rng.random(), workload);
+        cluster.clock_error_max = clock_error_max;
         (0..dcs).for_each(|number| cluster.start(number));
         Self { cluster, mode, history, rng, hold_down, preference: order }
     }
@@ -406,7 +407,7 @@ fn parse_instance(row: &Value, home: &Datacenter) -> Option<(Datacenter, Instanc
 #[test]
 fn lookups_return_only_passing_instances_and_match_failover_explain() {
     for seed in seeds::of(0..1) {
-        let mut simulation = FailoverSimulation::new(seed);
+        let mut simulation = FailoverSimulation::new(seed, i64::MAX);
         let unstable = simulation.random_datacenter();
         simulation.check_hold_down(unstable);
         simulation.inject_faults(Duration::from_secs(60));

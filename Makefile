@@ -90,7 +90,7 @@ release-check:
 verify: fmt shellcheck python generated clippy doc deny
 
 fmt:
-	$(CARGO) fmt --all --check-names
+	$(CARGO) fmt --all --check
 
 clippy:
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
@@ -101,7 +101,7 @@ doc:
 python:
 	@tests/install.sh python
 	$(TOOLS)/python/bin/ruff check
-	$(TOOLS)/python/bin/ruff format --check-names
+	$(TOOLS)/python/bin/ruff format --check
 	$(TOOLS)/python/bin/mypy
 	python3 -m unittest discover --quiet -s tests/bench -p 'test_*.py'
 

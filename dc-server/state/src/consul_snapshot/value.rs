@@ -257,9 +257,29 @@ impl<'de> Visitor<'de> for GoValueVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some((GoValue(name), GoValue(value))) = entries.next_entry()? {
-            let name = name.as_str().map_or_else(|| name.to_string(), str::to_owned);
+            let name = match name {
+                Value::String(name) => name,
+                // As text, each level of such keys would double the escapes of the next one.
+                Value::Array(_) | Value::Object(_) => {
+                    return Err(A::Error::custom("the key of a map is a list or a map"));
+                }
+                other => other.to_string(),
+            };
             map.insert(name, value);
         }
         Ok(map.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn map_as_a_key_is_rejected() {
+        // {{1: nil}: nil}
+        let error = decode(&[0x81, 0x81, 1, 0xc0, 0xc0]).unwrap_err();
+        assert_eq!(error.to_string(), "the key of a map is a list or a map");
+        assert_eq!(decode(&[0x81, 1, 0xc0]).unwrap(), serde_json::json!({ "1": null }));
     }
 }

@@ -15,6 +15,8 @@ use tests::harness::{
     timeouts, until,
 };
 
+const DC1_SERVERS: [&str; 2] = ["dc1-s1", "dc1-s2"];
+
 fn two_datacenters() -> [DatacenterSpec; 2] {
     [
         DatacenterSpec { dc: "dc1", servers: 2, clients: 1 },
@@ -50,19 +52,43 @@ fn list<'a>(timeline: &'a Value, name: &str) -> &'a [Value] {
     timeline[name].as_array().expect("a list")
 }
 
-/// Returns the servers with an event of this kind that contains this text.
-fn servers_reporting(timeline: &Value, kind: &str, text: &str) -> Vec<String> {
-    let says = |event: &&Value| {
-        event["Kind"] == kind && event["Text"].as_str().is_some_and(|it| it.contains(text))
+/// Returns the servers with an event about dc2 of this kind that contains this text, once for each
+/// event that is not in `earlier`.
+fn servers_reporting(timeline: &Value, earlier: &Value, kind: &str, text: &str) -> Vec<String> {
+    let matches = |event: &&Value| {
+        event["About"] == "dc2"
+            && event["Kind"] == kind
+            && event["Text"].as_str().is_some_and(|it| it.contains(text))
+            && !list(earlier, "Events").contains(event)
     };
-    let names = list(timeline, "Events").iter().filter(says).map(|event| &event["Server"]);
-    names.map(|name| name.as_str().expect("a name").to_owned()).collect()
+    let names = list(timeline, "Events").iter().filter(matches).map(|event| &event["Server"]);
+    let mut names: Vec<_> = names.map(|name| name.as_str().expect("a name").to_owned()).collect();
+    names.sort();
+    names
+}
+
+/// Waits until the latest health event of each server of dc1 reports dc2 as healthy, and returns the
+/// timeline. After a slow start, it has more events: dc2 was leaderless, and has recovered.
+async fn wait_for_start(client: &Client) -> Value {
+    until(timeouts::RECOVERY, "both servers report dc2 as healthy", async || {
+        let found = client.json("/v1/federation/timeline?dc=dc2").await;
+        let found = found.map_err(|error| format!("{error:#}"))?;
+        let is_healthy = |server| {
+            let mut events = list(&found, "Events").iter().filter(|it| it["Server"] == server);
+            let latest = events.rfind(|it| it["Kind"] == "verdict" || it["Kind"] == "recovery");
+            latest.is_some_and(|it| it["Text"].as_str().unwrap().contains("-> healthy"))
+        };
+        if DC1_SERVERS.into_iter().all(is_healthy) { Ok(found) } else { Err(found.to_string()) }
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_and_timeline_show_loss_and_recovery() {
     let mut cluster = Cluster::start(&two_datacenters()).await;
     let (lost, client) = (cluster.servers("dc2")[0], cluster.agents[2].client());
+    let start = wait_for_start(&client).await;
+    wait_for_health(&client, "dc1", "healthy").await;
     let status = wait_for_health(&client, "dc2", "healthy").await;
     let (dc1, dc2) = (datacenter(&status, "dc1"), datacenter(&status, "dc2"));
     assert_eq!((&dc1["Own"], &dc1["Health"]), (&true.into(), &"healthy".into()));
@@ -78,21 +104,20 @@ async fn status_and_timeline_show_loss_and_recovery() {
     let row = status["Matrix"].as_array().unwrap().iter().find(|row| row["From"] == "dc1");
     assert_eq!(row.unwrap()["To"][0]["Health"], "lost", "{status}");
 
-    let both = ["dc1-s1", "dc1-s2"];
     let timeline = until(timeouts::RECOVERY, "both servers report the loss", async || {
         let found = client.json("/v1/federation/timeline?dc=dc2").await;
         let found = found.map_err(|error| format!("{error:#}"))?;
-        let mut servers = servers_reporting(&found, "verdict", "healthy -> lost");
-        servers.sort();
-        if servers == both { Ok(found) } else { Err(found.to_string()) }
+        let servers = servers_reporting(&found, &start, "verdict", "healthy -> lost");
+        if servers == DC1_SERVERS { Ok(found) } else { Err(found.to_string()) }
     })
     .await;
     assert_eq!(list(&timeline, "Unreachable")[0]["Datacenter"], "dc2", "{timeline}");
     assert!(list(&timeline, "Events").iter().all(|event| event["About"] == "dc2"), "{timeline}");
     let times: Vec<_> = list(&timeline, "Events").iter().map(|it| it["TimeMs"].as_u64()).collect();
     assert!(times.is_sorted(), "{timeline}");
-    let effects = servers_reporting(&timeline, "effect", "requests are no longer sent there");
-    assert_eq!(effects.len(), 2, "{timeline}");
+    let effects =
+        servers_reporting(&timeline, &start, "effect", "requests are no longer sent there");
+    assert_eq!(effects, DC1_SERVERS, "{timeline}");
 
     cluster.run(lost).await;
     let mut index = 0;
@@ -103,10 +128,9 @@ async fn status_and_timeline_show_loss_and_recovery() {
         index = response.index();
         let found: Value = serde_json::from_slice(&response.body).unwrap();
         // The datacenter can be one-way for a moment.
-        let mut servers = servers_reporting(&found, "recovery", "-> healthy after");
-        servers.sort();
+        let servers = servers_reporting(&found, &start, "recovery", "-> healthy after");
         let own = list(&found, "Events").iter().any(|event| event["Server"] == "dc2-s1");
-        let all = servers == both && own && list(&found, "Unreachable").is_empty();
+        let all = servers == DC1_SERVERS && own && list(&found, "Unreachable").is_empty();
         if all { Ok(()) } else { Err(found.to_string()) }
     })
     .await;
@@ -123,6 +147,7 @@ fn start_command(agent: &AgentProcess, args: &[&str]) -> Child {
 async fn federation_commands_show_status_and_follow_the_timeline() {
     let mut cluster = Cluster::start(&two_datacenters()).await;
     let lost = cluster.servers("dc2")[0];
+    wait_for_start(&cluster.agents[2].client()).await;
     wait_for_health(&cluster.agents[2].client(), "dc2", "healthy").await;
     let (code, out, err) = cluster.agents[2].run(&["federation", "status"]);
     assert_eq!(code, Some(0), "{err}");
@@ -136,7 +161,8 @@ async fn federation_commands_show_status_and_follow_the_timeline() {
         let found = lines.by_ref().map(|line| line.expect("text")).find(|it| it.contains(text));
         found.unwrap_or_else(|| panic!("the command ended without printing {text:?}"))
     };
-    next("-> healthy: 1 of 1 servers up");
+    let healthy = next("-> healthy");
+    assert!(healthy.contains(": 1 of 1 servers up"), "{healthy}");
     cluster.agents[lost].kill();
     next("healthy -> lost: 1 of 1 servers down");
     cluster.run(lost).await;

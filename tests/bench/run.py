@@ -80,6 +80,7 @@ def main() -> int:
     parser = argument_parser()
     options = parser.parse_args()
     if options.only.strip() == "list":
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         print(listing())
         return 0
     config = Config(options.binary.resolve(), options.page.resolve(), options.quick, options.flags, os.environ)

@@ -18,6 +18,7 @@ use api::{
 use drills::drill::linearizable::RegisterValue;
 use lan_agent::rpc_client::RpcClient;
 use tokio::time::Instant;
+use topology::Datacenter;
 use uuid::Uuid;
 
 use crate::{
@@ -49,12 +50,19 @@ pub struct RpcStore {
     request_count: AtomicU64,
     /// Shows the simulation's time to the node.
     clock: Clock,
+    /// The datacenter of the keys; `None` for that of the node.
+    pub(crate) remote: Option<Datacenter>,
 }
 
 impl RpcStore {
     /// `client_id` must be unique.
     pub fn new(client: Arc<dyn RpcClient>, client_id: u64, clock: Clock) -> Self {
-        Self { client, client_id, request_count: AtomicU64::new(0), clock }
+        Self { client, client_id, request_count: AtomicU64::new(0), clock, remote: None }
+    }
+
+    /// Sends all requests to a remote datacenter.
+    pub fn for_remote(self, dc: Datacenter) -> Self {
+        Self { remote: Some(dc), ..self }
     }
 
     pub(crate) async fn call(
@@ -67,7 +75,8 @@ impl RpcStore {
         let id = Uuid::from_u64_pair(self.client_id, number);
         let wait = blocking.map_or(Duration::ZERO, |blocking| blocking.wait);
         let request = rpc_request(id, REQUEST_TIMEOUT + wait, operation);
-        self.client.call(RpcRequest { consistency, blocking, ..request }).await
+        let dc = self.remote.clone();
+        self.client.call(RpcRequest { dc, consistency, blocking, ..request }).await
     }
 
     pub(crate) async fn write(&self, operation: Operation) -> Result<bool, RequestFailure> {

@@ -27,6 +27,7 @@ impl LockStore for RpcStore {
         let node_checks = request.checks_node.then(|| SERF_HEALTH.into());
         let operation = Operation::SessionCreate(SessionDefinition {
             node: request.node.as_deref().expect("a node").into(),
+            remote: self.remote.is_some(),
             lock_delay_ms: millis(request.lock_delay),
             behavior: request.behavior,
             ttl_ms: Some(millis(request.ttl)),

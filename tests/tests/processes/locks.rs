@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::dc1;
 
-pub(crate) const KEY: &str = "service/leader";
+const KEY: &str = "service/leader";
 
 /// A session that ends with its node, long before its TTL.
 const OF_NODE: SessionRequest = SessionRequest {
@@ -27,16 +27,16 @@ const OF_NODE: SessionRequest = SessionRequest {
 };
 
 /// A client that wants to hold the lock of [`KEY`].
-pub(crate) struct Contender {
-    pub(crate) locks: HttpLocks,
-    pub(crate) session: String,
+struct Contender {
+    locks: HttpLocks,
+    session: String,
     number: SessionNumber,
 }
 
 impl Contender {
     /// Creates a session in a datacenter. `begin` is the start of the clock of all contenders, and
     /// `number` distinguishes them.
-    pub(crate) async fn new(
+    async fn new(
         agent: &AgentProcess,
         (dc, begin): (&str, Instant),
         number: SessionNumber,
@@ -51,7 +51,7 @@ impl Contender {
     }
 
     /// Tries to acquire the lock until it succeeds.
-    pub(crate) async fn acquire(&self) -> LockHolder {
+    async fn acquire(&self) -> LockHolder {
         until(timeouts::CHANGE, "the lock is acquired", async || {
             let requested_at = self.locks.now();
             match self.locks.acquire(KEY, &self.session).await {
@@ -67,7 +67,7 @@ impl Contender {
     }
 
     /// Waits until a renewal has an answer, and returns whether the session still exists.
-    pub(crate) async fn renew(&self) -> bool {
+    async fn renew(&self) -> bool {
         until(timeouts::CHANGE, "the renewal is answered", async || {
             let renewed = self.locks.renew_session(&self.session).await;
             renewed.map_err(|failure| format!("{failure:?}"))

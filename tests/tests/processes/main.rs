@@ -63,7 +63,6 @@ mod random_faults;
 mod reload;
 mod relocation;
 mod remote_exec;
-mod remote_locks;
 mod remote_requests;
 mod removal;
 mod replacement;

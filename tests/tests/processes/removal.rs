@@ -86,7 +86,7 @@ async fn removed_datacenter_stays_out_until_readmitted() {
     cluster.run(DC1_SERVER).await;
     cluster.run(DC2_SERVER).await;
     let removed_server = client(&cluster, DC2_SERVER);
-    until(timeouts::RECOVERY, "the server of dc2 is told that it was removed", async || {
+    until(timeouts::RECOVERY, "the join of dc2 fails, and names the removal", async || {
         let path = format!("/v1/agent/join/{}?wan=1", cluster.agents[DC1_SERVER].host);
         let response = removed_server.put(&path, "").await.map_err(|error| format!("{error:#}"))?;
         let text = response.text();

@@ -19,6 +19,7 @@ mod locks;
 mod operators;
 mod primary;
 mod random_faults;
+mod remote_locks;
 mod second_clusters;
 mod sessions;
 mod snapshots;

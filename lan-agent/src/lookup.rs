@@ -82,7 +82,7 @@ impl Agent {
         let entry = self.cache.get_or_insert(&request.key, self.now_ms());
         entry.touch(self.now_ms());
         let cached = self.cached_answer(&entry).map(|(_, freshness)| freshness);
-        let reachable = self.rpc_client.server_status().borrow().disconnect_reason().is_none();
+        let reachable = self.rpc_client.current_status().disconnect_reason().is_none();
         match rules::decide(control, cached, reachable) {
             CacheDecision::UseCached => self.start_refresh(&entry),
             CacheDecision::Fetch { or_cached } => match self.fetch(&entry, request).await {
@@ -186,7 +186,7 @@ impl Agent {
         }
         let entry = self.cache.get_or_insert(&request.key, self.now_ms());
         entry.touch(self.now_ms());
-        if let Some(why) = self.rpc_client.server_status().borrow().disconnect_reason()
+        if let Some(why) = self.rpc_client.current_status().disconnect_reason()
             && self.has_recent_answer(&entry, request.max_stale)
         {
             // The fallback servers in other datacenters are farther away than the cache.
@@ -346,8 +346,7 @@ impl Agent {
     /// Returns since when answers for a datacenter may be outdated because of a missing leader or
     /// connection, in milliseconds since 1970; `None` if they are current.
     fn leaderless_since_ms(&self, key: &CacheKey) -> Option<u64> {
-        let status = self.rpc_client.server_status();
-        let status = status.borrow();
+        let status = self.rpc_client.current_status();
         let leaderless = match status.reachability {
             Reachability::Connected => false,
             // Servers without a leader still forward requests to other datacenters.

@@ -22,6 +22,12 @@ pub trait RpcClient: Send + Sync + 'static {
     /// Returns the reachability of the servers and all later changes.
     fn server_status(&self) -> watch::Receiver<ServerStatus>;
 
+    /// Returns the present reachability of the servers. It is a copy, because a borrowed status holds a
+    /// lock: a second borrow would wait for a pending change, which waits for the first.
+    fn current_status(&self) -> ServerStatus {
+        self.server_status().borrow().clone()
+    }
+
     /// Returns the functions that only servers have; `None` on a client agent.
     fn server(&self) -> Option<&dyn ServerControl>;
 }

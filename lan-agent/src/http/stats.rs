@@ -73,8 +73,7 @@ fn agent_section(agent: &Agent) -> Value {
 
 /// Reachability of the servers.
 fn servers_section(agent: &Agent) -> Value {
-    let status = agent.rpc_client.server_status();
-    let status = status.borrow();
+    let status = agent.rpc_client.current_status();
     let age = status.since.elapsed();
     let began = OffsetDateTime::from_unix_timestamp((agent.now_ms() / 1000) as i64);
     let began = began.ok().and_then(|now| (now - age).replace_nanosecond(0).ok());

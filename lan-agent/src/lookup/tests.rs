@@ -326,6 +326,26 @@ async fn disconnected_agent_answers_only_stale_lookups() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stale_lookups_do_not_deadlock_with_changes_of_the_status() {
+    let rig = LookupFixture::start();
+    rig.servers.answer(5, "[1]");
+    rig.get(stale("web")).await;
+    rig.servers.disconnect();
+    let (servers, stop) = (rig.servers.clone(), Arc::new(AtomicBool::new(false)));
+    let stopped = stop.clone();
+    let changes = std::thread::spawn(move || {
+        while !stopped.load(Ordering::Relaxed) {
+            servers.status.send_if_modified(|_| false);
+        }
+    });
+    for _ in 0..5_000 {
+        assert_eq!(rig.get(stale("web")).await.0, "[1]");
+    }
+    stop.store(true, Ordering::Relaxed);
+    changes.join().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn cached_answers_are_not_visible_to_other_tokens_or_after_a_denial() {
     let rig = LookupFixture::start();
     let with = |token: &str, request: LookupRequest| {

@@ -54,7 +54,7 @@ impl Agent {
             let Leaf { index, body, .. } = self.leaf(service, token).await?;
             let is_known = blocking.is_some_and(|blocking| blocking.index == index);
             if !is_known || Instant::now() >= until || self.stopping().is_cancelled() {
-                let known_leader = Some(self.rpc_client.server_status().borrow().is_connected());
+                let known_leader = Some(self.rpc_client.current_status().is_connected());
                 let meta = AnswerMeta { index, known_leader, ..AnswerMeta::default() };
                 return Ok(Answer { meta, ..Answer::plain(body) });
             }

@@ -160,7 +160,11 @@ async fn the_agreed_time_continues_across_leader_changes() {
                 }
             }
             leader = cluster.leader().await;
-            cluster.write(leader, set(round)).await.unwrap();
+            // Another server may have started an election at the same time.
+            while let Err(error) = cluster.write(leader, set(round)).await {
+                assert!(matches!(error, RaftError::NotLeader { .. }), "{error}");
+                leader = cluster.leader().await;
+            }
             tokio::time::sleep(Duration::from_secs(2)).await;
             cluster.write(leader, set(round)).await.unwrap();
             counted += 2_000;

@@ -195,13 +195,16 @@ async fn prepared_queries_fail_over_via_http_and_dns() {
     let found = wait_until_served_by(&client, "listed", "dc3").await;
     assert!(found["Failovers"].as_u64().unwrap() >= 1, "{found}");
     wait_until_served_by(&client, "targets", "dc2").await;
-    let nearest = until(timeouts::CHANGE, "the query fails over", async || {
-        let (answer, found) = execute(&client, "near/execute").await;
-        if found.is_empty() {
-            Err(answer.to_string())
-        } else {
-            Ok(answer["Datacenter"].as_str().unwrap().to_owned())
+    // On one machine, the load decides which datacenter is nearest. That may change between requests.
+    until(timeouts::CHANGE, "HTTP and DNS use the nearest datacenter", async || {
+        let nearest = execute(&client, "near/execute").await.0;
+        let expected = vec![address(nearest["Datacenter"].as_str().unwrap(), 1)];
+        let answer = dns.query("any-web.query.consul.", RecordType::A).await?;
+        if summarize(&answer) != (ResponseCode::NoError, expected) {
+            return Err(format!("{nearest}: {answer:?}"));
         }
+        assert_eq!(answer.answers[0].ttl, 7);
+        Ok(())
     })
     .await;
     assert_eq!(execute(&client, "here/execute").await.1, Vec::<String>::new());
@@ -214,8 +217,7 @@ async fn prepared_queries_fail_over_via_http_and_dns() {
     assert_eq!(remote.status, StatusCode::NOT_FOUND, "{}", remote.text());
 
     // The DNS TTL is that of the query, or else that of the service.
-    for (name, dc, ttl) in [("listed", "dc3", 90), ("targets", "dc2", 7), ("any-web", &*nearest, 7)]
-    {
+    for (name, dc, ttl) in [("listed", "dc3", 90), ("targets", "dc2", 7)] {
         let answer = dns.query(&format!("{name}.query.consul."), RecordType::A).await.unwrap();
         assert_eq!(summarize(&answer), (ResponseCode::NoError, vec![address(dc, 1)]), "{name}");
         assert_eq!(answer.answers[0].ttl, ttl, "{name}");

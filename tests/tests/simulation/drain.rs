@@ -18,6 +18,9 @@ use super::failover::{FailoverSimulation, datacenter_name};
 /// A drain that begins right before the faults end lasts this long, with the time to return.
 const END_MAX: Duration = Duration::from_secs(180);
 
+/// Maximum time until all datacenters know the latest requests, after the last fault.
+const RECONNECT_MAX: Duration = Duration::from_secs(30);
+
 fn start(dc: usize, practice: bool) -> Operation {
     let rules = ["nowhere", "capacity", "unreachable", "datacenter", "primary"];
     Operation::Drain(DrainRequest {
@@ -64,6 +67,15 @@ fn drains(simulation: &mut FailoverSimulation) -> Vec<Value> {
     known.collect()
 }
 
+fn resume_returns(simulation: &mut FailoverSimulation) {
+    for drain in simulation.ask(0, Operation::DrainStatus).as_array().unwrap() {
+        if drain["State"] == "returning" && drain["Paused"] == "test" {
+            let dc = drain["Datacenter"].as_str().unwrap().parse().unwrap();
+            simulation.ask(0, Operation::Drain(DrainRequest { dc, change: DrainChange::Resume }));
+        }
+    }
+}
+
 #[test]
 fn every_drain_ends_and_no_lookup_is_empty() {
     for seed in seeds::of(0..2) {
@@ -78,6 +90,9 @@ fn every_drain_ends_and_no_lookup_is_empty() {
         let calm = simulation.rng.random_range(0..25);
         simulation.cluster.run(Duration::from_secs(calm));
         simulation.disturb(Duration::from_secs(40), act);
+        // A return has no expiry, so its pause only ends on request.
+        simulation.cluster.run(RECONNECT_MAX);
+        resume_returns(&mut simulation);
         let end = simulation.cluster.now() + END_MAX;
         loop {
             simulation.cluster.run(Duration::from_secs(5));

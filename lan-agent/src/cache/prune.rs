@@ -2,11 +2,16 @@
 //! failed or left according to the LAN pool, and those of this node with critical checks.
 //!
 //! Applies only to lists of instances. Lists of nodes and checks stay unchanged.
+//!
+//! If a link fails repeatedly, each side marks the other as failed. DNS would then have no instance left,
+//! so this node counts as alive whenever others are removed.
 
 use std::collections::BTreeSet;
 
 use api::{
-    catalog::{AnswerFormat, InstanceWithChecks, LookupSubject, PreparedQueryResult, Text},
+    catalog::{
+        AnswerFormat, InstanceWithChecks, LookupSubject, PreparedQueryResult, SERF_HEALTH, Text,
+    },
     rpc::Answer,
 };
 use bytes::Bytes;
@@ -106,9 +111,13 @@ fn prune_records(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes> {
     let rows: Vec<InstanceWithChecks> = rmp_serde::from_slice(body).ok()?;
     let is_available =
         |row: &&InstanceWithChecks| !known_failures.contains(&row.node.name, &row.service.id);
-    let remaining: Vec<_> = rows.iter().filter(is_available).collect();
+    let mut remaining: Vec<_> = rows.iter().filter(is_available).cloned().collect();
     if remaining.len() == rows.len() {
         return None;
+    }
+    for row in remaining.iter_mut().filter(|row| row.node.name.to_lowercase() == known_failures.me)
+    {
+        row.checks.retain(|check| *check.id != *SERF_HEALTH);
     }
     rmp_serde::to_vec_named(&remaining).ok().map(Bytes::from)
 }
@@ -121,4 +130,33 @@ fn prune_query_result(body: &[u8], known_failures: &KnownFailures) -> Option<Byt
         return None;
     }
     rmp_serde::to_vec_named(&result).ok().map(Bytes::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use api::catalog::{CatalogNode, CheckStatus, HealthCheck};
+
+    use super::*;
+
+    #[test]
+    fn the_own_node_is_alive_when_others_are_removed() {
+        let row = |node: &str, status| InstanceWithChecks {
+            node: Arc::new(CatalogNode { name: node.into(), ..CatalogNode::default() }),
+            service: Arc::default(),
+            checks: vec![Arc::new(HealthCheck {
+                id: SERF_HEALTH.into(),
+                status,
+                ..Default::default()
+            })],
+            dc: None,
+        };
+        let rows = [row("me", CheckStatus::Critical), row("other", CheckStatus::Passing)];
+        let (nodes, me) = (["other".to_owned()].into(), "me".to_owned());
+        let known = KnownFailures { nodes, me, ..KnownFailures::default() };
+        let pruned = prune_records(&rmp_serde::to_vec_named(&rows).unwrap(), &known).unwrap();
+        let pruned: Vec<InstanceWithChecks> = rmp_serde::from_slice(&pruned).unwrap();
+        assert_eq!(pruned, [InstanceWithChecks { checks: Vec::new(), ..rows[0].clone() }]);
+    }
 }

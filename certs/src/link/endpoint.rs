@@ -57,7 +57,7 @@ const DRAIN_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Connects to peers over one UDP socket. Clones are handles to the same endpoint.
 #[derive(Clone)]
-pub struct LinkEndpoint(Arc<EndpointState>);
+pub struct LinkEndpoint(pub(super) Arc<EndpointState>);
 
 /// State that is shared by the endpoint's tasks.
 pub(super) struct EndpointState {

@@ -54,6 +54,8 @@ struct PeerEntry {
     heartbeat_rate: HeartbeatRate,
     inbound_attempt: Option<Instant>,
     live: Option<ActiveConnection>,
+    /// A duplicate that the peer has dialled. The peer keeps it if it has already lost the preferred one.
+    spare: Option<Arc<LinkConnection>>,
     dialing: Option<DialAttempt>,
     failures: u32,
     not_before: Option<Instant>,
@@ -235,8 +237,13 @@ impl PeerTable {
             {
                 (displaced_by(&up.connection), up.since)
             }
-            Some(_) => return displaced_by(connection),
+            Some(_) => {
+                entry.spare =
+                    (connection.initiator == Initiator::Remote).then(|| Arc::clone(connection));
+                return displaced_by(connection);
+            }
         };
+        entry.spare = None;
         let is_back = entry.live.is_none() && entry.wanted.is_some();
         connection.heartbeat_rate.send_replace(entry.heartbeat_rate);
         entry.live = Some(ActiveConnection { since, instance, connection: Arc::clone(connection) });
@@ -275,8 +282,16 @@ impl PeerTable {
         reason: Arc<str>,
     ) -> bool {
         let Some(entry) = self.entries.get_mut(&connection.addr) else { return false };
-        if !entry.live.as_ref().is_some_and(|up| Arc::ptr_eq(&up.connection, connection)) {
+        entry.spare.take_if(|spare| Arc::ptr_eq(spare, connection));
+        let Some(up) = entry.live.as_mut().filter(|up| Arc::ptr_eq(&up.connection, connection))
+        else {
             return false;
+        };
+        if let Some(spare) = entry.spare.take().filter(|it| it.quic.close_reason().is_none()) {
+            spare.heartbeat_rate.send_replace(entry.heartbeat_rate);
+            self.live.insert(connection.addr, Arc::clone(&spare));
+            up.connection = spare;
+            return true;
         }
         entry.live = None;
         entry.down = Some((now, reason));

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::nodes::{ECHO, HANG, LinkNode, authority, bundle, keys, network, pair, server};
 use crate::{
     error::CallError,
-    link::{PathState, PeerPath, heartbeat::ANSWER_TIMEOUT},
+    link::{PathState, PeerPath, connection::CloseCode, heartbeat::ANSWER_TIMEOUT},
 };
 
 fn is_down(path: &PeerPath) -> bool {
@@ -123,6 +123,29 @@ async fn simultaneous_dials_end_with_one_connection() {
     }
     assert_eq!(a.endpoint.open_connections(), 1);
     assert_eq!(b.endpoint.open_connections(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_duplicate_takes_over_if_the_peer_has_lost_the_preferred_connection() {
+    // One of the two prefers the connection that it has dialled.
+    for is_swapped in [false, true] {
+        let network = network();
+        let (one, other) = pair(&network);
+        let (a, b) = if is_swapped { (other, one) } else { (one, other) };
+        let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+        b.endpoint.connect(&a.target());
+        let before = b.path_when(at_a, PeerPath::is_up).await.state;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        network.cut(at_a, at_b);
+        a.endpoint.0.live_connections.load()[&at_b].close(CloseCode::Replaced, "lost");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        network.heal();
+        a.call(&b, ECHO, b"new").await.unwrap();
+        tokio::time::sleep(2 * ANSWER_TIMEOUT).await;
+        // Behind a gateway that has failed, b could not dial again.
+        assert_eq!(b.path_to(at_a).unwrap().state, before);
+        b.call(&a, ECHO, b"back").await.unwrap();
+    }
 }
 
 #[tokio::test(start_paused = true)]

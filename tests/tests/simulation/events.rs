@@ -211,8 +211,9 @@ fn restarted_agents_do_not_receive_events_again() {
             }
         }
         simulation.run(RECENT_TIME);
-        // Events are not stored: one is lost if its origin restarts before it has sent it.
-        fired.retain(|id, origin| !restarted.contains(origin) || simulation.reached(*id) > 1);
+        // Events are not stored: one is lost if all agents that have it restart before they have sent it.
+        let survivors = || (0..AGENTS).filter(|agent| !restarted.contains(agent));
+        fired.retain(|id, _| survivors().any(|it| simulation.agents[it].received.contains_key(id)));
         for (number, agent) in simulation.agents.iter().enumerate() {
             assert!(agent.received.values().all(|times| *times == 1), "agent {number}");
             let missed = fired.keys().filter(|id| !agent.received.contains_key(id)).count();

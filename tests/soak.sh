@@ -37,7 +37,7 @@ while [ $round = 0 ] || [ $SECONDS -lt $end ]; do
     >"$log" 2>&1 || failed_rounds+=("$log")
   tests=(--binaries-metadata "$dir/target/nextest/binaries-metadata.json" --target-dir-remap "$dir/target"
     --cargo-metadata "$dir/target/nextest/cargo-metadata.json")
-  pattern='^(random_faults|operators|locks|drain|failover|primary|disk)::'
+  pattern='^(random_faults|operators|locks|drain|failover|forecasts|primary|disk)::'
   if [ $((round % 10)) = 0 ]; then pattern=.; fi
   mapfile -t names < <(cut -d ' ' -f 2 "$SOAK_LOG" | sort -u | grep -E "$pattern")
   [ ${#names[@]} -gt 0 ] || { cat "$log" && exit 1; }

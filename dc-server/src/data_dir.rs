@@ -6,6 +6,7 @@
 //!   format     version of the format of all files, and the first program version that reads it
 //!   node-id    node ID (UUID), created on first use
 //!   cluster-id ID of the cluster that the server belongs to
+//!   usage.json
 //!   wan-removed.json
 //!              datacenters that were removed from the federation
 //!   raft/      Raft log and snapshots of a server

@@ -39,6 +39,7 @@ mod sessions;
 mod snapshots;
 mod state_answer;
 mod union;
+mod usage;
 
 pub mod acl;
 pub mod request_rates;
@@ -91,7 +92,7 @@ use crate::{
         snapshots::{OpenSaves, PendingImport},
         state_answer::AnswerRole,
     },
-    failover::Failover,
+    failover::{Failover, readiness::ReadinessReport},
     leader::{health::AutopilotHandle, session_expiry::SessionRenewal},
     mesh::{MeshConfig, traffic::TrafficTable},
     metrics::RouteMetrics,
@@ -100,8 +101,6 @@ use crate::{
         policy::{self, MirrorUse},
     },
     query::QueryEngine,
-    readiness::ReadinessReport,
-    remote_usage::{RemoteUsage, RemoteUse},
     removals::RemovalStore,
 };
 
@@ -120,8 +119,6 @@ pub struct Dispatcher {
     queries: Arc<QueryEngine>,
     saves: OpenSaves,
     import: PendingImport,
-    /// What callers use in other datacenters.
-    usage: RemoteUsage,
     traffic: TrafficTable,
     /// The last reports about all datacenters.
     readiness: Mutex<Option<(Instant, Vec<ReadinessReport>)>>,
@@ -175,7 +172,6 @@ impl Dispatcher {
             seeds: AtomicU64::new(seed),
             saves: OpenSaves::default(),
             import: PendingImport::default(),
-            usage: RemoteUsage::default(),
             traffic: TrafficTable::default(),
             readiness: Mutex::default(),
             metrics: RouteMetrics::resolve(),
@@ -201,16 +197,13 @@ impl Dispatcher {
         self.limiter.admit(&request, Instant::now())?;
         let remote = request.dc.as_ref().filter(|dc| **dc != self.context.datacenters.home);
         let remote = remote.filter(|_| origin == Origin::Agent);
-        let used = remote.and_then(|dc| RemoteUse::of(dc, &request.operation));
-        if let Some(dc) = remote {
-            self.usage.forget(dc, &request.operation);
-        }
         let (span, exported) = (request.trace_id.span(), RequestSpan::operation(&request, &origin));
         // Boxed: it has some KiB, and each function that takes a future copies it.
         let answer = Box::pin(self.answer(&request, origin)).instrument(span);
         let answer = exported.run(answer, SpanResult::of_operation).await;
-        if let Some(used) = used {
-            self.usage.record(used, answer.as_ref().ok());
+        if let Some(dc) = remote {
+            let usage = self.context.failover.usage();
+            usage.record_request(dc, &request.operation, answer.as_ref().ok());
         }
         answer
     }

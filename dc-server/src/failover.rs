@@ -1,39 +1,45 @@
-//! Service failover: another datacenter answers lookups and prepared queries when the local one has
-//! too few healthy instances.
+//! Service failover: other datacenters answer lookups and prepared queries when the local one has too
+//! few healthy instances, or is drained.
 //!
 //! ```text
-//! lookup ─▶ plan: policy, targets ─▶ choice ─▶ bodies from local state and mirrors ─▶ merged body
-//!                                    ▲
-//!           choice cache: last choice with the versions it depends on; renewed when one changes
+//!                        ┌─▶ cache ─▶ answers from the local state and the mirrors
+//! view ─▶ decision ──────┤
+//!  ▲                     └─▶ forecast, on a changed view ─▶ readiness, status of drains
+//!  └── records of the leader (progress), steps of drains
 //! ```
 //!
 //! All inputs are local: the state, the mirrors of other datacenters, and their health. A lookup
 //! with a policy only costs an additional comparison of versions, and sends no request. Lookups
-//! that name a datacenter never fail over. A prepared query applies its own failover settings in
+//! that name a remote datacenter never fail over. A prepared query applies its own failover settings in
 //! any datacenter.
 //!
-//! The answer has its own index, which grows on each server whenever the choice or a version that
+//! The answer has its own index, which grows on each server whenever the decision or a version that
 //! it depends on changes. It differs between servers, so a blocking query returns when the index is
 //! different, not only when it is higher.
 
-mod capacity;
-pub mod choice;
-mod choice_cache;
-pub mod explain;
+mod cache;
+pub mod decision;
+pub mod drain;
+#[cfg(test)]
+mod fixture;
+pub mod forecast;
 pub mod history;
 pub mod merge;
 mod monitor;
 pub mod plan;
 pub mod progress;
+pub mod readiness;
 pub mod recorder;
 pub mod subject;
+pub mod usage;
+pub mod view;
 
 use std::{
     borrow::Cow,
     net::IpAddr,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -41,6 +47,7 @@ use std::{
 use api::{
     acl::Authorizer,
     catalog::{AnswerFormat, CatalogLookup, LookupSubject, Selection, TargetSelection},
+    config_entry::ConfigEntries,
     failover_policy::FailoverPolicy,
     prepared_query::QuerySpec,
     rpc::{Answer, AnswerMeta, AnswerOutcome, Blocking, RpcError},
@@ -51,13 +58,16 @@ use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use state::view::{CurrentState, StateView};
 use tokio::time::Instant;
+use topology::Datacenter;
 use wan_federation::Federation;
 
 use self::{
-    choice_cache::CachedChoice,
+    cache::{CachedDecision, DecisionKey},
+    decision::{Decision, Reason, shares::TargetPart},
     history::HealthHistory,
-    plan::FailoverTarget,
-    subject::{FailoverSubject, SubjectKey, query_body},
+    subject::{FailoverSubject, query_body},
+    usage::Usage,
+    view::{DatacenterView, FederationView},
 };
 use crate::{
     acl::engine::RequestAccess,
@@ -72,12 +82,17 @@ pub struct Failover {
     local: LocalState,
     /// Policy for services without failover settings of their own; `None` disables failover for
     /// them.
-    default: Option<FailoverPolicy>,
+    default: Option<Arc<FailoverPolicy>>,
+    /// Encodes local instances for the callers of other datacenters.
+    exported: QueryEngine,
     /// Whether instances in other datacenters are shown with their WAN addresses.
     translate_wan: bool,
     mirrors: Mirrors,
     federation: Option<Federation>,
-    choices: ArcSwap<imbl::HashMap<SubjectKey, Arc<CachedChoice>>>,
+    decisions: ArcSwap<imbl::HashMap<DecisionKey, Arc<CachedDecision>>>,
+    /// The length of the filters in `decisions`.
+    filters_len: AtomicUsize,
+    usage: Usage,
     /// When the answers for restricted tokens have last changed.
     changes: VisibleChanges,
     /// The health of all services in the last minutes.
@@ -105,12 +120,15 @@ impl Failover {
         seed: u64,
     ) -> Arc<Self> {
         Arc::new(Self {
+            exported: QueryEngine::for_mirror(local.queries.home().clone()),
             local,
-            default,
+            default: default.map(Arc::new),
             translate_wan,
             mirrors,
             federation,
-            choices: ArcSwap::default(),
+            decisions: ArcSwap::default(),
+            filters_len: AtomicUsize::new(0),
+            usage: Usage::default(),
             changes: VisibleChanges::default(),
             history: Mutex::default(),
             start: Instant::now(),
@@ -122,51 +140,88 @@ impl Failover {
         &self.local
     }
 
+    pub fn usage(&self) -> &Usage {
+        &self.usage
+    }
+
+    fn home(&self) -> &Datacenter {
+        self.local.queries.home()
+    }
+
+    /// Returns the present view for callers in this datacenter.
+    pub fn view(&self) -> FederationView {
+        self.view_with(self.local.view.load())
+    }
+
+    fn view_with(&self, state: Arc<CurrentState>) -> FederationView {
+        let others = self.federation.iter().flat_map(Federation::datacenters).skip(1);
+        let others = others.map(|(name, verdict)| DatacenterView {
+            state: self.mirrors.get(&name).map(|mirror| mirror.view().load()),
+            name,
+            health: verdict.health,
+        });
+        FederationView::new(self.home().clone(), state, self.default.clone(), others)
+    }
+
+    fn view_for(
+        &self,
+        state: Arc<CurrentState>,
+        key: &DecisionKey,
+    ) -> Result<FederationView, RpcError> {
+        let view = self.view_with(state);
+        let Some(dc) = &key.remote_caller else { return Ok(view) };
+        view.for_callers_in(dc).ok_or_else(|| no_mirror(dc))
+    }
+
+    /// Returns whether the server has run long enough to know all datacenters.
+    pub fn knows_federation(&self) -> bool {
+        self.start.elapsed() > recorder::MIRRORS_WAIT
+    }
+
     /// Tells whether a resolver, a policy or a query decides how a lookup is answered.
     pub fn applies_to(&self, lookup: &CatalogLookup) -> bool {
-        match FailoverSubject::from_lookup(lookup) {
-            Some(FailoverSubject::Target { target, .. })
-                if *target != TargetSelection::default() =>
-            {
-                true
+        match &lookup.subject {
+            LookupSubject::Health { service, .. } if !lookup.selection.no_failover => {
+                lookup.selection.target != TargetSelection::default()
+                    || self.default.is_some()
+                    || self.local.view.load().config_entries().resolver(service).is_some()
             }
-            Some(FailoverSubject::Service(service) | FailoverSubject::Target { service, .. }) => {
-                let state = self.local.view.load();
-                plan::has_policy(state.config_entries(), self.default.as_ref(), service)
-            }
-            Some(FailoverSubject::Query(_)) => true,
-            None => false,
+            subject => matches!(subject, LookupSubject::Query(_)),
         }
     }
 
     /// Answers a lookup of a service or a prepared query with what the token may read, after waiting
-    /// for a change if `blocking` is set.
+    /// for a change if `blocking` is set. `remote_caller` is the datacenter of a client agent that uses
+    /// this server as a fallback.
     pub async fn answer(
-        self: &Arc<Self>,
+        &self,
         lookup: &CatalogLookup,
+        remote_caller: Option<&Datacenter>,
         access: &RequestAccess,
         blocking: Option<Blocking>,
         last_contact: impl FnOnce() -> Duration,
     ) -> Result<Answer, RpcError> {
-        let Some(subject) = FailoverSubject::from_lookup(lookup) else {
+        let Some(subject) = FailoverSubject::from_lookup(lookup, &self.local.view.load()) else {
             return Err(RpcError::Bad(
                 "failover only applies to lookups of a service's health".to_owned(),
             ));
         };
+        let key = DecisionKey { remote_caller: remote_caller.cloned(), subject };
         if let Some(blocking) = blocking.filter(|blocking| blocking.index > 0) {
             query::check_lookup(lookup)?;
-            self.wait_for_visible(lookup, subject, access, blocking).await?;
+            self.wait_for_visible(lookup, &key, access, blocking).await?;
         }
         let last_contact = last_contact();
         let state = self.local.view.load();
-        match self.choose_cached(&state, subject)? {
-            Some(choice) => {
-                let answer = self.build_answer(&state, lookup, &choice, access)?;
+        match self.decide_cached(&state, &key)? {
+            Some(cached) => {
+                let answer = self.build_answer(&state, lookup, &cached, access)?;
+                self.record_use(&key, &cached);
                 let last_contact = answer.meta.last_contact.max(last_contact);
                 Ok(Answer { meta: AnswerMeta { last_contact, ..answer.meta }, ..answer })
             }
             None => {
-                let index = subject.rules_index(&state).max(1);
+                let index = key.subject.rules_index(&state).max(1);
                 let meta = AnswerMeta { index, last_contact, ..AnswerMeta::default() };
                 Ok(Answer { outcome: AnswerOutcome::Absent, meta, body: Bytes::new() })
             }
@@ -200,138 +255,120 @@ impl Failover {
 
     /// Waits until the index differs from the one that the client has seen.
     async fn wait_for_visible(
-        self: &Arc<Self>,
+        &self,
         lookup: &CatalogLookup,
-        subject: FailoverSubject<'_>,
+        key: &DecisionKey,
         access: &RequestAccess,
         blocking: Blocking,
     ) -> Result<(), RpcError> {
         if access.here().is_unrestricted() {
-            return self.wait(subject, blocking).await;
+            return self.wait(key, blocking).await;
         }
         let until = Instant::now() + blocking.wait;
         while Instant::now() < until {
             let state = self.local.view.load();
-            let Some(choice) = self.choose_cached(&state, subject)? else { break };
-            if self.build_answer(&state, lookup, &choice, access)?.meta.index != blocking.index {
+            let Some(cached) = self.decide_cached(&state, key)? else { break };
+            if cached.decision.reason != Reason::NoMirror
+                && self.build_answer(&state, lookup, &cached, access)?.meta.index != blocking.index
+            {
                 break;
             }
             let wait = until.saturating_duration_since(Instant::now());
-            self.wait(subject, Blocking { index: choice.index, wait }).await?;
+            self.wait(key, Blocking { index: cached.index, wait }).await?;
         }
         Ok(())
     }
 
-    /// Returns the targets in the answer. A query is answered by one datacenter. If several share its
+    /// Returns the parts in the answer. A query is answered by one datacenter. If several share its
     /// lookups, it is drawn according to their parts.
-    fn answering_parts<'a>(
-        &self,
-        choice: &'a CachedChoice,
-    ) -> &'a [(FailoverTarget, InstancePortion)] {
-        if choice.query.is_none() || choice.parts.len() < 2 {
-            return &choice.parts;
+    fn answering_parts<'a>(&self, decision: &'a Decision) -> &'a [TargetPart] {
+        if decision.query.is_none() || decision.parts.len() < 2 {
+            return &decision.parts;
         }
-        let size = |(_, portion): &(FailoverTarget, InstancePortion)| {
+        let size = |TargetPart { portion, .. }: &TargetPart| {
             portion.limit.unwrap_or(1) * usize::from(portion.weight.unwrap_or(1))
         };
-        let all: usize = choice.parts.iter().map(size).sum();
+        let all: usize = decision.parts.iter().map(size).sum();
         let seed = self.jitter.fetch_add(1, Ordering::Relaxed);
         let mut drawn = SmallRng::seed_from_u64(seed).random_range(0..all.max(1));
-        let at = choice.parts.iter().position(|part| {
+        let at = decision.parts.iter().position(|part| {
             let is_drawn = drawn < size(part);
             drawn = drawn.saturating_sub(size(part));
             is_drawn
         });
-        std::slice::from_ref(&choice.parts[at.unwrap_or(0)])
+        std::slice::from_ref(&decision.parts[at.unwrap_or(0)])
     }
 
     fn build_answer(
         &self,
         state: &CurrentState,
         lookup: &CatalogLookup,
-        choice: &CachedChoice,
+        cached: &CachedDecision,
         access: &RequestAccess,
     ) -> Result<Answer, RpcError> {
-        let local = &self.local.queries;
-        let mut meta = AnswerMeta { index: choice.index, ..AnswerMeta::default() };
-        let access = match &choice.query {
+        let decision = &cached.decision;
+        if let Some(dc) = &cached.missing_mirror {
+            // An empty list would be wrong, and would replace a good one in caches.
+            return Err(no_mirror(dc));
+        }
+        let mut meta = AnswerMeta { index: cached.index, ..AnswerMeta::default() };
+        let access = match &decision.query {
             Some(query) if !query.token.is_empty() => Cow::Owned(access.with_token(&query.token)?),
             _ => Cow::Borrowed(access),
         };
         let mut views = Vec::new();
-        let mut bodies = Vec::with_capacity(choice.parts.len());
-        let request = match &choice.query {
+        let mut bodies = Vec::with_capacity(decision.parts.len());
+        let request = match &decision.query {
             Some(query) => locate_client(state, lookup, query),
             None => Cow::Borrowed(lookup),
         };
         let mut sorted = false;
-        let parts = self.answering_parts(choice);
-        let drained = choice.drained.iter().map(|target| (target, &InstancePortion::ALL));
-        let parts = parts.iter().map(|(target, portion)| (target, portion));
-        for (position, (target, portion)) in parts.clone().chain(drained).enumerate() {
-            if position >= parts.len() {
-                if !bodies.iter().all(merge::is_empty) {
-                    break;
-                }
-                // The only instances that match the request may be in the drained datacenter.
-                bodies.clear();
-                meta.served.clear();
-            }
-            let is_substitute = choice.preferred != *target || portion.limit.is_some();
+        for TargetPart { target: at, portion } in self.answering_parts(decision) {
+            let target = &decision.candidates[*at].target;
+            let is_substitute = *at != 0 || portion.limit.is_some();
             let lookup = target.lookup(&request, is_substitute, self.translate_wan);
             let near = &lookup.selection.near;
             let sample = self.sample(&request, !near.is_empty(), *portion);
             // Without the coordinate of the node there are no distances.
             sorted = state.coordinates().get(near).is_some();
-            let found = self.ask_target(state, target, &lookup, sample, &access, &mut meta)?;
-            let Some((found, view)) = found else { continue };
+            let dc = target.dc.as_ref().unwrap_or(&cached.caller);
+            meta.served.push(dc.clone());
+            let (found, view) = match self.mirrors.get(dc) {
+                _ if dc == self.home() => {
+                    let is_local = cached.caller == *dc;
+                    let engine = if is_local { &*self.local.queries } else { &self.exported };
+                    let found = engine.sampled_answer(state, &lookup, sample, access.here())?;
+                    (found, access.here().view(&CATALOG))
+                }
+                Some(mirror) => {
+                    meta.mirrored = true;
+                    meta.last_contact = meta.last_contact.max(mirror_age(&mirror));
+                    let (state, authorizer) = (mirror.view().load(), access.in_datacenter(dc)?);
+                    let found =
+                        mirror.answers().sampled_answer(&state, &lookup, sample, &authorizer)?;
+                    (found, authorizer.view(&CATALOG))
+                }
+                None => return Err(no_mirror(dc)),
+            };
             views.push(view);
             meta.filtered |= found.meta.filtered;
             bodies.push(found.body);
         }
-        if bodies.is_empty()
-            && let Some(dc) = meta.served.first()
-        {
-            // No mirror yet: return an error rather than an empty list.
-            return Err(RpcError::Failed(format!("no mirror of {dc} yet: retry later")));
-        }
         let mut body = merge::lists(lookup.format, bodies)?;
         if views.iter().any(|view| *view != 0) {
             let subject = AnswerSubject::Lookup(Box::new(lookup.clone()));
-            let (index, version) = (choice.index, choice.version());
-            meta.index = self.changes.index(subject, &views, version, index, &body);
+            meta.index = self.changes.index(subject, &views, cached.version(), cached.index, &body);
         }
-        if let Some(query) = &choice.query {
-            let dc = meta.served.first().unwrap_or(local.home());
-            body = query_body(lookup.format, query, dc, choice.failovers, sorted, &body)?;
+        if let Some(query) = &decision.query {
+            let dc = meta.served.first().unwrap_or(self.home());
+            body = query_body(lookup.format, query, dc, decision.failovers(), sorted, &body)?;
         }
         Ok(Answer { outcome: AnswerOutcome::Found, meta, body })
     }
+}
 
-    /// Looks up the instances of a target, and adds their origin to `meta`. Also returns what the token can
-    /// see; `None` if the mirror was dropped because its datacenter has left.
-    fn ask_target(
-        &self,
-        state: &CurrentState,
-        target: &FailoverTarget,
-        lookup: &CatalogLookup,
-        sample: Option<InstanceSample>,
-        access: &RequestAccess,
-        meta: &mut AnswerMeta,
-    ) -> Result<Option<(Answer, u64)>, RpcError> {
-        let local = &self.local.queries;
-        meta.served.push(target.dc.as_ref().unwrap_or(local.home()).clone());
-        let Some(dc) = &target.dc else {
-            let found = local.sampled_answer(state, lookup, sample, access.here())?;
-            return Ok(Some((found, access.here().view(&CATALOG))));
-        };
-        let Some(mirror) = self.mirrors.get(dc) else { return Ok(None) };
-        meta.mirrored = true;
-        meta.last_contact = meta.last_contact.max(mirror_age(&mirror));
-        let (state, authorizer) = (mirror.view().load(), access.in_datacenter(dc)?);
-        let found = mirror.answers().sampled_answer(&state, lookup, sample, &authorizer)?;
-        Ok(Some((found, authorizer.view(&CATALOG))))
-    }
+fn no_mirror(dc: &Datacenter) -> RpcError {
+    RpcError::Failed(format!("no mirror of {dc} yet: retry later"))
 }
 
 /// Replaces `near = "_ip"` of the request or the query by the node that has the client's address. A
@@ -378,10 +415,10 @@ impl QueryEngine {
 
 impl std::fmt::Debug for Failover {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let choices = self.choices.load().len();
+        let decisions = self.decisions.load().len();
         f.debug_struct("Failover")
             .field("default", &self.default)
-            .field("choices", &choices)
+            .field("decisions", &decisions)
             .finish()
     }
 }

@@ -190,7 +190,7 @@ impl Mirror {
     }
 
     /// Adds the metadata of a mirrored answer.
-    fn mark_stale(&self, meta: AnswerMeta) -> AnswerMeta {
+    pub(crate) fn mark_stale(&self, meta: AnswerMeta) -> AnswerMeta {
         let is_fresh = meta.last_contact <= self.settings.limits.fresh;
         let has_leader = self.has_leader.load(Ordering::Relaxed) && is_fresh;
         AnswerMeta { known_leader: Some(has_leader), consistency: Consistency::Stale, ..meta }

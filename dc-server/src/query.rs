@@ -30,11 +30,10 @@ use std::{borrow::Cow, sync::Arc};
 use api::{
     acl::{Authorizer, Resource},
     catalog::CatalogLookup,
-    failover_policy::InstanceCount,
     rpc::{Answer, AnswerMeta, AnswerOutcome, Operation, RpcError},
 };
 use state::{
-    ApplyResult, ReplicatedState,
+    ApplyResult,
     catalog::{RejectionCause, WriteRejection},
     txn,
     view::{CurrentState, StateView},
@@ -44,7 +43,7 @@ use topology::Datacenter;
 
 pub use body_cache::StateVersion;
 pub(crate) use json::session::SessionJson;
-pub use lookup::{InstancePortion, InstanceSample};
+pub use lookup::{InstancePortion, InstanceSample, count, group_key};
 pub use mesh::intention_by_id;
 pub use reads::{ResponseHead, head, hides_changes, topics, version};
 pub use stored_records::query_permission;
@@ -323,15 +322,6 @@ impl QueryEngine {
             _ => encode(),
         };
         Ok(found?.into_answer(authorizer))
-    }
-
-    /// Counts all instances that match a lookup, and the healthy ones among them.
-    pub fn count(
-        &self,
-        state: &ReplicatedState,
-        lookup: &CatalogLookup,
-    ) -> Result<InstanceCount, RpcError> {
-        lookup::count(state, &self.home, lookup)
     }
 
     /// Returns the name of the datacenter.

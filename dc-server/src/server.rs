@@ -206,7 +206,7 @@ impl FederationHandler for FederationService {
 
     fn answer_client(
         &self,
-        _from: Arc<Identity>,
+        from: Arc<Identity>,
         request: LinkRequest,
     ) -> SendFuture<Result<Bytes, ServiceRejection>> {
         let refuse = |code, reason: String| -> SendFuture<Result<Bytes, ServiceRejection>> {
@@ -218,7 +218,7 @@ impl FederationHandler for FederationService {
         }
         let (dispatch, replies) = (self.server.dispatch.clone(), self.replies.clone());
         Box::pin(async move {
-            let answering = dispatch.answer_fallback_client(&request.body);
+            let answering = dispatch.answer_fallback_client(&from.dc, &request.body);
             let late = |_| Err(RpcError::Deadline("no answer before the deadline".to_owned()));
             let answered = timeout_at(request.deadline, answering).await.unwrap_or_else(late);
             Ok(replies.encode(answered).await)

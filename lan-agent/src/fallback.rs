@@ -20,7 +20,11 @@ use topology::{Datacenter, NodeName};
 use tracing::{debug, info, warn};
 use uuid::Uuid;
 
-use crate::{files, rpc_client::RpcClient};
+use crate::{
+    files,
+    rpc_client::RpcClient,
+    server_status::{REPORTED_AFTER, ServerStatus},
+};
 
 /// Link request kind: an [`RpcRequest`] from an agent of another datacenter.
 pub const FALLBACK_REQUEST: RequestKind = RequestKind(9);
@@ -109,11 +113,7 @@ impl FallbackServers {
 
     /// Returns whether fallback servers can answer a request: only stale reads, and leaf certificates.
     pub fn can_answer(request: &RpcRequest) -> bool {
-        // They apply no resolvers, so they would return the instances of all subsets.
-        let needs_resolver = matches!(&request.operation, Operation::Lookup(lookup)
-            if lookup.selection.target != Default::default());
         request.consistency == Consistency::Stale
-            && !needs_resolver
             && matches!(
                 request.operation,
                 Operation::Lookup(_)
@@ -162,6 +162,9 @@ impl FallbackServers {
         let mut status = rpc_client.server_status();
         let mut connected: Vec<FallbackServer> = Vec::new();
         let mut interval = RETRY_INTERVAL;
+        // Every agent starts disconnected: try the local servers first.
+        let is_connected = |status: &ServerStatus| status.disconnect_reason().is_none();
+        drop(timeout(REPORTED_AFTER, status.wait_for(is_connected)).await);
         loop {
             let disconnected = status.borrow_and_update().disconnect_reason().is_some();
             let wanted = if disconnected { Vec::clone(&self.servers.load()) } else { Vec::new() };

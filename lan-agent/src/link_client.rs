@@ -140,16 +140,34 @@ impl RpcClient for LinkRpcClient {
 }
 
 impl LinkRpcClientInner {
-    /// Calls the local servers. If none is reachable, sends stale reads to a fallback server.
+    /// Calls the local servers. If none is reachable, sends stale reads to a fallback server,
+    /// until a local one is back: a blocking query could wait there for minutes.
     async fn call_or_fall_back(&self, request: &RpcRequest) -> Result<Answer, RpcError> {
-        let answered = self.call_until_answered(request).await;
-        match (&answered, &self.fallback_servers) {
-            (Err(RpcError::Disconnected(_)), Some(fallback_servers))
-                if FallbackServers::can_answer(request) =>
-            {
-                Box::pin(fallback_servers.call(request)).await.map_or(answered, Ok)
+        loop {
+            let status = self.server_status.subscribe();
+            let answered = self.call_until_answered(request).await;
+            let (Err(RpcError::Disconnected(_)), Some(fallback_servers)) =
+                (&answered, &self.fallback_servers)
+            else {
+                return answered;
+            };
+            if !FallbackServers::can_answer(request) {
+                return answered;
             }
-            _ => answered,
+            tokio::select! {
+                biased;
+                () = Self::wait_reconnected(status) => {}
+                found = Box::pin(fallback_servers.call(request)) => return found.map_or(answered, Ok),
+            }
+        }
+    }
+
+    /// Waits for the next change of the status after which a server is reachable.
+    async fn wait_reconnected(mut status: watch::Receiver<ServerStatus>) {
+        while status.changed().await.is_ok() {
+            if status.borrow().disconnect_reason().is_none() {
+                return;
+            }
         }
     }
 

@@ -37,6 +37,7 @@ pub enum DrainState {
     /// Accepted, but nothing has moved yet.
     Planned,
     Draining,
+    /// All steps are taken. Operators only get this state if no lookup has stayed.
     Drained,
     Returning,
     /// All lookups have returned.
@@ -52,7 +53,7 @@ pub struct DatacenterDrain {
     /// more. A step adds 1, so a request wins over steps that were taken without knowing it.
     pub version: u64,
     pub state: DrainState,
-    /// Percentage of the lookups that other datacenters answer.
+    /// Percentage of the lookups that other datacenters should answer.
     pub share: u8,
     /// How long it takes to move all lookups, in milliseconds.
     pub over_ms: u64,
@@ -73,15 +74,31 @@ pub struct DatacenterDrain {
     /// The server that received the request: `node.dc`.
     #[serde(default)]
     pub by: String,
-    /// The names of the rules that the operator has overridden.
+    /// What the operator has overridden: `RULE`, or `RULE:SUBJECT`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overrides: Vec<String>,
+    /// Services that use the datacenter again, because the instances that received their lookups have
+    /// failed. In lower case.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suspended: Vec<String>,
     /// Set if this is a practice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub practice: Option<Practice>,
     /// The result of the last practice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub practised: Option<PracticeResult>,
+    /// What may fail with the datacenter. These remain when a drain ends.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accepted: Vec<AcceptedFinding>,
+}
+
+/// A finding of the readiness that an operator has accepted for good.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct AcceptedFinding {
+    /// `RULE:SUBJECT`, in lower case.
+    pub finding: String,
+    pub reason: String,
 }
 
 /// What ends a practice early.
@@ -122,6 +139,28 @@ pub enum PracticeOutcome {
 }
 
 impl DatacenterDrain {
+    /// Returns the record of a datacenter that has never been drained.
+    pub fn new(datacenter: Datacenter) -> Self {
+        Self {
+            datacenter,
+            version: 0,
+            state: DrainState::Returned,
+            share: 0,
+            over_ms: 0,
+            stepped_ms: 0,
+            expires_ms: None,
+            paused: String::new(),
+            services: Vec::new(),
+            reason: String::new(),
+            by: String::new(),
+            overrides: Vec::new(),
+            suspended: Vec::new(),
+            practice: None,
+            practised: None,
+            accepted: Vec::new(),
+        }
+    }
+
     /// Returns whether this is a later version than the other one.
     pub fn supersedes(&self, other: &Self) -> bool {
         (self.version, self.state, self.share, &self.by)
@@ -133,10 +172,19 @@ impl DatacenterDrain {
         self.state != DrainState::Returned
     }
 
+    /// Returns whether the operator has selected a service.
+    pub fn selects(&self, service: &str) -> bool {
+        self.services.is_empty() || self.services.iter().any(|it| it.eq_ignore_ascii_case(service))
+    }
+
+    pub fn is_suspended(&self, service: &str) -> bool {
+        self.suspended.iter().any(|name| name.eq_ignore_ascii_case(service))
+    }
+
     /// Returns the percentage of the lookups of a service that other datacenters answer, for callers
-    /// inside or outside of the datacenter. `service` is in lower case.
+    /// inside or outside of the datacenter.
     pub fn share_for(&self, service: &str, is_inside: bool) -> u8 {
-        if !(self.services.is_empty() || self.services.iter().any(|name| name == service)) {
+        if !self.selects(service) || self.is_suspended(service) {
             return 0;
         }
         let share = self.share.min(100);
@@ -149,7 +197,9 @@ impl DatacenterDrain {
     /// Returns whether all texts together are short enough.
     pub fn is_within_limits(&self) -> bool {
         let practice = self.practice.iter().flat_map(|practice| &practice.checks);
-        let texts = self.services.iter().chain(&self.overrides).chain(practice);
+        let accepted = self.accepted.iter().flat_map(|it| [&it.finding, &it.reason]);
+        let lists = [&self.services, &self.overrides, &self.suspended];
+        let texts = lists.into_iter().flatten().chain(practice).chain(accepted);
         let result = self.practised.as_ref().map_or(0, |result| result.reason.len());
         let len = texts.map(String::len).sum::<usize>()
             + result
@@ -189,20 +239,12 @@ mod tests {
 
     fn drain(version: u64, share: u8) -> DatacenterDrain {
         DatacenterDrain {
-            datacenter: "dc2".parse().unwrap(),
             version,
             state: DrainState::Draining,
             share,
-            over_ms: 0,
-            stepped_ms: 0,
-            expires_ms: None,
-            paused: String::new(),
             services: vec!["web".to_owned()],
-            reason: String::new(),
             by: "a1.dc1".to_owned(),
-            overrides: Vec::new(),
-            practice: None,
-            practised: None,
+            ..DatacenterDrain::new("dc2".parse().unwrap())
         }
     }
 
@@ -214,6 +256,8 @@ mod tests {
         assert_eq!(shares(75), [100, 50]);
         assert_eq!(shares(100), [100, 100]);
         assert_eq!(drain(1, 100).share_for("db", false), 0, "not selected");
+        let suspended = DatacenterDrain { suspended: vec!["web".to_owned()], ..drain(1, 100) };
+        assert_eq!(suspended.share_for("Web", false), 0);
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! `failover`: shows the effect of a datacenter loss on service lookups, and lets lookups return.
 
-use anyhow::Context;
 use serde_json::{Value, json};
 
 use super::{
@@ -39,23 +38,119 @@ pub(super) const EXPLAIN: CliCommand = CliCommand {
 pub(super) const RETURN: CliCommand = CliCommand {
     name: "failover return",
     about: "Let the lookups of a service return",
-    usage: "[options] SERVICE",
+    usage: "[options] [SERVICE]",
     arguments: ArgumentCount::One,
     help: "Lets the lookups of a service return to the local datacenter, although its failover\n\
            policy waits for a person (Return = \"manual\"). They return in steps once enough\n\
-           instances are healthy.\n\n    $ % failover return web",
+           instances are healthy. If the service was made smaller, its present size counts.\n\n    \
+           $ % failover return web\n    \
+           $ % failover return -all",
+    flags: flags! { "all" => "Let all services of all datacenters return." },
     ..CliCommand::for_agent(permit_return)
 };
 
 fn permit_return(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let missing = "A single service must be specified.";
-    let service = call.args.positional.first().context(usage_error(missing))?;
+    let service = match (call.args.positional.first(), call.args.is_set("all")) {
+        (Some(service), false) => service,
+        (None, true) => return permit_all(call),
+        _ => {
+            return Err(anyhow::anyhow!(usage_error(
+                "Either a service or -all must be specified."
+            )));
+        }
+    };
     let path = format!("/v1/federation/failover/return/{service}");
     let is_away = call.client()?.put(&path, &[], "").read_success("Error returning the lookups")?;
     call.print(match is_away {
         true => format!("Lookups of {service} return when enough instances are healthy"),
         false => format!("Lookups of {service} are not failed over"),
     })
+}
+
+fn permit_all(call: &mut Invocation<'_>) -> anyhow::Result<()> {
+    let mut client = call.client()?;
+    let all = client.get("/v1/catalog/datacenters", &[]);
+    let all: Vec<String> = all.read_json("Error retrieving the datacenters")?;
+    for dc in all {
+        let answer = client.put("/v1/federation/failover/return", &[("dc", &dc)], "");
+        match answer.read_success(format!("Error returning the lookups of {dc}")) {
+            Ok(true) => {
+                call.print(format!("{dc}: lookups return when enough instances are healthy"))?
+            }
+            Ok(false) => call.print(format!("{dc}: no lookups are failed over"))?,
+            Err(error) => {
+                writeln!(call.io.err, "{error:#}")?;
+                call.exit_code = 1;
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) const STATUS: CliCommand = CliCommand {
+    name: "failover status",
+    about: "List the services that have moved",
+    help: "Lists for all datacenters the services whose lookups have moved or wait for their return,\n\
+           with the reason.\n\n    $ % failover status",
+    flags: flags! { "service=name" => "Show only this service.", FORMAT },
+    ..CliCommand::for_agent(status)
+};
+
+/// The reasons of lookups that have moved.
+const MOVED: [(&str, &str); 4] = [
+    ("too-few-healthy", "too few healthy instances"),
+    ("waiting", "not returned yet"),
+    ("drained", "a datacenter is drained"),
+    ("checks-ignored", "health checks are ignored (failover.max_failing)"),
+];
+
+fn status(call: &mut Invocation<'_>) -> anyhow::Result<()> {
+    let mut client = call.client()?;
+    let report = fetch_report(call, &mut client, "")?;
+    let mut rows = vec![row(["Service", "Callers", "Answered by", "Reason"])];
+    let mut moved = Vec::new();
+    for service in list(&report, "Services") {
+        let name = text(service, "Service");
+        for caller in list(service, "Callers").iter().chain(list(service, "Lookups")) {
+            let reason =
+                MOVED.iter().find(|(key, _)| *key == text(caller, "Reason")).map(|it| it.1);
+            let reasons = reason.into_iter().chain(caller["PendingReturn"]["Text"].as_str());
+            let (dc, reasons) = (text(caller, "Datacenter"), Vec::from_iter(reasons).join("; "));
+            if !reasons.is_empty() {
+                let now = format_shares(name, caller, "Now");
+                rows.push(row([&lookup_name(name, caller), dc, &now, &reasons]));
+                let mut entry = caller.clone();
+                entry["Service"] = name.into();
+                moved.push(entry);
+            }
+        }
+    }
+    match (call.wants_json()?, moved.is_empty()) {
+        (true, _) => call.print_json(&json!(moved))?,
+        (false, true) => call.print("No service has moved")?,
+        (false, false) => call.print(columns(&rows))?,
+    }
+    print_gaps(call, &client, &report)
+}
+
+/// Says which lookups a report does not cover.
+fn print_gaps(call: &mut Invocation<'_>, client: &ApiClient, report: &Value) -> anyhow::Result<()> {
+    for unknown in list(report, "Unknown") {
+        let (dc, reason) = (text(unknown, "Datacenter"), text(unknown, "Reason"));
+        writeln!(call.io.err, "No response from {dc}, lookups there are unknown: {reason}")?;
+    }
+    if client.is_filtered() {
+        writeln!(call.io.err, "Some services are not shown, because the token does not permit it")?;
+    }
+    Ok(())
+}
+
+/// Returns a name such as `db (tag primary)`.
+pub(crate) fn lookup_name(service: &str, lookup: &Value) -> String {
+    match text(lookup, "Lookup") {
+        "" => service.to_owned(),
+        selection => format!("{service} ({selection})"),
+    }
 }
 
 /// Placeholder for an empty cell.
@@ -87,13 +182,7 @@ fn explain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
             call.print(format!("{separator}{}", format_report(report, is_forecast)))?;
         }
     }
-    for unknown in reports.first().map_or(&[][..], |report| list(report, "Unknown")) {
-        let (dc, reason) = (text(unknown, "Datacenter"), text(unknown, "Reason"));
-        writeln!(call.io.err, "No response from {dc}, lookups there are unknown: {reason}")?;
-    }
-    if client.is_filtered() {
-        writeln!(call.io.err, "Some services are not shown, because the token does not permit it")?;
-    }
+    print_gaps(call, &client, reports.first().unwrap_or(&Value::Null))?;
     if reports.iter().any(|report| !list(report, "Nowhere").is_empty()) {
         call.exit_code = NO_TARGET;
     }
@@ -151,11 +240,11 @@ fn service_rows(service: &Value) -> Vec<Vec<String>> {
     let overloaded = text(service, "Outcome") == "overloaded";
     let load = service["Load"].as_f64().filter(|_| overloaded);
     let load = load.map_or(String::new(), |load| format!(", overloaded ({load:.1} times)"));
-    let rows = callers.iter().map(|caller| {
+    let rows = callers.iter().chain(list(service, "Lookups")).map(|caller| {
         let outcome = text(caller, "Outcome");
         let load = if matches!(outcome, "own" | "elsewhere") { &*load } else { "" };
         row([
-            name,
+            &lookup_name(name, caller),
             text(caller, "Datacenter"),
             &format_shares(name, caller, "Now"),
             &format_shares(name, caller, "Then"),

@@ -86,6 +86,8 @@ const COMMANDS: &[&CliCommand] = &[
     &exec::COMMAND,
     &failover::EXPLAIN,
     &failover::RETURN,
+    &failover::STATUS,
+    &federation::ready::ACCEPT,
     &federation::drain::DRAIN,
     &federation::PROMOTE,
     &federation::ready::COMMAND,

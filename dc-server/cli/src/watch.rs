@@ -33,12 +33,13 @@ pub(super) const COMMAND: CliCommand = CliCommand {
            $ % watch -type=keyprefix -prefix=app/ './render.sh > /etc/app.conf'\n    \
            $ % watch -type=checks -state=critical -shell=false ./page\n    \
            $ % watch -type=event -name=deploy ./deploy.sh\n\n\
+           The type federation reports new events of the timeline, such as the loss of a datacenter.\n\n\
            The types connect_roots and connect_leaf watch certificates of the service mesh. A leaf\n\
            certificate comes with its private key.\n\n    \
            $ % watch -type=connect_leaf -service=web ./install-certificate.sh",
     flags: flags! {
         "type=type" =>
-            "Type of the watch: key, keyprefix, services, nodes, service, checks, event, connect_roots or connect_leaf.",
+            "Type of the watch: key, keyprefix, services, nodes, service, checks, event, federation, connect_roots or connect_leaf.",
         "key=key" => "Key to watch. For type key.",
         "prefix=prefix" => "Prefix of the keys to watch. For type keyprefix.",
         "service=name" => "Service to watch. For types service and connect_leaf; optional for type checks.",

@@ -16,7 +16,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use api::discovery_chain::GatewayMode;
+use api::gateway_mode::GatewayMode;
 use cli::{
     Invocation,
     flags::{Flag, ParsedArgs},

@@ -55,7 +55,7 @@ use super::{
         alias, ignored, used,
     },
 };
-use crate::{data_dir::permissions::DataDirAccess, drain::schedule::PracticeSchedule};
+use crate::{data_dir::permissions::DataDirAccess, failover::drain::schedule::PracticeSchedule};
 
 /// Time after which failed members are removed.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(72 * 3600);

@@ -21,7 +21,7 @@ use tracing::warn;
 
 /// Files and directories that agents create in the data directory. Anything that later versions
 /// add is private from the start and needs no entry.
-const AGENT_FILES: [&str; 13] = [
+const AGENT_FILES: [&str; 14] = [
     DATA_DIR_LOCK,
     "agent-certificate.pem",
     "auto-config.json",
@@ -33,6 +33,7 @@ const AGENT_FILES: [&str; 13] = [
     "raft",
     "refuges.json",
     "services",
+    "usage.json",
     "wan-removed.json",
     "words",
 ];

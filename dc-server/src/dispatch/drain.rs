@@ -1,100 +1,53 @@
 //! Requests to drain datacenters: checks whether a drain harms anyone, and stores it.
 
-use std::{collections::BTreeMap, sync::Arc};
+mod status;
+
+use std::sync::Arc;
 
 use api::{
     acl::{Authorizer, Secret},
     catalog::Text,
-    rpc::mesh::Traffic,
     rpc::{
         Answer, Consistency, Operation, RequestId, RpcError, RpcRequest, TraceId,
         drain::{DrainChange, DrainOptions, DrainRequest},
     },
 };
 use serde::Serialize;
-use state::{LogCommand, WriteOp, catalog::fold, failovers::ServiceFailover};
+use state::{LogCommand, WriteOp, catalog::fold};
 use tokio::time::Instant;
 use topology::{
     Datacenter,
-    drain::{DatacenterDrain, PracticeOutcome, PracticeResult},
+    drain::{DatacenterDrain, DrainState, PracticeOutcome, PracticeResult},
 };
+use tracing::warn;
 use uuid::Uuid;
 
-use super::{
-    Dispatcher,
-    gather::GATHER_TIMEOUT,
-    readiness::{UsageByDatacenter, hide_names, traffic_to},
+use self::status::DrainStatus;
+use super::{Dispatcher, gather::GATHER_TIMEOUT, readiness::hide_names};
+use crate::failover::{
+    decision::candidates,
+    drain::{self, coordinator::DrainServer, progress},
+    forecast::report::FailoverReport,
+    plan::plan_subject,
+    progress::permit_return,
+    readiness::{Finding, Readiness, ReadinessRule, names_finding, objections, parse_finding},
+    subject::FailoverSubject,
 };
-use crate::{
-    drain::{self, progress},
-    readiness::{Finding, Readiness, ReadinessRule, objections},
-};
+
+/// Number of permitted returns in one command.
+const RETURNS_BATCH_LEN: usize = 256;
 
 /// The answer to a request.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct DrainAnswer {
     /// `None`: the datacenter cannot be drained.
-    drain: Option<DatacenterDrain>,
+    drain: Option<DrainStatus>,
     /// Why not, or what the operator has overridden.
     objections: Vec<Finding>,
 }
 
-/// The status of a drain.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct DrainStatus<'a> {
-    #[serde(flatten)]
-    drain: &'a DatacenterDrain,
-    /// How many milliseconds ago a lookup was last answered with instances of the datacenter, as far as
-    /// servers know. `None`: not since they started.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_lookup_ms: Option<u64>,
-    /// The connections to its services that proxies report; `None` if no proxy does.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    open_connections: Option<u64>,
-    /// New connections or requests per second, from the same reports.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rate: Option<f64>,
-    /// The datacenters that did not answer.
-    unknown: Vec<&'a Datacenter>,
-}
-
-impl<'a> DrainStatus<'a> {
-    fn new(drain: &'a DatacenterDrain, usage: &'a UsageByDatacenter) -> Self {
-        let reports = usage.values().filter_map(|report| report.as_ref().ok());
-        let ages = reports.filter_map(|report| report.answered_ms.get(&drain.datacenter));
-        let unknown = usage.iter().filter(|(_, report)| report.is_err()).map(|(dc, _)| dc);
-        let is_drained = |name: &str| {
-            drain.services.is_empty()
-                || drain.services.iter().any(|it| it.eq_ignore_ascii_case(name))
-        };
-        let traffic = traffic_to(&drain.datacenter, usage).into_iter();
-        let traffic = traffic.filter(|(service, _)| is_drained(service));
-        let traffic = traffic.map(|(_, traffic)| traffic).reduce(Traffic::plus);
-        Self {
-            drain,
-            last_lookup_ms: ages.min().copied(),
-            open_connections: traffic.map(|traffic| traffic.open_connections),
-            rate: traffic.map(Traffic::rate),
-            unknown: unknown.collect(),
-        }
-    }
-}
-
 impl Dispatcher {
-    pub(super) async fn drain_status(&self, request: &RpcRequest) -> Result<Answer, RpcError> {
-        self.require_federation()?;
-        let state = self.context.raft.view().load();
-        let usage = match state.drains().all().any(DatacenterDrain::is_active) {
-            true => self.remote_usage_by_datacenter(request).await,
-            false => BTreeMap::new(),
-        };
-        let drains = state.drains().all().map(|drain| DrainStatus::new(drain, &usage));
-        let drains: Vec<DrainStatus<'_>> = drains.collect();
-        self.federation_answer(state.drains().index().max(1), &drains)
-    }
-
     /// Starts, changes or ends a drain.
     pub(super) async fn change_drain(
         &self,
@@ -103,55 +56,53 @@ impl Dispatcher {
         authorizer: &Arc<Authorizer>,
     ) -> Result<Answer, RpcError> {
         let federation = self.require_federation()?;
-        let state = self.context.raft.view().load();
-        let known = state.drains().get(dc);
         // The drain of a removed datacenter can still be ended.
-        if known.is_none_or(|drain| !drain.is_active()) {
+        if self.context.raft.view().load().drains().get(dc).is_none_or(|it| !it.is_active()) {
             let others = self.remote_datacenters(federation);
             self.check_datacenters(std::slice::from_ref(dc), &others)?;
         }
-        let objections = match change {
-            DrainChange::Start(options) => {
-                let is_unknown = |name: &&String| ReadinessRule::from_name(name).is_none();
-                let unknown = options.overrides.iter().find(is_unknown);
-                if let Some(unknown) = unknown {
-                    let rules = ReadinessRule::ALL.map(ReadinessRule::as_str).join(", ");
-                    let text = format!("there is no rule {unknown:?} to override; rules: {rules}");
-                    return Err(RpcError::Bad(text));
-                }
-                self.drain_objections(request, dc, options, authorizer).await?
-            }
-            _ => Vec::new(),
-        };
-        let (is_dry_run, overrides): (bool, &[String]) = match change {
-            DrainChange::Start(options) => (options.is_dry_run, &options.overrides),
-            _ => (false, &[]),
-        };
-        let is_overridden = |it: &Finding| overrides.iter().any(|name| name == it.rule.as_str());
-        if !objections.iter().all(is_overridden) {
+        let (mut objections, mut is_refused, mut is_dry_run) = (Vec::new(), false, false);
+        if let DrainChange::Start(options) = change {
+            objections = self.drain_objections(request, dc, options).await?;
+            is_refused = !objections.iter().all(|it| is_overridden(options, it));
+            is_dry_run = options.is_dry_run;
+        }
+        let access = self.request_access(request, authorizer);
+        hide_names(dc, &mut objections, &access);
+        if is_refused {
             return self.federation_answer(1, &DrainAnswer { drain: None, objections });
         }
-        let by = federation.me().name.wan_name(self.home());
-        let catalog_index = self.context.failover.catalog_version(dc);
-        let next = progress::apply(dc, known, change, &by, catalog_index, self.unix_time_ms());
+        let (view, by) = (self.context.failover.view(), federation.me().name.wan_name(self.home()));
+        let (known, index) = (view.rules().drains().get(dc), view.catalog_version(dc));
+        let next = progress::apply(dc, known, change, &by, index, self.unix_time_ms());
         let next = next.map_err(RpcError::Bad)?;
         if !is_dry_run {
             drain::store(&self.context.raft, vec![next.clone()]).await?;
             drain::record(federation, dc, describe(&next, change, &objections)).await;
+            *self.readiness.lock() = None;
         }
-        self.federation_answer(1, &DrainAnswer { drain: Some(next), objections })
+        let status = self.statuses(request, vec![next], &access).await.pop();
+        self.federation_answer(1, &DrainAnswer { drain: status, objections })
     }
 
+    /// Returns what speaks against a drain. Fails if the options name something that does not exist.
     async fn drain_objections(
         &self,
         request: &RpcRequest,
         dc: &Datacenter,
         options: &DrainOptions,
-        authorizer: &Arc<Authorizer>,
     ) -> Result<Vec<Finding>, RpcError> {
-        let access = self.request_access(request, authorizer);
+        for name in &options.overrides {
+            parse_finding(name)
+                .map_err(|error| RpcError::Bad(format!("cannot override: {error}")))?;
+        }
+        let view = self.context.failover.view();
+        let mut checks = options.practice.iter().flatten();
+        if let Some(unknown) = checks.find(|name| view.worst_check(name).is_none()) {
+            return Err(RpcError::Bad(format!("there is no check {unknown:?}")));
+        }
         let facts = self.federation_facts(request).await?;
-        let gathered = self.gather_readiness(request, dc, &access, facts).await?;
+        let gathered = self.gather_readiness(request, dc, facts).await?;
         let exists = |name: &String| {
             let mut known = gathered.failover.services.iter();
             known.any(|it| it.service.eq_ignore_ascii_case(name))
@@ -160,55 +111,69 @@ impl Dispatcher {
             return Err(RpcError::Bad(format!("there is no service {unknown:?}")));
         }
         let mut found = objections(&self.readiness_facts(dc, &gathered), &options.services);
-        hide_names(dc, &mut found, &access);
-        if let Err(text) = progress::check_expiry(options.expires) {
+        let too_early = options.expires.is_some_and(|expires| expires <= options.over);
+        let too_early = too_early
+            .then(|| "the drain would end before its last step: raise -expires".to_owned());
+        if let Some(text) = progress::check_expiry(options.expires).err().or(too_early) {
             found.push(Finding::new(Readiness::No, ReadinessRule::Expiry, "expires", &text));
         }
         Ok(found)
     }
 
-    /// Starts a practice that is due, or records why it cannot start.
-    pub async fn start_scheduled_practice(
+    async fn start_scheduled_practice(
         &self,
         dc: Datacenter,
         options: DrainOptions,
     ) -> Result<(), RpcError> {
         let request = self.internal_request(Operation::DrainStatus);
-        let authorizer = self.context.acl.engine.unrestricted().clone();
-        let found = self.drain_objections(&request, &dc, &options, &authorizer).await?;
-        let (state, now_ms) = (self.context.raft.view().load(), self.unix_time_ms());
-        let change = DrainChange::Start(options);
-        let known = state.drains().get(&dc);
-        let next =
-            progress::apply(&dc, known, &change, "schedule", 0, now_ms).map_err(RpcError::Bad)?;
-        let next = match found.first() {
-            None => next,
-            Some(objection) => DatacenterDrain {
-                state: topology::drain::DrainState::Returned,
-                practised: Some(PracticeResult {
-                    outcome: PracticeOutcome::NotStarted,
-                    reason: format!("{}: {}", objection.subject, objection.text),
-                    started_ms: now_ms,
-                    lasted_ms: 0,
-                    index: known.and_then(|it| it.practised.as_ref()).map_or(0, |it| it.index),
-                }),
-                ..next
-            },
+        let obstacle = match self.drain_objections(&request, &dc, &options).await {
+            Ok(found) => {
+                let first = found.iter().find(|it| !is_overridden(&options, it));
+                first.map(|it| format!("{}: {}", it.subject, it.text))
+            }
+            Err(RpcError::Bad(reason)) => Some(reason),
+            Err(error) => return Err(error),
         };
-        drain::store(&self.context.raft, vec![next]).await
+        let (state, now_ms) = (self.context.raft.view().load(), self.unix_time_ms());
+        let (change, known) = (DrainChange::Start(options), state.drains().get(&dc));
+        let mut next =
+            progress::apply(&dc, known, &change, "schedule", 0, now_ms).map_err(RpcError::Bad)?;
+        let mut text = "scheduled practice begins".to_owned();
+        if let Some(reason) = obstacle {
+            warn!(%dc, reason, "scheduled practice not started");
+            text = format!("practice not started: {reason}");
+            next.state = DrainState::Returned;
+            next.practised = Some(PracticeResult {
+                outcome: PracticeOutcome::NotStarted,
+                reason,
+                started_ms: now_ms,
+                lasted_ms: 0,
+                index: known.and_then(|it| it.practised.as_ref()).map_or(0, |it| it.index),
+            });
+        }
+        drain::store(&self.context.raft, vec![next]).await?;
+        drain::record(self.require_federation()?, &dc, text).await;
+        Ok(())
     }
 
-    /// Permits the lookups of a service to return, although its policy waits for a person.
+    /// Permits the lookups of a service to return, or of all if the name is empty.
     pub(super) async fn permit_return(&self, service: &Text) -> Result<Answer, RpcError> {
-        let (state, service) = (self.context.raft.view().load(), fold(service));
-        let Some(stored) = state.failovers().get(&service) else {
-            return Ok(Answer::plain("false"));
-        };
-        let failover = ServiceFailover { may_return: true, ..stored.failover.clone() };
-        let op = WriteOp::SetFailovers { services: vec![(service, failover)] };
-        let written = self.context.raft.write(LogCommand::new(None, &op)).await;
-        written.map_err(|error| RpcError::Failed(error.to_string()))?;
-        Ok(Answer::plain("true"))
+        let (view, wanted) = (self.context.failover.view(), fold(service));
+        let mut services = Vec::new();
+        for (name, known) in view.rules().failovers().all() {
+            if (wanted.is_empty() || wanted == *name)
+                && let Some((plan, _)) = plan_subject(&view, &FailoverSubject::service(name))?
+            {
+                let targets = candidates(&view, &plan, Some(known))?;
+                services.push((name.clone(), permit_return(known, &targets)));
+            }
+        }
+        for batch in services.chunks(RETURNS_BATCH_LEN) {
+            let op = WriteOp::SetFailovers { services: batch.to_vec() };
+            let written = self.context.raft.write(LogCommand::new(None, &op)).await;
+            written.map_err(|error| RpcError::Failed(error.to_string()))?;
+        }
+        Ok(Answer::plain(if services.is_empty() { "false" } else { "true" }))
     }
 
     /// Returns a request that this server sends on its own.
@@ -233,6 +198,31 @@ impl Dispatcher {
     }
 }
 
+impl DrainServer for Dispatcher {
+    async fn home_readiness(&self) -> Result<Readiness, RpcError> {
+        self.own_readiness().await
+    }
+
+    async fn drain_forecast(&self, dc: &Datacenter) -> Result<FailoverReport, RpcError> {
+        self.stale_loss_report(dc).await
+    }
+
+    async fn start_practice(&self, dc: Datacenter, options: DrainOptions) -> Result<(), RpcError> {
+        self.start_scheduled_practice(dc, options).await
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.unix_time_ms()
+    }
+}
+
+fn is_overridden(options: &DrainOptions, Finding { rule, subject, .. }: &Finding) -> bool {
+    options
+        .overrides
+        .iter()
+        .any(|name| name == rule.as_str() || names_finding(name, *rule, subject))
+}
+
 /// Describes a request for the timeline.
 fn describe(drain: &DatacenterDrain, change: &DrainChange, overridden: &[Finding]) -> String {
     let reason = if drain.reason.is_empty() { "" } else { ": " };
@@ -243,6 +233,12 @@ fn describe(drain: &DatacenterDrain, change: &DrainChange, overridden: &[Finding
         DrainChange::Resume => "drain resumed",
         DrainChange::Extend { .. } => "drain extended",
         DrainChange::Return { .. } => "return of lookups requested",
+        DrainChange::Accept { finding, reason: Some(reason) } => {
+            return format!("{finding} is accepted: {reason}");
+        }
+        DrainChange::Accept { finding, reason: None } => {
+            return format!("{finding} is no longer accepted");
+        }
     };
     let mut text = format!("{what} at {}{reason}{}", drain.by, drain.reason);
     for finding in overridden {

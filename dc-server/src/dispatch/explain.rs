@@ -9,7 +9,7 @@ use api::{
     acl::Authorizer,
     rpc::{
         Answer, AnswerMeta, AnswerOutcome, FailoverExplain, Operation, RpcError, RpcRequest,
-        operation::FederationScope,
+        operation::{FederationScope, OVERLOAD_PERCENT},
     },
 };
 use bytes::Bytes;
@@ -21,8 +21,8 @@ use wan_federation::{DatacenterHealth, Federation};
 use super::{Dispatcher, gather::GATHER_TIMEOUT};
 use crate::{
     acl::engine::RequestAccess,
-    failover::explain::{
-        DatacenterForecast,
+    failover::forecast::{
+        DatacenterForecast, available_weights, forecast,
         report::{FailoverReport, UnreachableDatacenter, report},
     },
 };
@@ -40,7 +40,7 @@ impl Dispatcher {
     ) -> Result<Answer, RpcError> {
         let access = self.request_access(request, authorizer);
         if explain.scope != FederationScope::Federation {
-            let (local, filtered) = self.local_forecast(explain, &access).await?;
+            let (local, filtered) = self.local_forecast(request, explain, &access).await?;
             return self.explain_answer(&local, filtered);
         }
         let (report, mut filtered) = self.failover_report(request, explain, &access).await?;
@@ -51,14 +51,18 @@ impl Dispatcher {
     /// Returns the forecast for clients of this datacenter, and whether services were hidden.
     async fn local_forecast(
         &self,
+        request: &RpcRequest,
         explain: &FailoverExplain,
         access: &RequestAccess,
     ) -> Result<(DatacenterForecast, bool), RpcError> {
         let (failover, explain, access) =
             (self.context.failover.clone(), explain.clone(), access.clone());
-        let (client, cost) = (access.here().clone(), self.explain_cost(&explain));
+        let used = self.datacenter_usage(request).await.lookups;
+        let cost = self.explain_cost(&explain) + used.len() * SERVICE_COST;
+        let client = access.here().clone();
         let forecast = move || {
-            let mut local = failover.forecast(explain.service.as_ref(), &explain.lost)?;
+            let mut local =
+                forecast(&failover.view(), explain.service.as_ref(), &used, &explain.lost)?;
             let has_hidden = !explain.is_complete && local.retain_visible(&access);
             // The anonymous token does not learn that records are hidden.
             Ok((local, has_hidden && !access.here().token().is_anonymous()))
@@ -75,14 +79,13 @@ impl Dispatcher {
     }
 
     /// Combines the forecasts of all datacenters. Returns whether services were hidden.
-    pub(super) async fn failover_report(
+    async fn failover_report(
         &self,
         request: &RpcRequest,
         explain: &FailoverExplain,
         access: &RequestAccess,
     ) -> Result<(FailoverReport, bool), RpcError> {
         let lost = &explain.lost;
-        let (local, mut filtered) = self.local_forecast(explain, access).await?;
         let federation = self.context.federation.iter();
         let others: Vec<_> = federation.flat_map(|it| self.remote_datacenters(it)).collect();
         self.check_datacenters(lost, &others)?;
@@ -96,16 +99,23 @@ impl Dispatcher {
             operation: Operation::FailoverExplain(explain_local.clone()),
             ..request.clone()
         };
-        let (mut callers, mut lost, mut unknown) = (vec![local], lost.clone(), Vec::new());
-        for (datacenter, answer) in self.ask_datacenters(&others, request_to).await {
+        let (local, answers) = tokio::join!(
+            self.local_forecast(request, explain, access),
+            self.ask_datacenters(&others, request_to)
+        );
+        let (local, mut filtered) = local?;
+        let (mut callers, mut lost) = (vec![local], lost.clone());
+        let (mut unknown, mut silent) = (Vec::new(), Vec::new());
+        for (datacenter, answer) in answers {
             match answer.and_then(|answer| Ok((decode(&answer)?, answer.meta.filtered))) {
                 Ok((remote, is_filtered)) => {
                     filtered |= is_filtered;
                     callers.push(remote);
                 }
                 // A lost datacenter has no clients to report on.
-                Err(_) if lost.contains(&datacenter) => {}
+                Err(_) if self.is_lost(&datacenter) && lost.contains(&datacenter) => {}
                 Err(_) if self.is_lost(&datacenter) => lost.push(datacenter),
+                Err(_) if lost.contains(&datacenter) => silent.push(datacenter),
                 Err(error) => {
                     unknown.push(UnreachableDatacenter { datacenter, reason: error.to_string() })
                 }
@@ -115,7 +125,7 @@ impl Dispatcher {
         let (client, cost) = (access.here().clone(), self.explain_cost(explain));
         let FailoverExplain { service, overload_percent, is_complete, .. } = explain.clone();
         let combine = move || {
-            let mut available = failover.available_weights(service.as_ref())?;
+            let mut available = available_weights(&failover.view(), service.as_ref())?;
             available.retain(|service, datacenters| {
                 datacenters.retain(|dc, _| {
                     let visible = is_complete || access.may_read_service(dc, service);
@@ -125,9 +135,29 @@ impl Dispatcher {
                 !datacenters.is_empty()
             });
             let overload = f64::from(overload_percent) / 100.0;
-            Ok((report(&lost, overload, &callers, &available, unknown), filtered))
+            let report = report(&lost, overload, &callers, &available, unknown);
+            Ok((FailoverReport { silent, ..report }, filtered))
         };
         self.queries.run(&client, cost, combine).await
+    }
+
+    /// Returns the complete report about the loss of a datacenter.
+    pub(super) async fn loss_report(
+        &self,
+        request: &RpcRequest,
+        dc: &Datacenter,
+    ) -> Result<FailoverReport, RpcError> {
+        let deadline = request.deadline.min(Instant::now() + 2 * GATHER_TIMEOUT);
+        let request = RpcRequest { deadline, blocking: None, ..request.clone() };
+        let explain = FailoverExplain {
+            service: None,
+            lost: vec![dc.clone()],
+            overload_percent: OVERLOAD_PERCENT,
+            scope: FederationScope::Federation,
+            is_complete: true,
+        };
+        let access = self.request_access(&request, self.context.acl.engine.unrestricted());
+        Ok(self.failover_report(&request, &explain, &access).await?.0)
     }
 
     /// Returns whether a datacenter is marked as lost.

@@ -30,7 +30,7 @@ use crate::federation::{
 };
 
 /// Timeout for servers of the same datacenter.
-const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout for another datacenter: [`PEER_TIMEOUT`] for its servers, and the same again for the
 /// network.

@@ -1,4 +1,4 @@
-//! Answers which datacenters can be lost now, from the data of all datacenters ([`crate::readiness`]).
+//! Answers which datacenters can be lost now, from the data of all datacenters ([`crate::failover::readiness`]).
 
 use std::{
     collections::BTreeMap,
@@ -11,33 +11,43 @@ use api::{
     acl::Authorizer,
     catalog::Text,
     config_entry::SERVICE_RESOLVER,
-    rpc::{
-        Answer, FailoverExplain, Operation, RpcError, RpcRequest,
-        operation::{FederationScope, OVERLOAD_PERCENT},
-    },
+    rpc::{Answer, Operation, RpcError, RpcRequest},
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use state::{
-    config_entries::ConfigEntryTable, record_table::changes::ChangeTime, view::CurrentState,
+    catalog::{FoldedKey, fold},
+    config_entries::ConfigEntryTable,
+    record_table::changes::ChangeTime,
+    view::CurrentState,
 };
 use tokio::time::{Instant, sleep_until};
-use topology::{Datacenter, drain::PracticeResult};
+use topology::{
+    Datacenter,
+    drain::{DrainState, PracticeResult},
+};
 use wan_federation::DatacenterHealth;
 
-use super::{Dispatcher, gather::GATHER_TIMEOUT};
+use super::{
+    Dispatcher,
+    usage::{UsageByDatacenter, traffic_to},
+};
 use crate::{
     acl::engine::RequestAccess,
-    failover::explain::{AvailableWeights, report::FailoverReport},
-    mesh::traffic::{self, ServiceTraffic},
-    readiness::{
-        Finding, OtherDatacenter, Readiness, ReadinessFacts, ReadinessReport, ReadinessRule,
+    failover::{
+        forecast::{AvailableWeights, available_weights, report::FailoverReport},
+        readiness::{
+            Finding, MeasuredUse, OtherDatacenter, Readiness, ReadinessFacts, ReadinessReport,
+            ReadinessRule,
+        },
     },
-    remote_usage::UsageReport,
 };
 
 /// The name of the health check that reports how much of its capacity a service uses: its output begins
 /// with a percentage.
 const USE_CHECK: &str = "utilization";
+
+/// Replaces the name of a service that a token may not read.
+pub(super) const HIDDEN: &str = "(hidden)";
 
 /// How long a report is used again, and how often blocking queries check for a new one.
 const REPORT_LIFE: Duration = Duration::from_secs(10);
@@ -45,13 +55,10 @@ const REPORT_LIFE: Duration = Duration::from_secs(10);
 /// Number of datacenters that are examined at the same time.
 const PARALLEL_REPORTS: usize = 8;
 
-/// What callers in each datacenter use in others.
-pub(super) type UsageByDatacenter = BTreeMap<Datacenter, Result<Arc<UsageReport>, String>>;
-
 /// What is known about all datacenters.
 pub(super) struct FederationFacts {
     weights: AvailableWeights,
-    measured_use: BTreeMap<Text, u8>,
+    measured_use: MeasuredUse,
     usage: UsageByDatacenter,
 }
 
@@ -77,9 +84,9 @@ impl Dispatcher {
             let mut reports = match dc {
                 Some(dc) => {
                     let facts = self.federation_facts(request).await?;
-                    vec![self.readiness_report(request, dc, &access, &facts).await?]
+                    vec![self.readiness_report(request, dc, &facts).await?]
                 }
-                None => self.all_reports(request, &access).await?,
+                None => self.all_reports(request).await?,
             };
             for ReadinessReport { datacenter, findings, .. } in &mut reports {
                 hide_names(datacenter, findings, &access);
@@ -93,11 +100,7 @@ impl Dispatcher {
     }
 
     /// Returns the reports about all datacenters. They are shared for a while: web pages ask often.
-    async fn all_reports(
-        &self,
-        request: &RpcRequest,
-        access: &RequestAccess,
-    ) -> Result<Vec<ReadinessReport>, RpcError> {
+    async fn all_reports(&self, request: &RpcRequest) -> Result<Vec<ReadinessReport>, RpcError> {
         if let Some(reports) = self.recent_reports() {
             return Ok(reports);
         }
@@ -105,7 +108,7 @@ impl Dispatcher {
         let facts = self.federation_facts(request).await?;
         let report = |(dc, _)| {
             let facts = &facts;
-            async move { self.readiness_report(request, &dc, access, facts).await }
+            async move { self.readiness_report(request, &dc, facts).await }
         };
         let reports = stream::iter(datacenters).map(report).buffered(PARALLEL_REPORTS);
         let reports: Vec<ReadinessReport> = reports.try_collect().await?;
@@ -125,25 +128,22 @@ impl Dispatcher {
         None
     }
 
-    /// Returns whether this datacenter can be lost now.
-    pub async fn home_readiness(&self) -> Result<Readiness, RpcError> {
+    pub(super) async fn own_readiness(&self) -> Result<Readiness, RpcError> {
         let request = self.internal_request(Operation::Readiness { dc: None });
-        let authorizer = self.context.acl.engine.unrestricted().clone();
-        let access = self.request_access(&request, &authorizer);
         let facts = self.federation_facts(&request).await?;
-        Ok(self.readiness_report(&request, self.home(), &access, &facts).await?.ready)
+        Ok(self.readiness_report(&request, self.home(), &facts).await?.ready)
     }
 
     async fn readiness_report(
         &self,
         request: &RpcRequest,
         dc: &Datacenter,
-        access: &RequestAccess,
         facts: &Arc<FederationFacts>,
     ) -> Result<ReadinessReport, RpcError> {
-        let gathered = self.gather_readiness(request, dc, access, facts.clone()).await?;
+        let gathered = self.gather_readiness(request, dc, facts.clone()).await?;
         let facts = self.readiness_facts(dc, &gathered);
         let mut report = ReadinessReport::new(&facts, self.unix_time_ms());
+        report.state = self.datacenter_state(dc);
         self.add_last_practice(&mut report);
         Ok(report)
     }
@@ -153,20 +153,15 @@ impl Dispatcher {
         &self,
         request: &RpcRequest,
     ) -> Result<Arc<FederationFacts>, RpcError> {
-        let usage = self.remote_usage_by_datacenter(request).await;
-        let mut measured_use = BTreeMap::new();
-        add_measured_use(&self.context.raft.view().load(), &mut measured_use);
-        let mirrors = &self.context.mirrors;
-        for mirror in mirrors.ages().keys().filter_map(|dc| mirrors.get(dc)) {
-            add_measured_use(&mirror.view().load(), &mut measured_use);
+        let mut usage = self.remote_usage_by_datacenter(request).await;
+        self.remove_ended_locks(request, &mut usage).await;
+        let (view, mut measured_use) = (self.context.failover.view(), MeasuredUse::new());
+        for dc in view.datacenters() {
+            dc.state.iter().for_each(|state| add_measured_use(&dc.name, state, &mut measured_use));
         }
-        let average = |(name, uses): (Text, Vec<u8>)| {
-            let sum: usize = uses.iter().map(|percent| usize::from(*percent)).sum();
-            (name, u8::try_from(sum / uses.len().max(1)).unwrap_or(u8::MAX))
-        };
         Ok(Arc::new(FederationFacts {
-            weights: self.context.failover.available_weights(None)?,
-            measured_use: measured_use.into_iter().map(average).collect(),
+            weights: available_weights(&view, None)?,
+            measured_use,
             usage,
         }))
     }
@@ -176,19 +171,9 @@ impl Dispatcher {
         &self,
         request: &RpcRequest,
         dc: &Datacenter,
-        access: &RequestAccess,
         federation: Arc<FederationFacts>,
     ) -> Result<GatheredFacts, RpcError> {
-        let deadline = request.deadline.min(Instant::now() + 2 * GATHER_TIMEOUT);
-        let request = RpcRequest { deadline, blocking: None, ..request.clone() };
-        let explain = FailoverExplain {
-            service: None,
-            lost: vec![dc.clone()],
-            overload_percent: OVERLOAD_PERCENT,
-            scope: FederationScope::Federation,
-            is_complete: true,
-        };
-        let (failover, _) = self.failover_report(&request, &explain, access).await?;
+        let failover = self.loss_report(request, dc).await?;
         let others = self.other_datacenters(dc, &federation.usage);
         Ok(GatheredFacts { failover, federation, others })
     }
@@ -207,7 +192,24 @@ impl Dispatcher {
             others: &gathered.others,
             data_age_max: self.context.mirrors.limits().fresh,
             is_primary: self.context.datacenters.primary.current().dc == *dc,
+            accepted: {
+                let state = self.context.raft.view().load();
+                state.drains().get(dc).map(|drain| drain.accepted.clone()).unwrap_or_default()
+            },
         }
+    }
+
+    /// Returns what is special about a datacenter now. Only the status of a drain says "drained".
+    fn datacenter_state(&self, dc: &Datacenter) -> Option<String> {
+        let view = self.context.failover.view();
+        let health = Some(view.health(dc)).filter(|health| *health != DatacenterHealth::Healthy);
+        let drain = view.rules().drains().get(dc).and_then(|drain| match drain.state {
+            DrainState::Returned => None,
+            DrainState::Returning => Some("returning from a drain"),
+            DrainState::Planned | DrainState::Draining | DrainState::Drained => Some("in a drain"),
+        });
+        let states = Vec::from_iter(health.map(DatacenterHealth::as_str).into_iter().chain(drain));
+        (!states.is_empty()).then(|| states.join(" and "))
     }
 
     fn other_datacenters(
@@ -215,16 +217,14 @@ impl Dispatcher {
         dc: &Datacenter,
         usage: &UsageByDatacenter,
     ) -> Vec<OtherDatacenter> {
-        let (state, home) = (self.context.raft.view().load(), self.home());
+        let home = self.home();
         let federation = self.context.federation.iter();
         let all = federation.flat_map(|federation| federation.datacenters());
         let others = all.filter(|(name, _)| name != dc).map(|(name, verdict)| {
-            let drain = state.drains().get(&name).filter(|drain| drain.is_active());
-            let problem = match (verdict.health, drain) {
-                (DatacenterHealth::Healthy, None) => None,
-                (DatacenterHealth::Healthy, Some(drain)) => Some(format!("is {}", drain.state)),
-                (health, _) => Some(format!("is {health}: {}", verdict.evidence)),
-            };
+            let problem = self.datacenter_state(&name).map(|state| match verdict.health {
+                DatacenterHealth::Healthy => format!("is {state}"),
+                _ => format!("is {state}: {}", verdict.evidence),
+            });
             let data_age = match name == *home {
                 true => Some(self.context.raft.last_contact()),
                 false => self.context.mirrors.get(&name).and_then(|mirror| mirror.age()),
@@ -233,63 +233,6 @@ impl Dispatcher {
             OtherDatacenter { name, problem, data_age, usage }
         });
         others.collect()
-    }
-
-    /// Returns what the callers in each datacenter use in others.
-    pub(super) async fn remote_usage_by_datacenter(
-        &self,
-        request: &RpcRequest,
-    ) -> UsageByDatacenter {
-        let federation = self.context.federation.iter();
-        let others: Vec<_> = federation.flat_map(|it| self.remote_datacenters(it)).collect();
-        let request_to = |dc: Option<&Datacenter>| RpcRequest {
-            dc: dc.cloned(),
-            blocking: None,
-            deadline: request.deadline.min(Instant::now() + GATHER_TIMEOUT),
-            operation: Operation::RemoteUsage { scope: FederationScope::Datacenter },
-            ..request.clone()
-        };
-        let local = request_to(None);
-        let (local, others) = tokio::join!(
-            self.remote_usage(&local, FederationScope::Datacenter),
-            self.ask_datacenters(&others, |dc| request_to(Some(dc)))
-        );
-        let others = others.into_iter().map(|(dc, answer)| (dc, answer.and_then(decode)));
-        let all = others.chain([(self.home().clone(), Ok(local))]);
-        all.map(|(dc, report)| (dc, report.map(Arc::new).map_err(|it| it.to_string()))).collect()
-    }
-
-    /// Returns what callers of this server, or of all servers of the datacenter, use in others.
-    pub(super) async fn remote_usage(
-        &self,
-        request: &RpcRequest,
-        scope: FederationScope,
-    ) -> UsageReport {
-        let mut usage = self.usage.report();
-        let life = self.context.link.certificate_life().as_millis();
-        usage.certificate_life_ms = u64::try_from(life).ok();
-        let state = self.context.raft.view().load();
-        let limited = state.failovers().all().filter(|(_, failover)| failover.ignores_checks);
-        usage.limited_services = limited.count();
-        if self.context.raft.is_leader() {
-            usage.traffic = self.traffic.totals(Instant::now());
-        }
-        usage.intermediate_life_ms = state.mesh_ca().get().and_then(|ca| {
-            let life = ca.intermediate.validity.expires.0.saturating_sub(self.unix_time_ms());
-            (Duration::from_millis(life) < ca.bundle.lifetimes.leaf).then_some(life)
-        });
-        if scope == FederationScope::Server {
-            return usage;
-        }
-        let operation = Operation::RemoteUsage { scope: FederationScope::Server };
-        let request = RpcRequest { dc: None, operation, ..request.clone() };
-        for (_, answer) in self.ask_local_servers(&request).await {
-            // A server that does not answer forgets what it knows soon anyway.
-            if let Ok(other) = answer.and_then(decode) {
-                usage.merge(other);
-            }
-        }
-        usage
     }
 
     /// Adds the result of the last practice, and what has changed since.
@@ -310,12 +253,6 @@ impl Dispatcher {
     }
 }
 
-/// Returns the traffic to the services of a datacenter that the proxies of all datacenters report.
-pub(super) fn traffic_to(dc: &Datacenter, usage: &UsageByDatacenter) -> ServiceTraffic {
-    let known = usage.iter().filter_map(|(of, report)| Some((of, &report.as_ref().ok()?.traffic)));
-    traffic::arriving_in(dc, known)
-}
-
 /// Counts the services whose first instance was registered after an index.
 fn new_services(state: &CurrentState, index: u64) -> usize {
     let names = state.catalog().names().iter().map(|(name, _)| name);
@@ -333,8 +270,9 @@ fn changed_policies(entries: &ConfigEntryTable, practised: &PracticeResult) -> u
     resolvers.filter(|entry| entry.modified > since).count()
 }
 
-/// Adds the use that health checks report: the percentages of all instances, by service.
-fn add_measured_use(state: &CurrentState, uses: &mut BTreeMap<Text, Vec<u8>>) {
+/// Adds the use that the health checks of a datacenter report: the average of each service.
+fn add_measured_use(dc: &Datacenter, state: &CurrentState, measured: &mut MeasuredUse) {
+    let mut uses: BTreeMap<FoldedKey, Vec<u8>> = BTreeMap::new();
     for host in state.catalog().hosts() {
         for check in host.checks().filter(|check| check.value.name.eq_ignore_ascii_case(USE_CHECK))
         {
@@ -342,9 +280,14 @@ fn add_measured_use(state: &CurrentState, uses: &mut BTreeMap<Text, Vec<u8>>) {
             let output = check.value.output.trim_start();
             let digits = output.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
             if let Ok(percent) = digits.parse() {
-                uses.entry(instance.service().value.name.clone()).or_default().push(percent);
+                uses.entry(fold(&instance.service().value.name)).or_default().push(percent);
             }
         }
+    }
+    for (service, percents) in uses {
+        let sum: usize = percents.iter().map(|percent| usize::from(*percent)).sum();
+        let average = u8::try_from(sum / percents.len()).unwrap_or(u8::MAX);
+        measured.entry(service).or_default().insert(dc.clone(), average);
     }
 }
 
@@ -354,7 +297,11 @@ pub(super) fn hide_names(dc: &Datacenter, findings: &mut [Finding], access: &Req
         let is_about_service =
             matches!(finding.rule, ReadinessRule::Nowhere | ReadinessRule::Capacity);
         if is_about_service && !access.may_read_service(dc, &finding.subject) {
-            finding.subject = "(hidden)".into();
+            finding.subject = HIDDEN.into();
+            if finding.rule == ReadinessRule::Nowhere {
+                // It may name tags and queries.
+                "has lookups that cannot move".clone_into(&mut finding.text);
+            }
         }
         if !access.here().is_unrestricted() {
             finding.examples.clear();
@@ -372,9 +319,4 @@ fn content_index(reports: &[ReadinessReport]) -> u64 {
         }
     }
     hasher.finish().max(1)
-}
-
-fn decode(answer: Answer) -> Result<UsageReport, RpcError> {
-    let failed = |error| RpcError::Failed(format!("invalid response: {error}"));
-    serde_json::from_slice(&answer.body).map_err(failed)
 }

@@ -1,11 +1,15 @@
 //! Requests from and to other datacenters, and the envelopes that carry them.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use api::rpc::{
-    Answer, Consistency, RpcError, RpcRequest,
-    span::SpanContext,
-    wire::{decode_reply, decode_request, encode_request, sender_span},
+use api::{
+    acl::{Authorizer, Resource},
+    catalog::{CatalogLookup, LookupSubject},
+    rpc::{
+        Answer, AnswerMeta, Consistency, Operation, RpcError, RpcRequest,
+        span::SpanContext,
+        wire::{decode_reply, decode_request, encode_request, sender_span},
+    },
 };
 use lan_agent::fallback::FallbackServers;
 use tokio::time::Instant;
@@ -15,7 +19,7 @@ use wan_federation::{
     Envelope, Federation, ForwardError, Forwarded, RemoteEffect, protocol::REFUSED_LEADERLESS,
 };
 
-use super::{Dispatcher, route::Origin};
+use super::{Dispatcher, access::PermittedAnswer, route::Origin};
 use crate::mirror::policy::MirrorUse;
 
 /// How long to wait for another datacenter before falling back to its mirror.
@@ -113,8 +117,12 @@ impl Dispatcher {
     }
 
     /// Answers stale reads of client agents from another datacenter that can't reach their own
-    /// servers.
-    pub async fn answer_fallback_client(&self, payload: &[u8]) -> Result<Answer, RpcError> {
+    /// servers. `caller` is their datacenter.
+    pub async fn answer_fallback_client(
+        &self,
+        caller: &Datacenter,
+        payload: &[u8],
+    ) -> Result<Answer, RpcError> {
         let request = decode_request(payload, Instant::now())?;
         let home = &self.context.datacenters.home;
         if self.context.acl.engine.authorizer(&request.token, home).is_none() {
@@ -123,15 +131,51 @@ impl Dispatcher {
             let reason = format!("the token is unknown in the fallback datacenter {home}");
             return Err(RpcError::Disconnected(reason));
         }
-        match FallbackServers::can_answer(&request) {
-            true => {
-                let answer = self.call(request, Origin::Federation);
-                SpanContext::scope(sender_span(payload), answer).await
-            }
-            false => {
-                Err(RpcError::Bad("only stale reads are allowed from other datacenters".to_owned()))
-            }
+        if !FallbackServers::can_answer(&request) {
+            let reason = "only stale reads are allowed from other datacenters";
+            return Err(RpcError::Bad(reason.to_owned()));
         }
+        if let Operation::Lookup(lookup) = &request.operation
+            && let LookupSubject::Health { service, .. } = &lookup.subject
+            && request.dc.as_ref() == Some(caller)
+            && caller != home
+            && self.context.failover.applies_to(lookup)
+            && self.authorize(&request, caller)?.may_read(Resource::Service, service)
+        {
+            return Box::pin(self.fail_over_for(caller, &request, lookup)).await;
+        }
+        SpanContext::scope(sender_span(payload), self.call(request, Origin::Federation)).await
+    }
+
+    /// Answers a lookup as the servers of the caller's datacenter would, from its mirror.
+    async fn fail_over_for(
+        &self,
+        caller: &Datacenter,
+        request: &RpcRequest,
+        lookup: &CatalogLookup,
+    ) -> Result<Answer, RpcError> {
+        self.limiter.admit(request, Instant::now())?;
+        let mirror = self.context.mirrors.get(caller);
+        let Some(mirror) = mirror.filter(|_| self.mirror_use(request, caller) != MirrorUse::Never)
+        else {
+            let reason = format!("the fallback datacenter has no recent mirror of {caller}");
+            return Err(RpcError::Disconnected(reason));
+        };
+        let (failover, age) = (&self.context.failover, || mirror.age().unwrap_or(Duration::MAX));
+        let read = async |authorizer: &Arc<Authorizer>, blocking| {
+            let access = self.request_access(request, authorizer);
+            failover.answer(lookup, Some(caller), &access, blocking, age).await
+        };
+        let (home, authorizer) = (self.home(), self.authorize(request, self.home())?);
+        let waiting = read(&authorizer, request.blocking.map(|it| self.timeouts.waits.clamp(it)));
+        let answer = match self.while_permitted(request, home, &authorizer, waiting).await? {
+            PermittedAnswer::Current(answer) => answer,
+            PermittedAnswer::Outdated(current) => read(&current, None).await?,
+        };
+        Ok(Answer {
+            meta: AnswerMeta { mirrored: true, ..mirror.mark_stale(answer.meta) },
+            ..answer
+        })
     }
 
     /// Fetches changes for the mirror of another datacenter: from its servers if `direct`,

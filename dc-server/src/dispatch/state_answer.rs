@@ -24,7 +24,9 @@ use tracing::debug;
 use super::{
     Context, Dispatcher, access::PermittedAnswer, primary, record_access, retry::RetryReason,
 };
-use crate::{blocking, mirror, query, status, wan_coordinates};
+use crate::{
+    blocking, failover::usage::is_internal_service, mirror, query, status, wan_coordinates,
+};
 
 /// In which role this server answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +70,7 @@ impl Dispatcher {
                 let usage = Box::pin(self.remote_usage(request, *scope)).await;
                 self.federation_answer(1, &usage)?
             }
-            Operation::DrainStatus => Box::pin(self.drain_status(request)).await?,
+            Operation::DrainStatus => Box::pin(self.drain_status(request, &authorizer)).await?,
             Operation::Union(union) => Box::pin(self.answer_union(request, union)).await?,
             Operation::EventFire(event) => Box::pin(self.fire(event)).await?,
             Operation::SignLeaf(leaf) => self.sign_leaf(request, leaf)?,
@@ -88,6 +90,7 @@ impl Dispatcher {
             Operation::Readiness { dc } => {
                 Box::pin(self.readiness(request, dc.as_ref(), &authorizer)).await?
             }
+            Operation::HeldLocks { sessions_and_keys } => self.held_locks(sessions_and_keys)?,
             Operation::MeshTraffic => self.mesh_traffic(&authorizer)?,
             operation if operation.is_read_only() => self.read(request, authorizer, role).await?,
             Operation::SessionRenew { id } => self.renew_session(id, &authorizer).await?,
@@ -279,13 +282,18 @@ impl Dispatcher {
 
     /// Records which datacenters' instances a lookup returned, while one of them is drained.
     fn record_lookup(&self, request: &RpcRequest, answer: &Answer) {
-        let Operation::Lookup(_) = &request.operation else { return };
+        let Operation::Lookup(CatalogLookup { subject, .. }) = &request.operation else { return };
+        match subject {
+            LookupSubject::Health { service, .. } if !is_internal_service(service) => {}
+            LookupSubject::Query(_) => {}
+            _ => return,
+        }
         if !self.context.raft.view().load().drains().all().any(DatacenterDrain::is_active) {
             return;
         }
         let home = std::slice::from_ref(self.home());
         let served = if answer.meta.served.is_empty() { home } else { &answer.meta.served };
-        served.iter().for_each(|dc| self.usage.record_answer(dc));
+        served.iter().for_each(|dc| self.context.failover.usage().record_answer(dc));
     }
 
     async fn read_state(
@@ -310,7 +318,7 @@ impl Dispatcher {
             }
             Operation::Lookup(lookup) if self.may_fail_over(request, lookup, authorizer) => {
                 let access = self.request_access(request, authorizer);
-                Box::pin(failover.answer(lookup, &access, blocking, contact)).await?
+                Box::pin(failover.answer(lookup, None, &access, blocking, contact)).await?
             }
             Operation::Txn { ops } if !authorizer.is_unrestricted() => {
                 let (last_contact, state) = (contact(), view.load());
@@ -338,7 +346,7 @@ impl Dispatcher {
         })
     }
 
-    /// Tells whether a failover policy applies. A lookup that names a datacenter is only answered
+    /// Tells whether a failover policy applies. A lookup that names a remote datacenter is only answered
     /// by that one, but a prepared query always applies its own failover settings. A hidden service
     /// does not fail over, because that would reveal that it exists.
     fn may_fail_over(

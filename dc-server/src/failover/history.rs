@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use api::failover_policy::{InstanceCount, Percentage};
+use api::failover_policy::InstanceCount;
 use state::{
     catalog::{Catalog, FoldedKey},
     view::CurrentState,
@@ -80,33 +80,23 @@ impl HealthHistory {
         health.map_or(0, RecentHealth::healthy_before)
     }
 
-    /// Returns a service whose instances outside of a datacenter have begun to fail. `services` are names
-    /// in lower case; empty: all.
-    pub fn shortage_without(&self, dc: &Datacenter, services: &[String]) -> Option<String> {
-        let mut shortages = self.services.iter().filter_map(|(service, datacenters)| {
-            let is_there = datacenters.get(dc).is_some_and(|health| health.now.total > 0);
-            if !is_there || !(services.is_empty() || services.iter().any(|it| **it == **service)) {
-                return None;
-            }
-            let others = || datacenters.iter().filter(|(name, _)| *name != dc);
-            let now: usize = others().map(|(_, health)| health.now.healthy).sum();
-            let before: usize = others().map(|(_, health)| health.healthy_before()).sum();
-            let is_short = now * 100 < before * usize::from(Percentage::default().0);
-            is_short.then(|| format!("{service}: {now} of {before} instances outside of {dc} pass"))
-        });
-        shortages.by_ref().min()
+    /// Returns the present numbers of instances, by service and datacenter.
+    pub fn counts(&self) -> impl Iterator<Item = (&FoldedKey, &Datacenter, InstanceCount)> {
+        self.services.iter().flat_map(|(service, datacenters)| {
+            datacenters.iter().map(move |(dc, health)| (service, dc, health.now))
+        })
     }
 
-    /// Returns the percentage of the instances in these datacenters that health checks alone have
+    /// Returns the percentage of the instances that count which health checks alone have
     /// removed in the last minutes, or longer ago if `recorded` returns the earlier number of a service.
     pub fn failing_percent(
         &self,
-        is_reachable: impl Fn(&Datacenter) -> bool,
+        counts: impl Fn(&Datacenter, &FoldedKey) -> bool,
         recorded: impl Fn(&Datacenter, &FoldedKey) -> usize,
     ) -> usize {
         let (mut failing, mut all) = (0, 0);
         for (service, datacenters) in &self.services {
-            for (dc, health) in datacenters.iter().filter(|(dc, _)| is_reachable(dc)) {
+            for (dc, health) in datacenters.iter().filter(|(dc, _)| counts(dc, service)) {
                 let before = health.healthy_before().max(recorded(dc, service));
                 all += before;
                 failing += before.saturating_sub(health.now.healthy).min(health.now.failing);
@@ -162,10 +152,10 @@ mod tests {
         register();
         assert_eq!(update(&mut history, 4), (1, 4));
         assert_eq!(update(&mut history, 0), (0, 4), "nothing has changed");
-        assert_eq!(history.failing_percent(|_| true, |_, _| 0), 0);
+        assert_eq!(history.failing_percent(|_, _| true, |_, _| 0), 0);
         history.catalogs.clear();
         assert_eq!(update(&mut history, 1), (1, 4));
-        assert_eq!(history.failing_percent(|_| true, |_, _| 0), 75);
+        assert_eq!(history.failing_percent(|_, _| true, |_, _| 0), 75);
         history.expire(PERIOD);
         assert_eq!(history.healthy_before(&dc, &"web".into()), 4);
         history.expire(2 * PERIOD);

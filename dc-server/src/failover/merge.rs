@@ -16,11 +16,6 @@ pub fn lists(form: AnswerFormat, mut bodies: Vec<Bytes>) -> Result<Bytes, RpcErr
     }
 }
 
-/// Returns whether an encoded list is empty, in either format.
-pub fn is_empty(body: &Bytes) -> bool {
-    matches!(&**body, b"[]" | b"\x90")
-}
-
 /// Joins JSON lists that this server encoded: the brackets are the first and the last byte.
 fn json(bodies: &[Bytes]) -> Bytes {
     let mut list = BytesMut::with_capacity(2 + bodies.iter().map(Bytes::len).sum::<usize>());
@@ -85,7 +80,6 @@ mod tests {
         };
         let merged = lists(AnswerFormat::Records, vec![body(&["a"]), body(&[]), body(&["b", "c"])]);
         assert_eq!(merged.unwrap(), body(&["a", "b", "c"]));
-        assert_eq!([body(&[]), body(&["a"])].map(|it| is_empty(&it)), [true, false]);
         let invalid = lists(AnswerFormat::Records, vec![Bytes::from_static(b"x"), body(&[])]);
         assert!(matches!(invalid, Err(RpcError::Failed(_))));
     }

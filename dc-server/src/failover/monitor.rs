@@ -1,6 +1,6 @@
-//! Watches everything that a choice depends on, for blocking queries.
+//! Watches everything that a decision depends on, for blocking queries.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use api::rpc::{Blocking, RpcError};
 use futures::future::{BoxFuture, select_all};
@@ -8,13 +8,13 @@ use state::watch::{StateWatch, WatchTopic};
 use tokio::{sync::watch, time::Instant};
 use wan_federation::Federation;
 
-use super::{Failover, choice_cache::catalog_part, plan::FailoverTarget, subject::FailoverSubject};
+use super::{Failover, cache::DecisionKey, decision::Reason, plan::plan_subject};
 use crate::blocking::with_jitter;
 
 /// Retry interval for datacenters without a mirror, which can't be watched.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Notifies when a choice may have changed.
+/// Notifies when a decision may have changed.
 struct ChangeWatcher {
     changed: Vec<BoxFuture<'static, ()>>,
     federation_changes: Option<watch::Receiver<u64>>,
@@ -43,21 +43,18 @@ impl ChangeWatcher {
 }
 
 impl Failover {
-    /// Waits until the index differs from the one that the client has seen.
-    pub(super) async fn wait(
-        self: &Arc<Self>,
-        subject: FailoverSubject<'_>,
-        blocking: Blocking,
-    ) -> Result<(), RpcError> {
+    /// Waits until the index differs from the one that the client has seen, and the answer is known.
+    pub(super) async fn wait(&self, key: &DecisionKey, blocking: Blocking) -> Result<(), RpcError> {
         let seed = self.jitter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let until = Instant::now() + with_jitter(blocking.wait, seed);
         while Instant::now() < until {
-            let changes = self.watch_changes(subject)?;
+            let changes = self.watch_changes(key)?;
             let state = self.local.view.load();
-            let choice = self.choose_cached(&state, subject)?;
-            let index = choice
-                .as_ref()
-                .map_or_else(|| subject.rules_index(&state).max(1), |choice| choice.index);
+            let index = match self.decide_cached(&state, key)? {
+                Some(cached) if cached.decision.reason == Reason::NoMirror => blocking.index,
+                Some(cached) => cached.index,
+                None => key.subject.rules_index(&state).max(1),
+            };
             if index != blocking.index {
                 return Ok(());
             }
@@ -66,30 +63,25 @@ impl Failover {
         Ok(())
     }
 
-    /// Registers for all changes that can affect the choice. Must be called before the state is
+    /// Registers for all changes that can affect the decision. Must be called before the state is
     /// read.
-    fn watch_changes(&self, subject: FailoverSubject<'_>) -> Result<ChangeWatcher, RpcError> {
+    fn watch_changes(&self, key: &DecisionKey) -> Result<ChangeWatcher, RpcError> {
         let mut federation_changes = self.federation.as_ref().map(Federation::changes);
         federation_changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
-        let plan = self.plan(&self.local.view.load(), subject)?;
-        let targets = plan.map(|plan| plan.plan.targets).unwrap_or_default();
-        let mut watches = vec![self.local.view.watches().watch(subject.topics())];
-        watches.extend(targets.iter().filter_map(|it| self.watch_target(it)));
-        let unknown =
-            |it: &FailoverTarget| it.dc.as_ref().is_some_and(|dc| self.mirrors.get(dc).is_none());
-        Ok(ChangeWatcher {
-            changed: watches.iter().map(StateWatch::changed).collect(),
-            federation_changes,
-            retry_at: targets.iter().any(unknown).then(|| Instant::now() + RETRY_INTERVAL),
-            _watches: watches,
-        })
-    }
-
-    fn watch_target(&self, target: &FailoverTarget) -> Option<StateWatch> {
-        let topics = vec![WatchTopic::Catalog(catalog_part(target))];
-        match &target.dc {
-            None => Some(self.local.view.watches().watch(topics)),
-            Some(dc) => Some(self.mirrors.get(dc)?.view().watches().watch(topics)),
+        let mut watches = vec![self.local.view.watches().watch(key.subject.topics())];
+        let view = self.view_for(self.local.view.load(), key)?;
+        let plan = plan_subject(&view, &key.subject)?;
+        let parts = plan.map(|(plan, _)| plan.catalog_parts(view.home(), usize::MAX));
+        let mut retry_at = None;
+        for (dc, part) in parts.unwrap_or_default() {
+            let topics = vec![WatchTopic::Catalog(part)];
+            match self.mirrors.get(&dc) {
+                _ if dc == *self.home() => watches.push(self.local.view.watches().watch(topics)),
+                Some(mirror) => watches.push(mirror.view().watches().watch(topics)),
+                None => retry_at = Some(Instant::now() + RETRY_INTERVAL),
+            }
         }
+        let changed = watches.iter().map(StateWatch::changed).collect();
+        Ok(ChangeWatcher { changed, federation_changes, retry_at, _watches: watches })
     }
 }

@@ -8,15 +8,26 @@ use std::{borrow::Cow, time::Duration};
 
 use api::{
     catalog::{
-        AnswerFormat, CatalogLookup, LookupSubject, PreparedQueryRun, Selection, TargetSelection,
-        Text,
+        AnswerFormat, CONSUL_SERVICE, CatalogLookup, LookupSubject, MESH_GATEWAY, PreparedQueryRun,
+        Selection, TargetSelection, Text,
     },
     config_entry::{ConfigEntries, ServiceResolver, ServiceTarget},
     failover_policy::{DatacenterPreference, FailoverPolicy},
+    gateway_mode::GatewayMode,
     prepared_query::QuerySpec,
+    rpc::RpcError,
 };
-use state::{catalog::fold, config_entries::ConfigEntryTable};
+use state::{
+    catalog::{CatalogPart, fold, kind_group},
+    config_entries::ConfigEntryTable,
+};
 use topology::Datacenter;
+
+use super::{
+    subject::{FailoverSubject, InstanceFilter, ServiceSubject},
+    view::FederationView,
+};
+use crate::query::group_key;
 
 /// Sorts by distance from the node that has the address of the client.
 pub const NEAR_CLIENT: &str = "_ip";
@@ -38,15 +49,74 @@ pub struct FailoverPlan {
     pub policy: FailoverPolicy,
     /// The requested target first, then its substitutes in order of preference.
     pub targets: Vec<FailoverTarget>,
+    /// The mesh gateways that the caller needs for targets in other datacenters.
+    pub gateway: GatewayMode,
 }
 
-/// Tells whether a resolver or a default policy applies to a service.
-pub fn has_policy(
-    entries: &ConfigEntryTable,
-    default: Option<&FailoverPolicy>,
-    service: &str,
-) -> bool {
-    default.is_some() || entries.resolver(service).is_some()
+/// Returns the plan of a lookup, and its prepared query if it has one; `None` if that does not exist.
+pub fn plan_subject(
+    view: &FederationView,
+    subject: &FailoverSubject,
+) -> Result<Option<(FailoverPlan, Option<QuerySpec>)>, RpcError> {
+    let nearest =
+        |limit| view.datacenters()[1..].iter().take(limit).map(|dc| dc.name.clone()).collect();
+    match subject {
+        FailoverSubject::Service(ServiceSubject { name, connect, target, .. }) => {
+            let entries = view.rules().config_entries();
+            let TargetSelection { subset, dc, gateway, .. } = target.clone();
+            let start = ServiceTarget { service: name.clone(), subset, dc };
+            check_subset(entries, &start)?;
+            let mut plan = plan(entries, view.default_policy(), view.home(), start, nearest);
+            plan.targets.iter_mut().for_each(|target| target.selection.connect = *connect);
+            Ok(Some((FailoverPlan { gateway, ..plan }, None)))
+        }
+        FailoverSubject::Query { name, segment, connect } => {
+            let Some(entry) = view.rules().queries().find(name) else { return Ok(None) };
+            let mut query = entry.definition.render(name, segment)?.spec();
+            query.selection.connect |= connect;
+            Ok(Some((plan_query(&query, view.home(), nearest), Some(query))))
+        }
+    }
+}
+
+/// Rejects a subset that is not defined, rather than answering with all instances.
+fn check_subset(entries: &impl ConfigEntries, target: &ServiceTarget) -> Result<(), RpcError> {
+    let ServiceTarget { service, subset: Some(subset), .. } = target else { return Ok(()) };
+    if entries.resolver(service).is_some_and(|resolver| resolver.subsets.contains_key(subset)) {
+        return Ok(());
+    }
+    Err(RpcError::Bad(format!("service {service:?} does not have a subset named {subset:?}")))
+}
+
+/// Returns the lookup that counts mesh gateways.
+pub fn gateway_lookup() -> CatalogLookup {
+    let mut lookup = FailoverTarget::local(MESH_GATEWAY.into()).count_lookup(None);
+    lookup.selection.by_kind = true;
+    lookup
+}
+
+impl FailoverPlan {
+    fn new(policy: FailoverPolicy, targets: impl Iterator<Item = FailoverTarget>) -> Self {
+        Self { policy, targets: deduplicate(targets), gateway: GatewayMode::None }
+    }
+
+    /// Returns the parts of the catalogs that the status of the first targets depends on.
+    pub fn catalog_parts(
+        &self,
+        home: &Datacenter,
+        targets: usize,
+    ) -> Vec<(Datacenter, CatalogPart)> {
+        let mut parts = Vec::new();
+        let gateways = || CatalogPart::Health(kind_group(MESH_GATEWAY));
+        for FailoverTarget { dc, service, selection, .. } in self.targets.iter().take(targets) {
+            let instances = CatalogPart::Health(group_key(service, selection));
+            parts.push((dc.as_ref().unwrap_or(home).clone(), instances));
+            if let Some(dc) = dc.as_ref().filter(|_| self.gateway != GatewayMode::None) {
+                parts.extend([(dc.clone(), gateways()), (home.clone(), gateways())]);
+            }
+        }
+        parts
+    }
 }
 
 /// Plans a lookup of a service. `nearest` returns up to the given number of other datacenters, the
@@ -60,14 +130,17 @@ pub fn plan(
 ) -> FailoverPlan {
     let (requested, resolver) = start.resolve(entries);
     let local = target(home, &requested, resolver);
+    // The servers of other datacenters have other keys, locks and sessions.
+    if requested.service.eq_ignore_ascii_case(CONSUL_SERVICE) {
+        return FailoverPlan::new(FailoverPolicy::default(), [local].into_iter());
+    }
     let failover = resolver.and_then(|it| it.failover(requested.subset.as_deref()));
     if let Some(failover) = failover {
         let others = failover.targets.iter().map(|other| {
             let (step, resolver) = requested.follow(other).resolve(entries);
             target(home, &step, resolver)
         });
-        let targets = deduplicate([local].into_iter().chain(others));
-        return FailoverPlan { policy: failover.policy.clone(), targets };
+        return FailoverPlan::new(failover.policy.clone(), [local].into_iter().chain(others));
     }
     let policy = default.cloned().unwrap_or_default();
     let dcs = match (default.map(|it| &it.to), &local.dc) {
@@ -80,7 +153,7 @@ pub fn plan(
     let others = dcs.into_iter().filter(|dc| dc != home);
     let others =
         others.map(|dc| FailoverTarget { dc: Some(dc), ..local.clone() }).collect::<Vec<_>>();
-    FailoverPlan { policy, targets: deduplicate([local].into_iter().chain(others)) }
+    FailoverPlan::new(policy, [local].into_iter().chain(others))
 }
 
 /// Plans the run of a prepared query.
@@ -97,7 +170,7 @@ pub fn plan_query(
         others.map(|dc| FailoverTarget { dc: Some(dc), ..local.clone() }).collect::<Vec<_>>();
     // As in Consul, the local datacenter answers again as soon as it has any instance.
     let policy = FailoverPolicy { hold_down: Duration::ZERO, ..FailoverPolicy::default() };
-    FailoverPlan { policy, targets: deduplicate([local].into_iter().chain(others)) }
+    FailoverPlan::new(policy, [local].into_iter().chain(others))
 }
 
 fn target(
@@ -117,6 +190,14 @@ fn target(
     }
 }
 
+fn both_filters(one: &Text, other: &Text) -> Text {
+    match (&**one, &**other) {
+        (_, "") => one.clone(),
+        ("", _) => other.clone(),
+        _ => format!("({one}) and ({other})").into(),
+    }
+}
+
 fn deduplicate(targets: impl Iterator<Item = FailoverTarget>) -> Vec<FailoverTarget> {
     let mut all = Vec::new();
     for target in targets {
@@ -131,6 +212,10 @@ impl FailoverTarget {
     /// All instances of a service in the local datacenter.
     pub fn local(service: Text) -> Self {
         Self { dc: None, service, selection: Selection::default(), only_passing: false }
+    }
+
+    pub fn datacenter<'a>(&'a self, view: &'a FederationView) -> &'a Datacenter {
+        self.dc.as_ref().unwrap_or(view.home())
     }
 
     /// Returns the name in records and messages, such as `web in dc2`.
@@ -172,12 +257,7 @@ impl FailoverTarget {
         }
         let selection = &mut lookup.selection;
         selection.wan |= self.dc.is_some() && wan;
-        let local = &self.selection.filter;
-        selection.filter = match (&*selection.filter, &**local) {
-            (_, "") => selection.filter.clone(),
-            ("", _) => local.clone(),
-            (request, local) => format!("({request}) and ({local})").into(),
-        };
+        selection.filter = both_filters(&selection.filter, &self.selection.filter);
         Cow::Owned(lookup)
     }
 
@@ -185,13 +265,18 @@ impl FailoverTarget {
     fn is_plain_lookup_of(&self, subject: &LookupSubject) -> bool {
         let local = self.dc.is_none() && !self.only_passing && self.selection.filter.is_empty();
         local
-            && matches!(subject, LookupSubject::Health { service, .. } if *service == self.service)
+            && matches!(subject, LookupSubject::Health { service, .. } if service.eq_ignore_ascii_case(&self.service))
     }
 
-    /// Returns the lookup that counts the target's instances.
-    pub fn count_lookup(&self) -> CatalogLookup {
+    /// Returns the lookup that counts the target's instances, or those that match a filter.
+    pub fn count_lookup(&self, filter: Option<&InstanceFilter>) -> CatalogLookup {
         let subject = LookupSubject::Health { service: self.service.clone(), passing: false };
-        CatalogLookup { subject, selection: self.selection.clone(), format: AnswerFormat::Json }
+        let mut selection = self.selection.clone();
+        if let Some(InstanceFilter { tags, node_meta, expression }) = filter.cloned() {
+            let filter = both_filters(&expression, &selection.filter);
+            selection = Selection { tags, node_meta, filter, ..selection };
+        }
+        CatalogLookup { subject, selection, format: AnswerFormat::Json }
     }
 
     /// Returns the node to sort by distance from. Nodes of the local datacenter have no distance to

@@ -19,7 +19,10 @@ use api::{
 };
 use state::failovers::{ReturningLookups, ServiceFailover};
 
-use super::choice::{Grade, TargetStatus, grade};
+use super::decision::{
+    Candidate,
+    shares::{Grade, TargetStatus, grade},
+};
 
 /// Number of steps in which lookups return.
 const STEPS: u32 = 10;
@@ -85,14 +88,19 @@ pub fn advance(
             None => known.cloned(),
         };
     };
-    let better = || targets.iter().take_while(|target| target.name != current.name);
     // Without a complete one, the first may be complete because the service was made smaller.
-    let best = better().filter(is_sufficient).find(is_complete).unwrap_or(first);
+    let best =
+        better_than(targets, current).filter(is_sufficient).find(is_complete).unwrap_or(first);
     // The order of preference may have changed.
     if best.name == current.name {
         memory.ready = None;
-        return (best.name != targets[0].name)
-            .then(|| ServiceFailover { returning: None, ..known.clone() });
+        // A target that is only less preferred than before is no reason for a record.
+        let is_missed = |name: &Text| match targets.iter().find(|it| it.name == *name) {
+            Some(it) => it.status.is_degraded || !is_sufficient(&it) || !is_complete(&it),
+            None => !known.may_return,
+        };
+        let left = known.left.iter().filter(|(name, _)| is_missed(name)).cloned().collect();
+        return record(targets, ServiceFailover { returning: None, left, ..known.clone() });
     }
     let percent = returned_percent(policy, best, known, memory, now);
     if percent < 100 {
@@ -101,11 +109,21 @@ pub fn advance(
         return Some(ServiceFailover { returning, ..known.clone() });
     }
     *memory = ProgressMemory::default();
-    if best.name == targets[0].name {
-        return None;
-    }
-    let left = known.left.iter().filter(|(name, _)| *name != best.name).cloned().collect();
-    Some(ServiceFailover { target: best.name.clone(), left, ..ServiceFailover::default() })
+    let is_better = |name: &Text| better_than(targets, best).any(|it| it.name == *name);
+    let left = known.left.iter().filter(|(name, _)| is_better(name)).cloned().collect();
+    record(targets, ServiceFailover { target: best.name.clone(), left, ..Default::default() })
+}
+
+fn better_than<'a>(
+    targets: &'a [NamedTarget],
+    target: &'a NamedTarget,
+) -> impl Iterator<Item = &'a NamedTarget> {
+    targets.iter().take_while(|it| it.name != target.name)
+}
+
+/// Returns `None` if there is nothing to return to.
+fn record(targets: &[NamedTarget], failover: ServiceFailover) -> Option<ServiceFailover> {
+    Some(failover).filter(|it| it.target != targets[0].name && !it.left.is_empty())
 }
 
 /// Lookups move to the best target at once, because the previous one has too few instances.
@@ -116,19 +134,16 @@ fn leave(
     memory: &mut ProgressMemory,
 ) -> Option<ServiceFailover> {
     memory.ready = None;
-    let requested = &targets[0];
-    let has_existed = requested.healthy_before > 0 || requested.status.count.total > 0;
-    // A service that only runs in other datacenters has not failed over.
-    if best.name == requested.name || (known.is_none() && !has_existed) {
-        return None;
-    }
     let mut left = known.map(|known| known.left.clone()).unwrap_or_default();
-    for target in targets.iter().take_while(|target| target.name != best.name) {
+    left.retain(|(name, _)| *name != best.name);
+    // Lookups have not left a datacenter in which the service does not run.
+    let has_existed = |it: &&NamedTarget| it.healthy_before > 0 || it.status.count.total > 0;
+    for target in better_than(targets, best).filter(has_existed) {
         if !left.iter().any(|(name, _)| *name == target.name) {
             left.push((target.name.clone(), target.healthy_before));
         }
     }
-    Some(ServiceFailover { target: best.name.clone(), left, ..ServiceFailover::default() })
+    record(targets, ServiceFailover { target: best.name.clone(), left, ..Default::default() })
 }
 
 /// Returns the percentage of the lookups that `better` answers again.
@@ -181,6 +196,35 @@ pub fn is_recovering(
     })
 }
 
+/// Returns how many instances of a target must be healthy for lookups to return.
+pub fn required_healthy(
+    policy: &FailoverPolicy,
+    known: &ServiceFailover,
+    name: &Text,
+    count: InstanceCount,
+) -> usize {
+    let before = known.left.iter().find(|(left, _)| left == name).map_or(0, |it| it.1);
+    // Without an earlier number, the registered instances are those that are expected.
+    let expected = if before == 0 { count.total } else { before as usize };
+    let required = (expected * usize::from(policy.return_healthy.0)).div_ceil(100);
+    required.max(policy.min_healthy.missing(InstanceCount { healthy: 0, ..count }))
+}
+
+/// Returns the record after an operator has permitted the return. If a service was made smaller, its
+/// present size counts.
+pub fn permit_return(known: &ServiceFailover, targets: &[Candidate]) -> ServiceFailover {
+    let resize = |(name, before): &(Text, u32)| {
+        let total = targets.iter().find(|it| it.name == *name).map(|it| it.status.count.total);
+        let total = total.filter(|total| *total > 0).and_then(|total| u32::try_from(total).ok());
+        (name.clone(), total.map_or(*before, |total| total.min(*before)))
+    };
+    ServiceFailover {
+        may_return: true,
+        left: known.left.iter().map(resize).collect(),
+        ..known.clone()
+    }
+}
+
 /// Returns whether a target has enough healthy instances for lookups to return.
 fn is_ready(
     policy: &FailoverPolicy,
@@ -195,10 +239,7 @@ fn is_ready(
         _ => now,
     };
     memory.size = Some((count, since));
-    let before = known.left.iter().find(|(name, _)| *name == target.name).map_or(0, |it| it.1);
-    // Without an earlier number, the registered instances are those that are expected.
-    let expected = if before == 0 { count.total } else { before as usize };
-    let required = (expected * usize::from(policy.return_healthy.0)).div_ceil(100);
+    let required = required_healthy(policy, known, &target.name, count);
     let is_settled = count.healthy == count.total && now >= since + SIZE_SETTLED;
     let is_ready = count.healthy >= required || is_settled;
     if !is_ready && now < since + SIZE_SETTLED {

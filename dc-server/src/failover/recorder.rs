@@ -32,17 +32,20 @@ use tokio::{
 use topology::Datacenter;
 use tracing::{info, warn};
 use wan_federation::{
-    Federation, HealthVerdict,
+    DatacenterHealth,
     timeline::{TimelineEventKind, TimelineNote},
 };
 
 use super::{
     Failover,
-    choice::{Grade, grade},
-    choice_cache::{FailoverCandidate, LookupPlan, healthy_first},
-    plan::{FailoverPlan, FailoverTarget},
-    progress::{NamedTarget, ProgressMemory, advance, is_recovering},
+    decision::{
+        Candidate, candidates, decide,
+        shares::{Grade, grade},
+    },
+    plan::{FailoverTarget, plan_subject},
+    progress::{NamedTarget, ProgressMemory, advance},
     subject::FailoverSubject,
+    view::FederationView,
 };
 use crate::metrics::FailoverMetrics;
 
@@ -70,6 +73,8 @@ pub struct FailoverRecorder {
     failover: Arc<Failover>,
     raft: Raft,
     memories: BTreeMap<FoldedKey, ProgressMemory>,
+    /// The services whose return was permitted at the last check.
+    permitted: BTreeSet<FoldedKey>,
     /// What all failovers depend on, at the last check as the leader.
     checked: Option<FailoverRules>,
     /// The percentage of the instances that health checks alone have removed, if the current check has
@@ -81,9 +86,11 @@ pub struct FailoverRecorder {
 /// A change of these may affect every service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct FailoverRules {
-    /// The datacenters in order of their distance, and whether they accept requests.
-    datacenters: Vec<(Datacenter, bool)>,
+    /// The datacenters in order of their distance, with their health and whether they have a mirror.
+    datacenters: Vec<(Datacenter, DatacenterHealth, bool)>,
     resolvers_index: u64,
+    /// The datacenters whose own callers have begun to leave.
+    drained: Vec<Datacenter>,
     lineage: u64,
 }
 
@@ -93,6 +100,7 @@ impl FailoverRecorder {
             failover,
             raft,
             memories: BTreeMap::new(),
+            permitted: BTreeSet::new(),
             checked: None,
             failing_percent: None,
             metrics: FailoverMetrics::resolve(),
@@ -116,8 +124,9 @@ impl FailoverRecorder {
     }
 
     async fn check(&mut self) -> Result<(), RpcError> {
-        let (state, now) = (self.failover.local.view.load(), self.failover.start.elapsed());
-        let mut due = self.changed_services(&state)?;
+        let (view, now) = (self.failover.view(), self.failover.start.elapsed());
+        let state = view.rules();
+        let mut due = self.changed_services(&view);
         self.failover.history.lock().expire(now);
         self.failing_percent = None;
         let (mut elsewhere, mut limited) = (0, 0);
@@ -131,67 +140,63 @@ impl FailoverRecorder {
             self.checked = None;
             return Ok(());
         }
-        add_dependents(&state, &mut due);
-        let verdicts = self.failover.verdicts();
-        let rules = FailoverRules::of(&state, &verdicts);
+        add_dependents(state, &mut due);
+        let rules = FailoverRules::of(&view);
         if self.checked.as_ref() != Some(&rules) {
-            let names = self.failover.service_names(&state);
-            due.extend(names.iter().map(fold));
+            due.extend(view.service_names().iter().map(fold));
             due.extend(state.failovers().all().map(|(service, _)| service.clone()));
             self.checked = Some(rules);
         }
         let is_due = |memory: &ProgressMemory| memory.next_check.is_some_and(|at| now >= at);
         let waiting = self.memories.iter().filter(|(_, memory)| is_due(memory));
         due.extend(waiting.map(|(service, _)| service.clone()));
+        // An operator may have permitted a return.
+        let permitted = state.failovers().all().filter(|(_, failover)| failover.may_return);
+        let permitted: BTreeSet<FoldedKey> = permitted.map(|(name, _)| name.clone()).collect();
+        due.extend(permitted.difference(&self.permitted).cloned());
+        self.permitted = permitted;
         let mut changes = Vec::new();
         for (position, service) in due.into_iter().enumerate() {
             if position % BATCH_LEN == BATCH_LEN - 1 {
                 yield_now().await;
             }
-            if let Some(change) = self.next(&state, &service, &verdicts, now)? {
+            if let Some(change) = self.next(&view, &service, now)? {
                 changes.push((service, change));
             }
         }
-        self.write(&state, changes).await
+        self.write(state, changes).await
     }
 
     /// Updates the history, and returns the services that have changed in any datacenter.
-    fn changed_services(&self, state: &CurrentState) -> Result<BTreeSet<FoldedKey>, RpcError> {
+    fn changed_services(&self, view: &FederationView) -> BTreeSet<FoldedKey> {
         let mut changed = BTreeSet::new();
-        let lookup = |service: &FoldedKey| FailoverTarget::local(service.clone()).count_lookup();
-        let local = &self.failover.local.queries;
-        // Counting fails only for invalid filters.
-        let count = |service: &FoldedKey| local.count(state, &lookup(service)).unwrap_or_default();
-        self.failover.history.lock().update(local.home(), state, count, &mut changed);
-        for dc in self.failover.mirrors.ages().into_keys() {
-            let Some(mirror) = self.failover.mirrors.get(&dc) else { continue };
-            let (state, engine) = (mirror.view().load(), mirror.answers());
-            let count =
-                |service: &FoldedKey| engine.count(&state, &lookup(service)).unwrap_or_default();
-            self.failover.history.lock().update(&dc, &state, count, &mut changed);
+        for dc in view.datacenters() {
+            let Some(state) = &dc.state else { continue };
+            // Counting fails only for invalid filters.
+            let count = |service: &FoldedKey| {
+                let lookup = FailoverTarget::local(service.clone()).count_lookup(None);
+                view.count(&dc.name, &lookup).unwrap_or_default()
+            };
+            self.failover.history.lock().update(&dc.name, state, count, &mut changed);
         }
-        Ok(changed)
+        changed
     }
 
     /// Returns the new failover of a service if it has changed. An empty one removes the record.
     fn next(
         &mut self,
-        state: &CurrentState,
+        view: &FederationView,
         service: &FoldedKey,
-        verdicts: &[(Datacenter, HealthVerdict)],
         now: Duration,
     ) -> Result<Option<ServiceFailover>, RpcError> {
-        let stored = state.failovers().get(service).map(|stored| &stored.failover);
-        let plan = self.failover.plan(state, FailoverSubject::Service(service))?;
-        let Some(LookupPlan { plan: FailoverPlan { policy, targets }, .. }) = plan else {
+        let stored = view.failover(service);
+        let Some((plan, _)) = plan_subject(view, &FailoverSubject::service(service))? else {
             return Ok(None);
         };
-        let home = self.failover.local.queries.home();
-        let is_current = |known: &ServiceFailover| {
-            targets.iter().any(|target| target.name(home) == known.target)
-        };
+        let (policy, targets) = (&plan.policy, &plan.targets);
         let is_incomplete = stored.is_some_and(|known| {
-            !is_current(known) || targets.iter().any(|it| self.is_unknown(it, verdicts))
+            targets.iter().all(|target| target.name(view.home()) != known.target)
+                || targets.iter().any(|target| is_unknown(view, target))
         });
         if now < MIRRORS_WAIT && is_incomplete {
             self.memories.entry(service.clone()).or_default().next_check = Some(now);
@@ -201,14 +206,8 @@ impl FailoverRecorder {
             self.memories.remove(service);
             return Ok(stored.map(|_| ServiceFailover::default()));
         }
-        let candidate = |target| self.failover.candidate(state, &policy, target, verdicts);
-        let mut candidates = targets.iter().map(candidate).collect::<Result<Vec<_>, _>>()?;
-        healthy_first(&mut candidates, verdicts);
-        let mut named: Vec<NamedTarget> = candidates.iter().map(|it| self.named(it)).collect();
-        for target in &mut named {
-            let healthy = target.status.count.healthy;
-            target.status.is_recovering = is_recovering(&policy, stored, &target.name, healthy);
-        }
+        let candidates = candidates(view, &plan, stored)?;
+        let named: Vec<NamedTarget> = candidates.iter().map(|it| self.named(view, it)).collect();
         let mut memory = self.memories.remove(service).unwrap_or_default();
         memory.next_check = None;
         let is_limited = policy.max_failing.is_some_and(|Percentage(max)| {
@@ -216,12 +215,12 @@ impl FailoverRecorder {
             let failing = status.count.failing;
             let is_failing = match stored {
                 None => {
-                    let has_failed = grade(&policy, status) != Grade::Sufficient;
+                    let has_failed = grade(policy, status) != Grade::Sufficient;
                     has_failed && failing > 0 && 2 * failing >= *healthy_before as usize
                 }
                 Some(known) => known.ignores_checks && status.count.healthy + failing > 0,
             };
-            is_failing && self.failing_percent(state, verdicts) > usize::from(max)
+            is_failing && status.drained == 0 && self.failing_percent(view) > usize::from(max)
         });
         if is_limited {
             memory.next_check = Some(now + LIMIT_INTERVAL);
@@ -234,7 +233,7 @@ impl FailoverRecorder {
                 ignores_checks: true,
                 ..ServiceFailover::default()
             }),
-            false => advance(&policy, &named, known, &mut memory, now),
+            false => advance(policy, &named, known, &mut memory, now),
         };
         if memory.next_check.is_some() {
             self.memories.insert(service.clone(), memory);
@@ -242,52 +241,31 @@ impl FailoverRecorder {
         Ok((next.as_ref() != stored).then(|| next.unwrap_or_default()))
     }
 
-    /// Returns the percentage of the federation's instances that health checks alone have removed.
-    fn failing_percent(
-        &mut self,
-        state: &CurrentState,
-        verdicts: &[(Datacenter, HealthVerdict)],
-    ) -> usize {
-        let is_reachable = |dc: &Datacenter| {
-            verdicts.iter().any(|(name, it)| name == dc && it.health.accepts_requests())
+    /// Returns the percentage of the federation's instances that health checks alone have removed. Those
+    /// in lost or drained datacenters do not count.
+    fn failing_percent(&mut self, view: &FederationView) -> usize {
+        let counts = |dc: &Datacenter, service: &FoldedKey| {
+            view.health(dc).accepts_requests() && view.drained_percent(dc, service) == 0
         };
         // The history forgets the numbers from before a long failure, and a new leader has none.
-        let home = self.failover.local.queries.home();
         let recorded = |dc: &Datacenter, service: &FoldedKey| {
-            let stored = state.failovers().get(service).filter(|it| it.failover.ignores_checks);
-            let left = stored.filter(|_| dc == home).and_then(|it| it.failover.left.first());
-            left.map_or(0, |(_, before)| *before as usize)
+            let stored = view.failover(service).filter(|it| it.ignores_checks && dc == view.home());
+            stored.and_then(|it| it.left.first()).map_or(0, |(_, before)| *before as usize)
         };
         let history = self.failover.history.lock();
-        *self.failing_percent.get_or_insert_with(|| history.failing_percent(is_reachable, recorded))
+        *self.failing_percent.get_or_insert_with(|| history.failing_percent(counts, recorded))
     }
 
-    /// Returns whether a target's instances may exist although this server knows none yet.
-    fn is_unknown(
-        &self,
-        target: &FailoverTarget,
-        verdicts: &[(Datacenter, HealthVerdict)],
-    ) -> bool {
-        let Some(dc) = &target.dc else { return false };
-        let verdict = verdicts.iter().find(|(name, _)| name == dc);
-        let is_lost = verdict.is_some_and(|(_, verdict)| !verdict.health.accepts_requests());
-        !is_lost && self.failover.mirrors.get(dc).is_none()
-    }
-
-    fn named(&self, candidate: &FailoverCandidate) -> NamedTarget {
-        let FailoverCandidate { target, status } = candidate;
-        let home = self.failover.local.queries.home();
-        let dc = target.dc.as_ref().unwrap_or(home);
+    fn named(&self, view: &FederationView, candidate: &Candidate) -> NamedTarget {
+        let Candidate { target, name, status } = candidate;
+        let (dc, service) = (target.datacenter(view), fold(&target.service));
         let healthy_before = match &*target.selection.filter {
-            "" => self.failover.history.lock().healthy_before(dc, &fold(&target.service)),
+            "" => self.failover.history.lock().healthy_before(dc, &service),
             // The history is about all instances of the service.
             _ => status.count.total,
         };
-        NamedTarget {
-            name: target.name(home),
-            status: *status,
-            healthy_before: u32::try_from(healthy_before).unwrap_or(u32::MAX),
-        }
+        let healthy_before = u32::try_from(healthy_before).unwrap_or(u32::MAX);
+        NamedTarget { name: name.clone(), status: *status, healthy_before }
     }
 
     async fn write(
@@ -300,9 +278,10 @@ impl FailoverRecorder {
                 LogCommand::new(None, &WriteOp::SetFailovers { services: batch.to_vec() });
             self.raft.write(command).await.map_err(|error| RpcError::Failed(error.to_string()))?;
         }
+        let view = self.failover.view();
         let events = changes.iter().filter_map(|(service, failover)| {
             let known = before.failovers().get(service).map(|stored| &stored.failover.target);
-            describe(service, known, failover)
+            (known != Some(&failover.target)).then(|| describe(&view, service, failover))?
         });
         for (position, text) in events.enumerate() {
             info!("{text}");
@@ -316,25 +295,33 @@ impl FailoverRecorder {
     /// Adds an event to the timeline.
     async fn record(&self, text: String) {
         let Some(federation) = &self.failover.federation else { return };
-        let about = self.failover.local.queries.home().clone();
+        let about = self.failover.home().clone();
         // Fails only when the server stops.
         let _stopped =
             federation.record(TimelineNote { about, kind: TimelineEventKind::Effect, text }).await;
     }
 }
 
-/// Describes a change for logs and the timeline; `None` for a step of a return.
-fn describe(service: &Text, known: Option<&Text>, failover: &ServiceFailover) -> Option<String> {
-    let target = &failover.target;
-    match known {
-        _ if target.is_empty() => Some(format!("lookups of {service} are answered locally again")),
-        Some(known) if known == target => None,
-        _ if failover.ignores_checks => Some(format!(
+/// Returns whether a target's instances may exist although this server knows none yet.
+fn is_unknown(view: &FederationView, target: &FailoverTarget) -> bool {
+    let dc = view.datacenter(target.datacenter(view));
+    dc.is_none_or(|dc| dc.health.accepts_requests() && dc.state.is_none())
+}
+
+/// Describes who answers after a change of the record, for logs and the timeline.
+fn describe(view: &FederationView, service: &Text, failover: &ServiceFailover) -> Option<String> {
+    let decision = decide(view, &FailoverSubject::service(service)).ok()??;
+    let names = decision.parts.iter().map(|part| &*decision.candidates[part.target].name);
+    Some(match decision.targets().all(|(target, _)| target.dc.is_none()) {
+        _ if failover.ignores_checks => format!(
             "lookups of {service} return instances with failing checks: health checks alone would have \
              removed more than failover.max_failing"
-        )),
-        _ => Some(format!("lookups of {service} are answered by {target}")),
-    }
+        ),
+        true if failover.target.is_empty() => {
+            format!("lookups of {service} are answered locally again")
+        }
+        _ => format!("lookups of {service} are answered by {}", Vec::from_iter(names).join(", ")),
+    })
 }
 
 /// Adds the services whose lookups are sent to one of the changed ones.
@@ -356,20 +343,17 @@ fn add_dependents(state: &CurrentState, changed: &mut BTreeSet<FoldedKey>) {
 }
 
 impl FailoverRules {
-    fn of(state: &CurrentState, verdicts: &[(Datacenter, HealthVerdict)]) -> Self {
-        let datacenters =
-            verdicts.iter().map(|(dc, it)| (dc.clone(), it.health.accepts_requests()));
+    fn of(view: &FederationView) -> Self {
+        let state = view.rules();
+        let datacenters = view.datacenters().iter();
+        let drains = state.drains().all().filter(|drain| drain.is_active() && drain.share > 50);
         Self {
-            datacenters: datacenters.collect(),
-            resolvers_index: FailoverSubject::Service(&Text::default()).rules_index(state),
+            datacenters: datacenters
+                .map(|dc| (dc.name.clone(), dc.health, dc.state.is_some()))
+                .collect(),
+            resolvers_index: state.config_entries().index_of_kind(SERVICE_RESOLVER),
+            drained: drains.map(|drain| drain.datacenter.clone()).collect(),
             lineage: state.lineage(),
         }
-    }
-}
-
-impl Failover {
-    /// Returns the health of all datacenters, the local one first, then by distance.
-    pub(super) fn verdicts(&self) -> Vec<(Datacenter, HealthVerdict)> {
-        self.federation.iter().flat_map(Federation::datacenters).collect()
     }
 }

@@ -1,46 +1,33 @@
 //! The requests that failover applies to: lookups of a service and prepared queries.
 
-use std::{borrow::Cow, time::Duration};
+use std::{borrow::Cow, fmt, time::Duration};
 
 use api::{
     catalog::{
-        AnswerFormat, CatalogLookup, LookupSubject, PreparedQueryRun, Selection, TargetSelection,
-        Text,
+        AnswerFormat, CatalogLookup, LookupSubject, Selection, StrMap, TargetSelection, Text,
     },
     config_entry::SERVICE_RESOLVER,
+    gateway_mode::GatewayMode,
     prepared_query::QuerySpec,
     rpc::RpcError,
 };
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use state::{ReplicatedState, catalog::fold, failovers::StoredFailover, watch::WatchTopic};
+use state::{ReplicatedState, catalog::fold, watch::WatchTopic};
 use topology::Datacenter;
+use uuid::Uuid;
 
 use crate::lan_segment;
 
-#[derive(Debug, Clone, Copy)]
-pub enum FailoverSubject<'a> {
-    Service(&'a Text),
-    /// The proxies of a service (`connect`), or a target of a discovery chain. The rules and the
-    /// recorded failover of the service apply.
-    Target {
-        service: &'a Text,
-        connect: bool,
-        target: &'a TargetSelection,
-    },
-    Query(&'a PreparedQueryRun),
-}
+/// Number of characters that messages show of the ID of a query. The whole ID permits to execute it.
+const QUERY_ID_SHOWN: usize = 8;
 
-/// Key of the choice cache. A service and a query may have the same name.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum SubjectKey {
-    /// In lower case.
-    Service(Text),
-    Target {
-        service: Text,
-        connect: bool,
-        target: TargetSelection,
-    },
+/// Everything in a lookup that its decision depends on.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FailoverSubject {
+    Service(ServiceSubject),
     Query {
         /// The name or ID of a query, or a name that matches a template.
         name: Text,
@@ -50,78 +37,135 @@ pub enum SubjectKey {
     },
 }
 
-impl SubjectKey {
-    pub fn service(service: &Text) -> Self {
-        Self::Service(fold(service))
-    }
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceSubject {
+    pub name: Text,
+    /// Whether it asks for the proxies of the service.
+    pub connect: bool,
+    pub target: TargetSelection,
+    pub filter: Option<Box<InstanceFilter>>,
 }
 
-impl<'a> FailoverSubject<'a> {
-    /// Returns `None` for lookups without failover.
-    pub fn from_lookup(lookup: &'a CatalogLookup) -> Option<Self> {
-        let Selection { connect, no_failover, ref target, .. } = lookup.selection;
+/// The instances that a caller selects.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceFilter {
+    pub tags: Vec<Text>,
+    pub node_meta: StrMap,
+    pub expression: Text,
+}
+
+impl FailoverSubject {
+    /// All instances of a service.
+    pub fn service(name: &Text) -> Self {
+        Self::Service(ServiceSubject { name: name.clone(), ..ServiceSubject::default() })
+    }
+
+    /// The proxies of a service, or of a target of its discovery chain.
+    pub fn proxies(name: &Text, target: TargetSelection) -> Self {
+        Self::Service(ServiceSubject { name: name.clone(), connect: true, target, filter: None })
+    }
+
+    /// Returns `None` for lookups without failover. The name of a service is in lower case.
+    pub fn from_lookup(lookup: &CatalogLookup, state: &ReplicatedState) -> Option<Self> {
+        let Selection { connect, no_failover, target, tags, node_meta, filter, .. } =
+            &lookup.selection;
         match &lookup.subject {
-            LookupSubject::Health { .. } if no_failover => None,
-            LookupSubject::Health { service, .. }
-                if connect || *target != TargetSelection::default() =>
-            {
-                Some(FailoverSubject::Target { service, connect, target })
+            LookupSubject::Health { service, .. } if !no_failover => {
+                let is_filtered = !(tags.is_empty() && node_meta.is_empty() && filter.is_empty());
+                let filter = is_filtered.then(|| {
+                    let (tags, node_meta) = (tags.clone(), node_meta.clone());
+                    Box::new(InstanceFilter { tags, node_meta, expression: filter.clone() })
+                });
+                let (name, target) = (fold(service), target.clone());
+                Some(Self::Service(ServiceSubject { name, connect: *connect, target, filter }))
             }
-            LookupSubject::Health { service, .. } => Some(FailoverSubject::Service(service)),
-            LookupSubject::Query(run) => Some(FailoverSubject::Query(run)),
+            LookupSubject::Query(run) => Some(Self::Query {
+                name: run.name.clone(),
+                segment: lan_segment::of_node(state.catalog(), &run.agent).into(),
+                connect: run.connect,
+            }),
             _ => None,
         }
     }
 
-    pub fn key(self, state: &ReplicatedState) -> SubjectKey {
+    pub fn as_service(&self) -> Option<&ServiceSubject> {
         match self {
-            FailoverSubject::Service(service) => SubjectKey::service(service),
-            FailoverSubject::Target { service, connect, target } => {
-                SubjectKey::Target { service: fold(service), connect, target: target.clone() }
-            }
-            FailoverSubject::Query(run) => SubjectKey::Query {
-                name: run.name.clone(),
-                segment: lan_segment::of_node(state.catalog(), &run.agent).into(),
-                connect: run.connect,
-            },
+            Self::Service(service) => Some(service),
+            Self::Query { .. } => None,
         }
     }
 
-    /// Tells whether it asks for the instances that would answer next.
-    pub fn is_standby(self) -> bool {
-        matches!(self, FailoverSubject::Target { target, .. } if target.standby)
+    pub fn is_connect(&self) -> bool {
+        let (Self::Service(ServiceSubject { connect, .. }) | Self::Query { connect, .. }) = self;
+        *connect
+    }
+
+    /// Returns the length of its texts in bytes.
+    pub fn text_len(&self) -> usize {
+        match self {
+            Self::Service(ServiceSubject { name, filter, .. }) => {
+                let texts = filter.iter().flat_map(|it| {
+                    let meta = it.node_meta.iter().flat_map(|(key, value)| [key, value]);
+                    it.tags.iter().chain(meta).chain([&it.expression])
+                });
+                texts.chain([name]).map(|text| text.len()).sum()
+            }
+            Self::Query { name, segment, .. } => name.len() + segment.len(),
+        }
+    }
+
+    /// Returns whether its forecast may differ from that of the service as a whole.
+    pub fn needs_own_forecast(&self) -> bool {
+        self.as_service().is_none_or(|it| !it.target.standby && *self != Self::service(&it.name))
     }
 
     /// Returns the index of the last change of all resolvers, or of all queries.
-    pub fn rules_index(self, state: &ReplicatedState) -> u64 {
+    pub fn rules_index(&self, state: &ReplicatedState) -> u64 {
         match self {
-            FailoverSubject::Service(_) | FailoverSubject::Target { .. } => {
-                state.config_entries().index_of_kind(SERVICE_RESOLVER)
-            }
-            FailoverSubject::Query(_) => state.queries().index(),
-        }
-    }
-
-    /// Returns the recorded failover; `None` for queries, which return to their datacenter at once.
-    pub fn failover(self, state: &ReplicatedState) -> Option<&StoredFailover> {
-        match self {
-            FailoverSubject::Service(service) | FailoverSubject::Target { service, .. } => {
-                state.failovers().get(&fold(service))
-            }
-            FailoverSubject::Query(_) => None,
+            Self::Service(_) => state.config_entries().index_of_kind(SERVICE_RESOLVER),
+            Self::Query { .. } => state.queries().index(),
         }
     }
 
     /// Returns the topics that are notified about changes of the rules.
-    pub fn topics(self) -> Vec<WatchTopic> {
+    pub fn topics(&self) -> Vec<WatchTopic> {
         let own = match self {
-            FailoverSubject::Service(service) | FailoverSubject::Target { service, .. } => {
+            Self::Service(service) => {
                 let resolvers = WatchTopic::ConfigKind(SERVICE_RESOLVER.into());
-                vec![resolvers, WatchTopic::Failover(fold(service))]
+                vec![resolvers, WatchTopic::Failover(fold(&service.name))]
             }
-            FailoverSubject::Query(_) => vec![WatchTopic::Queries],
+            Self::Query { .. } => vec![WatchTopic::Queries],
         };
         own.into_iter().chain([WatchTopic::Drains]).collect()
+    }
+}
+
+/// Describes how it differs from a lookup of all instances, such as `tag primary`.
+impl fmt::Display for FailoverSubject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ServiceSubject { connect, target, filter, .. } = match self {
+            Self::Service(service) => service,
+            Self::Query { name, .. } => {
+                let shown = if Uuid::try_parse(name).is_ok() { QUERY_ID_SHOWN } else { name.len() };
+                return write!(f, "prepared query {name:.shown$}");
+            }
+        };
+        let mut parts: Vec<String> = connect.then(|| "proxies".to_owned()).into_iter().collect();
+        parts.extend(target.subset.iter().map(|subset| format!("subset {subset}")));
+        parts.extend(target.dc.iter().map(|dc| format!("preferring {dc}")));
+        if target.gateway != GatewayMode::None {
+            parts.push(format!("through {} mesh gateways", target.gateway.as_str()));
+        }
+        if let Some(InstanceFilter { tags, node_meta, expression }) = filter.as_deref() {
+            parts.extend(tags.iter().map(|tag| format!("tag {}", tag.escape_debug())));
+            parts.extend(
+                node_meta.iter().map(|(key, value)| format!("node-meta {key:?}={value:?}")),
+            );
+            parts.extend((!expression.is_empty()).then(|| format!("filter {expression:?}")));
+        }
+        f.write_str(&parts.join(", "))
     }
 }
 
@@ -170,7 +214,9 @@ mod tests {
     use std::sync::Arc;
 
     use api::{
-        catalog::{CatalogNode, CatalogService, InstanceWithChecks, PreparedQueryResult},
+        catalog::{
+            CatalogNode, CatalogService, InstanceWithChecks, PreparedQueryResult, PreparedQueryRun,
+        },
         prepared_query::PreparedQueryDefinition,
     };
 
@@ -183,14 +229,25 @@ mod tests {
     }
 
     #[test]
-    fn queries_and_services_have_different_keys() {
+    fn queries_and_services_have_different_subjects() {
+        let subject = |subject| {
+            let (selection, format) = (Selection::default(), AnswerFormat::Json);
+            let lookup = CatalogLookup { subject, selection, format };
+            FailoverSubject::from_lookup(&lookup, &ReplicatedState::default()).unwrap()
+        };
+        let service =
+            |name: &str| subject(LookupSubject::Health { service: name.into(), passing: false });
         let run =
             PreparedQueryRun { name: "Web".into(), limit: 0, agent: "n1".into(), connect: false };
-        let service = Text::from("Web");
-        let state = ReplicatedState::default();
-        let query = FailoverSubject::Query(&run).key(&state);
-        assert_ne!(query, FailoverSubject::Service(&service).key(&state));
-        assert_eq!(SubjectKey::service(&service), SubjectKey::service(&"wEB".into()));
+        assert_ne!(subject(LookupSubject::Query(run)), service("Web"));
+        assert_eq!(service("Web"), service("wEB"));
+    }
+
+    #[test]
+    fn descriptions_do_not_reveal_the_id_of_a_query() {
+        let name = "8f246b77-f3e1-ff88-5b48-8ec93abf3e05".into();
+        let query = FailoverSubject::Query { name, segment: Text::default(), connect: false };
+        assert_eq!(query.to_string(), "prepared query 8f246b77");
     }
 
     #[test]

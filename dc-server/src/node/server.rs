@@ -22,15 +22,19 @@ use crate::{
     },
     ca_renewal::CaRenewal,
     config::AgentConfig,
+    data_dir::DataDir,
     dispatch::{self, Dispatcher, acl::AclContext, route::DatacenterNames},
-    drain_coordinator::DrainCoordinator,
     enrolment,
-    failover::{LocalState, recorder::FailoverRecorder},
+    failover::{
+        Failover, LocalState, drain::coordinator::DrainCoordinator, recorder::FailoverRecorder,
+        usage,
+    },
     gossip_keys,
     leader::{BootstrapAgreement, health::AutopilotHandle, session_expiry},
     leader_loss,
     link_service::LinkService,
     metrics::RaftMetrics,
+    mirror::Mirrors,
     primary::PrimaryHandle,
     query::{QueryEngine, link_replies::LinkReplies},
     removals::RemovalStore,
@@ -76,7 +80,7 @@ pub(super) async fn start(
     tasks.push(Box::pin(run));
     let autopilot = leader_tasks::autopilot(config);
     let core = ServerCore { link, pool, raft, federation, removals, server_status, autopilot };
-    let dispatch = dispatcher(config, &environment, &core, &mut tasks);
+    let dispatch = dispatcher(config, &environment, (&core, data_dir), &mut tasks);
     let ServerCore { link, pool, raft, federation, server_status, autopilot, .. } = core;
     let activation = config.mesh.server.activation;
     tasks.push(Box::pin(
@@ -122,7 +126,7 @@ pub(super) async fn start(
 fn dispatcher(
     config: &AgentConfig,
     environment: &Environment,
-    core: &ServerCore,
+    (core, data_dir): (&ServerCore, Option<&DataDir>),
     tasks: &mut Vec<BackgroundTask>,
 ) -> Arc<Dispatcher> {
     let ServerCore { link, pool, raft, federation, removals, server_status, autopilot } = core;
@@ -134,10 +138,7 @@ fn dispatcher(
     tasks.push(Box::pin(run));
     let (sessions, run) = session_expiry::start(raft.clone());
     tasks.push(Box::pin(run));
-    let local_state =
-        LocalState { view: raft.view().clone(), queries: Arc::new(QueryEngine::new(home.clone())) };
-    let failover = wan::failover(config, environment, local_state, &mirrors, federation.as_ref());
-    tasks.push(Box::pin(FailoverRecorder::new(failover.clone(), raft.clone()).run()));
+    let failover = start_failover(config, environment, (core, data_dir), &mirrors, tasks);
     let (settings, view) = (config.acl.settings.clone(), raft.view().clone());
     let replication = ReplicationStatus::new(settings.enabled);
     let acl = AclContext {
@@ -188,6 +189,27 @@ fn dispatcher(
         tasks.push(Box::pin(maintenance.run()));
     }
     dispatch
+}
+
+/// Creates the failover, and starts the tasks that record what has moved and what callers use.
+fn start_failover(
+    config: &AgentConfig,
+    environment: &Environment,
+    (ServerCore { raft, federation, .. }, data_dir): (&ServerCore, Option<&DataDir>),
+    mirrors: &Mirrors,
+    tasks: &mut Vec<BackgroundTask>,
+) -> Arc<Failover> {
+    let queries = Arc::new(QueryEngine::new(config.datacenter.clone()));
+    let local_state = LocalState { view: raft.view().clone(), queries };
+    let failover = wan::failover(config, environment, local_state, mirrors, federation.as_ref());
+    tasks.push(Box::pin(FailoverRecorder::new(failover.clone(), raft.clone()).run()));
+    if let Some(dir) = data_dir {
+        tasks.push(Box::pin(usage::store::open(
+            dir.path().join(usage::store::FILE),
+            failover.clone(),
+        )));
+    }
+    failover
 }
 
 /// Answers the requests of agents and other servers, and those of other datacenters.

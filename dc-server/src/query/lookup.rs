@@ -97,7 +97,7 @@ pub(super) fn is_filtered(selection: &Selection) -> bool {
 }
 
 /// Returns the group of the instances that a lookup of a service is about.
-pub(super) fn group_key(service: &Text, selection: &Selection) -> FoldedKey {
+pub fn group_key(service: &Text, selection: &Selection) -> FoldedKey {
     match selection {
         Selection { by_kind: true, .. } => kind_group(service),
         Selection { connect: true, .. } => connect_group(service),
@@ -129,7 +129,7 @@ pub(super) struct CatalogSource<'a> {
 }
 
 /// Counts all matching instances, including those that the token may not read.
-pub(super) fn count(
+pub fn count(
     state: &ReplicatedState,
     home: &Datacenter,
     lookup: &CatalogLookup,

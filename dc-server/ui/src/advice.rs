@@ -34,15 +34,19 @@ enum Problem {
     Partial,
     Lossy,
     Unseen,
+    /// Lost after it was drained.
+    SwitchedOff,
     /// Of a later version.
     Other,
 }
 
-/// Returns one entry for each kind of problem.
-pub(crate) fn advise(status: &FederationStatus) -> Vec<Advice<'_>> {
+/// Returns one entry for each kind of problem. The `drained` datacenters may be switched off.
+pub(crate) fn advise<'a>(status: &'a FederationStatus, drained: &[String]) -> Vec<Advice<'a>> {
     let mut problems = BTreeMap::<Problem, Vec<&DatacenterStatus>>::new();
     for dc in &status.datacenters {
         if let Some(problem) = problem(status, dc) {
+            let is_planned = problem == Problem::Lost && drained.contains(&dc.name);
+            let problem = if is_planned { Problem::SwitchedOff } else { problem };
             problems.entry(problem).or_default().push(dc);
         }
     }
@@ -89,6 +93,7 @@ fn title(status: &FederationStatus, problem: Problem, datacenters: &[&Datacenter
     match (problem, datacenters) {
         (Problem::Isolated, _) => format!("{own} reaches no other datacenter"),
         (Problem::Lost, _) => format!("{names} {is} lost"),
+        (Problem::SwitchedOff, _) => format!("{names} {is} drained and switched off"),
         (Problem::Rejecting, _) => {
             format!("{names} {} {own}", if one { "rejects" } else { "reject" })
         }
@@ -126,7 +131,7 @@ fn effect(
             "Services of " (status.datacenter) " continue to work. Requests to other datacenters fail; DNS and \
              stale reads return their last known state."
         },
-        Problem::Lost => html! {
+        Problem::Lost | Problem::SwitchedOff => html! {
             "Requests to " (names) " fail. DNS and stale reads return the last known state."
         },
         Problem::NoDirectPath | Problem::OneWay => html! {
@@ -153,6 +158,10 @@ fn action(
             " They have probably not all failed at once."
         },
         Problem::Lost => lost(status, datacenters),
+        Problem::SwitchedOff => html! {
+            b { "Finish the maintenance." } " Then start " (names) ", and run "
+            code { "causeway federation return" } "."
+        },
         Problem::NoDirectPath => html! {
             b { "Check the network between " (own) " and " (names) " (UDP port 8302)." }
         },
@@ -251,12 +260,16 @@ mod tests {
     }
 
     fn titles(status: &FederationStatus) -> Vec<String> {
-        advise(status).into_iter().map(|advice| advice.title).collect()
+        advise(status, &[]).into_iter().map(|advice| advice.title).collect()
     }
 
     #[test]
     fn healthy_and_left_datacenters_need_no_advice() {
-        assert!(advise(&status(&[("dc2", "healthy"), ("dc3", "left")], &json!([]))).is_empty());
+        assert!(
+            advise(&status(&[("dc2", "healthy"), ("dc3", "left")], &json!([])), &[]).is_empty()
+        );
+        let lost = status(&[("dc2", "lost"), ("dc3", "healthy")], &json!([]));
+        assert_eq!(advise(&lost, &["dc2".to_owned()])[0].title, "dc2 is drained and switched off");
     }
 
     #[test]
@@ -272,7 +285,7 @@ mod tests {
             "new-problem",
         ] {
             let status = status(&[("dc2", health)], &json!([]));
-            let [advice] = &advise(&status)[..] else { panic!("{health}") };
+            let [advice] = &advise(&status, &[])[..] else { panic!("{health}") };
             assert!(advice.title.contains("dc2"), "{}", advice.title);
             assert!(!advice.effect.0.is_empty() && !advice.action.0.is_empty());
             match health {

@@ -28,6 +28,9 @@ pub(crate) struct ServiceReport {
     pub(crate) outcome: Outcome,
     pub(crate) load: Option<f64>,
     pub(crate) callers: Vec<Caller>,
+    /// Those with tags, subsets or queries that differ from the whole service.
+    #[serde(default)]
+    lookups: Vec<Caller>,
 }
 
 /// The clients of a service in one datacenter.
@@ -38,6 +41,15 @@ pub(crate) struct Caller {
     pub(crate) outcome: Outcome,
     pub(crate) now: Vec<Answering>,
     pub(crate) then: Vec<Answering>,
+    lookup: Option<String>,
+    reason: Option<String>,
+    pending_return: Option<PendingReturn>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct PendingReturn {
+    text: String,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -96,6 +108,7 @@ impl FailoverReport {
         for service in &mut notable {
             let is_overloaded = service.outcome == Outcome::Overloaded;
             service.callers.retain(|caller| is_overloaded || caller.outcome.is_notable());
+            service.lookups.retain(|caller| caller.outcome.is_notable());
         }
         notable.sort_by(|a, b| (b.outcome, &a.service).cmp(&(a.outcome, &b.service)));
         notable
@@ -164,10 +177,10 @@ pub(crate) fn table<'a>(
             }
             tbody {
                 @for service in services {
-                    @for caller in &service.callers {
+                    @for caller in service.callers.iter().chain(&service.lookups) {
                         tr {
                             td data-name="Service" { a href=(cx.page_of(&caller.datacenter, "services").name(&service.service)) { (service.service) } }
-                            td data-name="Clients in" { (caller.datacenter) }
+                            td data-name="Clients in" { (caller.datacenter) @if let Some(lookup) = &caller.lookup { " (" (lookup) ")" } }
                             td data-name="Answered by" { (answering(&caller.now, &service.service)) }
                             @if changes { td data-name="Then" { (answering(&caller.then, &service.service)) } }
                             td data-name="Result" { (result(service, caller)) }
@@ -190,7 +203,12 @@ fn result(service: &ServiceReport, caller: &Caller) -> Markup {
     let overloaded = service.outcome == Outcome::Overloaded
         && matches!(caller.outcome, Outcome::Own | Outcome::Elsewhere);
     html! {
-        (caller.outcome.badge())
+        @if caller.outcome == Outcome::Elsewhere && caller.reason.as_deref() == Some("drained") {
+            (badge("warning", "drained"))
+        } @else {
+            (caller.outcome.badge())
+        }
+        @if let Some(pending) = &caller.pending_return { " " (pending.text) }
         @if let Some(load) = service.load.filter(|_| overloaded) {
             " " (badge("warning", &format!("{load:.1} times the load")))
         }

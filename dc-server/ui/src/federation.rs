@@ -33,12 +33,12 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
         Err(error) if error.is_denied() => return Err(error.clone()),
         Err(error) => return Ok(without_servers(cx, error).await),
     };
-    let (failover, readiness, timeline) = tokio::join!(
+    let (failover, (readiness, drained), timeline) = tokio::join!(
         failover::report(cx, &[], ""),
         readiness::summary(cx),
         cx.api.get::<Timeline>(Url::new("/v1/federation/timeline")),
     );
-    let advice = advise(status);
+    let advice = advise(status, &drained);
     let unavailable = failover.as_ref().map_or(0, |report| report.count(Outcome::Nowhere));
     let (class, title) = headline(status, &advice, unavailable);
     let content = html! {

@@ -42,15 +42,33 @@ struct Drain {
     #[serde(default)]
     reason: String,
     practice: Option<serde_json::Value>,
+    #[serde(default)]
+    remaining: Vec<RemainingLookup>,
+    return_waits_for: Option<String>,
 }
 
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct RemainingLookup {
+    service: String,
+    lookup: Option<String>,
+    callers: String,
+    reason: String,
+}
+
+/// Lookups that are listed for a drain.
+const REMAINING_SHOWN: usize = 10;
+
 /// Shows in one line for each datacenter whether it can be lost, and the drains that are in progress.
-pub(crate) async fn summary(cx: &Context<'_>) -> Markup {
+/// Also returns the datacenters that are drained for a maintenance.
+pub(crate) async fn summary(cx: &Context<'_>) -> (Markup, Vec<String>) {
     let (readiness, drains): (Result<Vec<Readiness>, PageError>, Result<Vec<Drain>, PageError>) = tokio::join!(
         cx.api.get(Url::new("/v1/federation/readiness")),
         cx.api.get(Url::new("/v1/federation/drain")),
     );
-    html! {
+    let drained =
+        drains.iter().flatten().filter(|it| it.state == "drained" && it.practice.is_none());
+    let summary = html! {
         @match &readiness {
             Ok(all) if all.len() > 1 => (ready(all)),
             Ok(_) => {},
@@ -59,7 +77,8 @@ pub(crate) async fn summary(cx: &Context<'_>) -> Markup {
         @for drain in drains.iter().flatten().filter(|drain| drain.state != "returned") {
             (in_progress(drain))
         }
-    }
+    };
+    (summary, drained.map(|drain| drain.datacenter.clone()).collect())
 }
 
 fn ready(all: &[Readiness]) -> Markup {
@@ -68,7 +87,7 @@ fn ready(all: &[Readiness]) -> Markup {
             summary {
                 "Can be lost now: "
                 @for dc in all {
-                    (dc.datacenter) " " (badge(class(&dc.ready), &dc.ready)) " "
+                    (badge(class(&dc.ready), &format!("{}: {}", dc.datacenter, dc.ready))) " "
                 }
             }
             @for dc in all {
@@ -87,7 +106,17 @@ fn in_progress(drain: &Drain) -> Markup {
                 (drain.datacenter) " is " (drain.state)
                 @if drain.practice.is_some() { " (practice)" }
             }
-            p { (drain.share) " % of its lookups are answered by other datacenters." }
+            @match (&*drain.remaining, &*drain.state, drain.share) {
+                ([], "draining", 100) => p { "All steps are taken, but not all datacenters have confirmed it." },
+                ([], _, share) => p { (share) " % of its lookups are answered by other datacenters." },
+                (remaining, ..) => @for it in remaining.iter().take(REMAINING_SHOWN) {
+                    p {
+                        "It still answers " (it.service) @if let Some(lookup) = &it.lookup { " (" (lookup) ")" }
+                        " for " (it.callers) ": " (it.reason) "."
+                    }
+                },
+            }
+            @if let Some(obstacle) = &drain.return_waits_for { p { "The return waits: " (obstacle) "." } }
             @if let Some(open) = drain.open_connections {
                 p { "Proxies have " (open) " open connections to it, and " (format!("{:.1}", drain.rate.unwrap_or_default())) " new connections or requests per second." }
             }

@@ -402,6 +402,9 @@ pub struct TargetSelection {
     pub dc: Option<Datacenter>,
     /// Whether to return the instances that would answer if those that answer now failed.
     pub standby: bool,
+    /// The mesh gateways that the caller needs to reach other datacenters.
+    #[serde(skip_serializing_if = "crate::go_json::is_default")]
+    pub gateway: crate::gateway_mode::GatewayMode,
 }
 
 fn is_empty(text: &Text) -> bool {

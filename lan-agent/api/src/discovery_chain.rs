@@ -21,6 +21,7 @@ use topology::Datacenter;
 
 use crate::{
     catalog::{StrMap, Text},
+    gateway_mode::GatewayMode,
     go_json::{duration_text, is_default},
     http_route::{HeaderChanges, ServiceRoute, ServiceSplit},
 };
@@ -34,18 +35,6 @@ crate::named_enum! {
         Http = "http",
         Http2 = "http2",
         Grpc = "grpc",
-    }
-}
-
-crate::named_enum! {
-    /// Which mesh gateways lead to other datacenters.
-    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-    #[serde(rename_all = "lowercase")]
-    pub enum GatewayMode {
-        #[default]
-        None = "none",
-        Local = "local",
-        Remote = "remote",
     }
 }
 
@@ -211,18 +200,6 @@ impl Protocol {
 
     pub fn is_http2(self) -> bool {
         matches!(self, Self::Http2 | Self::Grpc)
-    }
-}
-
-impl GatewayMode {
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let unknown = || format!("unknown mesh gateway mode {text:?}: use none, local or remote");
-        Self::from_name(text).ok_or_else(unknown)
-    }
-
-    /// Returns `MeshGateway.Mode` of an entry, a proxy or an upstream.
-    pub fn of(object: &Value) -> Option<Self> {
-        Self::from_name(object["MeshGateway"]["Mode"].as_str()?)
     }
 }
 

@@ -50,6 +50,9 @@ pub struct FailoverPolicy {
     /// Whether other datacenters only add the missing instances to the local ones, instead of
     /// replacing them.
     pub spill: bool,
+    /// Whether the local instances keep as many lookups as they can take, and all other datacenters
+    /// share the rest by their capacity.
+    pub by_capacity: bool,
     /// How long a preferred target must be available before lookups return to it.
     #[serde(serialize_with = "go_json::duration")]
     pub hold_down: Duration,
@@ -109,6 +112,13 @@ impl Default for MinHealthy {
 }
 
 impl FailoverPolicy {
+    /// Returns why the settings contradict each other.
+    pub fn conflict(&self) -> Option<&'static str> {
+        let divides = self.spill || !self.weights.is_empty();
+        (self.by_capacity && divides)
+            .then_some("failover by capacity cannot be combined with spill or weights: remove one")
+    }
+
     /// Returns how long it takes until all lookups have returned.
     pub fn return_over(&self) -> Duration {
         self.return_over.unwrap_or(self.hold_down)
@@ -121,6 +131,7 @@ impl Default for FailoverPolicy {
             min_healthy: MinHealthy::default(),
             to: DatacenterPreference::Nearest(usize::MAX),
             spill: false,
+            by_capacity: false,
             hold_down: HOLD_DOWN,
             returns: ReturnMode::default(),
             return_healthy: Percentage::default(),

@@ -23,6 +23,7 @@ pub mod discovery_chain;
 mod error;
 pub mod failover_policy;
 pub mod filter;
+pub mod gateway_mode;
 pub mod go_json;
 pub mod hcl;
 pub mod http_route;

@@ -12,7 +12,7 @@ use tracing::warn;
 use crate::{
     instance::{InstanceQuery, Scope, Subject, Subset},
     query::{AgentApi, Query},
-    routing::SubsetNames,
+    routing::{Routing, SubsetNames},
     watch::Watched,
 };
 
@@ -71,17 +71,18 @@ impl ChainQuery {
     }
 
     /// Returns the lookup of the instances of a split.
-    pub fn instances(&self, split: &Split, own_dc: &str) -> InstanceQuery {
+    pub fn instances(&self, split: &Split, routing: &Routing) -> InstanceQuery {
         let target = &split.target;
         let dc = target.datacenter.to_string();
         let scope = match self.dc {
-            _ if dc == own_dc => Scope::Nearest,
+            _ if dc == routing.own_dc => Scope::Nearest,
             None => Scope::Preferring(dc),
             Some(_) => Scope::Datacenter(dc),
         };
         let name = target.service_subset.to_string();
         let subset = (!name.is_empty()).then(|| Subset { name, selection: target.subset.clone() });
-        InstanceQuery { subset, ..InstanceQuery::new(Subject::Mesh, &target.service, scope) }
+        let query = InstanceQuery::new(Subject::Mesh, &target.service, scope);
+        InstanceQuery { subset, gateway_mode: routing.mode, ..query }
     }
 }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use api::{
     config_entry::{GLOBAL, PROXY_DEFAULTS, SERVICE_DEFAULTS},
-    discovery_chain::{GatewayMode, Protocol},
+    discovery_chain::Protocol,
+    gateway_mode::GatewayMode,
     intention::is_same_name,
 };
 use serde_json::Value;

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, fmt};
 use api::{
     catalog::{CONNECT_PROXY, CheckStatus},
     discovery_chain::SubsetSelection,
+    gateway_mode::GatewayMode,
 };
 use cli::client::ApiResponse;
 use serde::Deserialize;
@@ -91,6 +92,8 @@ pub struct InstanceQuery {
     pub subset: Option<Subset>,
     /// Whether it asks for the instances that would take over. See [`Self::standby`].
     pub is_standby: bool,
+    /// Datacenters without the gateways of this mode do not answer.
+    pub gateway_mode: GatewayMode,
 }
 
 /// Which instances of an answer are healthy.
@@ -105,7 +108,8 @@ pub type Instances = Watched<Vec<Instance>>;
 
 impl InstanceQuery {
     pub fn new(subject: Subject, name: &str, scope: Scope) -> Self {
-        Self { subject, name: name.to_owned(), scope, subset: None, is_standby: false }
+        let (name, gateway_mode) = (name.to_owned(), GatewayMode::None);
+        Self { subject, name, scope, subset: None, is_standby: false, gateway_mode }
     }
 
     pub fn prepared(name: &str, dc: Option<&Datacenter>) -> Self {
@@ -139,10 +143,10 @@ impl InstanceQuery {
     /// service that has been in the mesh never gets plain connections, which no intention would check.
     pub fn watch_mesh_or_plain(&self, agent: &AgentApi) -> Instances {
         let mut mesh = self.watch(agent);
-        // A subset may be empty although the service is in the mesh.
-        let mut whole = Self { subset: None, ..self.clone() }.watch(agent);
-        let (agent, plain_query) =
-            (agent.clone(), Self { subject: Subject::Plain, ..self.clone() });
+        let direct = Self { gateway_mode: GatewayMode::None, ..self.clone() };
+        // A subset may be empty, or a gateway missing, although the service is in the mesh.
+        let mut whole = Self { subset: None, ..direct.clone() }.watch(agent);
+        let (agent, plain_query) = (agent.clone(), Self { subject: Subject::Plain, ..direct });
         Watched::computed(|publisher| async move {
             let mut plain = None;
             while mesh.latest().await.is_empty() && whole.latest().await.is_empty() {
@@ -166,7 +170,7 @@ impl InstanceQuery {
     }
 
     fn request(&self) -> Query {
-        let Self { subject, name, scope, subset, is_standby } = self;
+        let Self { subject, name, scope, subset, is_standby, gateway_mode } = self;
         let query = match subject {
             Subject::Mesh => Query::new(format!("/v1/health/connect/{name}")),
             Subject::Plain => Query::new(format!("/v1/health/service/{name}")),
@@ -188,6 +192,8 @@ impl InstanceQuery {
                 query.with("filter", filter).with_some("passing", only_passing.then_some(""))
             }
         };
+        let needs_gateway = self.has_failover() && *gateway_mode != GatewayMode::None;
+        let query = query.with_some("mesh-gateway", needs_gateway.then(|| gateway_mode.as_str()));
         query.with_some("standby", is_standby.then_some("")).with("cached", "")
     }
 }

@@ -11,7 +11,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::discovery_chain::GatewayMode;
+use api::gateway_mode::GatewayMode;
 use tokio::time::timeout;
 
 use crate::{

@@ -12,7 +12,8 @@ use std::{
 
 use api::{
     catalog::Text,
-    discovery_chain::{GatewayMode, Route, Split},
+    discovery_chain::{Route, Split},
+    gateway_mode::GatewayMode,
 };
 use discovery::{
     chain::{Chain, ChainQuery, subset_names},
@@ -140,7 +141,7 @@ async fn follow(source: Arc<Source>, plan: UpstreamPlan, publisher: Publisher<Ta
             let mode = plan.gateway_mode.or(split.target.mesh_gateway.mode).unwrap_or_default();
             let routing =
                 Routing { mode, own_dc: source.dc.to_string(), subsets: subset_names(split) };
-            let lookup = (plan.chain.instances(split, source.dc.as_str()), routing);
+            let lookup = (plan.chain.instances(split, &routing), routing);
             let selected = if chain.is_routed {
                 &*routed.entry(lookup).or_insert_with_key(|lookup| {
                     former.remove(lookup).unwrap_or_else(|| upstream(endpoints(lookup)))

@@ -12,8 +12,7 @@ use std::{
 };
 
 use api::{
-    config_entry::INGRESS_GATEWAY,
-    discovery_chain::{GatewayMode, Protocol},
+    config_entry::INGRESS_GATEWAY, discovery_chain::Protocol, gateway_mode::GatewayMode,
     http_route::HeaderChanges,
 };
 use discovery::{

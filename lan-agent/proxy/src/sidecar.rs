@@ -11,7 +11,7 @@ pub mod plan;
 
 use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, sync::Arc};
 
-use api::{catalog::CONNECT_PROXY, discovery_chain::GatewayMode};
+use api::{catalog::CONNECT_PROXY, gateway_mode::GatewayMode};
 use discovery::{
     chain::ChainQuery,
     defaults::Defaults,

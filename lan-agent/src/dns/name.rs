@@ -7,6 +7,7 @@
 //! PORT.port.SERVICE.service[.DC].ZONE    instances with a port of this name; also written
 //!                                        SERVICE.service.PORT.port[.DC].ZONE
 //! SERVICE.connect[.DC].ZONE              instances that accept mesh connections for the service
+//! [TAG.]SERVICE.no-failover[.DC].ZONE    the same as `service`, without policies and drains
 //! QUERY.query[.DC].ZONE                  result of a prepared query; also written _QUERY._tcp.query
 //! HEX.addr[.DC].ZONE                     address that is encoded in the name
 //! ZONE, DC.ZONE, service[.DC].ZONE ...   exist, but have no records (RFC 8020)
@@ -60,6 +61,7 @@ pub(super) struct ServiceQuestion {
     pub(super) port: Option<Text>,
     /// Whether to find the instances that accept mesh connections for the service.
     pub(super) connect: bool,
+    pub(super) no_failover: bool,
     /// `None` for the local datacenter.
     pub(super) dc: Option<Datacenter>,
 }
@@ -106,16 +108,18 @@ enum NameKind {
     Address,
     Query,
     Connect,
+    NoFailover,
     Virtual,
 }
 
 impl NameKind {
     fn of(label: &[u8]) -> Option<Self> {
-        let words: [(&[u8], NameKind); 6] = [
+        let words: [(&[u8], NameKind); 7] = [
             (b"node", NameKind::Node),
             (b"service", NameKind::Service),
             (b"addr", NameKind::Address),
             (b"connect", NameKind::Connect),
+            (b"no-failover", NameKind::NoFailover),
             (b"query", NameKind::Query),
             (b"virtual", NameKind::Virtual),
         ];
@@ -151,6 +155,10 @@ fn parse_in_zone(labels: &[&[u8]], kind: RecordType) -> Option<ZoneQuestion> {
         NameKind::Connect => {
             let service = service(before, None, dc)?;
             Some(ZoneQuestion::Service(ServiceQuestion { connect: true, ..service }))
+        }
+        NameKind::NoFailover => {
+            let service = service(before, None, dc)?;
+            Some(ZoneQuestion::Service(ServiceQuestion { no_failover: true, ..service }))
         }
         NameKind::Virtual => Some(ZoneQuestion::Virtual(join_labels(before)?)),
         NameKind::Query => {
@@ -213,6 +221,7 @@ fn service(
         tag: joined(&tag)?,
         port,
         connect: false,
+        no_failover: false,
         dc,
     })
 }
@@ -285,11 +294,12 @@ mod tests {
         match parse(&name, kind, &settings) {
             ParsedName::InZone(_, ZoneQuestion::Node(node, at)) => format!("node {node}{}", dc(at)),
             ParsedName::InZone(_, ZoneQuestion::Service(service)) => {
-                let ServiceQuestion { name, tag, port, connect, dc: at } = service;
+                let ServiceQuestion { name, tag, port, connect, no_failover, dc: at } = service;
+                let failover = if no_failover { " without failover" } else { "" };
                 let tag = tag.map_or(String::new(), |tag| format!(" with {tag}"));
                 let port = port.map_or(String::new(), |port| format!(" port {port}"));
                 let kind = if connect { "mesh of" } else { "service" };
-                format!("{kind} {name}{tag}{port}{}", dc(at))
+                format!("{kind} {name}{tag}{port}{failover}{}", dc(at))
             }
             ParsedName::InZone(_, ZoneQuestion::Query(name, at)) => {
                 format!("query {name}{}", dc(at))
@@ -336,6 +346,7 @@ mod tests {
             ("consul", "parent"),
             ("service.consul", "parent"),
             ("dc2.consul", "parent in dc2"),
+            ("v1.web.no-failover.consul", "service web with v1 without failover"),
             ("node.dc2.dc.consul", "parent in dc2"),
             ("query.consul", "parent"),
             ("web.more.consul", "nothing"),

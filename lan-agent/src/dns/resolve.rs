@@ -262,7 +262,8 @@ impl DnsResolver {
 
     /// Asks for the servers of a datacenter.
     fn server_question(&self, dc: Option<Datacenter>) -> ServiceQuestion {
-        ServiceQuestion { name: self.servers.clone(), tag: None, port: None, connect: false, dc }
+        let name = self.servers.clone();
+        ServiceQuestion { name, tag: None, port: None, connect: false, no_failover: false, dc }
     }
 
     async fn instances(
@@ -270,10 +271,15 @@ impl DnsResolver {
         context: &AnswerContext<'_>,
         question: &ServiceQuestion,
     ) -> Result<Arc<LookupRecords>, RpcError> {
-        let ServiceQuestion { name, tag, connect, dc, .. } = question;
+        let ServiceQuestion { name, tag, connect, no_failover, dc, .. } = question;
         let passing = context.settings.only_passing;
         let tags = tag.iter().cloned().collect();
-        let selection = Selection { tags, connect: *connect, ..Selection::default() };
+        let selection = Selection {
+            tags,
+            connect: *connect,
+            no_failover: *no_failover,
+            ..Selection::default()
+        };
         let lookup = lookup(LookupSubject::Health { service: name.clone(), passing }, selection);
         self.source.lookup(dc.as_ref(), lookup, context.settings).await
     }

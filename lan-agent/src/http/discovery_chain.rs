@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use api::{
-    discovery_chain::{ChainRequest, GatewayMode, Protocol},
+    discovery_chain::{ChainRequest, Protocol},
+    gateway_mode::GatewayMode,
     json_record::{FieldError, RecordFields, RecordFormat},
     rpc::mesh::MeshRead,
 };

@@ -88,9 +88,8 @@ pub(super) async fn promote(cx: RequestContext) -> ApiResult {
 
 /// `/v1/federation/failover/return/:service`: lets lookups return that wait for a person.
 pub(super) async fn permit_return(cx: RequestContext) -> ApiResult {
-    let service = cx.path_end()?.into();
-    let answer = cx.read_local(Operation::FailoverReturn { service }).await?;
-    Ok(ApiReply::answer(answer, IndexHeader::No))
+    let service = cx.name("Missing service name")?;
+    cx.answer_call(Operation::FailoverReturn { service }).await
 }
 
 /// `/v1/federation/readiness`: whether datacenter `dc` or any can be lost now. Supports blocking.
@@ -135,8 +134,16 @@ pub(super) async fn drain(cx: RequestContext) -> ApiResult {
 
 /// `/v1/federation/return/:datacenter`: lets the lookups of a drained datacenter return.
 pub(super) async fn return_lookups(cx: RequestContext) -> ApiResult {
-    let over = duration(&cx.query, "over")?;
+    let over = cx.query.has("now").then_some(Duration::ZERO).or(duration(&cx.query, "over")?);
     change_drain(&cx, DrainChange::Return { over }).await
+}
+
+/// `/v1/federation/accept/:datacenter`: accepts the `finding` of its readiness for a `reason`, or no
+/// longer with `undo`.
+pub(super) async fn accept(cx: RequestContext) -> ApiResult {
+    let text = |name| cx.query.get(name).unwrap_or_default().to_owned();
+    let reason = (!cx.query.has("undo")).then(|| text("reason"));
+    change_drain(&cx, DrainChange::Accept { finding: text("finding"), reason }).await
 }
 
 async fn change_drain(cx: &RequestContext, change: DrainChange) -> ApiResult {

@@ -2,14 +2,16 @@
 //! cache.
 
 use api::{
+    acl::{Access, Permission, Resource},
     catalog::{
-        AnswerFormat, CatalogLookup, CheckStatus, LookupSubject, MESH_GATEWAY, Selection,
-        TargetSelection, Text,
+        AnswerFormat, CatalogLookup, CheckStatus, InstanceWithChecks, LookupSubject, MESH_GATEWAY,
+        Selection, TargetSelection, Text,
     },
     filter::{Filter, FilterSchema},
+    gateway_mode::GatewayMode,
     rpc::RpcError,
 };
-use axum::http::{HeaderName, HeaderValue, header::AGE};
+use axum::http::{HeaderName, HeaderValue, StatusCode, header::AGE};
 use topology::{Datacenter, boolean};
 
 use super::{
@@ -93,18 +95,58 @@ pub(super) async fn service_health(cx: RequestContext, connect: bool) -> ApiResu
     };
     let (subject, selection) = (LookupSubject::Health { service, passing }, selection(&cx));
     let no_failover = cx.query.has("no-failover");
+    let gateway = cx.query.get("mesh-gateway").map(GatewayMode::parse);
     let target = TargetSelection {
         subset: cx.query.get("subset").filter(|name| !name.is_empty()).map(Text::from),
         dc: datacenter(&cx, "prefer-dc")?,
         standby: cx.query.has("standby"),
+        gateway: gateway.transpose().map_err(RequestError::bad_request)?.unwrap_or_default(),
     };
     let names_dc = cx.query.get("dc").is_some_and(|dc| !dc.is_empty());
     if target != TargetSelection::default() && (no_failover || names_dc) {
-        let text = "?subset, ?prefer-dc and ?standby are not possible with ?dc or ?no-failover";
+        let text = "?subset, ?prefer-dc, ?standby and ?mesh-gateway are not possible with ?dc or ?no-failover";
         return Err(RequestError::bad_request(text));
     }
     let selection = Selection { connect, no_failover, target, ..selection };
     answer_selected(&cx, subject, selection, CachePolicy::IfRequested).await
+}
+
+/// `/v1/federation/serves/:service`, for health checks of load balancers: 200 if lookups in this
+/// datacenter return healthy instances of this datacenter, otherwise 503.
+pub(super) async fn serves(cx: RequestContext) -> ApiResult {
+    let (service, home) = (cx.name(MISSING_SERVICE)?, &cx.agent.config.me.dc);
+    if let Some(dc) = cx.remote_datacenter()? {
+        return Err(RequestError::bad_request(format!(
+            "?dc is not possible: ask an agent of {dc}"
+        )));
+    }
+    let subject = LookupSubject::Health { service: service.clone(), passing: true };
+    let lookup =
+        CatalogLookup { subject, selection: selection(&cx), format: AnswerFormat::Records };
+    let found = cx.look_up(lookup, CachePolicy::IfRequested).await?;
+    let instances: Vec<InstanceWithChecks> = rmp_serde::from_slice(&found.answer.body)
+        .map_err(|error| RequestError::internal(format!("invalid answer: {error}")))?;
+    let is_local = |instance: &InstanceWithChecks| instance.dc.as_ref().is_none_or(|dc| dc == home);
+    let serves = instances.iter().any(is_local);
+    if !serves {
+        // A wrong token must not look like an outage.
+        cx.authorizer().await?.require(&Permission::exact(
+            Resource::Service,
+            Access::Read,
+            &service,
+        ))?;
+        if found.answer.meta.filtered {
+            let reason =
+                format!("Permission denied: the token may not read the nodes of {service}");
+            return Err(RpcError::Denied(reason).into());
+        }
+    }
+    let (status, verb) = match serves {
+        true => (StatusCode::OK, "serves"),
+        false => (StatusCode::SERVICE_UNAVAILABLE, "does not serve"),
+    };
+    let text = format!("{home} {verb} {service}\n");
+    Ok(ApiReply::text("text/plain; charset=utf-8", text).with_status(status))
 }
 
 /// `/v1/federation/mesh/gateways`: the mesh gateways with their checks, whatever their names are.

@@ -227,6 +227,10 @@ fn operator_endpoints() -> Router<Arc<HttpState>> {
         "/v1/federation/timeline" => GET ByOperation federation::timeline;
         "/v1/federation/failover" => GET ByOperation federation::failover;
         "/v1/federation/failover/return/{*service}" => PUT ByOperation federation::permit_return;
+        "/v1/federation/failover/return" =>
+            PUT ByOperation |cx| cx.answer_call(Operation::FailoverReturn { service: "".into() });
+        "/v1/federation/serves/{*service}" => GET ByOperation lookup::serves;
+        "/v1/federation/accept/{*dc}" => PUT ByOperation federation::accept;
         "/v1/federation/readiness" => GET ByOperation federation::readiness;
         "/v1/federation/drain" => GET ByOperation federation::drains;
         "/v1/federation/drain/{*dc}" => PUT ByOperation federation::drain;

@@ -109,6 +109,7 @@ fn read_target(fields: &mut RecordFields<'_>) -> Result<WatchTarget, WatchError>
             _ => return Err(WatchError::ServiceAndState),
         },
         "event" => WatchTarget::Event(fields.get("name")?),
+        "federation" => WatchTarget::Federation,
         "connect_roots" => WatchTarget::ConnectRoots,
         "connect_leaf" => WatchTarget::ConnectLeaf(required("service")?),
         _ => return Err(WatchError::UnknownType(kind)),

@@ -1,6 +1,6 @@
 //! When a handler runs, and how long to wait after a failure.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::Value;
 
@@ -18,7 +18,17 @@ pub struct WatchProgress {
     index: u64,
     /// The last value; the ID of the last event for a watch of events.
     last: Option<Value>,
+    timeline: Option<TimelinePosition>,
     failures: u32,
+}
+
+/// Which events of the timeline are known.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct TimelinePosition {
+    /// The time of the latest event at the start. Servers that are reachable later bring older ones.
+    start_ms: u64,
+    /// The number of the last event of each server.
+    sequences: BTreeMap<String, u64>,
 }
 
 impl WatchProgress {
@@ -34,6 +44,10 @@ impl WatchProgress {
         if let WatchTarget::Event(_) = target {
             self.index = index;
             return self.new_events(value);
+        }
+        if let WatchTarget::Federation = target {
+            self.index = index;
+            return self.new_timeline_events(value);
         }
         // The index goes back when servers were restored: start again without one.
         self.index = if index < self.index { 0 } else { index };
@@ -54,6 +68,30 @@ impl WatchProgress {
         }
         self.last = Some(events.last()?["ID"].clone());
         Some(events.into())
+    }
+
+    /// Returns the events since the last response; none for the first one.
+    fn new_timeline_events(&mut self, value: Value) -> Option<Value> {
+        let Value::Array(mut events) = value else { return None };
+        let number = |event: &Value, field| event[field].as_u64().unwrap_or_default();
+        let is_first = self.timeline.is_none();
+        let position = self.timeline.get_or_insert_with(|| TimelinePosition {
+            start_ms: events.iter().map(|event| number(event, "TimeMs")).max().unwrap_or(0),
+            sequences: BTreeMap::new(),
+        });
+        let known = position.sequences.clone();
+        events.retain(|event| {
+            let server = format!("{}.{}", event["Server"], event["Datacenter"]);
+            let sequence = number(event, "Sequence");
+            let is_new = known.get(&server).map_or_else(
+                || number(event, "TimeMs") > position.start_ms,
+                |last| sequence > *last,
+            );
+            let last = position.sequences.entry(server).or_default();
+            *last = sequence.max(*last);
+            is_new
+        });
+        (!is_first && !events.is_empty()).then(|| events.into())
     }
 
     /// Records a failure and returns the delay before the next query, which will not block.
@@ -99,6 +137,18 @@ mod tests {
         assert_eq!(new(5, &[2, 3]), None);
         assert_eq!(new(8, &[7, 8]), Some(events(&[7, 8])), "event 3 is no longer in the list");
         assert_eq!(progress.index(), Some(8));
+    }
+
+    #[test]
+    fn handler_gets_new_events_of_the_timeline_once() {
+        let mut progress = WatchProgress::default();
+        let event = |(server, time): &(&str, u64)| json!({ "Server": server, "Sequence": time, "TimeMs": time });
+        let events = |all: &[(&str, u64)]| all.iter().map(event).collect::<Value>();
+        let mut new = |all| progress.update(&WatchTarget::Federation, 1, events(all));
+        assert_eq!(new(&[("a", 5)]), None, "it happened before the watch");
+        assert_eq!(new(&[("a", 5), ("a", 6)]), Some(events(&[("a", 6)])));
+        assert_eq!(new(&[("b", 4), ("b", 7)]), Some(events(&[("b", 7)])), "b is reachable, a not");
+        assert_eq!(new(&[("b", 4), ("a", 5), ("a", 6), ("b", 7)]), None);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use api::{
     catalog::{AnswerFormat, CatalogLookup, CheckStatus, LookupSubject, Selection, Text},
-    rpc::Operation,
+    rpc::{Operation, operation::FederationScope},
 };
 use serde_json::{Map, Value, json};
 
@@ -34,6 +34,8 @@ pub enum WatchTarget {
     ConnectRoots,
     /// The leaf certificate of a service, with its private key.
     ConnectLeaf(String),
+    /// The events of the timeline, without single observations.
+    Federation,
 }
 
 /// Who has the value of a watch.
@@ -62,6 +64,7 @@ impl WatchTarget {
             WatchTarget::Event(_) => "event",
             WatchTarget::ConnectRoots => "connect_roots",
             WatchTarget::ConnectLeaf(_) => "connect_leaf",
+            WatchTarget::Federation => "federation",
         }
     }
 
@@ -87,6 +90,7 @@ impl WatchTarget {
                 let name = Some(("name", name.clone())).filter(|(_, name)| !name.is_empty());
                 ("/v1/event/list".to_owned(), name.into_iter().collect())
             }
+            WatchTarget::Federation => ("/v1/federation/timeline".to_owned(), Vec::new()),
             WatchTarget::ConnectRoots => ("/v1/agent/connect/ca/roots".to_owned(), Vec::new()),
             WatchTarget::ConnectLeaf(service) => {
                 (format!("/v1/agent/connect/ca/leaf/{service}"), Vec::new())
@@ -105,6 +109,10 @@ impl WatchTarget {
                 return WatchQuery::Servers(Operation::KvList { prefix: prefix.clone() });
             }
             WatchTarget::Event(name) => return WatchQuery::Events(name.clone()),
+            WatchTarget::Federation => {
+                let scope = FederationScope::Federation;
+                return WatchQuery::Servers(Operation::FederationTimeline { about: None, scope });
+            }
             WatchTarget::ConnectRoots => return WatchQuery::Roots,
             WatchTarget::ConnectLeaf(service) => return WatchQuery::Leaf(service.as_str().into()),
             WatchTarget::Services => LookupSubject::Services,
@@ -130,6 +138,10 @@ impl WatchTarget {
         Ok(match self {
             WatchTarget::Key(_) => items().next().map_or(Value::Null, with_all_key_fields),
             WatchTarget::KeyPrefix(_) => items().map(with_all_key_fields).collect(),
+            WatchTarget::Federation => value_items(&value["Events"])
+                .filter(|it| it["Kind"] != "observation")
+                .cloned()
+                .collect(),
             WatchTarget::Services
             | WatchTarget::Nodes
             | WatchTarget::Event(_)

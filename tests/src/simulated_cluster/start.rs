@@ -19,8 +19,9 @@ use dc_server::{
     cluster_id::{self, ClusterId},
     config_replication::RecordReplicator,
     dispatch::{self, Dispatcher, RequestTimeouts, acl::AclContext, route::DatacenterNames},
-    drain_coordinator::DrainCoordinator,
-    failover::{Failover, LocalState, recorder::FailoverRecorder},
+    failover::{
+        Failover, LocalState, drain::coordinator::DrainCoordinator, recorder::FailoverRecorder,
+    },
     gossip_keys::RaftCluster,
     leader::{
         BootstrapAgreement, LeaderConfig, LeaderTasks,

@@ -24,16 +24,16 @@ use tests::harness::{
 /// How long a service must be healthy before lookups return to it.
 const HOLD_DOWN: Duration = Duration::from_secs(3);
 
-const DNS_PORT: u16 = 8600;
+pub(crate) const DNS_PORT: u16 = 8600;
 
 const WEB: &str = "/v1/health/service/web?passing";
 
 /// Addresses of the instances, one per datacenter.
-const ADDRESSES: [&str; 3] = ["10.9.0.1", "10.9.0.2", "10.9.0.3"];
+pub(crate) const ADDRESSES: [&str; 3] = ["10.9.0.1", "10.9.0.2", "10.9.0.3"];
 
 /// Starts three datacenters with one server each. dc1 also has a client agent, and the failover
 /// policy if it is not null.
-async fn start(policy: Value) -> Cluster {
+pub(crate) async fn start(policy: Value) -> Cluster {
     let dc = |dc, clients| DatacenterSpec { dc, servers: 1, clients };
     let mut cluster = Cluster::plan(&[dc("dc1", 1), dc("dc2", 0), dc("dc3", 0)]);
     for agent in &mut cluster.agents {
@@ -51,7 +51,7 @@ fn server(cluster: &Cluster, dc: &str) -> usize {
 }
 
 /// Registers the instance of a datacenter with a check status.
-async fn set_status(cluster: &Cluster, dc: usize, status: &str) {
+pub(crate) async fn set_status(cluster: &Cluster, dc: usize, status: &str) {
     let client = cluster.agents[server(cluster, &format!("dc{}", dc + 1))].client();
     let body = json!({
         "Node": format!("node-{}", ADDRESSES[dc]),
@@ -77,7 +77,7 @@ fn addresses(response: &Response) -> Result<Vec<String>, String> {
 }
 
 /// Waits until a lookup returns the instances of exactly these datacenters.
-async fn wait_until_served_by(client: &Client, path: &str, dcs: &[usize]) -> Response {
+pub(crate) async fn wait_until_served_by(client: &Client, path: &str, dcs: &[usize]) -> Response {
     let expected: Vec<String> = dcs.iter().map(|dc| ADDRESSES[*dc].to_owned()).collect();
     let served: Vec<String> = dcs.iter().map(|dc| format!("dc{}", dc + 1)).collect();
     let what = format!("{path} is served by {}", served.join(", "));

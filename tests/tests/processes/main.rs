@@ -54,6 +54,7 @@ mod monitor;
 mod multi_datacenter_lookups;
 mod name_conflicts;
 mod partitions;
+mod planned_failover;
 mod prepared_queries;
 mod promotion;
 mod proxies;

@@ -12,6 +12,7 @@ mod drain;
 mod events;
 mod failover;
 mod federation;
+mod forecasts;
 mod frozen_servers;
 mod gossip_keys;
 mod lan_pool;

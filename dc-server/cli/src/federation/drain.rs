@@ -1,5 +1,7 @@
 //! `federation drain`, `federation return`: move the lookups of a datacenter to others, and back.
 
+use std::time::Duration;
+
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
 
@@ -7,13 +9,24 @@ use super::ready::{Precision, format_time};
 use crate::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
     client::ApiClient,
+    failover::lookup_name,
     response::{ReadResponse, list, text},
     table::{columns, row},
     usage_error,
 };
 
-/// Exit code if the datacenter cannot be drained.
+/// Exit code if the datacenter cannot be drained, or is not.
 const REFUSED: u8 = 2;
+
+/// How often `-wait` reads the status.
+const WAIT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Maximum number of printed lookups that a datacenter still answers.
+const REMAINING_MAX: usize = 25;
+
+/// The flags that start or change a drain.
+const VALUES: [&str; 5] = ["over", "expires", "services", "reason", "extend"];
+const SWITCHES: [&str; 4] = ["now", "dry-run", "pause", "resume"];
 
 pub(crate) const DRAIN: CliCommand = CliCommand {
     name: "federation drain",
@@ -23,22 +36,23 @@ pub(crate) const DRAIN: CliCommand = CliCommand {
     help: "Moves the lookups of a datacenter to others in steps, for example before maintenance.\n\
            Everything in the datacenter continues to run. Without a name, shows all drains.\n\n    \
            $ % federation drain -over=10m -expires=3h -reason=\"new switches\" dc2\n    \
-           $ % federation drain\n\n\
+           $ % federation drain -wait dc2\n\n\
            Each step waits until the instances that receive the lookups still pass. Otherwise the\n\
            drain pauses. When it expires, the lookups return in the same way.\n\n\
            A drain is refused (exit code 2) if it could harm a service. Each rule can be overridden\n\
-           by its name:\n\n    \
-           $ % federation drain -expires=3h -override=primary dc2",
+           by its name, also for one service:\n\n    \
+           $ % federation drain -expires=3h -override=primary,nowhere:batch dc2",
     flags: flags! {
         "over=duration" => "How long it takes until all lookups have moved. The default is 10m.",
         "now" => "Move all lookups at once.",
         "expires=duration" => "When the lookups return. Required, at most 72h.",
         "services=names" => "Only these services, separated by commas.",
         "reason=text" => "Why, for the timeline.",
-        "override=rules" => "Names of rules that do not apply, separated by commas.",
+        "override=rules" => "Rules that do not apply, as RULE or RULE:SERVICE, separated by commas.",
         "dry-run" => "Only check whether the datacenter can be drained.",
         "pause" => "Take no further steps.",
         "resume" => "Continue after a pause.",
+        "wait" => "Wait until the datacenter answers no lookups. Exits with 2 if the drain pauses or ends.",
         "extend=duration" => "Postpone the end.",
         FORMAT,
     },
@@ -54,32 +68,66 @@ pub(crate) const RETURN: CliCommand = CliCommand {
            $ % federation return -over=10m dc2",
     flags: flags! {
         "over=duration" => "How long it takes until all lookups have returned. By default, as long as the drain.",
+        "now" => "End the drain at once, whatever the state of the datacenter.",
         FORMAT,
     },
     ..CliCommand::for_agent(return_lookups)
 };
 
 fn drain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let changes = ["pause", "resume"].iter().any(|flag| call.args.is_set(flag))
+    let changes = ["pause", "resume", "wait"].iter().any(|flag| call.args.is_set(flag))
         || call.args.text("extend").is_some();
+    let mut query = call.args.parameters(&VALUES);
+    query.extend(call.args.values("override").map(|rules| ("override", rules)));
+    query.extend(call.args.switches(&SWITCHES));
     let mut client = call.client()?;
     let dc = match call.args.positional.first() {
         Some(dc) => dc.clone(),
         None if changes => active_drain(&mut client)?,
-        None => return show(call, &mut client),
+        None if query.is_empty() => return show(call, &mut client),
+        None => bail!(usage_error("A single datacenter must be specified.")),
     };
-    let mut query = call.args.parameters(&["over", "expires", "services", "reason", "extend"]);
-    query.extend(call.args.values("override").map(|rules| ("override", rules)));
-    query.extend(call.args.switches(&["now", "dry-run", "pause", "resume"]));
-    let path = format!("/v1/federation/drain/{dc}");
-    let answer = client.put(&path, &query, "").read_json(format!("Error draining {dc}"))?;
-    print_change(call, &answer)
+    let waits = call.args.is_set("wait") && !call.args.is_set("dry-run");
+    if !(waits && query.is_empty()) {
+        let path = format!("/v1/federation/drain/{dc}");
+        let answer: Value =
+            client.put(&path, &query, "").read_json(format!("Error draining {dc}"))?;
+        if !waits || answer["Drain"].is_null() {
+            return print_change(call, &answer);
+        }
+    }
+    wait(call, &mut client, &dc)
+}
+
+/// Waits until a datacenter is drained, and prints its status whenever it changes.
+fn wait(call: &mut Invocation<'_>, client: &mut ApiClient, dc: &str) -> anyhow::Result<()> {
+    let mut printed = Value::Null;
+    loop {
+        let all = drains(client)?;
+        let drain = all.iter().find(|drain| text(drain, "Datacenter").eq_ignore_ascii_case(dc));
+        let drain = drain.with_context(|| format!("{dc} has no drain"))?;
+        let (state, is_paused) = (text(drain, "State"), !text(drain, "Paused").is_empty());
+        let is_over = is_paused || !matches!(state, "planned" | "draining");
+        let progress = json!([state, drain["Share"], drain["Remaining"], drain["Unknown"]]);
+        match call.wants_json()? {
+            true if is_over => call.print_json(drain)?,
+            false if is_over || progress != printed => call.print(describe(drain))?,
+            _ => {}
+        }
+        if is_over {
+            call.exit_code = if state == "drained" { 0 } else { REFUSED };
+            return Ok(());
+        }
+        printed = progress;
+        client.pause(WAIT_INTERVAL);
+    }
 }
 
 fn return_lookups(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let missing = "A single datacenter must be specified.";
     let dc = call.args.positional.first().context(usage_error(missing))?;
-    let query = call.args.parameters(&["over"]);
+    let mut query = call.args.parameters(&["over"]);
+    query.extend(call.args.switches(&["now"]));
     let answer = call.client()?.put(&format!("/v1/federation/return/{dc}"), &query, "");
     print_change(call, &answer.read_json(format!("Error returning the lookups of {dc}"))?)
 }
@@ -99,7 +147,7 @@ fn print_change(call: &mut Invocation<'_>, answer: &Value) -> anyhow::Result<()>
     let rows = columns(&rows.collect::<Vec<_>>());
     if answer["Drain"].is_null() {
         return call.print(format!(
-            "Refused. Remove the cause, or override a rule (-override=RULE):\n{rows}"
+            "Refused. Remove the cause, or override a rule (-override=RULE or RULE:SERVICE):\n{rows}"
         ));
     }
     if !objections.is_empty() {
@@ -140,17 +188,35 @@ fn show(call: &mut Invocation<'_>, client: &mut ApiClient) -> anyhow::Result<()>
 fn describe(drain: &Value) -> String {
     let (dc, state, share) = (text(drain, "Datacenter"), text(drain, "State"), &drain["Share"]);
     let kind = if drain.get("Practice").is_some() { " (practice)" } else { "" };
-    let mut lines = vec![format!(
-        "{dc}: {state}{kind}, {share} % of its lookups are answered by other datacenters"
-    )];
+    let remaining = drain["RemainingCount"].as_u64().unwrap_or_default();
+    let progress = match (state, remaining) {
+        ("drained", 1..) => "except for accepted lookups".to_owned(),
+        ("draining", 1..) => "all steps are taken, but it still answers lookups".to_owned(),
+        ("draining", 0) if *share == 100 => "all steps are taken, but not confirmed".to_owned(),
+        _ => format!("{share} % of its lookups are answered by other datacenters"),
+    };
+    let mut lines = vec![format!("{dc}: {state}{kind}, {progress}")];
     let mut add = |label: &str, value: String| {
         if !value.is_empty() {
             lines.push(format!("  {label}: {value}"));
         }
     };
     add("paused", text(drain, "Paused").to_owned());
-    if drain.get("ExpiresMs").is_some() {
-        add("returns", format_time(&drain["ExpiresMs"], Precision::Seconds));
+    let listed = list(drain, "Remaining").iter().take(REMAINING_MAX);
+    for lookup in listed.clone() {
+        let name = lookup_name(text(lookup, "Service"), lookup);
+        let label = if lookup["Accepted"] == true { "accepted" } else { "still answers" };
+        add(label, format!("{name} for {}: {}", text(lookup, "Callers"), text(lookup, "Reason")));
+    }
+    if let Some(more @ 1..) = remaining.checked_sub(listed.len() as u64) {
+        add("not shown", format!("{more} more"));
+    }
+    match drain["ReturnWaitsFor"].as_str() {
+        Some(obstacle) => add("return waits", obstacle.to_owned()),
+        None if drain.get("ExpiresMs").is_some() => {
+            add("returns", format_time(&drain["ExpiresMs"], Precision::Seconds));
+        }
+        None => {}
     }
     let services = list(drain, "Services").iter().filter_map(Value::as_str);
     add("services", services.collect::<Vec<_>>().join(", "));
@@ -158,7 +224,7 @@ fn describe(drain: &Value) -> String {
     if state == "drained" {
         let last = drain["LastLookupMs"].as_u64();
         let lookups = last.map_or_else(
-            || "none since the servers started".to_owned(),
+            || "none recorded".to_owned(),
             |age| format!("last answered with its instances {} s ago", age / 1000),
         );
         add("lookups", lookups);

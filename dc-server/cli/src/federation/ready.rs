@@ -1,5 +1,6 @@
-//! `federation ready`: shows whether datacenters can be lost now.
+//! `federation ready`, `federation accept`: whether datacenters can be lost now, and what may fail.
 
+use anyhow::Context;
 use serde_json::{Value, json};
 use time::macros::format_description;
 
@@ -7,6 +8,7 @@ use crate::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
     response::{ReadResponse, list, text},
     table::{columns, row},
+    usage_error,
 };
 
 /// Exit codes by the answer.
@@ -29,6 +31,39 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
     flags: flags! { FORMAT },
     ..CliCommand::for_agent(run)
 };
+
+pub(crate) const ACCEPT: CliCommand = CliCommand {
+    name: "federation accept",
+    about: "Accept that something fails with a datacenter",
+    usage: "[options] DATACENTER",
+    arguments: ArgumentCount::One,
+    help: "Accepts a finding of \"federation ready\" for good. It is still shown, but no longer makes\n\
+           the answer no, and does not hold up drains.\n\n    \
+           $ % federation accept -finding=nowhere:batch -reason=\"can wait a day\" dc2\n    \
+           $ % federation accept -finding=nowhere:batch -undo dc2",
+    flags: flags! {
+        "finding=name" => "The rule and the subject: nowhere:SERVICE, capacity:SERVICE or dependency:KIND.",
+        "reason=text" => "Why it is accepted. Required.",
+        "undo" => "No longer accept the finding.",
+    },
+    ..CliCommand::for_agent(accept)
+};
+
+fn accept(call: &mut Invocation<'_>) -> anyhow::Result<()> {
+    let missing = "A single datacenter must be specified.";
+    let dc = call.args.positional.first().context(usage_error(missing))?;
+    let mut query = call.args.parameters(&["finding", "reason"]);
+    query.extend(call.args.switches(&["undo"]));
+    let answer = call.client()?.put(&format!("/v1/federation/accept/{dc}"), &query, "");
+    let answer: Value = answer.read_json("Error accepting the finding")?;
+    let accepted = list(&answer["Drain"], "Accepted").iter();
+    let rows: Vec<_> =
+        accepted.map(|it| row(["", text(it, "Finding"), text(it, "Reason")])).collect();
+    call.print(match rows.is_empty() {
+        true => format!("Nothing is accepted for {dc}"),
+        false => format!("Accepted for {dc}:\n{}", columns(&rows)),
+    })
+}
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let dc = call.args.positional.first();
@@ -55,7 +90,11 @@ fn format_report(report: &Value) -> String {
     )];
     let findings = list(report, "Findings");
     let rows = findings.iter().take(FINDINGS_MAX).map(|finding| {
-        let answer = if text(finding, "Answer") == "yes" { "yes, " } else { "" };
+        let answer = match (finding["Accepted"].as_str(), text(finding, "Answer")) {
+            (Some(reason), _) => format!("accepted ({reason}): "),
+            (None, "yes") => "yes, ".to_owned(),
+            (None, _) => String::new(),
+        };
         let examples = list(finding, "Examples").iter().filter_map(Value::as_str);
         let examples: Vec<&str> = examples.collect();
         let examples = match examples.is_empty() {
@@ -63,7 +102,7 @@ fn format_report(report: &Value) -> String {
             false => format!(": {}", examples.join(", ")),
         };
         let text = format!("{answer}{}{examples}", text(finding, "Text"));
-        row(["", self::text(finding, "Subject"), &text])
+        row(["", self::text(finding, "Rule"), self::text(finding, "Subject"), &text])
     });
     let rows: Vec<_> = rows.collect();
     if !rows.is_empty() {
@@ -72,6 +111,7 @@ fn format_report(report: &Value) -> String {
     if findings.len() > FINDINGS_MAX {
         lines.push(format!("  and {} more (-format=json)", findings.len() - FINDINGS_MAX));
     }
+    lines.extend(report["State"].as_str().map(|state| format!("Now: {dc} is {state}")));
     lines.push(format_practice(report));
     let not_checked = list(report, "NotChecked").iter().filter_map(Value::as_str);
     lines.push(format!("Not checked: {}", not_checked.collect::<Vec<_>>().join(", ")));

@@ -101,3 +101,41 @@ fn failover_explain_reports_errors() {
             = 1"#]],
     );
 }
+
+#[test]
+fn failover_status_lists_only_lookups_that_have_moved() {
+    let report = r#"{"Services":[{"Service":"web","Callers":[
+        {"Datacenter":"dc1","Reason":"requested","Now":[{"Datacenter":"dc1","Instances":3}]},
+        {"Datacenter":"dc2","Reason":"waiting","Now":[{"Datacenter":"dc1","Instances":3}],
+         "PendingReturn":{"Text":"waits for an operator"}}]}]}"#;
+    assert_exchange(
+        &["failover", "status"],
+        &[(200, report)],
+        "",
+        expect![[r#"
+        > GET /v1/federation/failover
+        Service  Callers  Answered by  Reason
+        web      dc2      3 in dc1     not returned yet; waits for an operator
+        = 0"#]],
+    );
+}
+
+#[test]
+fn all_datacenters_that_answer_permit_their_returns() {
+    let answers =
+        [(200, r#"["dc1","dc2","dc3"]"#), (200, "true"), (500, "dc2 is lost"), (200, "false")];
+    assert_exchange(
+        &["failover", "return", "-all"],
+        &answers,
+        "",
+        expect![[r#"
+        > GET /v1/catalog/datacenters
+        > PUT /v1/federation/failover/return?dc=dc1
+        > PUT /v1/federation/failover/return?dc=dc2
+        > PUT /v1/federation/failover/return?dc=dc3
+        dc1: lookups return when enough instances are healthy
+        dc3: no lookups are failed over
+        ! Error returning the lookups of dc2: Unexpected response code: 500 (dc2 is lost)
+        = 1"#]],
+    );
+}

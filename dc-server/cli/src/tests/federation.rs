@@ -162,6 +162,7 @@ fn federation_help_lists_subcommands() {
             !   Inspect and manage WAN federation.
             ! 
             ! Subcommands:
+            !     accept       Accept that something fails with a datacenter
             !     drain        Move the lookups of a datacenter to others
             !     promote      Make a datacenter the primary one
             !     ready        Show whether a datacenter can be lost now
@@ -188,8 +189,8 @@ fn readiness_names_what_would_fail() {
         expect![[r#"
         > GET /v1/federation/readiness?dc=dc2
         dc2 can be lost: no (calculated 2025-12-22 14:02:10 UTC, data at most 2 s old)
-          cache  runs only in dc2, used from dc1
-          web    yes, if it uses less than 60 % of its capacity now
+          nowhere   cache  runs only in dc2, used from dc1
+          capacity  web    yes, if it uses less than 60 % of its capacity now
         Practised: 2025-12-14, passed, 41 s. Since then: 2 new services, 1 changed policy
         Not checked: free CPU, databases
         = 2"#]],
@@ -283,7 +284,7 @@ fn drains_show_the_connections_that_proxies_report() {
           open connections: 3 through proxies, 1.5 new connections or requests per second
 
         dc3: drained, 100 % of its lookups are answered by other datacenters
-          lookups: none since the servers started
+          lookups: none recorded
           open connections: unknown
         = 0"#]],
     );
@@ -299,7 +300,7 @@ fn refused_drains_and_returns_are_explained() {
         "",
         expect![[r#"
         > PUT /v1/federation/drain/dc2
-        Refused. Remove the cause, or override a rule (-override=RULE):
+        Refused. Remove the cause, or override a rule (-override=RULE or RULE:SERVICE):
           primary  dc2  if no configuration entries change
         = 2"#]],
     );
@@ -377,5 +378,52 @@ fn promotion_names_the_new_primary_and_what_is_left_to_do() {
             > PUT /v1/federation/promote/dc2
             ! Error promoting the datacenter: Unexpected response code: 500 (the primary datacenter dc1 is unreachable)
             = 1"#]],
+    );
+}
+
+#[test]
+fn waiting_for_a_drain_lists_what_remains() {
+    let remaining = r#"[{"Datacenter":"dc2","State":"draining","Share":100,"RemainingCount":1,
+        "Remaining":[{"Service":"db","Lookup":"tag primary","Callers":"dc1","Reason":"no substitute"}]}]"#;
+    let drained = r#"[{"Datacenter":"dc2","State":"drained","Share":100}]"#;
+    let wait = ["federation", "drain", "-wait", "dc2"];
+    assert_exchange(
+        &wait,
+        &[(200, remaining), (200, drained)],
+        "",
+        expect![[r#"
+        > GET /v1/federation/drain
+        > GET /v1/federation/drain
+        dc2: draining, all steps are taken, but it still answers lookups
+          still answers: db (tag primary) for dc1: no substitute
+        dc2: drained, 100 % of its lookups are answered by other datacenters
+          lookups: none recorded
+          open connections: unknown
+        = 0"#]],
+    );
+    let paused = r#"[{"Datacenter":"dc2","State":"draining","Share":40,"Paused":"dc3 is lost"}]"#;
+    assert_exchange(
+        &wait,
+        &[(200, paused)],
+        "",
+        expect![[r#"
+        > GET /v1/federation/drain
+        dc2: draining, 40 % of its lookups are answered by other datacenters
+          paused: dc3 is lost
+        = 2"#]],
+    );
+}
+
+#[test]
+fn findings_are_accepted() {
+    assert_exchange(
+        &["federation", "accept", "-finding=nowhere:batch", "-reason=can wait", "dc2"],
+        &[(200, r#"{"Drain":{"Accepted":[{"Finding":"nowhere:batch","Reason":"can wait"}]}}"#)],
+        "",
+        expect![[r#"
+        > PUT /v1/federation/accept/dc2?finding=nowhere:batch&reason=can%20wait
+        Accepted for dc2:
+          nowhere:batch  can wait
+        = 0"#]],
     );
 }

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use topology::Datacenter;
 
@@ -139,10 +140,18 @@ impl LocalFederation {
         labels: &BTreeSet<String>,
         parameters: &str,
     ) -> Result<(), ProcessesError> {
-        // Not all services of the plans have a failover policy.
         const OVERRIDE: &str = "expires=1h&override=nowhere,capacity,primary";
         for dc in self.datacenters_of(labels) {
-            let path = format!("/v1/federation/drain/{dc}?{parameters}&{OVERRIDE}");
+            let mut path = format!("/v1/federation/drain/{dc}?{parameters}&{OVERRIDE}");
+            // Not all services of the plans have a failover policy. Only those that are named may stay.
+            let planned = self.change_drain(http, &dc, &format!("{path}&dry-run")).await?;
+            for objection in planned["Objections"].as_array().into_iter().flatten() {
+                if let Some(service) = objection["Subject"].as_str()
+                    && objection["Rule"] == "nowhere"
+                {
+                    path.push_str(&format!(",nowhere:{service}"));
+                }
+            }
             self.change_drain(http, &dc, &path).await?;
         }
         Ok(())
@@ -172,18 +181,15 @@ impl LocalFederation {
         http: &HttpClient,
         dc: &Datacenter,
         path: &str,
-    ) -> Result<(), ProcessesError> {
+    ) -> Result<Value, ProcessesError> {
         let Some(node) = self.layout.nodes.iter().find(|node| node.dc != *dc) else {
             return Err(ProcessesError::Unsupported("there is no other datacenter"));
         };
         let answer = http.put(node.http(), path, "", MAINTENANCE_TIMEOUT).await;
         let refused = |reason: String| ProcessesError::Maintenance { node: dc.to_string(), reason };
         let answer = answer.map_err(|error| refused(error.to_string()))?.ok().map_err(refused)?;
-        let text = String::from_utf8_lossy(&answer.body);
-        if text.contains("\"Drain\":null") {
-            return Err(refused(text.into_owned()));
-        }
-        Ok(())
+        let answer: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        if answer["Drain"].is_null() { Err(refused(answer.to_string())) } else { Ok(answer) }
     }
 
     /// Kills these and deletes their data. They start empty.

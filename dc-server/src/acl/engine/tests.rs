@@ -11,7 +11,10 @@ use time::OffsetDateTime;
 use tokio::time::{Instant, advance};
 
 use super::*;
-use crate::failover::explain::{AnsweringInstances, DatacenterForecast, ServiceForecast};
+use crate::failover::{
+    decision::AnsweringInstances,
+    forecast::{Answers, DatacenterForecast, ServiceForecast},
+};
 
 struct AclFixture {
     view: StateView,
@@ -143,17 +146,16 @@ async fn forecasts_contain_only_instances_that_are_readable_in_their_datacenter(
         weight: 0,
     };
     let forecast = |service: &str, registered, now: Vec<_>| ServiceForecast {
-        proxies: false,
         service: service.into(),
-        policy: true,
         registered,
-        then: now.clone(),
-        now,
+        answers: Answers { then: now.clone(), now, ..Answers::default() },
     };
     let web = forecast("web", 1, vec![instances("dc1", "web"), instances("dc2", "web")]);
     let remote = forecast("db", 0, vec![instances("dc2", "db")]);
-    let mut all = DatacenterForecast { datacenter: dc("dc1"), services: vec![web, remote] };
+    let (lookups, services) = (vec![remote.clone()], vec![web, remote]);
+    let mut all = DatacenterForecast { datacenter: dc("dc1"), services, lookups };
     assert!(all.retain_visible(&access));
+    assert_eq!(all.lookups, []);
     assert_eq!(all.services, [forecast("web", 1, vec![instances("dc1", "web")])]);
 }
 

@@ -3,9 +3,10 @@
 
 use std::{env, net::SocketAddr, time::Duration};
 
-use anyhow::{anyhow, bail};
+use anyhow::{Context, anyhow, bail};
 use cli::interrupt::Interrupt;
 use drills::{
+    drill::external,
     http_client::HttpClient,
     report::{DrillReport, LimitResult},
 };
@@ -42,6 +43,8 @@ pub(super) async fn run(
     let (http, agents) = against::connect(context, &urls).await?;
     let Some(agent) = agents.first().copied() else { bail!("no agent: set -against") };
     let practice = Practice { http, agent, dc };
+    // Fail before anything has moved if the token does not permit the clients of the drill.
+    external::discover(&practice.http, &agents).await?;
     let before = practice.result().await?;
     practice.start(context).await?;
     let about = "Lookups behave as if a datacenter were lost";
@@ -57,10 +60,11 @@ pub(super) async fn run(
             sleep(POLL_INTERVAL).await;
         }
     };
-    let mut report = against::monitor(context, &urls, ("practice", about), interrupt, end).await?;
-    if practice.is_active().await? {
-        practice.put("return", "").await?;
-    }
+    let report = against::monitor(context, &urls, ("practice", about), interrupt, end).await;
+    let ended = practice.end().await.with_context(|| {
+        format!("the practice may still be running: end it with `causeway federation return {dc}`")
+    });
+    let mut report = ended.and(report)?;
     for _ in 0..RESULT_POLLS {
         let result = practice.result().await?;
         if result != before {
@@ -98,6 +102,13 @@ impl Practice<'_> {
         });
         let objections: String = objections.collect();
         bail!("the practice was not started; override a rule with -override=RULE:{objections}")
+    }
+
+    async fn end(&self) -> anyhow::Result<()> {
+        if self.is_active().await? {
+            self.put("return", "now").await?;
+        }
+        Ok(())
     }
 
     async fn put(&self, action: &str, query: &str) -> anyhow::Result<Value> {

@@ -24,7 +24,10 @@ use crate::{
         },
         settings::SettingValue,
     },
-    drain::schedule::{PracticeSchedule, PracticeWindow, parse_date},
+    failover::drain::{
+        progress::check_expiry,
+        schedule::{PracticeSchedule, PracticeWindow, WINDOW_FORMAT, parse_date},
+    },
     mirror::policy::StalenessLimits,
 };
 
@@ -41,6 +44,7 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("failover.datacenters", TextList),
     used("failover.nearest", Integer),
     used("failover.spill", Bool),
+    used("failover.by_capacity", Bool),
     used("failover.hold_down", Time).default_time(HOLD_DOWN),
     used("failover.return", Text),
     used("failover.return_healthy", Text),
@@ -134,8 +138,8 @@ impl ConfigBuilder<'_> {
 
     /// Returns when the loss of datacenters is practised; `None` if the block is missing.
     pub(super) fn practice(&mut self) -> Option<PracticeSchedule> {
-        let windows = self.each("practice.windows", PracticeWindow::parse, "Mon-Fri 09:00-16:00");
-        let excluded = self.each("practice.exclude", parse_date, "2026-12-24");
+        let windows = self.each("practice.windows", PracticeWindow::parse, WINDOW_FORMAT);
+        let excluded = self.each("practice.exclude", parse_date, "dates such as \"2026-12-24\"");
         let schedule = PracticeSchedule {
             interval: self.positive_duration("practice.interval"),
             lasts: self.positive_duration("practice.for"),
@@ -143,19 +147,19 @@ impl ConfigBuilder<'_> {
             excluded,
             checks: self.texts("practice.checks"),
         };
+        if let Err(reason) = check_expiry(Some(schedule.lasts)) {
+            self.add_rule_violation(format!("practice.for: {reason}"));
+        }
         self.has_settings("practice.").then_some(schedule)
     }
 
-    /// Parses all texts of a list, whose format `example` shows.
-    fn each<T>(&mut self, path: &str, parse: impl Fn(&str) -> Option<T>, example: &str) -> Vec<T> {
+    /// Parses all texts of a list, which must have the `expected` format.
+    fn each<T>(&mut self, path: &str, parse: impl Fn(&str) -> Option<T>, expected: &str) -> Vec<T> {
         let mut values = Vec::new();
         for text in self.texts(path) {
             match parse(&text) {
                 Some(value) => values.push(value),
-                None => {
-                    let expected = format!("texts such as {example:?}");
-                    self.add_bad_value(path, expected, format!("{text:?}"));
-                }
+                None => self.add_bad_value(path, expected, format!("{text:?}")),
             }
         }
         values
@@ -167,6 +171,7 @@ impl ConfigBuilder<'_> {
             min_healthy: self.min_healthy(),
             to: self.preference(),
             spill: self.bool("failover.spill"),
+            by_capacity: self.bool("failover.by_capacity"),
             hold_down: self.duration("failover.hold_down"),
             returns: self.one_of("failover.return", ReturnMode::ALL, ReturnMode::as_str),
             return_healthy: self.percentage("failover.return_healthy").unwrap_or_default(),
@@ -176,6 +181,9 @@ impl ConfigBuilder<'_> {
             weights: self.weights(),
             max_failing: self.percentage("failover.max_failing"),
         };
+        if let Some(conflict) = policy.conflict() {
+            self.add_rule_violation(conflict);
+        }
         self.has_settings("failover.").then_some(policy)
     }
 

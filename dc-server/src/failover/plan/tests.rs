@@ -106,7 +106,7 @@ fn a_lookup_is_converted_for_the_target() {
     let selection = Selection { filter: "Service.Port == 1".into(), ..Selection::default() };
     let (dc, service) = (Some("dc2".parse().unwrap()), Text::from("b"));
     let target = FailoverTarget { dc, service, selection, only_passing: false };
-    let mut request = target.count_lookup();
+    let mut request = target.count_lookup(None);
     request.selection.filter = "Node.Node == n".into();
     let lookup = target.lookup(&request, true, true);
     assert_eq!(lookup.subject, LookupSubject::Health { service: "b".into(), passing: true });
@@ -125,7 +125,7 @@ fn a_query_tries_the_nearest_datacenters_before_the_listed_ones() {
     let query = api::prepared_query::PreparedQueryDefinition::parse(&query, true).unwrap().spec();
     let known = ["dc3", "dc2", "dc5"].map(|dc| dc.parse().unwrap());
     let nearest = |limit| known.into_iter().take(limit).collect();
-    let FailoverPlan { policy, targets } = plan_query(&query, &"dc1".parse().unwrap(), nearest);
+    let FailoverPlan { policy, targets, .. } = plan_query(&query, &"dc1".parse().unwrap(), nearest);
     assert_eq!((policy.hold_down, policy.spill), (Duration::ZERO, false));
     let dcs: Vec<_> =
         targets.iter().map(|it| it.dc.as_ref().map_or("", Datacenter::as_str)).collect();

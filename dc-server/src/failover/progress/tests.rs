@@ -185,3 +185,19 @@ fn a_service_that_only_runs_elsewhere_has_not_failed_over() {
     assert_eq!(timeline.advance(0, &[target("dc1", 0, 0, 0), elsewhere.clone()]), local());
     assert_eq!(timeline.advance(0, &[target("dc1", 0, 1, 0), elsewhere]), away(0));
 }
+
+#[test]
+fn callers_without_local_instances_return_by_the_same_rules() {
+    let mut timeline = Timeline::new(FailoverPolicy::default());
+    let mut at = |now, healthy| {
+        let targets =
+            [target("dc1", 0, 0, 0), target("dc2", healthy, 30, 30), target("dc3", 30, 30, 30)];
+        timeline.advance(now, &targets);
+        timeline.known.as_ref().map(|known| known.target.to_string())
+    };
+    assert_eq!(at(0, 30), None);
+    for (now, healthy) in [(1, 0), (100, 1), (200, 30), (229, 30)] {
+        assert_eq!(at(now, healthy).as_deref(), Some("dc3"), "{healthy} at {now}");
+    }
+    assert_eq!(at(260, 30), None);
+}

@@ -45,6 +45,7 @@ const FAILOVER: ObjectSchema = &[
     ("Policy", Object(&[("Mode", Text), ("Regions", TextList)])),
     ("MinHealthy", Any),
     ("Spill", Bool),
+    ("ByCapacity", Bool),
     ("HoldDown", Duration),
     ("Return", Text),
     ("ReturnHealthy", Text),

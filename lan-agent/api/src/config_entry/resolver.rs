@@ -136,16 +136,18 @@ impl FromJson<'_> for FailoverPolicy {
             Ok((dc, u32::try_from(weight).unwrap_or(u32::MAX)))
         };
         let weights = weights.into_iter().map(weight).collect::<Result<_, FieldError>>();
-        Ok(Self {
+        let policy = Self {
             min_healthy: fields.get("minhealthy")?,
             spill: fields.get("spill")?,
+            by_capacity: fields.get("bycapacity")?,
             hold_down: fields.get::<Option<_>>("holddown")?.unwrap_or(HOLD_DOWN),
             returns: fields.get("return")?,
             return_healthy: fields.get::<Option<_>>("returnhealthy")?.unwrap_or_default(),
             return_over: fields.get("returnover")?,
             weights: weights.map_err(|error| error.in_field("Weights"))?,
             ..Self::default()
-        })
+        };
+        policy.conflict().map_or(Ok(policy), |conflict| Err(FieldError::new(conflict)))
     }
 }
 

@@ -8,7 +8,7 @@ use topology::{Datacenter, duration};
 
 use super::{
     ChainEdge, ChainFailover, ChainNode, ChainRequest, ChainSplit, ChainTarget, DiscoveryChain,
-    GatewayMode, MeshGatewaySetting, Protocol, ResolverNode, SubsetSelection, server_name,
+    MeshGatewaySetting, Protocol, ResolverNode, SubsetSelection, server_name,
 };
 use crate::{
     catalog::Text,
@@ -17,6 +17,7 @@ use crate::{
         SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER, ServiceResolver, ServiceTarget,
         TrafficEntry,
     },
+    gateway_mode::GatewayMode,
     http_route::{RouteDestination, ServiceRoute, ServiceSplit},
     intention::is_same_name,
     json_record::FieldError,

@@ -27,6 +27,13 @@ pub enum DrainChange {
         /// `None`: as long as the drain took.
         over: Option<Duration>,
     },
+    /// Accepts a finding of the readiness for good.
+    Accept {
+        /// `RULE:SUBJECT`.
+        finding: String,
+        /// `None` withdraws the acceptance.
+        reason: Option<String>,
+    },
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +48,7 @@ pub struct DrainOptions {
     pub services: Vec<String>,
     #[serde(default)]
     pub reason: String,
-    /// Names of rules that do not apply.
+    /// Rules that do not apply: `RULE`, or `RULE:SUBJECT`.
     #[serde(default)]
     pub overrides: Vec<String>,
     /// Only checks whether the datacenter can be drained.
@@ -63,6 +70,9 @@ impl DrainRequest {
                 options.reason.len() + texts.sum::<usize>()
             }
             DrainChange::Pause { reason } => reason.len(),
+            DrainChange::Accept { finding, reason } => {
+                finding.len() + reason.as_ref().map_or(0, String::len)
+            }
             DrainChange::Resume | DrainChange::Extend { .. } | DrainChange::Return { .. } => 0,
         }
     }

@@ -321,7 +321,8 @@ operations! {
         if explain.is_complete { Server } else { Filtered }, 0;
 
     /// Lets the lookups of a service return to the local datacenter, although its policy waits for a
-    /// person. Returns `true`, or `false` if they are not failed over.
+    /// person; those of all services if the name is empty. Returns `true`, or `false` if they are not
+    /// failed over.
     90 FailoverReturn { service: Text }
         => Write, Leader, Internal, whole(Resource::Operator, Access::Write), service.len();
 
@@ -342,6 +343,10 @@ operations! {
     /// `/v1/federation/drain/:datacenter`: moves the lookups of a datacenter to others, or back.
     94 Drain(request: DrainRequest)
         => Write, Leader, Internal, whole(Resource::Operator, Access::Write), request.written_len();
+
+    /// Returns a list that tells for each session whether it exists, and holds the lock of the key if
+    /// that is not empty. Used only by servers.
+    95 HeldLocks { sessions_and_keys: Vec<(Text, Text)> } => Read, Leader, Internal, Server, 0;
 
     /// Returns changes for a mirror. Servers that mirror another datacenter also answer this for
     /// the other servers of their own datacenter.

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use api::discovery_chain::GatewayMode;
+use api::gateway_mode::GatewayMode;
 use discovery::{
     instance::HostPort,
     records::{UpstreamName, list, milliseconds, port, registered_addr, text, upstream_addr},

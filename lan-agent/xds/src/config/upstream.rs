@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use api::{
-    discovery_chain::{GatewayMode, Protocol, Split},
+    discovery_chain::{Protocol, Split},
+    gateway_mode::GatewayMode,
     http_route::{HttpMatch, RouteDestination},
 };
 use discovery::{
@@ -95,7 +96,7 @@ impl Builder<'_> {
         let target = &split.target;
         let routing =
             self.routing(settings.gateway_mode.or(target.mesh_gateway.mode), subset_names(split));
-        let source = HostSource::Lookup(query.instances(split, self.dc), routing);
+        let source = HostSource::Lookup(query.instances(split, &routing), routing);
         ClusterPlan {
             is_http2: target.protocol.is_http2(),
             connect_timeout: settings.connect_timeout().unwrap_or(target.connect_timeout),

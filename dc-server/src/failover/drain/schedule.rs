@@ -1,7 +1,7 @@
 //! When the loss of a datacenter is practised, and of which one. Pure functions.
 //!
 //! Within the permitted windows, the datacenter whose last practice is oldest comes first. All
-//! datacenters must be healthy, and none may be drained.
+//! datacenters must have been healthy for a while, and none may be drained.
 
 use std::time::Duration;
 
@@ -13,7 +13,15 @@ use topology::{
     Datacenter,
     drain::{DatacenterDrain, PracticeOutcome},
 };
-use wan_federation::{DatacenterHealth, HealthVerdict};
+
+use crate::failover::readiness::ReadinessRule;
+
+/// What a valid window looks like.
+pub const WINDOW_FORMAT: &str =
+    "texts such as \"Mon-Fri 09:00-16:00\"; write a window over midnight as two windows";
+
+/// How long all datacenters must have been healthy, unless practices are more frequent.
+const CALM_MIN: Duration = Duration::from_secs(30 * 60);
 
 /// When a practice that did not start is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -75,26 +83,28 @@ pub fn parse_date(text: &str) -> Option<Date> {
 }
 
 impl PracticeSchedule {
-    /// Returns the datacenter whose loss is to be practised now, if any.
+    /// Returns the datacenter whose loss is to be practised now, if any. All `datacenters` have been
+    /// healthy for `healthy_for`.
     pub fn next(
         &self,
         drains: &DrainTable,
-        verdicts: &[(Datacenter, HealthVerdict)],
+        datacenters: &[Datacenter],
+        healthy_for: Duration,
         now_ms: u64,
     ) -> Option<(Datacenter, DrainOptions)> {
         let now = OffsetDateTime::from_unix_timestamp_nanos(i128::from(now_ms) * 1_000_000).ok()?;
         let is_permitted = !self.excluded.contains(&now.date())
             && (self.windows.is_empty() || self.windows.iter().any(|it| it.contains(now)));
-        let is_calm = verdicts.len() > 1
-            && verdicts.iter().all(|(_, it)| it.health == DatacenterHealth::Healthy)
+        let is_calm = datacenters.len() > 1
+            && healthy_for >= CALM_MIN.min(self.interval)
             && !drains.all().any(DatacenterDrain::is_active);
         if !is_permitted || !is_calm {
             return None;
         }
         let last = |dc: &Datacenter| drains.get(dc).and_then(|drain| drain.practised.as_ref());
-        let (_, dc) = verdicts
+        let (_, dc) = datacenters
             .iter()
-            .map(|(dc, _)| (last(dc).map_or(0, |result| result.started_ms), dc))
+            .map(|dc| (last(dc).map_or(0, |result| result.started_ms), dc))
             .filter(|(started_ms, dc)| {
                 let has_started =
                     last(dc).is_some_and(|it| it.outcome != PracticeOutcome::NotStarted);
@@ -106,6 +116,8 @@ impl PracticeSchedule {
         let options = DrainOptions {
             expires: Some(self.lasts),
             reason: "scheduled practice".to_owned(),
+            // A practice stops nothing, so the primary datacenter still accepts changes.
+            overrides: vec![ReadinessRule::Primary.as_str().to_owned()],
             practice: Some(self.checks.clone()),
             ..DrainOptions::default()
         };
@@ -135,20 +147,24 @@ mod tests {
         }
     }
 
-    fn verdicts() -> Vec<(Datacenter, HealthVerdict)> {
-        let healthy = HealthVerdict {
-            health: DatacenterHealth::Healthy,
-            since: Duration::ZERO,
-            evidence: String::new(),
+    fn datacenters() -> [Datacenter; 2] {
+        ["dc1", "dc2"].map(|dc| dc.parse().unwrap())
+    }
+
+    #[test]
+    fn no_practice_starts_right_after_an_outage() {
+        let next = |healthy_for| {
+            schedule(&[]).next(&DrainTable::default(), &datacenters(), healthy_for, NOW_MS)
         };
-        ["dc1", "dc2"].map(|dc| (dc.parse().unwrap(), healthy.clone())).to_vec()
+        assert_eq!(next(CALM_MIN / 2), None);
+        assert_eq!(next(CALM_MIN).unwrap().1.overrides, ["primary"]);
     }
 
     #[test]
     fn windows_are_parsed() {
         let at = |text: &str, hours: u64| {
             let now = NOW_MS - DAY_MS / 2 + hours * 3_600_000;
-            schedule(&[text]).next(&DrainTable::default(), &verdicts(), now).is_some()
+            schedule(&[text]).next(&DrainTable::default(), &datacenters(), CALM_MIN, now).is_some()
         };
         let weekday =
             OffsetDateTime::from_unix_timestamp((NOW_MS / 1000) as i64).unwrap().weekday();
@@ -165,19 +181,7 @@ mod tests {
     #[test]
     fn the_oldest_practice_is_repeated_first() {
         let drain = |dc: &str, days: u64, outcome| DatacenterDrain {
-            datacenter: dc.parse().unwrap(),
             version: 1,
-            state: DrainState::Returned,
-            share: 0,
-            over_ms: 0,
-            stepped_ms: 0,
-            expires_ms: None,
-            paused: String::new(),
-            services: Vec::new(),
-            reason: String::new(),
-            by: String::new(),
-            overrides: Vec::new(),
-            practice: None,
             practised: Some(PracticeResult {
                 outcome,
                 reason: String::new(),
@@ -185,12 +189,13 @@ mod tests {
                 lasted_ms: 0,
                 index: 0,
             }),
+            ..DatacenterDrain::new(dc.parse().unwrap())
         };
         let next = |drains: Vec<DatacenterDrain>| {
             let mut state = ReplicatedState::default();
             let command = LogCommand::new(None, &WriteOp::SetDrains { drains });
             state.apply(1, &command, &mut ChangeSet::default()).unwrap();
-            let next = schedule(&[]).next(state.drains(), &verdicts(), NOW_MS);
+            let next = schedule(&[]).next(state.drains(), &datacenters(), CALM_MIN, NOW_MS);
             next.map(|(dc, _)| dc.to_string())
         };
         let passed = PracticeOutcome::Passed;

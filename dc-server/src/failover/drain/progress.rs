@@ -1,7 +1,8 @@
 //! Decides how a drain continues. Pure functions.
 //!
 //! A step is only taken while the instances that receive the lookups still pass. Otherwise a drain
-//! pauses until a person resumes it, and a practice ends at once.
+//! pauses until a person resumes it, and a practice ends at once. If most of them fail, the lookups of their
+//! service use the drained datacenter again.
 
 use std::time::Duration;
 
@@ -9,13 +10,14 @@ use api::rpc::drain::{DrainChange, DrainOptions};
 use topology::{
     Datacenter,
     drain::{
-        DatacenterDrain, DrainState, EXPIRES_HOURS_MAX, Practice, PracticeOutcome, PracticeResult,
-        STEP_PERCENT,
+        AcceptedFinding, DatacenterDrain, DrainState, EXPIRES_HOURS_MAX, Practice, PracticeOutcome,
+        PracticeResult, STEP_PERCENT, TEXT_LEN_MAX,
     },
     duration,
 };
 
-use crate::readiness::ReadinessRule;
+use super::receivers::Shortage;
+use crate::failover::readiness::{ReadinessRule, parse_finding};
 
 /// How long lookups take to return after a practice.
 const PRACTICE_RETURN: Duration = Duration::from_secs(60);
@@ -25,12 +27,18 @@ const EXPIRES_MAX: Duration = Duration::from_secs(EXPIRES_HOURS_MAX * 60 * 60);
 /// What the coordinator knows about the federation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DrainFacts {
-    /// Whether lookups can return to the datacenter.
+    /// Whether the datacenter has a leader, so that lookups can return.
     pub is_healthy: bool,
+    /// Whether its services are known to have enough instances.
+    pub has_instances: bool,
+    /// Whether it is lost.
+    pub is_lost: bool,
     /// Why other datacenters cannot take more lookups.
-    pub shortage: Option<String>,
+    pub shortages: Vec<Shortage>,
     /// Why other datacenters are needed now: one of them is lost.
     pub emergency: Option<String>,
+    /// A lookup that the loss of the datacenter would leave without instances.
+    pub stranded_lookup: Option<String>,
     /// Whether the datacenter has left the federation.
     pub is_gone: bool,
     /// A health check of the practice that does not pass.
@@ -53,10 +61,14 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
         });
     }
     let is_practising = drain.practice.is_some() && drain.state != DrainState::Returning;
-    if let Some((outcome, reason)) = facts.interruption().filter(|_| is_practising) {
+    if let Some((outcome, reason)) = facts.interruption(&drain.datacenter).filter(|_| is_practising)
+    {
         let ended =
             end_practice(stepped(drain, now_ms), outcome, reason, facts.catalog_index, now_ms);
         return Some(DatacenterDrain { state: DrainState::Returned, share: 0, ..ended });
+    }
+    if let Some(suspended) = suspend(drain, facts, now_ms) {
+        return Some(suspended);
     }
     // After the last step of a datacenter with a fast clock, the next one would be due much later.
     let interval_ms = drain.over_ms * u64::from(STEP_PERCENT) / 100;
@@ -72,7 +84,8 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
                 }
                 false => (next, drain.over_ms),
             };
-            facts.is_healthy.then(|| returning(ended, over_ms))
+            (facts.is_healthy && (is_practising || facts.has_instances))
+                .then(|| returning(ended, over_ms))
         }
         _ if !drain.paused.is_empty() => None,
         DrainState::Draining | DrainState::Returning if !is_due => None,
@@ -80,7 +93,7 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
             let next = stepped(drain, now_ms);
             let is_overridden = has_overridden(drain, ReadinessRule::Datacenter);
             let emergency = facts.emergency.as_ref().filter(|_| !is_overridden);
-            if let Some(reason) = emergency.or(facts.shortage.as_ref()) {
+            if let Some(reason) = emergency.or(facts.shortages.first().map(|it| &it.text)) {
                 return Some(DatacenterDrain { paused: reason.clone(), ..next });
             }
             let share = match drain.over_ms {
@@ -102,6 +115,27 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
     }
 }
 
+/// Lets the services whose receivers have collapsed use the datacenter again.
+fn suspend(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<DatacenterDrain> {
+    let is_new = |it: &&Shortage| it.is_collapse && !drain.is_suspended(&it.service);
+    let collapsed = || facts.shortages.iter().filter(is_new);
+    let first =
+        collapsed().next().filter(|_| drain.share > 0 && drain.state != DrainState::Returning)?;
+    let paused = format!("{}; its lookups use {} again", first.text, drain.datacenter);
+    let mut next = DatacenterDrain { paused, ..stepped(drain, now_ms) };
+    next.suspended.extend(collapsed().map(|it| it.service.clone()));
+    if !next.is_within_limits() {
+        let paused = "instances of many services that take over have failed".to_owned();
+        next = DatacenterDrain {
+            paused,
+            state: DrainState::Planned,
+            share: 0,
+            ..stepped(drain, now_ms)
+        };
+    }
+    Some(next)
+}
+
 /// Applies the request of an operator; `by` is the server that received it. `catalog_index` is the
 /// present one of the datacenter. Fails if the request does not match the current state.
 pub fn apply(
@@ -112,17 +146,15 @@ pub fn apply(
     catalog_index: u64,
     now_ms: u64,
 ) -> Result<DatacenterDrain, String> {
-    let active = known.filter(|drain| drain.is_active());
+    let known = known.cloned().unwrap_or_else(|| DatacenterDrain::new(dc.clone()));
     if let DrainChange::Start(options) = change {
-        return match active {
-            Some(drain) => Err(format!(
-                "{dc} is already {}: let its lookups return first (causeway federation return {dc})",
-                drain.state
-            )),
-            None => start(dc, known, options, by, now_ms),
-        };
+        return start(interrupt_practice(known, catalog_index, now_ms), options, by, now_ms);
     }
-    let drain = active.ok_or_else(|| format!("{dc} is not drained"))?;
+    if let DrainChange::Accept { finding, reason } = change {
+        return accept(known, finding, reason.as_deref(), now_ms);
+    }
+    let drain =
+        Some(&known).filter(|it| it.is_active()).ok_or_else(|| format!("{dc} is not drained"))?;
     let version = later(drain.version, now_ms);
     let next = DatacenterDrain { version, by: by.to_owned(), ..stepped(drain, now_ms) };
     match change {
@@ -130,15 +162,20 @@ pub fn apply(
             let reason = if reason.is_empty() { "requested by an operator" } else { reason };
             Ok(DatacenterDrain { paused: reason.to_owned(), ..next })
         }
-        DrainChange::Resume => Ok(next),
+        DrainChange::Resume => Ok(DatacenterDrain { suspended: Vec::new(), ..next }),
         DrainChange::Extend { by } => {
-            let end =
-                drain.expires_ms.ok_or_else(|| format!("the drain of {dc} does not expire"))?;
+            let is_returning = drain.state == DrainState::Returning;
+            if is_returning && drain.practice.is_some() {
+                return Err(format!("the practice of {dc} has ended: start another one"));
+            }
+            let end = drain.expires_ms.or(is_returning.then_some(now_ms));
+            let end = end.ok_or_else(|| format!("the drain of {dc} does not expire"))?;
             let end = end.max(now_ms).saturating_add(millis(*by));
             if !has_overridden(drain, ReadinessRule::Expiry) {
                 check_expiry(Some(Duration::from_millis(end - now_ms)))?;
             }
             Ok(DatacenterDrain {
+                state: if is_returning { DrainState::Draining } else { drain.state },
                 expires_ms: Some(end),
                 paused: drain.paused.clone(),
                 stepped_ms: drain.stepped_ms,
@@ -147,40 +184,41 @@ pub fn apply(
         }
         DrainChange::Return { over } => {
             check_over(over.unwrap_or_default())?;
-            let ended = match drain.practice {
-                Some(_) if drain.state != DrainState::Returning => {
-                    let reason = "requested by an operator".to_owned();
-                    let outcome = PracticeOutcome::Interrupted;
-                    end_practice(next, outcome, reason, catalog_index, now_ms)
-                }
-                _ => next,
-            };
+            let ended = interrupt_practice(next, catalog_index, now_ms);
             let over_ms = over.map_or(ended.over_ms, millis);
             let next = returning(ended, over_ms);
-            Ok(match next.share {
-                0 => DatacenterDrain { state: DrainState::Returned, ..next },
-                _ => next,
+            Ok(match next.share == 0 || *over == Some(Duration::ZERO) {
+                true => DatacenterDrain { state: DrainState::Returned, share: 0, ..next },
+                false => next,
             })
         }
-        DrainChange::Start(_) => Err("unexpected request".to_owned()),
+        DrainChange::Start(_) | DrainChange::Accept { .. } => Err("unexpected request".to_owned()),
     }
 }
 
+/// Starts a drain, or replaces the settings of one. Lookups that have moved stay where they are.
 fn start(
-    dc: &Datacenter,
-    known: Option<&DatacenterDrain>,
+    known: DatacenterDrain,
     options: &DrainOptions,
     by: &str,
     now_ms: u64,
 ) -> Result<DatacenterDrain, String> {
     let DrainOptions { over, expires, services, reason, overrides, practice, .. } = options;
     check_over(*over)?;
-    let practice = practice.clone().map(|checks| Practice { started_ms: now_ms, checks });
+    if practice.is_some() && known.is_active() && known.practice.is_none() {
+        // The end of the practice would end the drain.
+        let (dc, state) = (&known.datacenter, known.state);
+        return Err(format!(
+            "{dc} is already {state}: let its lookups return first (causeway federation return {dc})"
+        ));
+    }
     let drain = DatacenterDrain {
-        datacenter: dc.clone(),
-        version: later(known.map_or(0, |known| known.version), now_ms),
-        state: DrainState::Planned,
-        share: 0,
+        version: later(known.version, now_ms),
+        state: match known.share {
+            0 => DrainState::Planned,
+            100 => DrainState::Drained,
+            _ => DrainState::Draining,
+        },
         over_ms: millis(*over),
         stepped_ms: now_ms,
         expires_ms: expires.map(|after| now_ms.saturating_add(millis(after))),
@@ -189,8 +227,9 @@ fn start(
         reason: reason.clone(),
         by: by.to_owned(),
         overrides: overrides.clone(),
-        practice,
-        practised: known.and_then(|known| known.practised.clone()),
+        suspended: Vec::new(),
+        practice: practice.clone().map(|checks| Practice { started_ms: now_ms, checks }),
+        ..known
     };
     match drain.is_within_limits() {
         true => Ok(drain),
@@ -198,8 +237,38 @@ fn start(
     }
 }
 
+/// Accepts a finding with a reason, or no longer without one.
+fn accept(
+    mut drain: DatacenterDrain,
+    finding: &str,
+    reason: Option<&str>,
+    now_ms: u64,
+) -> Result<DatacenterDrain, String> {
+    use ReadinessRule::{Capacity, Dependency, Nowhere};
+    let finding = finding.to_lowercase();
+    let (Nowhere | Capacity | Dependency, Some(_)) = parse_finding(&finding)? else {
+        return Err(
+            "name a finding as nowhere:SERVICE, capacity:SERVICE or dependency:KIND".to_owned()
+        );
+    };
+    let count = drain.accepted.len();
+    drain.accepted.retain(|it| it.finding != finding);
+    match reason {
+        Some("") => return Err("say why the finding is accepted: set -reason".to_owned()),
+        Some(reason) => drain.accepted.push(AcceptedFinding { finding, reason: reason.to_owned() }),
+        None if count == drain.accepted.len() => return Err(format!("{finding} is not accepted")),
+        None => {}
+    }
+    // Drains need room in the same record.
+    let len: usize = drain.accepted.iter().map(|it| it.finding.len() + it.reason.len()).sum();
+    if reason.is_some() && (len > TEXT_LEN_MAX / 2 || !drain.is_within_limits()) {
+        return Err("too many accepted findings: shorten their reasons, or undo some".to_owned());
+    }
+    Ok(DatacenterDrain { version: later(drain.version, now_ms), ..drain })
+}
+
 fn has_overridden(drain: &DatacenterDrain, rule: ReadinessRule) -> bool {
-    drain.overrides.iter().any(|name| name == rule.as_str())
+    drain.overrides.iter().any(|name| name.split(':').next() == Some(rule.as_str()))
 }
 
 fn check_over(over: Duration) -> Result<(), String> {
@@ -231,6 +300,17 @@ fn returning(drain: DatacenterDrain, over_ms: u64) -> DatacenterDrain {
     DatacenterDrain { state: DrainState::Returning, expires_ms: None, over_ms, ..drain }
 }
 
+/// Records that an operator has ended a practice, if one is running.
+fn interrupt_practice(drain: DatacenterDrain, index: u64, now_ms: u64) -> DatacenterDrain {
+    if drain.practice.is_none()
+        || matches!(drain.state, DrainState::Returning | DrainState::Returned)
+    {
+        return drain;
+    }
+    let reason = "requested by an operator".to_owned();
+    end_practice(drain, PracticeOutcome::Interrupted, reason, index, now_ms)
+}
+
 fn end_practice(
     next: DatacenterDrain,
     outcome: PracticeOutcome,
@@ -256,13 +336,15 @@ fn millis(duration: Duration) -> u64 {
 
 impl DrainFacts {
     /// Returns why a practice must end now.
-    fn interruption(&self) -> Option<(PracticeOutcome, String)> {
-        let failed = self.failed_check.as_ref().or(self.shortage.as_ref());
-        match (&self.emergency, failed) {
-            (Some(reason), _) => Some((PracticeOutcome::Interrupted, reason.clone())),
-            (None, Some(reason)) => Some((PracticeOutcome::Failed, reason.clone())),
-            (None, None) => None,
-        }
+    fn interruption(&self, dc: &Datacenter) -> Option<(PracticeOutcome, String)> {
+        let emergency =
+            self.emergency.clone().or(self.is_lost.then(|| format!("{dc} is really lost")));
+        let stranded =
+            self.stranded_lookup.as_ref().map(|it| format!("{it} would have no instances"));
+        let shortage = self.shortages.first().map(|it| it.text.clone());
+        let failure = self.failed_check.clone().or(shortage).or(stranded);
+        let interrupted = emergency.map(|reason| (PracticeOutcome::Interrupted, reason));
+        interrupted.or(failure.map(|reason| (PracticeOutcome::Failed, reason)))
     }
 }
 

@@ -13,7 +13,8 @@
 //! together. A failover that is needed is never delayed.
 //!
 //! If several targets share the lookups, the answer contains instances of all of them: as many of each
-//! as its share requires, with weights that correct the rounding.
+//! as its share requires, with weights that correct the rounding. The number of instances for a share
+//! follows from the registered ones, so that a failure in one target removes no instances of another.
 
 use api::failover_policy::{FailoverPolicy, InstanceCount};
 
@@ -26,8 +27,10 @@ const ALL: u32 = 10_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TargetStatus {
     pub count: InstanceCount,
-    /// Whether its datacenter is reachable and its mirror is usable.
+    /// Whether the caller can reach its datacenter.
     pub reachable: bool,
+    /// Whether its datacenter is not healthy.
+    pub is_degraded: bool,
     /// The percentage of its lookups that others answer, because its datacenter is drained.
     pub drained: u8,
     /// Its part of the lookups while all targets are healthy, relative to the others.
@@ -62,8 +65,26 @@ pub enum Grade {
     Unavailable,
 }
 
+impl TargetStatus {
+    /// Returns whether it has an instance that can answer.
+    pub fn is_usable(&self) -> bool {
+        self.reachable && self.count.healthy > 0
+    }
+
+    /// Lets all its instances fail.
+    pub fn fail(&mut self) {
+        self.count = InstanceCount { total: self.count.total, ..InstanceCount::default() };
+    }
+
+    /// Returns the status if nothing had failed.
+    fn intact(&self) -> Self {
+        let count = InstanceCount { healthy: self.count.total, ..self.count };
+        Self { count, reachable: true, is_recovering: false, ..*self }
+    }
+}
+
 impl TargetPart {
-    fn all(target: usize) -> Self {
+    pub fn all(target: usize) -> Self {
         Self { target, portion: InstancePortion::default() }
     }
 }
@@ -75,22 +96,36 @@ pub fn choose(
     active: Option<&ActiveFailover>,
 ) -> Vec<TargetPart> {
     let Some(first) = targets.first() else { return Vec::new() };
+    // The instances of a drained datacenter fail because they are stopped.
     let has_instances = |active: &&ActiveFailover| {
-        let TargetStatus { reachable, count, .. } = targets[active.target];
-        reachable && count.healthy + count.failing > 0
+        let TargetStatus { reachable, count, drained, .. } = targets[active.target];
+        reachable && drained == 0 && count.healthy + count.failing > 0
     };
     if let Some(active) = active.filter(|active| active.ignores_checks).filter(has_instances) {
         let portion = InstancePortion { ignores_checks: true, ..InstancePortion::default() };
         return vec![TargetPart { target: active.target, portion }];
     }
-    if policy.spill && first.drained == 0 {
+    if policy.spill && first.drained == 0 && first.reachable {
         return spill_parts(policy, targets);
     }
     match targets.iter().map(|target| grade(policy, target)).min() {
-        Some(Grade::Sufficient) => portions(targets, &shares(policy, targets, active)),
+        Some(Grade::Sufficient) => {
+            let intact: Vec<TargetStatus> = targets.iter().map(TargetStatus::intact).collect();
+            let answer_len = answer_len(&intact, &shares(policy, &intact, active));
+            portions(targets, &shares(policy, targets, active), answer_len)
+        }
         Some(Grade::Insufficient) => combine(policy, targets),
         _ => vec![TargetPart::all(0)],
     }
+}
+
+/// Returns whether the requested target answers all lookups, whatever the state of the others, if no
+/// failover is recorded.
+pub fn answers_alone(policy: &FailoverPolicy, requested: &TargetStatus) -> bool {
+    grade(policy, requested) == Grade::Sufficient
+        && requested.drained == 0
+        && policy.weights.is_empty()
+        && !(policy.by_capacity && capacity_percent(policy, requested) < 100)
 }
 
 pub fn grade(policy: &FailoverPolicy, target: &TargetStatus) -> Grade {
@@ -117,37 +152,91 @@ fn shares(
     targets: &[TargetStatus],
     active: Option<&ActiveFailover>,
 ) -> Vec<Share> {
-    let is_sufficient = |at: usize| grade(policy, &targets[at]) == Grade::Sufficient;
-    let sufficient = || (0..targets.len()).filter(|at| is_sufficient(*at));
-    let first = sufficient().find(|at| !targets[*at].is_recovering).or_else(|| sufficient().next());
-    let active = active.filter(|active| !active.ignores_checks && is_sufficient(active.target));
-    let main = active.map_or(first.unwrap_or(0), |active| active.target);
+    let is_sufficient = |at: &usize| grade(policy, &targets[*at]) == Grade::Sufficient;
+    let sufficient = || (0..targets.len()).filter(is_sufficient);
+    let active = active.filter(|active| !active.ignores_checks);
     let returning = active.and_then(|active| active.returning);
+    let recorded = active.map(|it| it.target).into_iter().chain(returning.map(|(at, _)| at));
+    let complete = sufficient().filter(|at| !targets[*at].is_recovering);
+    let main =
+        recorded.filter(is_sufficient).chain(complete).chain(sufficient()).next().unwrap_or(0);
     // Lookups have left the better targets, and may be returning to one of them.
-    let present = |at: usize| match at {
-        _ if !is_sufficient(at) => 0,
-        _ if at < main => {
-            returning.filter(|(target, _)| *target == at).map_or(0, |(_, percent)| percent)
-        }
+    let offered = |at: usize| match returning {
+        _ if !is_sufficient(&at) => 0,
+        _ if at == main => 100,
+        Some((target, percent)) if target == at => u32::from(percent),
+        _ if at < main || targets[at].is_recovering => 0,
         _ => 100,
     };
+    let mut shares: Vec<Share> =
+        (0..targets.len()).map(|at| Share { size: 0, offered: offered(at) }).collect();
+    if policy.by_capacity && divide_by_capacity(policy, targets, &mut shares) {
+        return shares;
+    }
+    divide_by_weights(policy, targets, main, &mut shares);
+    leave_drained(targets, &mut shares);
+    shares
+}
+
+/// Returns the percentage of its usual lookups that a target can take: all, while as many instances are
+/// healthy as a return requires.
+fn capacity_percent(policy: &FailoverPolicy, target: &TargetStatus) -> u32 {
+    let InstanceCount { healthy, total, .. } = target.count;
+    let required = total * usize::from(policy.return_healthy.0);
+    (healthy * 100 * 100 / required.max(1)).min(100) as u32
+}
+
+/// Gives each target its weight, or without weights the returning one its percentage. `main` gets the
+/// rest.
+fn divide_by_weights(
+    policy: &FailoverPolicy,
+    targets: &[TargetStatus],
+    main: usize,
+    shares: &mut [Share],
+) {
     let weights: u64 = targets.iter().map(|target| u64::from(target.weight)).sum();
     let mut rest = ALL;
-    let mut shares: Vec<Share> = Vec::with_capacity(targets.len());
     for (at, target) in targets.iter().enumerate() {
         let wanted = match weights {
             0 if at < main => rest,
             0 => 0,
             _ => (u64::from(ALL) * u64::from(target.weight) / weights) as u32,
         };
-        let offered = u32::from(present(at));
-        let size = wanted * offered / 100;
+        let size = wanted * shares[at].offered / 100;
         rest -= size;
-        shares.push(Share { size, offered });
+        // The few instances that are left must not get the lookups of all. The excess goes where all would
+        // go without them.
+        let is_other = |it: &usize| *it != at && shares[*it].offered == 100;
+        let receiver = (main..targets.len()).find(is_other).unwrap_or(at);
+        let kept = if weights == 0 { size } else { size * capacity_percent(policy, target) / 100 };
+        shares[at].size += kept;
+        shares[receiver].size += size - kept;
     }
     shares[main].size += rest;
-    leave_drained(targets, &mut shares);
-    shares
+}
+
+/// Leaves the requested target what it can take, and divides the rest by the numbers of healthy
+/// instances. Returns `false` if no other target can take any.
+fn divide_by_capacity(
+    policy: &FailoverPolicy,
+    targets: &[TargetStatus],
+    shares: &mut [Share],
+) -> bool {
+    let offered = |at: usize| shares[at].offered * (100 - u32::from(targets[at].drained)) / 100;
+    let offered: Vec<u32> = (0..targets.len()).map(offered).collect();
+    let capacity = |at: usize| targets[at].count.healthy as u64 * u64::from(offered[at]);
+    let Some(largest) = (1..targets.len()).max_by_key(|at| capacity(*at)) else { return false };
+    let others: u64 = (1..targets.len()).map(capacity).sum();
+    if others == 0 {
+        return false;
+    }
+    let kept = offered[0] * capacity_percent(policy, &targets[0]) * (ALL / 100) / 100;
+    for (at, share) in shares.iter_mut().enumerate() {
+        let part = (u64::from(ALL - kept) * capacity(at) / others) as u32;
+        *share = Share { size: if at == 0 { kept } else { part }, offered: offered[at] };
+    }
+    shares[largest].size += ALL - shares.iter().map(|share| share.size).sum::<u32>();
+    true
 }
 
 /// Moves the lookups of drained targets to the first one that is neither drained nor recovering.
@@ -162,18 +251,24 @@ fn leave_drained(targets: &[TargetStatus], shares: &mut [Share]) {
     }
 }
 
+/// Returns the largest number of instances in an answer with which no target exceeds what it offers.
+fn answer_len(targets: &[TargetStatus], shares: &[Share]) -> f64 {
+    let len = |(target, share): (&TargetStatus, &Share)| {
+        let offered = (target.count.healthy as f64 * f64::from(share.offered) / 100.0).ceil();
+        offered.max(1.0) * f64::from(ALL) / f64::from(share.size)
+    };
+    targets.iter().zip(shares).filter(|(_, share)| share.size > 0).map(len).fold(f64::MAX, f64::min)
+}
+
 /// Converts shares to numbers of instances, and to weights that correct the rounding.
-fn portions(targets: &[TargetStatus], shares: &[Share]) -> Vec<TargetPart> {
+fn portions(targets: &[TargetStatus], shares: &[Share], answer_len: f64) -> Vec<TargetPart> {
     let parts = || (0..targets.len()).filter(|at| shares[*at].size > 0);
     if let Some(only) = parts().find(|at| shares[*at].size == ALL) {
         return vec![TargetPart::all(only)];
     }
     let size = |at: usize| f64::from(shares[at].size) / f64::from(ALL);
     let healthy = |at: usize| targets[at].count.healthy as f64;
-    // The largest number of instances with which no target exceeds what it offers.
-    let offered = |at: usize| (healthy(at) * f64::from(shares[at].offered) / 100.0).ceil();
-    let total = parts().map(|at| offered(at).max(1.0) / size(at)).fold(f64::MAX, f64::min);
-    let number = |at: usize| (total * size(at)).round().clamp(1.0, healthy(at));
+    let number = |at: usize| (answer_len * size(at)).round().clamp(1.0, healthy(at));
     let load = |at: usize| size(at) / number(at);
     let highest = parts().map(load).fold(0.0, f64::max);
     let weight = |at: usize| (100.0 * load(at) / highest).round().max(1.0) as u8;
@@ -210,11 +305,10 @@ fn combine(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<TargetPart>
 fn spill_parts(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<TargetPart> {
     let mut missing = policy.min_healthy.missing(targets[0].count);
     let mut parts = vec![TargetPart::all(0)];
-    let is_healthy = |target: &TargetStatus| target.reachable && target.count.healthy > 0;
-    let has_free = targets.iter().any(|target| is_healthy(target) && target.drained == 0);
+    let has_free = targets.iter().any(|target| target.is_usable() && target.drained == 0);
     for (at, target) in targets.iter().enumerate().skip(1) {
         let is_emptied = target.drained > 0 && has_free;
-        if missing == 0 || !is_healthy(target) || is_emptied {
+        if missing == 0 || !target.is_usable() || is_emptied {
             continue;
         }
         let taken = missing.min(target.count.healthy);

@@ -1,72 +1,54 @@
 //! Which findings forbid the loss of a datacenter, and which a drain.
 
+use serde_json::json;
+
 use super::*;
-use crate::{
-    failover::explain::{AnsweringInstances, DatacenterForecast, ServiceForecast, report::report},
-    remote_usage::RemoteUse,
+use crate::failover::{
+    fixture::{TestFederation, dc, tagged},
+    forecast::{available_weights, forecast, report::report},
+    subject::FailoverSubject,
 };
 
-fn dc(number: usize) -> Datacenter {
-    format!("dc{number}").parse().unwrap()
-}
-
-/// Callers in dc1 and dc2 use the local instances of a service, and dc1 those of dc2 without a policy.
+/// The loss of dc2.
 struct Federation {
-    /// The weights of a service in dc1 and dc2.
-    weights: [u64; 2],
-    policy: bool,
+    federation: TestFederation,
+    used: Vec<FailoverSubject>,
     measured: Option<u8>,
+    accepted: Vec<AcceptedFinding>,
     others: Vec<OtherDatacenter>,
 }
 
 impl Federation {
-    fn new(weights: [u64; 2]) -> Self {
+    /// With these numbers of instances of `web` in each datacenter, and a policy.
+    fn new<const N: usize>(instances: [usize; N]) -> Self {
+        let mut federation = TestFederation::new(N);
+        (1..)
+            .zip(instances)
+            .for_each(|(number, it)| federation.register(number, "web", "a", it, 0));
         let others = vec![OtherDatacenter {
             name: dc(1),
             problem: None,
             data_age: Some(Duration::from_secs(1)),
             usage: Ok(Arc::default()),
         }];
-        Self { weights, policy: true, measured: None, others }
+        Self { federation, used: Vec::new(), measured: None, accepted: Vec::new(), others }
     }
 
     fn evaluate<T>(&self, read: impl Fn(&ReadinessFacts<'_>) -> T) -> T {
-        let at = |number: usize| AnsweringInstances {
-            datacenter: dc(number),
-            service: "web".into(),
-            instances: self.weights[number - 1] as usize,
-            weight: self.weights[number - 1],
-        };
-        let present: Vec<usize> = (1..3).filter(|number| self.weights[number - 1] > 0).collect();
-        let callers = (1..3).map(|number| {
-            let (now, then) = match (self.weights[number - 1] > 0, number) {
-                (true, 1) => (vec![at(1)], vec![at(1)]),
-                (true, _) => (vec![at(number)], Vec::new()),
-                (false, 1) => (vec![at(2)], Vec::new()),
-                (false, _) => (vec![at(1)], Vec::new()),
-            };
-            let service = ServiceForecast {
-                proxies: false,
-                service: "web".into(),
-                policy: self.policy,
-                registered: 1,
-                now,
-                then,
-            };
-            DatacenterForecast { datacenter: dc(number), services: vec![service] }
-        });
-        let callers: Vec<_> = callers.collect();
-        let weights = present.iter().map(|number| (dc(*number), self.weights[number - 1]));
-        let weights = AvailableWeights::from([("web".into(), weights.collect())]);
+        let (views, lost) = (self.federation.views(), [dc(2)]);
+        let callers = views.iter().map(|view| forecast(view, None, &self.used, &lost).unwrap());
+        let weights = available_weights(&views[0], None).unwrap();
+        let measured = self.measured.map(|percent| ("web".into(), [(dc(2), percent)].into()));
         read(&ReadinessFacts {
             dc: &dc(2),
-            failover: &report(&[dc(2)], 2.0, &callers, &weights, Vec::new()),
+            failover: &report(&lost, 2.0, &Vec::from_iter(callers), &weights, Vec::new()),
             weights: &weights,
-            measured_use: &self.measured.map(|it| ("web".into(), it)).into_iter().collect(),
+            measured_use: &measured.into_iter().collect(),
             traffic: Default::default(),
             others: &self.others,
             data_age_max: Duration::from_secs(10),
             is_primary: false,
+            accepted: self.accepted.clone(),
         })
     }
 
@@ -106,7 +88,8 @@ fn a_service_that_exists_only_there_has_nowhere_to_go() {
 
 #[test]
 fn without_a_policy_a_datacenter_can_be_lost_but_not_drained() {
-    let federation = Federation { policy: false, ..Federation::new([60, 40]) };
+    let mut federation = Federation::new([60, 40]);
+    federation.federation.policy = None;
     assert_eq!(federation.readiness().0, Readiness::Yes);
     assert_eq!(federation.objections(), [ReadinessRule::Nowhere]);
 }
@@ -114,7 +97,12 @@ fn without_a_policy_a_datacenter_can_be_lost_but_not_drained() {
 #[test]
 fn remote_uses_are_lost_with_the_datacenter_but_continue_during_a_drain() {
     let mut federation = Federation::new([60, 40]);
-    let uses = ["a", "b"].map(|key| RemoteUse { dc: dc(2), kind: UseKind::Lock, name: key.into() });
+    let uses = ["a", "b"].map(|key| RemoteUse {
+        dc: dc(2),
+        kind: UseKind::Lock,
+        name: key.into(),
+        session: "s".into(),
+    });
     let usage = UsageReport { uses: uses.to_vec(), ..UsageReport::default() };
     federation.others[0].usage = Ok(Arc::new(usage));
     let text = "2 locks in dc2 are held from dc1".to_owned();
@@ -131,4 +119,45 @@ fn missing_data_means_that_the_answer_is_unknown() {
     federation.others[0].problem = Some("is lost".to_owned());
     assert_eq!(federation.readiness(), (Readiness::No, "is lost".to_owned()));
     assert_eq!(federation.objections(), [ReadinessRule::Datacenter]);
+}
+
+#[test]
+fn only_datacenters_that_get_the_load_count_as_capacity() {
+    let mut federation = Federation::new([1, 10, 10]);
+    federation.measured = Some(40);
+    let text = "uses 40 % of its capacity; dc1 would use 440 %".to_owned();
+    assert_eq!(federation.readiness(), (Readiness::No, text));
+    federation.federation.policy.as_mut().unwrap().by_capacity = true;
+    assert_eq!(federation.readiness().0, Readiness::Yes);
+}
+
+#[test]
+fn a_used_tag_must_keep_instances() {
+    let mut federation = Federation::new([3, 3]);
+    federation.federation.register(2, "web", "primary", 1, 0);
+    assert_eq!(federation.readiness().0, Readiness::Yes);
+    federation.used.push(tagged("web", "primary"));
+    let text = "lookups from dc1 (tag primary) only find instances in dc2".to_owned();
+    assert_eq!(federation.readiness(), (Readiness::No, text));
+}
+
+#[test]
+fn a_service_that_fails_already_is_no_finding() {
+    let mut federation = Federation::new([3, 3]);
+    federation.federation.register(1, "batch", "a", 0, 1);
+    assert_eq!((federation.readiness().0, federation.objections()), (Readiness::Yes, vec![]));
+}
+
+#[test]
+fn an_accepted_finding_forbids_nothing() {
+    let mut federation = Federation::new([0, 3]);
+    federation.accepted.push(AcceptedFinding { finding: "nowhere:web".into(), reason: "x".into() });
+    assert_eq!((federation.readiness().0, federation.objections()), (Readiness::Yes, vec![]));
+}
+
+#[test]
+fn a_resolver_that_leads_nowhere_else_forbids_a_drain() {
+    let mut federation = Federation::new([3, 3]);
+    federation.federation.resolver("web", &json!({ "*": { "Datacenters": ["dc2"] } }));
+    assert_eq!(federation.objections(), [ReadinessRule::Nowhere]);
 }

@@ -7,10 +7,13 @@
 //! ```
 //!
 //! The record and its states are described in [`topology::drain`]. One datacenter takes the steps
-//! ([`crate::drain_coordinator`]), as [`progress`] decides. If it is lost, the next one continues. Without one, the
-//! share stays as it is.
+//! ([`coordinator`]), as [`progress`] decides. If it is lost, the next one continues. Without one, the
+//! share stays as it is. The share is only what should happen: [`remaining`] tells what has happened.
 
+pub mod coordinator;
 pub mod progress;
+pub mod receivers;
+pub mod remaining;
 pub mod schedule;
 
 use api::rpc::RpcError;

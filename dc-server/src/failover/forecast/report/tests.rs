@@ -1,6 +1,7 @@
 //! Services that would be unavailable or overloaded.
 
 use super::*;
+use crate::failover::forecast::ServiceForecast;
 
 fn dc(number: usize) -> Datacenter {
     format!("dc{number}").parse().unwrap()
@@ -25,15 +26,9 @@ fn callers(
 ) -> DatacenterForecast {
     let registered = now.iter().filter(|(it, _)| *it == at).map(|(_, count)| count).sum();
     let (now, then) = (instances(service, now), instances(service, then));
-    let forecast = ServiceForecast {
-        proxies: false,
-        service: service.into(),
-        policy: true,
-        registered,
-        now,
-        then,
-    };
-    DatacenterForecast { datacenter: dc(at), services: vec![forecast] }
+    let answers = Answers { policy: true, now, then, ..Answers::default() };
+    let forecast = ServiceForecast { service: service.into(), registered, answers };
+    DatacenterForecast { datacenter: dc(at), services: vec![forecast], lookups: Vec::new() }
 }
 
 fn available_weights(service: &str, at: &[(usize, u64)]) -> AvailableWeights {
@@ -100,6 +95,6 @@ fn spill_spreads_the_load_evenly() {
     ];
     let found = report(&[], 2.0, &all, &available_weights("web", &[(1, 1), (3, 1)]), Vec::new());
     assert_eq!(found.services[0].load, Some(1.0));
-    assert_eq!(highest_load(all.iter().map(|it| &*it.services[0].now)), Some(1.5));
+    assert_eq!(highest_load(all.iter().map(|it| &*it.services[0].answers.now)), Some(1.5));
     assert_eq!(found.services[0].outcome, LookupOutcome::Elsewhere);
 }

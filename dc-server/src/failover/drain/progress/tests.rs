@@ -19,7 +19,13 @@ fn apply(
 }
 
 fn healthy() -> DrainFacts {
-    DrainFacts { is_healthy: true, ..DrainFacts::default() }
+    DrainFacts { is_healthy: true, has_instances: true, ..DrainFacts::default() }
+}
+
+fn shortage(is_collapse: bool) -> DrainFacts {
+    let shortage =
+        Shortage { service: "web".to_owned(), text: "web fails".to_owned(), is_collapse };
+    DrainFacts { shortages: vec![shortage], ..healthy() }
 }
 
 fn started(options: DrainOptions) -> DatacenterDrain {
@@ -50,6 +56,8 @@ fn a_drain_moves_all_lookups_and_returns_them_when_it_expires() {
     assert_eq!((drained.state, drained.share), (DrainState::Drained, 100));
     let waiting = run(drained.clone(), &DrainFacts::default(), 70 * MINUTE);
     assert_eq!(waiting, drained, "lookups do not return to an unhealthy datacenter");
+    let incomplete = DrainFacts { has_instances: false, ..healthy() };
+    assert_eq!(run(drained.clone(), &incomplete, 70 * MINUTE), drained);
     let returning = run(drained, &healthy(), 65 * MINUTE);
     assert_eq!((returning.state, returning.share), (DrainState::Returning, 50));
     assert_eq!(run(returning, &healthy(), 80 * MINUTE).state, DrainState::Returned);
@@ -58,7 +66,7 @@ fn a_drain_moves_all_lookups_and_returns_them_when_it_expires() {
 #[test]
 fn a_drain_pauses_when_other_instances_fail() {
     let halfway = run(drain(), &healthy(), 5 * MINUTE - 1);
-    let failing = DrainFacts { shortage: Some("web fails".to_owned()), ..healthy() };
+    let failing = shortage(false);
     let paused = run(halfway, &failing, 6 * MINUTE);
     assert_eq!((&*paused.paused, paused.share), ("web fails", 50));
     assert_eq!(run(paused.clone(), &healthy(), 20 * MINUTE), paused, "a person has to resume it");
@@ -70,7 +78,8 @@ fn a_drain_pauses_when_other_instances_fail() {
 fn requests_must_match_the_state() {
     let change =
         |known: &DatacenterDrain, change| apply(&dc(), Some(known), &change, "a1.dc1", MINUTE);
-    let again = change(&drain(), DrainChange::Start(DrainOptions::default())).unwrap_err();
+    let practice = DrainOptions { practice: Some(Vec::new()), ..DrainOptions::default() };
+    let again = change(&drain(), DrainChange::Start(practice)).unwrap_err();
     assert!(again.contains("already planned"), "{again}");
     let extended = change(&drain(), DrainChange::Extend { by: Duration::from_secs(60) }).unwrap();
     assert_eq!(extended.expires_ms, Some(61 * MINUTE));
@@ -104,6 +113,10 @@ fn a_practice_moves_everything_at_once_and_ends_when_a_check_fails() {
     assert_eq!(outcome(&failed, 2000), expected);
     let lost = DrainFacts { emergency: Some("dc3 is lost".to_owned()), ..failed };
     assert_eq!(outcome(&lost, 2000).1, PracticeOutcome::Interrupted);
+    let really_lost = DrainFacts { is_lost: true, ..DrainFacts::default() };
+    assert_eq!(outcome(&really_lost, 2000).1, PracticeOutcome::Interrupted);
+    let stranded = DrainFacts { stranded_lookup: Some("db".to_owned()), ..healthy() };
+    assert_eq!(outcome(&stranded, 2000).2, "db would have no instances");
     let passed = outcome(&healthy(), 30 * MINUTE);
     assert_eq!(passed, (DrainState::Returning, PracticeOutcome::Passed, String::new()));
     let ended = run(begun.clone(), &healthy(), 32 * MINUTE);
@@ -114,4 +127,48 @@ fn a_practice_moves_everything_at_once_and_ends_when_a_check_fails() {
     let stopped = apply(&dc(), Some(&begun), &DrainChange::Return { over: None }, "a1.dc1", 3000);
     let stopped = stopped.unwrap();
     assert_eq!(stopped.practised.unwrap().outcome, PracticeOutcome::Interrupted);
+}
+
+#[test]
+fn lookups_use_the_datacenter_again_when_their_receivers_collapse() {
+    let drained = run(drain(), &healthy(), 10 * MINUTE);
+    assert_eq!(run(drained.clone(), &shortage(false), 11 * MINUTE), drained);
+    let suspended = run(drained, &shortage(true), 11 * MINUTE);
+    assert_eq!(["web", "db"].map(|service| suspended.share_for(service, true)), [0, 100]);
+    assert_eq!(suspended.paused, "web fails; its lookups use dc2 again");
+    let resumed = apply(&dc(), Some(&suspended), &DrainChange::Resume, "a1.dc1", 12 * MINUTE);
+    assert_eq!(resumed.unwrap().share_for("web", true), 100);
+}
+
+#[test]
+fn a_return_can_be_turned_around_or_completed() {
+    let returning = run(drain(), &healthy(), 65 * MINUTE);
+    let change = |change| {
+        let next = apply(&dc(), Some(&returning), &change, "a1.dc1", 65 * MINUTE).unwrap();
+        (next.state, next.share)
+    };
+    let turned = (DrainState::Draining, returning.share);
+    assert_eq!(change(DrainChange::Start(DrainOptions::default())), turned);
+    assert_eq!(change(DrainChange::Extend { by: Duration::from_secs(60) }), turned);
+    assert_eq!(
+        change(DrainChange::Return { over: Some(Duration::ZERO) }),
+        (DrainState::Returned, 0)
+    );
+}
+
+#[test]
+fn accepted_findings_need_a_reason_and_outlast_drains() {
+    let accept = |known: Option<&DatacenterDrain>, finding: &str, reason: Option<&str>| {
+        let change =
+            DrainChange::Accept { finding: finding.into(), reason: reason.map(Into::into) };
+        apply(&dc(), known, &change, "a1.dc1", 0)
+    };
+    assert!(accept(None, "nowhere:batch", Some("")).is_err());
+    assert!(accept(None, "nowhere", Some("all")).is_err());
+    let accepted = accept(None, "nowhere:Batch", Some("runs at night")).unwrap();
+    assert!(!accepted.is_active());
+    let start = DrainChange::Start(DrainOptions::default());
+    let started = apply(&dc(), Some(&accepted), &start, "a1.dc1", 0).unwrap();
+    assert_eq!(started.accepted[0].finding, "nowhere:batch");
+    assert_eq!(accept(Some(&started), "nowhere:batch", None).unwrap().accepted, []);
 }

@@ -11,7 +11,11 @@ fn policy(min: u32) -> FailoverPolicy {
 
 fn targets(healthy: &[usize]) -> Vec<TargetStatus> {
     let target = |healthy: &usize| TargetStatus {
-        count: InstanceCount { healthy: *healthy, total: 10, ..InstanceCount::default() },
+        count: InstanceCount {
+            healthy: *healthy,
+            total: 10.max(*healthy),
+            ..InstanceCount::default()
+        },
         reachable: true,
         ..TargetStatus::default()
     };
@@ -140,6 +144,30 @@ fn failing_instances_answer_only_while_they_exist() {
     assert_eq!(chosen(&targets), 0);
     let parts = choose(&policy(1), &targets, Some(&limited));
     assert!(parts.len() == 1 && parts[0].portion.ignores_checks);
+    targets[0].drained = 100;
+    assert_eq!(chosen(&targets), 1, "they were stopped for the maintenance");
+}
+
+#[test]
+fn the_last_instances_of_a_weighted_target_get_only_their_part() {
+    let mut targets = targets(&[1, 10]);
+    targets.iter_mut().for_each(|target| target.weight = 50);
+    let parts = choose(&policy(1), &targets, None);
+    assert_eq!(instances(&parts, &targets), [1, 10]);
+    assert!(parts[0].portion.weight < parts[1].portion.weight, "{parts:?}");
+}
+
+#[test]
+fn by_capacity_keeps_what_the_local_instances_can_take() {
+    let by_capacity = FailoverPolicy { by_capacity: true, ..policy(1) };
+    let divided = |healthy: &[usize], active: Option<ActiveFailover>| {
+        let targets = targets(healthy);
+        instances(&choose(&by_capacity, &targets, active.as_ref()), &targets)
+    };
+    assert_eq!(divided(&[8, 10, 40], None), [8, 0, 0]);
+    assert_eq!(divided(&[4, 10, 40], None), [4, 1, 4]);
+    assert_eq!(divided(&[0, 10, 40], active(1, None)), [0, 10, 40]);
+    assert_eq!(divided(&[4, 0, 0], None), [4, 0, 0]);
 }
 
 fn any_target() -> impl Strategy<Value = TargetStatus> {
@@ -150,7 +178,7 @@ fn any_target() -> impl Strategy<Value = TargetStatus> {
             reachable,
             drained,
             weight,
-            is_recovering: false,
+            ..TargetStatus::default()
         },
     )
 }
@@ -159,26 +187,48 @@ proptest! {
     #[test]
     fn no_answer_is_empty_while_an_instance_is_healthy(
         min in 1..9_u32,
-        mut targets in proptest::collection::vec(any_target(), 1..5),
+        targets in proptest::collection::vec(any_target(), 1..5),
         active in prop::option::of((0..5_usize, prop::option::of((0..5_usize, 0..=100_u8)))),
-        spill: bool,
+        (spill, by_capacity) in any::<(bool, bool)>(),
     ) {
-        targets[0].reachable = true;
         let count = targets.len();
         let active = active.map(|(target, returning)| ActiveFailover {
             target: target % count,
             returning: returning.map(|(target, percent)| (target % count, percent)),
             ignores_checks: false,
         });
-        let policy = FailoverPolicy { spill, ..policy(min) };
+        let policy = FailoverPolicy { spill, by_capacity, ..policy(min) };
         let parts = choose(&policy, &targets, active.as_ref());
         let found = instances(&parts, &targets);
-        let is_usable = |target: &TargetStatus| target.reachable && target.count.healthy > 0;
-        prop_assert_eq!(found.iter().sum::<usize>() > 0, targets.iter().any(is_usable));
-        let unreachable = targets.iter().zip(&found).skip(1).filter(|(it, _)| !it.reachable);
-        prop_assert_eq!(unreachable.map(|(_, found)| found).sum::<usize>(), 0);
+        let sum = |reachable| -> usize {
+            targets.iter().zip(&found).filter(|(it, _)| it.reachable == reachable).map(|it| it.1).sum()
+        };
+        prop_assert_eq!(sum(true) > 0, targets.iter().any(TargetStatus::is_usable));
+        prop_assert!(sum(true) == 0 || sum(false) == 0, "unreachable instances: {found:?}");
         for part in &parts {
             prop_assert!(part.portion.limit.is_none_or(|limit| limit > 0));
+        }
+    }
+
+    #[test]
+    fn a_failure_removes_no_instances_of_other_targets(
+        min in 1..9_u32,
+        mut targets in proptest::collection::vec(any_target(), 2..5),
+        (failing, failed, drained) in (0..4_usize, 1..30_usize, 0..4_usize),
+        mode in 0..4,
+    ) {
+        let policy = FailoverPolicy { spill: mode == 1, by_capacity: mode == 2, ..policy(min) };
+        for (at, target) in targets.iter_mut().enumerate() {
+            target.weight *= u32::from(mode == 0);
+            // One datacenter is drained at a time.
+            target.drained *= u8::from(at == drained);
+        }
+        let before = instances(&choose(&policy, &targets, None), &targets);
+        let failing = failing % targets.len();
+        targets[failing].count.healthy = targets[failing].count.healthy.saturating_sub(failed);
+        let after = instances(&choose(&policy, &targets, None), &targets);
+        for at in (0..targets.len()).filter(|at| *at != failing && targets[*at].reachable) {
+            prop_assert!(after[at] >= before[at], "{before:?}, then {after:?}");
         }
     }
 

@@ -7,7 +7,8 @@ use api::catalog::Text;
 use serde::Serialize;
 use topology::Datacenter;
 
-use super::{AnsweringInstances, AvailableWeights, DatacenterForecast, ServiceForecast};
+use super::{Answers, AvailableWeights, DatacenterForecast};
+use crate::failover::decision::AnsweringInstances;
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -22,6 +23,9 @@ pub struct FailoverReport {
     pub overloaded: Vec<Text>,
     /// Datacenters whose forecast is missing.
     pub unknown: Vec<UnreachableDatacenter>,
+    /// Datacenters that are assumed to be lost and have not answered, although they are not lost.
+    #[serde(skip)]
+    pub silent: Vec<Datacenter>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -37,6 +41,9 @@ pub struct ServiceReport {
     /// The datacenters with clients of the service. Empty if it only exists in lost datacenters and
     /// no policy leads there.
     pub callers: Vec<CallerReport>,
+    /// Lookups in use that go to other datacenters than those of the whole service.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lookups: Vec<CallerReport>,
 }
 
 /// The effect on clients in one datacenter.
@@ -44,16 +51,9 @@ pub struct ServiceReport {
 #[serde(rename_all = "PascalCase")]
 pub struct CallerReport {
     pub datacenter: Datacenter,
-    /// Whether a failover policy applies.
-    pub policy: bool,
     pub outcome: LookupOutcome,
-    /// Instances that answer now.
-    pub now: Vec<AnsweringInstances>,
-    /// Instances that would answer.
-    pub then: Vec<AnsweringInstances>,
-    /// Whether these instances are the proxies of the service.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub proxies: bool,
+    #[serde(flatten)]
+    pub answers: Answers,
 }
 
 /// The effect on lookups, from best to worst.
@@ -87,19 +87,26 @@ pub fn report(
     available_weights: &AvailableWeights,
     unknown: Vec<UnreachableDatacenter>,
 ) -> FailoverReport {
-    let mut forecasts: BTreeMap<&Text, Vec<(&Datacenter, &ServiceForecast)>> = BTreeMap::new();
+    // By name in lower case: datacenters may spell it differently.
+    let mut reports: BTreeMap<String, ServiceReport> = BTreeMap::new();
     for service in available_weights.keys() {
-        forecasts.entry(service).or_default();
+        reports.entry(service.to_lowercase()).or_insert_with(|| ServiceReport::new(service));
     }
-    for DatacenterForecast { datacenter, services } in callers {
-        for forecast in services {
-            forecasts.entry(&forecast.service).or_default().push((datacenter, forecast));
+    for DatacenterForecast { datacenter, services, lookups } in callers {
+        for forecast in services.iter().chain(lookups) {
+            let (name, answers) = (&forecast.service, forecast.answers.clone());
+            let report =
+                reports.entry(name.to_lowercase()).or_insert_with(|| ServiceReport::new(name));
+            let list =
+                if answers.lookup.is_empty() { &mut report.callers } else { &mut report.lookups };
+            let outcome = outcome(datacenter, &answers, lost);
+            list.push(CallerReport { datacenter: datacenter.clone(), outcome, answers });
         }
     }
-    let services = forecasts.iter().filter_map(|(service, forecasts)| {
-        let only_in_lost =
-            available_weights.get(*service).is_some_and(|at| at.keys().all(|dc| lost.contains(dc)));
-        service_report(service, lost, overload, forecasts, only_in_lost)
+    let services = reports.into_values().filter_map(|report| {
+        let places = available_weights.get(&report.service);
+        let only_in_lost = places.is_some_and(|at| at.keys().all(|dc| lost.contains(dc)));
+        report.with_outcome(overload, only_in_lost)
     });
     let services: Vec<ServiceReport> = services.collect();
     let with = |outcome: LookupOutcome| {
@@ -112,49 +119,58 @@ pub fn report(
         overloaded: with(LookupOutcome::Overloaded),
         services,
         unknown,
+        silent: Vec::new(),
     }
 }
 
-/// `only_in_lost`: all instances are in lost datacenters.
-fn service_report(
-    service: &Text,
-    lost: &[Datacenter],
-    overload: f64,
-    forecasts: &[(&Datacenter, &ServiceForecast)],
-    only_in_lost: bool,
-) -> Option<ServiceReport> {
-    let callers: Vec<CallerReport> = forecasts
-        .iter()
-        .map(|(datacenter, forecast)| CallerReport {
-            datacenter: (*datacenter).clone(),
-            policy: forecast.policy,
-            outcome: outcome(datacenter, forecast, lost),
-            now: forecast.now.clone(),
-            then: forecast.then.clone(),
-            proxies: forecast.proxies,
-        })
-        .collect();
-    let load = load(forecasts);
-    let worst = callers.iter().map(|it| it.outcome).max();
-    let has_remaining_clients = callers.iter().any(|it| it.outcome > LookupOutcome::Lost);
-    let outcome = match worst {
-        Some(LookupOutcome::Nowhere) => LookupOutcome::Nowhere,
-        // Lookups that name the lost datacenter would fail.
-        _ if only_in_lost && !has_remaining_clients => LookupOutcome::Nowhere,
-        _ if load.is_some_and(|load| load > overload) => LookupOutcome::Overloaded,
-        Some(worst) => worst,
-        // The service exists, but is only looked up by datacenter.
-        None => return None,
-    };
-    Some(ServiceReport { service: service.clone(), outcome, load, callers })
+impl FailoverReport {
+    /// Returns all lookups of all datacenters, with their services.
+    pub fn callers(&self) -> impl Iterator<Item = (&Text, &CallerReport)> {
+        self.services.iter().flat_map(|it| it.all_lookups().map(|caller| (&it.service, caller)))
+    }
+
+    /// Returns the datacenters that may have callers, but have not answered.
+    pub fn missing(&self) -> impl Iterator<Item = &Datacenter> {
+        self.unknown.iter().map(|it| &it.datacenter).chain(&self.silent)
+    }
 }
 
-fn outcome(
-    datacenter: &Datacenter,
-    forecast: &ServiceForecast,
-    lost: &[Datacenter],
-) -> LookupOutcome {
-    match &*forecast.then {
+impl ServiceReport {
+    fn new(service: &Text) -> Self {
+        let (callers, lookups) = (Vec::new(), Vec::new());
+        Self {
+            service: service.clone(),
+            outcome: LookupOutcome::Lost,
+            load: None,
+            callers,
+            lookups,
+        }
+    }
+
+    pub fn all_lookups(&self) -> impl Iterator<Item = &CallerReport> {
+        self.callers.iter().chain(&self.lookups)
+    }
+
+    /// `only_in_lost`: all instances are in lost datacenters. Returns `None` if the service exists, but
+    /// is only looked up by datacenter.
+    fn with_outcome(self, overload: f64, only_in_lost: bool) -> Option<Self> {
+        let load = load(&self.callers);
+        // A selection that has no instances now says nothing about the service.
+        let selections = self.lookups.iter().filter(|it| !it.answers.now.is_empty());
+        let worst = self.callers.iter().chain(selections).map(|it| it.outcome).max();
+        let outcome = match worst {
+            // Lookups that name the lost datacenter would fail.
+            None | Some(LookupOutcome::Lost) if only_in_lost => LookupOutcome::Nowhere,
+            Some(LookupOutcome::Nowhere) => LookupOutcome::Nowhere,
+            _ if load.is_some_and(|load| load > overload) => LookupOutcome::Overloaded,
+            worst => worst?,
+        };
+        Some(Self { outcome, load, ..self })
+    }
+}
+
+fn outcome(datacenter: &Datacenter, answers: &Answers, lost: &[Datacenter]) -> LookupOutcome {
+    match &*answers.then {
         _ if lost.contains(datacenter) => LookupOutcome::Lost,
         [] => LookupOutcome::Nowhere,
         then if then.iter().all(|group| group.datacenter == *datacenter) => LookupOutcome::Own,
@@ -163,9 +179,9 @@ fn outcome(
 }
 
 /// Returns the load of the busiest instance relative to the present maximum.
-fn load(forecasts: &[(&Datacenter, &ServiceForecast)]) -> Option<f64> {
-    let now = highest_load(forecasts.iter().map(|(_, forecast)| &*forecast.now))?;
-    let then = highest_load(forecasts.iter().map(|(_, forecast)| &*forecast.then))?;
+fn load(callers: &[CallerReport]) -> Option<f64> {
+    let now = highest_load(callers.iter().map(|caller| &*caller.answers.now))?;
+    let then = highest_load(callers.iter().map(|caller| &*caller.answers.then))?;
     Some(then / now)
 }
 

@@ -10,27 +10,30 @@
 //! The load of services is not guessed: a finding states up to which use the remaining instances are
 //! enough. Readiness never decides whether lookups fail over.
 
+mod capacity;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::catalog::Text;
 use serde::{Deserialize, Serialize};
-use state::catalog::fold;
-use topology::{Datacenter, drain::PracticeResult};
-
-use crate::{
-    failover::explain::{
-        AvailableWeights,
-        report::{FailoverReport, LookupOutcome},
-    },
-    mesh::traffic::ServiceTraffic,
-    remote_usage::{RemoteUse, UsageReport, UseKind},
+use state::catalog::FoldedKey;
+use topology::{
+    Datacenter,
+    drain::{AcceptedFinding, PracticeResult},
 };
+
+use super::{
+    decision::Reason,
+    forecast::{
+        AvailableWeights,
+        report::{CallerReport, FailoverReport, LookupOutcome, ServiceReport},
+    },
+    usage::{RemoteUse, UsageReport, UseKind, is_internal_service},
+};
+use crate::mesh::traffic::ServiceTraffic;
 
 /// What nobody but the operator can know.
 const NOT_CHECKED: [&str; 4] = ["free CPU", "databases", "public DNS", "autoscaling"];
-
-/// The service that the servers register themselves.
-const SERVERS: &str = "consul";
 
 /// A drain is refused if a service must use less than this percentage of its capacity, unless its use is
 /// known.
@@ -90,6 +93,9 @@ pub struct Finding {
     /// The percentage of its capacity that a service may use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub use_max: Option<u8>,
+    /// The reason of the operator who has accepted it. Then the answer is yes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accepted: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +105,9 @@ pub struct ReadinessReport {
     /// Whether the datacenter can be lost now.
     pub ready: Readiness,
     pub findings: Vec<Finding>,
+    /// Set if the datacenter is not healthy or has a drain, such as `lost` or `draining`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
     /// The last practice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub practised: Option<PracticeResult>,
@@ -124,13 +133,15 @@ pub struct OtherDatacenter {
     pub usage: Result<Arc<UsageReport>, String>,
 }
 
+/// The percentages of their capacity that services use in each datacenter, as their checks report.
+pub type MeasuredUse = BTreeMap<FoldedKey, BTreeMap<Datacenter, u8>>;
+
 pub struct ReadinessFacts<'a> {
     pub dc: &'a Datacenter,
     /// Where lookups would go without the datacenter.
     pub failover: &'a FailoverReport,
     pub weights: &'a AvailableWeights,
-    /// The percentages of their capacity that services use, as their checks report.
-    pub measured_use: &'a BTreeMap<Text, u8>,
+    pub measured_use: &'a MeasuredUse,
     /// What proxies send to the services of the datacenter.
     pub traffic: ServiceTraffic,
     /// All other datacenters, including the local one.
@@ -138,11 +149,17 @@ pub struct ReadinessFacts<'a> {
     /// Data that is older does not count.
     pub data_age_max: Duration,
     pub is_primary: bool,
+    pub accepted: Vec<AcceptedFinding>,
 }
 
 /// Returns everything that is to be known before a datacenter is lost, the worst first.
 pub fn findings(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
-    let mut findings = services(facts);
+    let mut findings = Vec::new();
+    for service in facts.failover.services.iter().filter(|it| !is_internal_service(&it.service)) {
+        let lost = lost_lookups(facts, service);
+        let capacity = lost.is_empty().then(|| capacity::finding(facts, service)).flatten();
+        findings.extend(lost.into_iter().chain(capacity));
+    }
     for other in facts.others {
         findings.extend(other_datacenter(facts, other));
     }
@@ -154,8 +171,36 @@ pub fn findings(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
             "if no configuration entries and global ACLs change: it is the primary datacenter",
         ));
     }
+    for finding in &mut findings {
+        finding.accepted =
+            is_accepted(&facts.accepted, finding.rule, &finding.subject).map(Into::into);
+        finding.answer = if finding.accepted.is_some() { Readiness::Yes } else { finding.answer };
+    }
     findings.sort();
     findings
+}
+
+/// Returns whether a name of the form `RULE:SUBJECT` is that of a finding.
+pub fn names_finding(name: &str, rule: ReadinessRule, subject: &str) -> bool {
+    let parts = name.split_once(':');
+    parts.is_some_and(|(of, about)| of == rule.as_str() && about.eq_ignore_ascii_case(subject))
+}
+
+/// Returns the reason if a finding is accepted.
+pub fn is_accepted<'a>(
+    accepted: &'a [AcceptedFinding],
+    rule: ReadinessRule,
+    subject: &str,
+) -> Option<&'a str> {
+    accepted.iter().find(|it| names_finding(&it.finding, rule, subject)).map(|it| &*it.reason)
+}
+
+/// Parses `RULE` or `RULE:SUBJECT`.
+pub fn parse_finding(name: &str) -> Result<(ReadinessRule, Option<&str>), String> {
+    let (rule, subject) = name.split_once(':').map_or((name, None), |(rule, it)| (rule, Some(it)));
+    let rules = || ReadinessRule::ALL.map(ReadinessRule::as_str).join(", ");
+    let unknown = || format!("there is no rule {rule:?}; rules: {}", rules());
+    Ok((ReadinessRule::from_name(rule).ok_or_else(unknown)?, subject.filter(|it| !it.is_empty())))
 }
 
 /// Returns whether a datacenter can be lost, given all findings.
@@ -170,7 +215,7 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
         services.is_empty() || services.iter().any(|service| service.eq_ignore_ascii_case(name))
     };
     let mut objections: Vec<Finding> = Vec::new();
-    for finding in findings(facts) {
+    for mut finding in findings(facts).into_iter().filter(|it| it.accepted.is_none()) {
         let forbids = match finding.rule {
             ReadinessRule::Nowhere => is_drained(&finding.subject),
             ReadinessRule::Capacity => {
@@ -180,77 +225,73 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
             ReadinessRule::Unreachable | ReadinessRule::Datacenter | ReadinessRule::Primary => true,
             ReadinessRule::Dependency | ReadinessRule::Certificate | ReadinessRule::Expiry => false,
         };
+        if finding.rule == ReadinessRule::Primary {
+            "is the primary datacenter. Configuration entries and global ACLs cannot change while it is \
+             switched off: promote another one first (causeway federation promote)"
+                .clone_into(&mut finding.text);
+        }
         if forbids {
             objections.push(finding);
         }
     }
-    // Without a policy, the lookups of clients in the datacenter stay there.
-    for service in &facts.failover.services {
-        let stays = service.callers.iter().any(|caller| {
-            caller.datacenter == *facts.dc && !caller.policy && !caller.now.is_empty()
-        });
-        let is_known = objections
-            .iter()
-            .any(|it| it.rule == ReadinessRule::Nowhere && it.subject == service.service);
-        if stays && !is_known && *service.service != *SERVERS && is_drained(&service.service) {
-            let text = format!("no failover policy applies to it in {}", facts.dc);
-            let rule = ReadinessRule::Nowhere;
-            objections.push(Finding::new(Readiness::No, rule, &service.service, &text));
+    let rule = ReadinessRule::Nowhere;
+    for (service, caller) in facts.failover.callers() {
+        let is_known = objections.iter().any(|it| it.rule == rule && it.subject == *service);
+        let is_exempt = is_internal_service(service)
+            || !is_drained(service)
+            || is_accepted(&facts.accepted, rule, service).is_some();
+        if let Some(reason) = reason_to_stay(facts.dc, caller).filter(|_| !is_known && !is_exempt) {
+            let text = format!("{} would stay: {reason}", describe_lookups(caller));
+            objections.push(Finding::new(Readiness::No, rule, service, &text));
         }
     }
     objections
 }
 
-fn services(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for service in facts.failover.services.iter().filter(|it| *it.service != *SERVERS) {
-        let name = &service.service;
-        let no_weights = BTreeMap::new();
-        let weights = facts.weights.get(name).unwrap_or(&no_weights);
-        let all: u64 = weights.values().sum();
-        let here = weights.get(facts.dc).copied().unwrap_or(0);
-        if service.outcome == LookupOutcome::Nowhere {
-            let callers = service.callers.iter().filter(|it| it.outcome == LookupOutcome::Nowhere);
-            let callers: Vec<&str> = callers.map(|it| it.datacenter.as_str()).collect();
-            let text = match (&*callers, all > here) {
-                ([], _) => format!("runs only in {}", facts.dc),
-                (callers, false) => {
-                    format!("runs only in {}, used from {}", facts.dc, callers.join(", "))
-                }
-                (callers, true) => {
-                    format!("no failover policy leads {} elsewhere", callers.join(", "))
-                }
-            };
-            findings.push(Finding::new(Readiness::No, ReadinessRule::Nowhere, name, &text));
-            continue;
-        }
-        if here == 0 || all == here {
-            continue;
-        }
-        let max = ((all - here) * 100 / all) as u8;
-        let (answer, text) = match facts.measured_use.get(name) {
-            Some(used) if *used > max => {
-                (Readiness::No, format!("uses {used} % of its capacity, the rest can take {max} %"))
-            }
-            Some(used) => (
-                Readiness::Yes,
-                format!("uses {used} % of its capacity, the rest can take {max} %"),
-            ),
-            None => (Readiness::Yes, format!("if it uses less than {max} % of its capacity now")),
-        };
-        let text = match facts.traffic.get(&fold(name)) {
-            Some(traffic) => format!(
-                "{text}; {} requests per second and {} open connections would move",
-                traffic.rate(),
-                traffic.open_connections
-            ),
-            None => text,
-        };
-        let finding = Finding::new(answer, ReadinessRule::Capacity, name, &text);
-        let is_known = facts.measured_use.contains_key(name);
-        findings.push(Finding { use_max: (!is_known).then_some(max), ..finding });
+/// Returns why a drained datacenter would still answer a lookup.
+fn reason_to_stay(dc: &Datacenter, caller: &CallerReport) -> Option<Reason> {
+    let answers = &caller.answers;
+    match &answers.drained {
+        Some(it) => it.instances.iter().any(|group| group.datacenter == *dc).then_some(it.reason),
+        // Servers of version 0.2 only tell whether there is a policy.
+        None => (answers.uses(dc) && !answers.policy).then_some(Reason::NoPolicy),
     }
-    findings
+}
+
+fn describe_lookups(CallerReport { datacenter, answers, .. }: &CallerReport) -> String {
+    match &*answers.lookup {
+        "" => format!("lookups from {datacenter}"),
+        lookup => format!("lookups from {datacenter} ({lookup})"),
+    }
+}
+
+/// Returns the lookups of a service that have instances now, and would have none.
+fn lost_lookups(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Vec<Finding> {
+    let (dc, name) = (facts.dc, &service.service);
+    let would_fail =
+        |it: &&CallerReport| it.outcome == LookupOutcome::Nowhere && it.answers.would_fail();
+    let callers = service.callers.iter().filter(would_fail);
+    let callers: Vec<&str> = callers.map(|it| it.datacenter.as_str()).collect();
+    let places = || facts.weights.get(name).into_iter().flat_map(BTreeMap::keys);
+    let is_only_here =
+        places().any(|it| it == dc) && places().all(|it| facts.failover.lost.contains(it));
+    let texts = match (callers.join(", ").as_str(), is_only_here) {
+        ("", true) if service.outcome == LookupOutcome::Nowhere => {
+            vec![format!("runs only in {dc}")]
+        }
+        ("", _) => {
+            let lookups = service.lookups.iter().filter(would_fail).map(describe_lookups);
+            lookups.map(|lookups| format!("{lookups} only find instances in {dc}")).collect()
+        }
+        (callers, true) => vec![format!("runs only in {dc}, used from {callers}")],
+        (callers, false) => {
+            vec![format!("no failover policy leads {callers} to healthy instances")]
+        }
+    };
+    texts
+        .iter()
+        .map(|text| Finding::new(Readiness::No, ReadinessRule::Nowhere, name, text))
+        .collect()
 }
 
 fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<Finding> {
@@ -314,7 +355,9 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
         let (noun, verb) = if count == 1 { (one, "is") } else { (subject, "are") };
         let text = format!("{count} {noun} in {dc} {verb} {what} from {name}");
         let finding = Finding::new(Readiness::No, ReadinessRule::Dependency, subject, &text);
-        let examples = names.into_iter().take(EXAMPLES).cloned().collect();
+        // Whoever knows the ID of a session can use it.
+        let examples = names.into_iter().filter(|_| kind != UseKind::Session);
+        let examples = examples.take(EXAMPLES).cloned().collect();
         findings.push(Finding { examples, ..finding });
     }
     findings
@@ -329,6 +372,7 @@ impl ReadinessReport {
             datacenter: facts.dc.clone(),
             ready: verdict(&findings),
             findings,
+            state: None,
             practised: None,
             new_services: 0,
             changed_policies: 0,
@@ -348,6 +392,7 @@ impl Finding {
             text: text.to_owned(),
             examples: Vec::new(),
             use_max: None,
+            accepted: None,
         }
     }
 }

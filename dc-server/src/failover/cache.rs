@@ -1,0 +1,176 @@
+//! Cache of decisions. A decision is valid until one of the versions that it depends on changes.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use api::rpc::RpcError;
+use state::{catalog::CatalogPart, view::CurrentState};
+use topology::Datacenter;
+use wan_federation::Federation;
+
+use super::{
+    Failover,
+    decision::{Decision, Reason, decide},
+    subject::FailoverSubject,
+    view::FederationView,
+};
+use crate::query::{self, StateVersion};
+
+/// Maximum number of cached decisions. Lookups of services that don't exist are cached too, so the
+/// number must be limited.
+const DECISIONS_MAX: usize = 16 * 1024;
+
+/// Maximum total length of their filters, in bytes.
+const FILTERS_LEN_MAX: usize = 16 * 1024 * 1024;
+
+/// How often a repeated lookup is recorded as used. That takes a lock.
+const RECORD_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct DecisionKey {
+    /// `None` for callers in the datacenter of this server.
+    pub(super) remote_caller: Option<Datacenter>,
+    pub(super) subject: FailoverSubject,
+}
+
+/// A decision and the versions that it depends on.
+pub(super) struct CachedDecision {
+    pub(super) decision: Decision,
+    /// The datacenter of the callers.
+    pub(super) caller: Datacenter,
+    /// Set if the answer is not known without the mirror of this datacenter.
+    pub(super) missing_mirror: Option<Datacenter>,
+    /// Index of the answer.
+    pub(super) index: u64,
+    rules: RulesVersion,
+    /// The version is `None` if there is no mirror of the datacenter.
+    versions: Vec<(Datacenter, CatalogPart, Option<StateVersion>)>,
+    /// When its use is recorded next, in seconds since the start of the server.
+    record_at: AtomicU64,
+}
+
+/// Versions of everything but the instances.
+#[derive(Debug, PartialEq, Eq)]
+struct RulesVersion {
+    /// Counts the changes of the federation.
+    federation: u64,
+    /// Index of the last change of all resolvers, or of all queries.
+    rules: u64,
+    /// Index of the service's recorded failover; 0 if there is none.
+    failover: u64,
+    drains: u64,
+}
+
+impl CachedDecision {
+    /// Returns the version of the answer. It is not related to those of the state.
+    pub(super) fn version(&self) -> StateVersion {
+        StateVersion { lineage: 0, index: self.index }
+    }
+}
+
+impl Failover {
+    /// Returns the cached decision if it is current, otherwise a new one; `None` if the query does
+    /// not exist.
+    pub(super) fn decide_cached(
+        &self,
+        state: &Arc<CurrentState>,
+        key: &DecisionKey,
+    ) -> Result<Option<Arc<CachedDecision>>, RpcError> {
+        let before = self.decisions.load().get(key).cloned();
+        if let Some(cached) = before.as_ref().filter(|it| self.is_current(it, state, key)) {
+            return Ok(Some(cached.clone()));
+        }
+        // Read these first, so that a concurrent change invalidates the decision.
+        let rules = self.rules_version(state, key);
+        let view = self.view_for(state.clone(), key)?;
+        let Some(decision) = decide(&view, &key.subject)? else { return Ok(None) };
+        let cached = Arc::new(with_versions(&view, decision, rules, before.as_deref()));
+        let added = if before.is_some() { 0 } else { key.subject.text_len() };
+        let is_full = self.filters_len.fetch_add(added, Relaxed) > FILTERS_LEN_MAX
+            || (before.is_none() && self.decisions.load().len() >= DECISIONS_MAX);
+        if is_full {
+            self.filters_len.store(0, Relaxed);
+            self.decisions.store(Arc::default());
+        }
+        self.decisions.rcu(|all| all.update(key.clone(), cached.clone()));
+        Ok(Some(cached))
+    }
+
+    /// Records a lookup that has instances, if the forecast of its service does not cover it.
+    pub(super) fn record_use(&self, key: &DecisionKey, cached: &CachedDecision) {
+        if key.remote_caller.is_some() || !key.subject.needs_own_forecast() {
+            return;
+        }
+        let (now, decision) = (self.start.elapsed().as_secs(), &cached.decision);
+        if now >= cached.record_at.load(Relaxed)
+            && decision.candidates.iter().any(|it| it.status.count.total > 0)
+        {
+            cached.record_at.store(now + RECORD_INTERVAL.as_secs(), Relaxed);
+            self.usage.record_lookup(&decision.plan.targets[0].service, &key.subject);
+        }
+    }
+
+    /// Tells whether nothing has changed since the decision was made.
+    fn is_current(&self, cached: &CachedDecision, state: &CurrentState, key: &DecisionKey) -> bool {
+        let version = |dc: &Datacenter, part| match dc == self.home() {
+            true => Some(query::version(state, part)),
+            false => Some(query::version(&self.mirrors.get(dc)?.view().load(), part)),
+        };
+        cached.rules == self.rules_version(state, key)
+            && cached.versions.iter().all(|(dc, part, known)| version(dc, part) == *known)
+    }
+
+    fn rules_version(&self, state: &CurrentState, key: &DecisionKey) -> RulesVersion {
+        let stored = key.subject.as_service().and_then(|it| state.failovers().get(&it.name));
+        RulesVersion {
+            federation: self.federation.as_ref().map_or(0, Federation::version),
+            rules: key.subject.rules_index(state),
+            failover: stored.map_or(0, |stored| stored.modify_index),
+            drains: state.drains().index(),
+        }
+    }
+}
+
+/// Adds the versions that a decision depends on, and an index that differs from that of the decision
+/// `before` if the answer may differ.
+fn with_versions(
+    view: &FederationView,
+    decision: Decision,
+    rules: RulesVersion,
+    before: Option<&CachedDecision>,
+) -> CachedDecision {
+    let parts = decision.plan.catalog_parts(view.home(), decision.targets_read).into_iter();
+    let versions = parts.map(|(dc, part)| {
+        let version = view.state(&dc).map(|state| query::version(state, &part));
+        (dc, part, version)
+    });
+    let versions: Vec<_> = versions.collect();
+    let sum = versions.iter().flat_map(|it| it.2).map(|version| version.index).sum::<u64>();
+    let is_same = |it: &CachedDecision| {
+        it.versions == versions
+            && it.decision.targets().eq(decision.targets())
+            && it.decision.query == decision.query
+    };
+    let index = match before {
+        Some(it) if is_same(it) => it.index,
+        Some(it) => sum.max(it.index + 1),
+        None => sum.max(1),
+    };
+    let reachable = decision.candidates.iter().filter(|it| it.status.reachable);
+    let missing =
+        reachable.map(|it| it.target.datacenter(view)).find(|dc| view.state(dc).is_none());
+    CachedDecision {
+        missing_mirror: missing.filter(|_| decision.reason == Reason::NoMirror).cloned(),
+        caller: view.home().clone(),
+        decision,
+        index,
+        rules,
+        versions,
+        record_at: AtomicU64::new(0),
+    }
+}

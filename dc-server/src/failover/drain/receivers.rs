@@ -1,0 +1,124 @@
+//! Watches the instances that receive the lookups of a drained datacenter.
+//!
+//! They are compared with the highest number that was healthy since the last request of an operator, and
+//! with the number that is registered now. So deployments and scaling are no failure, and an operator
+//! who resumes a drain accepts the present number. A new coordinator starts with the present number, too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::failover_policy::InstanceCount;
+use state::catalog::{FoldedKey, fold};
+use topology::{Datacenter, drain::DatacenterDrain};
+
+use crate::failover::{
+    decision::Reason, forecast::report::FailoverReport, usage::is_internal_service,
+};
+
+/// No further step is taken with less than this percentage of the instances.
+const SHORTAGE_PERCENT: usize = 80;
+
+/// With less than this percentage, lookups use the drained datacenter again.
+const COLLAPSE_PERCENT: usize = 50;
+
+#[derive(Debug, Default)]
+pub struct ReceiverWatch {
+    /// The datacenters that receive the lookups of each service, or have done so.
+    receivers: BTreeMap<FoldedKey, BTreeSet<Datacenter>>,
+    /// The instances that should be healthy.
+    expected: BTreeMap<(FoldedKey, Datacenter), usize>,
+}
+
+/// A service whose receiving instances have begun to fail.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Shortage {
+    /// In lower case.
+    pub service: String,
+    pub text: String,
+    /// Whether most of them have failed, and the drained datacenter has healthy ones.
+    pub is_collapse: bool,
+}
+
+impl ReceiverWatch {
+    /// Adds the receivers from a forecast for the drained datacenter.
+    pub fn add_receivers(&mut self, drain: &DatacenterDrain, report: &FailoverReport) {
+        for (service, caller) in report.callers() {
+            let moved = caller.answers.drained.iter().filter(|it| it.reason == Reason::Drained);
+            for group in moved.flat_map(|it| &it.instances) {
+                if drain.selects(service) && !is_internal_service(service) {
+                    let receivers = self.receivers.entry(fold(&group.service)).or_default();
+                    receivers.insert(group.datacenter.clone());
+                }
+            }
+        }
+    }
+
+    /// Takes the present numbers of all instances, and returns the shortages.
+    pub fn update<'a>(
+        &mut self,
+        drained: &Datacenter,
+        counts: impl Iterator<Item = (&'a FoldedKey, &'a Datacenter, InstanceCount)>,
+    ) -> Vec<Shortage> {
+        let mut sums: BTreeMap<&FoldedKey, (usize, usize, bool)> = BTreeMap::new();
+        let before = std::mem::take(&mut self.expected);
+        for (service, dc, count) in counts {
+            let key = (service.clone(), dc.clone());
+            let known = before.get(&key).copied().unwrap_or(0);
+            let expected = known.max(count.healthy).min(count.total);
+            self.expected.insert(key, expected);
+            let sum = sums.entry(service).or_default();
+            if dc == drained {
+                sum.2 = count.healthy > 0;
+            } else if self.receivers.get(service).is_some_and(|it| it.contains(dc)) {
+                (sum.0, sum.1) = (sum.0 + count.healthy, sum.1 + expected);
+            }
+        }
+        let shortage = |(service, (healthy, expected, can_return)): (&FoldedKey, (_, _, bool))| {
+            let is_below = |percent: usize| healthy * 100 < expected * percent;
+            is_below(SHORTAGE_PERCENT).then(|| Shortage {
+                service: service.to_string(),
+                text: format!("{service}: {healthy} of {expected} instances that take over pass"),
+                is_collapse: can_return && is_below(COLLAPSE_PERCENT),
+            })
+        };
+        sums.into_iter().filter_map(shortage).collect()
+    }
+
+    /// Accepts the present numbers.
+    pub fn reset(&mut self) {
+        self.expected.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// dc2 is drained, dc1 takes over, and dc3 is large. Returns whether each shortage is a collapse.
+    fn update(watch: &mut ReceiverWatch, healthy: usize, total: usize) -> Vec<bool> {
+        let (web, dcs) =
+            (FoldedKey::from("web"), ["dc1", "dc2", "dc3"].map(|it| it.parse().unwrap()));
+        watch.receivers.insert(web.clone(), BTreeSet::from([Datacenter::clone(&dcs[0])]));
+        let counts = [(healthy, total), (10, 10), (100, 100)]
+            .map(|(healthy, total)| InstanceCount { healthy, total, ..InstanceCount::default() });
+        let counts = dcs.iter().zip(counts).map(|(dc, count)| (&web, dc, count));
+        watch.update(&dcs[1], counts).iter().map(|it| it.is_collapse).collect()
+    }
+
+    #[test]
+    fn failures_of_the_receivers_count_until_an_operator_accepts_them() {
+        let mut watch = ReceiverWatch::default();
+        assert!(update(&mut watch, 10, 10).is_empty());
+        assert_eq!(update(&mut watch, 7, 10), [false]);
+        assert_eq!(update(&mut watch, 1, 10), [true]);
+        watch.reset();
+        assert!(update(&mut watch, 1, 10).is_empty());
+    }
+
+    #[test]
+    fn deployments_and_scaling_are_no_shortage() {
+        let mut watch = ReceiverWatch::default();
+        for (healthy, total) in [(4, 4), (4, 8), (8, 8), (4, 4), (1, 1)] {
+            assert_eq!(update(&mut watch, healthy, total), [false; 0], "{healthy} of {total}");
+        }
+    }
+}

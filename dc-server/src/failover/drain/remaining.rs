@@ -1,0 +1,99 @@
+//! What a drained datacenter still answers, and what keeps its lookups from returning. Pure functions of
+//! the forecasts of all datacenters, for the status and for the coordinator.
+
+use api::catalog::Text;
+use serde::Serialize;
+use topology::{Datacenter, drain::DatacenterDrain};
+use wan_federation::{DatacenterHealth, health::Degradation};
+
+use crate::failover::{
+    forecast::report::FailoverReport,
+    readiness::{ReadinessRule, is_accepted, names_finding},
+    usage::is_internal_service,
+};
+
+/// A lookup that returns instances of a drained datacenter.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct RemainingLookup {
+    pub service: Text,
+    /// What it selects; empty for the whole service.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub lookup: String,
+    pub callers: Datacenter,
+    pub reason: String,
+    /// Whether the operator has accepted or overridden this service by its name.
+    pub accepted: bool,
+    /// Whether the loss of the datacenter would leave callers that survive it without instances.
+    #[serde(skip)]
+    pub would_fail: bool,
+}
+
+/// Returns the lookups that the datacenter answers, the accepted ones last. `report` is about its loss.
+pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<RemainingLookup> {
+    let (dc, rule) = (&drain.datacenter, ReadinessRule::Nowhere);
+    let stays = report.callers().filter(|(service, caller)| {
+        caller.answers.uses(dc) && drain.selects(service) && !is_internal_service(service)
+    });
+    let lookups = stays.map(|(service, caller)| RemainingLookup {
+        service: service.clone(),
+        lookup: caller.answers.lookup.clone(),
+        callers: caller.datacenter.clone(),
+        reason: match &caller.answers.drained {
+            _ if drain.is_suspended(service) => {
+                "the instances that took over have failed".to_owned()
+            }
+            Some(drained) if drained.instances.iter().all(|it| it.datacenter != *dc) => {
+                "the last step has not reached the callers' servers".to_owned()
+            }
+            _ => caller.answers.reason.to_string(),
+        },
+        accepted: !drain.is_suspended(service)
+            && (is_accepted(&drain.accepted, rule, service).is_some()
+                || drain.overrides.iter().any(|name| names_finding(name, rule, service))),
+        would_fail: caller.datacenter != *dc && caller.answers.would_fail(),
+    });
+    let mut lookups: Vec<RemainingLookup> = lookups.collect();
+    lookups.sort_by_key(|lookup| lookup.accepted);
+    lookups
+}
+
+/// Returns whether it is known that only accepted lookups remain.
+pub fn is_drained(remaining: &[RemainingLookup], report: &FailoverReport) -> bool {
+    remaining.iter().all(|lookup| lookup.accepted) && report.missing().next().is_none()
+}
+
+/// Returns why a datacenter cannot take lookups back.
+pub fn health_obstacle(dc: &Datacenter, health: DatacenterHealth) -> Option<String> {
+    match health {
+        DatacenterHealth::Healthy
+        | DatacenterHealth::Degraded(Degradation::Partial | Degradation::Lossy) => None,
+        _ => Some(format!("{dc} is {health}")),
+    }
+}
+
+/// Returns why the lookups do not return when the drain expires: a service is not complete, or that is
+/// not known.
+pub fn instances_obstacle(drain: &DatacenterDrain, report: &FailoverReport) -> Option<String> {
+    let dc = &drain.datacenter;
+    let incomplete = report.callers().find(|(service, caller)| {
+        let pending = caller.answers.pending_return.as_ref();
+        drain.selects(service)
+            && !is_internal_service(service)
+            && pending.is_some_and(|pending| pending.incomplete.contains(dc))
+    });
+    let incomplete = incomplete.map(|(service, _)| service);
+    let shortage =
+        incomplete.map(|service| format!("{service} has too few healthy instances in {dc}"));
+    shortage
+        .or_else(|| report.missing().any(|it| it == dc).then(|| format!("{dc} does not answer")))
+}
+
+impl RemainingLookup {
+    /// Returns a name such as `db (tag primary) for callers in dc1`.
+    pub fn name(&self) -> String {
+        let Self { service, lookup, callers, .. } = self;
+        let lookup = if lookup.is_empty() { String::new() } else { format!(" ({lookup})") };
+        format!("{service}{lookup} for callers in {callers}")
+    }
+}

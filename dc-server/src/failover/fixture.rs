@@ -1,0 +1,103 @@
+//! Federations as values, for tests of decisions and forecasts.
+
+use std::sync::Arc;
+
+use api::{
+    catalog::{CatalogService, CheckStatus, HealthCheck, Registration},
+    config_entry::ConfigEntryDefinition,
+    failover_policy::FailoverPolicy,
+};
+use serde_json::{Value, json};
+use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp};
+use topology::Datacenter;
+use wan_federation::DatacenterHealth;
+
+use super::{
+    subject::{FailoverSubject, InstanceFilter, ServiceSubject},
+    view::{DatacenterView, FederationView},
+};
+
+pub(super) fn dc(number: usize) -> Datacenter {
+    format!("dc{number}").parse().unwrap()
+}
+
+pub(super) fn tagged(service: &str, tag: &str) -> FailoverSubject {
+    let filter = Some(Box::new(InstanceFilter { tags: vec![tag.into()], ..Default::default() }));
+    FailoverSubject::Service(ServiceSubject { name: service.into(), filter, ..Default::default() })
+}
+
+/// Healthy datacenters, from dc1. Those with lower numbers are nearer.
+pub(super) struct TestFederation {
+    states: Vec<ReplicatedState>,
+    pub(super) policy: Option<FailoverPolicy>,
+}
+
+impl TestFederation {
+    pub(super) fn new(datacenters: usize) -> Self {
+        let states = vec![ReplicatedState::default(); datacenters];
+        Self { states, policy: Some(FailoverPolicy::default()) }
+    }
+
+    /// Adds instances with a tag to a datacenter. Those of `mesh-gateway` are gateways.
+    pub(super) fn register(
+        &mut self,
+        dc: usize,
+        name: &str,
+        tag: &str,
+        passing: usize,
+        critical: usize,
+    ) {
+        for number in 0..passing + critical {
+            let mut registration = Registration::default();
+            registration.node.name = format!("{name}-{tag}-{number}").into();
+            registration.service = Some(CatalogService {
+                id: name.into(),
+                name: name.into(),
+                kind: if name == "mesh-gateway" { name } else { "" }.into(),
+                tags: [tag.into()].into_iter().collect(),
+                ..CatalogService::default()
+            });
+            let status =
+                if number < passing { CheckStatus::Passing } else { CheckStatus::Critical };
+            let (id, service_id) = ("up".into(), name.into());
+            registration.checks =
+                vec![HealthCheck { id, service_id, status, ..Default::default() }];
+            apply(&mut self.states[dc - 1], &WriteOp::Register(Arc::new(registration)));
+        }
+    }
+
+    /// Adds a resolver with this `Failover` section to all datacenters.
+    pub(super) fn resolver(&mut self, name: &str, failover: &Value) {
+        let entry = json!({ "Kind": "service-resolver", "Name": name, "Failover": failover });
+        let definition = ConfigEntryDefinition::from_json(&entry).unwrap();
+        let op = WriteOp::ConfigSet { definition, cas: None };
+        self.states.iter_mut().for_each(|state| apply(state, &op));
+    }
+
+    /// Returns the view of each datacenter.
+    pub(super) fn views(&self) -> Vec<FederationView> {
+        let state = |at: usize| Arc::new(self.states[at].clone().into());
+        let health = DatacenterHealth::Healthy;
+        let view = |home: usize| {
+            let others = (0..self.states.len()).filter(|at| *at != home);
+            let others = others.map(|at| DatacenterView {
+                name: dc(at + 1),
+                health,
+                state: Some(state(at)),
+            });
+            FederationView::new(
+                dc(home + 1),
+                state(home),
+                self.policy.clone().map(Arc::new),
+                others,
+            )
+        };
+        (0..self.states.len()).map(view).collect()
+    }
+}
+
+fn apply(state: &mut ReplicatedState, op: &WriteOp) {
+    state
+        .apply(state.applied() + 1, &LogCommand::new(None, op), &mut ChangeSet::default())
+        .unwrap();
+}

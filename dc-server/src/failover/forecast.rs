@@ -1,0 +1,359 @@
+//! Where lookups go now, and where they would go if some datacenters were lost or drained: the same
+//! decision on three views. Pure functions.
+//!
+//! ```text
+//! each datacenter        services, used lookups ─▶ decision ─▶ now, then (lost), drained
+//! contacted datacenter   forecasts of all datacenters, available instances ─▶ report
+//! ```
+
+pub mod report;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::{
+    catalog::{TargetSelection, Text},
+    config_entry::{ConfigEntries, SERVICE_ROUTER, SERVICE_SPLITTER},
+    discovery_chain::{ChainRequest, ChainTarget, Route, compile::compile},
+    failover_policy::ReturnMode,
+    rpc::RpcError,
+};
+use serde::{Deserialize, Serialize};
+use topology::Datacenter;
+
+use super::{
+    decision::{AnsweringInstances, Decision, Reason, decide},
+    plan::FailoverTarget,
+    progress::required_healthy,
+    subject::FailoverSubject,
+    view::FederationView,
+};
+use crate::acl::engine::RequestAccess;
+
+/// Where the lookups of clients in one datacenter go.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct DatacenterForecast {
+    pub datacenter: Datacenter,
+    /// Services that are registered there or reached through a policy, by name.
+    pub services: Vec<ServiceForecast>,
+    /// Lookups that are in use, and go to other datacenters than those of their whole service.
+    #[serde(default)]
+    pub lookups: Vec<ServiceForecast>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ServiceForecast {
+    pub service: Text,
+    /// Number of instances in the datacenter of the clients, healthy or not.
+    pub registered: usize,
+    #[serde(flatten)]
+    pub answers: Answers,
+}
+
+/// Who answers one lookup in one datacenter.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Answers {
+    /// What it selects, such as `tag primary`; empty for the whole service.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub lookup: String,
+    /// Whether a failover policy or a resolver applies.
+    pub policy: bool,
+    /// Instances that answer now.
+    pub now: Vec<AnsweringInstances>,
+    /// Why they do.
+    #[serde(default)]
+    pub reason: Reason,
+    /// Set if lookups have left a better target, and the leader has recorded that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_return: Option<PendingReturn>,
+    /// Instances that would answer if the given datacenters were lost.
+    pub then: Vec<AnsweringInstances>,
+    /// The same if they were drained; `None` if there are none, or from a server of version 0.2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drained: Option<DrainedAnswer>,
+    /// Whether the instances are the proxies of the service: if none of them would remain, if the
+    /// service only has proxies, or if it has a router or a splitter.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub proxies: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct DrainedAnswer {
+    pub instances: Vec<AnsweringInstances>,
+    pub reason: Reason,
+}
+
+/// The return of lookups to the targets that they have left.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct PendingReturn {
+    /// What it waits for.
+    pub text: String,
+    /// The datacenters that lookups have left, and that have too few healthy instances.
+    pub incomplete: Vec<Datacenter>,
+}
+
+/// The sum of the weights of the instances without a critical check, by service and datacenter.
+pub type AvailableWeights = BTreeMap<Text, BTreeMap<Datacenter, u64>>;
+
+/// Returns the forecast for the callers of a view, for one service or all. `used` are their lookups.
+pub fn forecast(
+    view: &FederationView,
+    service: Option<&Text>,
+    used: &[FailoverSubject],
+    lost: &[Datacenter],
+) -> Result<DatacenterForecast, RpcError> {
+    let changed = (!lost.is_empty()).then(|| (view.assume_lost(lost), view.assume_drained(lost)));
+    let views = Views { now: view, changed };
+    let names = service.map_or_else(|| view.service_names(), |it| BTreeSet::from([it.clone()]));
+    let mut services = BTreeMap::new();
+    for name in &names {
+        let forecast = views.whole_service(name)?;
+        if forecast.has_instances() {
+            services.insert(name.to_lowercase(), forecast);
+        }
+    }
+    let mut lookups = Vec::new();
+    for subject in used {
+        // The query or the subset may have been deleted.
+        let Ok(Some(mut lookup)) = views.subject(subject) else { continue };
+        let whole = services.get(&lookup.service.to_lowercase());
+        let is_wanted = service.is_none_or(|it| it.eq_ignore_ascii_case(&lookup.service));
+        if is_wanted && whole.is_none_or(|it| it.answers.places() != lookup.answers.places()) {
+            lookup.service = whole.map_or(lookup.service, |whole| whole.service.clone());
+            lookup.answers.lookup = subject.to_string();
+            lookups.push(lookup);
+        }
+    }
+    let services = services.into_values().collect();
+    Ok(DatacenterForecast { datacenter: view.home().clone(), services, lookups })
+}
+
+/// Adds up the instances without a critical check in all datacenters, for one service or all.
+pub fn available_weights(
+    view: &FederationView,
+    service: Option<&Text>,
+) -> Result<AvailableWeights, RpcError> {
+    let mut weights = AvailableWeights::new();
+    for name in service.map_or_else(|| view.service_names(), |it| BTreeSet::from([it.clone()])) {
+        let lookup = FailoverTarget::local(name.clone()).count_lookup(None);
+        for dc in view.datacenters() {
+            let count = view.count(&dc.name, &lookup)?;
+            if count.available > 0 {
+                let by_datacenter = weights.entry(name.clone()).or_default();
+                by_datacenter.insert(dc.name.clone(), count.available_weight);
+            }
+        }
+    }
+    Ok(weights)
+}
+
+impl DatacenterForecast {
+    /// Removes services that a token may not read, and instances that it may not read in their own
+    /// datacenter. Returns whether there were any.
+    pub fn retain_visible(&mut self, access: &RequestAccess) -> bool {
+        let mut has_hidden = false;
+        let mut is_visible = |dc: &Datacenter, service: &Text| {
+            let visible = access.may_read_service(dc, service);
+            has_hidden |= !visible;
+            visible
+        };
+        let home = &self.datacenter;
+        let mut retain = |forecast: &mut ServiceForecast| {
+            if !is_visible(home, &forecast.service) {
+                return false;
+            }
+            let Answers { now, then, drained, pending_return, .. } = &mut forecast.answers;
+            let drained = drained.as_mut().map(|it| &mut it.instances);
+            for groups in [now, then].into_iter().chain(drained) {
+                groups.retain(|it| is_visible(&it.datacenter, &it.service));
+            }
+            let service = &forecast.service;
+            pending_return.take_if(|it| !it.incomplete.iter().all(|dc| is_visible(dc, service)));
+            forecast.has_instances()
+        };
+        self.services.retain_mut(&mut retain);
+        self.lookups.retain_mut(&mut retain);
+        has_hidden
+    }
+}
+
+impl ServiceForecast {
+    /// Returns whether there are instances, here or where lookups go.
+    fn has_instances(&self) -> bool {
+        self.registered > 0 || !self.answers.now.is_empty() || !self.answers.then.is_empty()
+    }
+}
+
+impl Answers {
+    /// Returns whether the loss would leave the lookup without the instances that it has now.
+    pub fn would_fail(&self) -> bool {
+        !self.now.is_empty() && self.then.is_empty()
+    }
+
+    pub fn uses(&self, dc: &Datacenter) -> bool {
+        self.now.iter().any(|group| group.datacenter == *dc)
+    }
+
+    /// Returns the datacenters that answer in each view.
+    fn places(&self) -> [BTreeSet<&Datacenter>; 3] {
+        let drained = self.drained.as_ref().map_or(&[][..], |it| &it.instances);
+        [&*self.now, &self.then, drained].map(|all| all.iter().map(|it| &it.datacenter).collect())
+    }
+}
+
+struct Views<'a> {
+    now: &'a FederationView,
+    /// After the loss, and after the drain.
+    changed: Option<(FederationView, FederationView)>,
+}
+
+impl Views<'_> {
+    /// Returns the forecast for the instances of a service, or for its proxies if that says more.
+    fn whole_service(&self, name: &Text) -> Result<ServiceForecast, RpcError> {
+        let plain = self.subject(&FailoverSubject::service(name))?.unwrap_or_default();
+        let proxies = FailoverSubject::proxies(name, TargetSelection::default());
+        let mut mesh = self.subject(&proxies)?.unwrap_or_default();
+        let routes = routes(self.now, name);
+        if !routes.is_empty() {
+            mesh.answers = self.routes(&routes)?;
+        }
+        let is_worse = mesh.answers.then.is_empty() || !routes.is_empty();
+        let is_decisive =
+            plain.answers.now.is_empty() || (is_worse && !plain.answers.then.is_empty());
+        Ok(if is_decisive && !mesh.answers.now.is_empty() { mesh } else { plain })
+    }
+
+    /// Returns the instances of all targets. A service would be unavailable if a route lost the instances
+    /// of all its splits.
+    fn routes(&self, routes: &[Route]) -> Result<Answers, RpcError> {
+        let mut targets = BTreeMap::new();
+        for split in routes.iter().flat_map(|route| &route.splits) {
+            let ChainTarget { id, service, service_subset, datacenter, .. } = &split.target;
+            let target = TargetSelection {
+                subset: Some(service_subset.clone()).filter(|subset| !subset.is_empty()),
+                dc: Some(datacenter.clone()),
+                ..TargetSelection::default()
+            };
+            let forecast = self.subject(&FailoverSubject::proxies(service, target))?;
+            targets.insert(id, forecast.unwrap_or_default().answers);
+        }
+        let would_fail = |route: &Route| {
+            let mut of_splits = route.splits.iter().filter_map(|it| targets.get(&it.target.id));
+            of_splits.clone().any(|it| !it.now.is_empty()) && of_splits.all(|it| it.then.is_empty())
+        };
+        let then = add_up(targets.values().flat_map(|target| &target.then));
+        let drained = || targets.values().filter_map(|target| target.drained.as_ref());
+        Ok(Answers {
+            lookup: String::new(),
+            policy: targets.values().any(|it| it.policy),
+            now: add_up(targets.values().flat_map(|target| &target.now)),
+            reason: targets.values().map(|it| it.reason).max().unwrap_or_default(),
+            pending_return: targets.values().find_map(|it| it.pending_return.clone()),
+            then: if routes.iter().any(would_fail) { Vec::new() } else { then },
+            drained: drained().map(|it| it.reason).max().map(|reason| DrainedAnswer {
+                instances: add_up(drained().flat_map(|it| &it.instances)),
+                reason,
+            }),
+            proxies: true,
+        })
+    }
+
+    /// Returns `None` for a query that does not exist.
+    fn subject(&self, subject: &FailoverSubject) -> Result<Option<ServiceForecast>, RpcError> {
+        let view = self.now;
+        let Some(decision) = decide(view, subject)? else { return Ok(None) };
+        let named = subject.as_service().map(|it| &it.name);
+        let service = named.unwrap_or(&decision.plan.targets[0].service).clone();
+        let now = decision.answering(view);
+        let (mut then, mut drained) = (now.clone(), None);
+        if let Some((lost, assumed)) = &self.changed {
+            // The clients are lost with their datacenter.
+            let decision =
+                decide(lost, subject)?.filter(|_| lost.health(lost.home()).accepts_requests());
+            then = decision.map(|it| it.answering(lost)).unwrap_or_default();
+            drained = decide(assumed, subject)?
+                .map(|it| DrainedAnswer { instances: it.answering(assumed), reason: it.reason });
+        }
+        let has_resolver = view.rules().config_entries().resolver(&service).is_some();
+        let answers = Answers {
+            lookup: String::new(),
+            policy: match named {
+                Some(_) => has_resolver || view.default_policy().is_some(),
+                None => decision.plan.targets.len() > 1,
+            },
+            now,
+            reason: decision.reason,
+            pending_return: named.and_then(|name| pending_return(view, name, &decision)),
+            then,
+            drained,
+            proxies: subject.is_connect(),
+        };
+        let all = FailoverTarget::local(service.clone()).count_lookup(None);
+        let registered = view.count(view.home(), &all)?.total;
+        Ok(Some(ServiceForecast { service, registered, answers }))
+    }
+}
+
+/// Returns what the recorded failover of a service waits for.
+fn pending_return(
+    view: &FederationView,
+    name: &Text,
+    decision: &Decision,
+) -> Option<PendingReturn> {
+    let (record, policy) = (view.failover(name)?, &decision.plan.policy);
+    let has_left = |name: &Text| record.left.iter().any(|(left, _)| left == name);
+    let (mut incomplete, mut shortage, mut is_ready) = (Vec::new(), None, false);
+    for left in decision.candidates.iter().filter(|it| has_left(&it.name)) {
+        let (dc, count) = (left.target.datacenter(view), left.status.count);
+        let required = required_healthy(policy, record, &left.name, count);
+        if left.status.reachable && count.healthy >= required {
+            is_ready = true;
+            continue;
+        }
+        incomplete.push(dc.clone());
+        shortage.get_or_insert_with(|| match left.status.reachable {
+            true => format!(
+                "waits for {required} healthy instances in {dc}, which has {}",
+                count.healthy
+            ),
+            false => format!("waits until {dc} is reachable"),
+        });
+    }
+    let text = match (&record.returning, shortage) {
+        (Some(returning), _) => format!("{} % have returned", returning.percent),
+        (None, Some(shortage)) if !is_ready => shortage,
+        _ if !is_ready => "waits for a datacenter that its policy does not name now".to_owned(),
+        _ if policy.returns == ReturnMode::Manual && !record.may_return => {
+            "waits for an operator (causeway failover return)".to_owned()
+        }
+        _ => "waits for the end of the hold-down time".to_owned(),
+    };
+    Some(PendingReturn { text, incomplete })
+}
+
+/// Returns the routes that proxies follow; none without a router or a splitter.
+fn routes(view: &FederationView, service: &Text) -> Vec<Route> {
+    let entries = view.rules().config_entries();
+    if [SERVICE_ROUTER, SERVICE_SPLITTER].iter().all(|kind| entries.get(kind, service).is_none()) {
+        return Vec::new();
+    }
+    let request = ChainRequest { service: service.clone(), ..ChainRequest::default() };
+    let chain = compile(entries, &request, view.home(), "");
+    if chain.is_routed() { chain.routes() } else { Vec::new() }
+}
+
+/// Returns one group for each service in each datacenter.
+fn add_up<'a>(groups: impl Iterator<Item = &'a AnsweringInstances>) -> Vec<AnsweringInstances> {
+    let mut sums = BTreeMap::new();
+    for group in groups {
+        let empty = || AnsweringInstances { instances: 0, weight: 0, ..group.clone() };
+        let sum = sums.entry((&group.service, &group.datacenter)).or_insert_with(empty);
+        sum.instances += group.instances;
+        sum.weight += group.weight;
+    }
+    sums.into_values().collect()
+}

@@ -1,0 +1,85 @@
+//! Whether the datacenters that would get the load of a service can take it.
+//!
+//! It is not known which callers cause the load of a datacenter. So each of them counts as if it caused
+//! all of it, and the receiver that would be used most decides. The load of callers in the lost datacenter
+//! goes where a drain would send it. If no lookup would move, their users do, and all others share it.
+
+use std::collections::BTreeMap;
+
+use state::catalog::fold;
+use topology::Datacenter;
+
+use super::{Finding, Readiness, ReadinessFacts, ReadinessRule};
+use crate::failover::{decision::AnsweringInstances, forecast::report::ServiceReport};
+
+/// A datacenter that would get load.
+struct Receiver<'a> {
+    dc: &'a Datacenter,
+    /// The load that it would get, as a part of its own capacity, if the lost instances were fully used.
+    added: f64,
+}
+
+/// Returns `None` if no load would move.
+pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Option<Finding> {
+    let (name, receivers) = (&service.service, receivers(facts, service)?);
+    let measured = facts.measured_use.get(&fold(name));
+    let use_in =
+        |dc: &Datacenter| measured.and_then(|uses| uses.get(dc)).map(|percent| f64::from(*percent));
+    let use_then = |it: &Receiver<'_>| {
+        let moved = use_in(facts.dc).or(use_in(it.dc))?;
+        Some((use_in(it.dc).unwrap_or(moved) + moved * it.added, moved))
+    };
+    let load = |it: &Receiver<'_>| use_then(it).map_or(it.added, |(percent, _)| percent);
+    let worst = receivers.iter().max_by(|one, other| load(one).total_cmp(&load(other)))?;
+    let max = (100.0 / (1.0 + worst.added) + 1e-9) as u8;
+    let (answer, text) = match use_then(worst) {
+        Some((then, now)) => (
+            if then > 100.0 + 1e-9 { Readiness::No } else { Readiness::Yes },
+            format!(
+                "uses {now} % of its capacity; {} would use {} %",
+                worst.dc,
+                (then - 1e-9).ceil()
+            ),
+        ),
+        None => (Readiness::Yes, format!("if it uses less than {max} % of its capacity now")),
+    };
+    let text = match facts.traffic.get(&fold(name)) {
+        Some(traffic) => format!(
+            "{text}; {} requests per second and {} open connections would move",
+            traffic.rate(),
+            traffic.open_connections
+        ),
+        None => text,
+    };
+    let finding = Finding::new(answer, ReadinessRule::Capacity, name, &text);
+    Some(Finding { use_max: use_then(worst).is_none().then_some(max), ..finding })
+}
+
+/// Returns the receivers for each caller that uses the datacenter; `None` if the service does not run there.
+fn receivers<'a>(
+    facts: &ReadinessFacts<'a>,
+    service: &'a ServiceReport,
+) -> Option<Vec<Receiver<'a>>> {
+    let weights: &BTreeMap<Datacenter, u64> = facts.weights.get(&service.service)?;
+    let here = *weights.get(facts.dc)? as f64;
+    let users: Vec<_> = service.callers.iter().filter(|it| it.answers.uses(facts.dc)).collect();
+    let mut receivers = Vec::new();
+    for caller in &users {
+        let drained = caller.answers.drained.as_ref().map_or(&[][..], |it| &it.instances);
+        let groups = if caller.datacenter == *facts.dc { drained } else { &caller.answers.then };
+        let groups = || groups.iter().filter(|group| group.datacenter != *facts.dc);
+        let all: f64 = groups().map(AnsweringInstances::capacity).sum();
+        for group in groups() {
+            let weight = facts.weights.get(&group.service).and_then(|it| it.get(&group.datacenter));
+            let capacity = weight.map_or(group.capacity(), |weight| *weight as f64).max(1.0);
+            let added = here * group.capacity() / all / capacity;
+            receivers.push(Receiver { dc: &group.datacenter, added });
+        }
+    }
+    if receivers.is_empty() && !users.is_empty() {
+        let others = || weights.iter().filter(|(dc, _)| !facts.failover.lost.contains(dc));
+        let added = here / others().map(|(_, weight)| *weight as f64).sum::<f64>().max(1.0);
+        receivers.extend(others().map(|(dc, _)| Receiver { dc, added }));
+    }
+    Some(receivers)
+}

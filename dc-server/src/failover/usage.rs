@@ -1,0 +1,339 @@
+//! What the callers of this server use: lookups with tags, subsets or prepared queries, and what they ask
+//! other datacenters for by name. The readiness checks whether these survive the loss of a datacenter.
+//!
+//! Volumes are not known, because agents answer from their caches. What drills use does not count. Both
+//! tables are bounded: the entries that were used least recently make room.
+
+pub mod store;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+
+use api::{
+    catalog::{CONSUL_SERVICE, LookupSubject, Text},
+    rpc::{Answer, Operation, TxnOp},
+};
+use drills::drill::workload::{KEY_PREFIX, TEST_SERVICE};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use state::catalog::{FoldedKey, fold};
+use tokio::time::Instant;
+use topology::Datacenter;
+
+use super::subject::FailoverSubject;
+use crate::mesh::traffic::TrafficTotals;
+
+/// How long a use counts.
+const MEMORY: Duration = Duration::from_secs(60 * 60);
+
+/// A session lives longer than the requests for it: a lock counts while it is held, at most this long.
+const LOCK_MEMORY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Maximum number of remembered remote uses. More would not fit into a report that people read.
+const USES_MAX: usize = 4096;
+
+/// Longer names of remote uses are cut.
+const NAME_LEN_MAX: usize = 256;
+
+/// How long a remote use counts that is not repeated, if there are too many.
+const RARE_MEMORY: Duration = Duration::from_secs(60);
+
+/// Remote requests are only counted as a dependency from this number on. People try things, too.
+const REQUESTS_MIN: u32 = 3;
+
+/// Maximum size of the remembered lookups in bytes, so that they fit into a message. The limit for each
+/// service keeps its callers from displacing those of others.
+const LOOKUPS_LEN_MAX: usize = 1024 * 1024;
+const SERVICE_LOOKUPS_LEN_MAX: usize = LOOKUPS_LEN_MAX / 32;
+
+/// The size of an encoded lookup without its texts.
+const LOOKUP_LEN_MIN: usize = 192;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum UseKind {
+    Service,
+    Query,
+    Key,
+    Lock,
+    Session,
+}
+
+/// What is used in another datacenter.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct RemoteUse {
+    pub dc: Datacenter,
+    pub kind: UseKind,
+    /// That of a tree of keys ends with `*`.
+    pub name: Text,
+    /// The holder of a lock.
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub session: Text,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsageReport {
+    pub uses: Vec<RemoteUse>,
+    /// Only sent to servers of the same datacenter.
+    #[serde(default)]
+    pub lookups: Vec<FailoverSubject>,
+    /// How many milliseconds ago a lookup was last answered with instances of each datacenter.
+    pub answered_ms: BTreeMap<Datacenter, u64>,
+    /// How many milliseconds the first certificate to expire remains valid. Set by the sender.
+    pub certificate_life_ms: Option<u64>,
+    /// Number of services whose answers contain instances with failing checks. Set by the sender.
+    #[serde(default)]
+    pub limited_services: usize,
+    /// What proxies report. Set by the leader.
+    #[serde(default)]
+    pub traffic: TrafficTotals,
+    /// How many milliseconds the intermediate of the mesh CA remains valid, if that is less than the
+    /// life of a leaf. Set by the sender.
+    #[serde(default)]
+    pub intermediate_life_ms: Option<u64>,
+}
+
+/// The content of the file, with the remaining time of each entry in seconds.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct SavedUsage {
+    uses: Vec<(RemoteUse, u64)>,
+    lookups: Vec<(FoldedKey, FailoverSubject, u64)>,
+}
+
+#[derive(Debug, Default)]
+pub struct Usage {
+    /// The number of requests, and until when the last one counts.
+    uses: Mutex<HashMap<RemoteUse, (u32, Instant)>>,
+    /// The service, and until when the lookup counts.
+    lookups: Mutex<HashMap<FailoverSubject, (FoldedKey, Instant)>>,
+    answered: Mutex<BTreeMap<Datacenter, Instant>>,
+    /// Counts the entries that were added to a report or removed from it.
+    version: AtomicU64,
+}
+
+/// Returns whether a service belongs to Causeway itself: it neither needs failover nor holds up a drain.
+pub fn is_internal_service(name: &str) -> bool {
+    [CONSUL_SERVICE, TEST_SERVICE].iter().any(|own| own.eq_ignore_ascii_case(name))
+}
+
+impl Usage {
+    /// Records a request that was sent to another datacenter. A lock counts from its acquisition until its
+    /// release; other requests count even if they fail.
+    pub fn record_request(&self, dc: &Datacenter, operation: &Operation, answer: Option<&Answer>) {
+        self.forget_deleted(dc, operation);
+        for used in RemoteUse::of(dc, operation) {
+            let is_acquired = answer.is_some_and(|it| it.meta.lock_fence.is_some());
+            if used.kind != UseKind::Lock || is_acquired {
+                self.record(used);
+            } else if answer.is_some_and(|it| *it.body == *b"true") {
+                self.forget(|known| *known == used);
+            }
+        }
+    }
+
+    fn record(&self, used: RemoteUse) {
+        let (now, mut uses) = (Instant::now(), self.uses.lock());
+        if uses.len() >= USES_MAX && !uses.contains_key(&used) {
+            // Keys that are used once would displace the dependencies.
+            uses.retain(|used, (count, end)| {
+                let is_recent = *end + RARE_MEMORY > now + used.kind.memory();
+                is_recent || (*end > now && *count >= used.kind.requests_min())
+            });
+            if uses.len() >= USES_MAX {
+                return;
+            }
+        }
+        let kind = used.kind;
+        let (count, end) = uses.entry(used).or_insert((0, now));
+        (*count, *end) = (count.saturating_add(1), now + kind.memory());
+        self.version.fetch_add(u64::from(*count == kind.requests_min()), Relaxed);
+    }
+
+    /// Forgets keys, locks and sessions that a request deletes.
+    fn forget_deleted(&self, dc: &Datacenter, operation: &Operation) {
+        let is_key =
+            |it: &RemoteUse| it.dc == *dc && matches!(it.kind, UseKind::Key | UseKind::Lock);
+        match operation {
+            Operation::KvDelete { key, .. } => self.forget(|it| is_key(it) && *it.name == **key),
+            Operation::KvDeleteTree { prefix } => {
+                self.forget(|it| is_key(it) && it.name.starts_with(&**prefix));
+            }
+            Operation::SessionDestroy { id } => self.forget(|it| it.session == *id),
+            _ => {}
+        }
+    }
+
+    fn forget(&self, is_over: impl Fn(&RemoteUse) -> bool) {
+        let removed = self.uses.lock().extract_if(|used, _| is_over(used)).count();
+        self.version.fetch_add(removed as u64, Relaxed);
+    }
+
+    /// Records a lookup of a service that a decision has answered.
+    pub fn record_lookup(&self, service: &Text, subject: &FailoverSubject) {
+        let (service, now) = (fold(service), Instant::now());
+        let mut lookups = self.lookups.lock();
+        if lookups.insert(subject.clone(), (service.clone(), now + MEMORY)).is_some() {
+            return;
+        }
+        self.version.fetch_add(1, Relaxed);
+        for (only, len_max) in [(Some(&service), SERVICE_LOOKUPS_LEN_MAX), (None, LOOKUPS_LEN_MAX)]
+        {
+            let selected = lookups.iter().filter(|(_, (of, _))| only.is_none_or(|it| it == of));
+            let len = |subject: &FailoverSubject| LOOKUP_LEN_MIN + subject.text_len();
+            let mut total: usize = selected.clone().map(|(subject, _)| len(subject)).sum();
+            if total <= len_max {
+                continue;
+            }
+            let mut oldest: Vec<_> = selected.map(|(it, (_, end))| (*end, it.clone())).collect();
+            oldest.sort_unstable();
+            // Make room for more than one, so that this is rare.
+            for (_, subject) in oldest {
+                if total > len_max * 7 / 8 {
+                    total -= len(&subject);
+                    lookups.remove(&subject);
+                }
+            }
+        }
+    }
+
+    /// Records that a lookup was answered with instances of a datacenter.
+    pub fn record_answer(&self, dc: &Datacenter) {
+        let (mut answered, now) = (self.answered.lock(), Instant::now());
+        match answered.get_mut(dc) {
+            Some(last) => *last = now,
+            None => drop(answered.insert(dc.clone(), now)),
+        }
+    }
+
+    pub fn report(&self) -> UsageReport {
+        let SavedUsage { uses, lookups } = self.to_saved();
+        let age = |last: &Instant| u64::try_from(last.elapsed().as_millis()).unwrap_or(u64::MAX);
+        UsageReport {
+            uses: uses.into_iter().map(|(used, _)| used).collect(),
+            lookups: lookups.into_iter().map(|(_, subject, _)| subject).collect(),
+            answered_ms: self
+                .answered
+                .lock()
+                .iter()
+                .map(|(dc, it)| (dc.clone(), age(it)))
+                .collect(),
+            ..UsageReport::default()
+        }
+    }
+
+    fn version(&self) -> u64 {
+        self.version.load(Relaxed)
+    }
+
+    /// Returns the entries that count, sorted.
+    fn to_saved(&self) -> SavedUsage {
+        let now = Instant::now();
+        let rest = |end: &Instant| (*end > now).then(|| (*end - now).as_secs());
+        let mut saved = SavedUsage::default();
+        for (used, (count, end)) in self.uses.lock().iter() {
+            let rest = rest(end).filter(|_| *count >= used.kind.requests_min());
+            saved.uses.extend(rest.map(|rest| (used.clone(), rest)));
+        }
+        for (subject, (service, end)) in self.lookups.lock().iter() {
+            saved.lookups.extend(rest(end).map(|rest| (service.clone(), subject.clone(), rest)));
+        }
+        saved.uses.sort();
+        saved.lookups.sort();
+        saved
+    }
+
+    fn restore(&self, SavedUsage { uses, lookups }: SavedUsage) {
+        let end = |seconds| Instant::now() + Duration::from_secs(seconds).min(LOCK_MEMORY);
+        let uses = uses.into_iter().map(|(used, rest)| (used, (REQUESTS_MIN, end(rest))));
+        self.uses.lock().extend(uses);
+        let lookups = lookups.into_iter().map(|(service, it, rest)| (it, (service, end(rest))));
+        self.lookups.lock().extend(lookups);
+    }
+}
+
+impl UsageReport {
+    /// Adds the report of another server.
+    pub fn merge(&mut self, other: Self) {
+        self.uses.extend(other.uses);
+        self.uses.sort();
+        self.uses.dedup();
+        self.lookups.extend(other.lookups);
+        self.lookups.sort();
+        self.lookups.dedup();
+        let lives = [self.certificate_life_ms, other.certificate_life_ms];
+        self.limited_services = self.limited_services.max(other.limited_services);
+        self.certificate_life_ms = lives.into_iter().flatten().min();
+        if other.traffic != TrafficTotals::default() {
+            self.traffic = other.traffic;
+        }
+        for (dc, age) in other.answered_ms {
+            let known = self.answered_ms.entry(dc).or_insert(age);
+            *known = age.min(*known);
+        }
+    }
+}
+
+impl UseKind {
+    fn memory(self) -> Duration {
+        if self == UseKind::Lock { LOCK_MEMORY } else { MEMORY }
+    }
+
+    fn requests_min(self) -> u32 {
+        if matches!(self, UseKind::Lock | UseKind::Session) { 1 } else { REQUESTS_MIN }
+    }
+}
+
+impl RemoteUse {
+    /// Returns what a request uses.
+    fn of(dc: &Datacenter, operation: &Operation) -> Vec<Self> {
+        let used = |kind, name: &str, session: &str| Self {
+            dc: dc.clone(),
+            kind,
+            name: name[..name.floor_char_boundary(NAME_LEN_MAX)].into(),
+            session: session.into(),
+        };
+        let key = |key: &str| used(UseKind::Key, key, "");
+        let mut uses = match operation {
+            Operation::Lookup(lookup) => match &lookup.subject {
+                LookupSubject::Health { service, .. } | LookupSubject::Service(service) => {
+                    vec![used(UseKind::Service, service, "")]
+                }
+                LookupSubject::Query(run) => vec![used(UseKind::Query, &run.name, "")],
+                _ => Vec::new(),
+            },
+            Operation::KvGet { key: name, .. } | Operation::KvPut { key: name, .. } => {
+                vec![key(name)]
+            }
+            Operation::KvList { prefix } | Operation::KvKeys { prefix, .. } => {
+                vec![key(&format!("{prefix}*"))]
+            }
+            Operation::KvLock(lock) => vec![used(UseKind::Lock, &lock.key, &lock.session)],
+            Operation::SessionRenew { id } => vec![used(UseKind::Session, id, id)],
+            Operation::Txn { ops } => Vec::from_iter(ops.iter().filter_map(|op| match op {
+                TxnOp::Kv(op) => Some(key(&op.key)),
+                TxnOp::Lock(lock) => Some(key(&lock.key)),
+                TxnOp::Catalog(_) => None,
+            })),
+            _ => Vec::new(),
+        };
+        uses.retain(|it| match it.kind {
+            UseKind::Service => !is_internal_service(&it.name),
+            UseKind::Key | UseKind::Lock => !it.name.starts_with(KEY_PREFIX),
+            UseKind::Query | UseKind::Session => true,
+        });
+        uses
+    }
+
+    /// Returns the session of a lock or session, and the key that it must hold, if that is known.
+    pub fn session_and_key(&self) -> Option<(Text, Text)> {
+        let is_whole = self.kind == UseKind::Lock && self.name.len() + 4 <= NAME_LEN_MAX;
+        let key = if is_whole { self.name.clone() } else { Text::default() };
+        (!self.session.is_empty()).then(|| (self.session.clone(), key))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,122 @@
+//! What counts as used, and for how long.
+
+use api::rpc::{
+    AnswerMeta, KvOp, KvVerb,
+    session::{KvLock, LockVerb},
+};
+use bytes::Bytes;
+use tokio::time::advance;
+
+use super::*;
+use crate::failover::fixture::tagged;
+
+fn dc2() -> Datacenter {
+    "dc2".parse().unwrap()
+}
+
+fn get(key: &str) -> Operation {
+    Operation::KvGet { key: key.into(), raw: false }
+}
+
+fn repeat(usage: &Usage, operation: &Operation) {
+    (0..REQUESTS_MIN).for_each(|_| usage.record_request(&dc2(), operation, None));
+}
+
+fn names(usage: &Usage) -> Vec<String> {
+    usage.report().uses.iter().map(|used| used.name.to_string()).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_requests_are_dependencies_for_an_hour() {
+    let usage = Usage::default();
+    repeat(&usage, &get("a"));
+    usage.record_request(&dc2(), &get("b"), None);
+    assert_eq!(names(&usage), ["a"]);
+    usage.record_request(&dc2(), &Operation::KvDelete { key: "b".to_owned(), cas: None }, None);
+    assert_eq!(names(&usage), ["a"]);
+    advance(MEMORY).await;
+    assert_eq!(usage.report().uses, []);
+    repeat(&usage, &get("a"));
+    usage.record_request(&dc2(), &Operation::KvDeleteTree { prefix: String::new() }, None);
+    assert_eq!(usage.report().uses, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_count_in_every_form_except_those_of_drills() {
+    let usage = Usage::default();
+    let op = KvOp { verb: KvVerb::Get, key: "txn".into(), value: Bytes::new(), flags: 0, index: 0 };
+    repeat(&usage, &Operation::Txn { ops: vec![TxnOp::Kv(op)] });
+    repeat(&usage, &Operation::KvList { prefix: "tree/".into() });
+    repeat(&usage, &get(&format!("{KEY_PREFIX}a")));
+    assert_eq!(names(&usage), ["tree/*", "txn"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_counts_while_it_is_held() {
+    let usage = Usage::default();
+    let (key, session) = ("leader".to_owned(), Text::from("s1"));
+    let lock = KvLock { verb: LockVerb::Acquire, key, session, value: Bytes::new(), flags: 0 };
+    let answered = |answer: &Answer| {
+        usage.record_request(&dc2(), &Operation::KvLock(lock.clone()), Some(answer));
+        usage.report().uses.len()
+    };
+    let (done, refused) = (Answer::plain("true"), Answer::plain("false"));
+    let meta = AnswerMeta { lock_fence: Some(1), ..AnswerMeta::default() };
+    let acquired = Answer { meta, ..done.clone() };
+    let counts = [&refused, &acquired, &refused, &done].map(answered);
+    assert_eq!(counts, [0, 1, 1, 0], "not held, acquired, held by somebody else, released");
+    answered(&acquired);
+    usage.record_request(&dc2(), &Operation::SessionDestroy { id: "s1".into() }, Some(&done));
+    assert_eq!(usage.report().uses, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_keys_do_not_displace_dependencies() {
+    let usage = Usage::default();
+    for key in 0..USES_MAX {
+        usage.record_request(&dc2(), &get(&key.to_string()), None);
+    }
+    advance(RARE_MEMORY).await;
+    repeat(&usage, &get("config"));
+    assert_eq!(names(&usage), ["config"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_lookups_of_one_service_do_not_displace_those_of_others() {
+    let usage = Usage::default();
+    usage.record_lookup(&"db".into(), &tagged("db", "primary"));
+    advance(RARE_MEMORY).await;
+    for tag in 0..LOOKUPS_LEN_MAX / 1000 {
+        usage.record_lookup(&"web".into(), &tagged("web", &format!("{tag:1000}")));
+    }
+    let lookups = usage.report().lookups;
+    assert!(lookups.contains(&tagged("db", "primary")));
+    assert!(lookups.len() <= SERVICE_LOOKUPS_LEN_MAX / 1000, "{}", lookups.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn saved_uses_count_for_the_rest_of_their_time() {
+    let (before, after) = (Usage::default(), Usage::default());
+    repeat(&before, &get("a"));
+    before.record_lookup(&"db".into(), &tagged("db", "primary"));
+    advance(MEMORY / 2).await;
+    let file = serde_json::to_string(&before.to_saved()).unwrap();
+    after.restore(serde_json::from_str(&file).unwrap());
+    assert_eq!(after.report(), before.report());
+    assert_eq!(after.report().lookups.len(), 1);
+    advance(MEMORY / 2).await;
+    assert_eq!(after.report(), UsageReport::default());
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_of_several_servers_are_merged() {
+    let (one, other) = (Usage::default(), Usage::default());
+    one.record_answer(&dc2());
+    advance(Duration::from_secs(5)).await;
+    other.record_answer(&dc2());
+    other.record_lookup(&"db".into(), &tagged("db", "primary"));
+    let mut merged = one.report();
+    assert_eq!(merged.answered_ms[&dc2()], 5000);
+    merged.merge(other.report());
+    assert_eq!((merged.answered_ms[&dc2()], merged.lookups.len()), (0, 1));
+}

@@ -1,0 +1,189 @@
+//! Everything that a decision depends on, at one moment: the instances and the health of all
+//! datacenters, the policies, the drains and the recorded failovers.
+//!
+//! A view is a value. A forecast changes a copy of it, and asks for the same decision.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use api::{
+    catalog::{CONSUL_SERVICE, CatalogLookup, CheckStatus, Text},
+    config_entry::{SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER},
+    failover_policy::{FailoverPolicy, InstanceCount},
+    rpc::RpcError,
+};
+use state::{
+    catalog::fold,
+    failovers::{FailoverTable, ServiceFailover},
+    view::CurrentState,
+};
+use topology::Datacenter;
+use wan_federation::DatacenterHealth;
+
+use crate::query;
+
+#[derive(Debug, Clone)]
+pub struct FederationView {
+    /// That of the callers first, then the others by distance.
+    datacenters: Vec<DatacenterView>,
+    /// The source of resolvers, prepared queries and drains.
+    rules: Arc<CurrentState>,
+    /// For services without failover settings of their own.
+    default: Option<Arc<FailoverPolicy>>,
+    /// Those of the callers' datacenter.
+    failovers: FailoverTable,
+    /// Datacenters that count as completely drained, whatever their records say.
+    assumed_drained: Vec<Datacenter>,
+}
+
+#[derive(Debug, Clone)]
+pub struct DatacenterView {
+    pub name: Datacenter,
+    pub health: DatacenterHealth,
+    /// `None` if there is no mirror yet.
+    pub state: Option<Arc<CurrentState>>,
+}
+
+impl FederationView {
+    /// Returns the view for callers in the datacenter `home`. `others` are sorted by distance.
+    pub fn new(
+        home: Datacenter,
+        state: Arc<CurrentState>,
+        default: Option<Arc<FailoverPolicy>>,
+        others: impl IntoIterator<Item = DatacenterView>,
+    ) -> Self {
+        let health = DatacenterHealth::Healthy;
+        let home = DatacenterView { name: home, health, state: Some(state.clone()) };
+        Self {
+            datacenters: [home].into_iter().chain(others).collect(),
+            failovers: state.failovers().clone(),
+            rules: state,
+            default,
+            assumed_drained: Vec::new(),
+        }
+    }
+
+    /// Returns the view for callers in another datacenter, whose own servers are away. Its recorded
+    /// failovers are unknown. `None` if there is no mirror of it.
+    pub fn for_callers_in(mut self, dc: &Datacenter) -> Option<Self> {
+        let at = self.datacenters.iter().position(|it| it.name == *dc && it.state.is_some())?;
+        self.datacenters[..=at].rotate_right(1);
+        // The caller itself runs, so its instances may run as well.
+        self.datacenters[0].health = DatacenterHealth::Healthy;
+        Some(Self { failovers: FailoverTable::default(), ..self })
+    }
+
+    /// Returns the view after the loss of datacenters.
+    pub fn assume_lost(&self, lost: &[Datacenter]) -> Self {
+        let mut view = self.clone();
+        for dc in view.datacenters.iter_mut().filter(|dc| lost.contains(&dc.name)) {
+            dc.health = DatacenterHealth::Lost;
+        }
+        view
+    }
+
+    /// Returns the view after the last step of drains of these datacenters.
+    pub fn assume_drained(&self, drained: &[Datacenter]) -> Self {
+        Self { assumed_drained: drained.to_vec(), ..self.clone() }
+    }
+
+    /// Returns the datacenter of the callers.
+    pub fn home(&self) -> &Datacenter {
+        &self.datacenters[0].name
+    }
+
+    pub fn datacenters(&self) -> &[DatacenterView] {
+        &self.datacenters
+    }
+
+    pub fn datacenter(&self, name: &Datacenter) -> Option<&DatacenterView> {
+        self.datacenters.iter().find(|dc| dc.name == *name)
+    }
+
+    /// Returns `Left` for a datacenter that is not known.
+    pub fn health(&self, name: &Datacenter) -> DatacenterHealth {
+        self.datacenter(name).map_or(DatacenterHealth::Left, |dc| dc.health)
+    }
+
+    pub fn state(&self, dc: &Datacenter) -> Option<&CurrentState> {
+        self.datacenter(dc)?.state.as_deref()
+    }
+
+    pub fn rules(&self) -> &CurrentState {
+        &self.rules
+    }
+
+    pub fn default_policy(&self) -> Option<&FailoverPolicy> {
+        self.default.as_deref()
+    }
+
+    pub fn failover(&self, service: &Text) -> Option<&ServiceFailover> {
+        self.failovers.get(&fold(service)).map(|stored| &stored.failover)
+    }
+
+    /// Counts the instances in a datacenter; none without a mirror. Fails for invalid filters.
+    pub fn count(
+        &self,
+        dc: &Datacenter,
+        lookup: &CatalogLookup,
+    ) -> Result<InstanceCount, RpcError> {
+        self.state(dc).map_or(Ok(InstanceCount::default()), |it| query::count(it, dc, lookup))
+    }
+
+    /// Returns the percentage of the lookups of a service that should leave a datacenter. The servers
+    /// are never drained: those of other datacenters have other keys, locks and sessions.
+    pub fn drained_percent(&self, dc: &Datacenter, service: &str) -> u8 {
+        if service.eq_ignore_ascii_case(CONSUL_SERVICE) {
+            return 0;
+        }
+        if self.assumed_drained.contains(dc) {
+            return 100;
+        }
+        let drain = self.rules.drains().get(dc).filter(|drain| drain.is_active());
+        drain.map_or(0, |drain| drain.share_for(service, dc == self.home()))
+    }
+
+    /// Returns the worst status of the health checks with this name or ID in all datacenters; `None` if
+    /// there is none.
+    pub fn worst_check(&self, name: &str) -> Option<CheckStatus> {
+        let states = self.datacenters.iter().filter_map(|dc| dc.state.as_deref());
+        let checks = states.flat_map(|it| it.catalog().hosts()).flat_map(|host| host.checks());
+        let named = checks.filter(|it| *it.value.name == *name || *it.value.id == *name);
+        named.map(|check| check.value.status).max()
+    }
+
+    /// Returns the version of the catalog of a datacenter; 0 if it is unknown.
+    pub fn catalog_version(&self, dc: &Datacenter) -> u64 {
+        self.state(dc).map_or(0, |state| state.catalog().version())
+    }
+
+    /// Returns the names of all known services. Names that only differ in case appear once.
+    pub fn service_names(&self) -> BTreeSet<Text> {
+        let states = self.datacenters.iter().filter_map(|dc| dc.state.as_deref());
+        let entries = [SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER]
+            .into_iter()
+            .flat_map(|kind| self.rules.config_entries().of_kind(kind))
+            .map(|entry| entry.definition.name.clone());
+        let mut names: BTreeMap<Text, Text> = BTreeMap::new();
+        for name in states.flat_map(application_names).chain(entries) {
+            names.entry(fold(&name)).or_insert(name);
+        }
+        names.into_values().collect()
+    }
+}
+
+/// Returns the names that clients look up: that of its service instead of a proxy's, and none of a
+/// gateway. They may be repeated.
+fn application_names(state: &CurrentState) -> impl Iterator<Item = Text> + '_ {
+    state.catalog().names().iter().filter_map(|(name, _)| {
+        let (_, instance) = state.catalog().instances(name).next()?;
+        let service = &instance.service().value;
+        if service.kind.is_empty() {
+            Some(name.clone())
+        } else {
+            service.connect_service().map(Text::from)
+        }
+    })
+}

@@ -1,0 +1,309 @@
+//! Forecasts against facts. A generated federation is asked what the loss or the drain of a datacenter
+//! would do. Then that happens, and the answers are compared with what every caller gets.
+//!
+//! The seed chooses the datacenters, the policy, and the instances with their tags and health. Callers look
+//! up whole services, tags, filters, subsets and prepared queries.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use api::{
+    catalog::{
+        AnswerFormat, CatalogLookup, CatalogService, CheckStatus, HealthCheck, LookupSubject,
+        PreparedQueryRun, Registration, Selection,
+    },
+    failover_policy::{DatacenterPreference, FailoverPolicy, MinHealthy},
+    rpc::{
+        FailoverExplain, Operation,
+        drain::{DrainChange, DrainOptions, DrainRequest},
+        operation::FederationScope,
+    },
+};
+use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
+use serde_json::{Value, json};
+use tests::simulated_cluster::SimulatedCluster;
+use uuid::Uuid;
+
+use super::failover::datacenter_name;
+
+/// Maximum time until all datacenters are connected and have the entries of the primary one.
+const START_MAX: Duration = Duration::from_secs(60);
+
+/// Time for a change to reach all datacenters, including the detection of a loss.
+const SETTLING_TIME: Duration = Duration::from_secs(8);
+
+/// A service and what is selected of it, as forecasts describe it.
+const LOOKUPS: [(&str, &str); 7] = [
+    ("web", ""),
+    ("web", "tag a"),
+    ("web", "filter \"b in Service.Tags\""),
+    ("db", ""),
+    ("db", "tag b"),
+    ("db", "subset a"),
+    ("db", "prepared query near-db"),
+];
+
+/// The datacenters of the passing instances, by caller and position in [`LOOKUPS`].
+type Facts = BTreeMap<(usize, usize), BTreeSet<String>>;
+
+struct Federation {
+    cluster: SimulatedCluster,
+    rng: SmallRng,
+    /// The datacenter that is lost or drained.
+    target: usize,
+    /// The registrations in each datacenter.
+    instances: Vec<Vec<Registration>>,
+}
+
+/// Returns some datacenters in a random order.
+fn some_datacenters(rng: &mut SmallRng, count: usize) -> Vec<topology::Datacenter> {
+    let mut all: Vec<_> = (0..count).map(datacenter_name).collect();
+    all.shuffle(rng);
+    all.truncate(rng.random_range(1..=count + 1));
+    all
+}
+
+fn random_policy(rng: &mut SmallRng, count: usize) -> FailoverPolicy {
+    let minimums = [MinHealthy::Instances(1), MinHealthy::Instances(2), MinHealthy::Percent(50)];
+    let mode = rng.random_range(0..5);
+    let weighted = some_datacenters(rng, count).into_iter().filter(|_| mode == 0);
+    FailoverPolicy {
+        weights: weighted.map(|dc| (dc, rng.random_range(1..10))).collect(),
+        spill: mode == 1,
+        by_capacity: mode == 2,
+        min_healthy: minimums[rng.random_range(0..minimums.len())],
+        to: DatacenterPreference::These(some_datacenters(rng, count)),
+        ..FailoverPolicy::default()
+    }
+}
+
+fn random_instances(rng: &mut SmallRng) -> Vec<Registration> {
+    let instance = |number: usize| {
+        let (name, tag) = (["web", "db"][number % 2], ["a", "b"][rng.random_range(0..2)]);
+        let status =
+            if rng.random_bool(0.8) { CheckStatus::Passing } else { CheckStatus::Critical };
+        let mut registration = Registration::default();
+        registration.node.name = format!("host{number}").into();
+        registration.node.address = format!("192.0.2.{}", number + 1).into();
+        let (id, tags) = (name.into(), [tag.into()].into_iter().collect());
+        registration.service =
+            Some(CatalogService { id, name: name.into(), tags, ..Default::default() });
+        let (id, service_id) = ("up".into(), name.into());
+        registration.checks =
+            vec![HealthCheck { id, name: "up".into(), service_id, status, ..Default::default() }];
+        rng.random_bool(0.7).then_some(registration)
+    };
+    (0..6).filter_map(instance).collect()
+}
+
+fn operation((service, selects): (&str, &str)) -> Operation {
+    let mut subject = LookupSubject::Health { service: service.into(), passing: true };
+    let mut selection = Selection::default();
+    match selects.split_once(' ') {
+        None => {}
+        Some(("tag", tag)) => selection.tags = vec![tag.into()],
+        Some(("filter", filter)) => selection.filter = filter.trim_matches('"').into(),
+        Some(("subset", subset)) => selection.target.subset = Some(subset.into()),
+        Some(_) => {
+            let run = PreparedQueryRun {
+                name: "near-db".into(),
+                limit: 0,
+                agent: "".into(),
+                connect: false,
+            };
+            subject = LookupSubject::Query(run);
+        }
+    }
+    Operation::Lookup(CatalogLookup { subject, selection, format: AnswerFormat::Json })
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn texts<'a>(values: impl IntoIterator<Item = &'a Value>, pointer: &str) -> BTreeSet<String> {
+    let text = |value: &Value| value.pointer(pointer).unwrap().as_str().unwrap().to_owned();
+    values.into_iter().map(text).collect()
+}
+
+impl Federation {
+    fn generate(seed: u64) -> Self {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let count = rng.random_range(2..=seeds::size(seed, 3, 5));
+        let (policy, credentials) = (random_policy(&mut rng, count), super::credentials());
+        let idle = Arc::new(|_, _, _, _| Box::pin(std::future::pending()) as _);
+        let mut cluster =
+            SimulatedCluster::federated(credentials, count, policy, rng.random(), idle);
+        cluster.clock_error_max = 1;
+        (0..count).for_each(|number| cluster.start(number));
+        let instances = (0..count).map(|_| random_instances(&mut rng)).collect();
+        let mut federation = Self { cluster, target: rng.random_range(0..count), rng, instances };
+        federation.configure();
+        federation.cluster.run(SETTLING_TIME);
+        federation
+    }
+
+    fn configure(&mut self) {
+        let count = self.cluster.len();
+        self.cluster.run(SETTLING_TIME);
+        let failover = json!({ "*": { "Datacenters": some_datacenters(&mut self.rng, count) } });
+        let subsets = json!({ "a": { "Filter": "a in Service.Tags" } });
+        let entry = json!({ "Kind": "service-resolver", "Name": "db", "Subsets": subsets, "Failover": failover });
+        self.ask(0, Operation::ConfigSet { entry: entry.to_string().into(), cas: None });
+        for dc in 0..count {
+            let failover = json!({ "Datacenters": some_datacenters(&mut self.rng, count) });
+            let service = json!({ "Service": "db", "Tags": ["b"], "Failover": failover });
+            let query = json!({ "Name": "near-db", "Service": service }).to_string().into();
+            self.ask(
+                dc,
+                Operation::QuerySet { id: Uuid::max().to_string().into(), query, new: true },
+            );
+            for instance in self.instances[dc].clone() {
+                self.ask(dc, Operation::Register(Arc::new(instance)));
+            }
+        }
+        self.cluster.run_until(START_MAX, "all datacenters have the resolver", |cluster| {
+            (0..count)
+                .all(|dc| cluster.state(dc).is_some_and(|it| it.config_entries().all().count() > 0))
+        });
+    }
+
+    fn ask(&mut self, dc: usize, operation: Operation) -> Value {
+        serde_json::from_slice(&self.cluster.request(dc, operation).unwrap().body).unwrap()
+    }
+
+    fn random_datacenter(&mut self) -> usize {
+        self.rng.random_range(0..self.cluster.len())
+    }
+
+    fn target_name(&self) -> String {
+        datacenter_name(self.target).to_string()
+    }
+
+    /// Sends all lookups in all running datacenters.
+    fn look_up(&mut self) -> Facts {
+        let mut facts = Facts::new();
+        for dc in self.cluster.active_nodes() {
+            for (position, lookup) in LOOKUPS.into_iter().enumerate() {
+                let answer = self.ask(dc, operation(lookup));
+                let rows = list(answer.get("Nodes").unwrap_or(&answer));
+                facts.insert((dc, position), texts(rows, "/Node/Datacenter"));
+            }
+        }
+        facts
+    }
+
+    fn explain(&mut self) -> Value {
+        let explain = FailoverExplain {
+            service: None,
+            lost: vec![datacenter_name(self.target)],
+            overload_percent: 200,
+            scope: FederationScope::Federation,
+            is_complete: false,
+        };
+        let by = self.random_datacenter();
+        self.ask(by, Operation::FailoverExplain(explain))
+    }
+
+    /// Requests a drain with all rules overridden. Returns the services that the objections name as staying.
+    fn drain(&mut self) -> BTreeSet<String> {
+        let overrides = ["nowhere", "capacity", "primary"].map(str::to_owned).to_vec();
+        let expires = Some(Duration::from_secs(3600));
+        let change = DrainChange::Start(DrainOptions { expires, overrides, ..Default::default() });
+        let (by, dc) = (self.random_datacenter(), datacenter_name(self.target));
+        let answer = self.ask(by, Operation::Drain(DrainRequest { dc, change }));
+        assert!(answer["Drain"].is_object(), "{answer}");
+        texts(list(&answer["Objections"]).iter().filter(|it| it["Rule"] == "nowhere"), "/Subject")
+    }
+}
+
+/// Compares the instances of a report at `pointer` with the facts.
+fn check_forecast(report: &Value, pointer: &str, facts: &Facts) {
+    for ((dc, position), found) in facts {
+        let (name, selects) = LOOKUPS[*position];
+        let service = list(&report["Services"]).iter().find(|it| it["Service"] == name);
+        let service = service.unwrap_or(&Value::Null);
+        let is_caller = |it: &&Value| it["Datacenter"] == datacenter_name(*dc).as_str();
+        let own =
+            list(&service["Lookups"]).iter().filter(is_caller).find(|it| it["Lookup"] == selects);
+        // A selection that never had instances is not recorded.
+        if own.is_none() && found.is_empty() && !selects.is_empty() && pointer == "/Now" {
+            continue;
+        }
+        let caller = own.or_else(|| list(&service["Callers"]).iter().find(is_caller));
+        let predicted = caller.and_then(|it| it.pointer(pointer)).map_or(&[][..], list);
+        assert_eq!(
+            texts(predicted, "/Datacenter"),
+            *found,
+            "dc{} {name} {selects}: {service:#}",
+            dc + 1
+        );
+    }
+}
+
+/// Returns the services of the lookups for which a condition is true.
+fn services(facts: &Facts, condition: impl Fn(&BTreeSet<String>) -> bool) -> BTreeSet<String> {
+    let found = facts.iter().filter(|(_, datacenters)| condition(datacenters));
+    found.map(|((_, position), _)| LOOKUPS[*position].0.to_owned()).collect()
+}
+
+/// Returns the facts about the lookups that had instances before.
+fn of_working(mut after: Facts, before: &Facts) -> Facts {
+    after.retain(|lookup, _| !before[lookup].is_empty());
+    after
+}
+
+#[test]
+fn readiness_and_explain_predict_a_loss() {
+    for seed in seeds::of(0..3) {
+        let mut federation = Federation::generate(seed);
+        let (before, report) = (federation.look_up(), federation.explain());
+        check_forecast(&report, "/Now", &before);
+        let (by, dc) = (federation.random_datacenter(), Some(datacenter_name(federation.target)));
+        let readiness = federation.ask(by, Operation::Readiness { dc });
+
+        federation.cluster.retire(federation.target);
+        federation.cluster.run(SETTLING_TIME);
+        let after = of_working(federation.look_up(), &before);
+        check_forecast(&report, "/Then", &after);
+        let findings = list(&readiness[0]["Findings"]).iter().filter(|it| it["Answer"] != "yes");
+        // Lookups with `?dc=` would fail, too.
+        let unused = format!("runs only in {}", federation.target_name());
+        let (only_there, used): (Vec<_>, Vec<_>) = findings.partition(|it| it["Text"] == unused);
+        let failed = services(&after, BTreeSet::is_empty);
+        assert_eq!(texts(used, "/Subject"), failed, "{readiness:#}");
+        assert_eq!(readiness[0]["Ready"] == "yes", failed.is_empty() && only_there.is_empty());
+    }
+}
+
+#[test]
+fn a_datacenter_is_drained_when_it_answers_nothing() {
+    for seed in seeds::of(0..3) {
+        let mut federation = Federation::generate(seed);
+        let (before, report) = (federation.look_up(), federation.explain());
+        let objections = federation.drain();
+        federation.cluster.run(SETTLING_TIME);
+        let (drained, name) = (of_working(federation.look_up(), &before), federation.target_name());
+        check_forecast(&report, "/Drained/Instances", &drained);
+        let staying = services(&drained, |datacenters| datacenters.contains(&name));
+        assert_eq!(objections, staying);
+        let by = federation.random_datacenter();
+        let status = &federation.ask(by, Operation::DrainStatus)[0];
+        assert_eq!(texts(list(&status["Remaining"]), "/Service"), staying, "{status:#}");
+        assert_eq!(status["State"] == "drained", staying.is_empty(), "{status:#}");
+
+        // Stopping the instances changes nothing for the lookups that have left.
+        for mut instance in federation.instances[federation.target].clone() {
+            instance.checks[0].status = CheckStatus::Critical;
+            federation.ask(federation.target, Operation::Register(Arc::new(instance)));
+        }
+        federation.cluster.run(SETTLING_TIME);
+        let stopped = federation.look_up();
+        for (lookup, datacenters) in drained.iter().filter(|(_, it)| !it.contains(&name)) {
+            assert!(datacenters.is_subset(&stopped[lookup]), "{lookup:?}: {drained:?} {stopped:?}");
+        }
+    }
+}

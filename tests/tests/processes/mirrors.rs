@@ -192,9 +192,9 @@ async fn mirrors_survive_leader_failure_and_follow_a_rebuilt_datacenter() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn disconnected_agent_reads_from_fallback_servers() {
-    let mut cluster = start(1).await;
+/// Returns a federation, the server of dc1, and its client agent, which knows dc2 as a fallback.
+async fn start_with_fallback() -> (Cluster, usize, usize) {
+    let cluster = start(1).await;
     let (server, agent) = (cluster.servers("dc1")[0], cluster.clients("dc1")[0]);
     let source = cluster.agents[server].client();
     register(&source, "10.9.0.1").await;
@@ -212,7 +212,51 @@ async fn disconnected_agent_reads_from_fallback_servers() {
         if found.contains("dc2-s1") { Ok(()) } else { Err(found) }
     })
     .await;
+    (cluster, server, agent)
+}
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fallback_servers_fail_over_until_the_own_servers_are_back() {
+    let (mut cluster, server, agent) = start_with_fallback().await;
+    let (client, far) =
+        (cluster.agents[agent].client(), cluster.agents[cluster.servers("dc2")[0]].client());
+    let api = json!({ "Node": "n", "Address": "10.9.0.2", "Service": { "Service": "api" } });
+    far.put("/v1/catalog/register", api.to_string()).await.unwrap().ok().unwrap();
+    let failover = json!({ "*": { "Datacenters": ["dc2"] } });
+    let resolver = json!({ "Kind": "service-resolver", "Name": "api", "Failover": failover });
+    client.put("/v1/config", resolver.to_string()).await.unwrap().ok().unwrap();
+    until(timeouts::CHANGE, "dc2 has the resolver", async || {
+        far.json("/v1/config/service-resolver/api?stale")
+            .await
+            .map_err(|error| format!("{error:#}"))
+    })
+    .await;
+
+    cluster.agents[server].kill();
+    let found = until(timeouts::CHANGE, "dc2 answers for dc1", async || {
+        let found = get(&client, "/v1/health/service/api?stale").await?;
+        if found.status == StatusCode::OK { Ok(found) } else { Err(found.text()) }
+    })
+    .await;
+    assert!(found.text().contains("10.9.0.2"), "{}", found.text());
+
+    let index = get(&client, "/v1/kv/config/a?stale").await.unwrap().index();
+    let waiting = client.clone().with_timeout(timeouts::LONG);
+    let waiting = tokio::spawn(async move {
+        get(&waiting, &format!("/v1/kv/config/a?stale&index={index}")).await
+    });
+    cluster.run(server).await;
+    until(timeouts::CHANGE, "the local server accepts a write", async || {
+        client.kv_put("config/a", "2").await.map_err(|error| format!("{error:#}"))
+    })
+    .await;
+    let answer = waiting.await.unwrap().unwrap();
+    assert!(answer.index() > index && !is_mirrored(&answer), "{:?}", answer.headers);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disconnected_agent_reads_from_fallback_servers() {
+    let (mut cluster, server, agent) = start_with_fallback().await;
     cluster.agents[server].kill();
     for restarted in [false, true] {
         if restarted {

@@ -201,9 +201,9 @@ impl Dispatcher {
         // Boxed: it has some KiB, and each function that takes a future copies it.
         let answer = Box::pin(self.answer(&request, origin)).instrument(span);
         let answer = exported.run(answer, SpanResult::of_operation).await;
-        if let Some(dc) = remote {
+        if let (Some(dc), Ok(answer)) = (remote, &answer) {
             let usage = self.context.failover.usage();
-            usage.record_request(dc, &request.operation, answer.as_ref().ok());
+            usage.record_request(dc, &request.operation, answer);
         }
         answer
     }

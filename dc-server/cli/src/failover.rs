@@ -63,7 +63,7 @@ fn permit_return(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let is_away = call.client()?.put(&path, &[], "").read_success("Error returning the lookups")?;
     call.print(match is_away {
         true => format!("Lookups of {service} return when enough instances are healthy"),
-        false => format!("Lookups of {service} are not failed over"),
+        false => format!("Lookups of {service} from this datacenter are not failed over; see -all"),
     })
 }
 

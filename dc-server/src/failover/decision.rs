@@ -307,6 +307,7 @@ impl Evaluation<'_> {
         let left = active.map_or(0, |active| active.target);
         match requested.count {
             _ if choose(policy, &undrained, active) != parts => Reason::Drained,
+            _ if statuses().any(|it| shares::has_lost_weight(policy, &it)) => Reason::TooFewHealthy,
             _ if parts == [TargetPart::all(0)] => Reason::Requested,
             _ if statuses().take(left).any(is_sufficient) => Reason::Waiting,
             InstanceCount { total: 0, .. } if self.record.is_none() => Reason::NotRegistered,
@@ -322,7 +323,7 @@ impl fmt::Display for Reason {
             Reason::Requested => "these are the requested instances",
             Reason::Weights => "the policy divides the lookups",
             Reason::NotRegistered => "the service is not registered in the callers' datacenter",
-            Reason::TooFewHealthy => "the preferred datacenter has too few healthy instances",
+            Reason::TooFewHealthy => "a preferred datacenter has too few healthy instances",
             Reason::Waiting => "lookups have not returned to the preferred datacenter yet",
             Reason::Drained => "a datacenter is drained",
             Reason::ChecksIgnored => "health checks are ignored (failover.max_failing)",

@@ -47,6 +47,9 @@ pub struct ServiceForecast {
     pub service: Text,
     /// Number of instances in the datacenter of the clients, healthy or not.
     pub registered: usize,
+    /// Whether a resolver redirects to instances that cannot be reached.
+    #[serde(skip)]
+    pub is_redirected_to_lost: bool,
     #[serde(flatten)]
     pub answers: Answers,
 }
@@ -184,7 +187,10 @@ impl DatacenterForecast {
 impl ServiceForecast {
     /// Returns whether there are instances, here or where lookups go.
     fn has_instances(&self) -> bool {
-        self.registered > 0 || !self.answers.now.is_empty() || !self.answers.then.is_empty()
+        self.registered > 0
+            || self.is_redirected_to_lost
+            || !self.answers.now.is_empty()
+            || !self.answers.then.is_empty()
     }
 }
 
@@ -294,7 +300,9 @@ impl Views<'_> {
         };
         let all = FailoverTarget::local(service.clone()).count_lookup(None);
         let registered = view.count(view.home(), &all)?.total;
-        Ok(Some(ServiceForecast { service, registered, answers }))
+        let requested = decision.candidates[0].status;
+        let is_redirected_to_lost = !requested.reachable && requested.count.total > 0;
+        Ok(Some(ServiceForecast { service, registered, is_redirected_to_lost, answers }))
     }
 }
 

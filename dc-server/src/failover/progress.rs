@@ -79,7 +79,12 @@ pub fn advance(
     }
     let is_sufficient = |target: &&NamedTarget| grade(policy, &target.status) == Grade::Sufficient;
     let Some(first) = targets.iter().find(is_sufficient) else { return known.cloned() };
-    let is_complete = |target: &&NamedTarget| !target.status.is_recovering;
+    // A drained target may be stopped in part. Its lookups then return as after a failure.
+    let is_complete = |NamedTarget { status, healthy_before, .. }: &&NamedTarget| {
+        let is_stopped =
+            status.drained > 0 && is_short(policy, status.count.healthy, *healthy_before);
+        !status.is_recovering && !is_stopped
+    };
     let current = known.and_then(|known| targets.iter().find(|it| it.name == known.target));
     let Some((known, current)) = known.zip(current.filter(is_sufficient)) else {
         return match targets.iter().filter(is_sufficient).find(is_complete) {
@@ -191,9 +196,11 @@ pub fn is_recovering(
     healthy: usize,
 ) -> bool {
     let left = known.and_then(|known| known.left.iter().find(|(left, _)| left == name));
-    left.is_some_and(|(_, before)| {
-        healthy * 100 < *before as usize * usize::from(policy.return_healthy.0)
-    })
+    left.is_some_and(|(_, before)| is_short(policy, healthy, *before))
+}
+
+fn is_short(policy: &FailoverPolicy, healthy: usize, before: u32) -> bool {
+    healthy * 100 < before as usize * usize::from(policy.return_healthy.0)
 }
 
 /// Returns how many instances of a target must be healthy for lookups to return.

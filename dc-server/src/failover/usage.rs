@@ -14,7 +14,7 @@ use std::{
 
 use api::{
     catalog::{CONSUL_SERVICE, LookupSubject, Text},
-    rpc::{Answer, Operation, TxnOp},
+    rpc::{Answer, AnswerOutcome, Operation, TxnOp},
 };
 use drills::drill::workload::{KEY_PREFIX, TEST_SERVICE};
 use parking_lot::Mutex;
@@ -120,15 +120,20 @@ pub fn is_internal_service(name: &str) -> bool {
 }
 
 impl Usage {
-    /// Records a request that was sent to another datacenter. A lock counts from its acquisition until its
-    /// release; other requests count even if they fail.
-    pub fn record_request(&self, dc: &Datacenter, operation: &Operation, answer: Option<&Answer>) {
+    /// Records a request that another datacenter has answered. A lock counts from its acquisition until its
+    /// release.
+    pub fn record_request(&self, dc: &Datacenter, operation: &Operation, answer: &Answer) {
         self.forget_deleted(dc, operation);
+        // Tokens without permission get empty lists. They must not change the readiness.
+        let is_empty =
+            answer.outcome != AnswerOutcome::Found || matches!(&*answer.body, b"[]" | b"\x90");
+        if is_empty && !matches!(operation, Operation::KvGet { .. }) {
+            return;
+        }
         for used in RemoteUse::of(dc, operation) {
-            let is_acquired = answer.is_some_and(|it| it.meta.lock_fence.is_some());
-            if used.kind != UseKind::Lock || is_acquired {
+            if used.kind != UseKind::Lock || answer.meta.lock_fence.is_some() {
                 self.record(used);
-            } else if answer.is_some_and(|it| *it.body == *b"true") {
+            } else if *answer.body == *b"true" {
                 self.forget(|known| *known == used);
             }
         }

@@ -22,6 +22,8 @@ use super::{
 };
 use crate::lookup::LookupAnswer;
 
+const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
+
 pub(super) const MISSING_NODE: &str = "Missing node name";
 pub(super) const MISSING_SERVICE: &str = "Missing service name";
 
@@ -136,9 +138,9 @@ pub(super) async fn serves(cx: RequestContext) -> ApiResult {
             &service,
         ))?;
         if found.answer.meta.filtered {
-            let reason =
-                format!("Permission denied: the token may not read the nodes of {service}");
-            return Err(RpcError::Denied(reason).into());
+            let text = "Permission denied: the token may not read all nodes of the service\n";
+            let reply = ApiReply::text(PLAIN_TEXT, text.to_owned()).with_filtered_mark();
+            return Ok(reply.with_status(StatusCode::FORBIDDEN));
         }
     }
     let (status, verb) = match serves {
@@ -146,7 +148,7 @@ pub(super) async fn serves(cx: RequestContext) -> ApiResult {
         false => (StatusCode::SERVICE_UNAVAILABLE, "does not serve"),
     };
     let text = format!("{home} {verb} {service}\n");
-    Ok(ApiReply::text("text/plain; charset=utf-8", text).with_status(status))
+    Ok(ApiReply::text(PLAIN_TEXT, text).with_status(status))
 }
 
 /// `/v1/federation/mesh/gateways`: the mesh gateways with their checks, whatever their names are.

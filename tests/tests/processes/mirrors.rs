@@ -224,13 +224,7 @@ async fn fallback_servers_fail_over_until_the_own_servers_are_back() {
     far.put("/v1/catalog/register", api.to_string()).await.unwrap().ok().unwrap();
     let failover = json!({ "*": { "Datacenters": ["dc2"] } });
     let resolver = json!({ "Kind": "service-resolver", "Name": "api", "Failover": failover });
-    client.put("/v1/config", resolver.to_string()).await.unwrap().ok().unwrap();
-    until(timeouts::CHANGE, "dc2 has the resolver", async || {
-        far.json("/v1/config/service-resolver/api?stale")
-            .await
-            .map_err(|error| format!("{error:#}"))
-    })
-    .await;
+    far.put("/v1/config", resolver.to_string()).await.unwrap().ok().unwrap();
 
     cluster.agents[server].kill();
     let found = until(timeouts::CHANGE, "dc2 answers for dc1", async || {

@@ -21,6 +21,9 @@ const REFUSED: u8 = 2;
 /// How often `-wait` reads the status.
 const WAIT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How often `-wait` looks for a drain that was started in another datacenter, and has not arrived yet.
+const START_POLLS_MAX: u32 = 5;
+
 /// Maximum number of printed lookups that a datacenter still answers.
 const REMAINING_MAX: usize = 25;
 
@@ -101,10 +104,16 @@ fn drain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 
 /// Waits until a datacenter is drained, and prints its status whenever it changes.
 fn wait(call: &mut Invocation<'_>, client: &mut ApiClient, dc: &str) -> anyhow::Result<()> {
-    let mut printed = Value::Null;
+    let (mut printed, mut polls) = (Value::Null, 0);
     loop {
         let all = drains(client)?;
         let drain = all.iter().find(|drain| text(drain, "Datacenter").eq_ignore_ascii_case(dc));
+        polls += 1;
+        let is_active = drain.is_some_and(|drain| text(drain, "State") != "returned");
+        if !is_active && printed.is_null() && polls <= START_POLLS_MAX {
+            client.pause(WAIT_INTERVAL);
+            continue;
+        }
         let drain = drain.with_context(|| format!("{dc} has no drain"))?;
         let (state, is_paused) = (text(drain, "State"), !text(drain, "Paused").is_empty());
         let is_over = is_paused || !matches!(state, "planned" | "draining");

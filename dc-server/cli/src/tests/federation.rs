@@ -389,9 +389,10 @@ fn waiting_for_a_drain_lists_what_remains() {
     let wait = ["federation", "drain", "-wait", "dc2"];
     assert_exchange(
         &wait,
-        &[(200, remaining), (200, drained)],
+        &[(200, "[]"), (200, remaining), (200, drained)],
         "",
         expect![[r#"
+        > GET /v1/federation/drain
         > GET /v1/federation/drain
         > GET /v1/federation/drain
         dc2: draining, all steps are taken, but it still answers lookups

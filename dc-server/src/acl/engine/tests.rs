@@ -149,6 +149,7 @@ async fn forecasts_contain_only_instances_that_are_readable_in_their_datacenter(
         service: service.into(),
         registered,
         answers: Answers { then: now.clone(), now, ..Answers::default() },
+        ..ServiceForecast::default()
     };
     let web = forecast("web", 1, vec![instances("dc1", "web"), instances("dc2", "web")]);
     let remote = forecast("db", 0, vec![instances("dc2", "db")]);

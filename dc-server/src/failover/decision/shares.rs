@@ -186,6 +186,13 @@ fn capacity_percent(policy: &FailoverPolicy, target: &TargetStatus) -> u32 {
     (healthy * 100 * 100 / required.max(1)).min(100) as u32
 }
 
+/// Returns whether a target gets less than its weight, because instances have failed.
+pub fn has_lost_weight(policy: &FailoverPolicy, target: &TargetStatus) -> bool {
+    let is_whole =
+        grade(policy, target) == Grade::Sufficient && capacity_percent(policy, target) == 100;
+    target.weight > 0 && target.count.total > 0 && !is_whole
+}
+
 /// Gives each target its weight, or without weights the returning one its percentage. `main` gets the
 /// rest.
 fn divide_by_weights(

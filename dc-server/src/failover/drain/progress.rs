@@ -4,7 +4,7 @@
 //! pauses until a person resumes it, and a practice ends at once. If most of them fail, the lookups of their
 //! service use the drained datacenter again.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use api::rpc::drain::{DrainChange, DrainOptions};
 use topology::{
@@ -212,6 +212,15 @@ fn start(
             "{dc} is already {state}: let its lookups return first (causeway federation return {dc})"
         ));
     }
+    let services: Vec<String> = services.iter().map(|name| name.to_lowercase()).collect();
+    let is_same = BTreeSet::from_iter(&services) == BTreeSet::from_iter(&known.services);
+    if known.share > 0 && !is_same && !over.is_zero() {
+        return Err(format!(
+            "the lookups of added or removed services would move at once, because {} % have moved: \
+             use -now, or let them return first",
+            known.share
+        ));
+    }
     let drain = DatacenterDrain {
         version: later(known.version, now_ms),
         state: match known.share {
@@ -223,7 +232,7 @@ fn start(
         stepped_ms: now_ms,
         expires_ms: expires.map(|after| now_ms.saturating_add(millis(after))),
         paused: String::new(),
-        services: services.iter().map(|name| name.to_lowercase()).collect(),
+        services,
         reason: reason.clone(),
         by: by.to_owned(),
         overrides: overrides.clone(),

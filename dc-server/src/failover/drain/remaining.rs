@@ -22,7 +22,7 @@ pub struct RemainingLookup {
     pub lookup: String,
     pub callers: Datacenter,
     pub reason: String,
-    /// Whether the operator has accepted or overridden this service by its name.
+    /// Whether it cannot move, and the operator has accepted or overridden its service by name.
     pub accepted: bool,
     /// Whether the loss of the datacenter would leave callers that survive it without instances.
     #[serde(skip)]
@@ -35,23 +35,23 @@ pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<Remain
     let stays = report.callers().filter(|(service, caller)| {
         caller.answers.uses(dc) && drain.selects(service) && !is_internal_service(service)
     });
-    let lookups = stays.map(|(service, caller)| RemainingLookup {
-        service: service.clone(),
-        lookup: caller.answers.lookup.clone(),
-        callers: caller.datacenter.clone(),
-        reason: match &caller.answers.drained {
-            _ if drain.is_suspended(service) => {
-                "the instances that took over have failed".to_owned()
-            }
-            Some(drained) if drained.instances.iter().all(|it| it.datacenter != *dc) => {
-                "the last step has not reached the callers' servers".to_owned()
-            }
-            _ => caller.answers.reason.to_string(),
-        },
-        accepted: !drain.is_suspended(service)
-            && (is_accepted(&drain.accepted, rule, service).is_some()
-                || drain.overrides.iter().any(|name| names_finding(name, rule, service))),
-        would_fail: caller.datacenter != *dc && caller.answers.would_fail(),
+    let lookups = stays.map(|(service, caller)| {
+        let drained = caller.answers.drained.as_ref();
+        let can_move = drained.is_some_and(|it| it.instances.iter().all(|it| it.datacenter != *dc));
+        let is_named = is_accepted(&drain.accepted, rule, service).is_some()
+            || drain.overrides.iter().any(|name| names_finding(name, rule, service));
+        RemainingLookup {
+            service: service.clone(),
+            lookup: caller.answers.lookup.clone(),
+            callers: caller.datacenter.clone(),
+            reason: match (drain.is_suspended(service), can_move) {
+                (true, _) => "the instances that took over have failed".to_owned(),
+                (_, true) => "the last step has not reached the callers' servers".to_owned(),
+                _ => caller.answers.reason.to_string(),
+            },
+            accepted: is_named && !can_move && !drain.is_suspended(service),
+            would_fail: caller.datacenter != *dc && caller.answers.would_fail(),
+        }
     });
     let mut lookups: Vec<RemainingLookup> = lookups.collect();
     lookups.sort_by_key(|lookup| lookup.accepted);
@@ -95,5 +95,31 @@ impl RemainingLookup {
         let Self { service, lookup, callers, .. } = self;
         let lookup = if lookup.is_empty() { String::new() } else { format!(" ({lookup})") };
         format!("{service}{lookup} for callers in {callers}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failover::{
+        fixture::{TestFederation, dc},
+        forecast::{AvailableWeights, forecast, report::report},
+    };
+
+    #[test]
+    fn an_override_only_covers_lookups_that_cannot_move() {
+        let mut federation = TestFederation::new(2);
+        for (dc, service) in [(1, "web"), (2, "web"), (2, "batch")] {
+            federation.register(dc, service, "a", 2, 0);
+        }
+        // No step has reached dc2.
+        let callers = [forecast(&federation.views()[1], None, &[], &[dc(2)]).unwrap()];
+        let report = report(&[dc(2)], 2.0, &callers, &AvailableWeights::new(), Vec::new());
+        let overrides = vec!["nowhere:web".to_owned(), "nowhere:batch".to_owned()];
+        let found =
+            remaining(&DatacenterDrain { overrides, ..DatacenterDrain::new(dc(2)) }, &report);
+        let accepted: Vec<_> = found.iter().map(|it| (&*it.service, it.accepted)).collect();
+        assert_eq!(accepted, [("web", false), ("batch", true)]);
+        assert!(!is_drained(&found, &report));
     }
 }

@@ -201,3 +201,18 @@ fn callers_without_local_instances_return_by_the_same_rules() {
     }
     assert_eq!(at(260, 30), None);
 }
+
+#[test]
+fn instances_that_are_stopped_during_a_drain_must_be_back_first() {
+    let mut timeline = Timeline::new(FailoverPolicy::default());
+    let mut at = |now, healthy, drained| {
+        let mut targets = [target("dc1", healthy, healthy, 30), target("dc2", 30, 30, 30)];
+        targets[0].status.drained = drained;
+        timeline.advance(now, &targets)
+    };
+    assert_eq!(at(0, 30, 100), local(), "the drain alone moves the lookups");
+    assert_eq!(at(1, 3, 100), away(0));
+    assert_eq!(at(100, 3, 0), away(0));
+    at(200, 30, 0);
+    assert_eq!(at(260, 30, 0), local());
+}

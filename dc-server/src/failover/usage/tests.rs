@@ -14,12 +14,16 @@ fn dc2() -> Datacenter {
     "dc2".parse().unwrap()
 }
 
+fn found() -> Answer {
+    Answer::plain("true")
+}
+
 fn get(key: &str) -> Operation {
     Operation::KvGet { key: key.into(), raw: false }
 }
 
 fn repeat(usage: &Usage, operation: &Operation) {
-    (0..REQUESTS_MIN).for_each(|_| usage.record_request(&dc2(), operation, None));
+    (0..REQUESTS_MIN).for_each(|_| usage.record_request(&dc2(), operation, &found()));
 }
 
 fn names(usage: &Usage) -> Vec<String> {
@@ -30,14 +34,14 @@ fn names(usage: &Usage) -> Vec<String> {
 async fn repeated_requests_are_dependencies_for_an_hour() {
     let usage = Usage::default();
     repeat(&usage, &get("a"));
-    usage.record_request(&dc2(), &get("b"), None);
+    usage.record_request(&dc2(), &get("b"), &found());
     assert_eq!(names(&usage), ["a"]);
-    usage.record_request(&dc2(), &Operation::KvDelete { key: "b".to_owned(), cas: None }, None);
+    usage.record_request(&dc2(), &Operation::KvDelete { key: "b".to_owned(), cas: None }, &found());
     assert_eq!(names(&usage), ["a"]);
     advance(MEMORY).await;
     assert_eq!(usage.report().uses, []);
     repeat(&usage, &get("a"));
-    usage.record_request(&dc2(), &Operation::KvDeleteTree { prefix: String::new() }, None);
+    usage.record_request(&dc2(), &Operation::KvDeleteTree { prefix: String::new() }, &found());
     assert_eq!(usage.report().uses, []);
 }
 
@@ -48,6 +52,8 @@ async fn keys_count_in_every_form_except_those_of_drills() {
     repeat(&usage, &Operation::Txn { ops: vec![TxnOp::Kv(op)] });
     repeat(&usage, &Operation::KvList { prefix: "tree/".into() });
     repeat(&usage, &get(&format!("{KEY_PREFIX}a")));
+    let hidden = Operation::KvList { prefix: "hidden/".into() };
+    (0..REQUESTS_MIN).for_each(|_| usage.record_request(&dc2(), &hidden, &Answer::plain("[]")));
     assert_eq!(names(&usage), ["tree/*", "txn"]);
 }
 
@@ -57,7 +63,7 @@ async fn a_lock_counts_while_it_is_held() {
     let (key, session) = ("leader".to_owned(), Text::from("s1"));
     let lock = KvLock { verb: LockVerb::Acquire, key, session, value: Bytes::new(), flags: 0 };
     let answered = |answer: &Answer| {
-        usage.record_request(&dc2(), &Operation::KvLock(lock.clone()), Some(answer));
+        usage.record_request(&dc2(), &Operation::KvLock(lock.clone()), answer);
         usage.report().uses.len()
     };
     let (done, refused) = (Answer::plain("true"), Answer::plain("false"));
@@ -66,7 +72,7 @@ async fn a_lock_counts_while_it_is_held() {
     let counts = [&refused, &acquired, &refused, &done].map(answered);
     assert_eq!(counts, [0, 1, 1, 0], "not held, acquired, held by somebody else, released");
     answered(&acquired);
-    usage.record_request(&dc2(), &Operation::SessionDestroy { id: "s1".into() }, Some(&done));
+    usage.record_request(&dc2(), &Operation::SessionDestroy { id: "s1".into() }, &done);
     assert_eq!(usage.report().uses, []);
 }
 
@@ -74,7 +80,7 @@ async fn a_lock_counts_while_it_is_held() {
 async fn many_keys_do_not_displace_dependencies() {
     let usage = Usage::default();
     for key in 0..USES_MAX {
-        usage.record_request(&dc2(), &get(&key.to_string()), None);
+        usage.record_request(&dc2(), &get(&key.to_string()), &found());
     }
     advance(RARE_MEMORY).await;
     repeat(&usage, &get("config"));

@@ -147,6 +147,9 @@ fn a_return_can_be_turned_around_or_completed() {
         let next = apply(&dc(), Some(&returning), &change, "a1.dc1", 65 * MINUTE).unwrap();
         (next.state, next.share)
     };
+    let (over, services) = (Duration::from_secs(60), vec!["web".to_owned()]);
+    let other = DrainChange::Start(DrainOptions { over, services, ..DrainOptions::default() });
+    assert!(apply(&dc(), Some(&returning), &other, "a1.dc1", 0).unwrap_err().contains("at once"));
     let turned = (DrainState::Draining, returning.share);
     assert_eq!(change(DrainChange::Start(DrainOptions::default())), turned);
     assert_eq!(change(DrainChange::Extend { by: Duration::from_secs(60) }), turned);

@@ -27,7 +27,12 @@ fn callers(
     let registered = now.iter().filter(|(it, _)| *it == at).map(|(_, count)| count).sum();
     let (now, then) = (instances(service, now), instances(service, then));
     let answers = Answers { policy: true, now, then, ..Answers::default() };
-    let forecast = ServiceForecast { service: service.into(), registered, answers };
+    let forecast = ServiceForecast {
+        service: service.into(),
+        registered,
+        answers,
+        ..ServiceForecast::default()
+    };
     DatacenterForecast { datacenter: dc(at), services: vec![forecast], lookups: Vec::new() }
 }
 

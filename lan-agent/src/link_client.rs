@@ -144,7 +144,7 @@ impl LinkRpcClientInner {
     /// until a local one is back: a blocking query could wait there for minutes.
     async fn call_or_fall_back(&self, request: &RpcRequest) -> Result<Answer, RpcError> {
         loop {
-            let status = self.server_status.subscribe();
+            let mut status = self.server_status.subscribe();
             let answered = self.call_until_answered(request).await;
             let (Err(RpcError::Disconnected(_)), Some(fallback_servers)) =
                 (&answered, &self.fallback_servers)
@@ -156,14 +156,17 @@ impl LinkRpcClientInner {
             }
             tokio::select! {
                 biased;
-                () = Self::wait_reconnected(status) => {}
+                () = Self::wait_reconnected(&mut status) => {}
                 found = Box::pin(fallback_servers.call(request)) => return found.map_or(answered, Ok),
             }
+            // Servers that have just started reject stale reads until they have elected a leader.
+            let until = request.deadline.min(Instant::now() + server_status::REPORTED_AFTER);
+            drop(tokio::time::timeout_at(until, status.wait_for(ServerStatus::is_connected)).await);
         }
     }
 
     /// Waits for the next change of the status after which a server is reachable.
-    async fn wait_reconnected(mut status: watch::Receiver<ServerStatus>) {
+    async fn wait_reconnected(status: &mut watch::Receiver<ServerStatus>) {
         while status.changed().await.is_ok() {
             if status.borrow().disconnect_reason().is_none() {
                 return;

@@ -107,7 +107,8 @@ async fn status_and_timeline_show_loss_and_recovery() {
     let timeline = until(timeouts::RECOVERY, "both servers report the loss", async || {
         let found = client.json("/v1/federation/timeline?dc=dc2").await;
         let found = found.map_err(|error| format!("{error:#}"))?;
-        let servers = servers_reporting(&found, &start, "verdict", "healthy -> lost");
+        // It is partial first if one of the servers is delayed.
+        let servers = servers_reporting(&found, &start, "verdict", "-> lost");
         if servers == DC1_SERVERS { Ok(found) } else { Err(found.to_string()) }
     })
     .await;
@@ -164,7 +165,7 @@ async fn federation_commands_show_status_and_follow_the_timeline() {
     let healthy = next("-> healthy");
     assert!(healthy.contains(": 1 of 1 servers up"), "{healthy}");
     cluster.agents[lost].kill();
-    next("healthy -> lost: 1 of 1 servers down");
+    next("-> lost: 1 of 1 servers down");
     cluster.run(lost).await;
     // The datacenter can be one-way for a moment.
     next("-> healthy after");

@@ -90,8 +90,8 @@ fn permit_all(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 pub(super) const STATUS: CliCommand = CliCommand {
     name: "failover status",
     about: "List the services that have moved",
-    help: "Lists for all datacenters the services whose lookups have moved or wait for their return,\n\
-           with the reason.\n\n    $ % failover status",
+    help: "Lists for all datacenters the services whose lookups have moved or wait for their\n\
+           return, with the reason.\n\n    $ % failover status",
     flags: flags! { "service=name" => "Show only this service.", FORMAT },
     ..CliCommand::for_agent(status)
 };

@@ -33,7 +33,7 @@ pub(super) const COMMAND: CliCommand = CliCommand {
            $ % watch -type=keyprefix -prefix=app/ './render.sh > /etc/app.conf'\n    \
            $ % watch -type=checks -state=critical -shell=false ./page\n    \
            $ % watch -type=event -name=deploy ./deploy.sh\n\n\
-           The type federation reports new events of the timeline, such as the loss of a datacenter.\n\n\
+           The type federation reports new events of the timeline, such as a lost datacenter.\n\n\
            The types connect_roots and connect_leaf watch certificates of the service mesh. A leaf\n\
            certificate comes with its private key.\n\n    \
            $ % watch -type=connect_leaf -service=web ./install-certificate.sh",

@@ -9,8 +9,8 @@
 //! ```
 //!
 //! The first target with enough instances answers. If lookups have left a target, they return as far
-//! as the leader has recorded ([`super::progress`]). If no target has enough instances, several answer
-//! together. A failover that is needed is never delayed.
+//! as the leader has recorded ([`crate::failover::progress`]). If no target has enough instances, several
+//! answer together. A failover that is needed is never delayed.
 //!
 //! If several targets share the lookups, the answer contains instances of all of them: as many of each
 //! as its share requires, with weights that correct the rounding. The number of instances for a share

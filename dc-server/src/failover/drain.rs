@@ -1,7 +1,7 @@
 //! Draining datacenters: their lookups move to other datacenters in steps, and return later.
 //!
 //! ```text
-//! request ──▶ readiness: refused? ──▶ record ──▶ Raft ──▶ choices of all servers
+//! request ──▶ readiness: refused? ──▶ record ──▶ Raft ──▶ decisions of all servers
 //!                                       ▲         │
 //!                   coordinator: steps ─┘         └──▶ rows of the reachability matrix ──▶ other datacenters
 //! ```

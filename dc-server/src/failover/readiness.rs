@@ -355,7 +355,7 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
         let (noun, verb) = if count == 1 { (one, "is") } else { (subject, "are") };
         let text = format!("{count} {noun} in {dc} {verb} {what} from {name}");
         let finding = Finding::new(Readiness::No, ReadinessRule::Dependency, subject, &text);
-        // Whoever knows the ID of a session can use it.
+        // Session IDs are not listed, because a client with the ID can use the session.
         let examples = names.into_iter().filter(|_| kind != UseKind::Session);
         let examples = examples.take(EXAMPLES).cloned().collect();
         findings.push(Finding { examples, ..finding });

@@ -2,7 +2,7 @@
 //! All servers follow the record, so they give the same answers, also after a restart.
 //!
 //! ```text
-//! catalogs of all datacenters ──▶ changed services ──▶ progress ──▶ Raft ──▶ choices of all servers
+//! catalogs of all datacenters ──▶ changed services ──▶ progress ──▶ Raft ──▶ decisions of all servers
 //! ```
 //!
 //! A failover does not wait for this: every server leaves a target that has too few instances at once.

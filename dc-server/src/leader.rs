@@ -28,7 +28,7 @@ use std::{
 
 use certs::link::{LinkEndpoint, LinkRequest, LinkTarget};
 use futures::{StreamExt, TryStreamExt, future::try_join_all, stream};
-use lan_agent::pool::LanPool;
+use lan_agent::pool::{JoinError, LanPool};
 use raft::{Raft, RaftError};
 use state::{
     ApplyResult, LogCommand, WriteOp,
@@ -98,6 +98,8 @@ pub struct LeaderTasks {
     last_reconcile: Option<(Instant, u64)>,
     /// The lineage of the state, and when a snapshot has last changed it.
     restored: (u64, Option<Instant>),
+    /// When this server started, or when the LAN pool has last rejected it.
+    in_pool_since: Instant,
     start: Instant,
 }
 
@@ -125,6 +127,7 @@ impl LeaderTasks {
             last_reap: start,
             last_reconcile: None,
             restored: (raft.view().load().lineage(), None),
+            in_pool_since: start,
             start,
         }
     }
@@ -148,6 +151,11 @@ impl LeaderTasks {
 
     async fn check(&mut self) {
         let members = self.pool.members();
+        // A rejected node forgets all members, for example after a change of its address. They have not left.
+        if matches!(self.pool.join_error().as_deref(), Some(JoinError::Rejected(_))) {
+            self.servers.clear();
+            self.in_pool_since = Instant::now();
+        }
         self.record_statuses(&members);
         let lineage = self.raft.view().load().lineage();
         if lineage != self.restored.0 {
@@ -167,7 +175,8 @@ impl LeaderTasks {
         self.servers.clone_from(&pool);
         pool.retain(|id, _| !self.raft.was_removed(*id));
         if self.raft.is_leader() {
-            let since = self.leader_since.get_or_insert_with(Instant::now).elapsed();
+            let elected = *self.leader_since.get_or_insert_with(Instant::now);
+            let since = elected.max(self.in_pool_since).elapsed();
             let health = self.observe_health(peers.clone(), &members);
             self.maintain_cluster(since, &health, &pool).await;
             self.clear_wan_pool(&peers, &members, &wan).await;
@@ -285,7 +294,7 @@ impl LeaderTasks {
             return;
         }
         let since_restore = self.restored.1.map(|at| at.elapsed());
-        let settled = reconcile::settled(self.start.elapsed(), since_restore);
+        let settled = reconcile::settled(self.in_pool_since.elapsed(), since_restore);
         let changes = reconcile::plan(members, state.catalog(), &self.config.me, settled);
         let done = changes.is_empty();
         if !done {
@@ -389,6 +398,9 @@ fn membership(health: &ClusterHealth) -> RaftMembership {
     for ServerHealth { server, healthy, .. } in &health.servers {
         if *healthy {
             peers.healthy.insert(server.id);
+        }
+        if server.responsive {
+            peers.responsive.insert(server.id);
         }
         peers.nodes.insert(server.id, server.logged.clone());
         if server.voter {

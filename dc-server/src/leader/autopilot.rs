@@ -7,6 +7,7 @@
 //! voters remain. Servers are identified by their Raft ID. If the name or address changes, the
 //! membership is updated. Read replicas stay learners; a voter that was restarted as a read replica
 //! becomes a learner. There is one change at a time; the next one is planned when it is complete.
+//! Gossip may be wrong, so a voter is only removed if a majority of the others responds to the leader.
 //!
 //! The rules are those of Consul's autopilot, with one exception: Consul removes failed servers
 //! immediately. Here a restart does not cause two membership changes.
@@ -63,6 +64,19 @@ pub struct RaftMembership {
     pub nodes: BTreeMap<u64, RaftNode>,
     /// Members that respond and have an almost complete log.
     pub healthy: BTreeSet<u64>,
+    /// Members that respond to the leader, whatever gossip says.
+    pub responsive: BTreeSet<u64>,
+}
+
+impl RaftMembership {
+    /// Returns whether a quorum responds without a member. Otherwise its removal could neither be
+    /// completed nor undone, and the datacenter would accept no writes.
+    fn can_spare(&self, id: u64, leader: u64) -> bool {
+        let remaining = || self.voters.iter().filter(|voter| **voter != id);
+        let responds = |voter: &&u64| **voter == leader || self.responsive.contains(voter);
+        !self.voters.contains(&id)
+            || (id != leader && remaining().filter(responds).count() * 2 > remaining().count())
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,10 +134,8 @@ fn replaced_or_left(
             })
     };
     let learner = peers.learners.iter().find(|id| has_left(id) || replaced(id));
-    let voter = peers
-        .voters
-        .iter()
-        .find(|id| **id != me && (has_left(id) || replaced(id)) && peers.voters.len() > 1);
+    let voter =
+        peers.voters.iter().find(|id| (has_left(id) || replaced(id)) && peers.can_spare(**id, me));
     learner.or(voter).map(|id| MembershipChange::Remove(*id))
 }
 
@@ -169,9 +181,7 @@ fn new_read_replica(
     if replica == me {
         return Some(MembershipChange::TransferLeadership(*successor));
     }
-    let remaining = || peers.voters.iter().filter(|id| **id != replica);
-    let has_quorum = remaining().filter(is_alive).count() * 2 > remaining().count();
-    has_quorum.then_some(MembershipChange::Demote(replica))
+    peers.can_spare(replica, me).then_some(MembershipChange::Demote(replica))
 }
 
 fn failed_server(
@@ -197,7 +207,7 @@ fn failed_server(
     let minority = peers.voters.len().saturating_sub(1) / 2;
     let remaining = peers.voters.len().saturating_sub(dead.len());
     let remaining_min = usize::try_from(settings.min_quorum).unwrap_or(usize::MAX).max(1);
-    match dead.first() {
+    match dead.iter().find(|id| peers.can_spare(**id, leader.id)) {
         Some(id) if dead.len() <= minority && remaining >= remaining_min => {
             Some(MembershipChange::Remove(*id))
         }
@@ -266,6 +276,7 @@ mod tests {
             learners: learners.iter().copied().collect(),
             nodes: voters.iter().chain(learners).map(|id| (*id, peer(*id))).collect(),
             healthy: voters.iter().chain(learners).copied().collect(),
+            responsive: voters.iter().chain(learners).copied().collect(),
         }
     }
 
@@ -330,10 +341,11 @@ mod tests {
 
     #[test]
     fn a_voter_becomes_a_read_replica_only_if_a_quorum_remains() {
-        let members = peers(&[1, 2, 3], &[]);
+        let mut members = peers(&[1, 2, 3], &[]);
         let mut pool = with_replicas(&[1, 2, 3], &[3]);
         assert_eq!(planned(&members, &pool), Some(MembershipChange::Demote(3)));
         pool.extend([server(2, MemberStatus::Failed, Duration::ZERO)]);
+        members.responsive.remove(&2);
         assert_eq!(planned(&members, &pool), None);
         assert_eq!(planned(&members, &with_replicas(&[1, 2, 3], &[1, 2, 3])), None);
         assert_eq!(planned(&peers(&[1], &[]), &with_replicas(&[1], &[1])), None);
@@ -376,6 +388,17 @@ mod tests {
         let mut pool = alive(&[1, 2]);
         pool.extend([server(3, MemberStatus::Left, Duration::ZERO)]);
         assert_eq!(planned(&peers(&[1, 2, 3], &[]), &pool), Some(MembershipChange::Remove(3)));
+    }
+
+    #[test]
+    fn a_voter_stays_if_the_others_have_no_quorum_without_it() {
+        let mut members = peers(&[1, 2, 3], &[]);
+        members.responsive.remove(&3);
+        for status in [MemberStatus::Left, MemberStatus::Failed] {
+            let mut pool = alive(&[1, 3]);
+            pool.extend([server(2, status, LONG)]);
+            assert_eq!(planned(&members, &pool), None, "{status:?}");
+        }
     }
 
     #[test]

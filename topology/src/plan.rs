@@ -77,6 +77,8 @@ pub struct TopologyPlan {
     pub mesh: PlannedMesh,
     /// Link quality between the datacenters.
     pub links: PlannedLinks,
+    /// Log entries between two snapshots of a server; `None` for the default. Drills set it.
+    pub snapshot_threshold: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -131,7 +133,7 @@ impl TopologyPlan {
                 "is missing: sidecars of several datacenters need one certificate authority";
             return Err(root.error("primary", reason));
         }
-        Ok(Self { datacenters, primary, services, mesh, links })
+        Ok(Self { datacenters, primary, services, mesh, links, snapshot_threshold: None })
     }
 
     /// Returns the built-in plan with this name.

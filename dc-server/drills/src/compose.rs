@@ -51,7 +51,7 @@ use crate::processes::{
 /// Paths in the containers.
 const CONFIG: &str = "/config";
 const AUTHORITY: &str = "/authority";
-const DATA: &str = "/data";
+const DATA: &str = crate::processes::containers::DATA_DIR;
 
 /// File names in the output directory.
 const PROJECT_FILE: &str = "docker-compose.yml";

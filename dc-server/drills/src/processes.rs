@@ -26,6 +26,7 @@ pub mod proxies;
 pub mod ready;
 pub mod relay;
 pub mod runs;
+pub mod saved_state;
 pub mod services;
 pub mod state;
 

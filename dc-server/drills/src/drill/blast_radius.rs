@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 
@@ -11,6 +12,7 @@ use topology::{Datacenter, link::LinkQuality};
 use crate::drill::{
     history::{AffectedTargets, InjectedFault, OperationKind, ProxyCall, RecordedOperation},
     script::DatacenterInventory,
+    workload::TargetInstance,
 };
 use crate::processes::{
     faults::{FaultEffect, FaultKind},
@@ -113,7 +115,7 @@ pub fn of_link_fault(
 }
 
 /// Returns the datacenter of a label such as `server-1.dc2`.
-fn datacenter_of(label: &str) -> &str {
+pub(super) fn datacenter_of(label: &str) -> &str {
     label.rsplit_once('.').map_or(label, |(_, dc)| dc)
 }
 
@@ -148,6 +150,22 @@ impl InjectedFault {
         };
         self.covers(call.start, call.end)
             && (is_affected(&route.dc) || route.served_in.iter().any(is_affected))
+    }
+
+    /// Whether this fault may keep an instance from the callers in a datacenter.
+    pub fn hides(
+        &self,
+        instance: &TargetInstance,
+        from: &Datacenter,
+        time: &Range<Duration>,
+    ) -> bool {
+        let AffectedTargets { nodes, cut_links, lost, .. } = &self.affected;
+        let TargetInstance { dc, label, agent, .. } = instance;
+        self.covers(time.start, time.end)
+            && (nodes.contains(&**label)
+                || nodes.contains(agent)
+                || (lost.contains(dc) && dc != from)
+                || cut_links.contains(&(from.clone(), dc.clone())))
     }
 
     /// Whether an agent may not have responded because of this fault.

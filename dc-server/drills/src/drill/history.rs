@@ -5,6 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     net::SocketAddr,
+    ops::Range,
     sync::Arc,
     time::Duration,
 };
@@ -14,7 +15,8 @@ use serde::{Deserialize, Deserializer};
 use topology::{Datacenter, NodeRole};
 
 use crate::{
-    demo_service::ServiceIdentity, drill::linearizable::RegisterCall,
+    demo_service::ServiceIdentity,
+    drill::{linearizable::RegisterCall, workload::TargetInstance},
     processes::proxies::UpstreamRoute,
 };
 
@@ -25,6 +27,10 @@ pub struct DrillHistory {
     /// Injected faults, in order; empty for an external federation.
     pub faults: Vec<InjectedFault>,
     pub expectations: Vec<ExpectationResult>,
+    /// What the federation has predicted before a datacenter was lost or drained.
+    pub forecasts: Vec<RecordedForecast>,
+    /// The instances of the services; empty for an external federation.
+    pub instances: Vec<TargetInstance>,
     /// KV requests and registrations, unordered.
     pub operations: Vec<RecordedOperation>,
     /// Calls on keys that several clients write, by `DATACENTER: KEY`.
@@ -53,6 +59,14 @@ impl DrillHistory {
     /// Whether a node did not respond because of a fault. Its failures say nothing about others.
     pub fn was_unresponsive(&self, label: &str, start: Duration, end: Duration) -> bool {
         self.faults.iter().any(|fault| fault.explains_silence(label, start, end))
+    }
+
+    /// Whether faults have left the callers in a datacenter no instance of a service that they can reach.
+    pub fn was_unreachable(&self, service: &str, from: &Datacenter, time: Range<Duration>) -> bool {
+        let all = self.instances.iter().filter(|it| *it.service == *service);
+        let mut all = all.filter(|it| it.callers.contains(from)).peekable();
+        let is_hit = |it| self.faults.iter().any(|fault| fault.hides(it, from, &time));
+        all.peek().is_some() && all.all(is_hit)
     }
 
     /// Converts a time to seconds since the first fault.
@@ -89,6 +103,28 @@ pub struct AffectedTargets {
     pub lost: BTreeSet<Datacenter>,
     /// Datacenters that lost their stored keys.
     pub erased: BTreeSet<Datacenter>,
+}
+
+/// The answer of `failover explain` before a fault.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordedForecast {
+    /// The datacenter that is lost or drained.
+    pub target: Datacenter,
+    /// Index of the fault.
+    pub fault: usize,
+    /// When lookups have to match it: from the time for the fault to take effect until the next change.
+    pub due: Range<Duration>,
+    /// By the datacenter of the callers and the service, or why there is no forecast.
+    pub predictions: Result<BTreeMap<(Datacenter, Arc<str>), Prediction>, String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Prediction {
+    /// The datacenters whose instances will answer.
+    pub datacenters: BTreeSet<String>,
+    /// Whether others may answer instead by then: lookups are returning from an earlier fault, or go to
+    /// the nearest one, which measurements of the round-trip time decide.
+    pub may_change: bool,
 }
 
 /// A state that the drill waited for.

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use topology::{NodeRole, plan};
+use topology::{NodeRole, plan::PlannedFailover};
 
 use crate::{
     drill::{
@@ -24,13 +24,19 @@ pub fn targets(layout: &FederationLayout) -> DrillTargets {
         Arc::new(AgentEndpoint { dc, label, role: node.role, http: node.http(), dns })
     });
     let services = layout.services.iter().map(|service| {
-        let everywhere = service.failover != plan::PlannedFailover::None;
+        let everywhere = service.failover != PlannedFailover::None;
         let found_in = if everywhere { layout.datacenters() } else { service.datacenters.clone() };
         (service.name.as_str().into(), found_in)
     });
     let instances = layout.instances.iter().map(|instance| {
-        let (dc, service) = (instance.dc.clone(), instance.service.as_str().into());
-        (instance.http(), TargetInstance { dc, service, label: instance.label().as_str().into() })
+        let (dc, label) = (instance.dc.clone(), instance.label().into());
+        let callers = match layout.failover_of(&instance.service) {
+            PlannedFailover::Nearest => layout.datacenters(),
+            PlannedFailover::To(order) if order.contains(&dc) => layout.datacenters(),
+            PlannedFailover::To(_) | PlannedFailover::None => vec![dc.clone()],
+        };
+        let (service, agent) = (instance.service.as_str().into(), instance.agent.wan_name(&dc));
+        (instance.http(), TargetInstance { dc, service, label, agent, callers })
     });
     DrillTargets {
         agents: agents.collect(),

@@ -1,5 +1,6 @@
 //! The limits that apply to every drill. Functions of the history.
 
+mod forecasts;
 mod locks;
 mod movement;
 pub(super) mod proxies;
@@ -54,6 +55,7 @@ pub fn evaluate(history: &DrillHistory, audit: &WriteAudit) -> Vec<LimitResult> 
     if !history.lookups.is_empty() && is_known {
         results.push(no_dead_instances(history));
     }
+    results.extend(forecasts::evaluate(history));
     results.extend(proxies::evaluate(history));
     results.extend(write_limits(audit));
     results.extend(locks::evaluate(history));
@@ -92,6 +94,15 @@ fn zero_limit(what: &str, found: &[String]) -> LimitResult {
         limit: "0".to_owned(),
         measured: format!("{}{first}", found.len()),
         met: found.is_empty(),
+    }
+}
+
+/// Returns a limit of zero occurrences among `count` requests.
+fn none_of(what: &str, found: &[String], count: usize) -> LimitResult {
+    let first = found.first().map(|first| format!("; first: {first}")).unwrap_or_default();
+    LimitResult {
+        measured: format!("{} of {count}{first}", found.len()),
+        ..zero_limit(what, found)
     }
 }
 
@@ -223,6 +234,7 @@ fn no_failed_lookups(history: &DrillHistory) -> LimitResult {
     let failed = answerable_lookups(history).filter_map(|it| {
         let details = match &it.result {
             LookupResult::Instances { .. } => return None,
+            _ if history.was_unreachable(&it.service, &it.via.dc, it.start..it.end) => return None,
             LookupResult::NoInstances => "no instances",
             LookupResult::Failed(reason) => reason,
         };
@@ -440,6 +452,19 @@ mod tests {
             exceeded(&history),
             ["no lookup returns an instance that has been down for 15.0 s"]
         );
+    }
+
+    #[test]
+    fn a_lookup_may_fail_while_no_instance_is_reachable() {
+        let mut history = sample::history();
+        history.lookups.push(sample::lookup(LookupMethod::Dns, 12_000, LookupResult::NoInstances));
+        history.instances.push(sample::instance("dc2"));
+        assert!(exceeded(&history).is_empty(), "{:?}", exceeded(&history));
+        history.instances.push(sample::instance("dc3"));
+        assert_eq!(exceeded(&history), ["no service lookup fails"]);
+        history.instances.pop();
+        history.lookups.push(sample::lookup(LookupMethod::Dns, 22_000, LookupResult::NoInstances));
+        assert_eq!(exceeded(&history), ["no service lookup fails"], "after the recovery");
     }
 
     #[test]

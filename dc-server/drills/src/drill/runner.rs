@@ -1,12 +1,13 @@
 //! Runs a drill: start the clients, execute the steps, clear all faults, collect the final state.
 //!
 //! ```text
-//!   ready -> clients run -> [ break | run | expect | recover ]... -> clear faults -> recovered
+//!   ready -> clients run -> state saved -> [ break | run | expect | recover ]... -> clear faults -> recovered
 //!         -> clients stop -> final state
 //! ```
 //!
 //! The result is a [`DrillHistory`]. It is evaluated elsewhere.
 
+mod forecast;
 mod wait;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -23,7 +24,7 @@ use crate::{
         final_state::{self, UsageBaseline},
         history::{
             AffectedTargets, AgentEndpoint, DrillHistory, ExpectationResult, FinalState,
-            InjectedFault, ProcessFindings,
+            InjectedFault, ProcessFindings, RecordedForecast,
         },
         inventory,
         live_status::LiveStatus,
@@ -35,6 +36,7 @@ use crate::{
     http_client::HttpClient,
     processes::{
         ExitedNode, LocalFederation,
+        error::ProcessesError,
         faults::{FaultKind, FaultScope},
         progress::ProgressReporter,
     },
@@ -42,7 +44,7 @@ use crate::{
 
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How long clients run before the first fault, as a reference.
+/// How long clients run at least before the first fault, as a reference.
 const WARM_UP: Duration = Duration::from_secs(5);
 
 /// How long clients run after the recovery: longer than agents take to synchronise after a
@@ -82,6 +84,7 @@ struct DrillRunner<'a> {
     active: Vec<ActiveFault>,
     faults: Vec<InjectedFault>,
     expectations: Vec<ExpectationResult>,
+    forecasts: Vec<RecordedForecast>,
     crashed: Vec<String>,
 }
 
@@ -111,9 +114,10 @@ pub async fn run(
         active: Vec::new(),
         faults: Vec::new(),
         expectations: Vec::new(),
+        forecasts: Vec::new(),
         crashed: Vec::new(),
     };
-    runner.run_for("before", WARM_UP).await?;
+    runner.warm_up().await?;
     let baseline = UsageBaseline::record(runner.federation).await;
     for step in &script.steps {
         runner.run_step(step).await?;
@@ -124,7 +128,9 @@ pub async fn run(
     let history = workload.stop().await;
     let requests = history.operations.len() + history.lookups.len();
     progress.step(&format!("checking {requests} requests"));
-    let DrillRunner { targets, faults, expectations, config_entries, mut crashed, .. } = runner;
+    let DrillRunner {
+        targets, faults, expectations, forecasts, config_entries, mut crashed, ..
+    } = runner;
     let processes = final_state::check_processes(http, &targets, federation, &baseline).await;
     let final_state = final_state::collect(http, &targets).await;
     crashed.extend(take_exited(federation)?);
@@ -134,10 +140,28 @@ pub async fn run(
         processes: Some(ProcessFindings { crashed, ..processes }),
         ..final_state
     };
-    Ok(DrillHistory { faults, expectations, final_state, ..history })
+    let instances = targets.instances.into_values().collect();
+    Ok(DrillHistory { faults, expectations, forecasts, instances, final_state, ..history })
 }
 
 impl DrillRunner<'_> {
+    /// Keeps the clients running until the nodes have saved their state.
+    async fn warm_up(&mut self) -> Result<(), DrillError> {
+        self.run_for("before", WARM_UP).await?;
+        let datacenters = self.targets.datacenters();
+        let agents =
+            Vec::from_iter(datacenters.iter().filter_map(|dc| self.targets.lookups_in(dc)));
+        let caching: Vec<&str> = agents.iter().map(|(agent, _)| agent.label.as_str()).collect();
+        while let Some(summary) = self.federation.unsaved_state(&self.http, &caching).await {
+            if self.start.elapsed() > READY_TIMEOUT {
+                let dir = self.federation.dir().to_owned();
+                return Err(ProcessesError::NotReady { within: READY_TIMEOUT, summary, dir }.into());
+            }
+            self.run_for(&summary, 4 * PROGRESS_INTERVAL).await?;
+        }
+        Ok(())
+    }
+
     async fn run_step(&mut self, step: &DrillStep) -> Result<(), DrillError> {
         match step {
             DrillStep::Run(time) => self.run_for("clients running", *time).await,
@@ -174,15 +198,10 @@ impl DrillRunner<'_> {
                     }
                     FaultScope::Federation | FaultScope::Nodes | FaultScope::Links => {}
                 }
-                self.record_fault(
-                    what,
-                    blast_radius::of_node_fault(
-                        kind,
-                        &labels,
-                        &self.unresponsive_nodes(),
-                        &inventory,
-                    ),
-                );
+                let down = self.unresponsive_nodes();
+                let affected = blast_radius::of_node_fault(kind, &labels, &down, &inventory);
+                self.ask_forecast(self.forecast_target(kind, &labels, &affected)).await;
+                self.record_fault(what, affected);
                 (kind.inject)(self.federation, &self.http, &labels).await?;
                 (labels, None)
             }
@@ -193,10 +212,10 @@ impl DrillRunner<'_> {
                     .collect();
                 let from = choose(from, &linked);
                 let to = choose(to, &linked).difference(&from).cloned().collect();
-                self.record_fault(
-                    what,
-                    blast_radius::of_link_fault(&from, &to, *quality, &inventory),
-                );
+                let affected = blast_radius::of_link_fault(&from, &to, *quality, &inventory);
+                let target = self.forecast_target(kind, &from, &affected);
+                self.ask_forecast(target.filter(|_| quality.cut && flapping.is_none())).await;
+                self.record_fault(what, affected);
                 let links = LinkFault { from, to, both: *both, quality: *quality };
                 self.apply_link_fault(kind, &links, *flapping).await?;
                 (BTreeSet::new(), Some(links))
@@ -219,6 +238,7 @@ impl DrillRunner<'_> {
         kind: &'static FaultKind,
         labels: BTreeSet<String>,
     ) -> Result<(), DrillError> {
+        self.end_forecast();
         for label in labels {
             let inventory = inventory::inventory(&self.http, self.federation.layout()).await;
             let one = BTreeSet::from([label]);
@@ -318,11 +338,16 @@ impl DrillRunner<'_> {
         if clearing.is_empty() {
             return Ok(());
         }
+        if clearing.iter().any(|fault| fault.kind.clear.is_some()) {
+            self.end_forecast();
+        }
         let since = self.start.elapsed();
         self.progress.step(&format!("{:>6.1} s  clearing faults", since.as_secs_f64()));
         // In reverse order: maintenance mode can be changed only while the node runs.
         for active_fault in clearing.iter().rev() {
-            self.clear(active_fault.kind, &active_fault.labels).await?;
+            // Processes that another fault has stopped stay down.
+            let labels = &active_fault.labels - &self.unresponsive_nodes();
+            self.clear(active_fault.kind, &labels).await?;
             self.faults[active_fault.index].cleared_at = Some(since);
         }
         self.live.record_change(since);
@@ -366,6 +391,9 @@ impl DrillRunner<'_> {
         };
         let state = WaitCondition::Expected(&expectation.state);
         let met = self.wait_for(state, &what, figure, expectation.within).await?;
+        if let (ExpectedState::Drain(dc, "drained"), Some(_)) = (&expectation.state, met) {
+            self.record_drained(dc);
+        }
         if let (ExpectedState::AcceptsWrites(dc), Some(_)) = (&expectation.state, met) {
             for fault in &mut self.faults {
                 if let Some(elected_at) = fault.affected.leaderless.get_mut(dc) {

@@ -9,6 +9,7 @@ use crate::drill::history::{
     InjectedFault, LockEndReason, LockHolding, LookupMethod, LookupResult, OperationKind,
     OperationOutcome, RecordedOperation, ServiceLookup, StoredKey,
 };
+use crate::drill::workload::TargetInstance;
 
 pub(super) fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -45,6 +46,12 @@ pub(super) fn lookup(method: LookupMethod, start: u64, result: LookupResult) -> 
 
 pub(super) fn instances(label: &str) -> LookupResult {
     LookupResult::Instances { labels: vec![label.into()], age: ms(300), answered: Some(true) }
+}
+
+/// An instance of `web` that callers in dc1 may use.
+pub(super) fn instance(at: &str) -> TargetInstance {
+    let (label, agent) = (format!("web-1.{at}").into(), format!("server-1.{at}"));
+    TargetInstance { dc: dc(at), service: "web".into(), label, agent, callers: vec![dc("dc1")] }
 }
 
 /// A client in dc1 holds a lock of dc2 for these seconds.

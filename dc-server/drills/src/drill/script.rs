@@ -53,8 +53,12 @@ const STEPS_MAX: usize = 4096;
 /// back-off and gossip.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Log entries between two snapshots. The clients write this many in about ten seconds, so servers that
+/// restart open a snapshot, and those that were away for longer receive one.
+const SNAPSHOT_THRESHOLD: u32 = 256;
+
 /// Built-in drills: name and text, in the order of `causeway drill all`.
-const EMBEDDED: [(&str, &str); 27] = [
+const EMBEDDED: [(&str, &str); 28] = [
     ("lose-leader", include_str!("../../definitions/lose-leader.toml")),
     ("lose-server", include_str!("../../definitions/lose-server.toml")),
     ("lose-datacenter", include_str!("../../definitions/lose-datacenter.toml")),
@@ -80,6 +84,7 @@ const EMBEDDED: [(&str, &str); 27] = [
     ("flap", include_str!("../../definitions/flap.toml")),
     ("evacuate", include_str!("../../definitions/evacuate.toml")),
     ("drain-datacenter", include_str!("../../definitions/drain-datacenter.toml")),
+    ("maintenance", include_str!("../../definitions/maintenance.toml")),
     ("practise-loss", include_str!("../../definitions/practise-loss.toml")),
     ("partial-return", include_str!("../../definitions/partial-return.toml")),
 ];
@@ -195,12 +200,14 @@ impl DrillScript {
         })
     }
 
-    /// Starts at least as many instances of each service as the drill needs.
+    /// Starts at least as many instances of each service as the drill needs, and lets servers write
+    /// snapshots soon.
     pub fn adapt_plan(text: &str, plan: &mut TopologyPlan) -> Result<(), DocumentError> {
         let needed = document::read(text, |root| root.count("instances", 1..=INSTANCES_MAX))?;
         for service in &mut plan.services {
             service.instances = service.instances.max(needed.unwrap_or(1));
         }
+        plan.snapshot_threshold = Some(SNAPSHOT_THRESHOLD);
         Ok(())
     }
 

@@ -80,6 +80,10 @@ pub struct TargetInstance {
     pub service: Arc<str>,
     /// Such as `web-1.dc1`.
     pub label: Arc<str>,
+    /// The label of the agent that registers it.
+    pub agent: String,
+    /// The datacenters whose lookups may return it.
+    pub callers: Vec<Datacenter>,
 }
 
 impl DrillTargets {
@@ -95,6 +99,13 @@ impl DrillTargets {
         let mut all: Vec<_> = self.agents.iter().filter(|agent| agent.dc == *dc).cloned().collect();
         all.sort_by_key(|agent| agent.role == topology::NodeRole::Server);
         all
+    }
+
+    /// Returns the agent that gets the lookups of a datacenter, and the services that must resolve there.
+    pub fn lookups_in(&self, dc: &Datacenter) -> Option<(Arc<AgentEndpoint>, Vec<Arc<str>>)> {
+        let services = self.services.iter().filter(|(_, datacenters)| datacenters.contains(dc));
+        let services: Vec<_> = services.map(|(service, _)| service.clone()).collect();
+        self.agents_in(dc).into_iter().next().filter(|_| !services.is_empty()).zip(Some(services))
     }
 
     /// Returns the agents that accept requests for a datacenter: its own, or all if it has no

@@ -72,6 +72,9 @@ pub fn render(
         if !gateways.is_empty() {
             config["federation"] = json!({ "gateways": gateways });
         }
+        if let Some(entries) = layout.snapshot_threshold {
+            config["raft_snapshot_threshold"] = json!(entries);
+        }
         services::set_mesh(&mut config, node, layout);
     }
     if layout.proxies_of(node).any(|proxy| proxy.admin_addr().is_some()) {

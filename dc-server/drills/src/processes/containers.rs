@@ -20,6 +20,9 @@ use crate::processes::{error::ProcessesError, layout::FederationLayout, run_dir}
 
 pub(super) const ENGINE: &str = "docker";
 
+/// The data directory of a node in its container.
+pub(crate) const DATA_DIR: &str = "/data";
+
 /// Environment variable with the image name, which is unique per run.
 pub(crate) const IMAGE: &str = "CAUSEWAY_IMAGE";
 
@@ -54,6 +57,12 @@ impl NodeContainer {
             Err(error) if self.process().await.is_some() => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether the container has a file. It needs no shell.
+    pub(super) async fn has_file(&self, path: &Path) -> bool {
+        let source = format!("{}:{}", self.0, path.display());
+        run_command(Command::new(ENGINE).args(["cp", &source, "-"])).await.is_ok()
     }
 
     /// Returns the PID of the main process on this machine, while it runs.

@@ -21,6 +21,7 @@ pub struct FaultKind {
     pub name: &'static str,
     pub scope: FaultScope,
     pub effect: FaultEffect,
+    pub lookups: LookupEffect,
     /// Whether it works only with local processes. Docker manages the addresses and volumes of
     /// containers, and all of them have the same image.
     pub needs_processes: bool,
@@ -65,11 +66,24 @@ pub enum FaultEffect {
     Erased,
 }
 
+/// How a fault in a whole datacenter moves lookups away from it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LookupEffect {
+    /// The others mark it as lost.
+    Loss,
+    /// Its instances become critical.
+    Maintenance,
+    Drain,
+    /// Not certainly, or not for long.
+    Brief,
+}
+
 /// What most kinds have in common.
 const NODE_FAULT: FaultKind = FaultKind {
     name: "",
     scope: FaultScope::Nodes,
     effect: FaultEffect::Unresponsive,
+    lookups: LookupEffect::Loss,
     needs_processes: false,
     check: |_| Ok(()),
     inject: |_, _, _| Box::pin(ready(Ok(()))),
@@ -136,6 +150,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     // Let all disk writes fail, including logs.
     FaultKind {
         name: "fill-disk",
+        lookups: LookupEffect::Brief,
         effect: FaultEffect::Failures,
         inject: each!(ChildProcess::fill_disk),
         clear: Some(each!(ChildProcess::restore_disk)),
@@ -144,6 +159,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     // Block the writes of servers to the Raft log.
     FaultKind {
         name: "stall-disk",
+        lookups: LookupEffect::Brief,
         effect: FaultEffect::Failures,
         check: |_| disk_stall::check_strace().map_err(|error| error.to_string()),
         inject: each!(ChildProcess::stall_disk),
@@ -156,6 +172,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     // Prevent nodes from opening files and connections.
     FaultKind {
         name: "exhaust-descriptors",
+        lookups: LookupEffect::Brief,
         effect: FaultEffect::Failures,
         inject: each!(ChildProcess::exhaust_descriptors),
         clear: Some(each!(ChildProcess::restore_descriptors)),
@@ -173,6 +190,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     // Restart nodes at once, each with a new address.
     FaultKind {
         name: "change-addresses",
+        lookups: LookupEffect::Brief,
         needs_processes: true,
         check: |config| match config.relayed {
             RelayScope::Off => Ok(()),
@@ -185,6 +203,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     // Replace certificates by ones that expire soon.
     FaultKind {
         name: "expire-certificates",
+        lookups: LookupEffect::Brief,
         effect: FaultEffect::Failures,
         inject: |federation, _, labels| Box::pin(federation.expire_certificates(labels)),
         clear: Some(|federation, _, labels| Box::pin(federation.renew_certificates(labels))),
@@ -206,6 +225,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     // Let other datacenters answer the lookups, in steps.
     FaultKind {
         name: "drain-lookups",
+        lookups: LookupEffect::Drain,
         effect: FaultEffect::None,
         inject: |federation, http, labels| {
             Box::pin(federation.drain_lookups(http, labels, "over=20s"))
@@ -216,6 +236,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     // Let other datacenters answer all lookups at once, for some seconds.
     FaultKind {
         name: "practise-loss",
+        lookups: LookupEffect::Drain,
         effect: FaultEffect::None,
         inject: |federation, http, labels| {
             Box::pin(federation.drain_lookups(http, labels, "practice&expires=10s"))
@@ -225,6 +246,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     // Turn on maintenance mode.
     FaultKind {
         name: "drain",
+        lookups: LookupEffect::Maintenance,
         effect: FaultEffect::None,
         inject: |federation, http, labels| Box::pin(federation.set_maintenance(http, labels, true)),
         clear: Some(|federation, http, labels| {

@@ -7,7 +7,7 @@ use std::{
 
 use topology::{
     Datacenter, NodeName, NodeRole,
-    plan::{PlannedMesh, PlannedService, TopologyPlan},
+    plan::{PlannedFailover, PlannedMesh, PlannedService, TopologyPlan},
 };
 
 use crate::processes::{
@@ -76,6 +76,7 @@ pub struct FederationLayout {
     pub services: Vec<PlannedService>,
     pub mesh: PlannedMesh,
     pub primary: Option<Datacenter>,
+    pub snapshot_threshold: Option<u32>,
 }
 
 impl NodeLayout {
@@ -123,7 +124,8 @@ impl FederationLayout {
         let (services, primary) = (plan.services.clone(), plan.primary.clone());
         let proxies_in = |site| proxies::of_datacenter(plan, site, &nodes, &instances, dir);
         let proxies = plan.datacenters.iter().flat_map(proxies_in).collect();
-        Self { nodes, gateways, instances, proxies, services, mesh: plan.mesh.clone(), primary }
+        let (mesh, snapshot_threshold) = (plan.mesh.clone(), plan.snapshot_threshold);
+        Self { nodes, gateways, instances, proxies, services, mesh, primary, snapshot_threshold }
     }
 
     /// Returns a copy with other addresses, calculated from own and WAN address of each node and
@@ -154,6 +156,11 @@ impl FederationLayout {
         dc: &'a Datacenter,
     ) -> impl Iterator<Item = &'a GatewayLayout> {
         self.gateways.iter().filter(move |gateway| gateway.dc == *dc)
+    }
+
+    pub fn failover_of(&self, service: &str) -> &PlannedFailover {
+        let planned = self.services.iter().find(|planned| planned.name == service);
+        planned.map_or(&PlannedFailover::None, |planned| &planned.failover)
     }
 
     /// Returns the datacenters in the order of the plan.

@@ -1,10 +1,17 @@
 //! How gradually lookups move between datacenters: during a drain, and when instances return.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::zero_limit;
 use crate::{
-    drill::history::{DrillHistory, LookupMethod, LookupResult, ServiceLookup},
+    drill::{
+        blast_radius::datacenter_of,
+        history::{DrillHistory, LookupMethod, LookupResult, ServiceLookup},
+    },
     report::LimitResult,
 };
 
@@ -30,7 +37,7 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
 
 /// The percentage of the instances in an answer that are in a datacenter.
 fn part_in(labels: &[Arc<str>], dc: &str) -> f64 {
-    let there = labels.iter().filter(|label| label.rsplit('.').next() == Some(dc)).count();
+    let there = labels.iter().filter(|label| datacenter_of(label) == dc).count();
     100.0 * there as f64 / labels.len().max(1) as f64
 }
 
@@ -74,8 +81,8 @@ fn early_returns(history: &DrillHistory) -> Option<LimitResult> {
                 fault.injected_at <= time && fault.cleared_at.is_none_or(|cleared| cleared > time)
             });
             let all = faults.flat_map(|fault| &fault.affected.unresponsive);
-            all.filter(|label| label.starts_with(&prefix) && label.ends_with(&format!(".{home}")))
-                .count()
+            let is_instance = |it: &&String| it.starts_with(&prefix) && datacenter_of(it) == home;
+            all.filter(is_instance).collect::<BTreeSet<_>>().len()
         };
         let injected = history.faults.iter().map(|fault| fault.injected_at);
         let most = injected.filter(|at| *at < lookup.start).map(|at| (down_at(at), at)).max();

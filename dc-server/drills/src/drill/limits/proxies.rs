@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use super::{format_seconds, zero_limit};
+use super::{format_seconds, none_of, zero_limit};
 use crate::{
     drill::history::{DrillHistory, ProxyCall, ProxyClientHistory},
+    processes::proxies::UpstreamRoute,
     report::LimitResult,
 };
 
@@ -24,7 +25,7 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
 }
 
 /// Returns the client that waited longest for a response, and how long. The time in which its own
-/// sidecar was the target of a fault does not count.
+/// sidecar was the target of a fault, or no instance was reachable, does not count.
 pub(in crate::drill) fn longest_outage(
     history: &DrillHistory,
 ) -> Option<(&ProxyClientHistory, Duration)> {
@@ -32,7 +33,9 @@ pub(in crate::drill) fn longest_outage(
         let mut since = client.calls.first().map_or(Duration::ZERO, |call| call.start);
         let mut longest = Duration::ZERO;
         for ProxyCall { start, end, result } in &client.calls {
-            let is_target = history.was_unresponsive(&client.route.sidecar, *start, *end);
+            let UpstreamRoute { dc, sidecar, destination, .. } = &client.route;
+            let is_target = history.was_unresponsive(sidecar, *start, *end)
+                || history.was_unreachable(destination, dc, *start..*end);
             if !is_target {
                 // Requests that hang end after the others have stopped.
                 longest = longest.max((*end).min(history.ended).saturating_sub(since));
@@ -90,15 +93,6 @@ fn no_denied_responses(history: &DrillHistory) -> LimitResult {
     none_of("no request reaches a denied service", &reached, count)
 }
 
-/// Returns a limit of zero occurrences among `count` requests.
-fn none_of(what: &str, found: &[String], count: usize) -> LimitResult {
-    let first = found.first().map(|first| format!("; first: {first}")).unwrap_or_default();
-    LimitResult {
-        measured: format!("{} of {count}{first}", found.len()),
-        ..zero_limit(what, found)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::ops::Range;
@@ -110,7 +104,6 @@ mod tests {
             history::ProcessFindings,
             sample::{self, ms},
         },
-        processes::proxies::UpstreamRoute,
     };
 
     const OUTAGE: &str = "requests through proxies continue";

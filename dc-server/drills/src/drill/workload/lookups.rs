@@ -49,9 +49,8 @@ pub(super) fn start(
     targets: &DrillTargets,
     dc: &Datacenter,
 ) {
-    let Some(via) = targets.agents_in(dc).first().cloned() else { return };
-    let services = targets.services.iter().filter(|(_, datacenters)| datacenters.contains(dc));
-    for (service, _) in services {
+    let Some((via, services)) = targets.lookups_in(dc) else { return };
+    for service in &services {
         let known = targets.instances.iter().filter(|(_, instance)| instance.service == *service);
         let known: Vec<_> = known.map(|(at, instance)| (*at, instance.clone())).collect();
         for method in [LookupMethod::Http, LookupMethod::Dns] {

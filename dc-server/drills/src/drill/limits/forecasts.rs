@@ -1,0 +1,120 @@
+//! Compares what the federation has predicted before a fault with the lookups afterwards.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::none_of;
+use crate::{
+    drill::{
+        blast_radius::datacenter_of,
+        history::{DrillHistory, LookupResult, Prediction, RecordedForecast, ServiceLookup},
+    },
+    report::LimitResult,
+};
+
+/// Returns `None` if no fault lasted until its forecast was due.
+pub(super) fn evaluate(history: &DrillHistory) -> Option<LimitResult> {
+    let (mut wrong, mut count) = (Vec::new(), 0);
+    for forecast in &history.forecasts {
+        let what = &history.faults[forecast.fault].what;
+        let predictions = match &forecast.predictions {
+            Ok(predictions) => predictions,
+            Err(reason) => {
+                count += 1;
+                wrong.push(format!("no forecast for {what}: {reason}"));
+                continue;
+            }
+        };
+        for lookup in last_lookups(history, forecast) {
+            let ServiceLookup { via, service, method, .. } = lookup;
+            let Some(prediction) = predictions.get(&(via.dc.clone(), service.clone())) else {
+                continue;
+            };
+            count += 1;
+            let found = datacenters(lookup);
+            if !is_right(prediction, forecast.target.as_str(), &found) {
+                let (predicted, found) = (list(&prediction.datacenters), list(&found));
+                wrong.push(format!(
+                    "after {what}, {service} over {method} via {} got {found} instead of {predicted}",
+                    via.label
+                ));
+            }
+        }
+    }
+    (count > 0).then(|| none_of("the forecast was right", &wrong, count))
+}
+
+/// Returns the last lookup of each client while a forecast was due.
+fn last_lookups<'a>(
+    history: &'a DrillHistory,
+    forecast: &'a RecordedForecast,
+) -> impl Iterator<Item = &'a ServiceLookup> {
+    let due = &forecast.due;
+    let mut last: BTreeMap<_, &ServiceLookup> = BTreeMap::new();
+    for lookup in history.lookups.iter().filter(|it| it.start >= due.start && it.end < due.end) {
+        let known =
+            last.entry((&lookup.via.label, &lookup.service, lookup.method)).or_insert(lookup);
+        if lookup.start > known.start {
+            *known = lookup;
+        }
+    }
+    last.into_values()
+}
+
+fn datacenters(lookup: &ServiceLookup) -> BTreeSet<String> {
+    let LookupResult::Instances { labels, .. } = &lookup.result else { return BTreeSet::new() };
+    labels.iter().map(|label| datacenter_of(label).to_owned()).collect()
+}
+
+fn is_right(prediction: &Prediction, target: &str, found: &BTreeSet<String>) -> bool {
+    let Prediction { datacenters, may_change } = prediction;
+    let outcome = |all: &BTreeSet<String>| (all.is_empty(), all.contains(target));
+    datacenters == found || (*may_change && outcome(datacenters) == outcome(found))
+}
+
+fn list(datacenters: &BTreeSet<String>) -> String {
+    let names = Vec::from_iter(datacenters.iter().map(String::as_str));
+    if names.is_empty() { "nothing".to_owned() } else { names.join(" and ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::drill::{
+        history::LookupMethod,
+        sample::{self, ms},
+    };
+
+    /// Evaluates a forecast for dc1 while dc2 is down from 10 s to 20 s.
+    fn result(predicted: &str, may_change: bool, found: &[(u64, &str)]) -> Option<LimitResult> {
+        let prediction = Prediction { datacenters: [predicted.to_owned()].into(), may_change };
+        let forecast = RecordedForecast {
+            target: "dc2".parse().unwrap(),
+            fault: 0,
+            due: ms(15_000)..ms(20_000),
+            predictions: Ok([(("dc1".parse().unwrap(), "web".into()), prediction)].into()),
+        };
+        let lookup = |(at, dc): &(u64, &str)| {
+            sample::lookup(LookupMethod::Http, *at, sample::instances(&format!("web-1.{dc}")))
+        };
+        let (forecasts, lookups) = (vec![forecast], found.iter().map(lookup).collect());
+        evaluate(&DrillHistory { forecasts, lookups, ..sample::history() })
+    }
+
+    #[test]
+    fn the_last_lookup_during_the_fault_counts() {
+        assert!(
+            result("dc3", false, &[(16_000, "dc2"), (19_000, "dc3"), (21_000, "dc2")]).unwrap().met
+        );
+        assert_eq!(
+            result("dc3", false, &[(19_000, "dc4")]).unwrap().measured,
+            "1 of 1; first: after kill dc2, web over HTTP via server-1.dc1 got dc4 instead of dc3"
+        );
+        assert!(result("dc3", false, &[(14_000, "dc2"), (21_000, "dc2")]).is_none());
+    }
+
+    #[test]
+    fn another_datacenter_may_be_the_nearest_one_but_never_the_lost_one() {
+        assert!(result("dc3", true, &[(19_000, "dc4")]).unwrap().met);
+        assert!(!result("dc3", true, &[(19_000, "dc2")]).unwrap().met);
+    }
+}

@@ -15,8 +15,8 @@
 #
 # The parts of release-check. BINARY is the program to test; default: the one that `make test` builds.
 # make clients           test with third-party clients: py-consul, python-consul, Consul's command line, dig, HAProxy,
-#                        Patroni with PostgreSQL, the DNS servers of docs/DNS_FORWARDING.md, and the commands of
-#                        docs/SETUP.md with Prometheus
+#                        Traefik, Patroni with PostgreSQL, the DNS servers of docs/DNS_FORWARDING.md, and the commands
+#                        of docs/SETUP.md with Prometheus
 # make migration-test    move a datacenter from Consul to Causeway and back, with the commands of docs/MIGRATION.md
 # make upgrade-test      upgrade from each release under load, and open its data
 # make alerts            trigger every alert of docs/examples
@@ -154,7 +154,7 @@ endif
 clients: tested
 	@tests/install.sh clients
 	$(if $(CONSUL),,tests/bench/get_peers.sh consul)
-	set -e; for script in run failover dns_forwarding setup acl locks exec mesh consul_snapshot patroni; do \
+	set -e; for script in run failover traefik dns_forwarding setup acl locks exec mesh consul_snapshot patroni; do \
 		echo "tests/clients/$$script.sh"; tests/clients/$$script.sh $(TESTED); done
 
 migration-test: tested

@@ -38,6 +38,15 @@ crate() { # NAME VERSION
   command -v "$1" >/dev/null || ${CARGO:-cargo} install --locked --root "$tools" "$1@$2"
 }
 
+# Fails without micromamba.
+conda_forge() { # PROGRAM VERSION
+  command -v "$1" >/dev/null && return
+  command -v micromamba >/dev/null || return
+  echo "installing $1"
+  micromamba create --quiet --yes --prefix "$tools/$1" --channel conda-forge "$1=$2" >/dev/null || return
+  mkdir -p "$tools/bin" && ln -sf "../$1/bin/$1" "$tools/bin/$1"
+}
+
 python() {
   [ "$(cat "$tools/python/packages" 2>/dev/null)" != "${python_packages[*]}" ] || return 0
   python3 -c 'import ensurepip' 2>/dev/null || debian python3-venv
@@ -49,7 +58,7 @@ python() {
 for group; do
   case $group in
     nextest) crate cargo-nextest 0.9.143 ;;
-    deny) crate cargo-deny 0.19.0 ;;
+    deny) conda_forge cargo-deny 0.19 || crate cargo-deny 0.19.0 ;;
     python) python ;;
     test)
       debian ip:iproute2 chromium:chromium shellcheck:shellcheck
@@ -58,6 +67,10 @@ for group; do
     clients)
       debian curl:curl dig:bind9-dnsutils dnsmasq:dnsmasq-base haproxy:haproxy ip:iproute2 jq:jq named:bind9 \
         openssl:openssl patroni:patroni prometheus:prometheus unbound:unbound postgresql python3-consul python3-venv
+      conda_forge traefik 3.7 || {
+        echo "$0: traefik is missing: put it into PATH, or install micromamba, which gets it from conda-forge" >&2
+        exit 1
+      }
       ;;
     alerts) debian prometheus:prometheus ;;
     containers) docker compose version >/dev/null 2>&1 || debian docker:docker.io docker-compose:docker-compose ;;

@@ -18,6 +18,7 @@
 //! different, not only when it is higher.
 
 mod cache;
+mod catalog;
 pub mod decision;
 pub mod drain;
 #[cfg(test)]
@@ -166,10 +167,10 @@ impl Failover {
     fn view_for(
         &self,
         state: Arc<CurrentState>,
-        key: &DecisionKey,
+        remote_caller: Option<&Datacenter>,
     ) -> Result<FederationView, RpcError> {
         let view = self.view_with(state);
-        let Some(dc) = &key.remote_caller else { return Ok(view) };
+        let Some(dc) = remote_caller else { return Ok(view) };
         view.for_callers_in(dc).ok_or_else(|| no_mirror(dc))
     }
 
@@ -186,7 +187,8 @@ impl Failover {
                     || self.default.is_some()
                     || self.local.view.load().config_entries().resolver(service).is_some()
             }
-            subject => matches!(subject, LookupSubject::Query(_)),
+            LookupSubject::Query(_) => true,
+            _ => lookup.selection.catalog_failover,
         }
     }
 
@@ -201,12 +203,11 @@ impl Failover {
         blocking: Option<Blocking>,
         last_contact: impl FnOnce() -> Duration,
     ) -> Result<Answer, RpcError> {
-        let Some(subject) = FailoverSubject::from_lookup(lookup, &self.local.view.load()) else {
-            return Err(RpcError::Bad(
-                "failover only applies to lookups of a service's health".to_owned(),
-            ));
-        };
-        let key = DecisionKey { remote_caller: remote_caller.cloned(), subject };
+        if lookup.selection.catalog_failover {
+            let answer = Box::pin(self.answer_catalog(lookup, remote_caller, access, blocking));
+            return Ok(with_contact(answer.await?, last_contact()));
+        }
+        let key = self.decision_key(lookup, remote_caller)?;
         if let Some(blocking) = blocking.filter(|blocking| blocking.index > 0) {
             query::check_lookup(lookup)?;
             self.wait_for_visible(lookup, &key, access, blocking).await?;
@@ -217,8 +218,7 @@ impl Failover {
             Some(cached) => {
                 let answer = self.build_answer(&state, lookup, &cached, access)?;
                 self.record_use(&key, &cached);
-                let last_contact = answer.meta.last_contact.max(last_contact);
-                Ok(Answer { meta: AnswerMeta { last_contact, ..answer.meta }, ..answer })
+                Ok(with_contact(answer, last_contact))
             }
             None => {
                 let index = key.subject.rules_index(&state).max(1);
@@ -226,6 +226,18 @@ impl Failover {
                 Ok(Answer { outcome: AnswerOutcome::Absent, meta, body: Bytes::new() })
             }
         }
+    }
+
+    fn decision_key(
+        &self,
+        lookup: &CatalogLookup,
+        remote_caller: Option<&Datacenter>,
+    ) -> Result<DecisionKey, RpcError> {
+        let Some(subject) = FailoverSubject::from_lookup(lookup, &self.local.view.load()) else {
+            let reason = "failover only applies to lookups of a service's health";
+            return Err(RpcError::Bad(reason.to_owned()));
+        };
+        Ok(DecisionKey { remote_caller: remote_caller.cloned(), subject })
     }
 
     /// Returns which instances of a target are shown; `None` for all of them in the usual order.
@@ -323,12 +335,11 @@ impl Failover {
             None => Cow::Borrowed(lookup),
         };
         let mut sorted = false;
-        for TargetPart { target: at, portion } in self.answering_parts(decision) {
-            let target = &decision.candidates[*at].target;
-            let is_substitute = *at != 0 || portion.limit.is_some();
-            let lookup = target.lookup(&request, is_substitute, self.translate_wan);
+        for part in self.answering_parts(decision) {
+            let target = &decision.candidates[part.target].target;
+            let lookup = target.lookup(&request, part.is_substitute(), self.translate_wan);
             let near = &lookup.selection.near;
-            let sample = self.sample(&request, !near.is_empty(), *portion);
+            let sample = self.sample(&request, !near.is_empty(), part.portion);
             // Without the coordinate of the node there are no distances.
             sorted = state.coordinates().get(near).is_some();
             let dc = target.dc.as_ref().unwrap_or(&cached.caller);
@@ -365,6 +376,12 @@ impl Failover {
         }
         Ok(Answer { outcome: AnswerOutcome::Found, meta, body })
     }
+}
+
+/// Adds the time since the contact with the leader. The oldest part of an answer counts.
+fn with_contact(answer: Answer, last_contact: Duration) -> Answer {
+    let last_contact = answer.meta.last_contact.max(last_contact);
+    Answer { meta: AnswerMeta { last_contact, ..answer.meta }, ..answer }
 }
 
 fn no_mirror(dc: &Datacenter) -> RpcError {

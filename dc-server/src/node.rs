@@ -306,6 +306,7 @@ fn agent_config(
         default_intention: config.mesh.default_intention,
         grpc_ports,
         translate_wan: config.translate_wan,
+        catalog_failover: config.http.catalog_failover,
         acl: config.acl.settings.clone(),
         tokens: tokens.clone(),
         cache_file: data_dir.as_ref().map(|dir| dir.path().join("cache")),

@@ -43,7 +43,7 @@ use topology::Datacenter;
 
 pub use body_cache::StateVersion;
 pub(crate) use json::session::SessionJson;
-pub use lookup::{InstancePortion, InstanceSample, count, group_key};
+pub use lookup::{InstancePortion, InstanceSample, count, group_key, served};
 pub use mesh::intention_by_id;
 pub use reads::{ResponseHead, head, hides_changes, topics, version};
 pub use stored_records::query_permission;

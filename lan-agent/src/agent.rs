@@ -80,6 +80,8 @@ pub struct Config {
     pub remote_scripts: bool,
     /// Whether results from other datacenters show WAN addresses (`translate_wan_addrs`).
     pub translate_wan: bool,
+    /// Whether the catalog shows the instances that answer lookups (`http_config.catalog_failover`).
+    pub catalog_failover: bool,
     pub acl: AclSettings,
     /// For connections in the service mesh that match no intention.
     pub default_intention: DefaultPolicy,

@@ -28,7 +28,12 @@ mod source;
 
 pub mod settings;
 
-use std::{future::Future, io, net::SocketAddr, sync::Arc};
+use std::{
+    future::Future,
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use self::{
     request::IncomingMessage, resolve::DnsResolver, serve::DnsSockets, settings::DnsSettings,
@@ -61,6 +66,13 @@ impl DnsHandle {
     /// Returns the addresses that it listens on.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
+    }
+
+    /// Answers a message as if it had arrived over TCP; `None` if it is no question. For simulations,
+    /// which have no sockets.
+    pub async fn answer(&self, message: &[u8], from: IpAddr) -> Option<Vec<u8>> {
+        let IncomingMessage::Question(request) = request::parse(message) else { return None };
+        Some(self.resolver.clone().answer(request, message::Transport::Tcp, from).await.1)
     }
 
     /// Replaces the settings.

@@ -174,10 +174,12 @@ impl FallbackServers {
                 Ok(Ok(())) => {}
                 Err(_) if disconnected => {}
                 Err(_) => {
-                    interval = if self.update(rpc_client.call(list_request()).await) {
-                        UPDATE_INTERVAL
-                    } else {
-                        RETRY_INTERVAL
+                    let is_answered = self.update(rpc_client.call(list_request()).await);
+                    interval = match (is_answered, self.servers.load().is_empty()) {
+                        (false, _) => RETRY_INTERVAL,
+                        // A new federation has its first mirrors within seconds.
+                        (true, true) => (interval + RETRY_INTERVAL).min(UPDATE_INTERVAL),
+                        (true, false) => UPDATE_INTERVAL,
                     }
                 }
             }

@@ -21,9 +21,10 @@ pub(super) const EXPLAIN: CliCommand = CliCommand {
            $ % failover explain -lose=dc2 -service=web\n\n\
            Check each datacenter in turn, for example in a pipeline:\n\n    \
            $ % failover explain -lose='*' -format=json\n\n\
-           Exits with 2 if a service would be unavailable. An instance is overloaded if it would\n\
-           receive more than twice (-overload) the current load of the busiest instance of its\n\
-           service, assuming equal traffic from all datacenters.",
+           Exits with 2 if a service would be unavailable, and with 3 if the forecast lacks a\n\
+           datacenter or a service. An instance is overloaded if it would receive more than twice\n\
+           (-overload) the current load of the busiest instance of its service, assuming equal\n\
+           traffic from all datacenters.",
     flags: flags! {
         "lose=names" =>
             "Datacenters to simulate as lost, separated by commas; * checks each one in turn. By default, shows current lookups.",
@@ -159,6 +160,9 @@ const EMPTY_CELL: &str = "-";
 /// Exit code if a service would be unavailable.
 const NO_TARGET: u8 = 2;
 
+/// Exit code of a forecast that lacks services or datacenters, as for `federation ready`.
+const INCOMPLETE: u8 = 3;
+
 fn explain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
     let losses: Vec<String> = match call.args.value("lose") {
@@ -185,6 +189,10 @@ fn explain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     print_gaps(call, &client, reports.first().unwrap_or(&Value::Null))?;
     if reports.iter().any(|report| !list(report, "Nowhere").is_empty()) {
         call.exit_code = NO_TARGET;
+    } else if call.args.value("lose").is_some()
+        && (client.is_filtered() || reports.iter().any(|it| !list(it, "Unknown").is_empty()))
+    {
+        call.exit_code = INCOMPLETE;
     }
     Ok(())
 }

@@ -30,7 +30,9 @@ use crate::failover::{
     forecast::report::FailoverReport,
     plan::plan_subject,
     progress::permit_return,
-    readiness::{Finding, Readiness, ReadinessRule, names_finding, objections, parse_finding},
+    readiness::{
+        Finding, Readiness, ReadinessRule, check_subject, names_finding, objections, parse_finding,
+    },
     subject::FailoverSubject,
 };
 
@@ -73,6 +75,9 @@ impl Dispatcher {
             return self.federation_answer(1, &DrainAnswer { drain: None, objections });
         }
         let (view, by) = (self.context.failover.view(), federation.me().name.wan_name(self.home()));
+        if let DrainChange::Accept { finding, reason: Some(_) } = change {
+            check_subject(&finding.to_lowercase(), &view.service_names()).map_err(RpcError::Bad)?;
+        }
         let (known, index) = (view.rules().drains().get(dc), view.catalog_version(dc));
         let next = progress::apply(dc, known, change, &by, index, self.unix_time_ms());
         let next = next.map_err(RpcError::Bad)?;

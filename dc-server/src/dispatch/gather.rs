@@ -61,6 +61,12 @@ impl Dispatcher {
             applied: self.context.raft.applied(),
             primary: self.context.datacenters.primary.current(),
             restored: state.primary().restored().to_vec(),
+            in_drain: state
+                .drains()
+                .all()
+                .filter(|it| it.is_active())
+                .map(|it| it.datacenter.clone())
+                .collect(),
         };
         self.federation_answer(
             report.index,

@@ -136,11 +136,15 @@ impl Dispatcher {
             return Err(RpcError::Bad(reason.to_owned()));
         }
         if let Operation::Lookup(lookup) = &request.operation
-            && let LookupSubject::Health { service, .. } = &lookup.subject
             && request.dc.as_ref() == Some(caller)
             && caller != home
             && self.context.failover.applies_to(lookup)
-            && self.authorize(&request, caller)?.may_read(Resource::Service, service)
+            && match &lookup.subject {
+                LookupSubject::Health { service, .. } => {
+                    self.authorize(&request, caller)?.may_read(Resource::Service, service)
+                }
+                _ => lookup.selection.catalog_failover,
+            }
         {
             return Box::pin(self.fail_over_for(caller, &request, lookup)).await;
         }

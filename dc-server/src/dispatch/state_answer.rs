@@ -360,7 +360,7 @@ impl Dispatcher {
             LookupSubject::Service(service) | LookupSubject::Health { service, .. } => {
                 request.dc.is_none() && authorizer.may_read(Resource::Service, service)
             }
-            _ => false,
+            _ => request.dc.is_none(),
         };
         may_apply && self.context.failover.applies_to(lookup)
     }

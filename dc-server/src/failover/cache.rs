@@ -87,7 +87,7 @@ impl Failover {
         }
         // Read these first, so that a concurrent change invalidates the decision.
         let rules = self.rules_version(state, key);
-        let view = self.view_for(state.clone(), key)?;
+        let view = self.view_for(state.clone(), key.remote_caller.as_ref())?;
         let Some(decision) = decide(&view, &key.subject)? else { return Ok(None) };
         let cached = Arc::new(with_versions(&view, decision, rules, before.as_deref()));
         let added = if before.is_some() { 0 } else { key.subject.text_len() };

@@ -152,10 +152,10 @@ impl Decision {
     /// Returns the instances that clients can use. As in [`FailoverTarget::lookup`], substitutes must
     /// pass all checks, and the requested instances must not be critical.
     pub fn answering(&self, view: &FederationView) -> Vec<AnsweringInstances> {
-        let group = |TargetPart { target: at, portion }: &TargetPart| {
+        let group = |part @ TargetPart { target: at, portion }: &TargetPart| {
             let Candidate { target, status, .. } = &self.candidates[*at];
             let count = status.count;
-            let is_plain = *at == 0 && !target.only_passing && portion.limit.is_none();
+            let is_plain = !part.is_substitute() && !target.only_passing;
             // A query has its own rule for checks, which `healthy` follows.
             let (all, weight) = match is_plain && self.query.is_none() {
                 true => (count.available, count.available_weight),
@@ -172,6 +172,11 @@ impl Decision {
             })
         };
         self.parts.iter().filter_map(group).collect()
+    }
+
+    /// Returns whether all local instances of this service answer, as without a policy.
+    pub fn is_unchanged(&self, service: &str) -> bool {
+        self.parts == [TargetPart::all(0)] && self.candidates[0].target.is_all_of(service)
     }
 
     /// Returns the number of reachable targets before the one that answers, or of all substitutes.
@@ -254,8 +259,8 @@ impl Evaluation<'_> {
     fn has_gateways(self, dc: &Datacenter) -> Result<bool, RpcError> {
         // Without a mirror, it is not known.
         let works = |dc| {
-            let count = self.view.count(dc, &gateway_lookup())?;
-            Ok::<_, RpcError>(count.available > 0 || self.view.state(dc).is_none())
+            let count = self.view.count(dc, &gateway_lookup(dc == self.view.home()))?;
+            Ok::<_, RpcError>(count.healthy > 0 || self.view.state(dc).is_none())
         };
         Ok(match self.plan.gateway {
             _ if dc == self.view.home() => true,

@@ -1,32 +1,44 @@
 //! Watches everything that a decision depends on, for blocking queries.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use api::rpc::{Blocking, RpcError};
 use futures::future::{BoxFuture, select_all};
-use state::watch::{StateWatch, WatchTopic};
+use state::{
+    catalog::CatalogPart,
+    watch::{StateWatch, WatchTopic},
+};
 use tokio::{sync::watch, time::Instant};
+use topology::Datacenter;
 use wan_federation::Federation;
 
-use super::{Failover, cache::DecisionKey, decision::Reason, plan::plan_subject};
+use super::{
+    Failover, cache::DecisionKey, decision::Reason, plan::plan_subject, subject::FailoverSubject,
+};
 use crate::blocking::with_jitter;
 
 /// Retry interval for datacenters without a mirror, which can't be watched.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Notifies when a decision may have changed.
-struct ChangeWatcher {
+#[derive(Default)]
+pub(super) struct ChangeWatcher {
     changed: Vec<BoxFuture<'static, ()>>,
     federation_changes: Option<watch::Receiver<u64>>,
     /// When to check again even without a notification.
     retry_at: Option<Instant>,
     /// Keeps the registrations alive.
-    _watches: Vec<StateWatch>,
+    watches: Vec<StateWatch>,
 }
 
 impl ChangeWatcher {
+    fn add(&mut self, watch: StateWatch) {
+        self.changed.push(watch.changed());
+        self.watches.push(watch);
+    }
+
     /// Waits for the first change, or until the given time.
-    async fn wait(mut self, until: Instant) {
+    pub(super) async fn wait(mut self, until: Instant) {
         let federation_changes = async {
             match &mut self.federation_changes {
                 Some(changes) => drop(changes.changed().await),
@@ -45,8 +57,7 @@ impl ChangeWatcher {
 impl Failover {
     /// Waits until the index differs from the one that the client has seen, and the answer is known.
     pub(super) async fn wait(&self, key: &DecisionKey, blocking: Blocking) -> Result<(), RpcError> {
-        let seed = self.jitter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let until = Instant::now() + with_jitter(blocking.wait, seed);
+        let until = self.wait_end(blocking);
         while Instant::now() < until {
             let changes = self.watch_changes(key)?;
             let state = self.local.view.load();
@@ -63,25 +74,53 @@ impl Failover {
         Ok(())
     }
 
+    pub(super) fn wait_end(&self, blocking: Blocking) -> Instant {
+        let seed = self.jitter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        Instant::now() + with_jitter(blocking.wait, seed)
+    }
+
     /// Registers for all changes that can affect the decision. Must be called before the state is
     /// read.
-    fn watch_changes(&self, key: &DecisionKey) -> Result<ChangeWatcher, RpcError> {
-        let mut federation_changes = self.federation.as_ref().map(Federation::changes);
-        federation_changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
-        let mut watches = vec![self.local.view.watches().watch(key.subject.topics())];
-        let view = self.view_for(self.local.view.load(), key)?;
+    pub(super) fn watch_changes(&self, key: &DecisionKey) -> Result<ChangeWatcher, RpcError> {
+        let mut watcher = self.watch_rules(key.subject.topics());
+        let view = self.view_for(self.local.view.load(), key.remote_caller.as_ref())?;
         let plan = plan_subject(&view, &key.subject)?;
         let parts = plan.map(|(plan, _)| plan.catalog_parts(view.home(), usize::MAX));
-        let mut retry_at = None;
         for (dc, part) in parts.unwrap_or_default() {
-            let topics = vec![WatchTopic::Catalog(part)];
-            match self.mirrors.get(&dc) {
-                _ if dc == *self.home() => watches.push(self.local.view.watches().watch(topics)),
-                Some(mirror) => watches.push(mirror.view().watches().watch(topics)),
-                None => retry_at = Some(Instant::now() + RETRY_INTERVAL),
+            self.watch_catalog(&mut watcher, &dc, part);
+        }
+        Ok(watcher)
+    }
+
+    /// The same for the decisions of all services.
+    pub(super) fn watch_catalogs(&self) -> ChangeWatcher {
+        let mut watcher = self.watch_rules(vec![WatchTopic::Drains]);
+        for dc in self.view().datacenters() {
+            for part in [CatalogPart::Nodes, CatalogPart::Instances, CatalogPart::Checks(None)] {
+                self.watch_catalog(&mut watcher, &dc.name, part);
             }
         }
-        let changed = watches.iter().map(StateWatch::changed).collect();
-        Ok(ChangeWatcher { changed, federation_changes, retry_at, _watches: watches })
+        let names = self.view().service_names();
+        let topics = names.iter().flat_map(|name| FailoverSubject::service(name).topics());
+        let topics = topics.chain([WatchTopic::ConfigEntries]).collect::<BTreeSet<_>>();
+        watcher.add(self.local.view.watches().watch(topics.into_iter().collect()));
+        watcher
+    }
+
+    fn watch_rules(&self, topics: Vec<WatchTopic>) -> ChangeWatcher {
+        let mut federation_changes = self.federation.as_ref().map(Federation::changes);
+        federation_changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
+        let mut watcher = ChangeWatcher { federation_changes, ..ChangeWatcher::default() };
+        watcher.add(self.local.view.watches().watch(topics));
+        watcher
+    }
+
+    fn watch_catalog(&self, watcher: &mut ChangeWatcher, dc: &Datacenter, part: CatalogPart) {
+        let topics = vec![WatchTopic::Catalog(part)];
+        match self.mirrors.get(dc) {
+            _ if dc == self.home() => watcher.add(self.local.view.watches().watch(topics)),
+            Some(mirror) => watcher.add(mirror.view().watches().watch(topics)),
+            None => watcher.retry_at = Some(Instant::now() + RETRY_INTERVAL),
+        }
     }
 }

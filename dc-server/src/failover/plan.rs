@@ -8,8 +8,8 @@ use std::{borrow::Cow, time::Duration};
 
 use api::{
     catalog::{
-        AnswerFormat, CONSUL_SERVICE, CatalogLookup, LookupSubject, MESH_GATEWAY, PreparedQueryRun,
-        Selection, TargetSelection, Text,
+        AnswerFormat, CONSUL_SERVICE, CatalogLookup, CheckStatus, LookupSubject, MESH_GATEWAY,
+        NODE_MAINTENANCE, PreparedQueryRun, Selection, TargetSelection, Text,
     },
     config_entry::{ConfigEntries, ServiceResolver, ServiceTarget},
     failover_policy::{DatacenterPreference, FailoverPolicy},
@@ -70,11 +70,12 @@ pub fn plan_subject(
             plan.targets.iter_mut().for_each(|target| target.selection.connect = *connect);
             Ok(Some((FailoverPlan { gateway, ..plan }, None)))
         }
-        FailoverSubject::Query { name, segment, connect } => {
+        FailoverSubject::Query { name, segment, connect, gateway } => {
             let Some(entry) = view.rules().queries().find(name) else { return Ok(None) };
             let mut query = entry.definition.render(name, segment)?.spec();
             query.selection.connect |= connect;
-            Ok(Some((plan_query(&query, view.home(), nearest), Some(query))))
+            let plan = plan_query(&query, view.home(), nearest);
+            Ok(Some((FailoverPlan { gateway: *gateway, ..plan }, Some(query))))
         }
     }
 }
@@ -88,10 +89,13 @@ fn check_subset(entries: &impl ConfigEntries, target: &ServiceTarget) -> Result<
     Err(RpcError::Bad(format!("service {service:?} does not have a subset named {subset:?}")))
 }
 
-/// Returns the lookup that counts mesh gateways.
-pub fn gateway_lookup() -> CatalogLookup {
+/// Returns the lookup that counts working mesh gateways as healthy. Callers have no alternative to those of
+/// their own datacenter, so these also work while their nodes are in maintenance mode.
+pub fn gateway_lookup(is_of_callers: bool) -> CatalogLookup {
     let mut lookup = FailoverTarget::local(MESH_GATEWAY.into()).count_lookup(None);
     lookup.selection.by_kind = true;
+    lookup.selection.worst_status = Some(CheckStatus::Warning);
+    lookup.selection.ignored_checks.extend(is_of_callers.then(|| NODE_MAINTENANCE.into()));
     lookup
 }
 
@@ -263,9 +267,13 @@ impl FailoverTarget {
 
     /// Tells whether the request can be used unchanged.
     fn is_plain_lookup_of(&self, subject: &LookupSubject) -> bool {
-        let local = self.dc.is_none() && !self.only_passing && self.selection.filter.is_empty();
-        local
-            && matches!(subject, LookupSubject::Health { service, .. } if service.eq_ignore_ascii_case(&self.service))
+        matches!(subject, LookupSubject::Health { service, .. } if self.is_all_of(service))
+    }
+
+    /// Tells whether it has all local instances of a service, and no others.
+    pub fn is_all_of(&self, service: &str) -> bool {
+        let is_whole = !self.only_passing && self.selection.filter.is_empty();
+        self.dc.is_none() && is_whole && service.eq_ignore_ascii_case(&self.service)
     }
 
     /// Returns the lookup that counts the target's instances, or those that match a filter.

@@ -12,7 +12,11 @@
 
 mod capacity;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use api::catalog::Text;
 use serde::{Deserialize, Serialize};
@@ -41,6 +45,15 @@ const DRAINED_USE_MIN: u8 = 50;
 
 /// Number of names in a finding.
 const EXAMPLES: usize = 3;
+
+/// What other datacenters may depend on: the names of one and of several, and what is done with them.
+const DEPENDENCIES: [(UseKind, &str, &str, &str); 5] = [
+    (UseKind::Service, "service", "services", "looked up"),
+    (UseKind::Query, "prepared query", "prepared queries", "executed"),
+    (UseKind::Key, "key", "keys", "used"),
+    (UseKind::Lock, "lock", "locks", "held"),
+    (UseKind::Session, "session", "sessions", "renewed"),
+];
 
 /// A certificate that expires earlier is reported.
 const CERTIFICATE_LIFE_MIN: Duration = Duration::from_secs(3 * 24 * 60 * 60);
@@ -184,6 +197,24 @@ pub fn findings(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
 pub fn names_finding(name: &str, rule: ReadinessRule, subject: &str) -> bool {
     let parts = name.split_once(':');
     parts.is_some_and(|(of, about)| of == rule.as_str() && about.eq_ignore_ascii_case(subject))
+}
+
+/// Fails if no finding can have this name, which is probably misspelled.
+pub fn check_subject(name: &str, services: &BTreeSet<Text>) -> Result<(), String> {
+    let (rule, Some(subject)) = parse_finding(name)? else { return Ok(()) };
+    let kinds = DEPENDENCIES.map(|(_, _, subject, _)| subject);
+    let is_named = |name: &str| name.eq_ignore_ascii_case(subject);
+    match rule {
+        ReadinessRule::Dependency if !kinds.into_iter().any(is_named) => {
+            Err(format!("there is no dependency {subject:?}; available: {}", kinds.join(", ")))
+        }
+        ReadinessRule::Nowhere | ReadinessRule::Capacity
+            if !services.iter().any(|service| is_named(service)) =>
+        {
+            Err(format!("there is no service {subject:?}"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns the reason if a finding is accepted.
@@ -338,19 +369,12 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
         let text = format!("its intermediate of the mesh CA expires in {} hours", life / 3_600_000);
         findings.push(Finding::new(Readiness::No, ReadinessRule::Certificate, name, &text));
     }
-    for kind in [UseKind::Service, UseKind::Query, UseKind::Key, UseKind::Lock, UseKind::Session] {
+    for (kind, one, subject, what) in DEPENDENCIES {
         let is_used = |used: &&RemoteUse| used.dc == *facts.dc && used.kind == kind;
         let names: Vec<&Text> = usage.uses.iter().filter(is_used).map(|used| &used.name).collect();
         if names.is_empty() {
             continue;
         }
-        let (one, subject, what) = match kind {
-            UseKind::Service => ("service", "services", "looked up"),
-            UseKind::Query => ("prepared query", "prepared queries", "executed"),
-            UseKind::Key => ("key", "keys", "used"),
-            UseKind::Lock => ("lock", "locks", "held"),
-            UseKind::Session => ("session", "sessions", "renewed"),
-        };
         let (count, dc) = (names.len(), facts.dc);
         let (noun, verb) = if count == 1 { (one, "is") } else { (subject, "are") };
         let text = format!("{count} {noun} in {dc} {verb} {what} from {name}");

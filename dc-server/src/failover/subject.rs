@@ -34,6 +34,9 @@ pub enum FailoverSubject {
         /// LAN segment of the agent, which a template may contain.
         segment: Text,
         connect: bool,
+        /// The mesh gateways that the caller needs to reach other datacenters.
+        #[serde(default)]
+        gateway: GatewayMode,
     },
 }
 
@@ -85,6 +88,7 @@ impl FailoverSubject {
                 name: run.name.clone(),
                 segment: lan_segment::of_node(state.catalog(), &run.agent).into(),
                 connect: run.connect,
+                gateway: target.gateway,
             }),
             _ => None,
         }
@@ -147,17 +151,16 @@ impl fmt::Display for FailoverSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ServiceSubject { connect, target, filter, .. } = match self {
             Self::Service(service) => service,
-            Self::Query { name, .. } => {
+            Self::Query { name, gateway, .. } => {
                 let shown = if Uuid::try_parse(name).is_ok() { QUERY_ID_SHOWN } else { name.len() };
-                return write!(f, "prepared query {name:.shown$}");
+                let parts = [format!("prepared query {name:.shown$}")].into_iter();
+                return f.write_str(&Vec::from_iter(parts.chain(through(*gateway))).join(", "));
             }
         };
         let mut parts: Vec<String> = connect.then(|| "proxies".to_owned()).into_iter().collect();
         parts.extend(target.subset.iter().map(|subset| format!("subset {subset}")));
         parts.extend(target.dc.iter().map(|dc| format!("preferring {dc}")));
-        if target.gateway != GatewayMode::None {
-            parts.push(format!("through {} mesh gateways", target.gateway.as_str()));
-        }
+        parts.extend(through(target.gateway));
         if let Some(InstanceFilter { tags, node_meta, expression }) = filter.as_deref() {
             parts.extend(tags.iter().map(|tag| format!("tag {}", tag.escape_debug())));
             parts.extend(
@@ -167,6 +170,10 @@ impl fmt::Display for FailoverSubject {
         }
         f.write_str(&parts.join(", "))
     }
+}
+
+fn through(mode: GatewayMode) -> Option<String> {
+    (mode != GatewayMode::None).then(|| format!("through {} mesh gateways", mode.as_str()))
 }
 
 /// Wraps the instances that a query found in the body of its answer. `failovers` is the number of
@@ -246,7 +253,8 @@ mod tests {
     #[test]
     fn descriptions_do_not_reveal_the_id_of_a_query() {
         let name = "8f246b77-f3e1-ff88-5b48-8ec93abf3e05".into();
-        let query = FailoverSubject::Query { name, segment: Text::default(), connect: false };
+        let (segment, gateway) = Default::default();
+        let query = FailoverSubject::Query { name, segment, connect: false, gateway };
         assert_eq!(query.to_string(), "prepared query 8f246b77");
     }
 

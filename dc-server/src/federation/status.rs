@@ -27,6 +27,8 @@ pub struct LocalServerInfo {
     pub primary: Primary,
     /// Names of records whose latest change the primary lacked and got from this datacenter.
     pub restored: Vec<Text>,
+    /// The datacenters whose drain has not ended.
+    pub in_drain: Vec<Datacenter>,
 }
 
 /// Health of a datacenter that rejects this one, for example because this one was removed from the
@@ -43,6 +45,8 @@ pub struct FederationOverview {
     matrix: Vec<MatrixRowView>,
     removed: Vec<RemovedDatacenter>,
     refused: Vec<RefusedServer>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    in_drain: Vec<Datacenter>,
 }
 
 /// The primary datacenter, as the answering one knows it.
@@ -195,6 +199,7 @@ pub fn overview(
         matrix: rows(report),
         removed: removed(report),
         refused: report.refused_servers.iter().map(refused).collect(),
+        in_drain: home.in_drain.clone(),
     }
 }
 

@@ -4,6 +4,8 @@
 //! As in Consul, records are sorted by node name and then by ID, ignoring case. With `near`, those
 //! of the given node come first, the others follow by distance.
 
+pub mod served;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
@@ -279,10 +281,8 @@ pub(super) fn body(
             }
         }
         LookupSubject::Health { service, passing } => {
-            let mut found = instances(catalog, service, &selector, |it| match ignores_checks {
-                true => is_on_live_node(it),
-                false => !passing || is_passing(it),
-            });
+            let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, sample.portion);
+            let mut found = instances(catalog, service, &selector, is_shown);
             sample.apply(&mut found);
             match json {
                 true => json::health(view, &found),
@@ -305,6 +305,11 @@ pub(super) fn body(
             if json { json::checks(&checks) } else { records::checks(&checks) }
         }
     })
+}
+
+/// Tells whether the checks of an instance permit a lookup of its service's health to return it.
+fn is_shown(found: &PlacedInstance<'_>, only_passing: bool, portion: InstancePortion) -> bool {
+    if portion.ignores_checks { is_on_live_node(found) } else { !only_passing || is_passing(found) }
 }
 
 fn nodes<'a>(catalog: &'a Catalog, selector: &RecordSelector<'_>) -> Vec<&'a CatalogHost> {

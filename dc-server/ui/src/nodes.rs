@@ -52,7 +52,7 @@ pub(crate) async fn list(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
     // Nodes without a check in one of these lists pass.
     let mut statuses = BTreeMap::<String, CheckStatus>::new();
     for status in ["warning", "critical"] {
-        let url = Url::new("/v1/health/state").name(status);
+        let url = Url::new("/v1/health/state").name(status).with("no-failover", "true");
         let checks: Vec<HealthCheck> = cx.api.read_stale(dc, url).await?;
         for check in checks {
             let worst = statuses.entry(check.node).or_insert(check.status);

@@ -45,6 +45,7 @@ struct Drain {
     #[serde(default)]
     remaining: Vec<RemainingLookup>,
     return_waits_for: Option<String>,
+    expires_ms: Option<i64>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -116,7 +117,11 @@ fn in_progress(drain: &Drain) -> Markup {
                     }
                 },
             }
-            @if let Some(obstacle) = &drain.return_waits_for { p { "The return waits: " (obstacle) "." } }
+            @if let Some(obstacle) = &drain.return_waits_for {
+                p { "The return waits: " (obstacle) "." }
+            } @else if let Some(end) = drain.expires_ms.filter(|_| drain.state != "returning") {
+                p { "It expires at " (crate::timeline::format_time(end)) " UTC. Then lookups return." }
+            }
             @if let Some(open) = drain.open_connections {
                 p { "Proxies have " (open) " open connections to it, and " (format!("{:.1}", drain.rate.unwrap_or_default())) " new connections or requests per second." }
             }

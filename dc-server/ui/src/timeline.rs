@@ -99,7 +99,7 @@ impl Timeline {
             event.kind == "verdict" && event.datacenter == by && event.about == about
         };
         let event = self.events.iter().rfind(is_change)?;
-        Some(format!("{} {}", format(event.time_ms, DAY), format(event.time_ms, TIME)))
+        Some(format_time(event.time_ms))
     }
 
     fn groups(&self) -> Vec<EventGroup<'_>> {
@@ -150,6 +150,11 @@ fn show(group: &EventGroup<'_>) -> Markup {
             }
         }
     }
+}
+
+/// Formats a Unix time in UTC.
+pub(crate) fn format_time(millis: i64) -> String {
+    format!("{} {}", format(millis, DAY), format(millis, TIME))
 }
 
 fn format(millis: i64, format: &[BorrowedFormatItem<'_>]) -> String {

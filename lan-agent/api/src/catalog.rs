@@ -384,6 +384,9 @@ pub struct Selection {
     /// Whether to ignore resolvers, failover policies and drains.
     #[serde(rename = "nf", default, skip_serializing_if = "std::ops::Not::not")]
     pub no_failover: bool,
+    /// Whether lists of services and checks, and instances in the format of the catalog, fail over, too.
+    #[serde(rename = "cf", default, skip_serializing_if = "std::ops::Not::not")]
+    pub catalog_failover: bool,
     #[serde(rename = "tg", default, skip_serializing_if = "crate::go_json::is_default")]
     pub target: TargetSelection,
     /// Whether to return WAN addresses.

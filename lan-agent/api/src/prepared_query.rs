@@ -123,6 +123,9 @@ struct QueryFailoverFields {
 struct QueryTargetFields {
     #[serde(skip_serializing_if = "String::is_empty")]
     peer: String,
+    /// Only read to reject it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    service: String,
     datacenter: String,
 }
 
@@ -306,6 +309,7 @@ impl QueryServiceFields {
             return Err("Targets cannot be populated with NearestN or Datacenters".to_owned());
         }
         targets.iter().try_for_each(|target| match &*target.peer {
+            "" if !target.service.is_empty() => Err("Failover.Targets cannot name a Service: use a service-resolver to fail over to another service".to_owned()),
             "" => check_dc(&target.datacenter),
             peer => Err(format!("Failover.Targets names the peer {peer:?}: peering is not supported, name a Datacenter")),
         })

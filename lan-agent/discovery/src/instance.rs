@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use api::{
-    catalog::{CONNECT_PROXY, CheckStatus},
+    catalog::{CONNECT_PROXY, CheckStatus, NODE_MAINTENANCE},
     discovery_chain::SubsetSelection,
     gateway_mode::GatewayMode,
 };
@@ -100,6 +100,8 @@ pub struct InstanceQuery {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Health {
     ByChecks,
+    /// Like `ByChecks`. If there is none, also those on nodes in maintenance mode.
+    ByChecksOrInMaintenance,
     /// All: the servers have decided.
     Listed,
 }
@@ -112,9 +114,9 @@ impl InstanceQuery {
         Self { subject, name, scope, subset: None, is_standby: false, gateway_mode }
     }
 
-    pub fn prepared(name: &str, dc: Option<&Datacenter>) -> Self {
+    pub fn prepared(name: &str, dc: Option<&Datacenter>, gateway_mode: GatewayMode) -> Self {
         let scope = dc.map_or(Scope::Nearest, |dc| Scope::Datacenter(dc.to_string()));
-        Self::new(Subject::PreparedQuery, name, scope)
+        Self { gateway_mode, ..Self::new(Subject::PreparedQuery, name, scope) }
     }
 
     /// Returns the query for the instances that would answer if those of this one failed; `None` if it
@@ -125,9 +127,13 @@ impl InstanceQuery {
 
     pub fn watch(&self, agent: &AgentApi) -> Instances {
         let (query, subject) = (self.request(), self.subject);
-        // A prepared query only returns instances with critical checks that it ignores.
-        let health =
-            if subject == Subject::PreparedQuery { Health::Listed } else { Health::ByChecks };
+        let health = match (subject, &self.scope) {
+            // A prepared query only returns instances with critical checks that it ignores.
+            (Subject::PreparedQuery, _) => Health::Listed,
+            // Callers in other datacenters learn about a maintenance later than the mesh gateway does.
+            (Subject::Mesh, Scope::Local) => Health::ByChecksOrInMaintenance,
+            _ => Health::ByChecks,
+        };
         let all = query.clone().watch(agent, move |response| parse(response, subject, health));
         if !self.has_failover() || self.is_standby {
             return all;
@@ -192,7 +198,8 @@ impl InstanceQuery {
                 query.with("filter", filter).with_some("passing", only_passing.then_some(""))
             }
         };
-        let needs_gateway = self.has_failover() && *gateway_mode != GatewayMode::None;
+        let may_move = matches!(scope, Scope::Nearest | Scope::Preferring(_));
+        let needs_gateway = may_move && *gateway_mode != GatewayMode::None;
         let query = query.with_some("mesh-gateway", needs_gateway.then(|| gateway_mode.as_str()));
         query.with_some("standby", is_standby.then_some("")).with("cached", "")
     }
@@ -214,9 +221,11 @@ fn or_passing(mut all: Instances, ask: impl Fn() -> Instances + Send + 'static) 
     })
 }
 
+/// Follows the mesh gateways of a datacenter. While all its nodes are in maintenance mode, its callers still
+/// need them.
 pub fn watch_gateways(agent: &AgentApi, dc: &str) -> Instances {
     let query = Query::new("/v1/federation/mesh/gateways").with("dc", dc).with("cached", "");
-    query.watch(agent, |response| parse(response, Subject::Plain, Health::ByChecks))
+    query.watch(agent, |response| parse(response, Subject::Plain, Health::ByChecksOrInMaintenance))
 }
 
 impl fmt::Display for HostPort {
@@ -276,6 +285,8 @@ struct ProxyFields {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct CheckFields {
+    #[serde(rename = "CheckID", default)]
+    id: String,
     status: CheckStatus,
 }
 
@@ -285,8 +296,7 @@ fn parse(response: ApiResponse, subject: Subject, health: Health) -> anyhow::Res
         Subject::PreparedQuery => response.json::<QueryAnswer>()?.nodes,
         Subject::Mesh | Subject::Plain => response.json()?,
     };
-    let entries = entries.into_iter().flatten();
-    let mut instances: Vec<_> = entries.map(|entry| entry.into_instance(subject, health)).collect();
+    let mut instances = into_instances(entries.unwrap_or_default(), subject, health);
     // Otherwise, an ingress gateway would take the service for one outside of the mesh.
     anyhow::ensure!(
         !(is_filtered && instances.is_empty()),
@@ -295,6 +305,19 @@ fn parse(response: ApiResponse, subject: Subject, health: Health) -> anyhow::Res
     // Prepared queries shuffle their answers.
     instances.sort_by(|a, b| a.addr.cmp(&b.addr));
     Ok(instances)
+}
+
+fn into_instances(
+    mut entries: Vec<HealthEntry>,
+    subject: Subject,
+    health: Health,
+) -> Vec<Instance> {
+    if health == Health::ByChecksOrInMaintenance && entries.iter().all(|it| it.weight(health) == 0)
+    {
+        let lists = entries.iter_mut().filter_map(|entry| entry.checks.as_mut());
+        lists.for_each(|checks| checks.retain(|check| check.id != NODE_MAINTENANCE));
+    }
+    entries.into_iter().map(|entry| entry.into_instance(subject, health)).collect()
 }
 
 impl HealthEntry {
@@ -323,7 +346,7 @@ impl HealthEntry {
     fn weight(&self, health: Health) -> u32 {
         let has = |status| self.checks.iter().flatten().any(|check| check.status == status);
         let weights = self.service.weights.as_ref();
-        if has(CheckStatus::Critical) && health == Health::ByChecks {
+        if has(CheckStatus::Critical) && health != Health::Listed {
             0
         } else if has(CheckStatus::Warning) {
             weights.map_or(1, |weights| weights.warning)
@@ -356,6 +379,22 @@ mod tests {
         assert_eq!(weight(&["passing"]), 7);
         assert_eq!(weight(&["passing", "warning"]), 2);
         assert_eq!(weight(&["critical", "warning"]), 0);
+    }
+
+    #[test]
+    fn gateways_in_maintenance_mode_are_the_last_resort() {
+        let weights = |critical: [&str; 2]| {
+            let entry = |id: &str| {
+                let status = if id.is_empty() { "passing" } else { "critical" };
+                let node = json!({ "Address": "10.0.0.1", "Datacenter": "dc2" });
+                json!({ "Node": node, "Service": {}, "Checks": [{ "CheckID": id, "Status": status }] })
+            };
+            let entries = serde_json::from_value(json!(critical.map(entry))).unwrap();
+            let found = into_instances(entries, Subject::Plain, Health::ByChecksOrInMaintenance);
+            [found[0].weight, found[1].weight]
+        };
+        assert_eq!(weights([NODE_MAINTENANCE, ""]), [0, 1]);
+        assert_eq!(weights([NODE_MAINTENANCE, "listening"]), [1, 0]);
     }
 
     #[tokio::test]

@@ -180,7 +180,7 @@ async fn serve_upstream(upstream: Arc<ChainUpstream>, socket: Socket, client: Ip
 fn query_handler(source: &Source, plan: &UpstreamPlan) -> Handler {
     let (agent, ChainQuery { service, dc, .. }) = (&source.context.agent, &plan.chain);
     let (mode, own_dc) = (plan.gateway_mode.unwrap_or_default(), source.dc.to_string());
-    let instances = InstanceQuery::prepared(service, dc.as_ref()).watch(agent);
+    let instances = InstanceQuery::prepared(service, dc.as_ref(), mode).watch(agent);
     let endpoints =
         Routing { mode, own_dc, subsets: SubsetNames::default() }.watch(agent, instances);
     let timeout = plan.connect_timeout.unwrap_or(CONNECT_TIMEOUT);

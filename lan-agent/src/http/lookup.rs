@@ -97,12 +97,11 @@ pub(super) async fn service_health(cx: RequestContext, connect: bool) -> ApiResu
     };
     let (subject, selection) = (LookupSubject::Health { service, passing }, selection(&cx));
     let no_failover = cx.query.has("no-failover");
-    let gateway = cx.query.get("mesh-gateway").map(GatewayMode::parse);
     let target = TargetSelection {
         subset: cx.query.get("subset").filter(|name| !name.is_empty()).map(Text::from),
         dc: datacenter(&cx, "prefer-dc")?,
         standby: cx.query.has("standby"),
-        gateway: gateway.transpose().map_err(RequestError::bad_request)?.unwrap_or_default(),
+        gateway: gateway_mode(&cx)?,
     };
     let names_dc = cx.query.get("dc").is_some_and(|dc| !dc.is_empty());
     if target != TargetSelection::default() && (no_failover || names_dc) {
@@ -179,7 +178,7 @@ async fn answer_selected(
 ) -> ApiResult {
     let lookup = CatalogLookup { subject, selection, format: AnswerFormat::Json };
     let is_of_peer = cx.query.get("peer").is_some_and(|peer| !peer.is_empty());
-    let lookup = if is_of_peer { without_results(lookup) } else { lookup };
+    let mut lookup = if is_of_peer { without_results(lookup) } else { lookup };
     if cx.agent.rpc_client.server().is_none() {
         // Client agents reject invalid filters before sending the request. Servers compile the
         // filter only if they need it.
@@ -189,7 +188,27 @@ async fn answer_selected(
         union::check_mergeable(&lookup)?;
         return Ok(with_cache_miss(union::reply(cx.look_up_union(lookup).await?), cx));
     }
+    lookup.selection.catalog_failover = has_catalog_failover(cx, &lookup)? && !is_of_peer;
     run_lookup(cx, lookup, cache).await
+}
+
+/// Tells whether a read that load balancers send shows the instances that answer lookups.
+fn has_catalog_failover(cx: &RequestContext, lookup: &CatalogLookup) -> Result<bool, RequestError> {
+    let is_for_balancers = match lookup.subject {
+        LookupSubject::Services => !lookup.selection.connect,
+        LookupSubject::Service(_) | LookupSubject::State(_) => true,
+        _ => false,
+    };
+    Ok(cx.agent.config.catalog_failover
+        && is_for_balancers
+        && !cx.query.has("no-failover")
+        && cx.remote_datacenter()?.is_none())
+}
+
+/// Reads `?mesh-gateway`: the gateways that the caller needs to reach other datacenters.
+pub(super) fn gateway_mode(cx: &RequestContext) -> Result<GatewayMode, RequestError> {
+    let mode = cx.query.get("mesh-gateway").map(GatewayMode::parse);
+    Ok(mode.transpose().map_err(RequestError::bad_request)?.unwrap_or_default())
 }
 
 /// Returns a lookup of the same form that finds nothing. Nothing was imported from cluster peers

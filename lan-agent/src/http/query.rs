@@ -3,7 +3,10 @@
 use std::net::IpAddr;
 
 use api::{
-    catalog::{AnswerFormat, CatalogLookup, LookupSubject, PreparedQueryRun, Selection, Text},
+    catalog::{
+        AnswerFormat, CatalogLookup, LookupSubject, PreparedQueryRun, Selection, TargetSelection,
+        Text,
+    },
     rpc::Operation,
 };
 use axum::http::StatusCode;
@@ -86,9 +89,13 @@ async fn execute(cx: RequestContext, name: Text) -> ApiResult {
     let agent: Text = cx.agent.config.me.name.to_string().into();
     let connect = cx.query.is_true("connect");
     let near = lookup::near(&cx);
+    let target = TargetSelection { gateway: lookup::gateway_mode(&cx)?, ..Default::default() };
+    if target != TargetSelection::default() && cx.remote_datacenter()?.is_some() {
+        return Err(RequestError::bad_request("?mesh-gateway is not possible with ?dc"));
+    }
     let lookup = CatalogLookup {
         subject: LookupSubject::Query(PreparedQueryRun { name, limit, agent, connect }),
-        selection: Selection { near, client: client_ip(&cx), ..Selection::default() },
+        selection: Selection { near, client: client_ip(&cx), target, ..Selection::default() },
         format: AnswerFormat::Json,
     };
     let reply = lookup::run_lookup(&cx, lookup, CachePolicy::IfRequested).await?;

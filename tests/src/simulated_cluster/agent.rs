@@ -60,6 +60,7 @@ impl SimulatedCluster {
             drain_time: Duration::ZERO,
             remote_scripts: false,
             translate_wan: false,
+            catalog_failover: true,
             acl: Default::default(),
             default_intention: Default::default(),
             grpc_ports: Default::default(),

@@ -1,8 +1,11 @@
 //! Forecasts against facts. A generated federation is asked what the loss or the drain of a datacenter
 //! would do. Then that happens, and the answers are compared with what every caller gets.
 //!
-//! The seed chooses the datacenters, the policy, and the instances with their tags and health. Callers look
-//! up whole services, tags, filters, subsets and prepared queries.
+//! The seed chooses the datacenters, the policy, the mesh gateways, and the instances with their tags,
+//! weights and health. Callers look up whole services, tags, filters, subsets and prepared queries, over
+//! HTTP, DNS and the catalog, and as proxies do.
+
+mod caller;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,22 +14,25 @@ use std::{
 };
 
 use api::{
-    catalog::{
-        AnswerFormat, CatalogLookup, CatalogService, CheckStatus, HealthCheck, LookupSubject,
-        PreparedQueryRun, Registration, Selection,
-    },
+    catalog::{CatalogService, CheckStatus, HealthCheck, MESH_GATEWAY, Registration, Weights},
     failover_policy::{DatacenterPreference, FailoverPolicy, MinHealthy},
+    gateway_mode::GatewayMode,
     rpc::{
         FailoverExplain, Operation,
         drain::{DrainChange, DrainOptions, DrainRequest},
         operation::FederationScope,
     },
 };
+use discovery::instance::Subject;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 use serde_json::{Value, json};
 use tests::simulated_cluster::SimulatedCluster;
 use uuid::Uuid;
 
+use self::caller::{
+    Caller,
+    Interface::{self, Catalog, Dns, Http, Upstream},
+};
 use super::failover::datacenter_name;
 
 /// Maximum time until all datacenters are connected and have the entries of the primary one.
@@ -35,15 +41,26 @@ const START_MAX: Duration = Duration::from_secs(60);
 /// Time for a change to reach all datacenters, including the detection of a loss.
 const SETTLING_TIME: Duration = Duration::from_secs(8);
 
-/// A service and what is selected of it, as forecasts describe it.
-const LOOKUPS: [(&str, &str); 7] = [
-    ("web", ""),
-    ("web", "tag a"),
-    ("web", "filter \"b in Service.Tags\""),
-    ("db", ""),
-    ("db", "tag b"),
-    ("db", "subset a"),
-    ("db", "prepared query near-db"),
+/// A service, what is selected of it as forecasts describe it, and how it is looked up.
+const LOOKUPS: [(&str, &str, Interface); 14] = [
+    ("web", "", Http("/v1/health/service/web", ("cached", ""))),
+    ("web", "", Dns("web.service.consul.")),
+    ("web", "", Catalog),
+    ("web", "tag a", Http("/v1/health/service/web", ("tag", "a"))),
+    ("web", "tag a", Dns("a.web.service.consul.")),
+    (
+        "web",
+        "filter \"b in Service.Tags\"",
+        Http("/v1/health/service/web", ("filter", "b in Service.Tags")),
+    ),
+    ("db", "", Http("/v1/health/service/db", ("stale", ""))),
+    ("db", "", Catalog),
+    ("db", "tag b", Http("/v1/health/service/db", ("tag", "b"))),
+    ("db", "subset a", Http("/v1/health/service/db", ("subset", "a"))),
+    ("db", "prepared query near-db", Http("/v1/query/near-db/execute", ("stale", ""))),
+    ("db", "prepared query near-db", Dns("near-db.query.consul.")),
+    ("db", "proxies", Upstream(Subject::Mesh)),
+    ("db", "prepared query near-db", Upstream(Subject::PreparedQuery)),
 ];
 
 /// The datacenters of the passing instances, by caller and position in [`LOOKUPS`].
@@ -56,6 +73,9 @@ struct Federation {
     target: usize,
     /// The registrations in each datacenter.
     instances: Vec<Vec<Registration>>,
+    /// That of all proxies.
+    gateway_mode: GatewayMode,
+    callers: Vec<Caller>,
 }
 
 /// Returns some datacenters in a random order.
@@ -80,44 +100,31 @@ fn random_policy(rng: &mut SmallRng, count: usize) -> FailoverPolicy {
     }
 }
 
-fn random_instances(rng: &mut SmallRng) -> Vec<Registration> {
+/// Returns instances of `web` and `db`, and mesh gateways.
+fn random_instances(rng: &mut SmallRng, dc: usize) -> Vec<Registration> {
     let instance = |number: usize| {
-        let (name, tag) = (["web", "db"][number % 2], ["a", "b"][rng.random_range(0..2)]);
+        let name = if number < 6 { ["web", "db"][number % 2] } else { MESH_GATEWAY };
         let status =
             if rng.random_bool(0.8) { CheckStatus::Passing } else { CheckStatus::Critical };
         let mut registration = Registration::default();
-        registration.node.name = format!("host{number}").into();
-        registration.node.address = format!("192.0.2.{}", number + 1).into();
-        let (id, tags) = (name.into(), [tag.into()].into_iter().collect());
-        registration.service =
-            Some(CatalogService { id, name: name.into(), tags, ..Default::default() });
+        registration.node.name = format!("host{dc}-{number}").into();
+        registration.node.address = caller::address(dc, number).to_string().into();
+        registration.service = Some(CatalogService {
+            id: name.into(),
+            name: name.into(),
+            kind: if name == MESH_GATEWAY { name } else { "" }.into(),
+            port: 80,
+            tags: vec![["a", "b"][rng.random_range(0..2)].into()],
+            weights: Weights { passing: rng.random_range(1..4), warning: 1 },
+            connect_native: name == "db",
+            ..Default::default()
+        });
         let (id, service_id) = ("up".into(), name.into());
         registration.checks =
             vec![HealthCheck { id, name: "up".into(), service_id, status, ..Default::default() }];
         rng.random_bool(0.7).then_some(registration)
     };
-    (0..6).filter_map(instance).collect()
-}
-
-fn operation((service, selects): (&str, &str)) -> Operation {
-    let mut subject = LookupSubject::Health { service: service.into(), passing: true };
-    let mut selection = Selection::default();
-    match selects.split_once(' ') {
-        None => {}
-        Some(("tag", tag)) => selection.tags = vec![tag.into()],
-        Some(("filter", filter)) => selection.filter = filter.trim_matches('"').into(),
-        Some(("subset", subset)) => selection.target.subset = Some(subset.into()),
-        Some(_) => {
-            let run = PreparedQueryRun {
-                name: "near-db".into(),
-                limit: 0,
-                agent: "".into(),
-                connect: false,
-            };
-            subject = LookupSubject::Query(run);
-        }
-    }
-    Operation::Lookup(CatalogLookup { subject, selection, format: AnswerFormat::Json })
+    (0..8).filter_map(instance).collect()
 }
 
 fn list(value: &Value) -> &[Value] {
@@ -139,9 +146,14 @@ impl Federation {
             SimulatedCluster::federated(credentials, count, policy, rng.random(), idle);
         cluster.clock_error_max = 1;
         (0..count).for_each(|number| cluster.start(number));
-        let instances = (0..count).map(|_| random_instances(&mut rng)).collect();
-        let mut federation = Self { cluster, target: rng.random_range(0..count), rng, instances };
+        let instances = (0..count).map(|dc| random_instances(&mut rng, dc)).collect();
+        let target = rng.random_range(0..count);
+        let gateway_mode = GatewayMode::ALL[seed as usize % GatewayMode::ALL.len()];
+        let mut federation =
+            Self { cluster, target, rng, instances, gateway_mode, callers: Vec::new() };
         federation.configure();
+        let start = |dc| Caller::start(&mut federation.cluster, dc, gateway_mode);
+        federation.callers = (0..count).map(start).collect();
         federation.cluster.run(SETTLING_TIME);
         federation
     }
@@ -187,10 +199,9 @@ impl Federation {
     fn look_up(&mut self) -> Facts {
         let mut facts = Facts::new();
         for dc in self.cluster.active_nodes() {
-            for (position, lookup) in LOOKUPS.into_iter().enumerate() {
-                let answer = self.ask(dc, operation(lookup));
-                let rows = list(answer.get("Nodes").unwrap_or(&answer));
-                facts.insert((dc, position), texts(rows, "/Node/Datacenter"));
+            for (position, (service, _, interface)) in LOOKUPS.into_iter().enumerate() {
+                let lookup = self.callers[dc].clone().look_up(service, interface);
+                facts.insert((dc, position), self.cluster.complete(dc, lookup).unwrap());
             }
         }
         facts
@@ -221,9 +232,15 @@ impl Federation {
 }
 
 /// Compares the instances of a report at `pointer` with the facts.
-fn check_forecast(report: &Value, pointer: &str, facts: &Facts) {
+fn check_forecast(mode: GatewayMode, report: &Value, pointer: &str, facts: &Facts) {
     for ((dc, position), found) in facts {
-        let (name, selects) = LOOKUPS[*position];
+        let (name, selects, interface) = LOOKUPS[*position];
+        let selects = match (interface, mode) {
+            (Upstream(_), GatewayMode::Local | GatewayMode::Remote) => {
+                format!("{selects}, through {} mesh gateways", mode.as_str())
+            }
+            _ => selects.to_owned(),
+        };
         let service = list(&report["Services"]).iter().find(|it| it["Service"] == name);
         let service = service.unwrap_or(&Value::Null);
         let is_caller = |it: &&Value| it["Datacenter"] == datacenter_name(*dc).as_str();
@@ -238,7 +255,7 @@ fn check_forecast(report: &Value, pointer: &str, facts: &Facts) {
         assert_eq!(
             texts(predicted, "/Datacenter"),
             *found,
-            "dc{} {name} {selects}: {service:#}",
+            "dc{} {name} {selects} {interface:?}: {service:#}",
             dc + 1
         );
     }
@@ -261,14 +278,14 @@ fn readiness_and_explain_predict_a_loss() {
     for seed in seeds::of(0..3) {
         let mut federation = Federation::generate(seed);
         let (before, report) = (federation.look_up(), federation.explain());
-        check_forecast(&report, "/Now", &before);
+        check_forecast(federation.gateway_mode, &report, "/Now", &before);
         let (by, dc) = (federation.random_datacenter(), Some(datacenter_name(federation.target)));
         let readiness = federation.ask(by, Operation::Readiness { dc });
 
         federation.cluster.retire(federation.target);
         federation.cluster.run(SETTLING_TIME);
         let after = of_working(federation.look_up(), &before);
-        check_forecast(&report, "/Then", &after);
+        check_forecast(federation.gateway_mode, &report, "/Then", &after);
         let findings = list(&readiness[0]["Findings"]).iter().filter(|it| it["Answer"] != "yes");
         // Lookups with `?dc=` would fail, too.
         let unused = format!("runs only in {}", federation.target_name());
@@ -287,7 +304,7 @@ fn a_datacenter_is_drained_when_it_answers_nothing() {
         let objections = federation.drain();
         federation.cluster.run(SETTLING_TIME);
         let (drained, name) = (of_working(federation.look_up(), &before), federation.target_name());
-        check_forecast(&report, "/Drained/Instances", &drained);
+        check_forecast(federation.gateway_mode, &report, "/Drained/Instances", &drained);
         let staying = services(&drained, |datacenters| datacenters.contains(&name));
         assert_eq!(objections, staying);
         let by = federation.random_datacenter();
@@ -295,8 +312,9 @@ fn a_datacenter_is_drained_when_it_answers_nothing() {
         assert_eq!(texts(list(&status["Remaining"]), "/Service"), staying, "{status:#}");
         assert_eq!(status["State"] == "drained", staying.is_empty(), "{status:#}");
 
-        // Stopping the instances changes nothing for the lookups that have left.
-        for mut instance in federation.instances[federation.target].clone() {
+        // Stopping the instances changes nothing for the lookups that have left. Its callers need the gateways.
+        let instances = federation.instances[federation.target].clone().into_iter();
+        for mut instance in instances.filter(|it| *it.checks[0].service_id != *MESH_GATEWAY) {
             instance.checks[0].status = CheckStatus::Critical;
             federation.ask(federation.target, Operation::Register(Arc::new(instance)));
         }

@@ -177,7 +177,7 @@ fn active_drain(client: &mut ApiClient) -> anyhow::Result<String> {
     }
 }
 
-fn drains(client: &mut ApiClient) -> anyhow::Result<Vec<Value>> {
+pub(super) fn drains(client: &mut ApiClient) -> anyhow::Result<Vec<Value>> {
     client.get("/v1/federation/drain", &[]).read_json("Error reading the drains")
 }
 
@@ -186,12 +186,13 @@ fn show(call: &mut Invocation<'_>, client: &mut ApiClient) -> anyhow::Result<()>
     if call.wants_json()? {
         return call.print_json(&json!(drains));
     }
+    call.print(describe_active(&drains))
+}
+
+pub(super) fn describe_active(drains: &[Value]) -> String {
     let active = drains.iter().filter(|drain| text(drain, "State") != "returned").map(describe);
     let active: Vec<String> = active.collect();
-    call.print(match active.is_empty() {
-        true => "No datacenter is drained".to_owned(),
-        false => active.join("\n\n"),
-    })
+    if active.is_empty() { "No datacenter is drained".to_owned() } else { active.join("\n\n") }
 }
 
 fn describe(drain: &Value) -> String {
@@ -233,7 +234,7 @@ fn describe(drain: &Value) -> String {
     if state == "drained" {
         let last = drain["LastLookupMs"].as_u64();
         let lookups = last.map_or_else(
-            || "none recorded".to_owned(),
+            || "none recorded during the drain".to_owned(),
             |age| format!("last answered with its instances {} s ago", age / 1000),
         );
         add("lookups", lookups);

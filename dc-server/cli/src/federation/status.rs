@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::drain;
 use crate::{
     CliCommand, FORMAT, Invocation,
     response::{ReadResponse, list, text},
@@ -30,10 +31,9 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
 const EMPTY_CELL: &str = "-";
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let status: Value = call
-        .client()?
-        .get("/v1/federation/status", &[])
-        .read_json("Error retrieving the status")?;
+    let mut client = call.client()?;
+    let status: Value =
+        client.get("/v1/federation/status", &[]).read_json("Error retrieving the status")?;
     if call.wants_json()? {
         return call.print_json(&status);
     }
@@ -46,6 +46,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     call.print(format!("\n{}", matrix(&status)))?;
     if !status["Primary"].is_null() {
         call.print(format!("\n{}", primary(&status)))?;
+    }
+    if !list(&status, "InDrain").is_empty() {
+        call.print(format!("\n{}", drain::describe_active(&drain::drains(&mut client)?)))?;
     }
     let removed: Vec<&str> = list(&status, "Removed").iter().map(|it| text(it, "Name")).collect();
     if !removed.is_empty() {

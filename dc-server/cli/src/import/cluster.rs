@@ -207,7 +207,7 @@ impl Cluster {
 
     /// Lists nodes that no agent maintains, with their services and checks, as operations that write them.
     async fn external(&mut self) -> anyhow::Result<Vec<Value>> {
-        let checks = self.items("/v1/health/state/any").await?;
+        let checks = self.items("/v1/health/state/any?no-failover").await?;
         let has_agent: BTreeSet<&str> = checks
             .iter()
             .filter(|check| text(check, "CheckID") == SERF_HEALTH)

@@ -284,7 +284,7 @@ fn drains_show_the_connections_that_proxies_report() {
           open connections: 3 through proxies, 1.5 new connections or requests per second
 
         dc3: drained, 100 % of its lookups are answered by other datacenters
-          lookups: none recorded
+          lookups: none recorded during the drain
           open connections: unknown
         = 0"#]],
     );
@@ -398,7 +398,7 @@ fn waiting_for_a_drain_lists_what_remains() {
         dc2: draining, all steps are taken, but it still answers lookups
           still answers: db (tag primary) for dc1: no substitute
         dc2: drained, 100 % of its lookups are answered by other datacenters
-          lookups: none recorded
+          lookups: none recorded during the drain
           open connections: unknown
         = 0"#]],
     );

@@ -26,6 +26,7 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
         "Network that may write through the HTTP API. Can be repeated.",
     ),
     used("http_config.max_header_bytes", Integer),
+    used("http_config.catalog_failover", Bool),
     ignored("http_config.use_cache", Bool, NOT_IMPLEMENTED),
     ignored("http_config.read_timeout", Time, FIXED_HTTP_TIMEOUTS),
     ignored("http_config.read_header_timeout", Time, FIXED_HTTP_TIMEOUTS),
@@ -54,6 +55,8 @@ pub struct HttpOptions {
     pub allow_write_http_from: Vec<Network>,
     /// Bytes. Smaller request headers are always accepted, headers of twice the size never.
     pub max_header_bytes: usize,
+    /// Whether the catalog shows the instances that answer lookups, instead of the registered ones.
+    pub catalog_failover: bool,
 }
 
 impl ConfigBuilder<'_> {
@@ -83,6 +86,7 @@ impl ConfigBuilder<'_> {
             block_endpoints: self.texts("http_config.block_endpoints"),
             allow_write_http_from,
             max_header_bytes: self.head_len(),
+            catalog_failover: self.bool("http_config.catalog_failover"),
         }
     }
 

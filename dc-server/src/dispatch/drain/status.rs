@@ -46,7 +46,7 @@ pub(super) struct DrainStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     return_waits_for: Option<String>,
     /// How many milliseconds ago a lookup was last answered with instances of the datacenter, as far as
-    /// servers know. `None`: not since they started.
+    /// servers know. They only record it during a drain.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_lookup_ms: Option<u64>,
     /// The connections to its services that proxies report; `None` if no proxy does.

@@ -87,6 +87,12 @@ impl TargetPart {
     pub fn all(target: usize) -> Self {
         Self { target, portion: InstancePortion::default() }
     }
+
+    /// Returns whether its instances replace the requested ones, or share their lookups. Then they must
+    /// pass all checks.
+    pub fn is_substitute(&self) -> bool {
+        self.target != 0 || self.portion.limit.is_some()
+    }
 }
 
 /// Chooses the targets that answer. The first one is the requested target.

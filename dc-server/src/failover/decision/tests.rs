@@ -2,17 +2,25 @@
 
 use std::sync::Arc;
 
-use api::failover_policy::FailoverPolicy;
+use api::{catalog::TargetSelection, failover_policy::FailoverPolicy};
 use proptest::prelude::*;
+use serde_json::json;
 
 use super::*;
 use crate::failover::{
     fixture::{TestFederation, dc, tagged},
+    subject::ServiceSubject,
     view::DatacenterView,
 };
 
 fn web() -> FailoverSubject {
     FailoverSubject::service(&"web".into())
+}
+
+/// A lookup of `web` by a caller that needs these mesh gateways.
+fn through(gateway: GatewayMode) -> FailoverSubject {
+    let target = TargetSelection { gateway, ..TargetSelection::default() };
+    FailoverSubject::Service(ServiceSubject { name: "web".into(), target, ..Default::default() })
 }
 
 /// Returns the instances that answer, such as `2 in dc1`, and the reason.
@@ -82,12 +90,8 @@ fn callers_that_need_a_gateway_skip_datacenters_without_one() {
     let mut federation = federation("web", &[0, 2, 3]);
     federation.register(2, "mesh-gateway", "a", 0, 1);
     federation.register(3, "mesh-gateway", "a", 1, 0);
-    let through = |gateway| {
-        let FailoverSubject::Service(mut subject) = web() else { unreachable!() };
-        subject.target.gateway = gateway;
-        answer(&federation.views()[0], &FailoverSubject::Service(subject)).0
-    };
-    assert_eq!(GatewayMode::ALL.map(through), ["2 in dc2", "", "3 in dc3"]);
+    let found = |mode| answer(&federation.views()[0], &through(mode)).0;
+    assert_eq!(GatewayMode::ALL.map(found), ["2 in dc2", "", "3 in dc3"]);
 }
 
 proptest! {
@@ -113,5 +117,63 @@ proptest! {
         prop_assert!(found.iter().all(|it| healthy.contains(&it.datacenter)), "{found:?}");
         let stays = found.iter().any(|it| it.datacenter == dc(drained));
         prop_assert!(!stays || healthy.len() == 1, "{found:?}");
+    }
+
+    #[test]
+    fn the_servers_stay_whatever_happens(
+        counts in proptest::collection::vec(proptest::array::uniform2(0..3_usize), 2..5),
+        (lost, drained) in (2..6_usize, 1..6_usize),
+        (spill, by_capacity, has_resolver) in any::<(bool, bool, bool)>(),
+    ) {
+        let mut federation = TestFederation::new(counts.len());
+        federation.policy = Some(FailoverPolicy { spill, by_capacity, ..FailoverPolicy::default() });
+        for (dc, [passing, critical]) in (1..).zip(&counts) {
+            federation.register(dc, "consul", "a", *passing, *critical);
+        }
+        if has_resolver {
+            federation.resolver("consul", &json!({ "*": { "Datacenters": ["dc2", "dc3"] } }));
+        }
+        let view = federation.views()[0].assume_lost(&[dc(lost)]).assume_drained(&[dc(drained)]);
+        for subject in [FailoverSubject::service(&"consul".into()), tagged("consul", "a")] {
+            prop_assert!(decide(&view, &subject).unwrap().unwrap().is_unchanged("consul"));
+        }
+    }
+
+    #[test]
+    fn an_empty_answer_requires_the_mirrors_of_all_reachable_datacenters(
+        others in proptest::collection::vec((0..2_usize, any::<bool>(), any::<bool>()), 1..4),
+        local in 0..2_usize,
+    ) {
+        let counts = Vec::from_iter([local].into_iter().chain(others.iter().map(|it| it.0)));
+        let complete = federation("web", &counts).views().remove(0);
+        let known = complete.datacenters()[1..].iter().zip(&others).map(|(dc, (_, is_lost, has_mirror))| {
+            let health = if *is_lost { DatacenterHealth::Lost } else { dc.health };
+            DatacenterView { name: dc.name.clone(), health, state: dc.state.clone().filter(|_| *has_mirror) }
+        });
+        let (state, policy) = (complete.datacenters()[0].state.clone().unwrap(), Some(Arc::default()));
+        let (found, reason) = answer(&FederationView::new(dc(1), state, policy, known), &web());
+        let lacks_mirror = others.iter().any(|(_, is_lost, has_mirror)| !is_lost && !has_mirror);
+        prop_assert_eq!(reason == Reason::NoMirror, found.is_empty() && lacks_mirror);
+    }
+
+    #[test]
+    fn callers_get_the_first_datacenter_that_their_gateways_reach(
+        counts in proptest::collection::vec(proptest::array::uniform3(0..2_usize), 2..5),
+        mode in proptest::sample::select(&GatewayMode::ALL[..]),
+    ) {
+        let mut federation = TestFederation::new(counts.len());
+        for (dc, [instances, passing, critical]) in (1..).zip(&counts) {
+            federation.register(dc, "web", "a", *instances, 0);
+            federation.register(dc, "mesh-gateway", "a", *passing, *critical);
+        }
+        let is_reached = |at: usize| match mode {
+            _ if at == 0 => true,
+            GatewayMode::None => true,
+            GatewayMode::Remote => counts[at][1] > 0,
+            GatewayMode::Local => counts[at][1] > 0 && counts[0][1] > 0,
+        };
+        let expected = (0..counts.len()).find(|at| counts[*at][0] > 0 && is_reached(*at));
+        let expected = expected.map(|at| format!("1 in {}", dc(at + 1))).unwrap_or_default();
+        prop_assert_eq!(answer(&federation.views()[0], &through(mode)).0, expected);
     }
 }

@@ -1,5 +1,7 @@
 //! How failovers begin and end, at given times.
 
+use proptest::prelude::*;
+
 use super::*;
 
 const HOLD: Duration = Duration::from_secs(30);
@@ -215,4 +217,41 @@ fn instances_that_are_stopped_during_a_drain_must_be_back_first() {
     assert_eq!(at(100, 3, 0), away(0));
     at(200, 30, 0);
     assert_eq!(at(260, 30, 0), local());
+}
+
+proptest! {
+    /// With `is_remote`, the callers have no instances, and `dc1` is their first choice.
+    #[test]
+    fn lookups_only_return_after_the_hold_down_time_and_in_steps(
+        changes in proptest::collection::vec(
+            (1..25_u64, prop_oneof![1 => Just(0), 1 => 0..24_usize, 6 => 24..=30_usize]),
+            1..40,
+        ),
+        (is_manual, is_remote, was_drained) in any::<(bool, bool, bool)>(),
+    ) {
+        let returns = if is_manual { ReturnMode::Manual } else { ReturnMode::Auto };
+        let mut timeline = Timeline::new(FailoverPolicy { returns, ..FailoverPolicy::default() });
+        let targets = |healthy, drained| {
+            let mut preferred = target("dc1", healthy, 30, 30);
+            preferred.status.drained = drained;
+            let callers = is_remote.then(|| target("dc0", 0, 0, 0));
+            Vec::from_iter(callers.into_iter().chain([preferred, target("dc2", 30, 30, 30)]))
+        };
+        // Lookups leave a drained datacenter for good when a part of its instances stops.
+        let first = if was_drained { targets(5, 100) } else { targets(0, 0) };
+        prop_assert_eq!(timeline.advance(0, &first), away(0));
+        let (mut now, mut ready_since) = (0, None);
+        for (pause, healthy) in changes {
+            now += pause;
+            ready_since = (healthy >= 24).then(|| ready_since.unwrap_or(now));
+            let returning = ready_since.and_then(|since| (now - since).checked_sub(HOLD.as_secs()));
+            let steps = returning.filter(|_| !is_manual).map_or(0, |time| 1 + time / 3);
+            let found = timeline.advance(now, &targets(healthy, 0));
+            if steps >= 10 {
+                prop_assert_eq!(found, local());
+                break;
+            }
+            prop_assert_eq!(found, away(steps as u8 * 10));
+        }
+    }
 }

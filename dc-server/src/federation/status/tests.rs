@@ -93,7 +93,15 @@ fn report() -> FederationReport {
 fn local_server(leader: Option<NodeName>) -> LocalServerInfo {
     let primary = Primary { epoch: 2, dc: "dc2".parse().unwrap() };
     let restored = vec!["service-resolver/web".into()];
-    LocalServerInfo { me: "a1".parse().unwrap(), leader, term: 3, applied: 20, primary, restored }
+    LocalServerInfo {
+        me: "a1".parse().unwrap(),
+        leader,
+        term: 3,
+        applied: 20,
+        primary,
+        restored,
+        in_drain: Vec::new(),
+    }
 }
 
 fn mirrored() -> MirrorAges {

@@ -15,7 +15,8 @@ pub(super) fn parse(text: &str) -> Result<QueryFields, serde_json::Error> {
 /// Returns a definition that contains all field names.
 fn example() -> Value {
     let mut fields = QueryFields::default();
-    let target = QueryTargetFields { peer: "any".to_owned(), ..QueryTargetFields::default() };
+    let any = || "any".to_owned();
+    let target = QueryTargetFields { peer: any(), service: any(), datacenter: any() };
     fields.service.failover.targets = Some(vec![target]);
     let mut example = json!(fields);
     example["ID"] = json!("");

@@ -65,7 +65,8 @@ impl Builder<'_> {
     ) -> Forwarding {
         let mode = settings.gateway_mode.or(GatewayMode::of(&self.defaults.global));
         let routing = self.routing(mode, SubsetNames::default());
-        let source = HostSource::Lookup(InstanceQuery::prepared(name, dc.as_ref()), routing);
+        let query = InstanceQuery::prepared(name, dc.as_ref(), routing.mode);
+        let source = HostSource::Lookup(query, routing);
         let dc = dc.as_ref().map_or(self.dc, |dc| dc.as_str());
         let protocol = settings.protocol().unwrap_or(Protocol::Tcp);
         let plan = ClusterPlan {

@@ -1,0 +1,179 @@
+//! Failover for load balancers that read the catalog (`http_config.catalog_failover`): the names of
+//! services, their instances and their checks follow the decisions for lookups.
+//!
+//! Such an answer depends on all datacenters, so its index is a hash of its content. It is the same on
+//! all servers, and may decrease. If the decision for one service is not known, a list shows its
+//! registered instances: one service must not make a balancer forget all others.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use api::{
+    catalog::{AnswerFormat, CatalogLookup, LookupSubject, Selection, Text},
+    rpc::{Answer, AnswerMeta, AnswerOutcome, Blocking, RpcError},
+};
+use tokio::time::{Instant, sleep};
+use topology::{Datacenter, hash::hash};
+
+use super::{
+    Failover,
+    cache::{CachedDecision, DecisionKey},
+    decision::shares::TargetPart,
+    merge, mirror_age, no_mirror,
+    view::FederationView,
+};
+use crate::{
+    acl::engine::RequestAccess,
+    query::{
+        self,
+        served::{ServedCatalog, ServedPart, VisibleCatalog},
+    },
+};
+
+/// Pause before a blocking query calculates its answer again. Changes within it are seen together.
+const CHANGE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Clients in JavaScript cannot represent larger indexes.
+const INDEX_MAX: u64 = (1 << 53) - 1;
+
+/// Upper estimate of what a node adds to an answer, in bytes.
+const NODE_LEN: usize = 2048;
+
+impl Failover {
+    /// Answers a read of the catalog, after waiting for a change if `blocking` is set.
+    pub(super) async fn answer_catalog(
+        &self,
+        request: &CatalogLookup,
+        remote_caller: Option<&Datacenter>,
+        access: &RequestAccess,
+        blocking: Option<Blocking>,
+    ) -> Result<Answer, RpcError> {
+        query::check_lookup(request)?;
+        let Some(blocking) = blocking.filter(|blocking| blocking.index > 0) else {
+            return self.read_catalog(request, remote_caller, access).await;
+        };
+        let (_permit, until) = (self.local.queries.blocking_permit()?, self.wait_end(blocking));
+        loop {
+            let changes = match &request.subject {
+                LookupSubject::Service(name) => {
+                    self.watch_changes(&self.health_lookup(name, request, remote_caller)?.1)?
+                }
+                _ => self.watch_catalogs(),
+            };
+            let answer = self.read_catalog(request, remote_caller, access).await?;
+            if answer.meta.index != blocking.index || Instant::now() >= until {
+                return Ok(answer);
+            }
+            changes.wait(until).await;
+            sleep(CHANGE_INTERVAL).await;
+        }
+    }
+
+    async fn read_catalog(
+        &self,
+        request: &CatalogLookup,
+        remote_caller: Option<&Datacenter>,
+        access: &RequestAccess,
+    ) -> Result<Answer, RpcError> {
+        let state = self.local.view.load();
+        let view = self.view_for(state.clone(), remote_caller)?;
+        let (names, is_list) = match &request.subject {
+            LookupSubject::Service(name) => (BTreeSet::from([name.clone()]), false),
+            _ => (view.service_names(), true),
+        };
+        let home = visible_catalog(&view, view.home(), access)?;
+        let mut catalog = ServedCatalog { home, moved: Default::default() };
+        for name in names.into_iter().filter(|it| access.may_read_service(view.home(), it)) {
+            let (lookup, key) = self.health_lookup(&name, request, remote_caller)?;
+            let Some(cached) = self.decide_cached(&state, &key)? else { continue };
+            match &cached.missing_mirror {
+                Some(_) if is_list => continue,
+                Some(dc) => return Err(no_mirror(dc)),
+                None => self.record_use(&key, &cached),
+            }
+            if !cached.decision.is_unchanged(&name) {
+                catalog.moved.insert(name, self.served_parts(&view, &lookup, &cached, access)?);
+            }
+        }
+        self.encode(catalog, request).await
+    }
+
+    /// Returns the lookup that decides for a service. Filters of the catalog have other selectors than
+    /// those of lookups, so they only apply to the result.
+    fn health_lookup(
+        &self,
+        name: &Text,
+        request: &CatalogLookup,
+        remote_caller: Option<&Datacenter>,
+    ) -> Result<(CatalogLookup, DecisionKey), RpcError> {
+        let subject = LookupSubject::Health { service: name.clone(), passing: false };
+        let selection = match request.subject {
+            LookupSubject::Service(_) => {
+                Selection { filter: Text::default(), ..request.selection.clone() }
+            }
+            _ => Selection::default(),
+        };
+        let lookup = CatalogLookup { subject, selection, format: AnswerFormat::Json };
+        let key = self.decision_key(&lookup, remote_caller)?;
+        Ok((lookup, key))
+    }
+
+    fn served_parts(
+        &self,
+        view: &FederationView,
+        lookup: &CatalogLookup,
+        cached: &CachedDecision,
+        access: &RequestAccess,
+    ) -> Result<Vec<ServedPart>, RpcError> {
+        let served = |part: &TargetPart| {
+            let target = &cached.decision.candidates[part.target].target;
+            Ok(ServedPart {
+                catalog: visible_catalog(view, target.datacenter(view), access)?,
+                lookup: target
+                    .lookup(lookup, part.is_substitute(), self.translate_wan)
+                    .into_owned(),
+                portion: part.portion,
+            })
+        };
+        cached.decision.parts.iter().map(served).collect()
+    }
+
+    async fn encode(
+        &self,
+        catalog: ServedCatalog,
+        request: &CatalogLookup,
+    ) -> Result<Answer, RpcError> {
+        let is_list = !matches!(request.subject, LookupSubject::Service(_));
+        let home = (is_list || catalog.moved.is_empty()).then_some(&catalog.home);
+        let remote = catalog.moved.values().flatten().map(|part| &part.catalog);
+        let (mut meta, mut len) = (AnswerMeta::default(), 0);
+        for VisibleCatalog { dc, state, .. } in home.into_iter().chain(remote) {
+            if meta.served.contains(dc) {
+                continue;
+            }
+            meta.served.push(dc.clone());
+            len += state.catalog().hosts().count() * NODE_LEN;
+            if let Some(mirror) = self.mirrors.get(dc).filter(|_| dc != self.home()) {
+                meta.mirrored = true;
+                meta.last_contact = meta.last_contact.max(mirror_age(&mirror));
+            }
+        }
+        let (client, request) = (Arc::clone(&catalog.home.authorizer), request.clone());
+        let encode = move || {
+            let served = catalog.body(&request)?;
+            let body = merge::lists(AnswerFormat::Json, served.parts)?;
+            let index = hash(body.iter().copied()) % INDEX_MAX + 1;
+            let meta = AnswerMeta { index, filtered: served.is_filtered, ..meta };
+            Ok(Answer { outcome: AnswerOutcome::Found, meta, body })
+        };
+        self.local.queries.run(&client, len, encode).await
+    }
+}
+
+fn visible_catalog(
+    view: &FederationView,
+    dc: &Datacenter,
+    access: &RequestAccess,
+) -> Result<VisibleCatalog, RpcError> {
+    let state = view.datacenter(dc).and_then(|it| it.state.clone()).ok_or_else(|| no_mirror(dc))?;
+    Ok(VisibleCatalog { dc: dc.clone(), state, authorizer: access.in_datacenter(dc)? })
+}

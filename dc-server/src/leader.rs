@@ -20,6 +20,7 @@ pub mod session_ttl;
 pub mod wan_pool;
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     future::Future,
     sync::Arc,
@@ -180,7 +181,7 @@ impl LeaderTasks {
             let health = self.observe_health(peers.clone(), &members);
             self.maintain_cluster(since, &health, &pool).await;
             self.clear_wan_pool(&peers, &members, &wan).await;
-            self.reconcile(&members).await;
+            self.reconcile(&members, &peers).await;
             return;
         }
         self.last_reconcile = None;
@@ -284,7 +285,7 @@ impl LeaderTasks {
     }
 
     /// Updates the catalog from the LAN pool, after changes and at regular intervals.
-    async fn reconcile(&mut self, members: &[PoolMember]) {
+    async fn reconcile(&mut self, members: &[PoolMember], peers: &[raft::RaftServer]) {
         let state = self.raft.view().load();
         // A restored snapshot contains earlier states of the nodes.
         let is_recent = |(when, lineage): (Instant, u64)| {
@@ -295,9 +296,17 @@ impl LeaderTasks {
         }
         let since_restore = self.restored.1.map(|at| at.elapsed());
         let settled = reconcile::settled(self.in_pool_since.elapsed(), since_restore);
-        let changes = reconcile::plan(members, state.catalog(), &self.config.me, settled);
-        let done = changes.is_empty();
-        if !done {
+        let is_refuted = |member: &PoolMember| {
+            let since = self.statuses.get(&member.profile.name).map(|(_, when)| when.elapsed());
+            reconcile::is_refuted(member, since.unwrap_or_default(), peers)
+        };
+        let mut members = Cow::Borrowed(members);
+        while let Some(at) = members.iter().position(is_refuted) {
+            members.to_mut()[at].status = MemberStatus::Alive;
+        }
+        let changes = reconcile::plan(&members, state.catalog(), &self.config.me, settled);
+        let done = changes.is_empty() && matches!(members, Cow::Borrowed(_));
+        if !changes.is_empty() {
             info!(changes = changes.len(), "reconciling the catalog with the LAN pool");
         }
         let raft = &self.raft;

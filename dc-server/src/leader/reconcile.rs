@@ -24,6 +24,7 @@ use api::catalog::{
     HealthCheck, Registration, SERF_HEALTH, StrMap,
 };
 use lan_agent::agent::{CAUSEWAY_VERSION_KEY, CONSUL_VERSION};
+use raft::RaftServer;
 use state::{
     WriteOp,
     catalog::{Catalog, CatalogHost},
@@ -40,6 +41,9 @@ pub const SETTLED_AFTER: Duration = Duration::from_secs(60);
 /// datacenter, or of one that used Consul, are started one after the other.
 pub const JOIN_TIME: Duration = Duration::from_secs(600);
 
+/// How long a server has to refute that it has failed, while it responds in Raft.
+const REFUTATION_TIME: Duration = Duration::from_secs(10);
+
 /// Name of the `serfHealth` check.
 const CHECK_NAME: &str = "Serf Health Status";
 
@@ -53,6 +57,14 @@ pub fn settled(since_start: Duration, since_restore: Option<Duration>) -> Durati
     let since_join_time =
         since_restore.map(|since| since.saturating_sub(JOIN_TIME - SETTLED_AFTER));
     since_start.min(since_join_time.unwrap_or(Duration::MAX))
+}
+
+/// Returns whether a server still responds to the leader, although gossip says `since` some time that it
+/// has failed. After a short partition, the minority spreads this about healthy servers. They would lose
+/// their sessions before they can refute it.
+pub fn is_refuted(member: &PoolMember, since: Duration, peers: &[RaftServer]) -> bool {
+    let responds = |peer: &RaftServer| peer.id == member.profile.id.raft_id() && peer.responsive;
+    member.status == MemberStatus::Failed && since < REFUTATION_TIME && peers.iter().any(responds)
 }
 
 /// Returns the necessary changes of the catalog, which are independent of each other.

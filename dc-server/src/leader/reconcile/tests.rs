@@ -193,3 +193,22 @@ fn agents_have_time_to_join_after_a_restore() {
     assert_eq!(fixture.health("n2"), None);
     assert_eq!(settled(LONG, None), LONG);
 }
+
+#[test]
+fn a_server_that_responds_in_raft_has_time_to_refute_its_failure() {
+    let failed = member(2, NodeRole::Server, MemberStatus::Failed);
+    let (name, addr) = (failed.profile.name.clone(), failed.profile.addr);
+    let peer = |responsive| RaftServer {
+        id: failed.profile.id.raft_id(),
+        name: name.clone(),
+        addr,
+        logged: raft::protocol::RaftNode { name: name.clone(), addr },
+        voter: true,
+        leader: false,
+        responsive,
+        progress: None,
+    };
+    assert!(is_refuted(&failed, Duration::ZERO, &[peer(true)]));
+    assert!(!is_refuted(&failed, Duration::ZERO, &[peer(false)]));
+    assert!(!is_refuted(&failed, LONG, &[peer(true)]));
+}

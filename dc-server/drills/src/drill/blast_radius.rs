@@ -152,6 +152,12 @@ impl InjectedFault {
             && (is_affected(&route.dc) || route.served_in.iter().any(is_affected))
     }
 
+    /// Whether this fault affects nodes of a datacenter at that time.
+    pub fn affects(&self, dc: &Datacenter, start: Duration, end: Duration) -> bool {
+        let is_there = |label: &String| datacenter_of(label) == dc.as_str();
+        self.covers(start, end) && self.affected.nodes.iter().any(is_there)
+    }
+
     /// Whether this fault may keep an instance from the callers in a datacenter.
     pub fn hides(
         &self,

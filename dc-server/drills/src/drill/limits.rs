@@ -7,7 +7,7 @@ pub(super) mod proxies;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use topology::NodeRole;
+use topology::{Datacenter, NodeRole};
 
 use crate::{
     drill::{
@@ -119,10 +119,12 @@ fn lost_requests(history: &DrillHistory) -> Vec<LimitResult> {
             let is_cut = cut_links.contains(&(via.dc.clone(), to.clone()));
             (is_lost || is_cut) && *start >= fault.injected_at && *end <= cleared_at
         });
-        if fault.is_none() {
+        // A fault in the caller's own datacenter delays its requests as well.
+        let is_caller_affected = history.faults.iter().any(|it| it.affects(&via.dc, *start, *end));
+        if fault.is_none() || is_caller_affected {
             continue;
         }
-        if was_marked_lost(history, operation) {
+        if was_marked_lost(history, operation) && !had_detour(history, operation) {
             after.push(operation);
         } else if !operation.succeeded() {
             before.push(operation);
@@ -196,6 +198,19 @@ fn was_marked_lost(history: &DrillHistory, operation: &RecordedOperation) -> boo
         NodeRole::Server => latest.get(via.label.as_str()).is_some_and(is_lost),
         NodeRole::Client => !latest.is_empty() && latest.values().all(is_lost),
     }
+}
+
+/// Whether a third datacenter, which the caller's one reached, had not marked the target as lost. The
+/// request is then sent through that one.
+fn had_detour(history: &DrillHistory, operation: &RecordedOperation) -> bool {
+    let RecordedOperation { via, to, start, .. } = operation;
+    let reaches = |by: &Datacenter, of: &Datacenter| {
+        let all = history.observations.iter().filter(|it| it.by == *by && it.of == *of);
+        let latest = all.filter(|it| it.at <= *start).max_by_key(|it| it.at);
+        latest.is_some_and(|it| it.health != "lost")
+    };
+    let mut others = history.datacenters.iter().filter(|dc| **dc != via.dc && *dc != to);
+    others.any(|dc| reaches(&via.dc, dc) && reaches(dc, to))
 }
 
 /// Returns the nearest-rank percentile of sorted durations.
@@ -397,6 +412,22 @@ mod tests {
             exceeded(&history),
             ["requests to a lost datacenter fail, after the loss is detected"]
         );
+    }
+
+    #[test]
+    fn a_loss_is_not_detected_while_a_third_datacenter_offers_a_detour() {
+        let mut history = sample::history();
+        history.operations.iter_mut().find(|op| op.end == ms(15_010)).unwrap().end = ms(15_060);
+        let (dc3, healthy): (Datacenter, _) =
+            ("dc3".parse().unwrap(), sample::observation(0, "healthy"));
+        history.datacenters.push(dc3.clone());
+        history.observations.push(HealthObservation { of: dc3.clone(), ..healthy.clone() });
+        history.observations.push(HealthObservation { by: dc3.clone(), ..healthy });
+        assert!(lost_requests(&history).iter().all(|limit| limit.met));
+        history
+            .observations
+            .push(HealthObservation { by: dc3, ..sample::observation(14_000, "lost") });
+        assert!(!lost_requests(&history)[1].met);
     }
 
     #[test]

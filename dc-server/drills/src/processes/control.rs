@@ -29,8 +29,8 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Timeout of a request that changes maintenance mode.
-const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of a request that changes maintenance mode or a drain.
+const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ResourceUsage {
@@ -186,7 +186,7 @@ impl LocalFederation {
             return Err(ProcessesError::Unsupported("there is no other datacenter"));
         };
         let answer = http.put(node.http(), path, "", MAINTENANCE_TIMEOUT).await;
-        let refused = |reason: String| ProcessesError::Maintenance { node: dc.to_string(), reason };
+        let refused = |reason: String| ProcessesError::Drain { dc: dc.to_string(), reason };
         let answer = answer.map_err(|error| refused(error.to_string()))?.ok().map_err(refused)?;
         let answer: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
         if answer["Drain"].is_null() { Err(refused(answer.to_string())) } else { Ok(answer) }

@@ -25,6 +25,10 @@ const RETURN_MIN: usize = 80;
 /// How long a failure takes to be noticed: lookups may still return instances that have just failed.
 const DETECTION: Duration = Duration::from_secs(15);
 
+/// An agent that has just started answers from its cache file, and says how old that is. Such answers do
+/// not show where lookups go now.
+const OUTDATED: Duration = Duration::from_secs(5);
+
 pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
     let has = |name: &str| history.faults.iter().any(|fault| fault.what.starts_with(name));
     let mut results = Vec::new();
@@ -43,7 +47,9 @@ fn part_in(labels: &[Arc<str>], dc: &str) -> f64 {
 
 fn labels(lookup: &ServiceLookup) -> Option<&[Arc<str>]> {
     match &lookup.result {
-        LookupResult::Instances { labels, .. } if lookup.method == LookupMethod::Http => {
+        LookupResult::Instances { labels, age, .. }
+            if lookup.method == LookupMethod::Http && *age < OUTDATED =>
+        {
             Some(labels)
         }
         _ => None,

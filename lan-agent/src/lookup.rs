@@ -9,13 +9,22 @@
 //! ```
 //!
 //! Without a leader, answers may be outdated. Instances that this agent knows to have failed are
-//! then removed.
+//! then removed. If none is left of a service with failover, the agent asks for those that answer next.
+//!
+//! "Servers" includes the fallback servers while the local ones are away: only they know about later
+//! failures and drains.
 
 mod cache_tasks;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
-use api::rpc::{Answer, Blocking, Consistency, RpcError, RpcRequest, TraceId};
+use api::{
+    catalog::LookupSubject,
+    rpc::{Answer, Blocking, Consistency, RpcError, RpcRequest, TraceId},
+};
 use tokio::time::Instant;
 
 pub use self::cache_tasks::maintain_cache;
@@ -32,6 +41,13 @@ use crate::{
 
 /// How long a stale lookup waits for the servers if a cached answer exists.
 const CACHED_ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// While the local servers are away, fallback servers are asked at most this often for each answer.
+const FALLBACK_INTERVAL_MS: u64 = 1000;
+
+/// How much older than a cached answer the mirror of a fallback server may be: the time to detect the loss
+/// of the local servers, with a margin. An older mirror has missed changes that the cache has.
+const MIRROR_LAG_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone)]
 pub struct LookupRequest {
@@ -53,6 +69,8 @@ pub struct LookupAnswer {
     pub answer: Answer,
     /// Age of the cached answer; `None` if a server answered.
     pub age: Option<Duration>,
+    /// Whether the servers chose the instances, but this agent knows that all of them have failed.
+    pub has_failed: bool,
 }
 
 impl Agent {
@@ -64,13 +82,38 @@ impl Agent {
             lookup.selection.wan = dc.is_some() && self.config.translate_wan;
         }
         // Boxed: they have some KiB, and each caller copies this future.
-        match request.cached {
-            Some(control) => Box::pin(self.look_up_cached(&request, control)).await,
+        let found = match request.cached {
+            Some(control) => Box::pin(self.look_up_cached(&request, control)).await?,
             None if request.consistency == Consistency::Stale => {
-                Box::pin(self.look_up_stale(&request)).await
+                Box::pin(self.look_up_stale(&request)).await?
             }
-            None => Box::pin(self.look_up_current(&request)).await,
+            None => Box::pin(self.look_up_current(&request)).await?,
+        };
+        if !found.has_failed {
+            return Ok(found);
         }
+        Box::pin(self.look_up_standby(request, found)).await
+    }
+
+    /// Asks for the instances that replace those of an answer. Fails if that is not known.
+    async fn look_up_standby(
+        self: &Arc<Self>,
+        mut request: LookupRequest,
+        failed: LookupAnswer,
+    ) -> Result<LookupAnswer, RpcError> {
+        let CachedRead::Catalog(lookup) = &mut request.key.lookup else { return Ok(failed) };
+        if matches!(lookup.subject, LookupSubject::Query(_)) {
+            let reason = "all known instances of the prepared query have failed";
+            return Err(RpcError::Disconnected(reason.to_owned()));
+        }
+        if std::mem::replace(&mut lookup.selection.target.standby, true) {
+            return Ok(failed);
+        }
+        let request = LookupRequest { consistency: Consistency::Stale, blocking: None, ..request };
+        let mut standby = self.look_up_stale(&request).await?;
+        // Blocking queries continue with the first lookup.
+        standby.answer.meta.index = failed.answer.meta.index;
+        Ok(standby)
     }
 
     /// Answers from the cache if possible, and keeps the entry up to date from now on.
@@ -186,13 +229,32 @@ impl Agent {
         }
         let entry = self.cache.get_or_insert(&request.key, self.now_ms());
         entry.touch(self.now_ms());
-        if let Some(why) = self.rpc_client.current_status().disconnect_reason()
-            && self.has_recent_answer(&entry, request.max_stale)
-        {
-            // The fallback servers in other datacenters are farther away than the cache.
-            return Err(RpcError::Disconnected(why.to_string()));
+        let disconnect =
+            self.rpc_client.current_status().disconnect_reason().map(ToString::to_string);
+        let age =
+            self.cached_age(&entry).filter(|age| request.max_stale.is_none_or(|it| *age <= it));
+        let (Some(why), Some(age)) = (disconnect, age) else {
+            return self.fetch_briefly(&entry, request).await;
+        };
+        if self.now_ms().abs_diff(entry.fallback_ms.load(Relaxed)) < FALLBACK_INTERVAL_MS {
+            return Err(RpcError::Disconnected(why));
         }
-        let fetching = self.fetch(&entry, request);
+        let mirror_age = entry.answer().map(|it| it.meta.last_contact).unwrap_or_default();
+        let age_max = age.saturating_add(mirror_age).saturating_add(MIRROR_LAG_MAX);
+        let max_stale = Some(request.max_stale.map_or(age_max, |it| it.min(age_max)));
+        let answer =
+            self.fetch_briefly(&entry, &LookupRequest { max_stale, ..request.clone() }).await;
+        entry.fallback_ms.store(self.now_ms(), Relaxed);
+        answer
+    }
+
+    /// Like [`Self::fetch`], but does not wait long if there is a cached answer.
+    async fn fetch_briefly(
+        self: &Arc<Self>,
+        entry: &Arc<CacheEntry>,
+        request: &LookupRequest,
+    ) -> Result<Answer, RpcError> {
+        let fetching = self.fetch(entry, request);
         if entry.answer().is_none() {
             return fetching.await;
         }
@@ -298,17 +360,18 @@ impl Agent {
             Some(known_failures) => entry.prune(&cached, &known_failures),
             None => Answer::clone(&cached),
         };
+        let has_failed = prune::has_removed_all(&cached, &answer, &entry.key.lookup);
         // The datacenter path applied only to the original request.
         answer.meta.path.clear();
         answer.meta.mirrored = false;
         self.cache.metrics().hit.increment(1);
         if freshness.refresh == RefreshState::Active {
-            return Ok(Some(LookupAnswer { answer, age: Some(Duration::ZERO) }));
+            return Ok(Some(LookupAnswer { answer, age: Some(Duration::ZERO), has_failed }));
         }
         answer.meta.known_leader = answer.meta.known_leader.map(|_| false);
         answer.meta.last_contact = freshness.age;
         answer.meta.consistency = Consistency::Stale;
-        Ok(Some(LookupAnswer { answer, age: Some(freshness.age) }))
+        Ok(Some(LookupAnswer { answer, age: Some(freshness.age), has_failed }))
     }
 
     /// Returns the answer of a server. Without a leader, known failures are removed.
@@ -317,18 +380,16 @@ impl Agent {
         let has_leader = answer.meta.known_leader != Some(false) && !answer.meta.mirrored;
         let own =
             key.dc.is_none() && !answer.meta.is_served_by_other_datacenter(&self.config.me.dc);
-        let answer = if own && !has_leader {
-            prune::prune_answer(&answer, &key.lookup, &self.cache.known_failures())
-        } else {
-            answer
-        };
-        LookupAnswer { answer, age: None }
+        if !own || has_leader {
+            return LookupAnswer { answer, age: None, has_failed: false };
+        }
+        let pruned = prune::prune_answer(&answer, &key.lookup, &self.cache.known_failures());
+        let has_failed = prune::has_removed_all(&answer, &pruned, &key.lookup);
+        LookupAnswer { answer: pruned, age: None, has_failed }
     }
 
-    /// Returns whether the entry has an answer that is not older than `max_stale`.
-    fn has_recent_answer(&self, entry: &CacheEntry, max_stale: Option<Duration>) -> bool {
-        let cached = self.cached_answer(entry);
-        cached.is_some_and(|(_, freshness)| max_stale.is_none_or(|max| freshness.age <= max))
+    fn cached_age(&self, entry: &CacheEntry) -> Option<Duration> {
+        self.cached_answer(entry).map(|(_, freshness)| freshness.age)
     }
 
     fn cached_answer(&self, entry: &CacheEntry) -> Option<(Arc<Answer>, rules::EntryFreshness)> {

@@ -53,6 +53,12 @@ if curl -fsS "http://$net.11:8500/v1/catalog/services?no-failover" | grep -q api
   echo "$0: ?no-failover lists a service of dc2" >&2
   exit 1
 fi
+# Both names would define the same router.
+echo '{ "Kind": "service-resolver", "Name": "old", "Redirect": { "Service": "web" } }' | "$binary" config write -http-addr "$net.1:8500" - >/dev/null
+if curl -fsS "http://$net.11:8500/v1/catalog/services" | grep -q old; then
+  echo "$0: a redirect is listed with the tags of its target" >&2
+  exit 1
+fi
 check 1 fail
 await "Traefik fails over" reaches web 2
 check 1 pass

@@ -347,6 +347,13 @@ impl Federation {
         self.0.state.table.load().drains.clone()
     }
 
+    /// Returns whether another datacenter reports this version of a drain, or a later one.
+    pub fn has_spread(&self, drain: &DatacenterDrain, to: &Datacenter) -> bool {
+        let table = self.0.state.table.load();
+        let version = table.drain_versions.get(to).and_then(|it| it.get(&drain.datacenter));
+        version.is_some_and(|version| *version >= drain.version)
+    }
+
     /// Returns the health of another datacenter; `None` if it is unknown.
     pub fn health(&self, dc: &Datacenter) -> Option<DatacenterHealth> {
         self.0.state.table.load().remotes.get(dc).map(|remote| remote.verdict.health)

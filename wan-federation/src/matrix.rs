@@ -43,6 +43,9 @@ pub struct MatrixCell {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MatrixRow(pub BTreeMap<Datacenter, MatrixCell>);
 
+/// The versions of the drains that each datacenter has reported, by the drained datacenter.
+pub(crate) type DrainVersions = BTreeMap<Datacenter, BTreeMap<Datacenter, u64>>;
+
 /// A row and its origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReportedRow {

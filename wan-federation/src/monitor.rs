@@ -206,6 +206,7 @@ impl DatacenterMonitor {
         let row_requests = self.collector.step(now, row, &sources);
         table.matrix = self.collector.matrix().clone();
         table.drains = self.collector.reported_drains().clone();
+        table.drain_versions = self.collector.drain_versions().clone();
         MonitorOutput {
             events: self.event_detector.step(now, &seen, &changes, &table),
             changes,

@@ -53,6 +53,7 @@ pub(crate) struct RoutingTable {
     pub(crate) matrix: Arc<Matrix>,
     /// The latest drains that other datacenters report.
     pub(crate) drains: Arc<BTreeMap<Datacenter, DatacenterDrain>>,
+    pub(crate) drain_versions: Arc<crate::matrix::DrainVersions>,
 }
 
 impl RemoteServer {

@@ -98,7 +98,8 @@ pub(super) const STATUS: CliCommand = CliCommand {
 };
 
 /// The reasons of lookups that have moved.
-const MOVED: [(&str, &str); 4] = [
+const MOVED: [(&str, &str); 5] = [
+    ("unreachable", "a datacenter or its mesh gateways cannot be reached"),
     ("too-few-healthy", "too few healthy instances"),
     ("waiting", "not returned yet"),
     ("drained", "a datacenter is drained"),
@@ -265,10 +266,11 @@ fn service_rows(service: &Value) -> Vec<Vec<String>> {
 /// Formats instance counts, for example `3 in dc1, 1 in dc2`. Proxies of other services have their name.
 fn format_shares(service: &str, caller: &Value, field: &str) -> String {
     let shares = list(caller, field).iter().map(|share| {
+        let proxies = if share["Instances"] == 1 { "proxy" } else { "proxies" };
         let unit = match text(share, "Service") {
             _ if caller["Proxies"] != true => String::new(),
-            own if own.eq_ignore_ascii_case(service) => " proxies".to_owned(),
-            other => format!(" proxies of {other}"),
+            own if own.eq_ignore_ascii_case(service) => format!(" {proxies}"),
+            other => format!(" {proxies} of {other}"),
         };
         format!("{}{unit} in {}", share["Instances"], text(share, "Datacenter"))
     });

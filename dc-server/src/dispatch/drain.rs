@@ -85,6 +85,7 @@ impl Dispatcher {
             drain::store(&self.context.raft, vec![next.clone()]).await?;
             drain::record(federation, dc, describe(&next, change, &objections)).await;
             *self.readiness.lock() = None;
+            drain::wait_until_spread(federation, &next).await;
         }
         let status = self.statuses(request, vec![next], &access).await.pop();
         self.federation_answer(1, &DrainAnswer { drain: status, objections })

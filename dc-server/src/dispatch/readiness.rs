@@ -8,7 +8,7 @@ use std::{
 };
 
 use api::{
-    acl::Authorizer,
+    acl::{Authorizer, Resource},
     catalog::Text,
     config_entry::SERVICE_RESOLVER,
     rpc::{Answer, Operation, RpcError, RpcRequest},
@@ -303,7 +303,7 @@ pub(super) fn hide_names(dc: &Datacenter, findings: &mut [Finding], access: &Req
                 "has lookups that cannot move".clone_into(&mut finding.text);
             }
         }
-        if !access.here().is_unrestricted() {
+        if access.here().view(&[Resource::Service, Resource::Query, Resource::Key]) != 0 {
             finding.examples.clear();
         }
     }

@@ -69,6 +69,8 @@ pub enum Reason {
     /// The service is not registered in the requested datacenter.
     NotRegistered,
     TooFewHealthy,
+    /// A preferred target has instances, but its datacenter is lost or lacks mesh gateways.
+    Unreachable,
     /// Lookups have left a target that is sufficient again, and have not all returned.
     Waiting,
     Drained,
@@ -310,11 +312,17 @@ impl Evaluation<'_> {
         }
         let undrained: Vec<_> = statuses().map(|it| TargetStatus { drained: 0, ..it }).collect();
         let left = active.map_or(0, |active| active.target);
+        let preferred = || statuses().take(parts.iter().map(|it| it.target).max().unwrap_or(0));
         match requested.count {
             _ if choose(policy, &undrained, active) != parts => Reason::Drained,
             _ if statuses().any(|it| shares::has_lost_weight(policy, &it)) => Reason::TooFewHealthy,
             _ if parts == [TargetPart::all(0)] => Reason::Requested,
             _ if statuses().take(left).any(is_sufficient) => Reason::Waiting,
+            _ if self.record.is_none()
+                && preferred().any(|it| !it.reachable && it.count.healthy > 0) =>
+            {
+                Reason::Unreachable
+            }
             InstanceCount { total: 0, .. } if self.record.is_none() => Reason::NotRegistered,
             _ if is_sufficient(requested) && !policy.weights.is_empty() => Reason::Weights,
             _ => Reason::TooFewHealthy,
@@ -329,12 +337,13 @@ impl fmt::Display for Reason {
             Reason::Weights => "the policy divides the lookups",
             Reason::NotRegistered => "the service is not registered in the callers' datacenter",
             Reason::TooFewHealthy => "a preferred datacenter has too few healthy instances",
+            Reason::Unreachable => "a preferred datacenter or its mesh gateways cannot be reached",
             Reason::Waiting => "lookups have not returned to the preferred datacenter yet",
             Reason::Drained => "a datacenter is drained",
             Reason::ChecksIgnored => "health checks are ignored (failover.max_failing)",
             Reason::NoPolicy => "no failover policy leads to another datacenter",
             Reason::NoSubstitute => {
-                "no other datacenter of the policy is reachable and has enough healthy instances"
+                "no other datacenter of the policy is reachable and has enough healthy instances for it"
             }
             Reason::NoMirror => "there is no mirror of a datacenter yet",
             Reason::Unknown => "the servers of the callers have another version",

@@ -16,20 +16,41 @@ pub mod receivers;
 pub mod remaining;
 pub mod schedule;
 
+use std::time::Duration;
+
 use api::rpc::RpcError;
 use raft::Raft;
 use state::{LogCommand, WriteOp};
+use tokio::time::{Instant, sleep};
 use topology::{Datacenter, drain::DatacenterDrain};
 use wan_federation::{
-    Federation,
+    DatacenterHealth, Federation,
     timeline::{TimelineEventKind, TimelineNote},
 };
+
+/// A change usually needs a heartbeat in each direction and a check of the other leader: 1.5 s.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(3);
+const SPREAD_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Stores drains in this datacenter. The others learn of them from its row of the reachability matrix.
 pub async fn store(raft: &Raft, drains: Vec<DatacenterDrain>) -> Result<(), RpcError> {
     let command = LogCommand::new(None, &WriteOp::SetDrains { drains });
     let written = raft.write(command).await;
     written.map(|_| ()).map_err(|error| RpcError::Failed(error.to_string()))
+}
+
+/// Waits until all healthy datacenters have stored a drain, so that the next command of an operator builds
+/// on this one wherever it arrives. Of concurrent changes, only the later one remains.
+pub async fn wait_until_spread(federation: &Federation, drain: &DatacenterDrain) {
+    let end = Instant::now() + SPREAD_TIMEOUT;
+    let is_missing = || {
+        federation.datacenters().into_iter().skip(1).any(|(dc, verdict)| {
+            verdict.health == DatacenterHealth::Healthy && !federation.has_spread(drain, &dc)
+        })
+    };
+    while is_missing() && Instant::now() < end {
+        sleep(SPREAD_CHECK_INTERVAL).await;
+    }
 }
 
 /// Adds an event to the timeline.

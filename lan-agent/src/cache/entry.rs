@@ -34,6 +34,8 @@ pub struct CacheEntry {
     /// When the answer was last confirmed as current.
     confirmed_ms: AtomicU64,
     last_used_ms: AtomicU64,
+    /// When fallback servers were last asked for it.
+    pub(crate) fallback_ms: AtomicU64,
     refresh_state: AtomicU8,
     /// Whether a task refreshes the entry.
     has_refresher: AtomicBool,
@@ -64,6 +66,7 @@ impl CacheEntry {
             answer: ArcSwapOption::empty(),
             confirmed_ms: AtomicU64::new(0),
             last_used_ms: AtomicU64::new(now_ms),
+            fallback_ms: AtomicU64::new(0),
             refresh_state: AtomicU8::new(NONE),
             has_refresher: AtomicBool::new(false),
             is_token_known: AtomicBool::new(false),
@@ -168,8 +171,10 @@ impl CacheEntry {
     /// Replaces the answer unless the new one is probably older. Returns the change in size in
     /// bytes.
     pub(super) fn update_unless_older(&self, answer: &Answer, now_ms: u64) -> isize {
-        let behind =
-            self.answer.load().as_ref().is_some_and(|it| it.meta.index > answer.meta.index);
+        // The indexes of answers with failover do not grow from one server to the next.
+        let is_comparable = answer.meta.served.is_empty();
+        let behind = is_comparable
+            && self.answer.load().as_ref().is_some_and(|it| it.meta.index > answer.meta.index);
         let age_ms = now_ms.saturating_sub(self.confirmed_ms(now_ms));
         if behind && u128::from(age_ms) < LOWER_INDEX_IGNORED_FOR.as_millis() {
             return 0;

@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 
 use api::{
     catalog::{
-        AnswerFormat, InstanceWithChecks, LookupSubject, PreparedQueryResult, SERF_HEALTH, Text,
+        AnswerFormat, CheckStatus, InstanceWithChecks, LookupSubject, PreparedQueryResult,
+        SERF_HEALTH, Text,
     },
     rpc::Answer,
 };
@@ -88,6 +89,34 @@ pub fn prune_answer(answer: &Answer, read: &CachedRead, known_failures: &KnownFa
     Answer { body, ..answer.clone() }
 }
 
+/// Returns whether pruning has left no usable instance in an answer that a failover decision has chosen.
+pub fn has_removed_all(answer: &Answer, pruned: &Answer, read: &CachedRead) -> bool {
+    let CachedRead::Catalog(lookup) = read else { return false };
+    if answer.meta.served.is_empty() || pruned.body.len() == answer.body.len() {
+        return false;
+    }
+    let is_critical =
+        |row: &InstanceWithChecks| row.checks.iter().any(|it| it.status == CheckStatus::Critical);
+    let all_critical = match (&lookup.subject, lookup.format) {
+        (_, AnswerFormat::Json) => {
+            let is_critical = |row: &Value| {
+                row["Checks"].as_array().into_iter().flatten().any(|it| it["Status"] == "critical")
+            };
+            let rows = serde_json::from_slice::<Vec<Value>>(&pruned.body).ok();
+            rows.map(|rows| rows.iter().all(is_critical))
+        }
+        (LookupSubject::Query(_), AnswerFormat::Records) => {
+            let result = rmp_serde::from_slice::<PreparedQueryResult>(&pruned.body).ok();
+            result.map(|result| result.instances.is_empty())
+        }
+        (_, AnswerFormat::Records) => {
+            let rows = rmp_serde::from_slice::<Vec<InstanceWithChecks>>(&pruned.body).ok();
+            rows.map(|rows| rows.iter().all(is_critical))
+        }
+    };
+    all_critical == Some(true)
+}
+
 /// Removes rows from a JSON list and copies the others unchanged. `location` has the JSON pointers to
 /// the node name and the service ID in a row.
 fn prune_json(body: &[u8], location: [&str; 2], known_failures: &KnownFailures) -> Option<Bytes> {
@@ -136,7 +165,7 @@ fn prune_query_result(body: &[u8], known_failures: &KnownFailures) -> Option<Byt
 mod tests {
     use std::sync::Arc;
 
-    use api::catalog::{CatalogNode, CheckStatus, HealthCheck};
+    use api::catalog::{CatalogNode, HealthCheck};
 
     use super::*;
 

@@ -137,7 +137,7 @@ pub(super) async fn serves(cx: RequestContext) -> ApiResult {
             &service,
         ))?;
         if found.answer.meta.filtered {
-            let text = "Permission denied: the token may not read all nodes of the service\n";
+            let text = "Permission denied: the token may not read all instances that answer, or their nodes\n";
             let reply = ApiReply::text(PLAIN_TEXT, text.to_owned()).with_filtered_mark();
             return Ok(reply.with_status(StatusCode::FORBIDDEN));
         }

@@ -27,6 +27,9 @@ enum ServerBehavior {
     Answer(u64, String),
     /// Answer with an index and a body, but without a leader.
     AnswerWithoutLeader(u64, String),
+    /// Answer as a fallback server that applies a policy: with these instances of this datacenter, and
+    /// those that would replace them.
+    Fallback(String, String),
     /// Accept requests and never answer.
     Hang,
     Unreachable,
@@ -80,6 +83,7 @@ impl RpcClient for ScriptedServers {
                 ServerBehavior::Answer(index, _)
                 | ServerBehavior::AnswerWithoutLeader(index, _) => *index > above,
                 ServerBehavior::Hang => false,
+                ServerBehavior::Fallback(..) => true,
                 ServerBehavior::Unreachable | ServerBehavior::NoLeader | ServerBehavior::Deny => {
                     true
                 }
@@ -88,6 +92,20 @@ impl RpcClient for ScriptedServers {
             let (index, body, has_leader) = match now {
                 ServerBehavior::Answer(index, body) => (index, body, true),
                 ServerBehavior::AnswerWithoutLeader(index, body) => (index, body, false),
+                ServerBehavior::Fallback(own, standby) => {
+                    let api::rpc::Operation::Lookup(lookup) = request.operation else {
+                        panic!("no lookup")
+                    };
+                    let (body, dc) = if lookup.selection.target.standby {
+                        (standby, "dc2")
+                    } else {
+                        (own, "dc1")
+                    };
+                    let served = vec![dc.parse().unwrap()];
+                    let meta =
+                        AnswerMeta { index: 1, mirrored: true, served, ..AnswerMeta::default() };
+                    return Ok(Answer { outcome: AnswerOutcome::Found, meta, body: body.into() });
+                }
                 ServerBehavior::NoLeader => return Err(RpcError::NoLeader),
                 ServerBehavior::Deny => return Err(RpcError::token_not_found()),
                 ServerBehavior::Unreachable | ServerBehavior::Hang => {
@@ -535,6 +553,40 @@ async fn known_failures_are_pruned_without_a_leader() {
     rig.members(&[("n2", MemberStatus::Failed), ("n3", MemberStatus::Alive)]);
     sleep(SECOND).await;
     assert_eq!(rig.get(stale("web")).await.0, body(&[all[0], all[3], all[4]]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fallback_server_replaces_cached_answers_and_instances_that_have_failed() {
+    let [old, own, remote] = ["n2", "n3", "far"].map(|node| format!("[{}]", row(node, "web")));
+    let rig = LookupFixture::start();
+    rig.servers.answer(5, &old);
+    rig.get(stale("web")).await;
+    rig.servers.disconnect();
+    assert_eq!(rig.get(stale("web")).await.0, old);
+
+    rig.servers.behavior.send_replace(ServerBehavior::Fallback(own.clone(), remote.clone()));
+    sleep(SECOND).await;
+    let calls = rig.servers.calls();
+    for _ in 0..3 {
+        assert_eq!(rig.get(stale("web")).await.0, own);
+    }
+    assert_eq!(rig.servers.calls(), calls + 1);
+
+    rig.members(&[("n3", MemberStatus::Failed)]);
+    sleep(SECOND).await;
+    assert_eq!(rig.get(stale("web")).await.0, remote);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lookup_fails_if_its_instances_have_failed_and_their_substitutes_are_not_known() {
+    let rig = LookupFixture::start();
+    let own = format!("[{}]", row("n3", "web"));
+    rig.servers.behavior.send_replace(ServerBehavior::Fallback(own, "[]".to_owned()));
+    rig.get(stale("web")).await;
+    rig.servers.disconnect();
+    rig.members(&[("n3", MemberStatus::Failed)]);
+    sleep(SECOND).await;
+    assert!(matches!(rig.look_up(stale("web")).await, Err(RpcError::Disconnected(_))));
 }
 
 #[test]

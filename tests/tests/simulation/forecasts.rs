@@ -325,3 +325,21 @@ fn a_datacenter_is_drained_when_it_answers_nothing() {
         }
     }
 }
+
+#[test]
+fn findings_that_are_accepted_in_turn_in_different_datacenters_all_remain() {
+    let mut federation = Federation::generate(0);
+    let dc = datacenter_name(0);
+    let accept = |finding: &str| {
+        let change = DrainChange::Accept { finding: finding.into(), reason: Some("known".into()) };
+        Operation::Drain(DrainRequest { dc: dc.clone(), change })
+    };
+    federation.ask(0, accept("dependency:keys"));
+    federation.ask(1, accept("dependency:locks"));
+    assert!(federation.cluster.request(0, accept("nowhere:misspelled")).is_err());
+    assert!(federation.cluster.request(0, accept("dependency:misspelled")).is_err());
+    for at in 0..2 {
+        let state = federation.cluster.state(at).unwrap();
+        assert_eq!(state.drains().get(&dc).unwrap().accepted.len(), 2);
+    }
+}

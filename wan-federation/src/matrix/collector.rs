@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use topology::{Datacenter, NodeName, drain::DatacenterDrain};
 
-use super::{EncodedRow, Matrix, MatrixRow, ReportedRow, fingerprint};
+use super::{DrainVersions, EncodedRow, Matrix, MatrixRow, ReportedRow, fingerprint};
 
 /// The minimum interval between requests to the same datacenter: during failures, rows may change
 /// several times per second.
@@ -40,6 +40,7 @@ pub(crate) struct MatrixCollector {
     has_new_drains: bool,
     /// The latest drains that others have reported.
     reported_drains: Arc<BTreeMap<Datacenter, DatacenterDrain>>,
+    drain_versions: Arc<DrainVersions>,
     /// The fingerprints of the stored rows.
     fingerprints: BTreeMap<Datacenter, u32>,
     requested_at: BTreeMap<Datacenter, Duration>,
@@ -55,6 +56,7 @@ impl MatrixCollector {
             own_drains: Vec::new(),
             has_new_drains: false,
             reported_drains: Arc::default(),
+            drain_versions: Arc::default(),
             fingerprints: BTreeMap::new(),
             requested_at: BTreeMap::new(),
             matrix: Arc::default(),
@@ -65,6 +67,10 @@ impl MatrixCollector {
     pub(crate) fn receive(&mut self, now: Duration, dc: Datacenter, by: NodeName, bytes: &[u8]) {
         let decoded = MatrixRow::decode(bytes).filter(|_| dc != self.dc);
         let Some((row, drains)) = decoded else { return };
+        let versions = drains.iter().map(|it| (it.datacenter.clone(), it.version)).collect();
+        if self.drain_versions.get(&dc) != Some(&versions) {
+            Arc::make_mut(&mut self.drain_versions).insert(dc.clone(), versions);
+        }
         for drain in drains {
             let known = self.reported_drains.get(&drain.datacenter);
             if known.is_none_or(|known| drain.supersedes(known)) {
@@ -123,6 +129,10 @@ impl MatrixCollector {
 
     pub(crate) fn reported_drains(&self) -> &Arc<BTreeMap<Datacenter, DatacenterDrain>> {
         &self.reported_drains
+    }
+
+    pub(crate) fn drain_versions(&self) -> &Arc<DrainVersions> {
+        &self.drain_versions
     }
 
     pub(crate) fn matrix(&self) -> &Arc<Matrix> {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use api::{
-    acl::Authorizer,
+    acl::{Authorizer, Resource},
     rpc::{Answer, Consistency, Operation, RpcError, RpcRequest, mesh::Traffic},
 };
 use futures::future::join_all;
@@ -108,7 +108,7 @@ impl Dispatcher {
             let should_return = is_overdue(&drain) || drain.state == DrainState::Returning;
             let instances = || instances_obstacle(&drain, report.as_ref()?);
             let obstacle = health_obstacle(dc, view.health(dc)).or_else(|| {
-                match access.here().is_unrestricted() {
+                match access.here().view(&[Resource::Service]) == 0 {
                     true => instances(),
                     false => instances().map(|_| format!("a service in {dc} is not complete")),
                 }

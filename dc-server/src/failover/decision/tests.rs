@@ -92,6 +92,10 @@ fn callers_that_need_a_gateway_skip_datacenters_without_one() {
     federation.register(3, "mesh-gateway", "a", 1, 0);
     let found = |mode| answer(&federation.views()[0], &through(mode)).0;
     assert_eq!(GatewayMode::ALL.map(found), ["2 in dc2", "", "3 in dc3"]);
+    assert_eq!(
+        answer(&federation.views()[0], &through(GatewayMode::Remote)).1,
+        Reason::Unreachable
+    );
 }
 
 proptest! {

@@ -103,6 +103,12 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
             let state = if share == 100 { DrainState::Drained } else { DrainState::Draining };
             Some(DatacenterDrain { state, share, ..next })
         }
+        // Prepared queries would return to the first instance. `-now` does not wait.
+        DrainState::Returning
+            if !facts.has_instances && drain.over_ms > 0 && drain.practice.is_none() =>
+        {
+            None
+        }
         DrainState::Returning if facts.is_healthy => {
             let share = match drain.over_ms {
                 0 => 0,

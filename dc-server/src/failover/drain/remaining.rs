@@ -72,7 +72,7 @@ pub fn health_obstacle(dc: &Datacenter, health: DatacenterHealth) -> Option<Stri
     }
 }
 
-/// Returns why the lookups do not return when the drain expires: a service is not complete, or that is
+/// Returns why the lookups do not return: a service is not complete, or that is
 /// not known.
 pub fn instances_obstacle(drain: &DatacenterDrain, report: &FailoverReport) -> Option<String> {
     let dc = &drain.datacenter;

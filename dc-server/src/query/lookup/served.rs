@@ -132,9 +132,11 @@ impl<'a> FoundPart<'a> {
         json::instances(view, &Vec::from_iter(self.selected()))
     }
 
+    /// Leaves out instances of another service: its tags define routes, which must not exist twice.
     fn add_tags(&self, names: &mut ServiceTags<'a>) {
-        for (_, instance) in self.selected() {
-            names.entry(self.name).or_default().extend(&instance.service().value.tags);
+        let services = self.selected().map(|(_, instance)| &instance.service().value);
+        for service in services.filter(|it| it.name.eq_ignore_ascii_case(self.name)) {
+            names.entry(self.name).or_default().extend(&service.tags);
         }
     }
 

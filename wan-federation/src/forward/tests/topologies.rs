@@ -242,6 +242,7 @@ async fn forward_across(
             matrix,
             is_only_observer: false,
             drains: Arc::default(),
+            drain_versions: Arc::default(),
         }));
         let lines = Arc::new(SimulatedTransport {
             from,

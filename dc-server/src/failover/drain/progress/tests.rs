@@ -60,6 +60,7 @@ fn a_drain_moves_all_lookups_and_returns_them_when_it_expires() {
     assert_eq!(run(drained.clone(), &incomplete, 70 * MINUTE), drained);
     let returning = run(drained, &healthy(), 65 * MINUTE);
     assert_eq!((returning.state, returning.share), (DrainState::Returning, 50));
+    assert_eq!(run(returning.clone(), &incomplete, 80 * MINUTE), returning);
     assert_eq!(run(returning, &healthy(), 80 * MINUTE).state, DrainState::Returned);
 }
 

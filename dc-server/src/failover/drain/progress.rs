@@ -103,13 +103,7 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
             let state = if share == 100 { DrainState::Drained } else { DrainState::Draining };
             Some(DatacenterDrain { state, share, ..next })
         }
-        // Prepared queries would return to the first instance. `-now` does not wait.
-        DrainState::Returning
-            if !facts.has_instances && drain.over_ms > 0 && drain.practice.is_none() =>
-        {
-            None
-        }
-        DrainState::Returning if facts.is_healthy => {
+        DrainState::Returning if may_return(drain, facts) => {
             let share = match drain.over_ms {
                 0 => 0,
                 _ => drain.share.saturating_sub(STEP_PERCENT),
@@ -119,6 +113,12 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
         }
         DrainState::Drained | DrainState::Returning | DrainState::Returned => None,
     }
+}
+
+/// Prepared queries return to the first healthy instance, so the steps wait for most of them. `-now` does
+/// not, and a practice stops none.
+fn may_return(drain: &DatacenterDrain, facts: &DrainFacts) -> bool {
+    facts.is_healthy && (facts.has_instances || drain.over_ms == 0 || drain.practice.is_some())
 }
 
 /// Lets the services whose receivers have collapsed use the datacenter again.

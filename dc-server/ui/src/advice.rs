@@ -133,6 +133,9 @@ fn effect(
         },
         Problem::Lost | Problem::SwitchedOff => html! {
             "Requests to " (names) " fail. DNS and stale reads return the last known state."
+            @if problem == Problem::Lost && status.datacenters.len() == 2 {
+                " No third datacenter can confirm the loss: if only the link has failed, " (names) " continues to run."
+            }
         },
         Problem::NoDirectPath | Problem::OneWay => html! {
             "Requests to " (names) " go through other datacenters if these reach it. Otherwise they fail."

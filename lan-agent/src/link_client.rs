@@ -154,10 +154,19 @@ impl LinkRpcClientInner {
             if !FallbackServers::can_answer(request) {
                 return answered;
             }
-            tokio::select! {
+            let found = tokio::select! {
                 biased;
-                () = Self::wait_reconnected(&mut status) => {}
-                found = Box::pin(fallback_servers.call(request)) => return found.map_or(answered, Ok),
+                () = Self::wait_reconnected(&mut status) => None,
+                found = Box::pin(fallback_servers.call(request)) => Some(found),
+            };
+            // The return of a local server ends the connections to fallback servers, maybe before it wakes
+            // this task.
+            let is_back = status.has_changed().unwrap_or(false)
+                && status.borrow().disconnect_reason().is_none();
+            match found {
+                Some(Some(answer)) => return Ok(answer),
+                Some(None) if !is_back => return answered,
+                Some(None) | None => {}
             }
             // Servers that have just started reject stale reads until they have elected a leader.
             let until = request.deadline.min(Instant::now() + server_status::REPORTED_AFTER);

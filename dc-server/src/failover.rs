@@ -384,8 +384,9 @@ fn with_contact(answer: Answer, last_contact: Duration) -> Answer {
     Answer { meta: AnswerMeta { last_contact, ..answer.meta }, ..answer }
 }
 
+/// With this error, agents answer from their caches.
 fn no_mirror(dc: &Datacenter) -> RpcError {
-    RpcError::Failed(format!("no mirror of {dc} yet: retry later"))
+    RpcError::NoServer { dc: dc.clone(), reason: format!("no mirror of {dc} yet: retry later") }
 }
 
 /// Replaces `near = "_ip"` of the request or the query by the node that has the client's address. A

@@ -13,7 +13,9 @@ use api::{
     rpc::{Answer, Consistency, Operation, RequestId, RpcError, RpcRequest, TraceId, wire},
 };
 use arc_swap::ArcSwap;
-use certs::link::{GatewayRoutes, LinkEndpoint, LinkRequest, LinkTarget, RequestKind};
+use certs::link::{
+    GatewayRoutes, HeartbeatRate, LinkEndpoint, LinkRequest, LinkTarget, RequestKind,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 use topology::{Datacenter, NodeName};
@@ -141,6 +143,8 @@ impl FallbackServers {
             let body = wire::encode_request(&RpcRequest { dc, ..request.clone() }, now);
             let link_request =
                 LinkRequest { kind: FALLBACK_REQUEST, deadline: request.deadline, body };
+            // Without heartbeats, a server that has failed would hold the request until its deadline.
+            self.endpoint.monitor(&server.target(), HeartbeatRate::Normal);
             let answered = match self.endpoint.call(&server.target(), link_request).await {
                 Ok(reply) => wire::decode_reply(reply.body).map_err(|error| error.to_string()),
                 Err(error) => Err(error.to_string()),

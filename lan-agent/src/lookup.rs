@@ -33,7 +33,7 @@ use crate::{
     cache::{
         self, CacheKey, CachedRead,
         entry::CacheEntry,
-        prune::{self, KnownFailures},
+        prune,
         rules::{self, CacheControl, CacheDecision, RefreshState},
     },
     server_status::Reachability,
@@ -356,16 +356,19 @@ impl Agent {
         }
         let Some((cached, freshness)) = self.cached_answer(entry) else { return Ok(None) };
         let is_remote = cached.meta.is_served_by_other_datacenter(&self.config.me.dc);
-        let mut answer = match self.failures_to_prune(&entry.key).filter(|_| !is_remote) {
-            Some(known_failures) => entry.prune(&cached, &known_failures),
-            None => Answer::clone(&cached),
+        // Servers that have just failed do not count as disconnected yet, but they confirm nothing.
+        let is_confirmed = freshness.refresh == RefreshState::Active;
+        let mut answer = if is_confirmed || is_remote || entry.key.dc.is_some() {
+            Answer::clone(&cached)
+        } else {
+            entry.prune(&cached, &self.cache.known_failures())
         };
         let has_failed = prune::has_removed_all(&cached, &answer, &entry.key.lookup);
         // The datacenter path applied only to the original request.
         answer.meta.path.clear();
         answer.meta.mirrored = false;
         self.cache.metrics().hit.increment(1);
-        if freshness.refresh == RefreshState::Active {
+        if is_confirmed {
             return Ok(Some(LookupAnswer { answer, age: Some(Duration::ZERO), has_failed }));
         }
         answer.meta.known_leader = answer.meta.known_leader.map(|_| false);
@@ -396,12 +399,6 @@ impl Agent {
         let freshness =
             cache::freshness(entry, self.now_ms(), self.leaderless_since_ms(&entry.key));
         Some((entry.answer()?, freshness))
-    }
-
-    /// Returns the known failures if answers for this datacenter may be outdated.
-    fn failures_to_prune(&self, key: &CacheKey) -> Option<Arc<KnownFailures>> {
-        (key.dc.is_none() && self.leaderless_since_ms(key).is_some())
-            .then(|| self.cache.known_failures())
     }
 
     /// Returns since when answers for a datacenter may be outdated because of a missing leader or

@@ -23,6 +23,9 @@ use topology::{MemberStatus, PoolMember};
 use super::CachedRead;
 use crate::local::state::NodeState;
 
+/// JSON pointers to the node name and the service ID in an instance with its checks.
+const HEALTH_LOCATION: [&str; 2] = ["/Node/Node", "/Service/ID"];
+
 /// Failed nodes and services known to this agent.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KnownFailures {
@@ -72,7 +75,7 @@ pub fn prune_answer(answer: &Answer, read: &CachedRead, known_failures: &KnownFa
     let pruned = match (&lookup.subject, lookup.format) {
         _ if known_failures.is_empty() => None,
         (LookupSubject::Health { .. }, AnswerFormat::Json) => {
-            prune_json(&answer.body, ["/Node/Node", "/Service/ID"], known_failures)
+            prune_json(&answer.body, HEALTH_LOCATION, known_failures)
         }
         (LookupSubject::Service(_), AnswerFormat::Json) => {
             prune_json(&answer.body, ["/Node", "/ServiceID"], known_failures)
@@ -82,6 +85,9 @@ pub fn prune_answer(answer: &Answer, read: &CachedRead, known_failures: &KnownFa
         }
         (LookupSubject::Query(_), AnswerFormat::Records) => {
             prune_query_result(&answer.body, known_failures)
+        }
+        (LookupSubject::Query(_), AnswerFormat::Json) => {
+            prune_query_json(&answer.body, known_failures)
         }
         _ => None,
     };
@@ -102,7 +108,8 @@ pub fn has_removed_all(answer: &Answer, pruned: &Answer, read: &CachedRead) -> b
             let is_critical = |row: &Value| {
                 row["Checks"].as_array().into_iter().flatten().any(|it| it["Status"] == "critical")
             };
-            let rows = serde_json::from_slice::<Vec<Value>>(&pruned.body).ok();
+            let body: Value = serde_json::from_slice(&pruned.body).unwrap_or_default();
+            let rows = body.get("Nodes").unwrap_or(&body).as_array();
             rows.map(|rows| rows.iter().all(is_critical))
         }
         (LookupSubject::Query(_), AnswerFormat::Records) => {
@@ -149,6 +156,14 @@ fn prune_records(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes> {
         row.checks.retain(|check| *check.id != *SERF_HEALTH);
     }
     rmp_serde::to_vec_named(&remaining).ok().map(Bytes::from)
+}
+
+fn prune_query_json(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes> {
+    let mut result: Value = serde_json::from_slice(body).ok()?;
+    let nodes = result.get_mut("Nodes")?;
+    let pruned = prune_json(nodes.to_string().as_bytes(), HEALTH_LOCATION, known_failures)?;
+    *nodes = serde_json::from_slice(&pruned).ok()?;
+    Some(result.to_string().into())
 }
 
 fn prune_query_result(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes> {

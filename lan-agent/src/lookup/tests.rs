@@ -13,7 +13,7 @@ use api::{
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 use topology::{MemberStatus, NodeRole, PoolMember};
 
-use super::*;
+use super::{prune::KnownFailures, *};
 use crate::{
     agent::fixture::{self, AgentFixture},
     local::state::DefinitionSource,
@@ -553,6 +553,29 @@ async fn known_failures_are_pruned_without_a_leader() {
     rig.members(&[("n2", MemberStatus::Failed), ("n3", MemberStatus::Alive)]);
     sleep(SECOND).await;
     assert_eq!(rig.get(stale("web")).await.0, body(&[all[0], all[3], all[4]]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn known_failures_are_pruned_from_queries_while_servers_are_silent() {
+    let body = |nodes: &[&str]| {
+        let rows = Vec::from_iter(nodes.iter().map(|node| row(node, "web")));
+        format!(r#"{{"Service":"web","Nodes":[{}]}}"#, rows.join(","))
+    };
+    let mut request = stale("web");
+    let CachedRead::Catalog(lookup) = &mut request.key.lookup else { panic!("no lookup") };
+    let run = api::catalog::PreparedQueryRun {
+        name: "q".into(),
+        limit: 0,
+        agent: "n1".into(),
+        connect: false,
+    };
+    lookup.subject = LookupSubject::Query(run);
+    let rig = LookupFixture::start();
+    rig.servers.answer(5, &body(&["n2", "n3"]));
+    rig.get(request.clone()).await;
+    rig.members(&[("n3", MemberStatus::Failed)]);
+    rig.servers.behavior.send_replace(ServerBehavior::Hang);
+    assert_eq!(rig.get(request).await.0, body(&["n2"]));
 }
 
 #[tokio::test(start_paused = true)]

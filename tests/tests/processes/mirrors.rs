@@ -249,6 +249,43 @@ async fn fallback_servers_fail_over_until_the_own_servers_are_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_goes_to_the_next_fallback_server_if_one_stops_responding() {
+    let spec = |dc, clients| DatacenterSpec { dc, servers: 1, clients };
+    let mut cluster = Cluster::plan(&[spec("dc1", 1), spec("dc2", 0), spec("dc3", 0)]);
+    let (server, agent) = (0, 1);
+    for index in [server, 2, 3] {
+        cluster.run(index).await;
+    }
+    for (index, dc) in [(2, "dc1"), (3, "dc1"), (server, "dc2"), (server, "dc3")] {
+        let client = cluster.agents[index].client();
+        until(timeouts::CHANGE, "there is a mirror", async || {
+            let found = get(&client, &format!("{WEB}?dc={dc}&stale")).await?;
+            if is_mirrored(&found) { Ok(()) } else { Err(found.text()) }
+        })
+        .await;
+    }
+    cluster.run(agent).await;
+    let path = cluster.agents[agent].data_dir().join("refuges.json");
+    let first = until(timeouts::CHANGE, "the agent knows both", async || {
+        let text = std::fs::read_to_string(&path).map_err(|error| error.to_string())?;
+        let list: serde_json::Value = serde_json::from_str(&text).unwrap();
+        list.get(1).and(list[0]["dc"].as_str()).map(str::to_owned).ok_or(text)
+    })
+    .await;
+    cluster.agents[server].kill();
+    until(timeouts::CHANGE, "the agent is connected to both", async || {
+        let log = cluster.agents[agent].full_log();
+        let is_connected = |dc| log.contains(&format!("connected peer=server {dc}-s1"));
+        if is_connected("dc2") && is_connected("dc3") { Ok(()) } else { Err(log) }
+    })
+    .await;
+
+    cluster.agents[cluster.servers(&first)[0]].signal("STOP");
+    let found = get(&cluster.agents[agent].client(), &format!("{WEB}?stale")).await.unwrap();
+    assert!(is_mirrored(&found), "{}", found.text());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disconnected_agent_reads_from_fallback_servers() {
     let (mut cluster, server, agent) = start_with_fallback().await;
     cluster.agents[server].kill();

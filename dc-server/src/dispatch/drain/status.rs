@@ -22,6 +22,7 @@ use crate::{
         usage::{UsageByDatacenter, traffic_to},
     },
     failover::{
+        drain::progress::waits_for_instances,
         drain::remaining::{
             RemainingLookup, health_obstacle, instances_obstacle, is_drained, remaining,
         },
@@ -98,7 +99,8 @@ impl Dispatcher {
             }
         };
         let reports = join_all(drains.iter().map(async |drain| {
-            let is_needed = drain.state == DrainState::Drained || is_overdue(drain);
+            let is_needed = matches!(drain.state, DrainState::Drained | DrainState::Returning)
+                || is_overdue(drain);
             // There is none for a datacenter that was removed.
             if is_needed { self.stale_loss_report(&drain.datacenter).await.ok() } else { None }
         }));
@@ -106,7 +108,8 @@ impl Dispatcher {
         let status = |(drain, report): (DatacenterDrain, Option<FailoverReport>)| {
             let dc = &drain.datacenter;
             let should_return = is_overdue(&drain) || drain.state == DrainState::Returning;
-            let instances = || instances_obstacle(&drain, report.as_ref()?);
+            let awaited = report.as_ref().filter(|_| waits_for_instances(&drain));
+            let instances = || instances_obstacle(&drain, awaited?);
             let obstacle = health_obstacle(dc, view.health(dc)).or_else(|| {
                 match access.here().view(&[Resource::Service]) == 0 {
                     true => instances(),

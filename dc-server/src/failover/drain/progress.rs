@@ -84,8 +84,7 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
                 }
                 false => (next, drain.over_ms),
             };
-            (facts.is_healthy && (is_practising || facts.has_instances))
-                .then(|| returning(ended, over_ms))
+            may_return(drain, facts).then(|| returning(ended, over_ms))
         }
         _ if !drain.paused.is_empty() => None,
         DrainState::Draining | DrainState::Returning if !is_due => None,
@@ -115,10 +114,14 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
     }
 }
 
-/// Prepared queries return to the first healthy instance, so the steps wait for most of them. `-now` does
-/// not, and a practice stops none.
 fn may_return(drain: &DatacenterDrain, facts: &DrainFacts) -> bool {
-    facts.is_healthy && (facts.has_instances || drain.over_ms == 0 || drain.practice.is_some())
+    facts.is_healthy && (facts.has_instances || !waits_for_instances(drain))
+}
+
+/// Returns whether lookups only return when most instances are healthy: prepared queries would go to the
+/// first one. `return -now` does not wait, and a practice stops no instance.
+pub fn waits_for_instances(drain: &DatacenterDrain) -> bool {
+    drain.practice.is_none() && !(drain.state == DrainState::Returning && drain.over_ms == 0)
 }
 
 /// Lets the services whose receivers have collapsed use the datacenter again.

@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 binary=$1
-checks=(dist advisories fuzz upgrade-test migration-test clients alerts containers dist-test)
+checks=(dist advisories fuzz migration-test clients alerts containers dist-test upgrade-test)
 
 if [ "$(id -u)" != 0 ]; then
   echo "$0: run this as root: the checks install packages, and create network namespaces" >&2

@@ -171,8 +171,10 @@ impl CacheEntry {
     /// Replaces the answer unless the new one is probably older. Returns the change in size in
     /// bytes.
     pub(super) fn update_unless_older(&self, answer: &Answer, now_ms: u64) -> isize {
-        // The indexes of answers with failover do not grow from one server to the next.
-        let is_comparable = answer.meta.served.is_empty();
+        // The indexes of answers with failover do not grow from one server to the next. But a late answer
+        // must not replace that of a refresh, which would not repeat it.
+        let is_comparable =
+            answer.meta.served.is_empty() || self.refresh_state() == RefreshState::Active;
         let behind = is_comparable
             && self.answer.load().as_ref().is_some_and(|it| it.meta.index > answer.meta.index);
         let age_ms = now_ms.saturating_sub(self.confirmed_ms(now_ms));

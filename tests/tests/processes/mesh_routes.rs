@@ -138,7 +138,8 @@ async fn check_envoy(version: &str) {
     agent.client().delete("/v1/config/service-splitter/api").await.unwrap().ok().unwrap();
     for policy in ["least_request", "random", "maglev", "ring_hash"] {
         let hashes = json!([{ "Field": "header", "FieldValue": "x-key" }, { "Field": "cookie", "FieldValue": "c" }]);
-        let balancer = json!({ "Policy": policy, "HashPolicies": hashes, "RingHashConfig": { "MinimumRingSize": 99, "MaximumRingSize": 64 } });
+        // The addresses are random, and a small ring divides the keys unevenly for some of them.
+        let balancer = json!({ "Policy": policy, "HashPolicies": hashes, "RingHashConfig": { "MinimumRingSize": 9999, "MaximumRingSize": 4096 } });
         set_entry(agent, "service-resolver", "api", json!({ "LoadBalancer": balancer })).await;
         expect_shares(&web, &[("v1", 50), ("v2", 50)]).await;
     }

@@ -15,7 +15,7 @@
 //!
 //! The answer has its own index, which grows on each server whenever the decision or a version that
 //! it depends on changes. It differs between servers, so a blocking query returns when the index is
-//! different, not only when it is higher.
+//! different, not only when it is higher. Answers about the catalog have a hash instead: see `catalog`.
 
 mod cache;
 mod catalog;

@@ -7,7 +7,7 @@
 //! ```text
 //! alive                      register node with serfHealth passing, and a server's own service
 //! alive, with another ID     deregister node; the next run registers it again
-//! failed                     set serfHealth to critical
+//! failed                     set serfHealth to critical; later if a server still responds in Raft
 //! left                       deregister node
 //! not in the pool, but registered with serfHealth     deregister node
 //! ```

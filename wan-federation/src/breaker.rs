@@ -9,6 +9,9 @@
 //!     +------------------------------------------------ probe succeeded ----+
 //! ```
 //!
+//! Requests that fail together count once. They have one cause, which may be over: this server was
+//! suspended, for example, and has not yet read the heartbeats that arrived meanwhile.
+//!
 //! A pure state machine: `now` is an argument. A probe whose outcome is never reported is forgotten
 //! after [`PROBE_TIMEOUT`], so that the breaker can't stay open forever.
 
@@ -17,6 +20,9 @@ use std::time::Duration;
 /// Consecutive failures that open the breaker. Few, because each costs a caller up to 2 s, but more
 /// than one request can cause.
 pub const FAILURES_MAX: u32 = 5;
+
+/// Concurrent requests that fail within this time fail together. About one heartbeat.
+const BURST: Duration = Duration::from_millis(300);
 
 /// The first pause: about the duration of a leader election.
 pub const PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -35,7 +41,7 @@ pub struct Breaker {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum BreakerState {
-    Closed { failures: u32 },
+    Closed { failures: u32, counted_at: Duration },
     Open { until: Duration },
     HalfOpen { since: Duration },
 }
@@ -43,7 +49,7 @@ enum BreakerState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BreakerDecision {
     /// The breaker is closed.
-    Allow,
+    Allow { at: Duration },
     /// The outcome of this request decides whether the breaker closes.
     Probe,
     Reject {
@@ -64,7 +70,8 @@ pub enum CallOutcome {
 
 impl Default for Breaker {
     fn default() -> Self {
-        Self { state: BreakerState::Closed { failures: 0 }, pause: PAUSE_MIN }
+        let state = BreakerState::Closed { failures: 0, counted_at: Duration::ZERO };
+        Self { state, pause: PAUSE_MIN }
     }
 }
 
@@ -77,7 +84,7 @@ impl Breaker {
     /// Decides whether a request is let through.
     pub fn admit(&mut self, now: Duration) -> BreakerDecision {
         match self.state {
-            BreakerState::Closed { .. } => BreakerDecision::Allow,
+            BreakerState::Closed { .. } => BreakerDecision::Allow { at: now },
             BreakerState::Open { until } if now < until => {
                 BreakerDecision::Reject { retry_after: until - now }
             }
@@ -95,8 +102,14 @@ impl Breaker {
     pub fn record(&mut self, now: Duration, admission: BreakerDecision, outcome: CallOutcome) {
         match (outcome, &mut self.state) {
             (CallOutcome::Answered, _) => self.reset(),
-            (CallOutcome::Failed, BreakerState::Closed { failures }) => {
+            (CallOutcome::Failed, BreakerState::Closed { failures, counted_at }) => {
+                let is_concurrent =
+                    matches!(admission, BreakerDecision::Allow { at } if at < *counted_at);
+                if is_concurrent && now < *counted_at + BURST {
+                    return;
+                }
                 *failures += 1;
+                *counted_at = now;
                 if *failures >= FAILURES_MAX {
                     self.open(now);
                 }
@@ -134,6 +147,7 @@ mod tests {
     use super::*;
 
     const ZERO: Duration = Duration::ZERO;
+    const ALLOW: BreakerDecision = BreakerDecision::Allow { at: ZERO };
 
     fn opened() -> Breaker {
         let mut breaker = Breaker::default();
@@ -151,11 +165,29 @@ mod tests {
     }
 
     #[test]
+    fn requests_that_fail_together_count_once() {
+        let mut breaker = Breaker::default();
+        for millis in 3000..3100 {
+            breaker.record(Duration::from_millis(millis), ALLOW, CallOutcome::Failed);
+        }
+        assert!(!breaker.is_open());
+    }
+
+    #[test]
+    fn opens_if_concurrent_requests_keep_failing() {
+        let mut breaker = Breaker::default();
+        for burst in 1..=FAILURES_MAX {
+            breaker.record(BURST * burst, ALLOW, CallOutcome::Failed);
+        }
+        assert!(breaker.is_open());
+    }
+
+    #[test]
     fn success_resets_failure_count() {
         let mut breaker = Breaker::default();
         for _ in 0..3 * FAILURES_MAX {
-            breaker.record(ZERO, BreakerDecision::Allow, CallOutcome::Failed);
-            breaker.record(ZERO, BreakerDecision::Allow, CallOutcome::Answered);
+            breaker.record(ZERO, ALLOW, CallOutcome::Failed);
+            breaker.record(ZERO, ALLOW, CallOutcome::Answered);
         }
         assert!(!breaker.is_open());
     }
@@ -203,7 +235,7 @@ mod tests {
     fn late_failures_of_earlier_requests_do_not_end_probe() {
         let mut breaker = opened();
         breaker.admit(PAUSE_MIN);
-        breaker.record(PAUSE_MIN, BreakerDecision::Allow, CallOutcome::Failed);
+        breaker.record(PAUSE_MIN, ALLOW, CallOutcome::Failed);
         breaker.record(PAUSE_MIN, BreakerDecision::Probe, CallOutcome::Answered);
         assert!(!breaker.is_open());
     }
@@ -233,8 +265,8 @@ mod tests {
                         prop_assert_eq!(later.admit(now + retry_after), BreakerDecision::Probe);
                     }
                     // An outcome may never be reported.
-                    BreakerDecision::Allow | BreakerDecision::Probe if no_outcome => {}
-                    BreakerDecision::Allow | BreakerDecision::Probe => {
+                    BreakerDecision::Allow { .. } | BreakerDecision::Probe if no_outcome => {}
+                    BreakerDecision::Allow { .. } | BreakerDecision::Probe => {
                         breaker.record(now, admission, outcome)
                     }
                 }

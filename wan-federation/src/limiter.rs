@@ -142,7 +142,7 @@ impl RequestLimiter {
                 self.under_way.fetch_sub(1, Ordering::AcqRel);
                 Err(RequestRejection::BreakerOpen { retry_after })
             }
-            BreakerDecision::Allow | BreakerDecision::Probe => {
+            BreakerDecision::Allow { .. } | BreakerDecision::Probe => {
                 self.admitted.fetch_add(1, Ordering::Relaxed);
                 Ok(RequestPermit {
                     limiter: self.clone(),

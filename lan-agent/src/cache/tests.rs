@@ -117,6 +117,22 @@ fn answer_with_lower_index_is_ignored_for_a_while() {
 }
 
 #[test]
+fn answer_with_failover_and_lower_index_is_only_ignored_during_a_refresh() {
+    let served = |index| {
+        let mut answer = answer(index, 1);
+        answer.meta.served = vec!["dc2".parse().unwrap()];
+        answer
+    };
+    let cache = Cache::new(1 << 20, None);
+    cache.store(&key(1), &served(7), 1000);
+    cache.store(&key(1), &served(6), 1000);
+    assert_eq!(index_of(&cache, &key(1)), 6);
+    cache.get(&key(1)).unwrap().mark_refreshing();
+    cache.store(&key(1), &served(5), 1000);
+    assert_eq!(index_of(&cache, &key(1)), 6);
+}
+
+#[test]
 fn identical_answer_confirms_the_entry() {
     let cache = Cache::new(1 << 20, None);
     cache.store(&key(1), &answer(7, 1), 1000);

@@ -200,3 +200,38 @@ async fn tokens_survive_the_loss_of_servers_and_another_primary() {
     cluster.run(DC1).await;
     check_return(&cluster, &late, &new, &deleted).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn catalog_with_failover_shows_only_what_a_token_may_read() {
+    let dc = |dc| DatacenterSpec { dc, servers: 1, clients: 0 };
+    let mut cluster = Cluster::plan(&[dc("dc1"), dc("dc2")]);
+    let failover = json!({ "datacenters": ["dc2"] });
+    cluster.agents[DC1]
+        .configure(json!({ "http_config": { "catalog_failover": true }, "failover": failover }));
+    acl::launch(&mut cluster).await;
+    let [dc1, dc2] = [DC1, DC2].map(|index| cluster.agents[index].client());
+    let read = json!({ "policy": "read" });
+    let rules = json!({ "service": { "open": read }, "node_prefix": { "": read } });
+    create_policy(&dc1, "open", &rules).await;
+    let global = create_token(&dc1, "open", false).await;
+    let local = create_token(&dc1, "open", true).await;
+    for name in ["open", "shut"] {
+        add_record(&dc2, "/v1/catalog/services", name).await;
+    }
+    // A local token is anonymous in dc2.
+    let tokens =
+        [(MANAGEMENT, true, true), (&*global.secret, true, false), (&*local.secret, false, false)];
+    for (secret, open, shut) in tokens {
+        for (name, is_visible) in [("open", open), ("shut", shut)] {
+            for path in ["/v1/catalog/services".to_owned(), format!("/v1/catalog/service/{name}")] {
+                until(timeouts::RECOVERY, "the catalog lists the service", async || {
+                    let answer = dc1.get(&format!("{path}?token={secret}")).await.unwrap().text();
+                    let is_found = answer.contains(&format!("\"{name}\""));
+                    assert!(is_visible || !is_found, "{path}: {answer}");
+                    if is_found == is_visible { Ok(()) } else { Err(answer) }
+                })
+                .await;
+            }
+        }
+    }
+}

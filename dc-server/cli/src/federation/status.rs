@@ -12,10 +12,10 @@ use crate::{
 pub(crate) const COMMAND: CliCommand = CliCommand {
     name: "federation status",
     about: "Show the health of each datacenter",
-    help: "Shows each remote datacenter's health and the reason, open circuit breakers, and the\n\
-           reachability matrix. Values in brackets are the last ones reported by datacenters that\n\
-           are currently unreachable. Also lists servers that were rejected because another\n\
-           cluster uses the name of their datacenter.\n\n    \
+    help: "Shows each remote datacenter's health and the reason, drains, open circuit breakers,\n\
+           and the reachability matrix. Values in brackets are the last ones reported by\n\
+           datacenters that are currently unreachable. Also lists servers that were rejected\n\
+           because another cluster uses the name of their datacenter.\n\n    \
            $ % federation status\n    \
            $ % federation status -servers\n\n\
            Show the view of another datacenter:\n\n    \

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
     use crate::failover::{
         fixture::{TestFederation, dc},
-        forecast::{AvailableWeights, forecast, report::report},
+        forecast::{AvailableWeights, PendingReturn, forecast, report::report},
     };
 
     #[test]
@@ -121,5 +121,21 @@ mod tests {
         let accepted: Vec<_> = found.iter().map(|it| (&*it.service, it.accepted)).collect();
         assert_eq!(accepted, [("web", false), ("batch", true)]);
         assert!(!is_drained(&found, &report));
+    }
+
+    #[test]
+    fn a_return_names_the_drained_service_that_it_waits_for() {
+        let mut federation = TestFederation::new(2);
+        federation.register(1, "web", "a", 4, 0);
+        federation.register(2, "web", "a", 1, 3);
+        let mut caller = forecast(&federation.views()[1], None, &[], &[dc(2)]).unwrap();
+        caller.services[0].answers.pending_return =
+            Some(PendingReturn { text: String::new(), incomplete: vec![dc(2)] });
+        let report = report(&[dc(2)], 2.0, &[caller], &AvailableWeights::new(), Vec::new());
+        let all = DatacenterDrain::new(dc(2));
+        let obstacle = instances_obstacle(&all, &report);
+        assert_eq!(obstacle.as_deref(), Some("web has too few healthy instances in dc2"));
+        let other = DatacenterDrain { services: vec!["db".to_owned()], ..all };
+        assert_eq!(instances_obstacle(&other, &report), None);
     }
 }

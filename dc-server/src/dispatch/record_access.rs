@@ -9,9 +9,7 @@
 
 use api::{
     acl::{Access, AclSettings, Authorizer, Permission, Resource},
-    catalog::{
-        CatalogNode, CatalogService, Deregistration, DeregistrationTarget, Registration, Text,
-    },
+    catalog::{CatalogNode, Deregistration, DeregistrationTarget, Registration, Text},
     rpc::{
         CatalogOp, CatalogRecord, CatalogVerb, KvOp, KvVerb, RpcError, TxnOp,
         requirement::config_entry_permission,
@@ -253,9 +251,9 @@ fn check_registration(
         renamed.map_or(Ok(()), |host| require_node(authorizer, &host.node().value.name))?;
     }
     if let Some(service) = service {
-        require_service(authorizer, service)?;
+        authorizer.require_registration(service)?;
         let replaced = host.and_then(|host| host.instance(&service.id));
-        replaced.map_or(Ok(()), |it| require_service(authorizer, &it.service().value))?;
+        replaced.map_or(Ok(()), |it| authorizer.require_registration(&it.service().value))?;
     }
     checks.iter().try_for_each(|check| {
         let replaced = host.and_then(|host| host.check(&check.id));
@@ -303,14 +301,6 @@ fn require_owner(
 
 fn require_node(authorizer: &Authorizer, name: &Text) -> Result<(), RpcError> {
     authorizer.require(&Permission::exact(Resource::Node, Access::Write, name))
-}
-
-/// A proxy also requires permission for the service that it accepts connections for.
-fn require_service(authorizer: &Authorizer, service: &CatalogService) -> Result<(), RpcError> {
-    let names = [Some(&*service.name), service.connect_service()];
-    names.into_iter().flatten().try_for_each(|name| {
-        authorizer.require(&Permission::exact(Resource::Service, Access::Write, name))
-    })
 }
 
 #[cfg(test)]

@@ -149,10 +149,13 @@ pub(super) async fn register(mut cx: RequestContext) -> ApiResult {
 async fn require_register(agent: &Agent, definition: &ServiceDefinition) -> Result<(), RpcError> {
     let token = agent.config.tokens.or_default(definition.token.clone());
     let authorizer = agent.authorizer(&token).await?;
-    authorizer.require(&service_permission(&definition.service.name, Access::Write))?;
+    authorizer.require_registration(&definition.service)?;
     let mut checks = definition.checks.iter();
     checks.try_for_each(|check| checks::require_write(agent, &authorizer, &check.id))?;
-    require_write(agent, &authorizer, &definition.service.id)
+    agent.local.read(|state| {
+        let replaced = state.service(&definition.service.id);
+        replaced.map_or(Ok(()), |it| authorizer.require_registration(&it.service))
+    })
 }
 
 /// Checks whether a token permits to change a registered service.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api::{
     acl::{DefaultPolicy, Rule, RuleName, RuleSet, TokenInfo},
-    catalog::{CONNECT_PROXY, HealthCheck, ServiceProxy},
+    catalog::{CONNECT_PROXY, CatalogService, HealthCheck, ServiceProxy},
     config_entry::ConfigEntryDefinition,
     rpc::session::SessionDefinition,
 };

@@ -9,7 +9,7 @@ use super::{
     Access, DefaultPolicy, Name, Permission, Resource, Rule, RuleName, RuleSet, TokenInfo,
     name_rules::NameRules,
 };
-use crate::error::RpcError;
+use crate::{catalog::CatalogService, error::RpcError};
 
 /// The combined rules of a token's policies and the default policy.
 #[derive(Debug, Clone)]
@@ -83,6 +83,15 @@ impl Authorizer {
             true => Ok(()),
             false => Err(self.denied(permission)),
         }
+    }
+
+    /// Requires the permission to register or replace a service. A proxy also requires permission for
+    /// its destination, whose identity it gets.
+    pub fn require_registration(&self, service: &CatalogService) -> Result<(), RpcError> {
+        let mut names = [Some(&*service.name), service.connect_service()].into_iter().flatten();
+        names.try_for_each(|it| {
+            self.require(&Permission::exact(Resource::Service, Access::Write, it))
+        })
     }
 
     /// Creates the error for a missing permission.

@@ -31,6 +31,7 @@ pub mod plan;
 pub mod progress;
 pub mod readiness;
 pub mod recorder;
+mod states;
 pub mod subject;
 pub mod usage;
 pub mod view;
@@ -66,6 +67,7 @@ use self::{
     cache::{CachedDecision, DecisionKey},
     decision::{Decision, Reason, shares::TargetPart},
     history::HealthHistory,
+    states::RequestStates,
     subject::{FailoverSubject, query_body},
     usage::Usage,
     view::{DatacenterView, FederationView},
@@ -151,13 +153,18 @@ impl Failover {
 
     /// Returns the present view for callers in this datacenter.
     pub fn view(&self) -> FederationView {
-        self.view_with(self.local.view.load())
+        self.view_with(&mut self.states())
     }
 
-    fn view_with(&self, state: Arc<CurrentState>) -> FederationView {
+    fn states(&self) -> RequestStates<'_> {
+        RequestStates::new(self.local.view.load(), &self.mirrors)
+    }
+
+    fn view_with(&self, states: &mut RequestStates<'_>) -> FederationView {
+        let state = states.local.clone();
         let others = self.federation.iter().flat_map(Federation::datacenters).skip(1);
         let others = others.map(|(name, verdict)| DatacenterView {
-            state: self.mirrors.get(&name).map(|mirror| mirror.view().load()),
+            state: states.mirror(&name),
             name,
             health: verdict.health,
         });
@@ -166,10 +173,10 @@ impl Failover {
 
     fn view_for(
         &self,
-        state: Arc<CurrentState>,
+        states: &mut RequestStates<'_>,
         remote_caller: Option<&Datacenter>,
     ) -> Result<FederationView, RpcError> {
-        let view = self.view_with(state);
+        let view = self.view_with(states);
         let Some(dc) = remote_caller else { return Ok(view) };
         view.for_callers_in(dc).ok_or_else(|| no_mirror(dc))
     }
@@ -213,15 +220,15 @@ impl Failover {
             self.wait_for_visible(lookup, &key, access, blocking).await?;
         }
         let last_contact = last_contact();
-        let state = self.local.view.load();
-        match self.decide_cached(&state, &key)? {
+        let mut states = self.states();
+        match self.decide_cached(&mut states, &key)? {
             Some(cached) => {
-                let answer = self.build_answer(&state, lookup, &cached, access)?;
+                let answer = self.build_answer(&mut states, lookup, &cached, access)?;
                 self.record_use(&key, &cached);
                 Ok(with_contact(answer, last_contact))
             }
             None => {
-                let index = key.subject.rules_index(&state).max(1);
+                let index = key.subject.rules_index(&states.local).max(1);
                 let meta = AnswerMeta { index, last_contact, ..AnswerMeta::default() };
                 Ok(Answer { outcome: AnswerOutcome::Absent, meta, body: Bytes::new() })
             }
@@ -278,13 +285,16 @@ impl Failover {
         }
         let until = Instant::now() + blocking.wait;
         while Instant::now() < until {
-            let state = self.local.view.load();
-            let Some(cached) = self.decide_cached(&state, key)? else { break };
+            let mut states = self.states();
+            let Some(cached) = self.decide_cached(&mut states, key)? else { break };
             if cached.decision.reason != Reason::NoMirror
-                && self.build_answer(&state, lookup, &cached, access)?.meta.index != blocking.index
+                && self.build_answer(&mut states, lookup, &cached, access)?.meta.index
+                    != blocking.index
             {
                 break;
             }
+            // A waiting query must not keep old states.
+            drop(states);
             let wait = until.saturating_duration_since(Instant::now());
             self.wait(key, Blocking { index: cached.index, wait }).await?;
         }
@@ -313,7 +323,7 @@ impl Failover {
 
     fn build_answer(
         &self,
-        state: &CurrentState,
+        states: &mut RequestStates<'_>,
         lookup: &CatalogLookup,
         cached: &CachedDecision,
         access: &RequestAccess,
@@ -331,7 +341,7 @@ impl Failover {
         let mut views = Vec::new();
         let mut bodies = Vec::with_capacity(decision.parts.len());
         let request = match &decision.query {
-            Some(query) => locate_client(state, lookup, query),
+            Some(query) => locate_client(&states.local, lookup, query),
             None => Cow::Borrowed(lookup),
         };
         let mut sorted = false;
@@ -341,20 +351,22 @@ impl Failover {
             let near = &lookup.selection.near;
             let sample = self.sample(&request, !near.is_empty(), part.portion);
             // Without the coordinate of the node there are no distances.
-            sorted = state.coordinates().get(near).is_some();
+            sorted = states.local.coordinates().get(near).is_some();
             let dc = target.dc.as_ref().unwrap_or(&cached.caller);
             meta.served.push(dc.clone());
             let (found, view) = match self.mirrors.get(dc) {
                 _ if dc == self.home() => {
                     let is_local = cached.caller == *dc;
                     let engine = if is_local { &*self.local.queries } else { &self.exported };
-                    let found = engine.sampled_answer(state, &lookup, sample, access.here())?;
+                    let found =
+                        engine.sampled_answer(&states.local, &lookup, sample, access.here())?;
                     (found, access.here().view(&CATALOG))
                 }
                 Some(mirror) => {
                     meta.mirrored = true;
                     meta.last_contact = meta.last_contact.max(mirror_age(&mirror));
-                    let (state, authorizer) = (mirror.view().load(), access.in_datacenter(dc)?);
+                    let state = states.mirror(dc).ok_or_else(|| no_mirror(dc))?;
+                    let authorizer = access.in_datacenter(dc)?;
                     let found =
                         mirror.answers().sampled_answer(&state, &lookup, sample, &authorizer)?;
                     (found, authorizer.view(&CATALOG))

@@ -16,6 +16,7 @@ use wan_federation::Federation;
 use super::{
     Failover,
     decision::{Decision, Reason, decide},
+    states::RequestStates,
     subject::FailoverSubject,
     view::FederationView,
 };
@@ -78,16 +79,16 @@ impl Failover {
     /// not exist.
     pub(super) fn decide_cached(
         &self,
-        state: &Arc<CurrentState>,
+        states: &mut RequestStates<'_>,
         key: &DecisionKey,
     ) -> Result<Option<Arc<CachedDecision>>, RpcError> {
         let before = self.decisions.load().get(key).cloned();
-        if let Some(cached) = before.as_ref().filter(|it| self.is_current(it, state, key)) {
+        if let Some(cached) = before.as_ref().filter(|it| self.is_current(it, states, key)) {
             return Ok(Some(cached.clone()));
         }
         // Read these first, so that a concurrent change invalidates the decision.
-        let rules = self.rules_version(state, key);
-        let view = self.view_for(state.clone(), key.remote_caller.as_ref())?;
+        let rules = self.rules_version(&states.local, key);
+        let view = self.view_for(states, key.remote_caller.as_ref())?;
         let Some(decision) = decide(&view, &key.subject)? else { return Ok(None) };
         let cached = Arc::new(with_versions(&view, decision, rules, before.as_deref()));
         let added = if before.is_some() { 0 } else { key.subject.text_len() };
@@ -116,12 +117,18 @@ impl Failover {
     }
 
     /// Tells whether nothing has changed since the decision was made.
-    fn is_current(&self, cached: &CachedDecision, state: &CurrentState, key: &DecisionKey) -> bool {
-        let version = |dc: &Datacenter, part| match dc == self.home() {
-            true => Some(query::version(state, part)),
-            false => Some(query::version(&self.mirrors.get(dc)?.view().load(), part)),
+    fn is_current(
+        &self,
+        cached: &CachedDecision,
+        states: &mut RequestStates<'_>,
+        key: &DecisionKey,
+    ) -> bool {
+        let rules = self.rules_version(&states.local, key);
+        let mut version = |dc: &Datacenter, part| match dc == self.home() {
+            true => Some(query::version(&states.local, part)),
+            false => Some(query::version(&*states.mirror(dc)?, part)),
         };
-        cached.rules == self.rules_version(state, key)
+        cached.rules == rules
             && cached.versions.iter().all(|(dc, part, known)| version(dc, part) == *known)
     }
 

@@ -74,8 +74,8 @@ impl Failover {
         remote_caller: Option<&Datacenter>,
         access: &RequestAccess,
     ) -> Result<Answer, RpcError> {
-        let state = self.local.view.load();
-        let view = self.view_for(state.clone(), remote_caller)?;
+        let mut states = self.states();
+        let view = self.view_for(&mut states, remote_caller)?;
         let (names, is_list) = match &request.subject {
             LookupSubject::Service(name) => (BTreeSet::from([name.clone()]), false),
             _ => (view.service_names(), true),
@@ -84,7 +84,7 @@ impl Failover {
         let mut catalog = ServedCatalog { home, moved: Default::default() };
         for name in names.into_iter().filter(|it| access.may_read_service(view.home(), it)) {
             let (lookup, key) = self.health_lookup(&name, request, remote_caller)?;
-            let Some(cached) = self.decide_cached(&state, &key)? else { continue };
+            let Some(cached) = self.decide_cached(&mut states, &key)? else { continue };
             match &cached.missing_mirror {
                 Some(_) if is_list => continue,
                 Some(dc) => return Err(no_mirror(dc)),

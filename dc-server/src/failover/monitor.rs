@@ -60,12 +60,13 @@ impl Failover {
         let until = self.wait_end(blocking);
         while Instant::now() < until {
             let changes = self.watch_changes(key)?;
-            let state = self.local.view.load();
-            let index = match self.decide_cached(&state, key)? {
+            let mut states = self.states();
+            let index = match self.decide_cached(&mut states, key)? {
                 Some(cached) if cached.decision.reason == Reason::NoMirror => blocking.index,
                 Some(cached) => cached.index,
-                None => key.subject.rules_index(&state).max(1),
+                None => key.subject.rules_index(&states.local).max(1),
             };
+            drop(states);
             if index != blocking.index {
                 return Ok(());
             }
@@ -83,7 +84,7 @@ impl Failover {
     /// read.
     pub(super) fn watch_changes(&self, key: &DecisionKey) -> Result<ChangeWatcher, RpcError> {
         let mut watcher = self.watch_rules(key.subject.topics());
-        let view = self.view_for(self.local.view.load(), key.remote_caller.as_ref())?;
+        let view = self.view_for(&mut self.states(), key.remote_caller.as_ref())?;
         let plan = plan_subject(&view, &key.subject)?;
         let parts = plan.map(|(plan, _)| plan.catalog_parts(view.home(), usize::MAX));
         for (dc, part) in parts.unwrap_or_default() {

@@ -378,3 +378,32 @@ async fn failover_explain_predicts_the_result_of_a_loss() {
     })
     .await;
 }
+
+/// The mirror changes on one thread while others answer.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_answer_is_empty_while_remote_instances_fail_and_recover() {
+    let cluster = start(json!({ "datacenters": ["dc2", "dc3"], "hold_down": "0s" })).await;
+    let client = cluster.agents[server(&cluster, "dc1")].client();
+    set_status(&cluster, 2, "passing").await;
+    wait_until_served_by(&client, WEB, &[2]).await;
+    let stop = Arc::new(AtomicBool::new(false));
+    let look_up = |_| {
+        let (client, stop) = (client.clone(), stop.clone());
+        tokio::spawn(async move {
+            while !stop.load(Relaxed) {
+                assert!(!addresses(&get(&client, WEB).await.unwrap()).unwrap().is_empty());
+            }
+        })
+    };
+    let lookups: Vec<_> = (0..4).map(look_up).collect();
+    for _ in 0..20 {
+        for (status, dc) in [("passing", 1), ("critical", 2)] {
+            set_status(&cluster, 1, status).await;
+            wait_until_served_by(&client, WEB, &[dc]).await;
+        }
+    }
+    stop.store(true, Relaxed);
+    for lookup in lookups {
+        lookup.await.unwrap();
+    }
+}

@@ -1,0 +1,31 @@
+//! The states that one request reads. Each mirror is loaded once: with a later state, an answer could
+//! lack the instances that its decision has counted.
+
+use std::sync::Arc;
+
+use state::view::CurrentState;
+use topology::Datacenter;
+
+use crate::mirror::Mirrors;
+
+pub(super) struct RequestStates<'a> {
+    pub(super) local: Arc<CurrentState>,
+    mirrors: &'a Mirrors,
+    loaded: Vec<(Datacenter, Option<Arc<CurrentState>>)>,
+}
+
+impl<'a> RequestStates<'a> {
+    pub(super) fn new(local: Arc<CurrentState>, mirrors: &'a Mirrors) -> Self {
+        Self { local, mirrors, loaded: Vec::new() }
+    }
+
+    /// Returns `None` if there is no mirror of the datacenter.
+    pub(super) fn mirror(&mut self, dc: &Datacenter) -> Option<Arc<CurrentState>> {
+        if let Some((_, state)) = self.loaded.iter().find(|(name, _)| name == dc) {
+            return state.clone();
+        }
+        let state = self.mirrors.get(dc).map(|mirror| mirror.view().load());
+        self.loaded.push((dc.clone(), state.clone()));
+        state
+    }
+}

@@ -130,9 +130,23 @@ async fn follow(source: Arc<Source>, plan: UpstreamPlan, publisher: Publisher<Ta
             routing.clone().watch(agent, instances)
         }
     };
-    let upstream = |endpoints| HttpUpstream::new(source.upstream(&plan.chain.service, endpoints));
+    let standby = {
+        let source = source.clone();
+        move |(query, routing): &TargetLookup| {
+            let agent = &source.context.agent;
+            let watch = |query: InstanceQuery| routing.clone().watch(agent, query.watch(agent));
+            query.standby().map_or_else(|| Watched::fixed(Endpoints::new()), watch)
+        }
+    };
+    let upstream = |lookups: Watched<TargetLookup>| {
+        let mut upstream =
+            source.upstream(&plan.chain.service, lookups.clone().switch(endpoints.clone()));
+        let standby = standby.clone();
+        upstream.pool.set_standby(move || lookups.clone().switch(standby.clone()));
+        HttpUpstream::new(upstream)
+    };
     let (direct_lookup, lookups) = Watched::channel();
-    let direct = upstream(lookups.switch(endpoints.clone()));
+    let direct = upstream(lookups);
     let mut routed = BTreeMap::<TargetLookup, Arc<HttpUpstream>>::new();
     loop {
         let chain = chains.latest().await;
@@ -144,7 +158,9 @@ async fn follow(source: Arc<Source>, plan: UpstreamPlan, publisher: Publisher<Ta
             let lookup = (plan.chain.instances(split, &routing), routing);
             let selected = if chain.is_routed {
                 &*routed.entry(lookup).or_insert_with_key(|lookup| {
-                    former.remove(lookup).unwrap_or_else(|| upstream(endpoints(lookup)))
+                    former
+                        .remove(lookup)
+                        .unwrap_or_else(|| upstream(Watched::fixed(lookup.clone())))
                 })
             } else {
                 direct_lookup.set_if_different(lookup);

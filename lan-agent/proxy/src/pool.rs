@@ -10,24 +10,29 @@
 //! beside it (as in RFC 8305). So a frozen instance costs half a second, and a distant one still
 //! works. Each attempt selects from the endpoints of that moment, also after a failover. Nothing of
 //! the client is sent before an attempt has succeeded.
+//!
+//! The servers need seconds to notice that a machine has failed. So a connection that reaches no endpoint
+//! also tries the standby endpoints: those that would answer after a failover.
+
+mod member_table;
 
 use std::{
-    collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use discovery::{
-    routing::{Endpoint, Endpoints},
+    routing::Endpoints,
     watch::{Publisher, Watched},
 };
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep_until, timeout_at};
-use tokio_util::task::AbortOnDropHandle;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
+use self::member_table::{MemberTable, WeightedMembers};
 use crate::{
     balancer::{self, Candidate},
     context::Context,
@@ -42,6 +47,10 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time until the next attempt starts beside one that has not finished.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(500);
 
+/// Time until standby endpoints are tried beside attempts that have not finished. A distant or busy
+/// instance answers sooner.
+const STANDBY_DELAY: Duration = Duration::from_secs(2);
+
 /// Attempts for one connection.
 const ATTEMPTS_MAX: usize = 16;
 
@@ -50,18 +59,34 @@ const GATEWAY_ATTEMPTS_MAX: usize = 3;
 
 pub(crate) struct Pool {
     members: Watched<Members>,
+    table: Arc<Mutex<MemberTable>>,
+    standby: Option<Standby>,
     ticket: AtomicU64,
 }
 
+/// Followed from the first use on, because that takes a connection to the agent.
+struct Standby {
+    watch: Box<dyn Fn() -> Watched<Endpoints> + Send + Sync>,
+    endpoints: OnceLock<Watched<Endpoints>>,
+}
+
 struct Members {
-    weighted: Vec<(Arc<Member>, u64)>,
+    weighted: WeightedMembers,
     was_ever_filled: bool,
 }
 
 impl Pool {
     pub(crate) fn new(context: &Arc<Context>, flow: Flow, endpoints: Watched<Endpoints>) -> Self {
-        let follow = |publisher| follow(context.clone(), flow, endpoints, publisher);
-        Self { members: Watched::computed(follow), ticket: AtomicU64::new(context.seed) }
+        let table = Arc::new(Mutex::new(MemberTable::new(context.clone(), flow)));
+        let members = Watched::computed(|publisher| follow(table.clone(), endpoints, publisher));
+        Self { members, table, standby: None, ticket: AtomicU64::new(context.seed) }
+    }
+
+    pub(crate) fn set_standby(
+        &mut self,
+        watch: impl Fn() -> Watched<Endpoints> + Send + Sync + 'static,
+    ) {
+        self.standby = Some(Standby { watch: Box::new(watch), endpoints: OnceLock::new() });
     }
 
     /// Tells whether the pool has ever had a member.
@@ -91,13 +116,24 @@ impl Pool {
     where
         F: Future<Output = Result<T, ConnectionError>>,
     {
-        let deadline = Instant::now() + timeout;
+        let (deadline, standby_at) = (Instant::now() + timeout, Instant::now() + STANDBY_DELAY);
         timeout_at(deadline, self.members.get()).await.map_err(|_| ConnectionError::NotLoaded)?;
         let (mut running, mut tried) = (FuturesUnordered::new(), Vec::<Arc<Member>>::new());
         let mut last_error = ConnectionError::NoInstance;
         let (mut attempts, mut repeated) = (0, 1);
+        let mut standby = None;
         loop {
-            let next = if attempts < ATTEMPTS_MAX { self.select(&tried) } else { None };
+            let mut next = self.members.current().and_then(|it| self.select(&it.weighted, &tried));
+            if next.is_none()
+                && attempts > 0
+                && (running.is_empty() || Instant::now() >= standby_at)
+            {
+                if standby.is_none() {
+                    standby = Some(self.standby_members().await);
+                }
+                next = standby.as_ref().and_then(|members| self.select(members, &tried));
+            }
+            let next = next.filter(|_| attempts < ATTEMPTS_MAX);
             if let Some(member) = next.clone() {
                 attempts += 1;
                 tried.push(member.clone());
@@ -142,10 +178,16 @@ impl Pool {
         }
     }
 
-    fn select(&self, tried: &[Arc<Member>]) -> Option<Arc<Member>> {
-        let (members, now) = (self.members.current()?, Instant::now());
+    async fn standby_members(&self) -> WeightedMembers {
+        let Some(Standby { watch, endpoints }) = &self.standby else { return Vec::new() };
+        let loaded = timeout(ATTEMPT_DELAY, endpoints.get_or_init(watch).get()).await;
+        loaded.map(|endpoints| self.table.lock().standby(&endpoints)).unwrap_or_default()
+    }
+
+    fn select(&self, members: &WeightedMembers, tried: &[Arc<Member>]) -> Option<Arc<Member>> {
+        let now = Instant::now();
         let is_new = |member: &Arc<Member>| !tried.iter().any(|it| Arc::ptr_eq(it, member));
-        let untried = members.weighted.iter().filter(|(member, _)| is_new(member));
+        let untried = members.iter().filter(|(member, _)| is_new(member));
         let candidates = untried.map(|(item, weight)| Candidate {
             item,
             weight: *weight,
@@ -156,33 +198,15 @@ impl Pool {
     }
 }
 
-/// Keeps one member for each endpoint, and drains those that leave. One that returns in time keeps
-/// its connections.
 async fn follow(
-    context: Arc<Context>,
-    flow: Flow,
+    table: Arc<Mutex<MemberTable>>,
     mut endpoints: Watched<Endpoints>,
     publisher: Publisher<Members>,
 ) {
-    let mut known = BTreeMap::<Endpoint, (Arc<Member>, Option<AbortOnDropHandle<()>>)>::new();
     let mut was_ever_filled = false;
     loop {
         let wanted = endpoints.latest().await;
-        known.retain(|_, (member, _)| !member.closed.is_cancelled());
-        for (endpoint, (member, drain)) in &mut known {
-            member.set_left(!wanted.contains_key(endpoint));
-            if !member.has_left() {
-                *drain = None;
-            } else if drain.is_none() {
-                *drain = Some(AbortOnDropHandle::new(tokio::spawn(member.clone().drain())));
-            }
-        }
-        let mut weighted = Vec::new();
-        for (endpoint, weight) in wanted.iter() {
-            let create = || (Member::new(context.clone(), &flow, endpoint.clone()), None);
-            weighted
-                .push((known.entry(endpoint.clone()).or_insert_with(create).0.clone(), *weight));
-        }
+        let weighted = table.lock().replace(&wanted);
         was_ever_filled |= !weighted.is_empty();
         publisher.set(Members { weighted, was_ever_filled });
         endpoints.changed().await;

@@ -1,10 +1,12 @@
 //! Attempts and drains, in simulated time.
 
-use std::future::pending;
+use std::{collections::BTreeMap, future::pending};
 
 use cli::{client::ApiClient, flags::ParsedArgs};
-use discovery::instance::{HostPort, InstanceKind};
-use parking_lot::Mutex;
+use discovery::{
+    instance::{HostPort, InstanceKind},
+    routing::Endpoint,
+};
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -128,6 +130,37 @@ async fn an_instance_is_closed_after_the_drain_timeout_unless_it_returns() {
     }
     sleep(Duration::from_secs(2)).await;
     assert!(member.closed.is_cancelled());
+}
+
+fn with_standby(hosts: &[&str]) -> Fixture {
+    let mut fixture = Fixture::new(hosts);
+    fixture.pool.set_standby(|| Watched::fixed(endpoints(&["remote"])));
+    fixture
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_instances_are_tried_only_if_no_other_one_is_reached() {
+    for (hosts, expected) in [
+        (&["killed"][..], "killed remote => remote after 0ns"),
+        (&["frozen"], "frozen remote => remote after 2s"),
+        (&["killed", "distant"], "killed distant => distant after 1.2s"),
+        (&["denying"], "denying => denied after 0ns"),
+        (&[], " => no_instance after 0ns"),
+    ] {
+        assert_eq!(with_standby(hosts).dial().await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn connections_to_a_standby_instance_stay_only_if_a_failover_follows() {
+    for (answer, is_closed) in [("remote", false), ("good", true)] {
+        let fixture = with_standby(&["killed"]);
+        let (_, member) =
+            fixture.pool.dial(CONNECT_TIMEOUT, |it| fixture.attempt(it)).await.unwrap();
+        fixture.changes.send(endpoints(&[answer])).unwrap();
+        sleep(DRAIN_TIMEOUT * 2).await;
+        assert_eq!(member.closed.is_cancelled(), is_closed);
+    }
 }
 
 #[tokio::test(start_paused = true)]

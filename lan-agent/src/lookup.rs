@@ -15,6 +15,7 @@
 //! failures and drains.
 
 mod cache_tasks;
+mod disconnected;
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -81,18 +82,35 @@ impl Agent {
         if let CacheKey { dc, lookup: CachedRead::Catalog(lookup), .. } = &mut request.key {
             lookup.selection.wan = dc.is_some() && self.config.translate_wan;
         }
+        match request.blocking.filter(|_| request.waits_without_servers()) {
+            Some(blocking) => Box::pin(self.look_up_waiting(request, blocking)).await,
+            None => self.look_up_once(request).await,
+        }
+    }
+
+    async fn look_up_once(
+        self: &Arc<Self>,
+        request: LookupRequest,
+    ) -> Result<LookupAnswer, RpcError> {
         // Boxed: they have some KiB, and each caller copies this future.
-        let found = match request.cached {
+        let mut found = match request.cached {
             Some(control) => Box::pin(self.look_up_cached(&request, control)).await?,
             None if request.consistency == Consistency::Stale => {
                 Box::pin(self.look_up_stale(&request)).await?
             }
             None => Box::pin(self.look_up_current(&request)).await?,
         };
-        if !found.has_failed {
-            return Ok(found);
+        if found.has_failed {
+            found = Box::pin(self.look_up_standby(request.clone(), found)).await?;
         }
-        Box::pin(self.look_up_standby(request, found)).await
+        if !found.answer.meta.served.is_empty()
+            && request.waits_without_servers()
+            && self.is_disconnected()
+        {
+            found.answer.meta.index =
+                disconnected::content_index(&found.answer, &request.key.lookup);
+        }
+        Ok(found)
     }
 
     /// Asks for the instances that replace those of an answer. Fails if that is not known.
@@ -233,19 +251,23 @@ impl Agent {
             self.rpc_client.current_status().disconnect_reason().map(ToString::to_string);
         let age =
             self.cached_age(&entry).filter(|age| request.max_stale.is_none_or(|it| *age <= it));
-        let (Some(why), Some(age)) = (disconnect, age) else {
+        let (Some(why), Some(_)) = (disconnect, age) else {
             return self.fetch_briefly(&entry, request).await;
         };
         if self.now_ms().abs_diff(entry.fallback_ms.load(Relaxed)) < FALLBACK_INTERVAL_MS {
             return Err(RpcError::Disconnected(why));
         }
-        let mirror_age = entry.answer().map(|it| it.meta.last_contact).unwrap_or_default();
-        let age_max = age.saturating_add(mirror_age).saturating_add(MIRROR_LAG_MAX);
-        let max_stale = Some(request.max_stale.map_or(age_max, |it| it.min(age_max)));
+        let max_stale = request.max_stale.into_iter().chain(self.mirror_age_max(&entry)).min();
         let answer =
             self.fetch_briefly(&entry, &LookupRequest { max_stale, ..request.clone() }).await;
         entry.fallback_ms.store(self.now_ms(), Relaxed);
         answer
+    }
+
+    /// Returns how old a mirror may be to replace a cached answer; `None` if there is none.
+    fn mirror_age_max(&self, entry: &CacheEntry) -> Option<Duration> {
+        let (answer, freshness) = self.cached_answer(entry)?;
+        Some(freshness.age.saturating_add(answer.meta.last_contact).saturating_add(MIRROR_LAG_MAX))
     }
 
     /// Like [`Self::fetch`], but does not wait long if there is a cached answer.

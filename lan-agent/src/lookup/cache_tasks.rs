@@ -2,7 +2,7 @@
 //!
 //! Entries are kept up to date with consecutive blocking queries. While the servers are unavailable,
 //! an entry records since when it is unconfirmed. When they return, the refreshes of all entries
-//! resume at staggered times.
+//! resume at staggered times. Answers with failover continue at fallback servers meanwhile.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,6 +32,9 @@ const WAIT: Duration = Duration::from_secs(600);
 
 /// Minimum time between two queries. Frequently changing services are fetched ten times a second.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// Pause before an answer with failover is requested again while no local server is reachable.
+const FALLBACK_RETRY: Duration = Duration::from_secs(1);
 
 /// Refreshes an entry until it is evicted or the agent stops.
 pub(super) async fn refresh(agent: Arc<Agent>, entry: Arc<CacheEntry>) {
@@ -70,7 +73,11 @@ async fn refresh_loop(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
                 // Requests that no server has received are no reason to wait longer.
                 failures += u32::from(!matches!(error, RpcError::Disconnected(_)));
                 debug!(%error, failures, "could not refresh a cached answer");
-                wait_before_retry(agent, &error, failures, &mut random).await;
+                let has_failover = entry.answer().is_some_and(|it| !it.meta.served.is_empty());
+                match has_failover && agent.is_disconnected() {
+                    true => sleep(FALLBACK_RETRY.mul_f64(random.random_range(0.5..1.0))).await,
+                    false => wait_before_retry(agent, &error, failures, &mut random).await,
+                }
                 // Fetch the current state without waiting for a change.
                 index = 0;
             }
@@ -107,6 +114,7 @@ fn query(agent: &Agent, entry: &CacheEntry, index: u64) -> RpcRequest {
     RpcRequest {
         dc: entry.key.dc.clone(),
         consistency: Consistency::Stale,
+        max_stale: agent.is_disconnected().then(|| agent.mirror_age_max(entry)).flatten(),
         ..agent.request(operation, entry.key.token.clone(), blocking)
     }
 }

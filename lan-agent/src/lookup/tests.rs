@@ -601,6 +601,37 @@ async fn a_fallback_server_replaces_cached_answers_and_instances_that_have_faile
 }
 
 #[tokio::test(start_paused = true)]
+async fn blocking_lookups_without_servers_wait_until_known_failures_change_their_answer() {
+    let [own, remote] = ["n3", "far"].map(|node| format!("[{}]", row(node, "web")));
+    for request in [stale("web"), cached("web", "")] {
+        let rig = LookupFixture::start();
+        rig.servers.disconnect();
+        rig.servers.behavior.send_replace(ServerBehavior::Fallback(own.clone(), remote.clone()));
+        let index = rig.look_up(request.clone()).await.unwrap().answer.meta.index;
+        let fail = async {
+            sleep(5 * SECOND).await;
+            rig.members(&[("n3", MemberStatus::Failed)]);
+        };
+        let changed = tokio::join!(rig.look_up(blocking(index, request)), fail).0.unwrap().answer;
+        assert_eq!(changed.body, remote);
+        assert_ne!(changed.meta.index, index);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cached_lookup_with_failover_follows_a_fallback_server_that_connects_later() {
+    let answer = |body: &str| ServerBehavior::Fallback(body.to_owned(), String::new());
+    let rig = LookupFixture::start();
+    rig.servers.behavior.send_replace(answer("[1]"));
+    rig.get(cached("web", "")).await;
+    rig.servers.disconnect();
+    sleep(5 * SECOND).await;
+    rig.servers.behavior.send_replace(answer("[2]"));
+    sleep(2 * SECOND).await;
+    assert_eq!(rig.get(cached("web", "")).await.0, "[2]");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lookup_fails_if_its_instances_have_failed_and_their_substitutes_are_not_known() {
     let rig = LookupFixture::start();
     let own = format!("[{}]", row("n3", "web"));

@@ -116,7 +116,8 @@ fn lost_requests(history: &DrillHistory) -> Vec<LimitResult> {
             let AffectedTargets { lost, cut_links, .. } = &fault.affected;
             let cleared_at = fault.cleared_at.unwrap_or(history.ended);
             let is_lost = lost.contains(to) && !lost.contains(&via.dc);
-            let is_cut = cut_links.contains(&(via.dc.clone(), to.clone()));
+            let is_cut = cut_links.contains(&(via.dc.clone(), to.clone()))
+                && !waits_behind_detour(history, operation);
             (is_lost || is_cut) && *start >= fault.injected_at && *end <= cleared_at
         });
         // A fault in the caller's own datacenter delays its requests as well.
@@ -211,6 +212,13 @@ fn had_detour(history: &DrillHistory, operation: &RecordedOperation) -> bool {
     };
     let mut others = history.datacenters.iter().filter(|dc| **dc != via.dc && *dc != to);
     others.any(|dc| reaches(&via.dc, dc) && reaches(dc, to))
+}
+
+/// Whether a detour leads to a datacenter that has a fault of its own. It is not lost, and requests wait
+/// for its leader like any others.
+fn waits_behind_detour(history: &DrillHistory, operation: &RecordedOperation) -> bool {
+    let RecordedOperation { to, start, end, .. } = operation;
+    history.faults.iter().any(|it| it.affects(to, *start, *end)) && had_detour(history, operation)
 }
 
 /// Returns the nearest-rank percentile of sorted durations.
@@ -428,6 +436,23 @@ mod tests {
             .observations
             .push(HealthObservation { by: dc3, ..sample::observation(14_000, "lost") });
         assert!(!lost_requests(&history)[1].met);
+    }
+
+    #[test]
+    fn a_leaderless_datacenter_behind_a_detour_is_not_lost() {
+        let mut history = sample::history();
+        let [dc1, dc2, dc3]: [Datacenter; 3] = ["dc1", "dc2", "dc3"].map(|it| it.parse().unwrap());
+        let affected = &mut history.faults[0].affected;
+        affected.lost.clear();
+        affected.cut_links.insert((dc1, dc2));
+        affected.nodes.insert("server-1.dc2".to_owned());
+        history.operations.iter_mut().find(|op| op.end == ms(15_010)).unwrap().end = ms(19_000);
+        assert!(lost_requests(&history).iter().any(|limit| !limit.met));
+        let healthy = sample::observation(0, "healthy");
+        history.datacenters.push(dc3.clone());
+        history.observations.push(HealthObservation { of: dc3.clone(), ..healthy.clone() });
+        history.observations.push(HealthObservation { by: dc3, ..healthy });
+        assert!(lost_requests(&history).is_empty());
     }
 
     #[test]

@@ -52,9 +52,9 @@ const CLIENTS_PER_PAIR: usize = 2;
 /// with two processors enough capacity for a dozen agents.
 pub const REQUEST_INTERVAL: Duration = Duration::from_millis(4);
 
-/// Timeout of a request. Servers hold a request for up to seven seconds while there is no leader; a
-/// longer wait means that it hangs.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of a request. A write that is in the log when the quorum is lost fails at the agent's deadline
+/// of ten seconds; a longer wait means that it hangs.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(11);
 
 /// Prefix of all keys.
 pub const KEY_PREFIX: &str = "drill/";

@@ -58,11 +58,7 @@ impl Dispatcher {
         authorizer: &Arc<Authorizer>,
     ) -> Result<Answer, RpcError> {
         let federation = self.require_federation()?;
-        // The drain of a removed datacenter can still be ended.
-        if self.context.raft.view().load().drains().get(dc).is_none_or(|it| !it.is_active()) {
-            let others = self.remote_datacenters(federation);
-            self.check_datacenters(std::slice::from_ref(dc), &others)?;
-        }
+        self.check_datacenters(std::slice::from_ref(dc), &self.remote_datacenters(federation))?;
         let (mut objections, mut is_refused, mut is_dry_run) = (Vec::new(), false, false);
         if let DrainChange::Start(options) = change {
             objections = self.drain_objections(request, dc, options).await?;

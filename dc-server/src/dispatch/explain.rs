@@ -166,14 +166,27 @@ impl Dispatcher {
         known.any(|(name, verdict)| name == *dc && verdict.health == DatacenterHealth::Lost)
     }
 
+    /// Returns the datacenters with a drain that are no members of the federation. They have left to be
+    /// switched off, or all servers that knew them have restarted since.
+    pub(super) fn absent_drained_datacenters(&self) -> Vec<Datacenter> {
+        let view = self.context.failover.view();
+        let drained =
+            view.rules().drains().all().filter(|it| it.is_active()).map(|it| &it.datacenter);
+        drained.filter(|dc| view.datacenter(dc).is_none()).cloned().collect()
+    }
+
     /// Rejects unknown datacenter names, for example because of a typing error.
     pub(super) fn check_datacenters(
         &self,
         lost: &[Datacenter],
         others: &[Datacenter],
     ) -> Result<(), RpcError> {
-        let known: BTreeSet<_> =
-            others.iter().chain([&self.context.datacenters.home]).cloned().collect();
+        let known: BTreeSet<_> = others
+            .iter()
+            .chain([self.home()])
+            .cloned()
+            .chain(self.absent_drained_datacenters())
+            .collect();
         let Some(unknown) = lost.iter().find(|dc| !known.contains(*dc)) else { return Ok(()) };
         let known: Vec<&str> = known.iter().map(Datacenter::as_str).collect();
         let known = known.join(", ");

@@ -232,7 +232,14 @@ impl Dispatcher {
             let usage = usage.get(&name).cloned().unwrap_or_else(|| Err("no answer".to_owned()));
             OtherDatacenter { name, problem, data_age, usage }
         });
-        others.collect()
+        let absent = self.absent_drained_datacenters().into_iter().filter(|name| name != dc);
+        let absent = absent.map(|name| OtherDatacenter {
+            name,
+            problem: Some("is in a drain, and has left or is switched off".to_owned()),
+            data_age: None,
+            usage: Err("no answer".to_owned()),
+        });
+        others.chain(absent).collect()
     }
 
     /// Adds the result of the last practice, and what has changed since.

@@ -331,7 +331,10 @@ fn pending_return(
             false => format!("waits until {dc} is reachable"),
         });
     }
+    let is_drained =
+        decision.candidates.iter().any(|it| has_left(&it.name) && it.status.drained == 100);
     let text = match (&record.returning, shortage) {
+        (Some(_), _) if is_drained => "waits for the end of the drain".to_owned(),
         (Some(returning), _) => format!("{} % have returned", returning.percent),
         (None, Some(shortage)) if !is_ready => shortage,
         _ if !is_ready => "waits for a datacenter that its policy does not name now".to_owned(),

@@ -218,16 +218,22 @@ pub fn required_healthy(
 }
 
 /// Returns the record after an operator has permitted the return. If a service was made smaller, its
-/// present size counts.
+/// present size counts. Nothing returns to a reachable target from which it was removed.
 pub fn permit_return(known: &ServiceFailover, targets: &[Candidate]) -> ServiceFailover {
     let resize = |(name, before): &(Text, u32)| {
-        let total = targets.iter().find(|it| it.name == *name).map(|it| it.status.count.total);
-        let total = total.filter(|total| *total > 0).and_then(|total| u32::try_from(total).ok());
-        (name.clone(), total.map_or(*before, |total| total.min(*before)))
+        let status = targets.iter().find(|it| it.name == *name).map(|it| it.status);
+        let size = match status {
+            Some(status) if status.count.total > 0 => {
+                u32::try_from(status.count.total).map_or(*before, |total| total.min(*before))
+            }
+            Some(status) if status.reachable && !known.ignores_checks => return None,
+            _ => *before,
+        };
+        Some((name.clone(), size))
     };
     ServiceFailover {
         may_return: true,
-        left: known.left.iter().map(resize).collect(),
+        left: known.left.iter().filter_map(resize).collect(),
         ..known.clone()
     }
 }

@@ -314,7 +314,7 @@ fn lost_lookups(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Vec<Find
             let lookups = service.lookups.iter().filter(would_fail).map(describe_lookups);
             lookups.map(|lookups| format!("{lookups} only find instances in {dc}")).collect()
         }
-        (callers, true) => vec![format!("runs only in {dc}, used from {callers}")],
+        (callers, true) => vec![format!("runs only in {dc}, serves lookups in {callers}")],
         (callers, false) => {
             vec![format!("no failover policy leads {callers} to healthy instances")]
         }

@@ -99,3 +99,21 @@ async fn a_drained_datacenter_tells_balancers_and_watches_and_can_be_tested() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drained_datacenter_that_has_left_stays_drained() {
+    let cluster = start(json!({ "min_healthy": 1 })).await;
+    let agent = &cluster.agents[cluster.servers("dc1")[0]];
+    let wait_for = async |command: &[&str], text: &str| {
+        until(timeouts::RECOVERY, text, async || {
+            let (_, out, err) = agent.run(command);
+            if out.contains(text) { Ok(()) } else { Err(out + &err) }
+        })
+        .await;
+    };
+    wait_for(&["federation", "drain", "-now", "-expires=1h", "-wait", "dc3"], "dc3: drained").await;
+    assert_eq!(cluster.agents[cluster.servers("dc3")[0]].run(&["leave"]).0, Some(0));
+    wait_for(&["federation", "ready", "dc2"], "is in a drain, and has left").await;
+    wait_for(&["federation", "drain"], "dc3: drained").await;
+    wait_for(&["federation", "return", "-over=1s", "dc3"], "return waits: dc3 has left").await;
+}

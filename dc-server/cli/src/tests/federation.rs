@@ -178,7 +178,7 @@ fn federation_help_lists_subcommands() {
 fn readiness_names_what_would_fail() {
     let report = r#"[{"Datacenter":"dc2","Ready":"no","CalculatedMs":1766412130000,"DataAgeMs":1200,
         "Findings":[
-            {"Answer":"no","Rule":"nowhere","Subject":"cache","Text":"runs only in dc2, used from dc1"},
+            {"Answer":"no","Rule":"nowhere","Subject":"cache","Text":"runs only in dc2, serves lookups in dc1"},
             {"Answer":"yes","Rule":"capacity","Subject":"web","Text":"if it uses less than 60 % of its capacity now"}],
         "Practised":{"Outcome":"passed","StartedMs":1765720930000,"LastedMs":41000},
         "NewServices":2,"ChangedPolicies":1,"NotChecked":["free CPU","databases"]}]"#;
@@ -189,7 +189,7 @@ fn readiness_names_what_would_fail() {
         expect![[r#"
         > GET /v1/federation/readiness?dc=dc2
         dc2 can be lost: no (calculated 2025-12-22 14:02:10 UTC, data at most 2 s old)
-          nowhere   cache  runs only in dc2, used from dc1
+          nowhere   cache  runs only in dc2, serves lookups in dc1
           capacity  web    yes, if it uses less than 60 % of its capacity now
         Practised: 2025-12-14, passed, 41 s. Since then: 2 new services, 1 changed policy
         Not checked: free CPU, databases

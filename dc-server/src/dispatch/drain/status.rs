@@ -101,7 +101,6 @@ impl Dispatcher {
         let reports = join_all(drains.iter().map(async |drain| {
             let is_needed = matches!(drain.state, DrainState::Drained | DrainState::Returning)
                 || is_overdue(drain);
-            // There is none for a datacenter that was removed.
             if is_needed { self.stale_loss_report(&drain.datacenter).await.ok() } else { None }
         }));
         let ((usage, reports), view) = (tokio::join!(usage, reports), self.context.failover.view());

@@ -39,7 +39,7 @@ pub struct DrainFacts {
     pub emergency: Option<String>,
     /// A lookup that the loss of the datacenter would leave without instances.
     pub stranded_lookup: Option<String>,
-    /// Whether the datacenter has left the federation.
+    /// Whether the datacenter has left the federation. It may only be switched off, so a return waits.
     pub is_gone: bool,
     /// A health check of the practice that does not pass.
     pub failed_check: Option<String>,
@@ -53,7 +53,7 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
         return None;
     }
     let has_expired = drain.expires_ms.is_some_and(|end| now_ms >= end);
-    if facts.is_gone && (has_expired || drain.state == DrainState::Returning) {
+    if facts.is_gone && has_expired {
         return Some(DatacenterDrain {
             state: DrainState::Returned,
             share: 0,

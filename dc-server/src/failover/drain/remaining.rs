@@ -68,6 +68,7 @@ pub fn health_obstacle(dc: &Datacenter, health: DatacenterHealth) -> Option<Stri
     match health {
         DatacenterHealth::Healthy
         | DatacenterHealth::Degraded(Degradation::Partial | Degradation::Lossy) => None,
+        DatacenterHealth::Left => Some(format!("{dc} has left; use -now if it will not be back")),
         _ => Some(format!("{dc} is {health}")),
     }
 }

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::failover::plan::FailoverTarget;
 
 const HOLD: Duration = Duration::from_secs(30);
 
@@ -128,6 +129,21 @@ fn a_smaller_service_is_complete_after_a_while() {
     assert_eq!(timeline.memory.next_check, Some(seconds(settled)));
     assert_eq!(timeline.advance(settled, &smaller), away(0));
     assert_eq!(timeline.advance(settled + 30, &smaller), away(10));
+}
+
+#[test]
+fn a_permitted_return_ends_the_failover_of_a_service_that_was_removed() {
+    let mut timeline = Timeline::new(FailoverPolicy::default());
+    let removed = [target("dc1", 0, 0, 30), target("dc2", 30, 30, 30)];
+    assert_eq!(timeline.advance(0, &removed), away(0));
+    let candidates = removed.clone().map(|NamedTarget { name, status, .. }| Candidate {
+        target: FailoverTarget::local("web".into()),
+        name,
+        status,
+    });
+    timeline.known = timeline.known.take().map(|known| permit_return(&known, &candidates));
+    timeline.advance(1, &removed);
+    assert_eq!(timeline.known, None);
 }
 
 #[test]

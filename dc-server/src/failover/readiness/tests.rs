@@ -81,7 +81,7 @@ fn capacity_is_a_condition_until_the_use_is_known() {
 #[test]
 fn a_service_that_exists_only_there_has_nowhere_to_go() {
     let federation = Federation::new([0, 3]);
-    let text = "runs only in dc2, used from dc1".to_owned();
+    let text = "runs only in dc2, serves lookups in dc1".to_owned();
     assert_eq!(federation.readiness(), (Readiness::No, text));
     assert_eq!(federation.objections(), [ReadinessRule::Nowhere]);
 }

@@ -65,6 +65,16 @@ fn a_drain_moves_all_lookups_and_returns_them_when_it_expires() {
 }
 
 #[test]
+fn a_return_waits_for_a_datacenter_that_has_left_but_a_drain_expires() {
+    let drained = run(drain(), &healthy(), 10 * MINUTE);
+    let gone = DrainFacts { is_gone: true, ..DrainFacts::default() };
+    let change = DrainChange::Return { over: None };
+    let returning = apply(&dc(), Some(&drained), &change, "a1.dc1", 11 * MINUTE).unwrap();
+    assert_eq!(run(returning.clone(), &gone, 70 * MINUTE), returning);
+    assert_eq!(run(drained, &gone, 70 * MINUTE).state, DrainState::Returned);
+}
+
+#[test]
 fn a_drain_pauses_when_other_instances_fail() {
     let halfway = run(drain(), &healthy(), 5 * MINUTE - 1);
     let failing = shortage(false);

@@ -269,7 +269,7 @@ impl Cluster {
         self.ready().await;
     }
 
-    /// Waits until every agent reaches every datacenter, and all servers are Raft peers.
+    /// Waits until every agent is in the catalog and reaches every datacenter, and all servers are Raft peers.
     pub async fn ready(&self) {
         // Wait for the members first: earlier requests would only fill the logs with errors.
         for index in 0..self.agents.len() {
@@ -292,6 +292,13 @@ impl Cluster {
                 })
                 .await;
             }
+            // Sessions need this check.
+            until(timeouts::CHANGE, &format!("{} is in the catalog", agent.name), async || {
+                let checks = client.json(&format!("/v1/health/node/{}", agent.name)).await;
+                let checks = checks.map_err(|error| format!("{error:#}"))?.to_string();
+                if checks.contains("serfHealth") { Ok(()) } else { Err(checks) }
+            })
+            .await;
         }
     }
 

@@ -144,6 +144,12 @@ impl Agent {
         entry.touch(self.now_ms());
         let cached = self.cached_answer(&entry).map(|(_, freshness)| freshness);
         let reachable = self.rpc_client.current_status().disconnect_reason().is_none();
+        // Fallback servers only answer stale reads. Without conditions, the caller accepts any age.
+        let stale = (!reachable
+            && control == CacheControl::default()
+            && request.consistency == Consistency::Default)
+            .then(|| LookupRequest { consistency: Consistency::Stale, ..request.clone() });
+        let request = stale.as_ref().unwrap_or(request);
         match rules::decide(control, cached, reachable) {
             CacheDecision::UseCached => self.start_refresh(&entry),
             CacheDecision::Fetch { or_cached } => match self.fetch(&entry, request).await {

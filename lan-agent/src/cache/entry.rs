@@ -81,6 +81,11 @@ impl CacheEntry {
         self.answer.load_full()
     }
 
+    /// Returns whether a failover decision has chosen the instances of the answer.
+    pub(crate) fn has_failover(&self) -> bool {
+        self.answer().is_some_and(|it| !it.meta.served.is_empty())
+    }
+
     pub fn refresh_state(&self) -> RefreshState {
         match self.refresh_state.load(Relaxed) {
             ACTIVE => RefreshState::Active,

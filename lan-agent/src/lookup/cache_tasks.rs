@@ -73,8 +73,7 @@ async fn refresh_loop(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
                 // Requests that no server has received are no reason to wait longer.
                 failures += u32::from(!matches!(error, RpcError::Disconnected(_)));
                 debug!(%error, failures, "could not refresh a cached answer");
-                let has_failover = entry.answer().is_some_and(|it| !it.meta.served.is_empty());
-                match has_failover && agent.is_disconnected() {
+                match entry.has_failover() && agent.is_disconnected() {
                     true => sleep(FALLBACK_RETRY.mul_f64(random.random_range(0.5..1.0))).await,
                     false => wait_before_retry(agent, &error, failures, &mut random).await,
                 }

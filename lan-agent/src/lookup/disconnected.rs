@@ -53,10 +53,22 @@ impl Agent {
             let blocking =
                 Some(Blocking { index, wait: until.saturating_duration_since(Instant::now()) });
             match self.look_up_once(LookupRequest { blocking, ..request.clone() }).await {
-                Err(RpcError::Disconnected(_)) if !is_disconnected && self.is_disconnected() => {}
+                // The status may only change after the request has failed.
+                Err(RpcError::Disconnected(_))
+                    if !is_disconnected
+                        && Instant::now() < until
+                        && self.has_failover(&request) =>
+                {
+                    sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
+                }
                 answered => return answered,
             }
         }
+    }
+
+    fn has_failover(&self, request: &LookupRequest) -> bool {
+        !self.stopping().is_cancelled()
+            && self.cache.get(&request.key).is_some_and(|it| it.has_failover())
     }
 }
 

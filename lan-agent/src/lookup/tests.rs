@@ -92,6 +92,9 @@ impl RpcClient for ScriptedServers {
             let (index, body, has_leader) = match now {
                 ServerBehavior::Answer(index, body) => (index, body, true),
                 ServerBehavior::AnswerWithoutLeader(index, body) => (index, body, false),
+                ServerBehavior::Fallback(..) if request.consistency != Consistency::Stale => {
+                    return Err(RpcError::Disconnected("test".to_owned()));
+                }
                 ServerBehavior::Fallback(own, standby) => {
                     let api::rpc::Operation::Lookup(lookup) = request.operation else {
                         panic!("no lookup")
@@ -619,9 +622,25 @@ async fn blocking_lookups_without_servers_wait_until_known_failures_change_their
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_blocking_lookup_with_failover_outlasts_a_lost_connection() {
+    let answer = |body: &str| ServerBehavior::Fallback(body.to_owned(), String::new());
+    let rig = LookupFixture::start();
+    rig.servers.behavior.send_replace(answer("[1]"));
+    rig.get(stale("web")).await;
+    rig.servers.behavior.send_replace(ServerBehavior::Unreachable);
+    let fall_back = async {
+        sleep(SECOND).await;
+        rig.servers.disconnect();
+        rig.servers.behavior.send_replace(answer("[2]"));
+    };
+    assert_eq!(tokio::join!(rig.get(blocking(1, stale("web"))), fall_back).0.0, "[2]");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cached_lookup_with_failover_follows_a_fallback_server_that_connects_later() {
     let answer = |body: &str| ServerBehavior::Fallback(body.to_owned(), String::new());
     let rig = LookupFixture::start();
+    rig.servers.disconnect();
     rig.servers.behavior.send_replace(answer("[1]"));
     rig.get(cached("web", "")).await;
     rig.servers.disconnect();

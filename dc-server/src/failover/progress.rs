@@ -86,6 +86,18 @@ pub fn advance(
         !status.is_recovering && !is_stopped
     };
     let current = known.and_then(|known| targets.iter().find(|it| it.name == known.target));
+    // The target after a drained one already has its lookups. Their return continues from there.
+    if let Some((known, stopped)) =
+        known.zip(current.filter(|it| it.status.drained == 100 && !is_sufficient(it)))
+    {
+        let later = targets.iter().skip_while(|it| it.name != stopped.name).filter(is_sufficient);
+        if let Some(successor) = later.filter(|it| it.status.drained == 0).find(is_complete) {
+            let left = leave(targets, successor, Some(known), &mut ProgressMemory::default())?;
+            let (returning, may_return) = (known.returning.clone(), known.may_return);
+            memory.check_at(now + PERMISSION_CHECK);
+            return Some(ServiceFailover { returning, may_return, ..left });
+        }
+    }
     let Some((known, current)) = known.zip(current.filter(is_sufficient)) else {
         return match targets.iter().filter(is_sufficient).find(is_complete) {
             Some(best) => leave(targets, best, known, memory),

@@ -162,10 +162,14 @@ fn shares(
     let sufficient = || (0..targets.len()).filter(is_sufficient);
     let active = active.filter(|active| !active.ignores_checks);
     let returning = active.and_then(|active| active.returning);
-    let recorded = active.map(|it| it.target).into_iter().chain(returning.map(|(at, _)| at));
-    let complete = sufficient().filter(|at| !targets[*at].is_recovering);
-    let main =
-        recorded.filter(is_sufficient).chain(complete).chain(sufficient()).next().unwrap_or(0);
+    let complete = || sufficient().filter(|at| !targets[*at].is_recovering);
+    // It already has the lookups of a drained target, so stopping that one moves nothing.
+    let drained = active.map(|it| it.target).filter(|at| targets[*at].drained == 100);
+    let successor =
+        drained.and_then(|from| complete().find(|at| *at > from && targets[*at].drained == 0));
+    let recorded = [active.map(|it| it.target), successor, returning.map(|(at, _)| at)];
+    let recorded = recorded.into_iter().flatten().filter(is_sufficient);
+    let main = recorded.chain(complete()).chain(sufficient()).next().unwrap_or(0);
     // Lookups have left the better targets, and may be returning to one of them.
     let offered = |at: usize| match returning {
         _ if !is_sufficient(&at) => 0,

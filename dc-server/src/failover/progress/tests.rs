@@ -147,6 +147,20 @@ fn a_permitted_return_ends_the_failover_of_a_service_that_was_removed() {
 }
 
 #[test]
+fn stopping_a_drained_substitute_does_not_shorten_the_hold_down() {
+    let targets = |own, drained| {
+        let mut substitute = target("dc2", drained, 30, 30);
+        substitute.status.drained = if own == 0 { 0 } else { 100 };
+        [target("dc1", own, 30, 30), substitute, target("dc3", 30, 30, 30)]
+    };
+    let mut timeline = Timeline::new(FailoverPolicy::default());
+    assert_eq!(timeline.advance(0, &targets(0, 30)), away(0));
+    assert_eq!(timeline.advance(1, &targets(30, 30)), away(0));
+    assert_eq!(timeline.advance(10, &targets(30, 0)), ("dc3".to_owned(), 0));
+    assert_eq!(timeline.advance(31, &targets(30, 0)), ("dc3".to_owned(), 10));
+}
+
+#[test]
 fn ignored_checks_count_again_when_instances_recover() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
     timeline.known = Some(ServiceFailover {

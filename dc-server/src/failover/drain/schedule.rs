@@ -23,6 +23,9 @@ pub const WINDOW_FORMAT: &str =
 /// How long all datacenters must have been healthy, unless practices are more frequent.
 const CALM_MIN: Duration = Duration::from_secs(30 * 60);
 
+/// How long the end of a drain may take to reach all datacenters. They would object to the next one.
+const END_SPREADS_MS: u64 = 3000;
+
 /// When a practice that did not start is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -95,9 +98,12 @@ impl PracticeSchedule {
         let now = OffsetDateTime::from_unix_timestamp_nanos(i128::from(now_ms) * 1_000_000).ok()?;
         let is_permitted = !self.excluded.contains(&now.date())
             && (self.windows.is_empty() || self.windows.iter().any(|it| it.contains(now)));
+        let is_over = |it: &DatacenterDrain| {
+            !it.is_active() && now_ms.abs_diff(it.stepped_ms) >= END_SPREADS_MS
+        };
         let is_calm = datacenters.len() > 1
             && healthy_for >= CALM_MIN.min(self.interval)
-            && !drains.all().any(DatacenterDrain::is_active);
+            && drains.all().all(is_over);
         if !is_permitted || !is_calm {
             return None;
         }
@@ -208,5 +214,7 @@ mod tests {
         assert_eq!(next(vec![drain("dc1", 1, passed), refused]), Some("dc2".to_owned()));
         let active = DatacenterDrain { state: DrainState::Drained, ..drain("dc1", 9, passed) };
         assert_eq!(next(vec![active]), None, "one datacenter at a time");
+        let just_ended = DatacenterDrain { stepped_ms: NOW_MS - 500, ..drain("dc1", 9, passed) };
+        assert_eq!(next(vec![just_ended]), None);
     }
 }

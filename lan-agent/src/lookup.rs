@@ -103,7 +103,9 @@ impl Agent {
         if found.has_failed {
             found = Box::pin(self.look_up_standby(request.clone(), found)).await?;
         }
-        if !found.answer.meta.served.is_empty()
+        // Reading the status takes a lock, which answers of local servers do not need.
+        if (found.age.is_some() || found.answer.meta.mirrored)
+            && !found.answer.meta.served.is_empty()
             && request.waits_without_servers()
             && self.is_disconnected()
         {

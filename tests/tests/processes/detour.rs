@@ -25,7 +25,23 @@ async fn start_federation(specs: &[DatacenterSpec], detours: bool) -> Cluster {
         agent.configure(json!({ "federation": { "detours": detours } }));
     }
     cluster.launch().await;
+    if specs.len() > 2 {
+        wait_until_dc3_reports_dc2(&cluster.agents[0].client()).await;
+    }
     cluster
+}
+
+/// The first report of a datacenter may be from before it has seen the others, which rules out a detour.
+async fn wait_until_dc3_reports_dc2(client: &Client) {
+    until(timeouts::CHANGE, "dc3 reports that it reaches dc2", async || {
+        let status = client.json("/v1/federation/status").await.map_err(|it| format!("{it:#}"))?;
+        let rows =
+            status["Matrix"].as_array().into_iter().flatten().filter(|it| it["From"] == "dc3");
+        let mut cells = rows.flat_map(|row| row["To"].as_array().into_iter().flatten());
+        let is_reported = cells.any(|it| it["Datacenter"] == "dc2" && it["Health"] == "healthy");
+        if is_reported { Ok(()) } else { Err(status["Matrix"].to_string()) }
+    })
+    .await;
 }
 
 fn three_datacenters() -> [DatacenterSpec; 3] {

@@ -291,7 +291,10 @@ fn readiness_and_explain_predict_a_loss() {
         let unused = format!("runs only in {}", federation.target_name());
         let (only_there, used): (Vec<_>, Vec<_>) = findings.partition(|it| it["Text"] == unused);
         let failed = services(&after, BTreeSet::is_empty);
-        assert_eq!(texts(used, "/Subject"), failed, "{readiness:#}");
+        // Prepared queries may use such a service.
+        let (used, only_there) = (texts(used, "/Subject"), texts(only_there, "/Subject"));
+        assert!(used.is_subset(&failed), "{failed:?} {readiness:#}");
+        assert!((&failed - &used).is_subset(&only_there), "{failed:?} {readiness:#}");
         assert_eq!(readiness[0]["Ready"] == "yes", failed.is_empty() && only_there.is_empty());
     }
 }

@@ -294,9 +294,12 @@ impl Cluster {
             }
             // Sessions need this check.
             until(timeouts::CHANGE, &format!("{} is in the catalog", agent.name), async || {
-                let checks = client.json(&format!("/v1/health/node/{}", agent.name)).await;
-                let checks = checks.map_err(|error| format!("{error:#}"))?.to_string();
-                if checks.contains("serfHealth") { Ok(()) } else { Err(checks) }
+                let checks = client.json("/v1/health/state/any").await;
+                let checks = checks.map_err(|error| format!("{error:#}"))?;
+                let mut all = checks.as_array().into_iter().flatten();
+                let is_found =
+                    all.any(|it| it["Node"] == *agent.name && it["CheckID"] == "serfHealth");
+                if is_found { Ok(()) } else { Err(checks.to_string()) }
             })
             .await;
         }

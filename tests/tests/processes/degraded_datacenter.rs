@@ -185,6 +185,12 @@ async fn start_federation() -> Cluster {
     source.put("/v1/catalog/register", web.to_string()).await.unwrap().ok().unwrap();
     assert!(source.kv_put("far", "x").await.unwrap());
     let (client, dns) = probe_clients(&cluster);
+    // Any server may answer a stale read, from its own state or from its mirror.
+    for server in [cluster.servers("dc2"), cluster.servers("dc1")].concat() {
+        let server = cluster.agents[server].client();
+        let has_instance = async || probe(ProbeRequest::StaleLookup, &server, dns).await;
+        until(timeouts::RECOVERY, "each server has the instance", has_instance).await;
+    }
     for kind in KINDS {
         until(timeouts::RECOVERY, "all requests succeed", async || probe(kind, &client, dns).await)
             .await;

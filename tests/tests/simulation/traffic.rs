@@ -20,7 +20,10 @@ const CONVERGENCE_MAX: Duration = Duration::from_secs(120);
 const SETTLE_TIME: Duration = Duration::from_secs(45);
 
 /// Long enough for several rounds of all periodic messages.
-const MEASUREMENT: Duration = Duration::from_secs(30);
+const MEASUREMENT_MIN: Duration = Duration::from_secs(30);
+
+/// Time of all servers together. In a small federation, a single burst would otherwise decide the result.
+const SERVER_TIME: Duration = Duration::from_secs(900);
 
 /// Maximum packets and bytes per second that a server sends for each server it monitors.
 const PACKETS_MAX: f64 = 3.0;
@@ -46,10 +49,12 @@ fn measure_idle(seed: u64, dcs: u8, servers: u8) -> Rate {
             .await;
         tokio::time::sleep(SETTLE_TIME).await;
         let before = federation.network.traffic(WAN);
-        tokio::time::sleep(MEASUREMENT).await;
+        let count = u32::from(dcs) * u32::from(servers);
+        let measurement = MEASUREMENT_MIN.max(SERVER_TIME / count);
+        tokio::time::sleep(measurement).await;
         let after = federation.network.traffic(WAN);
         assert!(federation.is_healthy(), "the federation is not healthy");
-        let server_seconds = MEASUREMENT.as_secs_f64() * f64::from(dcs) * f64::from(servers);
+        let server_seconds = measurement.as_secs_f64() * f64::from(count);
         let rate = Rate {
             packets: (after.packets - before.packets) as f64 / server_seconds,
             bytes: (after.bytes - before.bytes) as f64 / server_seconds,

@@ -158,7 +158,7 @@ clients: tested
 		echo "tests/clients/$$script.sh"; tests/clients/$$script.sh $(TESTED); done
 
 migration-test: tested
-	@tests/install.sh clients
+	@tests/install.sh migration
 	$(if $(CONSUL),,tests/bench/get_peers.sh consul)
 	tests/migration.py $(TESTED)
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what a group of checks needs, unless it is there. Debian packages need root; the rest goes to target/tools.
 #
-#   tests/install.sh [nextest|deny|python|test|clients|alerts|containers|dist]...
+#   tests/install.sh [nextest|deny|python|test|clients|migration|alerts|containers|dist]...
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=$PWD/target/tools
@@ -69,6 +69,13 @@ for group; do
         openssl:openssl patroni:patroni prometheus:prometheus unbound:unbound postgresql python3-consul python3-venv
       conda_forge traefik 3.7 || {
         echo "$0: traefik is missing: put it into PATH, or install micromamba, which gets it from conda-forge" >&2
+        exit 1
+      }
+      ;;
+    migration)
+      debian curl:curl ip:iproute2 nft:nftables openssl:openssl
+      conda_forge vault 2.0 || {
+        echo "$0: vault is missing: put it into PATH, or install micromamba, which gets it from conda-forge" >&2
         exit 1
       }
       ;;

@@ -4,18 +4,24 @@
     tests/migration.py BINARY
 
 Five machines with three servers and two client agents, 100,000 keys, ACLs, services, checks, queries, intentions and locks.
-Applications keep their addresses and tokens. Prints how long they could not write, and fails after more than 10 seconds, or if anything is
-missing. Runs as root in a network namespace of its own, and takes two minutes. CONSUL is the path of Consul's program.
-Default: where get_peers.sh of the benchmark harness unpacks it.
+Applications keep their addresses and tokens; one runs on a server. They change and delete records of every kind in all phases,
+and two nodes of Vault store their data. Then everything is moved a second time.
+
+Prints how long applications could not write. Fails if anything that was acknowledged is lost. Runs as root in network
+namespaces of its own. CONSUL is the path of Consul's program. Default: where get_peers.sh of the benchmark harness unpacks it.
+SEED chooses the changes. ACLS=configured puts the management token into the configuration.
 """
 
 import base64
 import concurrent.futures
 import contextlib
+import ctypes
 import http.client
 import json
 import os
+import random
 import re
+import shutil
 import signal
 import socket
 import struct
@@ -27,10 +33,14 @@ import time
 import uuid
 from pathlib import Path
 
+from migration_records import Changer
+from migration_vault import Vault
+
 ROOT = Path(__file__).resolve().parent.parent
 SERVERS = ["10.1.0.1", "10.1.0.2", "10.1.0.3"]
 CLIENTS = ["10.1.1.1", "10.1.1.2"]
-KEYS = 100_000
+OPERATOR = "10.1.2.1"
+KEYS = int(os.environ.get("KEYS", "100000"))
 
 # Longest interruption of writes, in seconds.
 INTERRUPTION_MAX = 10
@@ -38,27 +48,51 @@ INTERRUPTION_MAX = 10
 # Seconds that anything else may take.
 TIMEOUT = 60
 
-# Programs that stand in for SSH and systemd. A machine is a directory with an address on the loopback interface.
+# Programs that stand in for SSH and systemd. A machine is a directory with a network namespace.
 PROGRAMS = {
     "ssh": """machine=$MACHINES/${2#root@}
 export machine
-exec bash -c "$(sed "s,/opt/consul,$machine&,g; s,/var/lib/causeway,$machine&,g" <<<"$3")"
+exec ip netns exec "${2#root@}" bash -c "$(sed "s,/opt/consul,$machine&,g; s,/var/lib/causeway,$machine&,g" <<<"$3")"
 """,
     "chown": "",
-    "systemctl": """case $1 in
-  start)
-    setsid "$2" agent -config-dir="$machine/etc/$2.d" >>"$machine/$2.log" 2>&1 </dev/null &
-    echo $! >"$machine/$2.pid"
+    "systemctl": """unit=${*: -1}
+case "$1 $2" in
+  start* | "enable --now")
+    setsid "$unit" agent -config-dir="$machine/etc/$unit.d" >>"$machine/$unit.log" 2>&1 </dev/null &
+    echo $! >"$machine/$unit.pid"
     ;;
-  stop)
-    pid=$(<"$machine/$2.pid")
-    kill "$pid"
+  kill*) kill -s "${2#--signal=}" "$(<"$machine/$unit.pid")" ;;
+  stop* | "disable --now")
+    pid=$(<"$machine/$unit.pid")
+    kill "$pid" 2>/dev/null
     # Nobody waits for the process, so that its ID stays.
     while [ -e "/proc/$pid/exe" ]; do sleep 0.05; done
     ;;
 esac
 """,
 }
+
+
+def connect_machines():
+    """Gives each machine a network namespace, on one bridge."""
+    commands = ["link set lo up", "link add lan up type bridge", f"address add {OPERATOR}/16 dev lan"]
+    for number, address in enumerate(SERVERS + CLIENTS):
+        commands += [
+            f"netns add {address}",
+            f"link add port{number} up master lan type veth peer name eth0 netns {address}",
+            f"-n {address} link set lo up",
+            f"-n {address} link set eth0 up",
+            f"-n {address} address add {address}/16 dev eth0",
+        ]
+    subprocess.run(["mount", "-t", "tmpfs", "none", "/run"], check=True)
+    for command in commands:
+        subprocess.run(["ip", *command.split()], check=True)
+
+
+def enter(machine):
+    """Moves this thread to a machine."""
+    with open(f"/run/netns/{machine}") as namespace:
+        check("setns", ctypes.CDLL(None).setns(namespace.fileno(), 0), 0)
 
 
 class Api:
@@ -82,11 +116,14 @@ class Api:
             self.connection = None
             raise
 
-    def put(self, path, body=None):
-        status, text = self.request("PUT", path, body)
+    def send(self, method, path, body=None):
+        status, text = self.request(method, path, body)
         if status != 200:
-            raise ValueError(f"PUT {path}: {status} {text.decode()}")
+            raise ValueError(f"{method} {path}: {status} {text.decode()}")
         return json.loads(text) if text.strip() else None
+
+    def put(self, path, body=None):
+        return self.send("PUT", path, body)
 
     def get(self, path):
         status, text = self.request("GET", path)
@@ -108,6 +145,10 @@ def until(what, condition):
     raise SystemExit(f"migration.py: timed out after {TIMEOUT} s: {what}: {reason}")
 
 
+def fail(reason):
+    raise ValueError(reason)
+
+
 def check(what, found, expected):
     if found != expected:
         raise SystemExit(f"migration.py: {what}: expected {expected!r}, found {found!r}")
@@ -122,6 +163,7 @@ class Writer(threading.Thread):
         self.written, self.longest, self.stopped = 0, 0.0, False
 
     def run(self):
+        enter(self.name)
         last = time.monotonic()
         while not self.stopped:
             try:
@@ -157,6 +199,7 @@ class LockHolder(threading.Thread):
         self.api, self.name, self.stopped = Api(address, token), address, False
 
     def run(self):
+        enter(self.name)
         session = None
         while not self.stopped:
             try:
@@ -199,7 +242,8 @@ class Shell:
             if line == "end of section\n":
                 print(f"{title}: {time.monotonic() - started:.1f} s", flush=True)
                 return
-            print(f"    {line}", end="", flush=True)
+            if not line.startswith(("  key load/", "  key vault/")):
+                print(f"    {line}", end="", flush=True)
         raise SystemExit(f"migration.py: the commands of {title!r} failed")
 
 
@@ -223,7 +267,7 @@ class Datacenter:
             (work / "bin" / name).chmod(0o755)
         (work / "bin/causeway").symlink_to(binary)
         (work / "bin/consul").symlink_to(consul)
-        environment = {"PATH": f"{work}/bin:{os.environ['PATH']}", "MACHINES": str(work), "HOME": str(work)}
+        environment = {"PATH": f"{work}/bin:{os.environ['PATH']}:/usr/sbin", "MACHINES": str(work), "HOME": str(work)}
         self.environment = environment
         self.shell = Shell(work, environment)
 
@@ -237,6 +281,7 @@ class Datacenter:
     def configure(self):
         """Writes the configuration of both programs on each machine."""
         self.call("causeway", "tls", "ca", "create")
+        self.management = str(uuid.uuid4()) if os.environ.get("ACLS") == "configured" else None
         key, agent_token = self.call("causeway", "keygen").strip(), str(uuid.uuid4())
         for number, address in enumerate(SERVERS + CLIENTS):
             machine, is_server = self.work / address, address in SERVERS
@@ -255,7 +300,7 @@ class Datacenter:
                     "enabled": True,
                     "default_policy": "deny",
                     "enable_token_persistence": True,
-                    "tokens": {"agent": agent_token},
+                    "tokens": {"agent": agent_token} | ({"master": self.management} if self.management else {}),
                 },
             } | ({"server": True, "bootstrap_expect": len(SERVERS)} if is_server else {})
             (machine / "etc/consul.d/agent.json").write_text(json.dumps(config))
@@ -277,7 +322,8 @@ class Datacenter:
     def fill(self, agent_token):
         """Creates the records of a datacenter in use. Returns the tokens of the applications."""
         first = Api(SERVERS[0], "")
-        management = until("Consul has a leader", lambda: first.put("acl/bootstrap"))["SecretID"]
+        management = self.management or until("Consul has a leader", lambda: first.put("acl/bootstrap"))["SecretID"]
+        until("Consul accepts the token", lambda: Api(SERVERS[0], management).get("acl/policies"))
         (self.work / "consul-token").write_text(management)
         api = Api(SERVERS[0], management)
         rules = {
@@ -373,6 +419,7 @@ class Datacenter:
             seen[address, "intentions"] = [
                 [it["ID"], it["SourceName"], it["DestinationName"], it["Action"], it.get("Meta") or None]
                 for it in api.get("connect/intentions")
+                if it["DestinationName"] != "records"
             ]
             for source, destination in [("web", "db"), ("web", "cache"), ("batch", "db")]:
                 path = f"connect/intentions/check?source={source}&destination={destination}"
@@ -395,7 +442,21 @@ def same(expected, observe):
     until("applications see the same as before", is_same)
 
 
-def migrate(work, binary, consul):
+class Catalog(threading.Thread):
+    """A load balancer that counts the answers of an agent in which instances of web are missing."""
+
+    def __init__(self, token):
+        super().__init__(daemon=True)
+        self.api, self.incomplete = Api(CLIENTS[0], token), 0
+
+    def run(self):
+        while True:
+            with contextlib.suppress(OSError, ValueError, http.client.HTTPException):
+                self.incomplete += len(self.api.get("catalog/service/web")) != len(CLIENTS)
+            time.sleep(0.05)
+
+
+def migrate(work, binary, consul, vault):
     datacenter = Datacenter(work, binary, consul)
     agent_token = datacenter.configure()
     datacenter.start_consul()
@@ -410,37 +471,57 @@ def migrate(work, binary, consul):
         return is_healthy and seen
 
     until("checks have run", healthy)
-    writers = [Writer(address, tokens["load"]) for address in CLIENTS]
-    holders = [LockHolder(address, tokens["load"]) for address in CLIENTS]
-    for application in writers + holders:
+    machines = [*CLIENTS, SERVERS[1]]
+    writers = [Writer(address, tokens["load"]) for address in machines]
+    holders = [LockHolder(address, tokens["load"]) for address in machines]
+    seed = int(os.environ.get("SEED") or random.randrange(10**6))
+    print(f"seed {seed}", flush=True)
+    public_key = datacenter.call("openssl", "x509", "-pubkey", "-noout", "-in", "consul-agent-ca.pem")
+    changer, catalog = Changer(Api(CLIENTS[1], management), public_key, seed), Catalog(tokens["reader"])
+    vault = Vault(work, vault, CLIENTS, management)
+    vault.start_nodes()
+    for application in [*writers, *holders, changer, catalog, vault]:
         application.start()
+    until("Vault has revoked a token", lambda: vault.revoked)
 
     def switched(what, api):
         """Prints the interruption, and checks that nothing was lost."""
-        counts = [writer.written for writer in writers]
+        counts, changes, version = [writer.written for writer in writers], changer.changes, vault.version
         until("applications write", lambda: all(it.written > n + 5 for it, n in zip(writers, counts)))
         interruption = max(writer.interruption() for writer in writers)
         print(f"{what}: applications could not write for {interruption:.1f} s", flush=True)
         same(before, observe)
-        check("lost writes", [writer.lost(api) for writer in writers], [0, 0])
-        count = len(api.get("kv/config/?keys"))
-        check("keys", count, KEYS)
+        until("records are changed", lambda: changer.changes > changes + 20 or fail(changer.error))
+        check("records", changer.compare_all(), [])
+        until("Vault writes", lambda: vault.version > version + 2)
+        print(f"{what}: Vault did not answer for {vault.longest:.1f} s", flush=True)
+        check("Vault", vault.restart_and_compare(), [])
+        check("lost writes", [writer.lost(api) for writer in writers], [0] * len(writers))
+        check("keys", len(api.get("kv/config/?keys")), KEYS)
+        check("locks with two holders", LockHolder.overlaps, 0)
+        check("answers without an instance", catalog.incomplete, 0)
         if interruption > INTERRUPTION_MAX:
             raise SystemExit(f"migration.py: longer than {INTERRUPTION_MAX} s")
+
+    def switch(section, what, port):
+        for writer in writers:
+            writer.interruption()
+        vault.longest = 0.0
+        shell.run(section)
+        switched(what, Api(SERVERS[0], management, port))
 
     shell = datacenter.shell
     shell.run("Prepare the machines")
     shell.run("Copy the data")
     datacenter.change_mesh(management)
     before = until("checks still pass", healthy)
-    for writer in writers:
-        writer.interruption()
-    shell.run("Switch")
-    switched("Consul to Causeway", Api(SERVERS[0], management, 9500))
+    switch("Switch", "Consul to Causeway", 9500)
     shell.run("Verify")
-    shell.run("Go back")
-    switched("Causeway to Consul", Api(SERVERS[0], management))
-    check("locks with two holders", LockHolder.overlaps, 0)
+    switch("Go back", "Causeway to Consul", 8500)
+    shell.run("Try again")
+    shell.run("Copy the data")
+    switch("Switch", "second attempt", 9500)
+    print(f"{changer.changes} changes of records and {vault.version} of Vault's secret; none was lost")
 
 
 def main():
@@ -449,16 +530,17 @@ def main():
     consul = Path(os.environ.get("CONSUL") or f"{peers}/consul/usr/bin/consul")
     if not consul.exists():
         raise SystemExit(f"migration.py: {consul} is missing: run tests/bench/get_peers.sh consul, or set CONSUL")
+    vault = shutil.which("vault", path=f"{os.environ['PATH']}:{ROOT}/target/tools/bin")
+    if not vault:
+        raise SystemExit("migration.py: vault is missing: run tests/install.sh migration")
     if "ISOLATED" not in os.environ:
         # Ends all processes with this one.
         isolate = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
         os.execvpe("unshare", [*isolate, sys.executable, __file__, str(binary)], os.environ | {"ISOLATED": "1"})
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    for address in SERVERS + CLIENTS:
-        subprocess.run(["ip", "address", "add", f"{address}/8", "dev", "lo"], check=True)
+    connect_machines()
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as work:
         try:
-            migrate(Path(work), binary, consul)
+            migrate(Path(work), binary, consul, vault)
         except BaseException:
             for log in [*Path(work).glob("*/*.log"), *Path(work).glob("*.log")]:
                 lines = log.read_text(errors="replace").splitlines()[-15:]

@@ -275,6 +275,7 @@ impl MirrorTask {
             token: Secret::default(),
             trace_id: TraceId(id()),
             request_id: RequestId(id()),
+            author: Default::default(),
             deadline: now + wait + RESPONSE_TIMEOUT,
             operation: Operation::Feed(self.replica.next_request()),
         }

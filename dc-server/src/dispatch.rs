@@ -24,6 +24,7 @@ mod autopilot;
 mod drain;
 mod explain;
 mod gather;
+mod hidden_names;
 mod keyring;
 mod load;
 mod locks;

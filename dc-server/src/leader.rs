@@ -97,8 +97,8 @@ pub struct LeaderTasks {
     /// When the catalog was last reconciled with the LAN pool, and its lineage; `None` if it is due
     /// now.
     last_reconcile: Option<(Instant, u64)>,
-    /// The lineage of the state, and when a snapshot has last changed it.
-    restored: (u64, Option<Instant>),
+    /// The result of [`origin_of_nodes`], and when it has last changed.
+    restored: ((u64, u64), Option<Instant>),
     /// When this server started, or when the LAN pool has last rejected it.
     in_pool_since: Instant,
     start: Instant,
@@ -127,7 +127,7 @@ impl LeaderTasks {
             reaper: TombstoneReaper::default(),
             last_reap: start,
             last_reconcile: None,
-            restored: (raft.view().load().lineage(), None),
+            restored: (origin_of_nodes(&raft.view().load()), None),
             in_pool_since: start,
             start,
         }
@@ -158,9 +158,9 @@ impl LeaderTasks {
             self.in_pool_since = Instant::now();
         }
         self.record_statuses(&members);
-        let lineage = self.raft.view().load().lineage();
-        if lineage != self.restored.0 {
-            self.restored = (lineage, Some(Instant::now()));
+        let origin = origin_of_nodes(&self.raft.view().load());
+        if origin != self.restored.0 {
+            self.restored = (origin, Some(Instant::now()));
         }
         let since = |member: &PoolMember| match self.statuses.get(&member.profile.name) {
             Some((_, when)) => when.elapsed(),
@@ -438,4 +438,9 @@ async fn attempt(
         Err(_) => warn!(what, "leader task timed out, retrying"),
     }
     Err(RetryLater)
+}
+
+/// Changes whenever a restore or an import may have brought nodes whose agents have yet to join.
+fn origin_of_nodes(state: &state::view::CurrentState) -> (u64, u64) {
+    (state.lineage(), state.import().map_or(0, |import| import.active_ms()))
 }

@@ -23,6 +23,7 @@ fn main() -> ExitCode {
         working_dir: env::current_dir().unwrap_or_default(),
         commands: COMMANDS,
     };
-    let io = Io { input: &mut io::stdin(), out: &mut io::stdout(), err: &mut io::stderr() };
+    let (mut input, mut out, mut err) = (io::stdin(), io::stdout(), io::stderr());
+    let io = Io::new(&mut input, &mut out, &mut err);
     cli::execute(&start, io)
 }

@@ -152,7 +152,7 @@ impl PromotionTask {
         }
         info!(primary = %dc, former = %before.dc, epoch, "primary datacenter changed");
         let text = format!("{dc} replaces {} as the primary datacenter (epoch {epoch})", before.dc);
-        let event = TimelineNote { about: dc.clone(), kind: TimelineEventKind::Primary, text };
+        let event = TimelineNote::new(dc, TimelineEventKind::Primary, text);
         // It fails only while this server is shutting down.
         let _ = self.federation.record(event).await;
         Ok(true)

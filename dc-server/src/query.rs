@@ -216,6 +216,15 @@ impl QueryEngine {
         }
     }
 
+    /// Runs work of unknown length for a token, on a separate thread.
+    pub async fn run_apart<T: Send + 'static>(
+        &self,
+        authorizer: &Authorizer,
+        work: impl FnOnce() -> Result<T, RpcError> + Send + 'static,
+    ) -> Result<T, RpcError> {
+        self.encoder.run(EncodingQueue::Other, authorizer, work).await
+    }
+
     /// Answers a request from the state, with what the token may read.
     ///
     /// Only the index is set in the answer's [`AnswerMeta`], and whether records were hidden; the

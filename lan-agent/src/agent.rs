@@ -107,6 +107,7 @@ pub struct Agent {
     pub events: EventLog,
     pub cache: Cache,
     token_cache: TokenCache,
+    token_recency: crate::token_recency::TokenRecency,
     large_bodies: LargeBodies,
     /// By the lookup, and whether it requires the consistent mode.
     pub(crate) lookups: Coalescer<(CacheKey, bool)>,
@@ -147,6 +148,7 @@ impl Agent {
             local,
             events: EventLog::default(),
             token_cache: TokenCache::default(),
+            token_recency: Default::default(),
             large_bodies: LargeBodies::default(),
             lookups: Coalescer::default(),
             fetches: Coalescer::default(),
@@ -219,6 +221,7 @@ impl Agent {
             token,
             trace_id: self.new_trace_id(),
             request_id: self.new_request_id(),
+            author: Default::default(),
             deadline: Instant::now() + self.timeout(blocking),
             operation,
         }

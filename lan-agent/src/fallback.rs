@@ -88,6 +88,7 @@ fn list_request() -> RpcRequest {
         token: Secret::default(),
         trace_id: TraceId(Uuid::nil()),
         request_id: RequestId(Uuid::nil()),
+        author: Default::default(),
         deadline: Instant::now() + LIST_TIMEOUT,
         operation: Operation::FallbackServers,
     }

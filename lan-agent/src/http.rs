@@ -11,6 +11,7 @@
 //! these types determine status codes. If a client disconnects, its handler and the pending request
 //! are dropped.
 
+pub mod activity;
 pub mod in_process;
 pub mod listen;
 pub mod network;
@@ -19,7 +20,6 @@ pub mod rules;
 
 mod access;
 mod acl;
-mod activity;
 mod catalog;
 mod checks;
 mod config;

@@ -55,6 +55,7 @@ pub mod server_status;
 pub mod servers;
 pub mod telemetry;
 pub mod token_cache;
+mod token_recency;
 pub mod tokens;
 pub mod watches;
 pub mod wrapped_base64;

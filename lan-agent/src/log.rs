@@ -55,7 +55,7 @@ pub fn parse_level(name: &str) -> Option<Level> {
         "TRACE" => Some(Level::TRACE),
         "DEBUG" => Some(Level::DEBUG),
         "INFO" => Some(Level::INFO),
-        "WARN" => Some(Level::WARN),
+        "WARN" | "WARNING" => Some(Level::WARN),
         "ERR" | "ERROR" => Some(Level::ERROR),
         _ => None,
     }

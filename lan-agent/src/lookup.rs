@@ -16,6 +16,7 @@
 
 mod cache_tasks;
 mod disconnected;
+mod mesh_rules;
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -241,7 +242,7 @@ impl Agent {
         key: &CacheKey,
         request: RpcRequest,
     ) -> Result<Answer, RpcError> {
-        let answered = self.call(request).await;
+        let answered = self.call_for_cache(key, request).await;
         if let Err(RpcError::Denied(_)) = answered {
             self.cache.forget(key);
         }
@@ -447,7 +448,13 @@ impl Agent {
 
     /// Stores an answer of the servers, and whether this datacenter knows the token.
     async fn cache_answer(&self, entry: &Arc<CacheEntry>, answer: &Answer) {
-        self.cache.update(entry, answer, self.now_ms());
+        let is_late = entry.refresh_state() == RefreshState::Active
+            && entry.answer().is_some_and(|cached| cached.meta.index > answer.meta.index);
+        match entry.key.lookup {
+            CachedRead::Catalog(_) => self.cache.update(entry, answer, self.now_ms()),
+            _ if is_late => {}
+            _ => Box::pin(self.replace_cached(entry, answer)).await,
+        }
         let is_remote = entry.key.dc.is_some();
         if is_remote && self.has_token(&entry.key.token).await == Some(true) {
             entry.mark_token_known();

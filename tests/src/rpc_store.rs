@@ -37,6 +37,7 @@ pub fn rpc_request(id: Uuid, timeout: Duration, operation: Operation) -> RpcRequ
         token: Secret::default(),
         trace_id: TraceId(id),
         request_id: RequestId(id),
+        author: Default::default(),
         deadline: Instant::now() + timeout,
         operation,
     }

@@ -110,6 +110,10 @@ pub struct Practice {
     /// The names of health checks that must pass in all datacenters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<String>,
+    /// The services that had these checks at the beginning, in lower case; an empty name for nodes. Only
+    /// their checks count, so that no other team can fail the practice. `None`: all count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owners: Option<Vec<String>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

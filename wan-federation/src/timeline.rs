@@ -78,11 +78,34 @@ pub struct TimelineNote {
     pub kind: TimelineEventKind,
     /// A sentence without a full stop, truncated to [`TEXT_LEN_MAX`].
     pub text: String,
+    pub summary: Option<EventSummary>,
+}
+
+/// Replaces a text with names for those who may not read them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EventSummary {
+    pub text: String,
+    /// The only name in the full text; `None` if it may contain any.
+    pub service: Option<String>,
 }
 
 impl TimelineNote {
     pub fn new(about: &Datacenter, kind: TimelineEventKind, text: impl Into<String>) -> Self {
-        Self { about: about.clone(), kind, text: text.into() }
+        Self { about: about.clone(), kind, text: text.into(), summary: None }
+    }
+
+    /// Creates a note with details that not every reader of the timeline may see.
+    pub fn with_details(
+        about: &Datacenter,
+        kind: TimelineEventKind,
+        text: String,
+        details: &str,
+    ) -> Self {
+        let note = Self::new(about, kind, format!("{text}{details}"));
+        Self {
+            summary: (!details.is_empty()).then_some(EventSummary { text, service: None }),
+            ..note
+        }
     }
 }
 
@@ -102,6 +125,9 @@ pub struct TimelineEvent {
     /// The name of a [`TimelineEventKind`], or one of a later version.
     pub kind: Cow<'static, str>,
     pub text: String,
+    /// Each server applies it to its own events.
+    #[serde(skip)]
+    pub summary: Option<EventSummary>,
 }
 
 /// The events of one server, oldest first.
@@ -122,7 +148,7 @@ impl FederationTimeline {
 
     /// Adds an event; `now_ms` is in milliseconds since 1970.
     pub fn record(&mut self, now_ms: u64, entry: TimelineNote) {
-        let TimelineNote { about, kind, mut text } = entry;
+        let TimelineNote { about, kind, mut text, summary } = entry;
         text.truncate(text.floor_char_boundary(TEXT_LEN_MAX));
         let observation = TimelineEventKind::Observation;
         let is_observation = |event: &TimelineEvent| event.kind == observation.as_str();
@@ -141,6 +167,7 @@ impl FederationTimeline {
             about,
             kind: kind.as_str().into(),
             text,
+            summary,
         });
         self.next += 1;
     }
@@ -180,7 +207,7 @@ mod tests {
     use super::*;
 
     fn entry(kind: TimelineEventKind, text: &str) -> TimelineNote {
-        TimelineNote { about: "dc2".parse().unwrap(), kind, text: text.to_owned() }
+        TimelineNote::new(&"dc2".parse().unwrap(), kind, text)
     }
 
     fn timeline(server: &str) -> FederationTimeline {

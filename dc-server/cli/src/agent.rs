@@ -1,6 +1,6 @@
 //! Commands about an agent itself: `info`, `join`, `leave`, `force-leave`, `monitor` and `reload`.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io::Write};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::Value;
@@ -131,7 +131,7 @@ fn monitor(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let stream = client
         .open("/v1/agent/monitor", &query)
         .map_err(|error| anyhow!("Error starting monitor: {error:#}"))?;
-    match client.follow(stream, call.io.out)? {
+    match client.follow(stream, &mut call.io.out)? {
         Completion::Interrupted => Ok(()),
         Completion::Finished => {
             bail!("the stream was closed: the agent has stopped or is unreachable")

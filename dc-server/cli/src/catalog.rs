@@ -1,6 +1,6 @@
 //! `catalog datacenters|nodes|services`.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io::Write};
 
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -9,6 +9,7 @@
 use std::{
     collections::BTreeMap,
     fs, io,
+    io::Write,
     path::{Path, PathBuf},
 };
 
@@ -156,8 +157,8 @@ mod tests {
             env: BTreeMap::from([("HOME".to_owned(), home.display().to_string())]),
             ..StartContext::default()
         };
-        let (mut out, mut err) = (Vec::new(), Vec::new());
-        let io = Io { input: &mut io::empty(), out: &mut out, err: &mut err };
+        let (mut input, mut out, mut err) = (io::empty(), Vec::new(), Vec::new());
+        let io = Io::new(&mut input, &mut out, &mut err);
         let code = crate::execute(&start, io);
         let err = String::from_utf8(err).unwrap();
         assert_eq!((code, err.as_str()), (ExitCode::SUCCESS, ""), "{args:?}");

@@ -17,7 +17,7 @@
 mod archive;
 mod capture;
 
-use std::time::Duration;
+use std::{io::Write, time::Duration};
 
 use anyhow::{Context, anyhow, ensure};
 use serde_json::{Value, json};

@@ -10,7 +10,7 @@
 mod job;
 mod results;
 
-use std::time::Duration;
+use std::{io::Write, time::Duration};
 
 use anyhow::{Context, ensure};
 use api::rpc::event::UserEvent;
@@ -138,7 +138,7 @@ fn run_job(
     let mut results = JobResults::new(is_verbose);
     match job.follow(&mut results, wait, &mut call.io)? {
         Completion::Interrupted => return Ok(()),
-        Completion::Finished => results.finish(call.io.out)?,
+        Completion::Finished => results.finish(&mut call.io.out)?,
     }
     if is_verbose {
         call.print(format!("Completed in {:.2} seconds", start.elapsed().as_secs_f64()))?;

@@ -1,5 +1,8 @@
 //! `failover`: shows the effect of a datacenter loss on service lookups, and lets lookups return.
 
+use std::io::Write;
+
+use lan_agent::log::escape::escape;
 use serde_json::{Value, json};
 
 use super::{
@@ -228,7 +231,7 @@ fn format_report(report: &Value, is_forecast: bool) -> String {
     for (field, label) in [("Nowhere", "Unavailable"), ("Overloaded", "Overloaded")] {
         let names: Vec<&str> = list(report, field).iter().filter_map(Value::as_str).collect();
         if !names.is_empty() {
-            text.push_str(&format!("\n\n{label}: {}", names.join(", ")));
+            text.push_str(&format!("\n\n{label}: {}", escape(&names.join(", "))));
         }
     }
     text

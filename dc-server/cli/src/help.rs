@@ -3,7 +3,7 @@
 //! Requested help goes to standard output. Errors go to standard error and are short, so that the
 //! message stays visible: they name the correct syntax and how to get the complete help.
 
-use std::{collections::BTreeMap, io};
+use std::{collections::BTreeMap, io, io::Write};
 
 use super::{CliCommand, CommandRunner, GROUPS, Io, StartContext, client, find_command, flags};
 

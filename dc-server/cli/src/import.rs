@@ -1,22 +1,21 @@
 //! `import`: copies the state of a Consul datacenter through its API, and follows its changes.
 //!
 //! ```text
-//! Consul ──read──┐                              ┌──▶ Causeway
-//!                ├──▶ decide for each record ───┤
-//! Causeway ─read─┤                              └──▶ journal: what was written
-//! journal ───────┘
+//! Consul ──────read──────┐
+//! Causeway ────read──────┼──▶ decide for each record ──▶ write to Causeway, as the import
+//! what its users wrote ──┘
 //! ```
 //!
-//! Consul is never changed. A record that users of Causeway have made or changed stays as it is and is reported:
-//! see [`decision`].
+//! Consul is never changed. The servers of Causeway record what their own users write. Such a record stays as it is
+//! and is reported: see [`decision`].
 
+mod authors;
 mod cluster;
-mod comparison;
 mod decision;
 mod follow;
 mod intentions;
-mod journal;
 mod key_tree;
+mod locks;
 mod plan;
 mod preflight;
 mod record;
@@ -24,18 +23,17 @@ mod report;
 mod transfer;
 mod writer;
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::collections::BTreeMap;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use time::OffsetDateTime;
 use tokio::runtime::Runtime;
 
 use self::{
     cluster::Cluster,
     decision::ConflictPolicy,
-    journal::Journal,
-    preflight::Preflight,
-    transfer::{KindReport, Transfer, TransferMode},
+    locks::Locks,
+    transfer::{Transfer, TransferMode},
 };
 use crate::{
     ArgumentCount, CliCommand, Invocation, client::ApiClient, flags::ParsedArgs, usage_error,
@@ -46,7 +44,7 @@ pub(super) const COMMAND: CliCommand = CliCommand {
     about: "Copy the state of a Consul datacenter",
     usage: "-from=address [options]",
     arguments: ArgumentCount::None,
-    help: "Copies keys, external services, prepared queries, configuration entries, intentions,\n\
+    help: "Copies keys, sessions, the catalog, prepared queries, configuration entries, intentions,\n\
            tokens, policies, roles, auth methods and binding rules from Consul. IDs and secrets\n\
            stay the same. With ACLs, this requires a management token of both clusters.\n\n    \
            $ % import -from=https://10.0.0.1:8501 -from-token-file=consul.token\n\n\
@@ -58,7 +56,8 @@ pub(super) const COMMAND: CliCommand = CliCommand {
            $ % import -from=https://10.0.0.1:8501 -follow\n\n\
            Compare both clusters:\n\n    \
            $ % import -from=https://10.0.0.1:8501 -verify\n\n\
-           The exit code is 2 if records of Consul are missing or differ.",
+           The exit code is 0 if a full comparison finds no difference, otherwise 2. Records that\n\
+           users have created in Causeway are no difference.",
     flags: flags! {
         "from=address" => "Address of an agent of Consul, in the forms of -http-addr.",
         "from-token=value" => "ACL token of Consul.",
@@ -71,8 +70,8 @@ pub(super) const COMMAND: CliCommand = CliCommand {
         "follow" => "Continue to copy changes until interrupted.",
         "dry-run" => "Only list what would change.",
         "verify" => "Only compare both clusters: counts, checksums and differences.",
-        "overwrite" => "Also replace records that were changed in Causeway. Those that exist only there stay.",
-        "state=path" => "File that remembers what was imported. The default is in ~/.local/state/causeway/import.",
+        "overwrite" => "Also replace records that were changed in Causeway. Those that exist only there stay. Also permits another Consul cluster as the source.",
+        "state=path" => "No effect: the servers remember what was imported.",
     },
     ..CliCommand::for_datacenter(run)
 };
@@ -100,28 +99,37 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut causeway = Cluster::new("Causeway", call.client()?.into_parts().1);
     let datacenter = call.args.text("datacenter");
     let preflight = runtime.block_on(preflight::check(&mut consul, &mut causeway, datacenter))?;
-    if call.args.is_set("verify") {
-        let compared = comparison::compare(&mut consul, &mut causeway, &preflight.kinds, now_ms());
-        let comparisons = runtime.block_on(compared)?;
-        call.print(report::comparison(&comparisons))?;
-        let is_equal = comparisons.iter().all(|it| it.differences.is_empty());
-        call.exit_code = if is_equal { 0 } else { INCOMPLETE };
-        return Ok(());
-    }
-    let mut transfer = transfer(call, consul, causeway, &preflight)?;
-    if call.args.is_set("follow") {
-        return follow::run(call, &runtime, &mut transfer, &preflight.kinds);
-    }
-    let mut reports = BTreeMap::new();
-    for kind in preflight.kinds {
-        reports.insert(kind, runtime.block_on(transfer.copy(kind, now_ms()))?);
-    }
-    let others = runtime.block_on(transfer.without_equivalent())?;
-    if transfer.mode == TransferMode::DryRun {
-        call.io.out.write_all(report::changes(&reports).as_bytes())?;
-    }
-    call.print(report::summary(&reports, &others, transfer.mode))?;
-    call.exit_code = if reports.values().all(KindReport::is_complete) { 0 } else { INCOMPLETE };
+    let mode = match call.args.is_set("verify") || call.args.is_set("dry-run") {
+        true => TransferMode::DryRun,
+        false => TransferMode::Write,
+    };
+    let conflicts = match call.args.is_set("overwrite") {
+        true => ConflictPolicy::Overwrite,
+        false => ConflictPolicy::Keep,
+    };
+    let locks = Locks::default();
+    let mut transfer = Transfer { consul, causeway, preflight, conflicts, mode, locks };
+    runtime.block_on(transfer.begin())?;
+    let result = match call.args.is_set("follow") {
+        true => runtime.block_on(follow::run(call, &mut transfer))?,
+        false => runtime.block_on(transfer.copy_all())?,
+    };
+    let is_complete = match (mode, call.args.is_set("verify")) {
+        (TransferMode::DryRun, true) => {
+            call.print(report::comparison(&result, &transfer.preflight.notes))?;
+            result.is_complete()
+        }
+        (TransferMode::DryRun, false) => {
+            call.print(report::summary(&result, &transfer.preflight.notes, mode))?;
+            !result.has_problems()
+        }
+        (TransferMode::Write, _) => {
+            call.print(report::summary(&result, &transfer.preflight.notes, mode))?;
+            call.print(report::verdict(&result))?;
+            result.is_complete()
+        }
+    };
+    call.exit_code = if is_complete { 0 } else { INCOMPLETE };
     Ok(())
 }
 
@@ -133,50 +141,6 @@ fn consul(call: &Invocation<'_>) -> anyhow::Result<(Runtime, Cluster)> {
     let args = ParsedArgs { flags: flags.collect(), ..ParsedArgs::default() };
     let (runtime, connection) = ApiClient::new(&args, &BTreeMap::new())?.into_parts();
     Ok((runtime, Cluster::new("Consul", connection)))
-}
-
-fn transfer(
-    call: &mut Invocation<'_>,
-    consul: Cluster,
-    causeway: Cluster,
-    preflight: &Preflight,
-) -> anyhow::Result<Transfer> {
-    let mode = match call.args.is_set("dry-run") {
-        true => TransferMode::DryRun,
-        false => TransferMode::Write,
-    };
-    let conflicts = match call.args.is_set("overwrite") {
-        true => ConflictPolicy::Overwrite,
-        false => ConflictPolicy::Keep,
-    };
-    let path = journal_path(call, &preflight.datacenter)?;
-    let mut journal = match Journal::read(&path, &preflight.clusters)? {
-        Some(journal) => journal,
-        None => {
-            if path.exists() {
-                let path = path.display();
-                writeln!(call.io.err, "{path} was written for other clusters and is ignored")?;
-            }
-            Journal::default()
-        }
-    };
-    if mode == TransferMode::Write {
-        journal.save_to(&path, &preflight.clusters)?;
-    }
-    let clusters = preflight.clusters.clone();
-    Ok(Transfer { consul, causeway, clusters, journal, conflicts, mode, keys: None })
-}
-
-/// Returns the file that remembers what was imported into a datacenter.
-fn journal_path(call: &Invocation<'_>, datacenter: &str) -> anyhow::Result<PathBuf> {
-    if let Some(path) = call.args.text("state") {
-        return Ok(call.working_dir.join(path));
-    }
-    let directory = |name: &str| call.env.get(name).filter(|path| !path.is_empty());
-    let state = directory("XDG_STATE_HOME").map(PathBuf::from);
-    let home = || directory("HOME").map(|home| PathBuf::from(home).join(".local/state"));
-    let state = state.or_else(home).context("HOME is not set: use -state")?;
-    Ok(state.join("causeway/import").join(datacenter))
 }
 
 /// Returns the Unix time in milliseconds.

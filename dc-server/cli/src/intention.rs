@@ -2,7 +2,7 @@
 
 pub(super) mod create;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io::Write};
 
 use anyhow::{Context, bail, ensure};
 use hyper::StatusCode;
@@ -35,7 +35,14 @@ pub(super) const CHECK: CliCommand = CliCommand {
     arguments: ArgumentCount::Any,
     help: "Checks whether the intentions, or the default without one, allow connections from SRC\n\
            to DST. The exit code is 0 if they are allowed, 1 if they are denied, and 2 if the\n\
-           check failed.\n\n    $ % intention check web db",
+           check failed.\n\n    $ % intention check web db\n\n\
+           Check an HTTP request against the permissions of an intention:\n\n    \
+           $ % intention check -method=POST -path=/orders -header=x-role:admin web api",
+    flags: flags! {
+        "path=path" => "Path of an HTTP request. The default is /.",
+        "method=name" => "Method of an HTTP request. The default is GET.",
+        "header=name:value" => "Header of an HTTP request. Can be repeated.",
+    },
     ..CliCommand::for_datacenter(check)
 };
 
@@ -57,9 +64,13 @@ fn is_allowed(call: &Invocation<'_>) -> anyhow::Result<bool> {
     let [source, destination] = call.args.positional.as_slice() else {
         bail!("Error: command requires exactly two arguments: src and dst");
     };
+    let mut query = pair(source, destination).to_vec();
+    for name in ["path", "method", "header"] {
+        query.extend(call.args.values(name).map(|value| (name, value)));
+    }
     let answer: Value = call
         .client()?
-        .get(&format!("{INTENTIONS}/check"), &pair(source, destination))
+        .get(&format!("{INTENTIONS}/check"), &query)
         .read_json("Error checking the connection")?;
     Ok(answer["Allowed"] == true)
 }

@@ -92,9 +92,8 @@ fn get(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         }
     } else {
         for pair in &pairs {
-            let mut line = if all { format!("{}:", pair.key).into_bytes() } else { Vec::new() };
-            line.extend(value(call, pair)?);
-            call.print(line)?;
+            let label = if all { format!("{}:", pair.key) } else { String::new() };
+            call.print_value(&label, &value(call, pair)?)?;
         }
     }
     Ok(())
@@ -107,7 +106,7 @@ fn keys(call: &mut Invocation<'_>, prefix: &str) -> anyhow::Result<()> {
         return call.print_json(&keys.into());
     }
     for key in keys {
-        call.print(key)?;
+        call.print_name(&key)?;
     }
     Ok(())
 }
@@ -129,11 +128,11 @@ fn detailed(call: &mut Invocation<'_>, pair: &KvEntry) -> anyhow::Result<()> {
         ("ModifyIndex", pair.modify_index.to_string()),
         ("Session", session.to_owned()),
     ] {
-        call.print(format!("{name:<17}{text}"))?;
+        call.print_name(&format!("{name:<17}{text}"))?;
     }
     let value = value(call, pair)?;
     let name = if value.is_empty() { "Value".to_owned() } else { format!("{:<17}", "Value") };
-    call.print([name.as_bytes(), &value].concat())
+    call.print_value(&name, &value)
 }
 
 pub(super) const PUT: CliCommand = CliCommand {

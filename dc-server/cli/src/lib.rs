@@ -15,6 +15,7 @@ pub mod client;
 pub mod config_text;
 pub mod interrupt;
 pub mod logging;
+pub mod output;
 pub mod release;
 pub mod settings_file;
 pub mod snapshot;
@@ -62,11 +63,13 @@ use std::{
 
 use ::topology::text;
 use anyhow::{Context, anyhow, bail};
+use lan_agent::log::escape::escape;
 use serde_json::{Map, Value};
 use tokio::runtime::Builder;
 
 use self::client::ApiClient;
 use self::flags::{ArgumentCount, Flag, FlagError, ParsedArgs};
+use self::output::Output;
 
 /// The commands of this crate except those of [`acl`].
 const COMMANDS: &[&CliCommand] = &[
@@ -281,8 +284,14 @@ pub struct LongRunning {
 /// Standard streams of a command.
 pub struct Io<'a> {
     pub input: &'a mut dyn Read,
-    pub out: &'a mut dyn Write,
-    pub err: &'a mut dyn Write,
+    pub out: Output<'a>,
+    pub err: Output<'a>,
+}
+
+impl<'a> Io<'a> {
+    pub fn new(input: &'a mut dyn Read, out: &'a mut dyn Write, err: &'a mut dyn Write) -> Self {
+        Self { input, out: Output::new(out), err: Output::new(err) }
+    }
 }
 
 /// Arguments and environment of the process.
@@ -333,6 +342,18 @@ impl<'a> Invocation<'a> {
     pub fn print(&mut self, line: impl AsRef<[u8]>) -> anyhow::Result<()> {
         self.io.out.write_all(line.as_ref())?;
         Ok(self.io.out.write_all(b"\n")?)
+    }
+
+    /// Prints a text of a user as one line.
+    fn print_name(&mut self, name: &str) -> anyhow::Result<()> {
+        self.print(escape(name).as_bytes())
+    }
+
+    /// Prints a line that ends with the value of a key, byte for byte.
+    fn print_value(&mut self, label: &str, value: &[u8]) -> anyhow::Result<()> {
+        self.io.out.write_all(escape(label).as_bytes())?;
+        self.io.out.raw().write_all(value)?;
+        self.print("")
     }
 
     /// Returns whether `-format=json` was given.
@@ -493,7 +514,7 @@ fn run_one_shot(
         args: &args,
         env: &start.env,
         working_dir: &start.working_dir,
-        io: Io { input: &mut *io.input, out: &mut *io.out, err: &mut *io.err },
+        io: Io::new(&mut *io.input, io.out.raw(), io.err.raw()),
         exit_code: 0,
     };
     let outcome = run(&mut call);

@@ -78,7 +78,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     // Accepted as in Consul. Outdated answers would be useless here.
     let client = ApiClient::new(&call.args.without(&["stale"]), call.env)?;
     let (runtime, agent) = client.into_parts();
-    let is_successful = runtime.block_on(driver::run(agent, &job, call.io.err))?;
+    let is_successful = runtime.block_on(driver::run(agent, &job, &mut call.io.err))?;
     if !is_successful && call.args.is_set("child-exit-code") {
         call.exit_code = PROGRAM_FAILED;
     }

@@ -1,6 +1,7 @@
 //! `maint`: enables, disables and lists maintenance mode.
 
 use anyhow::ensure;
+use lan_agent::log::escape::escape;
 use serde_json::Value;
 
 use super::{
@@ -61,7 +62,7 @@ fn show(call: &mut Invocation<'_>) -> anyhow::Result<()> {
             "" => ("Node", "Name:", text(check, "Node")),
             id => ("Service", "ID:", id),
         };
-        let reason = text(check, "Notes");
+        let (id, reason) = (escape(id), escape(text(check, "Notes")));
         call.print(format!("{kind}:\n  {label:<7} {id}\n  Reason: {reason}\n"))?;
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! `members`: lists the members of a gossip pool.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io::Write};
 
 use anyhow::anyhow;
 use regex::Regex;

@@ -18,7 +18,8 @@ use hyper::{
     server::conn::http1,
     service::service_fn,
 };
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
+use lan_agent::http::activity::ConnectionActivity;
 use serde::{Deserialize, Serialize};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -76,13 +77,14 @@ async fn handle_connection(
     identity: Arc<ServiceIdentity>,
     _seat: OwnedSemaphorePermit,
 ) {
+    let activity = ConnectionActivity::new();
     let respond = service_fn(|request: Request<Incoming>| {
+        let _active = activity.begin();
         let response = answer(&identity, request.method(), request.uri().path());
         async { Ok::<_, Infallible>(response) }
     });
-    let mut protocol = http1::Builder::new();
-    protocol.timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
-    if let Err(error) = protocol.serve_connection(TokioIo::new(stream), respond).await {
+    let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), respond);
+    if let Some(Err(error)) = activity.unless_idle(IDLE_MAX, connection).await {
         debug!(%error, "connection ended");
     }
 }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::{
     OpenRaft,
+    election_pace::ElectionPace,
     freshness::StateFreshness,
     leader_contact::LeaderContact,
     network::{APPEND, AppendMessage, PRE_VOTE, SNAPSHOT, TRANSFER, VOTE},
@@ -46,6 +47,7 @@ pub(super) struct InboundMessages {
     pub(super) raft: OpenRaft,
     pub(super) leader_contact: LeaderContact,
     pub(super) freshness: StateFreshness,
+    pub(super) pace: ElectionPace,
     pub(super) receiver: Arc<SnapshotReceiver>,
     /// When any lease that was granted before the restart has expired.
     pub(super) votes_from: Instant,
@@ -108,6 +110,7 @@ impl InboundMessages {
         match answer {
             Response::Success | Response::PartialSuccess(_) | Response::Conflict => {
                 self.leader_contact.record(leader.1, received);
+                self.pace.resume();
                 if let Some(committed) = committed {
                     self.freshness.record(sent, committed);
                 }

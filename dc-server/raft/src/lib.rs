@@ -17,6 +17,7 @@
 mod compaction;
 pub mod coordinates;
 pub mod disk;
+mod election_pace;
 mod freshness;
 mod health;
 mod inbound;
@@ -49,7 +50,11 @@ use openraft::{
     errors::{ClientWriteError, Fatal, ForwardToLeader, LinearizableReadError},
 };
 use parking_lot::Mutex;
-use state::{ApplyResult, LogCommand, ReplicatedState, command::COMMAND_LEN_MAX, view::StateView};
+use state::{
+    ApplyResult, LogCommand, ReplicatedState,
+    command::{COMMAND_LEN_MAX, support::CommandGroup},
+    view::StateView,
+};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use topology::NodeName;
@@ -267,6 +272,10 @@ impl Raft {
         }
         if let Some(group) = command.group() {
             self.check_support(group)?;
+            // Until `WriteOp::FenceLocks`, a lock could get the fencing number of a forgotten one.
+            if group == CommandGroup::Sessions && self.has_unlogged_membership() {
+                return Err(RaftError::NotLeader { leader: None });
+            }
         }
         let started = Instant::now();
         let deadline = started + NEW_LEADER_WAIT;

@@ -40,6 +40,7 @@ use self::{
 };
 use super::{
     disk::{Disk, DiskError, StoredLogState, entry_size},
+    election_pace::ElectionPace,
     health::RunHealth,
     protocol::{LogEntry, LogId, TypeConfig, Vote},
 };
@@ -59,6 +60,8 @@ pub(super) struct LogStore {
     progress: FlushProgress,
     health: RunHealth,
     closed: CancellationToken,
+    /// Learns how long a vote takes to flush.
+    pub(super) pace: Option<ElectionPace>,
 }
 
 impl LogStore {
@@ -92,7 +95,7 @@ impl LogStore {
         let panicked = |_| io_error(io::Error::other("the thread that opens the log has crashed"));
         opened.await.map_err(panicked)??;
         let (recent, progress) = (Arc::default(), FlushProgress::default());
-        Ok(Self { id, requests, recent, progress, health, closed })
+        Ok(Self { pace: None, id, requests, recent, progress, health, closed })
     }
 
     pub(super) async fn stored_state(&self) -> io::Result<StoredLogState> {
@@ -235,11 +238,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let started = tokio::time::Instant::now();
         self.request(|reply| {
             // The receiver is gone if the run has ended.
             WriterRequest::SaveVote(*vote, Box::new(move || reply.send(()).unwrap_or_default()))
         })
-        .await
+        .await?;
+        if let Some(pace) = &self.pace {
+            pace.record_vote(started);
+        }
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {

@@ -12,7 +12,7 @@ use openraft::{
     errors::{ClientWriteError, InitializeError, RaftError as OpenRaftError},
 };
 use parking_lot::{Mutex, MutexGuard};
-use state::command::support::CommandGroup;
+use state::{LogCommand, WriteOp, command::support::CommandGroup};
 use tokio::time::{Instant, timeout};
 use tracing::info;
 
@@ -134,6 +134,9 @@ impl Raft {
 
     async fn change(&self, change: ChangeMembers<u64, RaftNode>) -> Result<(), RaftError> {
         const RETAIN_AS_LEARNER: bool = true;
+        if self.has_unlogged_membership() {
+            self.write(LogCommand::new(None, &WriteOp::FenceLocks {})).await?;
+        }
         let run = self.current_run();
         match run.raft.change_membership(change, RETAIN_AS_LEARNER).await {
             Ok(_) => Ok(()),

@@ -35,8 +35,10 @@ use tokio::time::{Duration, Instant};
 
 use super::{
     disk::entry_size,
+    election_pace::ElectionPace,
     freshness::StateFreshness,
     protocol::{LogEntry, LogId, RaftNode, TypeConfig, Vote},
+    runtime::timeout::disable_timeout,
     snapshot::{
         SnapshotFile, SnapshotStore, StoredSnapshot,
         receive::{ChunkResponse, SnapshotChunk},
@@ -58,9 +60,9 @@ pub const TRANSFER: u16 = 20;
 /// Maximum size of the entries in one message, well below the link's limit of 16 MiB.
 pub const APPEND_LEN_MAX: usize = 8 * 1024 * 1024;
 
-/// Time for a follower to store entries. openraft suggests less than a heartbeat interval. With a
+/// Time for a server to store entries or a vote. openraft suggests less than a heartbeat interval. With a
 /// slower disk, every response would be too late, and no write would be committed.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Additional time for each KiB that a follower has to receive and to store.
 const TIME_PER_KIB: Duration = Duration::from_millis(1);
@@ -166,6 +168,7 @@ pub struct RaftNetwork {
     /// The snapshots to send.
     pub(super) store: SnapshotStore,
     pub(super) local_leader: LocalLeader,
+    pub(super) pace: ElectionPace,
 }
 
 /// A connection to one server.
@@ -291,7 +294,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let sent_len = count_fitting(&rpc.entries);
         rpc.entries.truncate(sent_len);
         let len: usize = rpc.entries.iter().map(entry_size).sum();
-        let timeout = APPEND_TIMEOUT + processing_time(len as u64);
+        let timeout = STORE_TIMEOUT + processing_time(len as u64);
         let last = rpc.entries.last().map(RaftEntry::log_id);
         // Taken before the check below, so that the state is at least as fresh as this time.
         let sent_us = self.network.local_leader.time_us();
@@ -320,17 +323,25 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        Ok(self.call(VOTE, &rpc, option.soft_ttl()).await?)
+        disable_timeout();
+        let started = Instant::now();
+        let response = self.call(VOTE, &rpc, STORE_TIMEOUT).await?;
+        self.network.pace.record_vote(started);
+        Ok(response)
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        Ok(self.call(PRE_VOTE, &rpc, option.soft_ttl()).await?)
+        if self.network.pace.is_paused() {
+            return Err(unreachable_at(&self.peer, "a slow election is in progress").into());
+        }
+        disable_timeout();
+        Ok(self.call(PRE_VOTE, &rpc, STORE_TIMEOUT).await?)
     }
 
     async fn full_snapshot(

@@ -12,7 +12,8 @@
 //! The log is not changed. As after any restart, the server with the latest log becomes the leader and
 //! commits all of it. So no entry is lost that one of the remaining servers has, and Raft itself
 //! resolves differences between their logs. The leader writes the new membership to the log
-//! ([`Raft::log_membership`](super::Raft::log_membership)).
+//! ([`Raft::log_membership`](super::Raft::log_membership)). The lost servers may have granted further
+//! locks, so [`state::WriteOp::FenceLocks`] comes first.
 //!
 //! The snapshot appears either completely or not at all, and the file is removed afterwards. After a
 //! crash in between, the next start repeats the recovery with the same result. An invalid file prevents

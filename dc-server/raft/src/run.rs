@@ -18,6 +18,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::{
     Config, OpenRaft, StartError, compaction,
     disk::{Disk, DiskError},
+    election_pace::ElectionPace,
     freshness::StateFreshness,
     health::RunHealth,
     inbound::InboundMessages,
@@ -83,8 +84,10 @@ impl RaftRun {
         let metrics = network::RaftMetricsCell::default();
         let local_leader =
             LocalLeader::new(timing.leader_lease(), metrics.clone(), freshness.clone());
+        let (transport, pace) = (transport.clone(), ElectionPace::new(config.seed));
+        log.pace = Some(pace.clone());
         let network =
-            RaftNetwork { transport: transport.clone(), store: store.clone(), local_leader };
+            RaftNetwork { transport, store: store.clone(), local_leader, pace: pace.clone() };
         let mut openraft_config = timing.openraft_config()?;
         // A server that has never voted or written cannot have granted a lease.
         let may_have_lease = stored.vote.is_some() || stored.last.is_some();
@@ -107,6 +110,7 @@ impl RaftRun {
             raft: raft.clone(),
             leader_contact: leader_contact.clone(),
             freshness: freshness.clone(),
+            pace,
             receiver: Arc::new(SnapshotReceiver::new(store)),
             votes_from,
         };

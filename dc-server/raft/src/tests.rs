@@ -6,6 +6,7 @@ mod coordinates;
 mod disks;
 mod faults;
 mod members;
+mod slow_disks;
 
 use std::time::Duration;
 
@@ -87,8 +88,12 @@ async fn acknowledged_writes_survive_a_crash_of_all_servers() {
         for id in cluster.ids() {
             cluster.start(id).await;
         }
-        let leader = cluster.leader().await;
-        cluster.raft(leader).confirm_leadership(ReadConsistency::Index).await.unwrap();
+        // The former leader resumes its term, but another server may have begun an election.
+        let mut leader = cluster.leader().await;
+        if cluster.raft(leader).confirm_leadership(ReadConsistency::Index).await.is_err() {
+            leader = cluster.leader().await;
+            cluster.raft(leader).confirm_leadership(ReadConsistency::Index).await.unwrap();
+        }
         let state = cluster.raft(leader).state();
         for i in 0..50 {
             assert_eq!(get(&state, i), Some(i));

@@ -30,7 +30,8 @@ fn run_cli(args: &[&str], env: &[(&str, &str)], input: &str) -> CommandOutput {
     let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     let start = StartContext { env: env.collect(), ..start(args) };
     let (mut out, mut err) = (Vec::new(), Vec::new());
-    let io = Io { input: &mut input.as_bytes(), out: &mut out, err: &mut err };
+    let mut input = input.as_bytes();
+    let io = Io::new(&mut input, &mut out, &mut err);
     let code = cli::execute(&start, io);
     let code = (0..=u8::MAX).find(|it| format!("{:?}", ExitCode::from(*it)) == format!("{code:?}"));
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();

@@ -109,10 +109,11 @@ fn report_consul(call: &mut Invocation<'_>, request: &ConfigSources) -> anyhow::
         }
         call.print(format!("  {}", correction.line))?;
     }
-    if !report.errors.is_empty() {
-        call.print("\nErrors:")?;
-    }
-    for error in &report.errors {
+    let errors = report.errors.iter().map(ToString::to_string).chain(report.unsupported.clone());
+    for (at, error) in errors.enumerate() {
+        if at == 0 {
+            call.print("\nErrors:")?;
+        }
         call.print(format!("  {error}"))?;
     }
     if report.needs_changes() {

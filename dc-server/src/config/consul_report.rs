@@ -7,6 +7,10 @@
 
 use std::path::{Path, PathBuf};
 
+use api::{
+    catalog::{CatalogService, to_json},
+    definition::ServiceDefinition,
+};
 use cli::config_text::{ConfigTextError, SourceText};
 use topology::NodeRole;
 
@@ -26,6 +30,8 @@ pub struct ConsulReport {
     pub corrections: Vec<Correction>,
     /// Errors that need a decision of the operator.
     pub errors: Vec<ConfigError>,
+    /// Settings of proxies that the agent accepts, but that do not work.
+    pub unsupported: Vec<String>,
 }
 
 /// A setting as it is written in a file.
@@ -80,13 +86,16 @@ impl ConsulReport {
         report.correct_joins(&mut settings);
         report.correct_certificates(&mut settings, host);
         let (agent, _) = build::agent(&settings, host, false);
+        let services =
+            build::agent_despite_errors(&settings, host, false).map(|it| it.definitions.services);
+        report.unsupported = services.iter().flatten().flat_map(unsupported_settings).collect();
         report.errors.extend(agent.err().into_iter().flat_map(|ConfigErrors(errors)| errors));
         Ok(report)
     }
 
     /// Whether Causeway can start with the files as they are.
     pub fn needs_changes(&self) -> bool {
-        !self.corrections.is_empty() || !self.errors.is_empty()
+        !self.corrections.is_empty() || !self.errors.is_empty() || !self.unsupported.is_empty()
     }
 
     fn correct_data_dir(&mut self, settings: &mut MergedSettings) {
@@ -168,6 +177,17 @@ impl ReportedSetting {
         };
         Self { path: setting.key.path, location: setting.location.clone(), effect }
     }
+}
+
+fn unsupported_settings(definition: &ServiceDefinition) -> Vec<String> {
+    let of_service = |service: &CatalogService| {
+        let settings = xds::unsupported::settings(&to_json(&service.fields()), &Default::default());
+        settings
+            .into_iter()
+            .map(|setting| format!("service {}: {setting}", service.id))
+            .collect::<Vec<_>>()
+    };
+    definition.services().flat_map(of_service).collect()
 }
 
 /// Replaces a setting.

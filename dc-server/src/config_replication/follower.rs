@@ -11,7 +11,7 @@ use api::{
 };
 use raft::{Raft, RaftError, ReadConsistency};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
-use state::{LogCommand, record_table::changes::RecordChanges};
+use state::{LogCommand, WriteOp, record_table::changes::RecordChanges};
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
@@ -90,6 +90,8 @@ pub(super) struct PrimaryFollower<'a> {
     index: u64,
     /// When the table was last known to be identical.
     last_success: Instant,
+    /// Whether this leader has recorded that the table is replicated.
+    is_recorded: bool,
     failures: u32,
     /// Used to log each kind of failure once.
     last_failure: Option<Discriminant<ReplicationError>>,
@@ -113,6 +115,7 @@ impl<'a> PrimaryFollower<'a> {
             random: SmallRng::seed_from_u64(seed),
             index: 0,
             last_success: Instant::now(),
+            is_recorded: false,
             failures: 0,
             last_failure: None,
         }
@@ -144,9 +147,17 @@ impl<'a> PrimaryFollower<'a> {
         let Response { comparison, index, len } = self.fetch().await?;
         let Comparison { plan: SyncPlan { pull, push }, acl_indexes } = comparison;
         self.restore_primary(&push).await?;
+        let is_first = !self.context.raft.view().load().has_replicated(self.table.into());
+        if is_first && pull.iter().count() > 1 {
+            self.set_replicated(false).await?;
+        }
         for changes in pull.iter() {
             self.write(changes.clone()).await?;
             self.metrics.commands.increment(1);
+        }
+        if !self.is_recorded {
+            self.set_replicated(true).await?;
+            self.is_recorded = true;
         }
         let (table, primary) = (self.table.name(), &self.context.primary.dc);
         if pull.changes() > 0 {
@@ -191,6 +202,12 @@ impl<'a> PrimaryFollower<'a> {
         Ok(())
     }
 
+    async fn set_replicated(&self, is_complete: bool) -> Result<(), ReplicationError> {
+        let op = WriteOp::SetReplicated { table: self.table.into(), is_complete };
+        self.context.raft.write(LogCommand::new(None, &op)).await?;
+        Ok(())
+    }
+
     /// Sends the primary datacenter the changes that it lost.
     async fn restore_primary(&mut self, batches: &ChangeBatches) -> Result<(), ReplicationError> {
         let changes = batches.changes();
@@ -220,6 +237,7 @@ impl<'a> PrimaryFollower<'a> {
             token: Secret::default(),
             trace_id: TraceId(id()),
             request_id: RequestId(id()),
+            author: Default::default(),
             deadline: Instant::now() + wait + self.table.transfer_timeout(),
             operation,
         }

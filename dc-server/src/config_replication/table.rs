@@ -10,6 +10,7 @@ use api::{
 use bytes::Bytes;
 use state::{
     ReplicatedState, WriteOp,
+    primary::ReplicatedRecords,
     record_table::{RecordDefinition, changes::RecordChanges},
 };
 use topology::Datacenter;
@@ -33,6 +34,15 @@ pub(super) struct Comparison {
     pub(super) plan: SyncPlan,
     /// The primary's indexes of policies, roles and tokens; `None` for other tables.
     pub(super) acl_indexes: Option<[u64; 3]>,
+}
+
+impl From<ReplicatedTable> for ReplicatedRecords {
+    fn from(table: ReplicatedTable) -> Self {
+        match table {
+            ReplicatedTable::ConfigEntries => Self::ConfigEntries,
+            ReplicatedTable::Acl => Self::Acl,
+        }
+    }
 }
 
 impl ReplicatedTable {

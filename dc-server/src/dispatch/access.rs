@@ -11,6 +11,7 @@ use api::{
     acl::{Authorizer, Secret},
     rpc::{Answer, Operation, Requirement, RpcError, RpcRequest},
 };
+use state::primary::ReplicatedRecords;
 use tokio::time::sleep;
 use topology::Datacenter;
 
@@ -35,11 +36,29 @@ impl Dispatcher {
     fn authorizer_in(&self, secret: &Secret, dc: &Datacenter) -> Result<Arc<Authorizer>, RpcError> {
         self.context.acl.engine.authorizer(secret, dc).ok_or_else(|| {
             match self.context.raft.ever_contacted() {
-                true => RpcError::token_not_found(),
+                true => {
+                    let replicated = self.require_replicated(ReplicatedRecords::Acl);
+                    replicated.err().unwrap_or_else(RpcError::token_not_found)
+                }
                 // A server that has just started may not have all records yet.
                 false => RpcError::NoLeader,
             }
         })
+    }
+
+    /// Fails in a secondary datacenter that has never had these records of the primary.
+    pub(super) fn require_replicated(&self, table: ReplicatedRecords) -> Result<(), RpcError> {
+        if self.context.raft.view().load().has_replicated(table) {
+            return Ok(());
+        }
+        let (home, dc) = (self.home(), self.context.datacenters.primary.current().dc);
+        let records = match table {
+            ReplicatedRecords::ConfigEntries => "intentions",
+            ReplicatedRecords::Acl => "tokens",
+        };
+        let reason =
+            format!("{home} has not received the {records} of the primary datacenter {dc} yet");
+        if dc == *home { Ok(()) } else { Err(RpcError::NoServer { dc, reason }) }
     }
 
     /// Answers a request of a client agent. Only servers may read and write replicated data.

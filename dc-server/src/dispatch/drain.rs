@@ -2,7 +2,7 @@
 
 mod status;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     acl::{Authorizer, Secret},
@@ -17,13 +17,13 @@ use state::{LogCommand, WriteOp, catalog::fold};
 use tokio::time::Instant;
 use topology::{
     Datacenter,
-    drain::{DatacenterDrain, DrainState, PracticeOutcome, PracticeResult},
+    drain::{DatacenterDrain, DrainState, Practice, PracticeOutcome, PracticeResult},
 };
 use tracing::warn;
 use uuid::Uuid;
 
 use self::status::DrainStatus;
-use super::{Dispatcher, gather::GATHER_TIMEOUT, readiness::hide_names};
+use super::{Dispatcher, gather::GATHER_TIMEOUT, hidden_names::hide_in_findings};
 use crate::failover::{
     decision::candidates,
     drain::{self, coordinator::DrainServer, progress},
@@ -38,6 +38,9 @@ use crate::failover::{
 
 /// Number of permitted returns in one command.
 const RETURNS_BATCH_LEN: usize = 256;
+
+/// Checks that more services have are meant for all of them.
+const CHECK_OWNERS_MAX: usize = 8;
 
 /// The answer to a request.
 #[derive(Debug, Serialize)]
@@ -65,8 +68,8 @@ impl Dispatcher {
             is_refused = !objections.iter().all(|it| is_overridden(options, it));
             is_dry_run = options.is_dry_run;
         }
-        let access = self.request_access(request, authorizer);
-        hide_names(dc, &mut objections, &access);
+        let (access, overridden) = (self.request_access(request, authorizer), objections.clone());
+        hide_in_findings(dc, &mut objections, &access);
         if is_refused {
             return self.federation_answer(1, &DrainAnswer { drain: None, objections });
         }
@@ -76,10 +79,12 @@ impl Dispatcher {
         }
         let (known, index) = (view.rules().drains().get(dc), view.catalog_version(dc));
         let next = progress::apply(dc, known, change, &by, index, self.unix_time_ms());
-        let next = next.map_err(RpcError::Bad)?;
+        let mut next = next.map_err(RpcError::Bad)?;
+        self.set_check_owners(&mut next);
         if !is_dry_run {
             drain::store(&self.context.raft, vec![next.clone()]).await?;
-            drain::record(federation, dc, describe(&next, change, &objections)).await;
+            let (text, details) = describe(&next, change, &overridden);
+            drain::record(federation, dc, text, &details).await;
             *self.readiness.lock() = None;
             drain::wait_until_spread(federation, &next).await;
         }
@@ -100,7 +105,7 @@ impl Dispatcher {
         }
         let view = self.context.failover.view();
         let mut checks = options.practice.iter().flatten();
-        if let Some(unknown) = checks.find(|name| view.worst_check(name).is_none()) {
+        if let Some(unknown) = checks.find(|name| view.worst_check(name, None).is_none()) {
             return Err(RpcError::Bad(format!("there is no check {unknown:?}")));
         }
         let facts = self.federation_facts(request).await?;
@@ -140,10 +145,11 @@ impl Dispatcher {
         let (change, known) = (DrainChange::Start(options), state.drains().get(&dc));
         let mut next =
             progress::apply(&dc, known, &change, "schedule", 0, now_ms).map_err(RpcError::Bad)?;
-        let mut text = "scheduled practice begins".to_owned();
+        self.set_check_owners(&mut next);
+        let (mut text, mut details) = ("scheduled practice begins", String::new());
         if let Some(reason) = obstacle {
             warn!(%dc, reason, "scheduled practice not started");
-            text = format!("practice not started: {reason}");
+            (text, details) = ("practice not started", format!(": {reason}"));
             next.state = DrainState::Returned;
             next.practised = Some(PracticeResult {
                 outcome: PracticeOutcome::NotStarted,
@@ -154,8 +160,17 @@ impl Dispatcher {
             });
         }
         drain::store(&self.context.raft, vec![next]).await?;
-        drain::record(self.require_federation()?, &dc, text).await;
+        drain::record(self.require_federation()?, &dc, text.to_owned(), &details).await;
         Ok(())
+    }
+
+    fn set_check_owners(&self, drain: &mut DatacenterDrain) {
+        let is_new = |it: &&mut Practice| it.owners.is_none() && !it.checks.is_empty();
+        let Some(practice) = drain.practice.as_mut().filter(is_new) else { return };
+        let view = self.context.failover.view();
+        let checks = practice.checks.iter().flat_map(|name| view.checks_named(name));
+        let owners: BTreeSet<String> = checks.map(|(owner, _)| owner).collect();
+        practice.owners = (owners.len() <= CHECK_OWNERS_MAX).then(|| owners.into_iter().collect());
     }
 
     /// Permits the lookups of a service to return, or of all if the name is empty.
@@ -190,6 +205,7 @@ impl Dispatcher {
             token: Secret::default(),
             trace_id: TraceId(id),
             request_id: RequestId(id),
+            author: Default::default(),
             deadline: Instant::now() + 2 * GATHER_TIMEOUT,
             operation,
         }
@@ -225,8 +241,12 @@ fn is_overridden(options: &DrainOptions, Finding { rule, subject, .. }: &Finding
         .any(|name| name == rule.as_str() || names_finding(name, *rule, subject))
 }
 
-/// Describes a request for the timeline.
-fn describe(drain: &DatacenterDrain, change: &DrainChange, overridden: &[Finding]) -> String {
+/// Describes a request for the timeline: a text, and its details.
+fn describe(
+    drain: &DatacenterDrain,
+    change: &DrainChange,
+    overridden: &[Finding],
+) -> (String, String) {
     let reason = if drain.reason.is_empty() { "" } else { ": " };
     let what = match change {
         DrainChange::Start(options) if options.practice.is_some() => "practice requested",
@@ -236,17 +256,17 @@ fn describe(drain: &DatacenterDrain, change: &DrainChange, overridden: &[Finding
         DrainChange::Extend { .. } => "drain extended",
         DrainChange::Return { .. } => "return of lookups requested",
         DrainChange::Accept { finding, reason: Some(reason) } => {
-            return format!("{finding} is accepted: {reason}");
+            return ("finding accepted".to_owned(), format!(": {finding}: {reason}"));
         }
         DrainChange::Accept { finding, reason: None } => {
-            return format!("{finding} is no longer accepted");
+            return ("finding no longer accepted".to_owned(), format!(": {finding}"));
         }
     };
-    let mut text = format!("{what} at {}{reason}{}", drain.by, drain.reason);
+    let mut details = String::new();
     for finding in overridden {
         let Finding { rule, subject, text: objection, .. } = finding;
         let rule = rule.as_str();
-        text.push_str(&format!("; overridden: {rule} ({subject} {objection})"));
+        details.push_str(&format!("; overridden: {rule} ({subject} {objection})"));
     }
-    text
+    (format!("{what} at {}{reason}{}", drain.by, drain.reason), details)
 }

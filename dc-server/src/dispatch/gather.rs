@@ -23,7 +23,10 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use topology::{Datacenter, MemberProfile, NodeName, NodeRole};
 use wan_federation::Federation;
 
-use super::{Dispatcher, LinkRequest, LinkTarget};
+use super::{
+    Dispatcher, LinkRequest, LinkTarget,
+    hidden_names::{HIDDEN, hide_in_events, sees_all_services},
+};
 use crate::federation::{
     status::{LocalServerInfo, overview},
     timeline::MergedTimeline,
@@ -60,7 +63,10 @@ impl Dispatcher {
             term: self.context.raft.term(),
             applied: self.context.raft.applied(),
             primary: self.context.datacenters.primary.current(),
-            restored: state.primary().restored().to_vec(),
+            restored: match sees_all_services(&*self.authorize(request, self.home())?) {
+                true => state.primary().restored().to_vec(),
+                false => vec![HIDDEN.into(); state.primary().restored().len()],
+            },
             in_drain: state
                 .drains()
                 .all()
@@ -103,8 +109,9 @@ impl Dispatcher {
         request: &RpcRequest,
         scope: FederationScope,
     ) -> Result<Vec<MergedTimeline>, RpcError> {
-        let events =
+        let mut events =
             federation.events().await.map_err(|error| RpcError::Failed(error.to_string()))?;
+        hide_in_events(&mut events, &*self.authorize(request, self.home())?);
         let local = MergedTimeline::from_server(federation.me(), events);
         let peers = async {
             match scope {

@@ -7,6 +7,7 @@ use api::{
     go_json,
     intention::{WILDCARD, entry::ServiceIntentions},
     intention_change::IntentionChange,
+    json_record::limits::NAME_LEN_MAX,
     mesh_ca::{CaConfiguration, MeshCa, TrustBundle},
     rpc::{
         Answer, AnswerOutcome, Operation, RpcError, RpcRequest,
@@ -40,6 +41,9 @@ impl Dispatcher {
         self.require_mesh()?;
         if ["", WILDCARD].contains(&&*leaf.service) {
             return Err(RpcError::Bad(format!("{:?} is not the name of a service", leaf.service)));
+        }
+        if leaf.service.len() > NAME_LEN_MAX {
+            return Err(RpcError::Bad(format!("the name is longer than {NAME_LEN_MAX} bytes")));
         }
         let permission = Permission::exact(Resource::Service, Access::Write, &leaf.service);
         self.authorize(request, &leaf.dc)?.require(&permission)?;
@@ -164,7 +168,7 @@ impl Dispatcher {
         // Until no other change of the entry came in between.
         loop {
             self.context.raft.confirm_leadership(ReadConsistency::Index).await?;
-            let op = self.intention_command(change, authorizer)?;
+            let op = self.intention_command(change, authorizer).await?;
             // Each attempt is another command. Applying a change twice has no further effect.
             let request_id = self.internal_request(Operation::StatusLeader).request_id;
             let attempt = RpcRequest { request_id, ..request.clone() };
@@ -183,13 +187,12 @@ impl Dispatcher {
     }
 
     /// Returns `None` if there is nothing to delete.
-    fn intention_command(
+    async fn intention_command(
         &self,
         change: &IntentionChange,
         authorizer: &Authorizer,
     ) -> Result<Option<WriteOp>, RpcError> {
-        let state = self.context.raft.view().load();
-        let entries = state.config_entries();
+        let entries = &self.context.raft.view().load().config_entries().clone();
         let find = |id: &str| query::intention_by_id(entries, id).map(|it| it.destination_name);
         let name: Text = change.destination(find)?;
         authorizer.require(&config_entry_permission(Access::Write, SERVICE_INTENTIONS, &name))?;
@@ -197,7 +200,9 @@ impl Dispatcher {
         let current = entry.map(|it| ServiceIntentions::from_stored(&name, &it.definition.body));
         let cas = Some(entry.map_or(0, |entry| entry.modify_index));
         let now = authority::timestamp(self.ca_context().now);
-        Ok(match change.apply(&name, current, now)? {
+        let (change, destination) = (change.clone(), name.clone());
+        let apply = move || change.apply(&destination, current, now);
+        Ok(match self.queries.run_apart(authorizer, apply).await? {
             Some(definition) => Some(WriteOp::ConfigSet { definition, cas }),
             None => {
                 entry.map(|_| WriteOp::ConfigDelete { kind: SERVICE_INTENTIONS.into(), name, cas })

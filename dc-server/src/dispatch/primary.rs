@@ -126,10 +126,12 @@ impl Dispatcher {
             info!(%error, "the federation status does not show the restored changes");
         }
         if let Some(federation) = &self.context.federation {
-            let text = format!("{count} changes restored from {home}: {listed}");
-            let (about, kind) = (primary.clone(), TimelineEventKind::Primary);
+            let (text, names) =
+                (format!("{count} changes restored from {home}"), format!(": {listed}"));
+            let note =
+                TimelineNote::with_details(primary, TimelineEventKind::Primary, text, &names);
             // It fails only while this server is shutting down.
-            let _ = federation.record(TimelineNote { about, kind, text }).await;
+            let _ = federation.record(note).await;
         }
     }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use api::{
-    acl::{Authorizer, Resource},
+    acl::Authorizer,
     catalog::Text,
     config_entry::SERVICE_RESOLVER,
     rpc::{Answer, Operation, RpcError, RpcRequest},
@@ -29,25 +29,19 @@ use wan_federation::DatacenterHealth;
 
 use super::{
     Dispatcher,
+    hidden_names::{hide_in_findings, hide_in_result},
     usage::{UsageByDatacenter, traffic_to},
 };
-use crate::{
-    acl::engine::RequestAccess,
-    failover::{
-        forecast::{AvailableWeights, available_weights, report::FailoverReport},
-        readiness::{
-            Finding, MeasuredUse, OtherDatacenter, Readiness, ReadinessFacts, ReadinessReport,
-            ReadinessRule,
-        },
+use crate::failover::{
+    forecast::{AvailableWeights, available_weights, report::FailoverReport},
+    readiness::{
+        Finding, MeasuredUse, OtherDatacenter, Readiness, ReadinessFacts, ReadinessReport,
     },
 };
 
 /// The name of the health check that reports how much of its capacity a service uses: its output begins
 /// with a percentage.
 const USE_CHECK: &str = "utilization";
-
-/// Replaces the name of a service that a token may not read.
-pub(super) const HIDDEN: &str = "(hidden)";
 
 /// How long a report is used again, and how often blocking queries check for a new one.
 const REPORT_LIFE: Duration = Duration::from_secs(10);
@@ -88,8 +82,9 @@ impl Dispatcher {
                 }
                 None => self.all_reports(request).await?,
             };
-            for ReadinessReport { datacenter, findings, .. } in &mut reports {
-                hide_names(datacenter, findings, &access);
+            for ReadinessReport { datacenter, findings, practised, .. } in &mut reports {
+                hide_in_findings(datacenter, findings, &access);
+                hide_in_result(practised, &access);
             }
             let (index, next) = (content_index(&reports), Instant::now() + REPORT_LIFE);
             match waits {
@@ -295,24 +290,6 @@ fn add_measured_use(dc: &Datacenter, state: &CurrentState, measured: &mut Measur
         let sum: usize = percents.iter().map(|percent| usize::from(*percent)).sum();
         let average = u8::try_from(sum / percents.len()).unwrap_or(u8::MAX);
         measured.entry(service).or_default().insert(dc.clone(), average);
-    }
-}
-
-/// Removes names that the token may not read.
-pub(super) fn hide_names(dc: &Datacenter, findings: &mut [Finding], access: &RequestAccess) {
-    for finding in findings {
-        let is_about_service =
-            matches!(finding.rule, ReadinessRule::Nowhere | ReadinessRule::Capacity);
-        if is_about_service && !access.may_read_service(dc, &finding.subject) {
-            finding.subject = HIDDEN.into();
-            if finding.rule == ReadinessRule::Nowhere {
-                // It may name tags and queries.
-                "has lookups that cannot move".clone_into(&mut finding.text);
-            }
-        }
-        if access.here().view(&[Resource::Service, Resource::Query, Resource::Key]) != 0 {
-            finding.examples.clear();
-        }
     }
 }
 

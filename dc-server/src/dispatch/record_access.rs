@@ -57,6 +57,8 @@ pub(super) fn check_write(
         | WriteOp::KvDelete { .. }
         | WriteOp::KvDeleteTree { .. }
         | WriteOp::KvLock(_)
+        | WriteOp::ImportFrom { .. }
+        | WriteOp::ImportLocks(_)
         | WriteOp::SessionCreate { .. }
         | WriteOp::ConfigDelete { .. } => Ok(()),
         // Checked by `check_txn`.
@@ -80,6 +82,8 @@ pub(super) fn check_write(
         | WriteOp::Coordinates { .. }
         | WriteOp::SetFailovers { .. }
         | WriteOp::SetMeshCa { .. }
+        | WriteOp::SetReplicated { .. }
+        | WriteOp::FenceLocks {}
         | WriteOp::SetDrains { .. } => Ok(()),
     }
 }

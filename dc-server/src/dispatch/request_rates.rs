@@ -255,6 +255,7 @@ mod tests {
             token: Secret::default(),
             trace_id: TraceId(Uuid::nil()),
             request_id: RequestId(Uuid::nil()),
+            author: Default::default(),
             deadline: Instant::now(),
             operation,
         }

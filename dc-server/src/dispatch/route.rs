@@ -198,6 +198,7 @@ mod tests {
             token: Secret::default(),
             trace_id: TraceId(Uuid::nil()),
             request_id: RequestId(Uuid::nil()),
+            author: Default::default(),
             deadline: tokio::time::Instant::now() + Duration::from_secs(1),
             operation,
         }

@@ -21,14 +21,26 @@ use super::{Dispatcher, retry::RetryReason};
 
 impl Dispatcher {
     /// Returns the command that a request writes to Raft.
-    pub(super) fn command(&self, request: &RpcRequest) -> Result<WriteOp, RpcError> {
+    pub(super) async fn command(
+        &self,
+        request: &RpcRequest,
+        authorizer: &Authorizer,
+    ) -> Result<WriteOp, RpcError> {
+        let convert = |operation: &Operation| {
+            let op = WriteOp::from_question(operation)?;
+            op.ok_or_else(|| RpcError::Bad("not a request for the state".to_owned()))
+        };
         match &request.operation {
             Operation::SessionCreate(definition) => {
                 let id = self.new_session_id(request.request_id);
                 Ok(WriteOp::SessionCreate { id, definition: definition.clone() })
             }
-            operation => WriteOp::from_question(operation)?
-                .ok_or_else(|| RpcError::Bad("not a request for the state".to_owned())),
+            // Their regular expressions are compiled.
+            operation @ (Operation::ConfigSet { .. } | Operation::QuerySet { .. }) => {
+                let operation = operation.clone();
+                Box::pin(self.queries.run_apart(authorizer, move || convert(&operation))).await
+            }
+            operation => convert(operation),
         }
     }
 

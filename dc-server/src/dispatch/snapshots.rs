@@ -3,9 +3,12 @@
 mod conversion;
 mod open_saves;
 
-use api::rpc::{
-    Answer, AnswerMeta, Consistency, RpcError, RpcRequest,
-    snapshot::{ConversionReport, SnapshotPart, SnapshotRequest},
+use api::{
+    go_json,
+    rpc::{
+        Answer, AnswerMeta, Consistency, RpcError, RpcRequest,
+        snapshot::{ConversionReport, SnapshotPart, SnapshotRequest},
+    },
 };
 use raft::{RaftLeader, RaftServer, ReadConsistency};
 use state::{
@@ -76,6 +79,12 @@ impl Dispatcher {
                 self.begin_save(request, source, 0, Some(report))
             }
         }
+    }
+
+    /// Lists the records that an import must not change.
+    pub(super) async fn authorship(&self) -> Result<Answer, RetryReason> {
+        self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
+        Ok(Answer::plain(go_json::to_string(&self.context.raft.view().load().authorship())))
     }
 
     /// Makes sure that the state of this server is as current as the client requests.

@@ -13,11 +13,15 @@ use api::{
     rpc::{
         Answer, AnswerMeta, Consistency, Operation, RpcError, RpcRequest,
         event::{EventError, UserEvent},
+        import::ImportRequest,
     },
 };
 use lan_agent::pool::LanPoolError;
 use raft::ReadConsistency;
-use state::{ApplyResult, LogCommand, WriteOp, command::support::CommandGroup, txn::TxnOutcome};
+use state::{
+    ApplyResult, LogCommand, WriteOp, command::support::CommandGroup, primary::ReplicatedRecords,
+    txn::TxnOutcome,
+};
 use topology::drain::DatacenterDrain;
 use tracing::debug;
 
@@ -91,6 +95,7 @@ impl Dispatcher {
                 Box::pin(self.readiness(request, dc.as_ref(), &authorizer)).await?
             }
             Operation::HeldLocks { sessions_and_keys } => self.held_locks(sessions_and_keys)?,
+            Operation::Import(ImportRequest::Authorship) => Box::pin(self.authorship()).await?,
             Operation::MeshTraffic => self.mesh_traffic(&authorizer)?,
             operation if operation.is_read_only() => self.read(request, authorizer, role).await?,
             Operation::SessionRenew { id } => self.renew_session(id, &authorizer).await?,
@@ -174,7 +179,7 @@ impl Dispatcher {
             return Ok(Answer::plain("true"));
         }
         let _first_attempt = self.lock_attempts.begin(&request.operation).await;
-        let op = self.command(request)?;
+        let op = self.command(request, authorizer).await?;
         query::check(&request.operation)?;
         let op = match self.permitted(op, authorizer).await? {
             Ok(op) => op,
@@ -186,8 +191,10 @@ impl Dispatcher {
         if let WriteOp::ConfigSet { definition, .. } = &op {
             // A new leader may not have all entries yet.
             self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
-            let (state, home) = (self.context.raft.view().load(), &self.context.datacenters.home);
-            check_entry(state.config_entries(), definition, home).map_err(RpcError::Bad)?;
+            let entries = self.context.raft.view().load().config_entries().clone();
+            let (definition, home) = (definition.clone(), self.home().clone());
+            let check = move || check_entry(&entries, &definition, &home).map_err(RpcError::Bad);
+            self.queries.run_apart(authorizer, check).await?;
         }
         let epoch = self.write_epoch(&request.operation)?;
         let applied = self.write(request, &op, epoch).await?;
@@ -229,7 +236,8 @@ impl Dispatcher {
         let command = LogCommand::new(Some(request.request_id), op);
         let is_dated = epoch.is_some() || command.group() == Some(CommandGroup::Acl);
         let written_ms = is_dated.then(|| self.unix_time_ms());
-        match self.context.raft.write(LogCommand { written_ms, epoch, ..command }).await? {
+        let command = LogCommand { written_ms, epoch, author: request.author, ..command };
+        match self.context.raft.write(command).await? {
             ApplyResult::PrimaryChanged => Err(RetryReason::LeaderChanged),
             applied => Ok(applied),
         }
@@ -253,6 +261,9 @@ impl Dispatcher {
             }
         };
         confirm_leadership().await?;
+        if matches!(&request.operation, Operation::MeshRead(read) if read.is_about_intentions()) {
+            self.require_replicated(ReplicatedRecords::ConfigEntries)?;
+        }
         // Pinned, because it is passed on several times.
         let read = pin!(self.read_state(request, &authorizer));
         let answer =

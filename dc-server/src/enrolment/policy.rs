@@ -75,6 +75,7 @@ impl EnrolmentBackend for ServerAgent {
             token: Secret::default(),
             trace_id: TraceId(id()),
             request_id: RequestId(id()),
+            author: Default::default(),
             deadline: Instant::now() + TOKEN_TIMEOUT,
             operation: Operation::AclAgentToken { node: node.as_str().into() },
         };

@@ -53,9 +53,9 @@ pub async fn wait_until_spread(federation: &Federation, drain: &DatacenterDrain)
     }
 }
 
-/// Adds an event to the timeline.
-pub async fn record(federation: &Federation, dc: &Datacenter, text: String) {
-    let note = TimelineNote { about: dc.clone(), kind: TimelineEventKind::Drain, text };
+/// Adds an event to the timeline. Only its details may name services.
+pub async fn record(federation: &Federation, dc: &Datacenter, text: String, details: &str) {
+    let note = TimelineNote::with_details(dc, TimelineEventKind::Drain, text, details);
     // Fails only when the server stops.
     let _stopped = federation.record(note).await;
 }

@@ -33,7 +33,7 @@ use topology::Datacenter;
 use tracing::{info, warn};
 use wan_federation::{
     DatacenterHealth,
-    timeline::{TimelineEventKind, TimelineNote},
+    timeline::{EventSummary, TimelineEventKind, TimelineNote},
 };
 
 use super::{
@@ -281,24 +281,27 @@ impl FailoverRecorder {
         let view = self.failover.view();
         let events = changes.iter().filter_map(|(service, failover)| {
             let known = before.failovers().get(service).map(|stored| &stored.failover.target);
-            (known != Some(&failover.target)).then(|| describe(&view, service, failover))?
+            let text =
+                (known != Some(&failover.target)).then(|| describe(&view, service, failover))?;
+            Some((service, text?))
         });
-        for (position, text) in events.enumerate() {
+        for (position, (service, text)) in events.enumerate() {
             info!("{text}");
             if position < RECORDED_MAX {
-                self.record(text).await;
+                self.record(service, text).await;
             }
         }
         Ok(())
     }
 
     /// Adds an event to the timeline.
-    async fn record(&self, text: String) {
+    async fn record(&self, service: &str, text: String) {
         let Some(federation) = &self.failover.federation else { return };
-        let about = self.failover.home().clone();
+        let note = TimelineNote::new(self.failover.home(), TimelineEventKind::Effect, text);
+        let text = "lookups of a service have moved".to_owned();
+        let summary = Some(EventSummary { text, service: Some(service.to_owned()) });
         // Fails only when the server stops.
-        let _stopped =
-            federation.record(TimelineNote { about, kind: TimelineEventKind::Effect, text }).await;
+        let _stopped = federation.record(TimelineNote { summary, ..note }).await;
     }
 }
 

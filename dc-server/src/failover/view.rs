@@ -147,11 +147,23 @@ impl FederationView {
 
     /// Returns the worst status of the health checks with this name or ID in all datacenters; `None` if
     /// there is none.
-    pub fn worst_check(&self, name: &str) -> Option<CheckStatus> {
+    pub fn worst_check(&self, name: &str, owners: Option<&[String]>) -> Option<CheckStatus> {
+        let counts = |(owner, _): &(String, _)| owners.is_none_or(|owners| owners.contains(owner));
+        self.checks_named(name).filter(counts).map(|(_, status)| status).max()
+    }
+
+    /// Returns the checks with a name or ID, each with its service in lower case.
+    pub fn checks_named(&self, name: &str) -> impl Iterator<Item = (String, CheckStatus)> {
         let states = self.datacenters.iter().filter_map(|dc| dc.state.as_deref());
-        let checks = states.flat_map(|it| it.catalog().hosts()).flat_map(|host| host.checks());
-        let named = checks.filter(|it| *it.value.name == *name || *it.value.id == *name);
-        named.map(|check| check.value.status).max()
+        states.flat_map(|it| it.catalog().hosts()).flat_map(move |host| {
+            let named =
+                host.checks().filter(move |it| *it.value.name == *name || *it.value.id == *name);
+            named.map(|check| {
+                let service =
+                    host.instance(&check.value.service_id).map(|it| &it.service().value.name);
+                (service.map(|name| name.to_lowercase()).unwrap_or_default(), check.value.status)
+            })
+        })
     }
 
     /// Returns the version of the catalog of a datacenter; 0 if it is unknown.

@@ -93,7 +93,7 @@ mod tests {
         for at in times {
             let about = if at % 2 == 0 { "dc2" } else { "dc3" };
             let (about, text) = (about.parse().unwrap(), at.to_string());
-            timeline.record(*at, TimelineNote { about, kind: TimelineEventKind::Verdict, text });
+            timeline.record(*at, TimelineNote::new(&about, TimelineEventKind::Verdict, text));
         }
         let events: Vec<TimelineEvent> = timeline.events().cloned().collect();
         let sequence = events.last().map_or(0, |event| event.sequence);

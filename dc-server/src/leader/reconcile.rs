@@ -15,7 +15,7 @@
 //! Metadata and further addresses of a node are set by its own agent, so existing nodes are not
 //! changed. Nodes without `serfHealth` were registered externally and are never touched. A new
 //! leader may not know all members yet, so missing nodes are only removed after [`SETTLED_AFTER`]. After
-//! a restore, agents have [`JOIN_TIME`] to join: until then, their services and sessions remain.
+//! a restore or an import, agents have [`JOIN_TIME`] to join: until then, their services and sessions remain.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -99,6 +99,7 @@ pub fn create(
         active: describe_root(&root, cx)?,
         retired: Vec::new(),
         cross_signed: Vec::new(),
+        revoked: Vec::new(),
         is_external: config.external.is_some(),
         lifetimes,
     };
@@ -121,8 +122,17 @@ pub fn configure(
             None => Ok(ca),
             Some(_) => with_root(ca.bundle, &load_external(external)?, cx),
         },
+        _ if config.force => Ok(without_former_roots(rotate(&ca, config, cx)?)),
         _ => rotate(&ca, config, cx),
     }
+}
+
+fn without_former_roots(mut ca: MeshCa) -> MeshCa {
+    let TrustBundle { retired, cross_signed, revoked, .. } = &mut ca.bundle;
+    revoked.splice(..0, retired.drain(..).map(|retired| retired.root.id));
+    revoked.truncate(2 * RETIRED_MAX);
+    cross_signed.clear();
+    ca
 }
 
 /// Replaces the root by a generated one.
@@ -268,7 +278,8 @@ fn keep_trusting(bundle: &mut TrustBundle, other: &TrustBundle, cx: CaContext<'_
     let until = Some(trusted_until(other, cx).max(trusted_until(bundle, cx)));
     let active = RetiredRoot { root: other.active.clone(), trusted_until: until };
     for retired in [&active].into_iter().chain(&other.retired) {
-        let is_over = retired.trusted_until.is_some_and(|until| until <= timestamp(cx.now));
+        let is_over = bundle.revoked.contains(&retired.root.id)
+            || retired.trusted_until.is_some_and(|until| until <= timestamp(cx.now));
         if is_over || retired.root.id == bundle.active.id {
             continue;
         }

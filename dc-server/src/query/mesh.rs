@@ -3,8 +3,9 @@
 
 use api::{
     acl::{Access, Authorizer, DefaultPolicy, Permission, Resource},
+    catalog::Text,
     config_entry::SERVICE_INTENTIONS,
-    discovery_chain::compile::{CHAIN_KINDS, compile},
+    discovery_chain::compile::{compile, dependencies},
     go_json,
     intention::{self, Intention, WILDCARD, entry::ServiceIntentions},
     intention_change::IntentionKey,
@@ -31,8 +32,8 @@ enum MeshSource<'a> {
     /// The entries of a destination and of the wildcard.
     Destination([&'a str; 2]),
     AllIntentions,
-    /// The entries of chains, and the trust domain.
-    Chain,
+    /// The entries that the chain of a service depends on, and the trust domain.
+    Chain(&'a Text),
 }
 
 impl<'a> MeshSource<'a> {
@@ -50,12 +51,12 @@ impl<'a> MeshSource<'a> {
             MeshRead::Intentions
             | MeshRead::IntentionsFrom(_)
             | MeshRead::Intention(IntentionKey::Id(_)) => Self::AllIntentions,
-            MeshRead::DiscoveryChain(_) => Self::Chain,
+            MeshRead::DiscoveryChain(request) => Self::Chain(&request.service),
         }
     }
 }
 
-pub(super) fn topics(read: &MeshRead) -> Vec<WatchTopic> {
+pub(super) fn topics(state: &ReplicatedState, read: &MeshRead) -> Vec<WatchTopic> {
     let kind = SERVICE_INTENTIONS.into();
     match MeshSource::of(read) {
         MeshSource::Authority => vec![WatchTopic::MeshCa],
@@ -63,16 +64,26 @@ pub(super) fn topics(read: &MeshRead) -> Vec<WatchTopic> {
             names.map(|name| WatchTopic::ConfigEntry(RecordKey::new(&kind, name))).into()
         }
         MeshSource::AllIntentions => vec![WatchTopic::ConfigKind(kind)],
-        MeshSource::Chain => {
-            let kinds = CHAIN_KINDS.map(|kind| WatchTopic::ConfigKind(kind.into()));
-            kinds.into_iter().chain([WatchTopic::MeshCa]).collect()
+        MeshSource::Chain(service) => {
+            let entries = dependencies(state.config_entries(), service).into_iter();
+            let keys = entries.map(|(kind, name)| RecordKey::new(&kind.into(), &name));
+            keys.map(WatchTopic::ConfigEntry).chain([WatchTopic::MeshCa]).collect()
         }
     }
 }
 
-/// Tells whether the answer may depend on all configuration entries.
-pub(super) fn reads_all_entries(read: &MeshRead) -> bool {
-    matches!(MeshSource::of(read), MeshSource::AllIntentions)
+/// Returns the size of the entries that an answer is made from, as far as they may be many.
+pub(super) fn source_len(entries: &ConfigEntryTable, read: &MeshRead) -> usize {
+    match MeshSource::of(read) {
+        MeshSource::AllIntentions => entries.size(),
+        // Splits and failovers multiply the targets.
+        MeshSource::Chain(service) => {
+            let names = dependencies(entries, service);
+            let found = names.iter().filter_map(|(kind, name)| entries.get(kind, name));
+            found.map(|entry| entry.definition.body.len()).sum::<usize>() * names.len()
+        }
+        MeshSource::Authority | MeshSource::Destination(_) => 0,
+    }
 }
 
 /// Returns the index of an answer, and whether its record exists.
@@ -93,10 +104,12 @@ pub(super) fn head(state: &ReplicatedState, read: &MeshRead) -> (u64, bool) {
                 .fold(0, u64::max)
         }
         MeshSource::AllIntentions => of_kind,
-        MeshSource::Chain => {
-            let kinds =
-                CHAIN_KINDS.into_iter().filter_map(|kind| entries.last_change_of_kind(kind));
-            kinds.fold(state.mesh_ca().index(), u64::max)
+        MeshSource::Chain(service) => {
+            let changes = dependencies(entries, service).into_iter().filter_map(|(kind, name)| {
+                let entry = entries.get(kind, &name);
+                entry.map(|it| it.changed_index).or_else(|| entries.last_change_of_kind(kind))
+            });
+            changes.fold(state.mesh_ca().index(), u64::max)
         }
     };
     match read {

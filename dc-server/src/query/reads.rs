@@ -68,7 +68,7 @@ pub fn topics(state: &ReplicatedState, operation: &Operation) -> Vec<WatchTopic>
             SessionSelect::Node(node) => WatchTopic::NodeSessions(fold(node)),
             SessionSelect::Id(id) => WatchTopic::Session(id.clone()),
         }],
-        Operation::MeshRead(read) => mesh::topics(read),
+        Operation::MeshRead(read) => mesh::topics(state, read),
         _ => Vec::new(),
     }
 }
@@ -108,7 +108,7 @@ pub(super) fn is_large(state: &ReplicatedState, operation: &Operation, sees_all:
             size::is_large_len(state.config_entries().size())
         }
         Operation::MeshRead(read) => {
-            mesh::reads_all_entries(read) && size::is_large_len(state.config_entries().size())
+            size::is_large_len(mesh::source_len(state.config_entries(), read))
         }
         Operation::AclReplicate => size::is_large_len(state.acl().global().size()),
         Operation::QueryRead { id: None } => {

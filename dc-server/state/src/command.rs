@@ -13,7 +13,7 @@ use std::fmt;
 
 use api::{
     acl_record::AclDefinition,
-    rpc::{RequestId, TxnOp, acl::Confidential},
+    rpc::{RequestId, TxnOp, acl::Confidential, import::Author},
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -68,6 +68,9 @@ pub struct LogCommand {
     /// it.
     #[serde(rename = "e", default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
+    /// Only has an effect with a request.
+    #[serde(rename = "a", default, skip_serializing_if = "Author::is_user")]
+    pub author: Author,
     #[serde(rename = "k")]
     pub kind: u16,
     /// The encoded named map.
@@ -99,7 +102,8 @@ impl LogCommand {
             WriteOp::Txn { ops } if has_locks(ops) => TXN_WITH_LOCKS,
             op => op.number(),
         };
-        Self { request, stamp_ms: None, written_ms: None, epoch: None, kind, body: body.into() }
+        let (author, body) = (Author::User, body.into());
+        Self { request, stamp_ms: None, written_ms: None, epoch: None, author, kind, body }
     }
 
     /// Returns the time of the change, for configuration entries.

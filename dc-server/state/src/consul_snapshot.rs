@@ -22,6 +22,7 @@ mod config_entries;
 mod export;
 mod import;
 mod record;
+mod session;
 mod value;
 
 use std::io::{self, Read};
@@ -32,9 +33,11 @@ use serde::Deserialize;
 use serde_json::Value;
 
 pub use archive::ArchiveMeta;
+pub use config_entries::without_defaults;
 pub use export::{ExportSource, write};
 pub use import::{ImportedSnapshot, read_state};
 pub use record::{ConsulRecord, RecordKind};
+pub use session::SessionRecord;
 
 /// The other fields of a certificate authority may contain private keys, or credentials of its provider.
 const PUBLIC_AUTHORITY_FIELDS: [&str; 9] = [

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 
 pub use difference::{KvDiff, KvProgress};
-pub use lock::{KeyLock, LockHolder};
+pub use lock::{FENCE_GAP, KeyLock, LockHolder};
 pub use rows::{KeyRow, TombstoneRow};
 
 use super::ChangeSet;

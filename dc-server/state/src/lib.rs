@@ -22,6 +22,7 @@ pub mod failovers;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
 pub mod gossip_keys;
+pub mod import;
 pub mod kv;
 pub mod lock_delays;
 pub mod locks;
@@ -151,6 +152,7 @@ pub struct ReplicatedState {
     failovers: failovers::FailoverTable,
     drains: drains::DrainTable,
     mesh_ca: mesh_ca::MeshCaRecord,
+    import: Option<import::ImportState>,
     staged: Option<Arc<restore::StagedSnapshot>>,
 }
 
@@ -276,7 +278,7 @@ impl ReplicatedState {
             return Ok(ApplyResult::PrimaryChanged);
         }
         let first_change = touched.catalog_parts.len();
-        let applied = self.execute(index, command.change_time(), op, touched)?;
+        let applied = self.execute_with_author(index, command, op, touched)?;
         self.end_invalid_sessions(index, first_change, touched);
         let removed = self.coordinates.remove_deregistered(
             index,

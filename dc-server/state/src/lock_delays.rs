@@ -8,6 +8,9 @@ use imbl::{OrdMap, OrdSet};
 
 use super::{kv::KvKey, range_after};
 
+/// Stands for all keys. No key is empty.
+pub(super) const ALL_KEYS: &str = "";
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LockDelays {
     ends_ms: OrdMap<KvKey, u64>,
@@ -17,7 +20,7 @@ pub struct LockDelays {
 impl LockDelays {
     /// Returns whether a key can't be locked yet.
     pub fn is_delayed(&self, key: &str, now_ms: u64) -> bool {
-        self.ends_ms.get(key).is_some_and(|end_ms| *end_ms > now_ms)
+        [key, ALL_KEYS].into_iter().filter_map(|key| self.ends_ms.get(key)).any(|end| *end > now_ms)
     }
 
     /// Returns the end of the first delay.

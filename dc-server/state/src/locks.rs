@@ -14,7 +14,8 @@ use api::{
 use super::{
     ApplyResult, ChangeSet, ReplicatedState,
     catalog::WriteRejection,
-    kv::KvKey,
+    kv::{FENCE_GAP, KvKey},
+    lock_delays::ALL_KEYS,
     sessions::{Session, SessionTable},
 };
 
@@ -81,6 +82,14 @@ impl ReplicatedState {
         if delay_ms > 0 {
             self.lock_delays.insert(key, self.clock.now_ms() + delay_ms);
         }
+    }
+
+    /// Assumes that any key may have a holder that this state does not know: all fencing numbers are
+    /// higher than its own from now on, and it gets the longest lock delay to stop.
+    pub(super) fn fence_locks(&mut self, index: u64, touched: &mut ChangeSet) {
+        self.kv.skip_fences(index, FENCE_GAP, touched);
+        let end_ms = self.clock.now_ms() + LOCK_DELAY_MAX.as_millis() as u64;
+        self.lock_delays.insert(ALL_KEYS.into(), end_ms);
     }
 
     /// Ends the sessions that changes of the catalog have invalidated: those in `touched` from

@@ -1,8 +1,12 @@
 //! What a datacenter stores about the primary one.
 
+use std::collections::BTreeMap;
+
 use api::catalog::Text;
 use serde::{Deserialize, Serialize};
 use topology::Primary;
+
+use crate::ReplicatedState;
 
 /// Maximum number of names in [`PrimaryRecord::restored`]. The latest ones are kept.
 pub const RESTORED_MAX: usize = 100;
@@ -13,6 +17,28 @@ pub struct PrimaryRecord {
     promoted: Option<Primary>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     restored: Vec<Text>,
+    /// Whether the first copy of a table is complete. Earlier versions do not record it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    replicated: BTreeMap<ReplicatedRecords, bool>,
+}
+
+/// What datacenters copy from the primary one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicatedRecords {
+    ConfigEntries,
+    Acl,
+}
+
+impl ReplicatedState {
+    /// Returns whether this datacenter has ever had all records of the primary one. Until then, a missing
+    /// record says nothing.
+    pub fn has_replicated(&self, table: ReplicatedRecords) -> bool {
+        self.primary.replicated(table).unwrap_or_else(|| match table {
+            ReplicatedRecords::ConfigEntries => self.config_entries.index() > 0,
+            ReplicatedRecords::Acl => self.acl.global().index() > 0,
+        })
+    }
 }
 
 impl PrimaryRecord {
@@ -39,10 +65,18 @@ impl PrimaryRecord {
     /// Returns `false` if a later promotion is known.
     pub(super) fn promote(&mut self, primary: Primary) -> bool {
         if self.promoted.as_ref().is_none_or(|known| primary.supersedes(known)) {
-            *self = Self { promoted: Some(primary), restored: Vec::new() };
+            (self.promoted, self.restored) = (Some(primary), Vec::new());
             return true;
         }
         self.promoted == Some(primary)
+    }
+
+    fn replicated(&self, table: ReplicatedRecords) -> Option<bool> {
+        self.replicated.get(&table).copied()
+    }
+
+    pub(super) fn set_replicated(&mut self, table: ReplicatedRecords, is_complete: bool) {
+        self.replicated.insert(table, is_complete);
     }
 
     pub(super) fn add_restored(&mut self, names: Vec<Text>) {

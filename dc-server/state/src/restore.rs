@@ -26,6 +26,7 @@ use uuid::Uuid;
 use super::{
     ApplyError, ApplyResult, ChangeSet, ReplicatedState,
     catalog::WriteRejection,
+    kv::FENCE_GAP,
     lock_delays::LockDelays,
     record_table::changes::ChangeTime,
     requests::RecentRequests,
@@ -38,11 +39,6 @@ pub const STAGED_TTL_MS: u64 = 120_000;
 
 /// Maximum number of parts: 64 GiB.
 pub const PARTS_MAX: usize = 65_536;
-
-/// How many fencing numbers are skipped after a snapshot of another cluster. It may have given out
-/// numbers after the snapshot. This is far more than a cluster writes in years. A thousand restores
-/// still fit into the integers of JavaScript.
-const FENCE_GAP: u64 = 1 << 40;
 
 /// A snapshot that is being uploaded.
 #[derive(Debug, Clone)]
@@ -215,6 +211,7 @@ impl ReplicatedState {
         self.queries = snapshot.queries.restored(index);
         self.coordinates = snapshot.coordinates.restored(index);
         self.sessions = snapshot.sessions.restored(index);
+        self.import = snapshot.import.clone().map(|import| import.restored(self.clock.now_ms()));
         self.mesh_ca = self.mesh_ca.restored(index, &snapshot.mesh_ca);
         self.acl = self.acl.replaced(index, time, &snapshot.acl, scope);
         if scope == RestoreScope::Primary {

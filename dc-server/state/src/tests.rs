@@ -115,6 +115,10 @@ impl KvModel {
             | WriteOp::SetGossipKeys { .. }
             | WriteOp::SetAutopilot { .. }
             | WriteOp::Promote(_)
+            | WriteOp::SetReplicated { .. }
+            | WriteOp::FenceLocks {}
+            | WriteOp::ImportFrom { .. }
+            | WriteOp::ImportLocks(_)
             | WriteOp::ReportRestored { .. }
             | WriteOp::SetClusterId { .. } => unreachable!("not generated here"),
         }

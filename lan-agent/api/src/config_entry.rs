@@ -60,7 +60,7 @@ pub const INGRESS_GATEWAY: &str = "ingress-gateway";
 pub const TERMINATING_GATEWAY: &str = "terminating-gateway";
 
 /// The kinds that have an effect, with their fields.
-const KINDS: [(&str, ObjectSchema); 8] = [
+pub(crate) const KINDS: [(&str, ObjectSchema); 8] = [
     (SERVICE_RESOLVER, kinds::SERVICE_RESOLVER),
     (SERVICE_ROUTER, kinds::SERVICE_ROUTER),
     (SERVICE_SPLITTER, kinds::SERVICE_SPLITTER),
@@ -231,6 +231,11 @@ fn kind_schema(kind: &str) -> Result<(&'static str, ObjectSchema), FieldError> {
             FieldError::new(format!("unsupported config entry kind {kind:?}: use one of {kinds}"))
         }
     })
+}
+
+/// Returns the fields of a kind; `None` unless it has an effect.
+pub fn schema_of(kind: &str) -> Option<ObjectSchema> {
+    kind_schema(kind).ok().map(|(_, schema)| schema)
 }
 
 /// Tells whether entries of a kind have an effect.

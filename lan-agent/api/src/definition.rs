@@ -27,6 +27,8 @@ pub use check::{
     CheckDefinition, CheckTlsOptions, DEREGISTER_AFTER_MIN, DockerCommand, HttpProbe, INTERVAL_MIN,
     OUTPUT_LEN_MAX, Probe, TargetProbe, Thresholds,
 };
+#[cfg(test)]
+pub(crate) use proxy::PROXY;
 pub use service::ServiceDefinition;
 pub use sidecar::{SIDECAR_PORTS, sidecar_id};
 

@@ -211,11 +211,23 @@ impl HttpMatch {
     }
 
     pub fn matches(&self, request: &impl RoutedRequest) -> bool {
-        let has_method = |method: &Text| method.eq_ignore_ascii_case(request.method());
-        self.path_test().is_none_or(|test| test.matches(request.path(), self.case_insensitive))
-            && (self.methods.is_empty() || self.methods.iter().any(has_method))
+        self.has_path(request.path())
+            && self.has_method(request.method())
             && self.header.iter().all(|it| it.matches(request.header(&it.name).as_deref()))
             && self.query_param.iter().all(|it| it.matches(request.query_param(&it.name)))
+    }
+
+    pub(crate) fn has_path(&self, path: &str) -> bool {
+        self.path_test().is_none_or(|test| test.matches(path, self.ignores_case()))
+    }
+
+    pub(crate) fn has_method(&self, method: &str) -> bool {
+        self.methods.is_empty() || self.methods.iter().any(|it| it.eq_ignore_ascii_case(method))
+    }
+
+    /// Tells whether [`Self::path_test`] ignores the case.
+    pub fn ignores_case(&self) -> bool {
+        self.case_insensitive && self.path_regex.is_none()
     }
 
     pub fn check(&self) -> Result<(), FieldError> {
@@ -238,6 +250,11 @@ impl HttpMatch {
         check_each("Methods", &self.methods, |method| check_token(method))
     }
 
+    pub(crate) fn patterns(&self) -> impl Iterator<Item = &Pattern> {
+        let values = self.header.iter().chain(&self.query_param);
+        self.path_regex.iter().chain(values.filter_map(|it| it.regex.as_ref()))
+    }
+
     fn path_tests(&self) -> impl Iterator<Item = TextTest<'_>> {
         let exact = filled(&self.path_exact).map(TextTest::Exact);
         let prefix = filled(&self.path_prefix).map(TextTest::Prefix);
@@ -252,7 +269,7 @@ impl ValueMatch {
     }
 
     /// As in Envoy, a missing value passes no comparison, not even an inverted one.
-    fn matches(&self, value: Option<&str>) -> bool {
+    pub(crate) fn matches(&self, value: Option<&str>) -> bool {
         match (self.test(), value) {
             (None, _) => value.is_some() != self.invert,
             (Some(_), None) => false,
@@ -287,6 +304,7 @@ impl TextTest<'_> {
             Self::Prefix(text) => fold(value).starts_with(&fold(text)),
             Self::Suffix(text) => fold(value).ends_with(&fold(text)),
             Self::Contains(text) => fold(value).contains(&fold(text)),
+            Self::Regex(pattern) if ignore_case => pattern.ignoring_case().matches(value),
             Self::Regex(pattern) => pattern.matches(value),
         }
     }

@@ -12,12 +12,17 @@
 //!
 //! Without a match, the default policy decides. Names are case-insensitive, as in the catalog.
 
+pub mod condition;
 pub mod entry;
 pub mod permission;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use self::{
+    condition::Condition,
+    permission::{HttpPermission, HttpRequest},
+};
 use crate::{
     acl::DefaultPolicy,
     catalog::{StrMap, Text},
@@ -78,6 +83,13 @@ pub struct Decision<'a> {
 }
 
 impl Intention {
+    /// Returns the meaning of its permissions; `None` if they cannot be read, which denies everything.
+    pub fn conditions(&self) -> Option<Vec<Condition>> {
+        let permissions =
+            HttpPermission::parse_all(&self.permissions).ok().filter(|it| !it.is_empty())?;
+        Some(permissions.iter().map(|it| Condition::new(it.action, &it.http)).collect())
+    }
+
     pub fn matches(&self, source: &str, destination: &str) -> bool {
         covers(&self.source_name, source) && covers(&self.destination_name, destination)
     }
@@ -97,6 +109,21 @@ pub fn decide<'a>(
         None => default == DefaultPolicy::Allow,
     };
     Decision { is_allowed, intention }
+}
+
+/// Decides about an HTTP request, as Envoy does for a service with an HTTP protocol.
+pub fn allows_request(
+    decision: Decision<'_>,
+    request: &HttpRequest,
+    default: DefaultPolicy,
+) -> bool {
+    let Some(intention) = decision.intention.filter(|it| it.action.is_none()) else {
+        return decision.is_allowed;
+    };
+    intention.conditions().is_some_and(|conditions| {
+        let first = conditions.iter().find(|condition| condition.matches(request));
+        first.map_or(default == DefaultPolicy::Allow, |it| it.action == IntentionAction::Allow)
+    })
 }
 
 /// Sorts by precedence, the highest first, and then by source and destination.

@@ -127,12 +127,14 @@ impl IntentionChange {
 
 /// Returns the name of a service without the prefixes for its namespace and partition.
 pub fn service_name(name: &str) -> Result<Text, RpcError> {
-    match name.split('/').collect::<Vec<_>>()[..] {
+    // The name of a service may contain slashes.
+    match name.splitn(3, '/').collect::<Vec<_>>()[..] {
         [name] | [NAMESPACE, name] | [NAMESPACE, NAMESPACE, name] if !name.is_empty() => {
             Ok(name.into())
         }
         _ => Err(RpcError::Bad(format!(
-            "{name:?} is not the name of a service; namespaces and peers are not supported"
+            "{name:?} is not the name of a service; namespaces and peers are not supported. \
+             Write a name with slashes as default/default/NAME"
         ))),
     }
 }

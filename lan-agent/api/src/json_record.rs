@@ -11,6 +11,8 @@
 //! `enable_tag_override`. As in Go, null counts as missing, and a missing field has the zero value
 //! of its type ([`FromJson`]). [`RecordFields::normalize`] reads records that are stored as JSON.
 
+pub mod limits;
+
 mod schema;
 mod value;
 
@@ -37,6 +39,8 @@ pub enum RecordFormat {
     /// Configuration entries and records of access control. Like Consul, converts texts, numbers
     /// and booleans to the type of their field, and single values to lists.
     Converted,
+    /// A converted record that was accepted before: limits do not apply.
+    Stored,
 }
 
 /// An invalid field, for example `Failover["*"].Datacenters[1]: it is empty`.
@@ -113,6 +117,16 @@ impl<'a> RecordFields<'a> {
     /// Takes a text; empty if it is missing.
     pub fn text(&mut self, name: &str) -> Result<Text, FieldError> {
         self.get(name)
+    }
+
+    /// Takes a name or an ID; empty if it is missing.
+    pub fn name(&mut self, name: &str) -> Result<Text, FieldError> {
+        self.take(name, |value| value.text(limits::NAME_LEN_MAX))
+    }
+
+    /// Takes a text that may be very long; empty if it is missing.
+    pub fn document(&mut self, name: &str) -> Result<Text, FieldError> {
+        self.take(name, |value| value.text(limits::DOCUMENT_LEN_MAX))
     }
 
     /// Takes an object; `None` if it is missing.

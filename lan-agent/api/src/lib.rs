@@ -34,5 +34,6 @@ pub mod limits;
 pub mod mesh_ca;
 mod named_enum;
 pub mod prepared_query;
+pub mod re2;
 pub mod rpc;
 mod timestamp;

@@ -78,6 +78,9 @@ pub struct TrustBundle {
     pub retired: Vec<RetiredRoot>,
     /// Certificates in PEM form that lead from the active root to the retired ones.
     pub cross_signed: Vec<Text>,
+    /// The IDs of roots that were replaced by force. Other datacenters must not bring them back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub revoked: Vec<Text>,
     /// Whether an operator has provided the active root. Then it is not replaced automatically.
     pub is_external: bool,
     pub lifetimes: CaLifetimes,

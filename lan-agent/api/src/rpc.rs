@@ -13,6 +13,7 @@ pub mod coordinate;
 pub mod drain;
 pub mod event;
 pub mod feed;
+pub mod import;
 pub mod keyring;
 pub mod mesh;
 pub mod operation;
@@ -99,6 +100,7 @@ pub struct RpcRequest {
     pub trace_id: TraceId,
     /// Prevents a repeated write from being applied twice.
     pub request_id: RequestId,
+    pub author: import::Author,
     /// Each hop transmits only the remaining time.
     pub deadline: Instant,
     pub operation: Operation,

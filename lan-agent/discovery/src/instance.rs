@@ -15,6 +15,7 @@ use serde::Deserialize;
 use topology::Datacenter;
 
 use crate::{
+    intentions::Rules,
     query::{AgentApi, Query},
     watch::{Watched, any_changed},
 };
@@ -146,8 +147,10 @@ impl InstanceQuery {
     }
 
     /// Follows the instances in the mesh, or the plain ones of a service that is not in the mesh. A
-    /// service that has been in the mesh never gets plain connections, which no intention would check.
-    pub fn watch_mesh_or_plain(&self, agent: &AgentApi) -> Instances {
+    /// service that has been in the mesh never gets plain connections, which no intention would check, and
+    /// neither does one that an intention denies to `source`.
+    pub fn watch_mesh_or_plain(&self, agent: &AgentApi, source: &str) -> Instances {
+        let source = source.to_owned();
         let mut mesh = self.watch(agent);
         let direct = Self { gateway_mode: GatewayMode::None, ..self.clone() };
         // A subset may be empty, or a gateway missing, although the service is in the mesh.
@@ -156,7 +159,8 @@ impl InstanceQuery {
         Watched::computed(|publisher| async move {
             let mut plain = None;
             while mesh.latest().await.is_empty() && whole.latest().await.is_empty() {
-                let plain = plain.get_or_insert_with(|| plain_query.watch(&agent));
+                let plain =
+                    plain.get_or_insert_with(|| plain_query.watch_unrestricted(&agent, &source));
                 if let Some(instances) = plain.observe() {
                     publisher.set_if_different(instances.to_vec());
                 }
@@ -166,6 +170,36 @@ impl InstanceQuery {
             loop {
                 publisher.set_if_different(mesh.latest().await.to_vec());
                 mesh.changed().await;
+            }
+        })
+    }
+
+    /// Leaves out the instances of services whose intentions restrict a source, or are not known yet.
+    fn watch_unrestricted(&self, agent: &AgentApi, source: &str) -> Instances {
+        let (mut all, agent, source) = (self.watch(agent), agent.clone(), source.to_owned());
+        Watched::computed(|publisher| async move {
+            let mut rules = BTreeMap::<String, Watched<Rules>>::new();
+            loop {
+                let mut instances = all.latest().await.to_vec();
+                rules.retain(|service, _| instances.iter().any(|it| it.service == *service));
+                for Instance { service, .. } in &instances {
+                    rules.entry(service.clone()).or_insert_with(|| Rules::watch(&agent, service));
+                }
+                let known = rules.iter_mut().filter_map(|(name, it)| Some((name, it.observe()?)));
+                let known: BTreeMap<_, _> = known.collect();
+                // The first requests wait for the intentions.
+                if instances.is_empty() || !known.is_empty() {
+                    instances.retain(|it| {
+                        known.get(&it.service).is_some_and(|it| !it.restricts(&source))
+                    });
+                    publisher.set_if_different(instances);
+                } else if publisher.is_set() {
+                    publisher.set_if_different(Vec::new());
+                }
+                tokio::select! {
+                    () = all.changed() => {}
+                    () = any_changed(rules.values_mut().collect()) => {}
+                }
             }
         })
     }

@@ -66,9 +66,16 @@ pub fn watch_registration(agent: &AgentApi, id: &str) -> Watched<Value> {
 
 /// Returns the IDs of the proxies of the service with this ID. `services` are those of its agent.
 pub fn sidecars_of(services: BTreeMap<String, Value>, id: &str) -> anyhow::Result<Vec<String>> {
+    // The owner of any service can register a proxy that names this ID.
+    let own = services.iter().find(|(other, _)| other.eq_ignore_ascii_case(id));
+    let name = own.and_then(|(_, it)| text(&it["Service"])).map(str::to_owned);
     let is_sidecar = |it: &Value| {
-        let destination = text(&it["Proxy"]["DestinationServiceID"]).unwrap_or_default();
-        it["Kind"] == CONNECT_PROXY && destination.eq_ignore_ascii_case(id)
+        let is = |field: &str, expected: &str| {
+            text(&it["Proxy"][field]).is_some_and(|found| found.eq_ignore_ascii_case(expected))
+        };
+        it["Kind"] == CONNECT_PROXY
+            && is("DestinationServiceID", id)
+            && name.as_ref().is_none_or(|name| is("DestinationServiceName", name))
     };
     let ids: Vec<_> =
         services.into_iter().filter(|(_, it)| is_sidecar(it)).map(|it| it.0).collect();

@@ -149,6 +149,10 @@ impl<T> Publisher<T> {
         self.0.send_replace(Some(Arc::new(value)));
     }
 
+    pub fn is_set(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+
     pub fn set_if_different(&self, value: T)
     where
         T: PartialEq,

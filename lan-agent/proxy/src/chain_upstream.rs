@@ -125,8 +125,11 @@ async fn follow(source: Arc<Source>, plan: UpstreamPlan, publisher: Publisher<Ta
         let (source, allows_plain) = (source.clone(), plan.allows_plain);
         move |(query, routing): &TargetLookup| -> Watched<Endpoints> {
             let agent = &source.context.agent;
-            let instances =
-                if allows_plain { query.watch_mesh_or_plain(agent) } else { query.watch(agent) };
+            let instances = if allows_plain {
+                query.watch_mesh_or_plain(agent, &source.reporter.service)
+            } else {
+                query.watch(agent)
+            };
             routing.clone().watch(agent, instances)
         }
     };

@@ -25,9 +25,10 @@ use hyper::{
     upgrade::{self, OnUpgrade},
 };
 use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::{TokioExecutor, TokioIo},
     server::conn::auto,
 };
+use lan_agent::http::activity::ConnectionActivity;
 use parking_lot::Mutex;
 use tracing::debug;
 
@@ -44,7 +45,7 @@ use crate::{
 
 /// Time for the head of a request, also between requests. Longer than the minute for which load
 /// balancers usually keep their connections.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Longest head of a request.
 const HEAD_LEN_MAX: u32 = 64 << 10;
@@ -78,28 +79,28 @@ struct Session<P> {
 
 pub(crate) async fn serve(port: Arc<impl HttpPort>, socket: Socket, client: IpAddr) {
     let session = Arc::new(Session { port, client, tunnel: Mutex::default() });
+    let activity = ConnectionActivity::new();
     let service = service_fn(|request| {
-        let session = session.clone();
+        let (session, active) = (session.clone(), activity.begin());
         async move {
-            Ok::<_, Infallible>(
-                session.forward(request).await.unwrap_or_else(Rejection::into_response),
-            )
+            let response = session.forward(request).await.unwrap_or_else(Rejection::into_response);
+            Ok::<_, Infallible>(active.until_end_of(response))
         }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
     builder.http1().max_buf_size(HEAD_LEN_MAX as usize);
     builder.http2().max_header_list_size(HEAD_LEN_MAX);
     let mut connection =
         pin!(builder.serve_connection_with_upgrades(TokioIo::new(socket), service));
     let stopping = &session.port.context().stopping;
-    let outcome = match stopping.run_until_cancelled(connection.as_mut()).await {
-        Some(outcome) => outcome,
-        None => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
+    let serving = async {
+        if let Some(outcome) = stopping.run_until_cancelled(connection.as_mut()).await {
+            return outcome;
         }
+        connection.as_mut().graceful_shutdown();
+        connection.await
     };
+    let Some(outcome) = activity.unless_idle(HEAD_TIMEOUT, serving).await else { return };
     let tunnel = session.tunnel.lock().take();
     match (outcome, tunnel) {
         (Ok(()), Some(tunnel)) => tunnel.await,

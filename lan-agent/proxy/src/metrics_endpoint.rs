@@ -11,19 +11,20 @@ use hyper::{
     server::conn::http1,
     service::service_fn,
 };
-use hyper_util::rt::{TokioIo, TokioTimer};
-use lan_agent::telemetry::MetricsRegistry;
+use hyper_util::rt::TokioIo;
+use lan_agent::{http::activity::ConnectionActivity, telemetry::MetricsRegistry};
 use tracing::debug;
 
-use crate::socket::Socket;
+use crate::{http_session::HEAD_TIMEOUT, socket::Socket};
 
 pub(crate) async fn serve(registry: Arc<MetricsRegistry>, socket: Socket, client: IpAddr) {
-    let service =
-        service_fn(|request| std::future::ready(Ok::<_, Infallible>(answer(&registry, &request))));
-    let mut builder = http1::Builder::new();
-    if let Err(error) =
-        builder.timer(TokioTimer::new()).serve_connection(TokioIo::new(socket), service).await
-    {
+    let activity = ConnectionActivity::new();
+    let service = service_fn(|request| {
+        let _active = activity.begin();
+        std::future::ready(Ok::<_, Infallible>(answer(&registry, &request)))
+    });
+    let connection = http1::Builder::new().serve_connection(TokioIo::new(socket), service);
+    if let Some(Err(error)) = activity.unless_idle(HEAD_TIMEOUT, connection).await {
         debug!(%client, %error, "request for metrics failed");
     }
 }

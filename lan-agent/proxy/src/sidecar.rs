@@ -21,7 +21,7 @@ use discovery::{
     records::{UpstreamName, sidecars_of},
     registrar::OwnService,
     routing::{Endpoint, Endpoints, Routing, SubsetNames},
-    watch::Watched,
+    watch::{Watched, any_changed},
 };
 use serde_json::json;
 
@@ -94,16 +94,25 @@ pub(crate) async fn run(
         let handlers = sidecar.update_upstreams(&plan, &*defaults.latest().await);
         frontend.local.update(plan.upstreams.iter().map(|it| it.addr).zip(handlers))?;
         sidecar.update_inbound(plan.public.as_ref()).await;
-        let inbound = sidecar.inbound.clone();
+        let mut rules = sidecar.inbound.as_ref().map(|(_, inbound)| inbound.rules.clone());
+        // Without a port, the health check of the proxy fails.
+        let is_locked_out =
+            rules.as_mut().and_then(Watched::observe).is_some_and(|it| it.is_locked_out);
+        let inbound = sidecar.inbound.clone().filter(|_| !is_locked_out);
         frontend
             .public
             .update(inbound.map(|(it, inbound)| (it.addr, handler(inbound, Inbound::serve))))?;
-        frontend.registrar.set(own_services.clone());
-        frontend.announce_ready();
+        let problem = is_locked_out.then_some("The token may not read the intentions.");
+        let own = own_services.iter().map(|own| OwnService { problem, ..own.clone() });
+        frontend.registrar.set(own.collect());
+        if !is_locked_out {
+            frontend.announce_ready();
+        }
         running = Some(sidecar);
         tokio::select! {
             () = plans.changed() => {}
             () = defaults.changed() => {}
+            () = any_changed(rules.iter_mut().collect()) => {}
         }
     }
 }

@@ -132,9 +132,14 @@ impl Linked {
         let loading = inbound.clone();
         let is_healthy = Watched::computed(|publisher| async move {
             loading.ready().await;
+            let mut rules = loading.rules.clone();
             loop {
-                publisher.set_if_different(!endpoints.latest().await.is_empty());
-                endpoints.changed().await;
+                let has_instances = !endpoints.latest().await.is_empty();
+                publisher.set_if_different(has_instances && !rules.latest().await.is_locked_out);
+                tokio::select! {
+                    () = endpoints.changed() => {}
+                    () = rules.changed() => {}
+                }
             }
         });
         Ok(Self { inbound, is_healthy })

@@ -66,12 +66,13 @@ impl Agent {
                 ..self.request(Operation::AclResolve, secret.clone(), None)
             };
             let deadline = request.deadline;
-            let answer = self.rpc_client.call(request);
+            let (answer, sent) = (self.rpc_client.call(request), tokio::time::Instant::now());
+            let (recency, secret) = (self.token_recency.clone(), secret.clone());
             async move {
                 let timed_out =
                     |_| Err(RpcError::Deadline("no server answered in time".to_owned()));
                 let answer = timeout_at(deadline, answer).await.unwrap_or_else(timed_out);
-                TokenPermissions::decode(&answer?.body)
+                TokenPermissions::decode(&recency.check(&secret, sent, answer)?.body)
             }
         };
         self.token_cache.resolve(secret, &self.config.acl, self.now_ms(), timeout, ask).await

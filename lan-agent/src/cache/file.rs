@@ -4,10 +4,15 @@
 //! "causeway cache 1\n"  then for each entry: length (u32) | CRC-32 (u32) | named map
 //! ```
 //!
-//! Numbers are little-endian. Reading stops at the first invalid entry and reports the number of
+//! A later entry replaces an earlier one with the same key. Numbers are little-endian. Reading stops at the first invalid entry and reports the number of
 //! lost bytes. Files of another version are ignored. Tokens are saved as hashes ([`super::restored`]).
 
-use std::{path::PathBuf, sync::atomic::Ordering::Relaxed};
+use std::{
+    fs::OpenOptions,
+    io::{self, Write},
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use api::rpc::{Answer, AnswerMeta, AnswerOutcome, Consistency};
 use bytes::Bytes;
@@ -15,7 +20,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::{debug, info, warn};
 
-use super::{BYTES_MAX, Cache, CacheKey, restored};
+use super::{BYTES_MAX, Cache, CacheKey, entry::CacheEntry, restored};
 use crate::files;
 
 /// Maximum file size: all entries with their overhead.
@@ -28,7 +33,8 @@ const FRAME_LEN: usize = 8;
 
 pub(super) struct CacheFile {
     path: PathBuf,
-    /// The last write error, so that it is logged only once.
+    /// The last write error, so that it is logged only once. Locked from reading the entries until they are
+    /// written.
     failed: Mutex<Option<String>>,
 }
 
@@ -83,9 +89,8 @@ impl CacheFile {
         Self { path, failed: Mutex::default() }
     }
 
-    fn write(&self, content: &[u8]) {
-        let error = files::replace(&self.path, content).err().map(|error| error.to_string());
-        let mut failed = self.failed.lock();
+    fn report(&self, written: io::Result<()>, failed: &mut Option<String>) {
+        let error = written.err().map(|error| error.to_string());
         if *failed == error {
             return;
         }
@@ -111,12 +116,17 @@ impl Cache {
             Err(error) => return warn!(%path, %error, "could not read the cache file"),
         };
         let (entries, error) = decode(&content);
+        let is_damaged = error.is_some();
         if let Some(error) = error {
             warn!(%path, reason = %error, entries = entries.len(), "cache file partly unreadable");
         }
         debug!(%path, entries = entries.len(), "cache loaded");
         for saved in entries {
             self.restore(saved, now_ms);
+        }
+        // Entries that are appended after an invalid one could not be read.
+        if is_damaged {
+            self.save(now_ms, true);
         }
     }
 
@@ -135,10 +145,33 @@ impl Cache {
 
     /// Writes the file if something has changed. Blocks.
     pub(crate) fn save(&self, now_ms: u64, force: bool) {
-        if let Some(file) = &self.0.file
-            && let Some(content) = self.content(now_ms, force)
-        {
-            file.write(&content);
+        let Some(file) = &self.0.file else { return };
+        let mut failed = file.failed.lock();
+        if let Some(content) = self.content(now_ms, force) {
+            file.report(files::replace(&file.path, &content), &mut failed);
+        }
+    }
+
+    pub(crate) fn has_file(&self) -> bool {
+        self.0.file.is_some()
+    }
+
+    /// Replaces the answer of an entry, first in the file. Blocks.
+    pub(crate) fn append(&self, entry: &Arc<CacheEntry>, answer: &Answer, now_ms: u64) {
+        let Some(file) = &self.0.file else { return };
+        let (before, mut failed) = (entry.answer(), file.failed.lock());
+        let saved = SavedEntry::new(restored::for_file(&entry.key), answer, now_ms, now_ms);
+        let content = encode([saved].into_iter());
+        let written = match OpenOptions::new().append(true).open(&file.path) {
+            Ok(mut open) => {
+                open.write_all(&content[HEADER.len()..]).and_then(|()| open.sync_data())
+            }
+            Err(_) => files::replace(&file.path, &content),
+        };
+        file.report(written, &mut failed);
+        // The caller may have stopped waiting, and received a later answer.
+        if entry.answer() == before {
+            self.replace(entry, answer, now_ms);
         }
     }
 

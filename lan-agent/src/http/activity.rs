@@ -3,7 +3,7 @@
 //!
 //! The reason does not matter: the client may have sent nothing, half a request, or only the HTTP/2
 //! preface; it may keep an unused connection open, or block an HTTP/2 stream by flow control. After
-//! a timeout the connection is closed.
+//! a timeout the connection is closed. All HTTP and gRPC listeners of all programs use this.
 
 use std::{
     pin::Pin,
@@ -17,13 +17,17 @@ use std::{
 
 use axum::{Error, body::Body as AxumBody};
 use bytes::Bytes;
-use hyper::body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt;
+use hyper::{
+    Response,
+    body::{Body, Frame, SizeHint},
+};
 use tokio::time::{Instant, sleep};
 
 /// Bytes of a response that the client must read within the timeout.
 const CHUNK_LEN: usize = 64 * 1024;
 
-pub(super) struct ConnectionActivity {
+pub struct ConnectionActivity {
     start: Instant,
     /// Requests that the agent is currently processing.
     active_requests: AtomicUsize,
@@ -32,14 +36,14 @@ pub(super) struct ConnectionActivity {
 }
 
 /// Tracks a request from its head to the end of its response.
-pub(super) struct HttpRequestActivity {
+pub struct HttpRequestActivity {
     activity: Arc<ConnectionActivity>,
     /// Whether the agent is processing the request, rather than waiting for the client.
     is_active: bool,
 }
 
 impl ConnectionActivity {
-    pub(super) fn new() -> Arc<Self> {
+    pub fn new() -> Arc<Self> {
         let (handled, last_ms) = (AtomicUsize::new(0), AtomicU64::new(0));
         Arc::new(Self { start: Instant::now(), active_requests: handled, last_ms })
     }
@@ -50,9 +54,22 @@ impl ConnectionActivity {
         self.last_ms.store(now, Ordering::Relaxed);
     }
 
-    pub(super) fn begin(self: &Arc<Self>) -> HttpRequestActivity {
+    pub fn begin(self: &Arc<Self>) -> HttpRequestActivity {
         self.active_requests.fetch_add(1, Ordering::Relaxed);
         HttpRequestActivity { activity: self.clone(), is_active: true }
+    }
+
+    /// Serves a connection; `None` if it was dropped after it had been idle for `limit`.
+    pub async fn unless_idle<F: Future>(
+        &self,
+        limit: Duration,
+        connection: F,
+    ) -> Option<F::Output> {
+        tokio::select! {
+            biased;
+            ended = connection => Some(ended),
+            () = self.wait_idle(limit) => None,
+        }
     }
 
     /// Waits until the connection has been idle for `limit`.
@@ -85,6 +102,14 @@ impl HttpRequestActivity {
             (true, true) => {}
         }
         self.is_active = handled;
+    }
+
+    /// Counts the request as active as long as its response exists, however slowly the client reads it.
+    pub fn until_end_of<B: Body>(
+        self,
+        response: Response<B>,
+    ) -> Response<impl Body<Data = B::Data, Error = B::Error>> {
+        response.map(|body| body.map_err(move |error| (&self, error).1))
     }
 
     /// Tracks the response until the client has read it.

@@ -8,7 +8,10 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 use api::{
     acl::{Authorizer, Secret},
     catalog::{CatalogLookup, Text},
-    rpc::{Answer, Blocking, Consistency, Operation, RpcError, RpcRequest, TraceId, UnionLookup},
+    rpc::{
+        Answer, Blocking, Consistency, Operation, RpcError, RpcRequest, TraceId, UnionLookup,
+        import::Author,
+    },
 };
 use axum::{
     body::Body,
@@ -390,6 +393,11 @@ impl RequestOptions {
             consistency: self.consistency,
             max_stale: self.max_stale,
             trace_id: cx.trace_id,
+            author: match cx.query.get("import") {
+                None => Author::User,
+                Some("overwrite") => Author::OverwritingImport,
+                Some(_) => Author::Import,
+            },
             ..cx.agent.request(operation, config.tokens.or_default(self.token), self.blocking)
         }
     }

@@ -5,7 +5,7 @@
 use api::{
     acl::{Access, Permission, Resource},
     catalog::Text,
-    intention::{self, DEFAULT_POLICY_HEADER, Intention},
+    intention::{self, DEFAULT_POLICY_HEADER, Intention, permission::HttpRequest},
     intention_change::{IntentionChange, IntentionKey, service_name},
     json_record::{RecordFields, RecordFormat},
     rpc::{Answer, Operation, mesh::MeshRead, operation::CONFIG_ENTRY_LEN_MAX},
@@ -80,7 +80,7 @@ pub(super) async fn matching(cx: RequestContext) -> ApiResult {
     Ok(with_default_policy(cached_reply(&cx, found, CachePolicy::IfRequested), &cx))
 }
 
-/// `GET /v1/connect/intentions/check`: whether a connection would be allowed.
+/// `GET /v1/connect/intentions/check`: whether a connection would be allowed; with `?path`, a request.
 pub(super) async fn check(cx: RequestContext) -> ApiResult {
     let (source, destination) = names(&cx)?;
     let read =
@@ -88,7 +88,36 @@ pub(super) async fn check(cx: RequestContext) -> ApiResult {
     let intentions: Vec<Intention> = decode(&cx.call(Operation::MeshRead(read)).await?)?;
     let default = cx.agent.config.default_intention;
     let decision = intention::decide(&intentions, &source, &destination, default);
-    Ok(with_default_policy(ApiReply::value(&json!({ "Allowed": decision.is_allowed })), &cx))
+    let is_allowed = match described_request(&cx)? {
+        None => decision.is_allowed,
+        Some(request) => {
+            // Regular expressions are compiled.
+            let decide = move || {
+                let decision = intention::decide(&intentions, &source, &destination, default);
+                intention::allows_request(decision, &request, default)
+            };
+            cx.run(usize::MAX, decide).await?
+        }
+    };
+    Ok(with_default_policy(ApiReply::value(&json!({ "Allowed": is_allowed })), &cx))
+}
+
+/// Reads `?path`, `?method` and `?header=NAME:VALUE`.
+fn described_request(cx: &RequestContext) -> Result<Option<HttpRequest>, RequestError> {
+    if !["path", "method", "header"].iter().any(|name| cx.query.has(name)) {
+        return Ok(None);
+    }
+    let path = cx.query.get("path").unwrap_or("/");
+    if !path.starts_with('/') {
+        return Err(RequestError::bad_request("the path must begin with /"));
+    }
+    let headers = cx.query.pairs().filter(|(name, _)| *name == "header").map(|(_, header)| {
+        let invalid =
+            || RequestError::bad_request(format!("header {header:?}: expected NAME:VALUE"));
+        header.split_once(':').map(|(name, value)| (name.into(), value.into())).ok_or_else(invalid)
+    });
+    let method = cx.query.get("method").unwrap_or("GET");
+    Ok(Some(HttpRequest::new(method, path, headers.collect::<Result<_, _>>()?)))
 }
 
 /// `POST /v1/agent/connect/authorize`: decides about a connection, with the cached intentions.

@@ -1,6 +1,10 @@
-//! `/v1/operator`: the servers of a Raft cluster, autopilot, and the number of services.
+//! `/v1/operator`: the servers of a Raft cluster, autopilot, imports, and the number of services.
 
-use api::rpc::{Answer, Operation, autopilot::AutopilotRequest, operation::RaftChange};
+use api::rpc::{
+    Answer, Operation,
+    autopilot::AutopilotRequest,
+    operation::{RaftChange, WRITE_LEN_MAX},
+};
 use axum::http::StatusCode;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -20,6 +24,14 @@ const AUTOPILOT_LEN_MAX: usize = 16 * 1024;
 pub(super) async fn transfer(cx: RequestContext) -> ApiResult {
     let to = cx.query.get("id").filter(|id| !id.is_empty()).map(Into::into);
     cx.answer_call(Operation::RaftChange(RaftChange::TransferLeadership { to })).await
+}
+
+/// `PUT /v1/operator/import`, which only `causeway import` uses.
+pub(super) async fn import(mut cx: RequestContext) -> ApiResult {
+    let body = cx.receive_json(WRITE_LEN_MAX, "The limit is not configurable.").await?;
+    let request = serde_json::from_str(&body)
+        .map_err(|error| RequestError::bad_request(format!("Request decode failed: {error}")))?;
+    cx.answer_call(Operation::Import(request)).await
 }
 
 /// `DELETE /v1/operator/raft/peer` with `?id=` or `?address=`.

@@ -9,6 +9,7 @@ use api::{
         acl::{AclKind, AclSelect},
         autopilot::AutopilotRequest,
         coordinate::CoordinateRead,
+        import::ImportRequest,
         keyring::KeyringRequest,
         mesh::CaChange,
         session::SessionSelect,
@@ -221,6 +222,9 @@ fn operator_endpoints() -> Router<Arc<HttpState>> {
         "/v1/operator/autopilot/health" => GET ByOperation operator::autopilot_health;
         "/v1/operator/autopilot/state" =>
             GET ByOperation |cx| cx.answer_call(Operation::Autopilot(AutopilotRequest::State));
+        "/v1/operator/import" =>
+            GET ByOperation |cx| cx.answer_call(Operation::Import(ImportRequest::Authorship)),
+            PUT ByOperation operator::import;
         "/v1/operator/usage" => GET ByOperation operator::usage;
         "/v1/snapshot" => GET ByOperation snapshot::save, PUT ByOperation snapshot::restore;
         "/v1/federation/status" => GET ByOperation |cx| cx.answer_read(Operation::FederationStatus);

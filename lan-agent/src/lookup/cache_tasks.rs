@@ -19,8 +19,8 @@ use crate::{
 
 const SAVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Timeout for saving when the agent stops. Usually takes milliseconds.
-const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for saving while something waits for it. Usually takes milliseconds.
+pub(super) const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The file is written every 20 intervals even without changes, to update the times in it.
 const SAVE_UNCHANGED_EVERY: u64 = 20;
@@ -54,11 +54,11 @@ async fn refresh_loop(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
     let mut failures = 0;
     loop {
         let sent_at = Instant::now();
-        match agent.call(query(agent, entry, index)).await {
+        match agent.call_for_cache(&entry.key, query(agent, entry, index)).await {
             Ok(answer) => {
                 failures = 0;
                 index = next_index(index, &answer);
-                agent.cache.replace(entry, &answer, agent.now_ms());
+                agent.replace_cached(entry, &answer).await;
                 entry.mark_refreshing();
                 tokio::time::sleep_until(sent_at + INTERVAL_MIN).await;
             }

@@ -50,6 +50,10 @@ use crate::{inputs::Inputs, snapshot::Snapshot, unsupported};
 /// The cluster of the service of a sidecar, with the name that it has in Consul's statistics.
 pub(crate) const LOCAL_CLUSTER: &str = "local_app";
 
+/// The names of listeners and routes for connections that leave this machine begin with one of these.
+pub(crate) const UPSTREAM_PREFIX: &str = "upstream:";
+pub(crate) const RELAY_PREFIX: &str = "relay:";
+
 /// With more inputs, a build takes milliseconds, and runs on a thread of its own.
 const INLINE_INPUTS_MAX: usize = 200;
 

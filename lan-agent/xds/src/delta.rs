@@ -16,7 +16,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    messages::{Any, DeltaDiscoveryRequest, DeltaDiscoveryResponse, DeltaResource},
+    config::{RELAY_PREFIX, UPSTREAM_PREFIX},
+    messages::{
+        Any, DeltaDiscoveryRequest, DeltaDiscoveryResponse, DeltaResource, RouteConfiguration,
+    },
     snapshot::{
         Resource,
         ResourceKind::{self, Cluster, Endpoints, Listener, Routes},
@@ -99,6 +102,30 @@ impl DeltaStream {
         responses
     }
 
+    /// Closes the ports for other machines, and denies the requests of their open connections. Upstreams
+    /// stay.
+    pub(crate) fn lock_out(&mut self) -> Vec<DeltaDiscoveryResponse> {
+        let is_inbound =
+            |name: &&String| !name.starts_with(UPSTREAM_PREFIX) && !name.starts_with(RELAY_PREFIX);
+        let inbound = |kind| {
+            let sent = self.kinds.get(&kind).into_iter().flat_map(|it| it.sent.keys());
+            Vec::from_iter(sent.filter(is_inbound).cloned())
+        };
+        let (mut empty, removed) = (Snapshot::default(), inbound(Listener));
+        for name in inbound(Routes) {
+            empty.add(
+                &name,
+                &RouteConfiguration { name: name.clone(), ..Default::default() },
+                false,
+            );
+        }
+        let mut responses = Vec::from_iter(self.update(Routes, &empty));
+        if !removed.is_empty() && !self.is_in_flight(Listener) {
+            responses.extend(self.response(Listener, Vec::new(), removed));
+        }
+        responses
+    }
+
     /// Tells whether Envoy has clusters or listeners, from this stream or an earlier one.
     pub(crate) fn has_configuration(&self) -> bool {
         [Cluster, Listener]
@@ -153,6 +180,15 @@ impl DeltaStream {
         if due.is_empty() && removed.is_empty() && !(is_first && snapshot.is_complete) {
             return None;
         }
+        self.response(kind, due, removed)
+    }
+
+    fn response(
+        &mut self,
+        kind: ResourceKind,
+        due: Vec<(&String, &Resource)>,
+        removed: Vec<String>,
+    ) -> Option<DeltaDiscoveryResponse> {
         self.last_nonce += 1;
         let nonce = self.last_nonce.to_string();
         self.kinds.get_mut(&kind)?.record(&nonce, &due, &removed);

@@ -80,7 +80,10 @@ impl Proxies {
         };
         let proxy = proxy.ok_or_else(|| Status::not_found(unknown()))?;
         let permission = Permission::exact(Resource::Service, Access::Write, &proxy.service);
-        authorizer.require(&permission).map_err(denied)?;
+        authorizer.require(&permission).map_err(|error| match authorizer.is_checked() {
+            true => denied(error),
+            false => Status::unavailable(error.to_string()),
+        })?;
         Ok(proxy)
     }
 

@@ -18,14 +18,17 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use lan_agent::{
     Agent,
     envoy_support::GrpcPorts,
-    http::listen::{BoundAddress, HttpListener, IncomingConnection, ListenConfig},
+    http::{
+        activity::ConnectionActivity,
+        listen::{BoundAddress, HttpListener, IncomingConnection, ListenConfig},
+    },
     http_client::IoStream,
     limits,
 };
 use tokio::{
     sync::{Semaphore, mpsc},
     task::JoinSet,
-    time::{sleep, timeout},
+    time::sleep,
 };
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{
@@ -144,7 +147,6 @@ async fn serve_connection(
         IncomingConnection::Unix(stream) => Box::new(stream),
         IncomingConnection::Tcp(stream, acceptor) => {
             stream.set_nodelay(true)?;
-            timeout(START_TIMEOUT, stream.readable()).await??;
             match acceptor {
                 None => Box::new(stream),
                 Some(acceptor) => Box::new(acceptor.accept(stream).await.inspect_err(|error| {
@@ -155,14 +157,16 @@ async fn serve_connection(
             }
         }
     };
+    let activity = ConnectionActivity::new();
     let service = service_fn(|request| {
-        let proxies = proxies.clone();
-        async move { Ok::<_, Infallible>(route(proxies, request).await) }
+        let (proxies, active) = (proxies.clone(), activity.begin());
+        async move { Ok::<_, Infallible>(active.until_end_of(route(proxies, request).await)) }
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder.timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
     builder.keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
-    Ok(builder.serve_connection(TokioIo::new(stream), service).await?)
+    let connection = builder.serve_connection(TokioIo::new(stream), service);
+    Ok(activity.unless_idle(START_TIMEOUT, connection).await.transpose().map(drop)?)
 }
 
 async fn route(proxies: Arc<Proxies>, request: Request<Incoming>) -> Response<Body> {

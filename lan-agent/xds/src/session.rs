@@ -1,6 +1,7 @@
 //! The stream with which one Envoy gets its configuration. It drives a [`DeltaStream`].
 //!
-//! When it ends, Envoy keeps what it has, logs the reason, and connects again.
+//! When it ends, Envoy keeps what it has, logs the reason, and connects again. So if its token is no longer
+//! permitted, it first has to close its ports: it would never learn of a new deny.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,6 +29,9 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the token is checked while nothing is sent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How long an Envoy without permission has to ask for its listeners, and to confirm their removal.
+const LOCK_OUT_TIME: Duration = Duration::from_secs(1);
+
 /// Limit for the resource names of one stream. A gateway has four for each service.
 const NAMES_MAX: usize = 500_000;
 
@@ -37,7 +41,7 @@ struct Session<'a> {
     proxies: &'a Proxies,
     client: ProxyClient,
     api: AgentApi,
-    stream: DeltaStream,
+    stream: &'a mut DeltaStream,
     /// Exists as soon as there is something to register. Its services expire after the stream.
     registrar: Option<Registrar>,
     /// The settings that have been logged as unsupported.
@@ -54,24 +58,44 @@ pub(crate) async fn serve(
     let Some(first) = first.map_err(|_| Status::deadline_exceeded("no request"))?? else {
         return Ok(());
     };
-    let Node { id, metadata } = first.node.clone().unwrap_or_default();
+    let mut stream = DeltaStream::default();
+    let node = first.node.clone().unwrap_or_default();
+    stream.handle(first);
+    let served = configure(&proxies, token, node, &mut stream, (&mut requests, &responses)).await;
+    if served.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
+        let lock_out = async {
+            while stream.len() <= NAMES_MAX {
+                for response in stream.lock_out() {
+                    responses.send(Ok(response)).await.ok()?;
+                }
+                stream.handle(requests.message().await.ok()??);
+            }
+            Some(())
+        };
+        let _is_over = timeout(LOCK_OUT_TIME, lock_out).await;
+    }
+    served
+}
+
+async fn configure(
+    proxies: &Proxies,
+    token: Secret,
+    Node { id, metadata }: Node,
+    stream: &mut DeltaStream,
+    (requests, responses): (
+        &mut Streaming<DeltaDiscoveryRequest>,
+        &Responses<DeltaDiscoveryResponse>,
+    ),
+) -> Result<(), Status> {
     let client = ProxyClient { id, token };
     proxies.authorize(&client).await?;
     let api = proxies.api(&client.token);
     let has_relays = metadata.is_some_and(|metadata| metadata.fields.contains_key(RELAYS_KEY));
     let inputs = Inputs::new(api.clone(), proxies.resolver.clone());
     let mut configs = config::watch(client.id.clone(), has_relays, inputs);
-    let mut session = Session {
-        proxies: &proxies,
-        client,
-        api,
-        stream: DeltaStream::default(),
-        registrar: None,
-        logged: Vec::new(),
-    };
+    let mut session = Session { proxies, client, api, stream, registrar: None, logged: Vec::new() };
     proxies.metrics.streams.increment(1);
     info!(proxy = session.client.id, "Envoy connected");
-    session.handle(first)?;
     loop {
         session.check_access().await?;
         if let Some(config) = configs.observe() {

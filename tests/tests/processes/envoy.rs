@@ -2,6 +2,7 @@
 
 mod command;
 pub(crate) mod fixture;
+mod one_meaning;
 
 use serde_json::{Value, json};
 use tests::harness::{agent::AgentProcess, client::Client, timeouts, until};

@@ -1,9 +1,12 @@
-//! `import -follow`, with another Causeway in the place of Consul.
+//! `import`, with another Causeway in the place of Consul. `make migration-test` uses the real one.
 
 use std::process::Stdio;
 
+use hyper::Method;
+use serde_json::{Value, json};
 use tests::harness::{
     binary,
+    client::Client,
     cluster::{Cluster, DatacenterSpec},
     timeouts, until,
 };
@@ -11,33 +14,97 @@ use tokio::process::Command;
 
 const SINGLE: [DatacenterSpec; 1] = [DatacenterSpec { dc: "dc1", servers: 1, clients: 0 }];
 
+fn import(from: &Cluster, to: &Cluster, flags: &[&str]) -> Command {
+    let mut command = Command::new(binary());
+    command.arg("import").args(flags).kill_on_drop(true);
+    command.arg(format!("-from={}", from.agents[0].http_addr()));
+    command.arg(format!("-http-addr={}", to.agents[0].http_addr()));
+    command
+}
+
+/// Runs an import, and checks its exit code and some of its lines.
+async fn assert_import(mut command: Command, code: i32, lines: &[&str]) {
+    let output = command.output().await.unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{text}");
+    for line in lines {
+        assert!(text.lines().any(|it| it.trim().starts_with(line)), "{line}:\n{text}");
+    }
+}
+
+async fn session(client: &Client) -> String {
+    let created = client.put("/v1/session/create", r#"{"LockDelay":"0s"}"#).await.unwrap();
+    serde_json::from_str::<Value>(&created.text()).unwrap()["ID"].as_str().unwrap().to_owned()
+}
+
+async fn value(client: &Client, key: &str) -> String {
+    client.get(&format!("/v1/kv/{key}?raw")).await.unwrap().text()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_are_still_copied_after_a_session_has_changed_their_index() {
+async fn everything_follows_the_source_except_what_users_have_written() {
     let (from, to) = tokio::join!(Cluster::start(&SINGLE), Cluster::start(&SINGLE));
     let (source, target) = (from.agents[0].client(), to.agents[0].client());
-    source.kv_put("lock", "first").await.unwrap();
-    let _import = Command::new(binary())
-        .args(["import", "-follow", "-state=journal"])
-        .arg(format!("-from={}", from.agents[0].http_addr()))
-        .arg(format!("-http-addr={}", to.agents[0].http_addr()))
-        .current_dir(to.dir())
-        .stdout(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
-    let is_copied = async |expected: &str| {
-        until(timeouts::ANSWER, expected, async || {
-            let found = target.get("/v1/kv/lock?raw").await.unwrap().text();
-            if found == expected { Ok(()) } else { Err(found) }
+    for key in ["changed", "deleted", "theirs"] {
+        source.kv_put(key, "first").await.unwrap();
+    }
+    let node = json!({ "Node": "rds", "Address": "10.9.9.9", "Service": { "Service": "db" } });
+    source.put("/v1/catalog/register", node.to_string()).await.unwrap().ok().unwrap();
+    let written_session = format!("write session {}", session(&source).await);
+    let copied = "All changes are copied";
+    assert_import(
+        import(&from, &to, &["-state=unused"]),
+        0,
+        &["write key changed", &written_session, copied],
+    )
+    .await;
+
+    source.kv_put("changed", "second").await.unwrap();
+    source.send_with(Method::DELETE, "/v1/kv/deleted", &[], "").await.unwrap();
+    source.put("/v1/catalog/deregister", r#"{"Node":"rds"}"#).await.unwrap().ok().unwrap();
+    for key in ["theirs", "own"] {
+        target.kv_put(key, "own").await.unwrap();
+    }
+    let kept = "key theirs: different in Causeway";
+    let lines = [
+        "write key changed",
+        "delete key deleted",
+        "delete catalog service rds/db",
+        kept,
+        "key own",
+    ];
+    for flags in [&["-verify"][..], &["-dry-run"], &[]] {
+        assert_import(import(&from, &to, flags), 2, &lines).await;
+    }
+    assert_eq!(
+        [value(&target, "changed").await, value(&target, "theirs").await],
+        ["second", "own"]
+    );
+    assert_import(import(&from, &to, &["-overwrite"]), 0, &["write key theirs", copied]).await;
+    assert_import(import(&from, &to, &["-verify"]), 0, &["key own", "Causeway has all"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn locks_are_copied_until_their_sessions_end() {
+    let (from, to) = tokio::join!(Cluster::start(&SINGLE), Cluster::start(&SINGLE));
+    let (source, target) = (from.agents[0].client(), to.agents[0].client());
+    let holder = session(&source).await;
+    assert!(source.kv_put(&format!("lock?acquire={holder}"), "first").await.unwrap());
+    let _import = import(&from, &to, &["-follow"]).stdout(Stdio::null()).spawn().unwrap();
+    let has_field = async |field: &str, expected: Value| {
+        until(timeouts::ANSWER, field, async || {
+            let found = target.json("/v1/kv/lock").await.map_err(|error| error.to_string())?;
+            if found[0][field] == expected { Ok(()) } else { Err(found.to_string()) }
         })
         .await;
     };
-    is_copied("first").await;
+    has_field("Session", holder.clone().into()).await;
+    let acquire = format!("lock?acquire={}", session(&target).await);
+    assert!(!target.kv_put(&acquire, "own").await.unwrap());
 
-    let session = target.put("/v1/session/create", r#"{"NodeChecks":[]}"#).await.unwrap();
-    let session: serde_json::Value = serde_json::from_str(&session.text()).unwrap();
-    let locked = format!("lock?acquire={}", session["ID"].as_str().unwrap());
-    assert!(target.kv_put(&locked, "first").await.unwrap());
+    source.put(&format!("/v1/session/destroy/{holder}"), "").await.unwrap().ok().unwrap();
+    has_field("Session", Value::Null).await;
     source.kv_put("lock", "second").await.unwrap();
-    is_copied("second").await;
+    has_field("Value", "c2Vjb25k".into()).await;
+    assert!(target.kv_put(&acquire, "own").await.unwrap());
 }

@@ -179,6 +179,11 @@ async fn ingress_routes_by_host_to_services_inside_and_outside_the_mesh() {
     set_intention(agent, "ingress-gateway", "web", "deny").await;
     wait_for_response(ingress, web, "403").await;
     tunnel.read_u8().await.unwrap_err();
+
+    set_intention(agent, "*", "plain", "deny").await;
+    for host in ["plain.service.consul", "plain.service.dc1.consul", "PLAIN.service.consul"] {
+        wait_for_response(ingress, host, "503").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,6 +17,7 @@ mod frozen_servers;
 mod gossip_keys;
 mod lan_pool;
 mod locks;
+mod mesh_rules;
 mod operators;
 mod primary;
 mod random_faults;

@@ -1,5 +1,7 @@
 //! `create`, `read`, `update`, `delete` and `list` for all kinds of ACL records.
 
+use std::io::Write;
+
 use anyhow::ensure;
 use api::acl_record::rules;
 use serde_json::{Map, Value, json};

@@ -1,6 +1,7 @@
 //! Prints ACL records in Consul's formats.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use lan_agent::log::escape::escape;
 use serde_json::{Map, Value};
 
 use super::record::{Field, FieldValue, RecordKind, Shown};
@@ -89,7 +90,8 @@ fn lines(
     if !is_shown {
         return Vec::new();
     }
-    let line = |text: String| vec![format!("{:<width$}{text}", format!("{}: ", field.label))];
+    let line =
+        |text: String| vec![format!("{:<width$}{}", format!("{}: ", field.label), escape(&text))];
     let heading = format!("{}:", field.label);
     match field.value {
         FieldValue::Text | FieldValue::TextOr(_) | FieldValue::Secret | FieldValue::Boolean => {

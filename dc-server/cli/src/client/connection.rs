@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow, bail};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use certs::https;
-use hyper::{HeaderMap, Method, Request, header, header::HeaderValue};
+use hyper::{HeaderMap, Method, Request, StatusCode, header, header::HeaderValue};
 use lan_agent::{
     http::in_process::InProcessApi,
     http_client::{ExchangeError, HttpConnection, HttpReply, RequestBody, full_body},
@@ -31,6 +31,8 @@ const PATH: &AsciiSet =
 pub struct AgentConnection {
     target: AgentTarget,
     headers: HeaderMap,
+    /// Read again when the agent rejects the token.
+    token_file: Option<String>,
     /// Parameters of all requests.
     query: Vec<(&'static str, String)>,
     /// `None` while not connected.
@@ -68,6 +70,8 @@ impl AgentConnection {
             headers
                 .insert(header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(auth)).parse()?);
         }
+        let token_file =
+            token::file(args, |name| env.get(name).cloned()).filter(|_| token.is_some());
         if let Some(token) = token {
             headers.insert(token::HEADER, token);
         }
@@ -78,7 +82,7 @@ impl AgentConnection {
         if args.is_set("stale") {
             query.push(("stale", String::new()));
         }
-        Ok(Self { target, headers, query, open: None })
+        Ok(Self { target, headers, token_file, query, open: None })
     }
 
     /// For parts of an agent that act for a client with this token.
@@ -87,7 +91,13 @@ impl AgentConnection {
         if let Some(token) = token {
             headers.insert(token::HEADER, token);
         }
-        Self { target: AgentTarget::InProcess(api), headers, query: Vec::new(), open: None }
+        Self {
+            target: AgentTarget::InProcess(api),
+            headers,
+            token_file: None,
+            query: Vec::new(),
+            open: None,
+        }
     }
 
     /// Creates another connection with the same settings.
@@ -95,6 +105,7 @@ impl AgentConnection {
         Self {
             target: self.target.clone(),
             headers: self.headers.clone(),
+            token_file: self.token_file.clone(),
             query: self.query.clone(),
             open: None,
         }
@@ -109,8 +120,20 @@ impl AgentConnection {
         request: ApiRequest<'_>,
         timeout: Duration,
     ) -> anyhow::Result<ApiResponse> {
-        let (call, request) = self.prepare(request)?;
-        self.exchange(call, request, timeout).await
+        loop {
+            let (call, prepared) = self.prepare(request.clone())?;
+            let response = self.exchange(call, prepared, timeout).await?;
+            if response.status != StatusCode::FORBIDDEN || !self.reload_token() {
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Returns whether the file has another token now.
+    fn reload_token(&mut self) -> bool {
+        let read = |path| token::header_value(&token::read_file(path).ok()?).ok()?;
+        let Some(token) = self.token_file.as_deref().and_then(read) else { return false };
+        self.headers.insert(token::HEADER, token.clone()) != Some(token)
     }
 
     /// Sends a PUT request with a body that may be larger than the memory.

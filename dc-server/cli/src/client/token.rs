@@ -29,20 +29,26 @@ pub fn read(
     args: &ParsedArgs,
     variable: impl Fn(&str) -> Option<String>,
 ) -> anyhow::Result<Option<HeaderValue>> {
-    let flag = |name: &str| args.value(name).map(str::to_owned);
-    let is_set = |value: &String| !value.is_empty();
-    let token = match (flag("token-file").filter(is_set), flag("token")) {
+    let token = match (file(args, &variable), args.value("token")) {
         (Some(path), _) => read_file(&path)?,
-        (None, Some(token)) => token,
-        (None, None) => match variable("CONSUL_HTTP_TOKEN_FILE").filter(is_set) {
-            Some(path) => read_file(&path)?,
-            None => variable("CONSUL_HTTP_TOKEN").unwrap_or_default(),
-        },
+        (None, Some(token)) => token.to_owned(),
+        (None, None) => variable("CONSUL_HTTP_TOKEN").unwrap_or_default(),
     };
+    header_value(&token)
+}
+
+/// Returns the path of the file with the token, if it comes from one.
+pub(super) fn file(args: &ParsedArgs, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    let of_variable =
+        || variable("CONSUL_HTTP_TOKEN_FILE").filter(|_| args.value("token").is_none());
+    args.text("token-file").map(str::to_owned).or_else(of_variable).filter(|path| !path.is_empty())
+}
+
+pub(super) fn header_value(token: &str) -> anyhow::Result<Option<HeaderValue>> {
     if token.is_empty() {
         return Ok(None);
     }
-    let mut value = HeaderValue::from_str(&token)
+    let mut value = HeaderValue::from_str(token)
         .context("the token contains a character that is invalid in HTTP headers")?;
     value.set_sensitive(true);
     Ok(Some(value))

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     io,
+    io::Write,
     sync::mpsc::{self, Receiver, RecvTimeoutError, Sender},
     thread,
     time::Duration,
@@ -167,7 +168,7 @@ impl Job {
                     }
                 }
             };
-            results.print(node, *kind, &value, io.out)?;
+            results.print(node, *kind, &value, &mut io.out)?;
             self.seen.insert((*key).clone());
         }
         io.out.flush()?;

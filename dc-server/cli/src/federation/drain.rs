@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use lan_agent::log::escape::escape;
 use serde_json::{Value, json};
 
 use super::ready::{Precision, format_time};
@@ -209,7 +210,7 @@ fn describe(drain: &Value) -> String {
     let mut lines = vec![format!("{dc}: {state}{kind}, {progress}")];
     let mut add = |label: &str, value: String| {
         if !value.is_empty() {
-            lines.push(format!("  {label}: {value}"));
+            lines.push(format!("  {label}: {}", escape(&value)));
         }
     };
     add("paused", text(drain, "Paused").to_owned());

@@ -1,6 +1,7 @@
 //! `federation ready`, `federation accept`: whether datacenters can be lost now, and what may fail.
 
 use anyhow::Context;
+use lan_agent::log::escape::escape;
 use serde_json::{Value, json};
 use time::macros::format_description;
 
@@ -101,7 +102,7 @@ fn format_report(report: &Value) -> String {
             true => String::new(),
             false => format!(": {}", examples.join(", ")),
         };
-        let text = format!("{answer}{}{examples}", text(finding, "Text"));
+        let text = escape(&format!("{answer}{}{examples}", text(finding, "Text"))).into_owned();
         row(["", self::text(finding, "Rule"), self::text(finding, "Subject"), &text])
     });
     let rows: Vec<_> = rows.collect();
@@ -122,7 +123,7 @@ fn format_practice(report: &Value) -> String {
     let Some(practised) = report.get("Practised") else { return "Practised: never".to_owned() };
     let (outcome, reason) =
         (text(practised, "Outcome").replace('-', " "), text(practised, "Reason"));
-    let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+    let reason = if reason.is_empty() { String::new() } else { format!(" ({})", escape(reason)) };
     let lasted = practised["LastedMs"].as_u64().unwrap_or_default() / 1000;
     let count =
         |field: &str, one: &str, many: &str| match report[field].as_u64().unwrap_or_default() {

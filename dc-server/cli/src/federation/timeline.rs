@@ -1,6 +1,6 @@
 //! `federation timeline`: lists the events between datacenters.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, io::Write, time::Duration};
 
 use serde_json::Value;
 use time::{OffsetDateTime, macros::format_description};

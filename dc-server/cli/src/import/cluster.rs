@@ -2,16 +2,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
 use anyhow::{Context, anyhow};
 use api::{
-    catalog::SERF_HEALTH,
     config_entry::{
         INGRESS_GATEWAY, PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_RESOLVER, SERVICE_ROUTER,
         SERVICE_SPLITTER, TERMINATING_GATEWAY,
     },
+    rpc::import::ImportRequest,
 };
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -19,7 +20,8 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::{
-    intentions, key_tree,
+    authors, intentions,
+    key_tree::KeyTree,
     record::{Record, RecordKind, Unsupported},
 };
 use crate::{
@@ -51,14 +53,15 @@ pub(super) struct Cluster {
     /// For messages.
     pub(super) name: &'static str,
     pub(super) connections: Vec<AgentConnection>,
-    /// Records that lists do not contain completely, with the index of their last change.
-    details: BTreeMap<(RecordKind, String), (u64, Value)>,
+    /// Records that lists do not contain completely, as they were listed and completely.
+    details: BTreeMap<(RecordKind, String), (Value, Value)>,
+    pub(super) keys: KeyTree,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
     /// By ID.
-    pub(super) records: BTreeMap<String, Record>,
+    pub(super) records: Arc<BTreeMap<String, Record>>,
     pub(super) unsupported: Vec<Unsupported>,
 }
 
@@ -66,9 +69,20 @@ impl Inventory {
     /// Adds the result of [`Record::parse`].
     pub(super) fn add(&mut self, parsed: Result<Option<Record>, Unsupported>) {
         match parsed {
-            Ok(record) => self.records.extend(record.map(|record| (record.id.clone(), record))),
+            Ok(record) => {
+                Arc::make_mut(&mut self.records).extend(record.map(|it| (it.id.clone(), it)));
+            }
             Err(unsupported) => self.unsupported.push(unsupported),
         }
+    }
+
+    /// Removes records that are not compared, and returns them.
+    pub(super) fn remove(&mut self, is_removed: impl Fn(&Record) -> bool) -> Vec<Record> {
+        let removed: Vec<_> = self.records.values().filter(|it| is_removed(it)).cloned().collect();
+        for record in &removed {
+            Arc::make_mut(&mut self.records).remove(&record.id);
+        }
+        removed
     }
 
     /// Gives tokens the accessor IDs that they have in Consul.
@@ -76,11 +90,12 @@ impl Inventory {
         let secret = |record: &Record| text(record.json(), "SecretID").to_owned();
         let by_secret: BTreeMap<String, &Record> =
             consul.records.values().map(|record| (secret(record), record)).collect();
-        let known = std::mem::take(&mut self.records).into_values().map(|record| {
-            let original = by_secret.get(&secret(&record)).filter(|it| it.is_same_token(&record));
-            original.map_or(record, |original| (*original).clone())
+        let known = self.records.values().map(|record| {
+            let original = by_secret.get(&secret(record)).copied();
+            let is_alias = |it: &&Record| it.id != record.id && it.is_same_token(record);
+            original.filter(is_alias).unwrap_or(record).clone()
         });
-        self.records = known.map(|record| (record.id.clone(), record)).collect();
+        self.records = Arc::new(known.map(|record| (record.id.clone(), record)).collect());
     }
 }
 
@@ -88,11 +103,26 @@ impl Cluster {
     pub(super) fn new(name: &'static str, first: AgentConnection) -> Self {
         let mut connections: Vec<_> = (1..CONNECTIONS).map(|_| first.another()).collect();
         connections.push(first);
-        Self { name, connections, details: BTreeMap::new() }
+        Self { name, connections, details: BTreeMap::new(), keys: KeyTree::default() }
+    }
+
+    /// Makes the next reads complete ones.
+    pub(super) fn clear_cache(&mut self) {
+        (self.details, self.keys) = Default::default();
+    }
+
+    /// Sends a request of the import to Causeway. Returns `false` if it declines.
+    pub(super) async fn request(&mut self, request: &ImportRequest) -> anyhow::Result<bool> {
+        let body = json!(request).to_string().into();
+        let request = ApiRequest { method: Method::PUT, path: authors::PATH, query: &[], body };
+        let response = self.connections[0].send(request, RESPONSE_TIMEOUT).await;
+        let answer = response.and_then(ApiResponse::ok).context("cannot write to Causeway")?;
+        Ok(answer.trim_ascii() != b"false")
     }
 
     pub(super) async fn get(&mut self, path: &str) -> anyhow::Result<ApiResponse> {
-        let response = get(&mut self.connections[0], path).await;
+        let (path, query) = path.split_once('?').unwrap_or((path, ""));
+        let response = get(&mut self.connections[0], path, query).await;
         response.with_context(|| format!("cannot read from {}", self.name))
     }
 
@@ -112,7 +142,9 @@ impl Cluster {
     ) -> anyhow::Result<Inventory> {
         let mut inventory = Inventory::default();
         if kind == RecordKind::Key {
-            inventory.records = key_tree::read(self, "/v1/kv/?recurse").await?;
+            let mut keys = std::mem::take(&mut self.keys);
+            keys.update(self).await?;
+            (inventory.records, self.keys) = (keys.records.clone(), keys);
             return Ok(inventory);
         }
         if kind == RecordKind::Intention {
@@ -134,7 +166,7 @@ impl Cluster {
             RecordKind::Query => return self.items("/v1/query").await,
             RecordKind::Key => return self.items("/v1/kv/?recurse").await,
             RecordKind::Intention => return self.items(intentions::LIST).await,
-            RecordKind::External => return self.external().await,
+            RecordKind::Catalog => return self.catalog().await,
             RecordKind::ConfigEntry => {
                 let mut entries = Vec::new();
                 for kind in ENTRY_KINDS {
@@ -168,12 +200,14 @@ impl Cluster {
         path: &str,
         id_field: &str,
     ) -> anyhow::Result<Option<Vec<Value>>> {
-        let index = |json: &Value| json["ModifyIndex"].as_u64().unwrap_or_default();
         let key = |json: &Value| (kind, text(json, id_field).to_owned());
+        // The deletion of a policy changes how a token reads, but not its index.
         let is_outdated = |json: &&Value| {
-            let known = self.details.get(&key(json));
-            known.is_none_or(|(known, _)| *known != index(json) || *known == 0)
+            let has_index = json["ModifyIndex"].as_u64().is_some_and(|index| index > 0);
+            !has_index || self.details.get(&key(json)).is_none_or(|(known, _)| known != *json)
         };
+        let (legacy, listed): (Vec<_>, Vec<_>) =
+            listed.iter().cloned().partition(|json| text(json, id_field).is_empty());
         let outdated: Vec<&Value> = listed.iter().filter(is_outdated).collect();
         let paths = outdated.iter().map(|json| format!("{path}{}", text(json, id_field))).collect();
         for (listed, response) in outdated.iter().zip(self.get_all(paths).await?) {
@@ -182,10 +216,10 @@ impl Cluster {
             }
             let context = || format!("{}: {}", self.name, kind.names().0);
             let record = response.json().with_context(context)?;
-            self.details.insert(key(listed), (index(listed), record));
+            self.details.insert(key(listed), ((*listed).clone(), record));
         }
         let known = listed.iter().filter_map(|json| self.details.get(&key(json)));
-        Ok(Some(known.map(|(_, record)| record.clone()).collect()))
+        Ok(Some(known.map(|(_, record)| record.clone()).chain(legacy).collect()))
     }
 
     /// Sends GET requests over all connections. The responses have the order of the paths.
@@ -195,7 +229,7 @@ impl Cluster {
         let shares = self.connections.iter_mut().enumerate().map(|(at, connection)| async move {
             let mut responses = Vec::new();
             for (position, path) in paths.iter().enumerate().skip(at).step_by(count) {
-                responses.push((position, get(connection, path).await?));
+                responses.push((position, get(connection, path, "").await?));
             }
             anyhow::Ok(responses)
         });
@@ -205,17 +239,10 @@ impl Cluster {
         Ok(responses.into_values().collect())
     }
 
-    /// Lists nodes that no agent maintains, with their services and checks, as operations that write them.
-    async fn external(&mut self) -> anyhow::Result<Vec<Value>> {
+    /// Lists the nodes with their services and checks, as operations that write them.
+    async fn catalog(&mut self) -> anyhow::Result<Vec<Value>> {
         let checks = self.items("/v1/health/state/any?no-failover").await?;
-        let has_agent: BTreeSet<&str> = checks
-            .iter()
-            .filter(|check| text(check, "CheckID") == SERF_HEALTH)
-            .map(|check| text(check, "Node"))
-            .collect();
         let nodes = self.items("/v1/catalog/nodes").await?;
-        let nodes = nodes.into_iter().filter(|node| !has_agent.contains(text(node, "Node")));
-        let nodes: Vec<Value> = nodes.collect();
         let names: BTreeSet<&str> = nodes.iter().map(|node| text(node, "Node")).collect();
         let paths = names.iter().map(|name| format!("/v1/catalog/node/{name}")).collect();
         let mut operations: Vec<Value> =
@@ -227,15 +254,19 @@ impl Cluster {
                 |service| json!({ "Service": { "Verb": "set", "Node": node, "Service": service } }),
             ));
         }
-        let checks = checks.iter().filter(|check| names.contains(text(check, "Node")));
+        let names: BTreeSet<String> = names.iter().map(|name| name.to_lowercase()).collect();
+        let checks = checks.iter().filter(|it| names.contains(&text(it, "Node").to_lowercase()));
         operations
             .extend(checks.map(|check| json!({ "Check": { "Verb": "set", "Check": check } })));
         Ok(operations)
     }
 }
 
-async fn get(connection: &mut AgentConnection, path: &str) -> anyhow::Result<ApiResponse> {
-    let (path, query) = path.split_once('?').unwrap_or((path, ""));
+async fn get(
+    connection: &mut AgentConnection,
+    path: &str,
+    query: &str,
+) -> anyhow::Result<ApiResponse> {
     let query: Vec<(&str, &str)> = query
         .split('&')
         .filter(|pair| !pair.is_empty())

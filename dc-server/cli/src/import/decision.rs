@@ -27,6 +27,8 @@ pub(super) enum Difference {
     /// Its content is not that of Consul.
     Changed,
     Missing,
+    /// A key has the same value, but not the same holder.
+    Locked,
 }
 
 /// Who has written the content that Causeway has.

@@ -1,11 +1,12 @@
 //! `import -follow`: copies changes until it is interrupted.
 //!
 //! A blocking query for each list tells which kind of records has changed, and that kind is copied again. The pauses
-//! are as long as the copies, so that neither cluster is busy with them all the time. An interrupt copies everything
-//! once more, so that nothing is missing if applications have stopped writing to Consul before.
+//! are as long as the copies, so that neither cluster is busy with them all the time. An interrupt compares
+//! everything, so that nothing is missing if applications have stopped writing to Consul before.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
+    io::Write,
     pin::{Pin, pin},
     time::Duration,
 };
@@ -15,18 +16,15 @@ use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use hyper::Method;
 use lan_agent::log::escape::escape;
-use tokio::{
-    runtime::Runtime,
-    time::{Instant, sleep, sleep_until},
-};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
-    INCOMPLETE,
     cluster::RESPONSE_TIMEOUT,
-    intentions, now_ms,
+    intentions,
+    locks::RENEW_INTERVAL,
     record::RecordKind,
     report,
-    transfer::{KindReport, Transfer},
+    transfer::{KindReport, Transfer, TransferResult},
 };
 use crate::{
     Invocation,
@@ -35,7 +33,7 @@ use crate::{
 };
 
 /// Lists whose index changes with the records of a kind.
-const WATCHED: [(RecordKind, &str); 16] = [
+const WATCHED: [(RecordKind, &str); 18] = [
     (RecordKind::Policy, "/v1/acl/policies"),
     (RecordKind::Role, "/v1/acl/roles"),
     (RecordKind::AuthMethod, "/v1/acl/auth-methods"),
@@ -44,13 +42,15 @@ const WATCHED: [(RecordKind, &str); 16] = [
     (RecordKind::ConfigEntry, "/v1/config/service-defaults"),
     (RecordKind::ConfigEntry, "/v1/config/proxy-defaults"),
     (RecordKind::ConfigEntry, "/v1/config/service-resolver"),
+    (RecordKind::ConfigEntry, "/v1/config/service-router"),
+    (RecordKind::ConfigEntry, "/v1/config/service-splitter"),
     (RecordKind::ConfigEntry, "/v1/config/ingress-gateway"),
     (RecordKind::ConfigEntry, "/v1/config/terminating-gateway"),
     (RecordKind::Intention, intentions::LIST),
     (RecordKind::Query, "/v1/query"),
-    (RecordKind::External, "/v1/catalog/nodes"),
-    (RecordKind::External, "/v1/catalog/services"),
-    (RecordKind::External, "/v1/health/state/any"),
+    (RecordKind::Catalog, "/v1/catalog/nodes"),
+    (RecordKind::Catalog, "/v1/catalog/services"),
+    (RecordKind::Catalog, "/v1/health/state/any"),
     // Only the first parts of the keys, but with the index of the last change of any key.
     (RecordKind::Key, "/v1/kv/"),
 ];
@@ -71,139 +71,117 @@ struct Watch {
 
 type WatchFuture = Pin<Box<dyn Future<Output = (Watch, anyhow::Result<()>)>>>;
 
-/// What was copied so far.
-#[derive(Default)]
-struct Progress {
-    /// The last copy of each kind.
-    reports: BTreeMap<RecordKind, KindReport>,
-    /// Kinds that have changed since their last copy.
-    changed: BTreeSet<RecordKind>,
-    /// Indexes of the lists before the last copy, by path.
-    indexes: BTreeMap<&'static str, u64>,
-    messages: Messages,
-}
-
-pub(super) fn run(
+/// Returns the result of the last comparison, and the changes since the interrupt.
+pub(super) async fn run(
     call: &mut Invocation<'_>,
-    runtime: &Runtime,
     transfer: &mut Transfer,
-    kinds: &[RecordKind],
-) -> anyhow::Result<()> {
-    runtime.block_on(async {
-        let mut interrupt = Interrupt::listen()?;
-        let mut progress = Progress::default();
-        progress.find_changes(transfer, kinds).await?;
-        let others = transfer.without_equivalent().await?;
-        progress.copy_changed(transfer, &mut interrupt).await?;
-        call.print(report::summary(&progress.reports, &others, transfer.mode))?;
-        let problems = progress.reports.iter().flat_map(|(kind, it)| report::problems(*kind, it));
-        progress.messages.records.extend(problems);
-        call.print("\nCopying changes. Ctrl-C copies the last ones and exits.")?;
-        call.io.out.flush()?;
-        progress.follow(call, transfer, &mut interrupt).await?;
-        let last = async {
-            progress.find_changes(transfer, kinds).await?;
-            progress.copy_changed(transfer, &mut interrupt).await
-        };
-        last.await.context("the last changes were not copied")?;
-        call.print("\nAll changes are copied. The last ones:\n")?;
-        call.print(report::summary(&progress.reports, &others, transfer.mode))?;
-        let is_complete = progress.reports.values().all(KindReport::is_complete);
-        call.exit_code = if is_complete { 0 } else { INCOMPLETE };
-        Ok(())
-    })
+) -> anyhow::Result<TransferResult> {
+    let mut interrupt = Interrupt::listen()?;
+    let start = async {
+        let mut watches = Vec::new();
+        // The indexes come before the copy, so that no change is missed.
+        for (kind, path) in
+            WATCHED.into_iter().filter(|(it, _)| transfer.preflight.kinds.contains(it))
+        {
+            let mut watch = Watch::new(transfer, kind, path);
+            watch.poll().await?;
+            watches.push(watch);
+        }
+        let mut first = TransferResult::default();
+        transfer.pass(&mut first).await?;
+        Ok((watches, first))
+    };
+    let (watches, first) = unless_interrupted(start, &mut interrupt).await?;
+    call.print(report::summary(&first, &transfer.preflight.notes, transfer.mode))?;
+    call.print("\nCopying changes. Ctrl-C copies the last ones and exits.")?;
+    call.io.out.flush()?;
+    follow(call, transfer, (watches, &first), &mut interrupt).await?;
+    let mut last = TransferResult::default();
+    let finished = async {
+        // After this quick pass, the first full comparison usually finds nothing.
+        transfer.pass(&mut last).await?;
+        transfer.settle(&mut last).await
+    };
+    unless_interrupted(finished, &mut interrupt)
+        .await
+        .context("the last changes were not copied")?;
+    call.print("")?;
+    Ok(last)
 }
 
-impl Progress {
-    /// Finds lists with another index than before the last copy, and kinds of which the last copy is incomplete.
-    async fn find_changes(
-        &mut self,
-        transfer: &Transfer,
-        kinds: &[RecordKind],
-    ) -> anyhow::Result<()> {
-        for (kind, path) in WATCHED.into_iter().filter(|(kind, _)| kinds.contains(kind)) {
-            let mut watch = Watch::new(transfer, kind, path, 0);
-            watch.poll().await?;
-            if self.indexes.insert(path, watch.index) != Some(watch.index) {
-                self.changed.insert(kind);
-            }
-        }
-        let incomplete = self.reports.iter().filter(|(_, report)| !report.is_complete());
-        self.changed.extend(incomplete.map(|(kind, _)| *kind));
-        Ok(())
+async fn unless_interrupted<T>(
+    copy: impl Future<Output = anyhow::Result<T>>,
+    interrupt: &mut Interrupt,
+) -> anyhow::Result<T> {
+    tokio::select! {
+        biased;
+        () = interrupt.wait() => bail!("interrupted before everything was copied: run it again to continue"),
+        copied = copy => copied,
     }
+}
 
-    async fn copy_changed(
-        &mut self,
-        transfer: &mut Transfer,
-        interrupt: &mut Interrupt,
-    ) -> anyhow::Result<()> {
-        while let Some(kind) = self.changed.first().copied() {
-            let report = tokio::select! {
-                biased;
-                () = interrupt.wait() => {
-                    bail!("interrupted before everything was copied: run it again to continue")
-                }
-                report = transfer.copy(kind, now_ms()) => report?,
-            };
-            self.reports.insert(kind, report);
-            self.changed.remove(&kind);
-        }
-        Ok(())
-    }
-
-    /// Copies changes until it is interrupted.
-    async fn follow(
-        &mut self,
-        call: &mut Invocation<'_>,
-        transfer: &mut Transfer,
-        interrupt: &mut Interrupt,
-    ) -> anyhow::Result<()> {
-        let mut watches = FuturesUnordered::new();
-        for (kind, path) in WATCHED {
-            let index = self.indexes.get(path);
-            watches.extend(index.map(|index| Watch::new(transfer, kind, path, *index).changed()));
-        }
-        let mut next_copy = Instant::now();
-        loop {
-            tokio::select! {
-                biased;
-                () = interrupt.wait() => return Ok(()),
-                () = sleep_until(next_copy), if !self.changed.is_empty() => {}
-                Some((watch, result)) = watches.next() => {
-                    match result {
-                        Ok(()) => {
-                            self.indexes.insert(watch.path, watch.index);
-                            self.changed.insert(watch.kind);
-                        }
-                        Err(error) => self.messages.problem(call, &error)?,
-                    }
-                    watches.push(watch.changed());
-                    continue;
-                }
-            }
-            let started = Instant::now();
-            while let Some(kind) = self.changed.first().copied() {
-                let (copied, is_interrupted) =
-                    finish(transfer.copy(kind, now_ms()), interrupt).await?;
-                let has_failed = copied.is_err();
-                match copied {
-                    Ok(report) => {
-                        self.messages.copied(call, kind, &report)?;
-                        self.reports.insert(kind, report);
-                        self.changed.remove(&kind);
-                    }
-                    Err(error) => self.messages.problem(call, &error)?,
+/// Copies changes until it is interrupted.
+async fn follow(
+    call: &mut Invocation<'_>,
+    transfer: &mut Transfer,
+    (watches, first): (Vec<Watch>, &TransferResult),
+    interrupt: &mut Interrupt,
+) -> anyhow::Result<()> {
+    let mut watches: FuturesUnordered<_> = watches.into_iter().map(Watch::changed).collect();
+    let records = first.kinds.iter().flat_map(|(kind, it)| report::problems(*kind, it)).collect();
+    let mut messages = Messages { records, problem: None };
+    // A record may depend on one that was written after it, so each change repeats the kinds that have failed.
+    let failures = first.kinds.iter().filter(|(_, report)| !report.failed.is_empty());
+    let mut failed: BTreeSet<RecordKind> = failures.map(|(kind, _)| *kind).collect();
+    let mut changed = std::mem::take(&mut failed);
+    let (mut next_copy, mut next_renewal) = (Instant::now(), Instant::now() + RENEW_INTERVAL);
+    loop {
+        tokio::select! {
+            biased;
+            () = interrupt.wait() => return Ok(()),
+            () = sleep_until(next_renewal) => {
+                let (renewed, is_interrupted) = finish(transfer.renew_locks(), interrupt).await?;
+                match renewed {
+                    Ok(it) => report::sessions(&it).iter().try_for_each(|line| call.print(line))?,
+                    Err(error) => messages.problem(call, &error)?,
                 }
                 if is_interrupted {
                     return Ok(());
                 }
-                if has_failed {
-                    break;
+                next_renewal = Instant::now() + RENEW_INTERVAL;
+                continue;
+            }
+            Some((watch, result)) = watches.next() => {
+                match result {
+                    Ok(()) => drop(changed.insert(watch.kind)),
+                    Err(error) => messages.problem(call, &error)?,
+                }
+                watches.push(watch.changed());
+                continue;
+            }
+            () = sleep_until(next_copy), if !changed.is_empty() => {}
+        }
+        let started = Instant::now();
+        for kind in std::mem::take(&mut changed) {
+            let (copied, is_interrupted) = finish(transfer.copy(kind), interrupt).await?;
+            match copied {
+                Ok(report) => {
+                    messages.copied(call, kind, &report)?;
+                    failed.extend((!report.failed.is_empty()).then_some(kind));
+                    if report.has_changes() {
+                        changed.append(&mut failed);
+                    }
+                }
+                Err(error) => {
+                    messages.problem(call, &error)?;
+                    changed.insert(kind);
                 }
             }
-            next_copy = Instant::now() + started.elapsed().max(PAUSE_MIN);
+            if is_interrupted {
+                return Ok(());
+            }
         }
+        next_copy = Instant::now() + started.elapsed().max(PAUSE_MIN);
     }
 }
 
@@ -227,7 +205,6 @@ async fn finish<T>(
 }
 
 /// What was printed while changes are copied.
-#[derive(Default)]
 struct Messages {
     /// Records that differ; each is printed once.
     records: BTreeSet<String>,
@@ -255,13 +232,12 @@ impl Messages {
         if self.problem.take().is_some() {
             call.print("Copying changes again.")?;
         }
-        let (written, deleted) = (report.written.len(), report.deleted.len());
-        if written + deleted > 0 {
-            call.print(format!("{}: {written} written, {deleted} deleted", kind.names().1))?;
+        for line in report::changes(kind, report) {
+            call.print(line)?;
         }
         for line in report::problems(kind, report) {
             if self.records.insert(line.clone()) {
-                call.print(escape(&line).as_bytes())?;
+                call.print(line)?;
             }
         }
         Ok(call.io.out.flush()?)
@@ -269,8 +245,8 @@ impl Messages {
 }
 
 impl Watch {
-    fn new(transfer: &Transfer, kind: RecordKind, path: &'static str, index: u64) -> Self {
-        Self { kind, path, connection: transfer.consul.connections[0].another(), index }
+    fn new(transfer: &Transfer, kind: RecordKind, path: &'static str) -> Self {
+        Self { kind, path, connection: transfer.consul.connections[0].another(), index: 0 }
     }
 
     /// Waits until the index of the list has changed, or until the list cannot be read.

@@ -1,7 +1,7 @@
-//! The keys of Consul. Reading them again costs little, because most of them do not change: for each first part of their
-//! names (`config/`), Consul returns the index of the last change below it.
+//! The keys of a cluster. Reading them again costs little, because most of them do not change: for each first part of their
+//! names (`config/`), it returns the index of the last change below it.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use anyhow::Context;
 use hyper::StatusCode;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{
     cluster::Cluster,
-    record::{KeyEntry, Record, RecordContent},
+    record::{KeyEntry, Record},
 };
 
 /// Maximum number of names at the top. With more of them, one request for all keys is faster.
@@ -17,13 +17,18 @@ const NAMES_MAX: usize = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct KeyTree {
-    /// By name. Those that have not changed have no value.
-    pub(super) records: BTreeMap<String, Record>,
+    /// By name.
+    pub(super) records: Arc<BTreeMap<String, Record>>,
     /// The index of each name at the top.
     indexes: BTreeMap<String, u64>,
+    is_read: bool,
 }
 
 impl KeyTree {
+    pub(super) fn last_read(&self) -> Option<&Arc<BTreeMap<String, Record>>> {
+        self.is_read.then_some(&self.records)
+    }
+
     /// Reads the keys that have changed since the last time.
     pub(super) async fn update(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let names = cluster.items("/v1/kv/?keys&separator=/").await?;
@@ -38,39 +43,26 @@ impl KeyTree {
             }
         }
         if self.indexes.is_empty() || indexes.is_empty() {
-            self.records = read(cluster, "/v1/kv/?recurse").await?;
+            self.records = Arc::new(read(cluster, "/v1/kv/?recurse").await?);
         } else {
             let is_unchanged = |name: &str| {
                 let index = indexes.get(name);
                 index.is_some() && self.indexes.get(name) == index
             };
-            self.records.retain(|key, _| is_unchanged(top_name(key)));
+            let records = Arc::make_mut(&mut self.records);
+            records.retain(|key, _| is_unchanged(top_name(key)));
             for name in indexes.keys().filter(|name| !is_unchanged(name)) {
                 let recurse = if name.ends_with('/') { "?recurse" } else { "" };
-                let mut found = read(cluster, &format!("/v1/kv/{name}{recurse}")).await?;
-                self.records.append(&mut found);
+                records.extend(read(cluster, &format!("/v1/kv/{name}{recurse}")).await?);
             }
         }
-        self.indexes = indexes;
+        (self.indexes, self.is_read) = (indexes, true);
         Ok(())
     }
-
-    /// Forgets all values, after they were copied.
-    pub(super) fn forget_values(&mut self) {
-        forget_values(&mut self.records);
-    }
-}
-
-/// Replaces the values of keys, which can be large.
-pub(super) fn forget_values(records: &mut BTreeMap<String, Record>) {
-    records.values_mut().for_each(|record| record.content = RecordContent::Forgotten);
 }
 
 /// Reads keys without parsing them as general JSON: there may be millions.
-pub(super) async fn read(
-    cluster: &mut Cluster,
-    path: &str,
-) -> anyhow::Result<BTreeMap<String, Record>> {
+async fn read(cluster: &mut Cluster, path: &str) -> anyhow::Result<BTreeMap<String, Record>> {
     let response = cluster.get(path).await?;
     if response.status == StatusCode::NOT_FOUND {
         return Ok(BTreeMap::new());
@@ -87,7 +79,8 @@ fn top_name(key: &str) -> &str {
 
 /// Returns whether a name can be the end of a path without a query. Consul removes empty and dot segments.
 fn is_addressable(name: &str) -> bool {
-    !name.contains('?') && !matches!(name, "/" | "." | ".." | "./" | "../")
+    !name.contains(['?', char::REPLACEMENT_CHARACTER])
+        && !matches!(name, "/" | "." | ".." | "./" | "../")
 }
 
 #[cfg(test)]

@@ -3,68 +3,51 @@
 use std::collections::BTreeMap;
 
 use super::{
+    authors::Authors,
     decision::{Author, ConflictPolicy, Decision, Difference, decide},
-    journal::Journal,
-    record::{Fingerprint, Record, RecordContent, RecordKind},
+    record::{Record, RecordKind},
     writer::{Change, ChangeVerb},
 };
 
 #[derive(Debug, Default)]
-pub(super) struct Plan {
+pub(super) struct Plan<'a> {
     /// In an order in which Causeway accepts them.
-    pub(super) changes: Vec<Change>,
-    /// Equal records of which the journal does not know yet that they are those of Consul: they can come from a snapshot.
-    pub(super) equal: Vec<(String, Fingerprint)>,
+    pub(super) changes: Vec<Change<'a>>,
+    /// Keys that another session holds, or none.
+    pub(super) locks: Vec<&'a Record>,
     pub(super) kept: Vec<(Difference, String)>,
 }
 
-/// What decides about records that differ.
-#[derive(Clone, Copy)]
-pub(super) struct History<'a> {
-    pub(super) kind: RecordKind,
-    pub(super) journal: &'a Journal,
-    pub(super) conflicts: ConflictPolicy,
-}
-
-impl Plan {
+impl<'a> Plan<'a> {
     /// Compares all records of a kind, by their IDs.
     pub(super) fn new(
-        consul: &BTreeMap<String, Record>,
-        causeway: &BTreeMap<String, Record>,
-        History { kind, journal, conflicts }: History<'_>,
+        kind: RecordKind,
+        [consul, causeway]: [&'a BTreeMap<String, Record>; 2],
+        authors: &Authors,
+        conflicts: ConflictPolicy,
     ) -> Self {
         let mut plan = Self::default();
         let mut deletions = Vec::new();
-        let only_here = causeway.keys().filter(|id| !consul.contains_key(*id));
-        for id in consul.keys().chain(only_here) {
+        let only_here = causeway.iter().filter(|(id, _)| !consul.contains_key(*id));
+        for (id, record) in consul.iter().chain(only_here) {
             let (source, target) = (consul.get(id), causeway.get(id));
             let content = |record: Option<&Record>| record.map(|record| record.fingerprint);
-            let (wanted, current) = (content(source), content(target));
-            let is_known = source.is_some_and(|it| it.content == RecordContent::Forgotten);
-            if is_known && wanted == current {
+            let has_other_holder =
+                source.is_some_and(|it| it.holder() != target.map_or("", Record::holder));
+            if content(source) == content(target) && !has_other_holder {
                 continue;
             }
-            let author = match target {
-                Some(record) if record.is_default => Author::Import,
-                _ => journal.author(kind, id, current),
-            };
-            let index = target.map_or(0, |record| record.index);
-            let change = |verb, record: &Record| Change { verb, record: record.clone(), index };
-            match (decide(wanted, current, author, conflicts), source, target) {
-                (Decision::Write, Some(record), _) => {
-                    plan.changes.push(change(ChangeVerb::Write, record));
-                }
-                (Decision::Delete, _, Some(record)) if !record.is_default => {
-                    deletions.push(change(ChangeVerb::Delete, record));
-                }
-                (Decision::Keep(difference), source, target) => {
-                    let name = source.or(target).map(Record::name).unwrap_or_default();
-                    plan.kept.push((difference, name.to_owned()));
-                }
-                (Decision::Nothing, ..) if author == Author::Users => {
-                    plan.equal.extend(current.map(|content| (id.clone(), content)));
-                }
-                _ => {}
+            let is_default = target.is_some_and(|it| it.is_default);
+            let author = if is_default { Author::Import } else { authors.of(kind, record) };
+            let overwrites = is_default || conflicts == ConflictPolicy::Overwrite;
+            let change = |verb| Change { verb, record, overwrites };
+            match decide(content(source), content(target), author, conflicts) {
+                Decision::Write => plan.changes.push(change(ChangeVerb::Write)),
+                Decision::Delete if is_default => {}
+                Decision::Delete => deletions.push(change(ChangeVerb::Delete)),
+                Decision::Keep(difference) => plan.kept.push((difference, record.name().into())),
+                Decision::Nothing if author == Author::Import => plan.locks.push(record),
+                Decision::Nothing => plan.kept.push((Difference::Locked, record.name().into())),
             }
         }
         // The services and checks of a node before the node.
@@ -80,40 +63,34 @@ mod tests {
     use super::*;
     use crate::import::record::KeyEntry;
 
-    fn keys(entries: &[(&str, &str)]) -> BTreeMap<String, Record> {
-        let entry = |(key, value): &(&str, &str)| {
-            let json = json!({ "Key": key, "Value": value, "Flags": 0, "ModifyIndex": 3 });
-            let record: Record = serde_json::from_value::<KeyEntry>(json).unwrap().into();
-            (record.id.clone(), record)
+    /// Takes `KEY=VALUE@SESSION` for each key.
+    fn keys(entries: &str) -> BTreeMap<String, Record> {
+        let entry = |text: &str| {
+            let (key, rest) = text.split_once('=').unwrap();
+            let (value, session) = rest.split_once('@').unwrap_or((rest, ""));
+            let json = json!({ "Key": key, "Value": value, "Flags": 0, "Session": session });
+            (key.to_owned(), serde_json::from_value::<KeyEntry>(json).unwrap().into())
         };
-        entries.iter().map(entry).collect()
+        entries.split(' ').map(entry).collect()
     }
 
     #[test]
-    fn a_second_import_copies_changes_and_deletions() {
-        let mut journal = Journal::default();
-        let first = keys(&[("a", "1"), ("b", "1"), ("c", "1"), ("d", "1")]);
-        let plan = |consul: &_, causeway: &_, journal: &_| {
-            let conflicts = ConflictPolicy::Keep;
-            Plan::new(consul, causeway, History { kind: RecordKind::Key, journal, conflicts })
-        };
-        // A snapshot was restored before.
-        let equal = plan(&first, &first, &journal).equal;
-        let entries = equal.iter().map(|(id, it)| (RecordKind::Key, id.as_str(), Some(*it)));
-        journal.record(entries, true).unwrap();
-        let consul = keys(&[("a", "1"), ("b", "2"), ("d", "2"), ("e", "1")]);
-        let causeway = keys(&[("a", "1"), ("b", "1"), ("c", "1"), ("d", "3"), ("own", "1")]);
-        let Plan { changes, equal, kept } = plan(&consul, &causeway, &journal);
-        let changes: Vec<_> =
-            changes.iter().map(|it| (it.verb, it.record.name(), it.index)).collect();
+    fn everything_that_users_have_not_written_follows_consul() {
+        let consul = keys("a=1 b=2 d=2 e=1 free=1 taken=1@s");
+        let causeway = keys("a=1 b=1 c=1 d=3 free=1@s own=1 taken=1@t");
+        let by_users = ["d", "own", "taken"].map(|key| ("key".to_owned(), key.to_owned()));
+        let authors = Authors(Some(by_users.into()));
+        let Plan { changes, locks, kept } =
+            Plan::new(RecordKind::Key, [&consul, &causeway], &authors, ConflictPolicy::Keep);
+        let changes: Vec<_> = changes.iter().map(|it| (it.verb, it.record.name())).collect();
+        let (write, delete) = (ChangeVerb::Write, ChangeVerb::Delete);
+        assert_eq!(changes, [(write, "b"), (write, "e"), (delete, "c")]);
+        assert_eq!(locks, [&consul["free"]]);
         let expected = [
-            (ChangeVerb::Write, "b", 3),
-            (ChangeVerb::Write, "e", 0),
-            (ChangeVerb::Delete, "c", 3),
+            (Difference::Changed, "d"),
+            (Difference::Locked, "taken"),
+            (Difference::OnlyHere, "own"),
         ];
-        assert_eq!(changes, expected);
-        let expected = [(Difference::Changed, "d"), (Difference::OnlyHere, "own")];
         assert_eq!(kept, expected.map(|(difference, name)| (difference, name.to_owned())));
-        assert!(equal.is_empty());
     }
 }

@@ -1,6 +1,8 @@
 //! Checks before an import: whether the tokens permit everything, so that no record is missing without a message, and
 //! whether both clusters belong together.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, bail, ensure};
 use api::acl_record::GLOBAL_MANAGEMENT_ID;
 use hyper::StatusCode;
@@ -8,21 +10,34 @@ use serde_json::Value;
 
 use super::{
     cluster::Cluster,
-    journal::Clusters,
     record::{RecordKind, Unsupported},
 };
 use crate::response::{list, text};
 
 /// Kinds of configuration entries that have no equivalent.
-const UNUSED_ENTRIES: [&str; 5] =
-    ["api-gateway", "http-route", "tcp-route", "mesh", "jwt-provider"];
+const UNUSED_ENTRIES: [&str; 10] = [
+    "api-gateway",
+    "control-plane-request-limit",
+    "exported-services",
+    "file-system-certificate",
+    "http-route",
+    "inline-certificate",
+    "jwt-provider",
+    "mesh",
+    "sameness-group",
+    "tcp-route",
+];
 
 /// What an import depends on.
 #[derive(Debug)]
 pub(super) struct Preflight {
-    pub(super) datacenter: String,
-    pub(super) clusters: Clusters,
+    datacenter: String,
+    /// The node IDs of Consul's servers.
+    pub(super) source: Vec<String>,
+    pub(super) is_primary: bool,
     pub(super) kinds: Vec<RecordKind>,
+    /// What operators must know, although it is no difference.
+    pub(super) notes: Vec<String>,
 }
 
 /// `datacenter` is the one of Causeway, if it is not that of its agent.
@@ -37,27 +52,36 @@ pub(super) async fn check(
         causeway_acls || !consul_acls,
         "Consul has ACLs, but Causeway does not: set acl.enabled in its configuration, and run 'acl bootstrap'"
     );
-    let from = own_datacenter(consul).await?;
-    let to = match datacenter {
-        Some(name) => name.to_owned(),
-        None => own_datacenter(causeway).await?,
-    };
+    let (from, _) = datacenters(consul).await?;
+    let (own, primary) = datacenters(causeway).await?;
+    let to = datacenter.map_or(own, str::to_owned);
     ensure!(
         from == to,
         "the agent of Consul belongs to datacenter {from}, that of Causeway to {to}: use agents of the same datacenter"
     );
-    let clusters = Clusters { consul: servers(consul).await?, causeway: servers(causeway).await? };
+    let (source, is_primary) = (servers(consul, "ID").await?, primary.is_empty() || primary == to);
+    let mut notes = Vec::new();
+    if !is_primary {
+        notes.push(format!(
+            "Policies, roles, global tokens, configuration entries and intentions are not compared: import them in {primary}."
+        ));
+    }
+    if has_authority(consul).await? {
+        notes.push(
+            "The certificate authority of the service mesh is not copied: proxies get new certificates.".to_owned(),
+        );
+    }
     let kinds = RecordKind::ALL.into_iter().filter(|kind| consul_acls || !kind.is_acl());
-    Ok(Preflight { datacenter: to, clusters, kinds: kinds.collect() })
+    Ok(Preflight { datacenter: to, source, is_primary, kinds: kinds.collect(), notes })
 }
 
 /// Fails if Consul is another cluster than before, or if the token has lost its permissions: missing records do not mean
 /// that somebody has deleted them then.
-pub(super) async fn check_source(consul: &mut Cluster, clusters: &Clusters) -> anyhow::Result<()> {
+pub(super) async fn check_source(consul: &mut Cluster, source: &[String]) -> anyhow::Result<()> {
     has_acls(consul, "-from-token").await?;
-    let servers = servers(consul).await?;
+    let servers = servers(consul, "ID").await?;
     ensure!(
-        servers.iter().any(|server| clusters.consul.contains(server)),
+        servers.iter().any(|server| source.contains(server)),
         "Consul has lost its state, or is another cluster: nothing is deleted in Causeway"
     );
     Ok(())
@@ -87,44 +111,55 @@ async fn has_acls(cluster: &mut Cluster, flag: &str) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-async fn own_datacenter(cluster: &mut Cluster) -> anyhow::Result<String> {
+/// Returns the datacenter of the agent, and the primary one.
+async fn datacenters(cluster: &mut Cluster) -> anyhow::Result<(String, String)> {
     let agent = cluster.json("/v1/agent/self").await?;
-    Ok(text(&agent["Config"], "Datacenter").to_owned())
+    let name = |field| text(&agent["Config"], field).to_owned();
+    Ok((name("Datacenter"), name("PrimaryDatacenter")))
 }
 
-/// Returns the node IDs of the servers.
-async fn servers(cluster: &mut Cluster) -> anyhow::Result<Vec<String>> {
-    let servers = cluster.items("/v1/catalog/service/consul").await?;
-    Ok(servers.iter().map(|server| text(server, "ID").to_owned()).collect())
+/// Returns a field of each server.
+async fn servers(cluster: &mut Cluster, field: &str) -> anyhow::Result<Vec<String>> {
+    // After a restore, the catalog lacks them for a minute.
+    let raft = cluster.json("/v1/operator/raft/configuration").await?;
+    Ok(list(&raft, "Servers").iter().map(|server| text(server, field).to_owned()).collect())
 }
 
-/// Lists everything in Consul that an import cannot copy, unless Causeway has it from a snapshot of Consul.
-pub(super) async fn without_equivalent(
+impl Preflight {
+    /// Returns the nodes that are not copied, in lower case: Consul's servers, and those that agents of Causeway
+    /// maintain.
+    pub(super) async fn own_nodes(
+        &self,
+        consul: &mut Cluster,
+        causeway: &mut Cluster,
+    ) -> anyhow::Result<BTreeSet<String>> {
+        const ALIVE: u64 = 1;
+        let members = causeway.items("/v1/agent/members").await?;
+        let members = members
+            .iter()
+            .filter(|it| it["Status"] == ALIVE && text(&it["Tags"], "dc") == self.datacenter)
+            .map(|member| text(member, "Name").to_owned());
+        let servers = [servers(consul, "Node").await?, servers(causeway, "Node").await?].concat();
+        Ok(members.chain(servers).map(|name| name.to_lowercase()).collect())
+    }
+}
+
+/// Lists the entries of kinds that an import cannot copy, unless Causeway has them from a snapshot of Consul.
+pub(super) async fn unused_entries(
     consul: &mut Cluster,
     causeway: &mut Cluster,
 ) -> anyhow::Result<Vec<Unsupported>> {
     let mut found = Vec::new();
-    let mut add = |name: String, reason: &str| {
-        found.push(Unsupported { name, reason: reason.to_owned() });
-    };
-    if has_authority(consul).await? {
-        let reason = "Causeway has its own, and proxies get new certificates";
-        add("certificate authority of the service mesh".to_owned(), reason);
-    }
     for kind in UNUSED_ENTRIES {
         let path = format!("/v1/config/{kind}");
         let entries = optional_items(consul, &path).await?;
         let stored = optional_items(causeway, &path).await?;
         for name in entries.iter().map(|entry| text(entry, "Name")) {
             if !stored.iter().any(|entry| text(entry, "Name") == name) {
-                add(format!("config entry {kind}/{name}"), "Causeway does not use this kind");
+                let reason = "Causeway does not use this kind".to_owned();
+                found.push(Unsupported { name: format!("{kind}/{name}"), reason });
             }
         }
-    }
-    let sessions = optional_items(consul, "/v1/session/list").await?.len();
-    if sessions > 0 {
-        let reason = "applications create new ones, and acquire their locks again";
-        add(format!("sessions ({sessions})"), reason);
     }
     Ok(found)
 }

@@ -7,20 +7,21 @@ use std::fmt;
 use api::{
     acl::ANONYMOUS_ACCESSOR,
     acl_record::{self, Timestamp, fields},
+    catalog::CONSUL_SERVICE,
     config_entry::ConfigEntryDefinition,
     definition,
     json_record::ObjectSchema,
     prepared_query::PreparedQueryDefinition,
 };
 use aws_lc_rs::digest::{Context, SHA256};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use state::consul_snapshot::without_defaults;
 
 use crate::response::text;
 
-/// In the order in which they are written: roles link to policies, and tokens to both.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+/// In the order in which they are written: roles link to policies, tokens to both, and queries to sessions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RecordKind {
     Policy,
     Role,
@@ -30,10 +31,11 @@ pub(super) enum RecordKind {
     ConfigEntry,
     /// All intentions with one destination.
     Intention,
-    Query,
-    /// A node that no agent maintains, one of its services or one of its checks.
-    External,
+    /// A node, one of its services or one of its checks.
+    Catalog,
+    /// With the sessions that hold them.
     Key,
+    Query,
 }
 
 /// Hash of the content of a record.
@@ -48,8 +50,6 @@ pub(super) struct Record {
     name: String,
     pub(super) content: RecordContent,
     pub(super) fingerprint: Fingerprint,
-    /// Index of the last change in its cluster.
-    pub(super) index: u64,
     /// Whether it is a built-in record with its original content.
     pub(super) is_default: bool,
 }
@@ -57,12 +57,10 @@ pub(super) struct Record {
 /// What is written.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum RecordContent {
-    /// The value in base64.
-    Key { value: String, flags: u64 },
+    /// The value in base64. The session is empty unless the key is locked.
+    Key { value: String, flags: u64, session: String, lock_count: u64 },
     /// The body of a request, or an operation of a transaction.
     Json(Value),
-    /// The value of a key that was copied before.
-    Forgotten,
 }
 
 /// Entry of `/v1/kv/`.
@@ -72,7 +70,10 @@ pub(super) struct KeyEntry {
     key: String,
     value: Option<String>,
     flags: u64,
-    modify_index: u64,
+    #[serde(default)]
+    session: String,
+    #[serde(default)]
+    lock_index: u64,
 }
 
 /// A record that Causeway does not have.
@@ -91,9 +92,9 @@ impl RecordKind {
         Self::Token,
         Self::ConfigEntry,
         Self::Intention,
-        Self::Query,
-        Self::External,
+        Self::Catalog,
         Self::Key,
+        Self::Query,
     ];
 
     /// Returns whether the records belong to access control.
@@ -112,7 +113,7 @@ impl RecordKind {
             Self::ConfigEntry => ("config entry", "config entries"),
             Self::Intention => ("intention", "intention destinations"),
             Self::Query => ("prepared query", "prepared queries"),
-            Self::External => ("external", "external services"),
+            Self::Catalog => ("catalog", "nodes, services, checks"),
             Self::Key => ("key", "keys"),
         }
     }
@@ -128,10 +129,6 @@ impl Fingerprint {
         let mut short = [0; 16];
         short.copy_from_slice(&context.finish().as_ref()[..16]);
         Self(short)
-    }
-
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        u128::from_str_radix(text, 16).ok().map(|number| Self(number.to_be_bytes()))
     }
 
     pub(super) fn as_bytes(&self) -> &[u8] {
@@ -152,13 +149,12 @@ impl fmt::Debug for Fingerprint {
 }
 
 impl Record {
-    fn new(id: &str, name: &str, content: Value, original: &Value) -> Self {
+    fn new(id: &str, name: &str, content: Value) -> Self {
         Self {
             id: id.to_owned(),
             name: name.to_owned(),
             fingerprint: Fingerprint::of(&[content.to_string().as_bytes()]),
             content: RecordContent::Json(content),
-            index: original["ModifyIndex"].as_u64().unwrap_or_default(),
             is_default: false,
         }
     }
@@ -172,8 +168,35 @@ impl Record {
     pub(super) fn json(&self) -> &Value {
         match &self.content {
             RecordContent::Json(json) => json,
-            RecordContent::Key { .. } | RecordContent::Forgotten => &Value::Null,
+            RecordContent::Key { .. } => &Value::Null,
         }
+    }
+
+    /// Returns the session that holds a key; empty for all other records.
+    pub(super) fn holder(&self) -> &str {
+        match &self.content {
+            RecordContent::Key { session, .. } => session,
+            RecordContent::Json(_) => "",
+        }
+    }
+
+    /// Returns the node of a record of the catalog.
+    pub(super) fn node(&self) -> &str {
+        let json = self.json();
+        let names = [&json["Node"]["Node"], &json["Service"], &json["Check"]["Check"]];
+        names.into_iter().find_map(|fields| fields["Node"].as_str()).unwrap_or_default()
+    }
+
+    /// Returns whether this is a service, other than that of the servers.
+    pub(super) fn is_application(&self) -> bool {
+        self.json()["Service"]["Service"]["Service"].as_str().is_some_and(|it| it != CONSUL_SERVICE)
+    }
+
+    /// Returns whether the primary datacenter writes the record for all others.
+    pub(super) fn is_global(&self, kind: RecordKind) -> bool {
+        use RecordKind::{ConfigEntry, Intention, Policy, Role, Token};
+        matches!(kind, Policy | Role | ConfigEntry | Intention)
+            || (kind == Token && self.json()["Local"] != true)
     }
 
     /// Returns whether another token has the same secret and permissions. The management token in the configuration of
@@ -209,14 +232,14 @@ impl Record {
             RecordKind::ConfigEntry => config_entry(json),
             RecordKind::Intention => intentions(json),
             RecordKind::Query => query(json),
-            RecordKind::External => external(json),
+            RecordKind::Catalog => catalog(json),
             RecordKind::Key => {
                 KeyEntry::deserialize(json).map(Self::from).map_err(|error| error.to_string())
             }
         };
         let name = || {
-            let names = ["Name", "AccessorID", "ID"].map(|field| text(json, field));
-            let name = names.into_iter().find(|name| !name.is_empty()).unwrap_or_default();
+            let names = ["Name", "AccessorID", "ID", "Description"].map(|field| text(json, field));
+            let name = names.into_iter().find(|name| !name.is_empty()).unwrap_or("without a name");
             match text(json, "Kind") {
                 "" => name.to_owned(),
                 kind => format!("{kind}/{name}"),
@@ -235,7 +258,7 @@ fn acl(json: &Value, schema: ObjectSchema, id: &str, name: &str) -> Result<Recor
             *link = json!({ "ID": link["ID"] });
         }
     }
-    Ok(Record::new(text(json, id), text(json, name), content.into(), json))
+    Ok(Record::new(text(json, id), text(json, name), content.into()))
 }
 
 fn auth_method(json: &Value) -> Result<Record, String> {
@@ -247,6 +270,9 @@ fn auth_method(json: &Value) -> Result<Record, String> {
 
 /// Also returns the time at which it expires.
 fn token(json: &Value) -> Result<(Record, Option<Timestamp>), String> {
+    if text(json, "AccessorID").is_empty() || !text(json, "Rules").is_empty() {
+        return Err("it is a legacy token: upgrade it in Consul first".to_owned());
+    }
     let record = acl(json, fields::TOKEN, "AccessorID", "AccessorID")?;
     let expires = Timestamp::parse(text(json, "ExpirationTime"));
     let mut content = record.json().as_object().cloned().unwrap_or_default();
@@ -257,14 +283,18 @@ fn token(json: &Value) -> Result<(Record, Option<Timestamp>), String> {
     let grants = ["Policies", "Roles", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies"];
     let is_default =
         record.id == ANONYMOUS_ACCESSOR && grants.iter().all(|field| !content.contains_key(*field));
-    let record = Record { is_default, ..Record::new(&record.id, "", content.into(), json) };
+    let record = Record { is_default, ..Record::new(&record.id, "", content.into()) };
     Ok((record, expires))
 }
 
 fn config_entry(json: &Value) -> Result<Record, String> {
     let entry = ConfigEntryDefinition::from_json(json).map_err(|error| error.to_string())?;
-    let content = serde_json::from_str(&entry.body).map_err(|error| error.to_string())?;
-    Ok(Record::new(&format!("{}/{}", entry.kind, entry.name), "", content, json))
+    let content: Map<_, _> =
+        serde_json::from_str(&entry.body).map_err(|error| error.to_string())?;
+    // Consul adds defaults to an entry when it stores it.
+    let compared = without_defaults(&entry.kind, Map::clone(&content));
+    let record = Record::new(&format!("{}/{}", entry.kind, entry.name), "", compared.into());
+    Ok(Record { content: RecordContent::Json(content.into()), ..record })
 }
 
 /// The times of changes are copied, but not compared.
@@ -276,53 +306,66 @@ fn intentions(json: &Value) -> Result<Record, String> {
         source.retain(|field, _| field != "LegacyCreateTime" && field != "LegacyUpdateTime");
     }
     let name = format!("to {}", text(json, "Name"));
-    Ok(Record { content: record.content, ..Record::new(&record.id, &name, compared, json) })
+    Ok(Record { content: record.content, ..Record::new(&record.id, &name, compared) })
 }
 
 fn query(json: &Value) -> Result<Record, String> {
-    if !text(json, "Session").is_empty() {
-        return Err("it belongs to a session, and sessions are not copied".to_owned());
-    }
     let query = PreparedQueryDefinition::parse(&json.to_string(), false);
     let query = query.map_err(|error| error.to_string())?;
     let content = serde_json::from_str(query.body()).map_err(|error| error.to_string())?;
-    Ok(Record::new(text(json, "ID"), text(json, "Name"), content, json))
+    Ok(Record::new(text(json, "ID"), text(json, "Name"), content))
 }
 
 /// Parses the operation of a transaction that writes a node, service or check.
-fn external(operation: &Value) -> Result<Record, String> {
+fn catalog(operation: &Value) -> Result<Record, String> {
     // A service is written after its node, and a check after its service.
-    let (order, name, json) = match operation.as_object().and_then(|fields| fields.iter().next()) {
-        Some((field, it)) if field == "Node" => {
-            ("0 node", text(&it["Node"], "Node").to_owned(), &it["Node"])
-        }
+    let (order, name) = match operation.as_object().and_then(|fields| fields.iter().next()) {
+        Some((field, it)) if field == "Node" => ("0 node", text(&it["Node"], "Node").to_owned()),
         Some((field, it)) if field == "Service" => {
-            let name = format!("{}/{}", text(it, "Node"), text(&it["Service"], "ID"));
-            ("1 service", name, &it["Service"])
+            ("1 service", format!("{}/{}", text(it, "Node"), text(&it["Service"], "ID")))
         }
         Some((_, it)) => {
-            let name = format!("{}/{}", text(&it["Check"], "Node"), text(&it["Check"], "CheckID"));
-            ("2 check", name, &it["Check"])
+            ("2 check", format!("{}/{}", text(&it["Check"], "Node"), text(&it["Check"], "CheckID")))
         }
         None => return Err("it has no type".to_owned()),
     };
-    let parsed = definition::operation(operation).map_err(|error| error.message())?;
+    // Names in the catalog ignore case, and a check keeps the one that its node once had.
+    let mut compared = operation.clone();
+    for pointer in ["/Service/Node", "/Check/Check/Node"] {
+        if let Some(Value::String(node)) = compared.pointer_mut(pointer) {
+            *node = node.to_lowercase();
+        }
+    }
+    let parsed = definition::operation(&compared).map_err(|error| error.message())?;
     let normalized = parsed.map(|operation| json!(operation.record));
-    let (id, name) = (format!("{order} {name}"), format!("{} {name}", &order[2..]));
-    let record = Record::new(&id, &name, normalized.unwrap_or_default(), json);
+    let (id, name) = (format!("{order} {name}").to_lowercase(), format!("{} {name}", &order[2..]));
+    let record = Record::new(&id, &name, normalized.unwrap_or_default());
     Ok(Record { content: RecordContent::Json(operation.clone()), ..record })
 }
 
 impl From<KeyEntry> for Record {
-    fn from(KeyEntry { key, value, flags, modify_index }: KeyEntry) -> Self {
+    fn from(KeyEntry { key, value, flags, session, lock_index }: KeyEntry) -> Self {
         let value = value.unwrap_or_default();
         Self {
             id: key,
             name: String::new(),
             fingerprint: Fingerprint::of(&[value.as_bytes(), &flags.to_be_bytes()]),
-            content: RecordContent::Key { value, flags },
-            index: modify_index,
+            content: RecordContent::Key { value, flags, session, lock_count: lock_index },
             is_default: false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_check_is_the_same_under_each_spelling_of_its_node() {
+        let [upper, lower] = ["DB1", "db1"].map(|node| {
+            let check = json!({ "Node": node, "CheckID": "up", "Name": "up" });
+            catalog(&json!({ "Check": { "Verb": "set", "Check": check } })).unwrap()
+        });
+        assert_eq!((upper.id, upper.fingerprint), (lower.id, lower.fingerprint));
     }
 }

@@ -1,148 +1,143 @@
-//! Output of the command.
+//! Output of the command. It names every record that is changed, kept or left out.
 
-use std::{collections::BTreeMap, fmt::Write};
+use std::collections::BTreeSet;
 
 use lan_agent::log::escape::escape;
 
 use super::{
-    comparison::KindComparison,
     decision::Difference,
+    locks::SessionChanges,
     record::{RecordKind, Unsupported},
-    transfer::{KindReport, TransferMode},
+    transfer::{KindReport, TransferMode, TransferResult},
 };
 use crate::{
     response::capitalized,
     table::{self, Column},
 };
 
-/// Records of one kind that are listed by name.
-const NAMES_MAX: usize = 20;
+type Row<'a> = (&'a RecordKind, &'a KindReport);
 
-impl KindReport {
-    /// Returns whether Causeway has everything that it can have.
-    pub(super) fn is_complete(&self) -> bool {
-        self.failed.is_empty() && self.conflicts().next().is_none()
-    }
-
-    /// Returns records of Consul that were changed or deleted in Causeway.
-    fn conflicts(&self) -> impl Iterator<Item = &(Difference, String)> {
-        self.kept.iter().filter(|(difference, _)| *difference != Difference::OnlyHere)
-    }
-
-    fn only_here(&self) -> usize {
-        self.kept.len() - self.conflicts().count()
-    }
-}
-
-type KindReports = BTreeMap<RecordKind, KindReport>;
-
-/// Lists all changes, one per line.
-pub(super) fn changes(reports: &KindReports) -> String {
-    let mut lines = String::new();
-    for (kind, report) in reports {
-        for (verb, names) in [("write", &report.written), ("delete", &report.deleted)] {
-            for name in names {
-                let name = escape(name);
-                let _ = writeln!(lines, "{verb} {} {name}", kind.names().0);
-            }
-        }
-    }
-    if !lines.is_empty() {
-        lines.push('\n');
-    }
-    lines
-}
-
-/// Summarizes an import.
-pub(super) fn summary(reports: &KindReports, others: &[Unsupported], mode: TransferMode) -> String {
-    let [written, deleted] = match mode {
-        TransferMode::Write => ["Written", "Deleted"],
-        TransferMode::DryRun => ["To write", "To delete"],
-    };
-    let columns: [Column<'_, (&RecordKind, &KindReport)>; 5] = [
-        ("", &|(kind, _)| capitalized(kind.names().1)),
-        ("In Consul", &|(_, it)| it.total.to_string()),
-        (written, &|(_, it)| it.written.len().to_string()),
-        (deleted, &|(_, it)| it.deleted.len().to_string()),
-        ("Only in Causeway", &|(_, it)| it.only_here().to_string()),
+/// Lists the changes of a kind.
+pub(super) fn changes(kind: RecordKind, report: &KindReport) -> Vec<String> {
+    let verbs = [
+        ("write", &report.written),
+        ("delete", &report.deleted),
+        ("change the holder of", &report.locks),
     ];
-    let mut text = table::format(reports, &columns);
-    let mut section = |title: &str, lines: Vec<String>| {
-        if !lines.is_empty() {
-            text.push_str(&format!("\n\n{title}\n{}", shortened(lines)));
-        }
-    };
-    let unsupported = reports.iter().flat_map(|(kind, report)| unsupported(*kind, report));
-    let others = others.iter().map(|it| format!("{}: {}", it.name, it.reason));
-    section("Not copied:", unsupported.chain(others).collect());
-    let conflicts = reports.iter().flat_map(|(kind, report)| conflicts(*kind, report));
-    section(
-        "Kept, because of changes in Causeway (replaced with -overwrite):",
-        conflicts.collect(),
-    );
-    section("Failed:", reports.iter().flat_map(|(kind, report)| failed(*kind, report)).collect());
-    text
+    let lines = verbs.into_iter().flat_map(|(verb, names)| {
+        names.iter().map(move |name| format!("{verb} {} {}", kind.names().0, escape(name)))
+    });
+    lines.chain(sessions(&report.sessions)).collect()
+}
+
+pub(super) fn sessions(SessionChanges { copied, ended }: &SessionChanges) -> Vec<String> {
+    let ended = ended.iter().map(|id| format!("end session {id}, with its locks and queries"));
+    copied.iter().map(|id| format!("write session {id}")).chain(ended).collect()
 }
 
 /// Describes the records of Consul that are not in Causeway.
 pub(super) fn problems(kind: RecordKind, report: &KindReport) -> Vec<String> {
-    unsupported(kind, report).chain(conflicts(kind, report)).chain(failed(kind, report)).collect()
+    [reasons(kind, &report.unsupported), conflicts(kind, report), reasons(kind, &report.failed)]
+        .concat()
 }
 
-fn unsupported(kind: RecordKind, report: &KindReport) -> impl Iterator<Item = String> {
-    report
-        .unsupported
-        .iter()
-        .map(move |it| format!("{} {}: {}", kind.names().0, it.name, it.reason))
+/// Lists the changes of an import, and summarizes it.
+pub(super) fn summary(result: &TransferResult, notes: &[String], mode: TransferMode) -> String {
+    let [written, deleted] = match mode {
+        TransferMode::Write => ["Written", "Deleted"],
+        TransferMode::DryRun => ["To write", "To delete"],
+    };
+    let count = |names: &[String]| BTreeSet::from_iter(names).len().to_string();
+    let columns: [Column<'_, Row<'_>>; 5] = [
+        ("", &|(kind, _)| capitalized(kind.names().1)),
+        ("In Consul", &|(_, it)| it.counts[0].to_string()),
+        (written, &|(_, it)| count(&it.written)),
+        (deleted, &|(_, it)| count(&it.deleted)),
+        ("Only in Causeway", &|(kind, it)| only_here(**kind, it).len().to_string()),
+    ];
+    let mut text = lines(result, changes).join("\n");
+    if !text.is_empty() {
+        text.push_str("\n\n");
+    }
+    text + &table::format(&result.kinds, &columns) + &findings(result, notes)
 }
 
-fn failed(kind: RecordKind, report: &KindReport) -> impl Iterator<Item = String> {
-    report.failed.iter().map(move |it| format!("{} {}: {}", kind.names().0, it.name, it.reason))
-}
-
-fn conflicts(kind: RecordKind, report: &KindReport) -> impl Iterator<Item = String> {
-    report.conflicts().map(move |(difference, name)| {
-        format!("{} {name}: {}", kind.names().0, description(*difference))
-    })
+/// Concludes an import.
+pub(super) fn verdict(result: &TransferResult) -> &'static str {
+    match (result.is_settled, result.has_problems()) {
+        (true, false) => "\nAll changes are copied: a full comparison found no difference.",
+        (true, true) => {
+            "\nThe records that are listed above were not copied. All others are equal."
+        }
+        (false, _) => {
+            "\nConsul is still being changed. Stop what writes to it and run this again, or use -follow."
+        }
+    }
 }
 
 /// Shows both clusters side by side.
-pub(super) fn comparison(comparisons: &[KindComparison]) -> String {
-    let columns: [Column<'_, &KindComparison>; 5] = [
-        ("", &|it| capitalized(it.kind.names().1)),
-        ("In Consul", &|it| it.consul.to_string()),
-        ("In Causeway", &|it| it.causeway.to_string()),
-        ("Checksum in Consul", &|it| it.checksums[0].to_string()),
-        ("Checksum of the copies", &|it| it.checksums[1].to_string()),
+pub(super) fn comparison(result: &TransferResult, notes: &[String]) -> String {
+    let checksum = |report: &KindReport, side: usize| {
+        report.checksums.map(|both| both[side].to_string()).unwrap_or_default()
+    };
+    let columns: [Column<'_, Row<'_>>; 5] = [
+        ("", &|(kind, _)| capitalized(kind.names().1)),
+        ("In Consul", &|(_, it)| it.counts[0].to_string()),
+        ("In Causeway", &|(_, it)| it.counts[1].to_string()),
+        ("Checksum in Consul", &|(_, it)| checksum(it, 0)),
+        ("Checksum of the copies", &|(_, it)| checksum(it, 1)),
     ];
-    let mut text = table::format(comparisons, &columns);
-    let differences = comparisons.iter().flat_map(|comparison| {
-        let kind = comparison.kind.names().0;
-        comparison
-            .differences
-            .iter()
-            .map(move |(difference, name)| format!("{kind} {name}: {}", description(*difference)))
-    });
-    let differences: Vec<String> = differences.collect();
-    match differences.is_empty() {
-        true => text.push_str("\n\nCauseway has all records of Consul."),
-        false => text.push_str(&format!("\n\nDifferent:\n{}", shortened(differences))),
-    }
-    text
-}
-
-fn description(difference: Difference) -> &'static str {
-    match difference {
-        Difference::OnlyHere => "only in Causeway",
-        Difference::Changed => "different in Causeway",
-        Difference::Missing => "missing in Causeway",
+    let text = table::format(&result.kinds, &columns)
+        + &section("Different; an import would:", &lines(result, changes))
+        + &findings(result, notes);
+    match result.is_complete() {
+        true => text + "\n\nCauseway has all records of Consul.",
+        false => text,
     }
 }
 
-/// Indents the first lines, and counts the others.
-fn shortened(lines: Vec<String>) -> String {
-    let hidden = lines.len().saturating_sub(NAMES_MAX);
-    let shown = lines.iter().take(NAMES_MAX).map(|line| format!("  {}", escape(line)));
-    let more = (hidden > 0).then(|| format!("  and {hidden} more"));
-    shown.chain(more).collect::<Vec<_>>().join("\n")
+fn findings(result: &TransferResult, notes: &[String]) -> String {
+    let kept = "Kept, because of changes in Causeway (replaced with -overwrite):";
+    [
+        section("Notes:", notes),
+        section("Only in Causeway, written by its users:", &lines(result, only_here)),
+        section("Not copied:", &lines(result, |kind, it| reasons(kind, &it.unsupported))),
+        section(kept, &lines(result, conflicts)),
+        section("Failed:", &lines(result, |kind, it| reasons(kind, &it.failed))),
+    ]
+    .concat()
+}
+
+fn lines(result: &TransferResult, of: fn(RecordKind, &KindReport) -> Vec<String>) -> Vec<String> {
+    result.kinds.iter().flat_map(|(kind, report)| of(*kind, report)).collect()
+}
+
+fn section(title: &str, lines: &[String]) -> String {
+    match lines.is_empty() {
+        true => String::new(),
+        false => format!("\n\n{title}\n  {}", lines.join("\n  ")),
+    }
+}
+
+fn reasons(kind: RecordKind, records: &[Unsupported]) -> Vec<String> {
+    let line = |it: &Unsupported| format!("{} {}: {}", kind.names().0, it.name, it.reason);
+    records.iter().map(|record| escape(&line(record)).to_string()).collect()
+}
+
+fn only_here(kind: RecordKind, report: &KindReport) -> Vec<String> {
+    let kept = report.kept.iter().filter(|(difference, _)| *difference == Difference::OnlyHere);
+    kept.map(|(_, name)| format!("{} {}", kind.names().0, escape(name))).collect()
+}
+
+fn conflicts(kind: RecordKind, report: &KindReport) -> Vec<String> {
+    let line = |(difference, name): &(Difference, String)| {
+        let description = match difference {
+            Difference::OnlyHere => return None,
+            Difference::Changed => "different in Causeway",
+            Difference::Missing => "missing in Causeway",
+            Difference::Locked => "its lock has another holder in Causeway",
+        };
+        Some(format!("{} {}: {description}", kind.names().0, escape(name)))
+    };
+    report.kept.iter().filter_map(line).collect()
 }

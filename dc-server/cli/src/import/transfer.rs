@@ -1,30 +1,32 @@
-//! Copies the records of one kind: reads both clusters, decides, writes, and remembers what it has written.
+//! Copies records: reads both clusters, decides and writes, until a full comparison finds nothing to do.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
+
+use anyhow::ensure;
+use api::rpc::import::ImportRequest;
 
 use super::{
-    cluster::Cluster,
+    authors::Authors,
+    cluster::{Cluster, Inventory},
     decision::{ConflictPolicy, Difference},
-    journal::{Clusters, Journal, JournalEntry},
-    key_tree::{KeyTree, forget_values},
-    plan::{History, Plan},
-    preflight,
-    record::{Record, RecordContent, RecordKind, Unsupported},
-    writer::{self, Change, ChangeVerb, Outcome},
+    locks::{Locks, SessionChanges},
+    now_ms,
+    plan::Plan,
+    preflight::{self, Preflight},
+    record::{Fingerprint, Record, RecordKind, Unsupported},
+    writer::{self, ChangeVerb},
 };
 
-/// Changes that are recorded together. After an interruption, at most so many writes have no confirmation.
-const GROUP_LEN: usize = 4096;
+/// Comparisons until an import concludes that Consul is still in use.
+const PASSES_MAX: usize = 5;
 
 pub(super) struct Transfer {
     pub(super) consul: Cluster,
     pub(super) causeway: Cluster,
-    pub(super) clusters: Clusters,
-    pub(super) journal: Journal,
+    pub(super) preflight: Preflight,
     pub(super) conflicts: ConflictPolicy,
     pub(super) mode: TransferMode,
-    /// The keys of Consul and of Causeway after the last copy; `None` unless it succeeded completely.
-    pub(super) keys: Option<(KeyTree, BTreeMap<String, Record>)>,
+    pub(super) locks: Locks,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,143 +36,200 @@ pub(super) enum TransferMode {
     DryRun,
 }
 
-/// What a transfer has done, or would do.
+/// What a transfer has done with the records of a kind, or would do.
 #[derive(Debug, Default)]
 pub(super) struct KindReport {
-    /// Records in Consul that Causeway can have.
-    pub(super) total: usize,
+    /// The compared records in Consul and in Causeway, before the changes.
+    pub(super) counts: [usize; 2],
+    /// Of the records that exist in Consul, in both clusters. Only in a dry run.
+    pub(super) checksums: Option<[Fingerprint; 2]>,
     pub(super) written: Vec<String>,
     pub(super) deleted: Vec<String>,
+    /// Keys that get another holder, or none.
+    pub(super) locks: Vec<String>,
+    pub(super) sessions: SessionChanges,
     pub(super) kept: Vec<(Difference, String)>,
     pub(super) failed: Vec<Unsupported>,
     pub(super) unsupported: Vec<Unsupported>,
-    /// Whether the indexes of all written keys are known.
-    has_all_indexes: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct TransferResult {
+    /// The changes of all passes, and the findings of the last one.
+    pub(super) kinds: BTreeMap<RecordKind, KindReport>,
+    /// Whether the last pass was a full comparison that found nothing to change.
+    pub(super) is_settled: bool,
+}
+
+impl KindReport {
+    pub(super) fn has_changes(&self) -> bool {
+        !(self.written.is_empty() && self.deleted.is_empty() && self.locks.is_empty())
+    }
+}
+
+impl TransferResult {
+    pub(super) fn add(&mut self, kind: RecordKind, mut report: KindReport) {
+        if let Some(earlier) = self.kinds.remove(&kind) {
+            report.written.splice(..0, earlier.written);
+            report.deleted.splice(..0, earlier.deleted);
+            report.locks.splice(..0, earlier.locks);
+            report.sessions.copied.splice(..0, earlier.sessions.copied);
+            report.sessions.ended.splice(..0, earlier.sessions.ended);
+        }
+        self.kinds.insert(kind, report);
+    }
+
+    /// Returns whether records of Consul cannot be copied.
+    pub(super) fn has_problems(&self) -> bool {
+        self.kinds.values().any(|report| {
+            let has_conflicts = report.kept.iter().any(|(it, _)| *it != Difference::OnlyHere);
+            has_conflicts || !report.failed.is_empty() || !report.unsupported.is_empty()
+        })
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_settled && !self.has_problems()
+    }
 }
 
 impl Transfer {
-    /// `now_ms` is the Unix time.
-    pub(super) async fn copy(
-        &mut self,
-        kind: RecordKind,
-        now_ms: u64,
-    ) -> anyhow::Result<KindReport> {
-        if kind == RecordKind::Key {
-            return self.copy_keys().await;
+    /// Tells the servers to record what their users write from now on.
+    pub(super) async fn begin(&mut self) -> anyhow::Result<()> {
+        if self.mode == TransferMode::DryRun {
+            return Ok(());
         }
-        let consul = self.consul.read(kind, now_ms).await?;
-        let mut causeway = self.causeway.read(kind, now_ms).await?;
-        if kind == RecordKind::Token {
-            causeway.align_tokens(&consul);
-        }
-        let plan = Plan::new(&consul.records, &causeway.records, self.history(kind));
-        let report = self.apply(kind, plan, &mut causeway.records).await?;
-        Ok(KindReport { total: consul.records.len(), unsupported: consul.unsupported, ..report })
+        let source = self.preflight.source.iter().map(|id| id.as_str().into()).collect();
+        let force = self.conflicts == ConflictPolicy::Overwrite;
+        ensure!(
+            self.causeway.request(&ImportRequest::From { source, force }).await?,
+            "this datacenter was imported from another Consul cluster. Use -overwrite to replace those records: \
+             it deletes the ones that this cluster does not have"
+        );
+        Ok(())
     }
 
-    fn history(&self, kind: RecordKind) -> History<'_> {
-        History { kind, journal: &self.journal, conflicts: self.conflicts }
+    /// Copies everything once, with what earlier passes have read.
+    pub(super) async fn pass(&mut self, result: &mut TransferResult) -> anyhow::Result<bool> {
+        let mut has_changes = false;
+        for kind in self.preflight.kinds.clone() {
+            let report = self.copy(kind).await?;
+            has_changes |= report.has_changes();
+            result.add(kind, report);
+        }
+        Ok(has_changes)
     }
 
-    /// Lists everything in Consul that cannot be copied.
-    pub(super) async fn without_equivalent(&mut self) -> anyhow::Result<Vec<Unsupported>> {
-        preflight::without_equivalent(&mut self.consul, &mut self.causeway).await
-    }
-
-    /// The indexes from the last copy may be outdated: the end of a restored session changes those of its keys.
-    async fn copy_keys(&mut self) -> anyhow::Result<KindReport> {
-        let has_cached_indexes = self.keys.is_some();
-        let first = self.copy_keys_once().await?;
-        if first.failed.is_empty() || !has_cached_indexes {
-            return Ok(first);
-        }
-        let mut second = self.copy_keys_once().await?;
-        second.written.extend(first.written);
-        second.deleted.extend(first.deleted);
-        Ok(second)
-    }
-
-    async fn copy_keys_once(&mut self) -> anyhow::Result<KindReport> {
-        // Only returned if everything succeeds.
-        let (mut consul, known) = self.keys.take().unwrap_or_default();
-        let mut causeway = match known.is_empty() {
-            true => self.causeway.read(RecordKind::Key, 0).await?.records,
-            false => known,
-        };
-        consul.update(&mut self.consul).await?;
-        let mut plan = Plan::new(&consul.records, &causeway, self.history(RecordKind::Key));
-        let is_forgotten = |change: &Change| {
-            change.verb == ChangeVerb::Write && change.record.content == RecordContent::Forgotten
-        };
-        if plan.changes.iter().any(is_forgotten) {
-            consul = KeyTree::default();
-            consul.update(&mut self.consul).await?;
-            plan = Plan::new(&consul.records, &causeway, self.history(RecordKind::Key));
-        }
-        let report = self.apply(RecordKind::Key, plan, &mut causeway).await?;
-        let total = consul.records.len();
-        if report.has_all_indexes && self.mode == TransferMode::Write {
-            consul.forget_values();
-            forget_values(&mut causeway);
-            self.keys = Some((consul, causeway));
-        }
-        Ok(KindReport { total, ..report })
-    }
-
-    /// Carries out a plan, and updates the records of Causeway.
-    async fn apply(
-        &mut self,
-        kind: RecordKind,
-        Plan { changes, equal, kept }: Plan,
-        causeway: &mut BTreeMap<String, Record>,
-    ) -> anyhow::Result<KindReport> {
-        if changes.iter().any(|change| change.verb == ChangeVerb::Delete) {
-            preflight::check_source(&mut self.consul, &self.clusters).await?;
-        }
-        let mut report = KindReport { kept, has_all_indexes: true, ..Default::default() };
-        let equal = equal.iter().map(|(id, content)| (kind, id.as_str(), Some(*content)));
-        self.journal.record(equal, true)?;
-        for group in changes.chunks(GROUP_LEN) {
-            let outcomes = match self.mode {
-                TransferMode::DryRun => vec![Outcome::Done(0); group.len()],
-                TransferMode::Write => self.write(kind, group).await?,
-            };
-            for (change, outcome) in group.iter().zip(outcomes) {
-                let Change { verb, record, .. } = change;
-                let name = record.name().to_owned();
-                match (outcome, verb) {
-                    (Outcome::Failed(reason), _) => {
-                        report.has_all_indexes = false;
-                        report.failed.push(Unsupported { name, reason });
-                    }
-                    (Outcome::Done(index), ChangeVerb::Write) => {
-                        report.has_all_indexes &= index > 0;
-                        let mut written = record.clone();
-                        written.index = index;
-                        causeway.insert(record.id.clone(), written);
-                        report.written.push(name);
-                    }
-                    (Outcome::Done(_), ChangeVerb::Delete) => {
-                        causeway.remove(&record.id);
-                        report.deleted.push(name);
-                    }
-                }
+    /// Repeats full comparisons until one finds nothing to change. A dry run has only one.
+    pub(super) async fn settle(&mut self, result: &mut TransferResult) -> anyhow::Result<()> {
+        for _ in 0..PASSES_MAX {
+            self.consul.clear_cache();
+            self.causeway.clear_cache();
+            result.is_settled = !self.pass(result).await?;
+            if result.is_settled || self.mode == TransferMode::DryRun {
+                break;
             }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn copy_all(&mut self) -> anyhow::Result<TransferResult> {
+        let mut result = TransferResult::default();
+        self.settle(&mut result).await?;
+        Ok(result)
+    }
+
+    pub(super) async fn copy(&mut self, kind: RecordKind) -> anyhow::Result<KindReport> {
+        let (consul, causeway) = self.read(kind).await?;
+        // After the records: it knows the author of all that were read.
+        let authors = Authors::read(&mut self.causeway).await?;
+        let (source, target) = (&*consul.records, &*causeway.records);
+        let Plan { changes, locks, kept } =
+            Plan::new(kind, [source, target], &authors, self.conflicts);
+        let mut report = KindReport {
+            counts: [source, target].map(BTreeMap::len),
+            locks: locks.iter().map(|key| key.name().to_owned()).collect(),
+            kept,
+            unsupported: consul.unsupported,
+            ..KindReport::default()
+        };
+        if changes.iter().any(|change| change.verb == ChangeVerb::Delete) {
+            preflight::check_source(&mut self.consul, &self.preflight.source).await?;
+        }
+        let outcomes = if self.mode == TransferMode::DryRun {
+            let copies = source.keys().filter_map(|id| target.get(id));
+            report.checksums = Some([checksum(source.values()), checksum(copies)]);
+            vec![Ok(()); changes.len()]
+        } else {
+            writer::apply(&mut self.causeway, kind, &changes).await?
+        };
+        for (change, outcome) in changes.iter().zip(outcomes) {
+            let name = change.record.name().to_owned();
+            match (outcome, change.verb) {
+                (Err(reason), _) => report.failed.push(Unsupported { name, reason }),
+                (Ok(()), ChangeVerb::Write) => report.written.push(name),
+                (Ok(()), ChangeVerb::Delete) => report.deleted.push(name),
+            }
+        }
+        if kind == RecordKind::Key && self.mode == TransferMode::Write {
+            report.sessions = self.renew_locks().await?;
         }
         Ok(report)
     }
 
-    async fn write(&mut self, kind: RecordKind, group: &[Change]) -> anyhow::Result<Vec<Outcome>> {
-        let entry = |change| journal_entry(kind, change);
-        self.journal.record(group.iter().map(entry), false)?;
-        let outcomes = writer::apply(&mut self.causeway, kind, group).await?;
-        let done = group.iter().zip(&outcomes).filter(|(_, it)| matches!(it, Outcome::Done(_)));
-        self.journal.record(done.map(|(change, _)| entry(change)), true)?;
-        Ok(outcomes)
+    /// Copies the sessions, with the keys that they held at the last read.
+    pub(super) async fn renew_locks(&mut self) -> anyhow::Result<SessionChanges> {
+        let Some(keys) = self.consul.keys.last_read().map(Arc::clone) else {
+            return Ok(SessionChanges::default());
+        };
+        self.locks.copy(&mut self.consul, &mut self.causeway, &keys).await
+    }
+
+    /// Returns the records of Consul and of Causeway that can be compared.
+    async fn read(&mut self, kind: RecordKind) -> anyhow::Result<(Inventory, Inventory)> {
+        let now_ms = now_ms();
+        let (mut consul, mut causeway) =
+            tokio::try_join!(self.consul.read(kind, now_ms), self.causeway.read(kind, now_ms))?;
+        if !self.preflight.is_primary {
+            consul.remove(|record| record.is_global(kind));
+            causeway.remove(|record| record.is_global(kind));
+        }
+        let mut leave_out = Vec::new();
+        match kind {
+            RecordKind::Token => causeway.align_tokens(&consul),
+            RecordKind::ConfigEntry if self.preflight.is_primary => {
+                leave_out = preflight::unused_entries(&mut self.consul, &mut self.causeway).await?;
+            }
+            RecordKind::Catalog => {
+                let nodes = self.preflight.own_nodes(&mut self.consul, &mut self.causeway).await?;
+                let is_own = |record: &Record| nodes.contains(&record.node().to_lowercase());
+                let is_missing =
+                    |it: &&Record| it.is_application() && !causeway.records.contains_key(&it.id);
+                let reason = "register it at the agent of Causeway on this machine";
+                leave_out = named(consul.remove(is_own).iter().filter(is_missing), reason);
+                causeway.remove(is_own);
+            }
+            RecordKind::Key => {
+                // Consul lists every invalid byte as this character.
+                let is_invalid = |key: &Record| key.id.contains(char::REPLACEMENT_CHARACTER);
+                let reason = "its name is not valid UTF-8: rename it in Consul";
+                leave_out = named(consul.remove(is_invalid).iter(), reason);
+            }
+            _ => {}
+        }
+        consul.unsupported.extend(leave_out);
+        Ok((consul, causeway))
     }
 }
 
-fn journal_entry(kind: RecordKind, change: &Change) -> JournalEntry<'_> {
-    let Change { verb, record, .. } = change;
-    (kind, &record.id, (*verb == ChangeVerb::Write).then_some(record.fingerprint))
+fn named<'a>(records: impl Iterator<Item = &'a Record>, reason: &str) -> Vec<Unsupported> {
+    records
+        .map(|it| Unsupported { name: it.name().to_owned(), reason: reason.to_owned() })
+        .collect()
+}
+
+/// Returns the checksum of records in the order of their IDs.
+fn checksum<'a>(records: impl Iterator<Item = &'a Record>) -> Fingerprint {
+    let parts: Vec<&[u8]> =
+        records.flat_map(|record| [record.id.as_bytes(), record.fingerprint.as_bytes()]).collect();
+    Fingerprint::of(&parts)
 }

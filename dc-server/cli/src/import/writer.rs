@@ -1,12 +1,12 @@
-//! Writes records to Causeway: keys and external services in transactions, all others in requests of their own.
+//! Writes records to Causeway: keys and the catalog in transactions, all others in requests of their own.
 //!
-//! Each key is only written if it is still the one that was compared, so that no change of an application is lost.
-
-use std::collections::BTreeSet;
+//! The servers refuse a write of the import if their own users have written the record, so that no change of an
+//! application is lost.
 
 use anyhow::Context;
+use bytes::Bytes;
 use futures::future::try_join_all;
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use lan_agent::wrapped_base64;
 use serde_json::{Value, json};
 
@@ -14,15 +14,12 @@ use super::{
     cluster::{Cluster, RESPONSE_TIMEOUT},
     record::{Record, RecordContent, RecordKind},
 };
-use crate::{
-    client::{AgentConnection, ApiRequest},
-    response::{list, text},
-};
+use crate::client::{AgentConnection, ApiRequest};
 
 /// Maximum number of operations in a transaction, as in Consul.
 const OPERATIONS_MAX: usize = 128;
 
-/// Length of the values in a transaction, as base64. The limit for requests is 512 KiB.
+/// Length of the records in a transaction, with values as base64. The limit for requests is 512 KiB.
 const VALUES_LEN_MAX: usize = 256 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,35 +28,30 @@ pub(super) enum ChangeVerb {
     Delete,
 }
 
-#[derive(Debug, Clone)]
-pub(super) struct Change {
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Change<'a> {
     pub(super) verb: ChangeVerb,
     /// The record of Consul, or the one to delete.
-    pub(super) record: Record,
-    /// Index of the record in Causeway; 0 if it does not exist.
-    pub(super) index: u64,
+    pub(super) record: &'a Record,
+    /// Whether it may replace what users have written.
+    pub(super) overwrites: bool,
 }
 
-/// What happened to a change.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Outcome {
-    /// With the new index of a key; 0 if it is not known.
-    Done(u64),
-    Failed(String),
-}
+/// The error is the reason why Causeway has rejected a change.
+pub(super) type Outcome = Result<(), String>;
 
 /// Applies changes of one kind. The outcomes have the order of the changes. Fails if Causeway is not reachable.
 pub(super) async fn apply(
     cluster: &mut Cluster,
     kind: RecordKind,
-    changes: &[Change],
+    changes: &[Change<'_>],
 ) -> anyhow::Result<Vec<Outcome>> {
-    let batches: Vec<&[Change]> = match kind {
-        RecordKind::Key | RecordKind::External => batches(changes),
+    let batches: Vec<&[Change<'_>]> = match kind {
+        RecordKind::Key | RecordKind::Catalog => batches(changes),
         _ => changes.chunks(1).collect(),
     };
     // Services must follow their node, and routers and splitters the defaults and resolvers.
-    let is_ordered = matches!(kind, RecordKind::External | RecordKind::ConfigEntry);
+    let is_ordered = matches!(kind, RecordKind::Catalog | RecordKind::ConfigEntry);
     let count = if is_ordered { 1 } else { cluster.connections.len() };
     let batches = &batches;
     let shares =
@@ -77,7 +69,7 @@ pub(super) async fn apply(
 }
 
 /// Splits changes into transactions. A large value is alone.
-fn batches(mut changes: &[Change]) -> Vec<&[Change]> {
+fn batches<'a>(mut changes: &'a [Change<'a>]) -> Vec<&'a [Change<'a>]> {
     let mut batches = Vec::new();
     while !changes.is_empty() {
         let mut len = 0;
@@ -92,80 +84,83 @@ fn batches(mut changes: &[Change]) -> Vec<&[Change]> {
     batches
 }
 
-/// Returns the length of the base64 value of a key; 0 for other records.
-fn value_len(change: &Change) -> usize {
+/// Returns the approximate length of a change in a transaction.
+fn value_len(change: &Change<'_>) -> usize {
     match &change.record.content {
-        RecordContent::Key { value, .. } => value.len(),
-        RecordContent::Json(_) | RecordContent::Forgotten => 0,
+        RecordContent::Key { value, .. } => change.record.id.len() + value.len(),
+        RecordContent::Json(operation) => operation.to_string().len(),
     }
 }
 
 async fn apply_batch(
     connection: &mut AgentConnection,
     kind: RecordKind,
-    batch: &[Change],
+    batch: &[Change<'_>],
 ) -> anyhow::Result<Vec<Outcome>> {
-    match (kind, batch) {
-        (RecordKind::Key, [change]) if value_len(change) > VALUES_LEN_MAX => {
-            put_key(connection, change).await.map(|outcome| vec![outcome])
-        }
-        (RecordKind::Key | RecordKind::External, _) => transaction(connection, batch).await,
-        _ => {
-            let mut outcomes = Vec::new();
-            for change in batch {
-                outcomes.push(request(connection, kind, change).await?);
-            }
-            Ok(outcomes)
+    if batch.len() > 1 {
+        let response = send(connection, transaction(batch), batch[0].overwrites).await?;
+        if response.is_ok() {
+            return Ok(vec![Ok(()); batch.len()]);
         }
     }
-}
-
-/// Applies changes in one transaction. Repeats it without those that Causeway rejects.
-async fn transaction(
-    connection: &mut AgentConnection,
-    batch: &[Change],
-) -> anyhow::Result<Vec<Outcome>> {
-    let mut outcomes = vec![Outcome::Done(0); batch.len()];
-    let mut remaining: Vec<usize> = (0..batch.len()).collect();
-    while !remaining.is_empty() {
-        let operations: Vec<Value> = remaining.iter().map(|at| operation(&batch[*at])).collect();
-        let body = json!(operations).to_string().into();
-        let request = ApiRequest { method: Method::PUT, path: "/v1/txn", query: &[], body };
-        let response = connection.send(request, RESPONSE_TIMEOUT).await?;
-        if response.status != StatusCode::CONFLICT {
-            let result: Value = response.json()?;
-            // Only written keys have a result. They have the order of the operations.
-            let written = remaining.iter().filter(|at| batch[**at].verb == ChangeVerb::Write);
-            for (at, result) in written.zip(list(&result, "Results")) {
-                outcomes[*at] = Outcome::Done(result["KV"]["ModifyIndex"].as_u64().unwrap_or(0));
-            }
-            return Ok(outcomes);
-        }
-        let result: Value = serde_json::from_slice(&response.body)?;
-        let errors = list(&result, "Errors");
-        let mut rejected = BTreeSet::new();
-        for error in errors {
-            let position = error["OpIndex"].as_u64().and_then(|at| usize::try_from(at).ok());
-            let at = position.and_then(|position| remaining.get(position));
-            let at = *at.context("a transaction failed without naming an operation")?;
-            outcomes[at] = Outcome::Failed(text(error, "What").to_owned());
-            rejected.insert(at);
-        }
-        anyhow::ensure!(!rejected.is_empty(), "a transaction failed without a reason");
-        remaining.retain(|at| !rejected.contains(at));
+    // One after the other, to find those that Causeway rejects.
+    let mut outcomes = Vec::new();
+    for change in batch {
+        outcomes.push(send(connection, request(kind, change)?, change.overwrites).await?);
     }
     Ok(outcomes)
 }
 
-fn operation(change: &Change) -> Value {
-    let Change { verb, record, index } = change;
+struct WriteRequest {
+    method: Method,
+    path: String,
+    /// Of a key.
+    flags: Option<String>,
+    body: Bytes,
+}
+
+async fn send(
+    connection: &mut AgentConnection,
+    WriteRequest { method, path, flags, body }: WriteRequest,
+    overwrites: bool,
+) -> anyhow::Result<Outcome> {
+    let mut query = vec![("import", if overwrites { "overwrite" } else { "" })];
+    query.extend(flags.as_deref().map(|flags| ("flags", flags)));
+    let request = ApiRequest { method, path: &path, query: &query, body };
+    let response = connection.send(request, RESPONSE_TIMEOUT).await?;
+    match response.ok() {
+        Ok(_) => Ok(Ok(())),
+        Err(rejection) => {
+            // The status does not tell a rejection from an outage: this read fails only in an outage.
+            let query = [("consistent", "")];
+            let probe = ApiRequest {
+                method: Method::GET,
+                path: "/v1/catalog/service/consul",
+                query: &query,
+                body: Bytes::new(),
+            };
+            connection.send(probe, RESPONSE_TIMEOUT).await?.ok()?;
+            let reason = format!("{rejection:#}");
+            let advice = "; rename or delete the one in Causeway";
+            Ok(Err(if reason.contains("already exists") { reason + advice } else { reason }))
+        }
+    }
+}
+
+fn transaction(batch: &[Change<'_>]) -> WriteRequest {
+    let operations: Vec<Value> = batch.iter().map(operation).collect();
+    let body = json!(operations).to_string().into();
+    WriteRequest { method: Method::PUT, path: "/v1/txn".to_owned(), flags: None, body }
+}
+
+fn operation(Change { verb, record, .. }: &Change<'_>) -> Value {
     let key = &record.id;
     match (&record.content, verb) {
-        (RecordContent::Key { value, flags }, ChangeVerb::Write) => json!({
-            "KV": { "Verb": "cas", "Key": key, "Value": value, "Flags": flags, "Index": index }
-        }),
-        (RecordContent::Key { .. } | RecordContent::Forgotten, _) => {
-            json!({ "KV": { "Verb": "delete-cas", "Key": key, "Index": index } })
+        (RecordContent::Key { value, flags, .. }, ChangeVerb::Write) => {
+            json!({ "KV": { "Verb": "set", "Key": key, "Value": value, "Flags": flags } })
+        }
+        (RecordContent::Key { .. }, ChangeVerb::Delete) => {
+            json!({ "KV": { "Verb": "delete", "Key": key } })
         }
         (RecordContent::Json(operation), ChangeVerb::Write) => operation.clone(),
         (RecordContent::Json(operation), ChangeVerb::Delete) => {
@@ -178,93 +173,51 @@ fn operation(change: &Change) -> Value {
     }
 }
 
-/// Writes or deletes a key whose value may be too large for a transaction.
-async fn put_key(connection: &mut AgentConnection, change: &Change) -> anyhow::Result<Outcome> {
-    let Change { verb, record, index } = change;
-    let (path, index) = (format!("/v1/kv/{}", record.id), index.to_string());
-    let (method, flags, body) = match (&record.content, verb) {
-        (RecordContent::Key { value, flags }, ChangeVerb::Write) => {
-            (Method::PUT, flags.to_string(), wrapped_base64::decode(value)?)
-        }
-        _ => (Method::DELETE, String::new(), Vec::new()),
-    };
-    let query = [("cas", index.as_str()), ("flags", &flags)];
-    let query = &query[..if flags.is_empty() { 1 } else { 2 }];
-    let request = ApiRequest { method, path: &path, query, body: body.into() };
-    let response = connection.send(request, RESPONSE_TIMEOUT).await?;
-    Ok(match response.ok() {
-        Ok(body) if body.trim_ascii() == b"true" => Outcome::Done(0),
-        Ok(_) => Outcome::Failed("it has changed in the meantime".to_owned()),
-        Err(error) => Outcome::Failed(format!("{error:#}")),
-    })
-}
-
-/// Writes or deletes a record that transactions do not support.
-async fn request(
-    connection: &mut AgentConnection,
-    kind: RecordKind,
-    change: &Change,
-) -> anyhow::Result<Outcome> {
+/// Returns the request for a single change.
+fn request(kind: RecordKind, change: &Change<'_>) -> anyhow::Result<WriteRequest> {
     let id = &change.record.id;
     let is_write = change.verb == ChangeVerb::Write;
-    let path = match kind {
-        RecordKind::Policy => format!("/v1/acl/policy/{id}"),
-        RecordKind::Role => format!("/v1/acl/role/{id}"),
-        RecordKind::AuthMethod => format!("/v1/acl/auth-method/{id}"),
-        RecordKind::BindingRule => format!("/v1/acl/binding-rule/{id}"),
-        RecordKind::Token => format!("/v1/acl/token/{id}"),
-        RecordKind::Query => format!("/v1/query/{id}"),
-        RecordKind::ConfigEntry | RecordKind::Intention if is_write => "/v1/config".to_owned(),
-        RecordKind::ConfigEntry | RecordKind::Intention => format!("/v1/config/{id}"),
-        RecordKind::Key | RecordKind::External => anyhow::bail!("{id} belongs into a transaction"),
+    let method = if is_write { Method::PUT } else { Method::DELETE };
+    let path = match (kind, &change.record.content) {
+        // Too large for a transaction.
+        (_, RecordContent::Key { value, flags, .. })
+            if is_write && value.len() > VALUES_LEN_MAX =>
+        {
+            let (flags, body) = (Some(flags.to_string()), wrapped_base64::decode(value)?.into());
+            return Ok(WriteRequest { method, path: format!("/v1/kv/{id}"), flags, body });
+        }
+        (RecordKind::Key | RecordKind::Catalog, _) => return Ok(transaction(&[*change])),
+        (RecordKind::Policy, _) => format!("/v1/acl/policy/{id}"),
+        (RecordKind::Role, _) => format!("/v1/acl/role/{id}"),
+        (RecordKind::AuthMethod, _) => format!("/v1/acl/auth-method/{id}"),
+        (RecordKind::BindingRule, _) => format!("/v1/acl/binding-rule/{id}"),
+        (RecordKind::Token, _) => format!("/v1/acl/token/{id}"),
+        (RecordKind::Query, _) => format!("/v1/query/{id}"),
+        (RecordKind::ConfigEntry | RecordKind::Intention, _) if is_write => "/v1/config".to_owned(),
+        (RecordKind::ConfigEntry | RecordKind::Intention, _) => format!("/v1/config/{id}"),
     };
-    let is_entry = matches!(kind, RecordKind::ConfigEntry | RecordKind::Intention);
-    let import = [("import", "")];
-    let request = ApiRequest {
-        method: if is_write { Method::PUT } else { Method::DELETE },
-        path: &path,
-        query: if is_write && !is_entry { &import } else { &[] },
-        body: if is_write { change.record.json().to_string().into() } else { Default::default() },
-    };
-    let response = connection.send(request, RESPONSE_TIMEOUT).await?;
-    Ok(match response.ok() {
-        Ok(_) => Outcome::Done(0),
-        Err(error) => Outcome::Failed(format!("{error:#}")),
-    })
+    let body = if is_write { change.record.json().to_string().into() } else { Bytes::new() };
+    Ok(WriteRequest { method, path, flags: None, body })
 }
 
 #[cfg(test)]
 mod tests {
     use super::{super::record::KeyEntry, *};
 
-    fn written_key(id: &str, value: &str) -> Change {
-        let json = json!({ "Key": id, "Value": value, "Flags": 7, "ModifyIndex": 3 });
-        let entry: KeyEntry = serde_json::from_value(json).unwrap();
-        Change { verb: ChangeVerb::Write, record: entry.into(), index: 5 }
+    fn key(value: &str) -> Record {
+        let json = json!({ "Key": "k", "Value": value, "Flags": 7 });
+        serde_json::from_value::<KeyEntry>(json).unwrap().into()
     }
 
     #[test]
     fn transactions_respect_both_limits() {
-        let large = "a".repeat(VALUES_LEN_MAX / 2 + 4);
-        let mut changes = vec![written_key("k", "YQ=="); OPERATIONS_MAX + 1];
-        changes.extend([written_key("l", &large), written_key("m", &large)]);
-        changes.push(written_key("n", &"a".repeat(VALUES_LEN_MAX * 2)));
+        let mut keys = vec![key("YQ=="); OPERATIONS_MAX + 1];
+        keys.extend([VALUES_LEN_MAX / 2 + 4; 2].map(|len| key(&"a".repeat(len))));
+        keys.push(key(&"a".repeat(VALUES_LEN_MAX * 2)));
+        let write = |record| Change { verb: ChangeVerb::Write, record, overwrites: false };
+        let changes: Vec<_> = keys.iter().map(write).collect();
         let lens: Vec<usize> = batches(&changes).into_iter().map(<[_]>::len).collect();
         assert_eq!(lens, [OPERATIONS_MAX, 2, 1, 1]);
         assert!(batches(&[]).is_empty());
-    }
-
-    #[test]
-    fn keys_are_written_only_if_they_have_not_changed() {
-        let change = written_key("a/b", "YQ==");
-        assert_eq!(
-            operation(&change),
-            json!({ "KV": { "Verb": "cas", "Key": "a/b", "Value": "YQ==", "Flags": 7, "Index": 5 } })
-        );
-        let change = Change { verb: ChangeVerb::Delete, ..change };
-        assert_eq!(
-            operation(&change),
-            json!({ "KV": { "Verb": "delete-cas", "Key": "a/b", "Index": 5 } })
-        );
     }
 }

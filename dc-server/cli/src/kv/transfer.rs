@@ -82,7 +82,7 @@ fn import(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         client
             .put(&format!("/v1/kv/{key}"), query, value)
             .read_body(format!("Error! Failed writing data for key {key}"))?;
-        call.print(format!("Imported: {key}"))?;
+        call.print_name(&format!("Imported: {key}"))?;
     }
     Ok(())
 }
@@ -93,7 +93,14 @@ fn parse_entries(json: &str) -> serde_json::Result<Vec<ExportedKey>> {
         Value::Array(entries) => entries,
         entry => vec![entry],
     };
-    entries.into_iter().map(|entry| serde_json::from_value(with_plain_names(entry))).collect()
+    let parse = |(at, entry): (usize, Value)| {
+        let entry = with_plain_names(entry);
+        ExportedKey::deserialize(&entry).map_err(|error| {
+            let key = entry["key"].as_str().map(|key| format!(" (key {key})")).unwrap_or_default();
+            serde::de::Error::custom(format!("entry {}{key}: {error}", at + 1))
+        })
+    };
+    entries.into_iter().enumerate().map(parse).collect()
 }
 
 /// Converts the field names of an object to lower case and removes fields that are null.

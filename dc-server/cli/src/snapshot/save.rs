@@ -136,7 +136,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let saved = match is_file {
         true => runtime.block_on(to_file(&mut agent, &call.working_dir.join(&path), format)),
         false => {
-            let out = &mut call.io.out;
+            let out = call.io.out.raw();
             runtime.block_on(receive(&mut agent, format, |data| Ok(out.write_all(&data)?)))
         }
     };

@@ -51,8 +51,11 @@ fn kv_import_accepts_wrapped_base64_and_a_single_entry() {
 fn kv_import_reports_invalid_json() {
     for (input, expected) in [
         ("", "Cannot unmarshal data: EOF while parsing a value"),
-        (r#"[{"key":7}]"#, "Cannot unmarshal data: invalid type: integer `7`, expected a string"),
-        (r#"[{"flags":7}]"#, "Cannot unmarshal data: missing field `key`"),
+        (
+            r#"[{"key":7}]"#,
+            "Cannot unmarshal data: entry 1: invalid type: integer `7`, expected a string",
+        ),
+        (r#"[{"flags":7}]"#, "Cannot unmarshal data: entry 1: missing field `key`"),
         (r#"[{"key":"a","value":"?"}]"#, "Error base 64 decoding value for key a: "),
     ] {
         let output = run_cli(&["kv", "import", "-"], &[], input);

@@ -54,6 +54,7 @@ async fn sent(send: impl AsyncFnOnce(&mut PeerConnection)) -> (u16, Bytes) {
         transport: transport.clone(),
         store: SnapshotStore::new(Arc::new(MemoryDisk::default()), 0),
         local_leader: LocalLeader::default(),
+        pace: ElectionPace::new(0),
     };
     let mut connection = network.new_client(1, &peer()).await;
     send(&mut connection).await;

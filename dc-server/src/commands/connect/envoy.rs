@@ -7,6 +7,7 @@ mod grpc_address;
 mod launch;
 
 use std::{
+    io::Write,
     net::{Ipv4Addr, SocketAddr, ToSocketAddrs},
     thread,
     time::Duration,

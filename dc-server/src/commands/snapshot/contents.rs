@@ -85,6 +85,7 @@ pub(super) fn summaries(content: &FrameContent) -> Vec<RecordSummary> {
         FrameContent::Failovers(rows) => summarize("Failover", rows),
         FrameContent::Drains(rows) => summarize("Drain", rows),
         FrameContent::MeshCa(record) => summarize("ConnectCA", &[record]),
+        FrameContent::Import(import) => summarize("Import", &[import]),
     }
 }
 
@@ -154,6 +155,7 @@ pub(super) fn values(
         | FrameContent::StagedPart(_)
         | FrameContent::Failovers(_)
         | FrameContent::Drains(_)
+        | FrameContent::Import(_)
         | FrameContent::Unknown => Vec::new(),
     })
 }

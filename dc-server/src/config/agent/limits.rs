@@ -141,7 +141,11 @@ impl ConfigBuilder<'_> {
         // As in Consul, the larger value limits transactions.
         let txn_max_req_len = self.write_len("limits.txn_max_req_len").max(kv_max_value_size);
         RequestLimits {
-            http_max_conns_per_client: self.count("limits.http_max_conns_per_client"),
+            http_max_conns_per_client: {
+                // As in Consul, a negative number means no limit, like 0.
+                let limit = self.integer("limits.http_max_conns_per_client").max(0);
+                u32::try_from(limit).unwrap_or(u32::MAX)
+            },
             https_handshake_timeout: self.timeout("limits.https_handshake_timeout", Duration::MAX),
             rpc_client_timeout: self.timeout("limits.rpc_client_timeout", DEADLINE_MAX),
             kv_max_value_size,

@@ -381,10 +381,10 @@ fn an_invalid_response_changes_nothing() {
 fn many_entries_are_split_into_several_commands() {
     let (mut primary, mut secondary) = (ReplicatedState::default(), ReplicatedState::default());
     write(&mut secondary, 1_000, &set("gone", 1));
-    for number in 0..40 {
+    for number in 0..80 {
         let text = format!(
             r#"{{"Kind":"service-defaults","Name":"s{number}","ExternalSNI":"{}"}}"#,
-            "x".repeat(100_000)
+            "x".repeat(50_000)
         );
         let definition = ConfigEntryDefinition::parse(&text).unwrap();
         write(&mut primary, 2_000 + number, &WriteOp::ConfigSet { definition, cas: None });

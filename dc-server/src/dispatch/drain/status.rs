@@ -18,7 +18,7 @@ use crate::{
     acl::engine::RequestAccess,
     dispatch::{
         Dispatcher,
-        readiness::HIDDEN,
+        hidden_names::{HIDDEN, hide_in_drain},
         usage::{UsageByDatacenter, traffic_to},
     },
     failover::{
@@ -118,6 +118,7 @@ impl Dispatcher {
             let mut status = DrainStatus::new(drain, &usage);
             status.return_waits_for = obstacle.filter(|_| should_return);
             status.check_drained(report.as_ref(), access);
+            hide_in_drain(&mut status.drain, access);
             status
         };
         drains.into_iter().zip(reports).map(status).collect()

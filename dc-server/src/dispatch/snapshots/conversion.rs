@@ -15,6 +15,7 @@ use api::rpc::{RpcError, snapshot::ConversionReport};
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use state::{
+    command::support::CommandGroup,
     consul_snapshot::{self, ExportSource},
     restore::ABANDONED,
     snapshot::SnapshotEncoder,
@@ -137,7 +138,10 @@ impl Dispatcher {
         let import = self.import.take(id, parts)?;
         let converted = spawn_blocking(move || consul_snapshot::read(import)).await;
         let converted = converted.map_err(|error| RpcError::Failed(error.to_string()))?;
-        let snapshot = converted.map_err(|error| invalid(&error.to_string()))?;
+        let mut snapshot = converted.map_err(|error| invalid(&error.to_string()))?;
+        if self.context.raft.check_support(CommandGroup::Import).is_ok() {
+            snapshot.state.mark_imported();
+        }
         let mut report = snapshot.report;
         let names = &self.context.datacenters;
         let primary = names.primary.current().dc;

@@ -205,12 +205,14 @@ impl<S: DrainServer> DrainCoordinator<S> {
         }
         let mut others = view.datacenters().iter().filter(|it| it.name != *dc);
         let lost = others.find(|it| it.health == DatacenterHealth::Lost);
-        let mut checks = drain.practice.iter().flat_map(|practice| &practice.checks);
-        let failed_check = checks.find_map(|name| match view.worst_check(name) {
-            Some(CheckStatus::Critical) => Some(format!("check {name} is critical")),
-            None => Some(format!("there is no check {name}")),
-            Some(CheckStatus::Passing | CheckStatus::Warning) => None,
-        });
+        let mut checks =
+            drain.practice.iter().flat_map(|it| it.checks.iter().map(move |name| (it, name)));
+        let failed_check =
+            checks.find_map(|(it, name)| match view.worst_check(name, it.owners.as_deref()) {
+                Some(CheckStatus::Critical) => Some(format!("check {name} is critical")),
+                None => Some(format!("there is no check {name}")),
+                Some(CheckStatus::Passing | CheckStatus::Warning) => None,
+            });
         DrainFacts {
             is_healthy: health_obstacle(dc, health).is_none(),
             has_instances: memory.has_instances,
@@ -242,9 +244,9 @@ impl<S: DrainServer> DrainCoordinator<S> {
                         continue;
                     }
                 };
-                if let Some(text) = event {
-                    info!(%dc, "{text}");
-                    super::record(&self.federation, dc, text).await;
+                if let Some((text, details)) = event {
+                    info!(%dc, "{text}{details}");
+                    super::record(&self.federation, dc, text, &details).await;
                 }
             }
             pause = began.elapsed() * FORECAST_PAUSE_FACTOR;
@@ -256,27 +258,34 @@ impl<S: DrainServer> DrainCoordinator<S> {
     async fn report(&self, before: &DatacenterDrain, next: &DatacenterDrain) {
         let DatacenterDrain { datacenter: dc, state, share, paused, .. } = next;
         info!(%dc, %state, share, paused, "drain continues");
-        let text = match (&next.practised, paused.is_empty()) {
+        let (text, reason) = match (&next.practised, paused.is_empty()) {
             (Some(result), _) if before.practised != next.practised => {
-                let reason = if result.reason.is_empty() { "" } else { ": " };
-                format!("practice {}{reason}{}", result.outcome, result.reason)
+                (format!("practice {}", result.outcome), &*result.reason)
             }
-            (_, false) => format!("drain paused at {share} %: {paused}"),
-            _ if before.state != *state => match state {
-                DrainState::Planned | DrainState::Draining => "drain begins".to_owned(),
-                DrainState::Drained => "the last step of the drain is taken".to_owned(),
-                DrainState::Returning => "lookups begin to return".to_owned(),
-                DrainState::Returned => "the drain has ended".to_owned(),
-            },
-            _ => return,
+            (_, false) => (format!("drain paused at {share} %"), &**paused),
+            _ if before.state == *state => return,
+            _ => {
+                let text = match state {
+                    DrainState::Planned | DrainState::Draining => "drain begins",
+                    DrainState::Drained => "the last step of the drain is taken",
+                    DrainState::Returning => "lookups begin to return",
+                    DrainState::Returned => "the drain has ended",
+                };
+                (text.to_owned(), "")
+            }
         };
-        super::record(&self.federation, dc, text).await;
+        let colon = if reason.is_empty() { "" } else { ": " };
+        super::record(&self.federation, dc, text, &format!("{colon}{reason}")).await;
     }
 }
 
 impl DrainMemory {
     /// Takes a new forecast. Returns an event if the datacenter has become drained, or is not.
-    fn update(&mut self, drain: &DatacenterDrain, report: &FailoverReport) -> Option<String> {
+    fn update(
+        &mut self,
+        drain: &DatacenterDrain,
+        report: &FailoverReport,
+    ) -> Option<(String, String)> {
         self.receivers.add_receivers(drain, report);
         self.has_instances = instances_obstacle(drain, report).is_none();
         let remaining = remaining(drain, report);
@@ -290,15 +299,14 @@ impl DrainMemory {
             self.last_step_seen.get_or_insert_with(Instant::now).elapsed() < STEP_SPREADS;
         let (is_drained, text) = match (open().next(), remaining.len()) {
             (Some(_), _) if is_spreading && self.is_reported_drained.is_none() => return None,
-            (Some(first), _) => {
-                let (count, name) = (open().count(), first.name());
-                (false, format!("still answers {count} lookups, such as {name}: {}", first.reason))
-            }
+            (Some(_), _) => (false, format!("still answers {} lookups", open().count())),
             _ if !is_drained(&remaining, report) => return None,
             (None, 0) => (true, "all lookups are answered by other datacenters".to_owned()),
             (None, count) => (true, format!("drained, except for {count} accepted lookups")),
         };
-        (self.is_reported_drained.replace(is_drained) != Some(is_drained)).then_some(text)
+        let example = open().next().map(|it| format!(", such as {}: {}", it.name(), it.reason));
+        let is_news = self.is_reported_drained.replace(is_drained) != Some(is_drained);
+        is_news.then(|| (text, example.unwrap_or_default()))
     }
 }
 

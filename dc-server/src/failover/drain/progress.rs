@@ -246,7 +246,11 @@ fn start(
         by: by.to_owned(),
         overrides: overrides.clone(),
         suspended: Vec::new(),
-        practice: practice.clone().map(|checks| Practice { started_ms: now_ms, checks }),
+        practice: practice.clone().map(|checks| Practice {
+            started_ms: now_ms,
+            checks,
+            owners: None,
+        }),
         ..known
     };
     match drain.is_within_limits() {

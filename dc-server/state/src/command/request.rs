@@ -3,7 +3,7 @@
 use api::{
     config_entry::{self, ConfigEntryDefinition},
     prepared_query::PreparedQueryDefinition as Query,
-    rpc::{Operation, RpcError},
+    rpc::{Operation, RpcError, import::ImportRequest},
 };
 
 use super::WriteOp;
@@ -53,6 +53,12 @@ impl WriteOp {
                 Some(WriteOp::QuerySet { id: id.clone(), definition, new: *new })
             }
             Operation::QueryDelete { id } => Some(WriteOp::QueryDelete { id: id.clone() }),
+            Operation::Import(ImportRequest::From { source, force }) => {
+                Some(WriteOp::ImportFrom { source: source.clone(), force: *force })
+            }
+            Operation::Import(ImportRequest::Locks(locks)) => {
+                Some(WriteOp::ImportLocks(locks.clone()))
+            }
             _ => None,
         })
     }

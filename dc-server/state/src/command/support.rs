@@ -16,12 +16,14 @@ pub enum CommandGroup {
     Failover,
     /// The certificate authority of the service mesh.
     Mesh,
+    /// Imports from Consul.
+    Import,
 }
 
 impl CommandGroup {
     /// All groups that this version knows.
-    pub const ALL: [Self; 5] =
-        [Self::Acl, Self::Sessions, Self::Maintenance, Self::Failover, Self::Mesh];
+    pub const ALL: [Self; 6] =
+        [Self::Acl, Self::Sessions, Self::Maintenance, Self::Failover, Self::Mesh, Self::Import];
 
     /// Returns the tag that servers have in the LAN pool if they know the group.
     pub fn tag(self) -> &'static str {
@@ -31,6 +33,7 @@ impl CommandGroup {
             CommandGroup::Maintenance => "maintenance_commands",
             CommandGroup::Failover => "failover_commands",
             CommandGroup::Mesh => "mesh_commands",
+            CommandGroup::Import => "import_commands",
         }
     }
 
@@ -48,6 +51,7 @@ impl CommandGroup {
                 state.drains().index() > 0 || state.failovers().all().next().is_some()
             }
             CommandGroup::Mesh => state.mesh_ca().index() > 0,
+            CommandGroup::Import => state.import().is_some(),
         }
     }
 
@@ -59,6 +63,7 @@ impl CommandGroup {
             CommandGroup::Maintenance => "this cannot be changed yet",
             CommandGroup::Failover => "datacenters cannot be drained yet",
             CommandGroup::Mesh => "the service mesh cannot be used yet",
+            CommandGroup::Import => "nothing can be imported yet",
         }
     }
 }

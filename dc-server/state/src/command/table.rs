@@ -24,6 +24,7 @@ use api::{
         TxnOp,
         acl::Confidential,
         coordinate::CoordinateUpdate,
+        import::ImportedLocks,
         session::{KvLock, SessionDefinition},
     },
 };
@@ -40,6 +41,7 @@ use crate::{
     catalog::FoldedKey,
     failovers::ServiceFailover,
     kv::KvKey,
+    primary::ReplicatedRecords,
     record_table::{
         RecordKey,
         changes::{ChangeTime, RecordChanges},
@@ -260,6 +262,23 @@ commands! {
             state.primary.add_restored(names);
             Nothing
         },
+
+        /// Records whether this datacenter has received the records of the primary one. Repeated like
+        /// `Promote`.
+        39 | OPTIONAL => SetReplicated {
+            table: ReplicatedRecords,
+            is_complete: bool,
+        } => {
+            state.primary.set_replicated(table, is_complete);
+            Nothing
+        },
+
+        /// Protects the locks that were granted by servers that are lost for good. All servers of a
+        /// recovery must know it; earlier versions stop at it.
+        40 => FenceLocks {} => {
+            state.fence_locks(index, touched);
+            Nothing
+        },
     }
 
     Some(CommandGroup::Acl) => {
@@ -359,6 +378,23 @@ commands! {
             /// Only if this is the index of the last change; 0 if there was none.
             cas: u64,
         } => Done(state.mesh_ca.set(index, ca, cas, touched)),
+    }
+
+    Some(CommandGroup::Import) => {
+        /// Begins to record what users write, or continues. Returns `false` if earlier imports had
+        /// another source, and `force` is not set.
+        41 => ImportFrom {
+            /// The node IDs of Consul's servers.
+            source: Vec<Text>,
+            #[serde(default)]
+            force: bool,
+        } => Done(state.import_from(source, force)),
+
+        /// Makes the imported sessions and their locks equal to those of Consul, and restarts their TTLs.
+        42 => ImportLocks(locks: Arc<ImportedLocks>) => {
+            state.import_locks(index, &locks, touched);
+            Done(true)
+        },
     }
 
     Some(CommandGroup::Maintenance) => {

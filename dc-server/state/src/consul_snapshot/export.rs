@@ -2,11 +2,14 @@
 //!
 //! Records and fields that Consul 1.8 does not know are left out: it would reject the whole snapshot
 //! because of an unknown type of record, and ignores unknown fields.
+//!
+//! The records that Consul replicates get an index above all that it had before the migration. Its other
+//! datacenters wait for a higher one, and would miss the restore.
 
 use std::io::{self, Write};
 
 use api::{
-    catalog::{CONSUL_SERVICE, CheckView, Text, to_json},
+    catalog::{CONSUL_SERVICE, CheckView, SERF_HEALTH, Text, to_json},
     config_entry::SERVICE_INTENTIONS,
     rpc::{acl::AclKind, snapshot::ConversionReport},
 };
@@ -23,7 +26,7 @@ use super::{
 use crate::{
     ReplicatedState,
     catalog::CatalogHost,
-    kv::{KvEntry, KvKey},
+    kv::{FENCE_GAP, KvEntry, KvKey},
     sessions::Session,
 };
 
@@ -57,6 +60,10 @@ pub struct ExportSource {
 }
 
 impl ExportSource {
+    fn last_index(&self) -> u64 {
+        self.state.applied().saturating_add(self.state.kv.fence_offset()).saturating_add(FENCE_GAP)
+    }
+
     /// Returns which records the snapshot lacks.
     pub fn report(&self) -> ConversionReport {
         let mut report = ConversionReport::default();
@@ -81,9 +88,9 @@ impl ExportSource {
 
 /// Writes a snapshot that Consul can restore.
 pub fn write(source: &ExportSource, out: impl Write) -> io::Result<()> {
-    let meta = ArchiveMeta::new(source.state.applied(), source.term);
+    let meta = ArchiveMeta::new(source.last_index(), source.term);
     archive::write(out, meta, |out| {
-        let records = RecordWriter { out, buffer: Vec::new() };
+        let records = RecordWriter { out, buffer: Vec::new(), last_index: source.last_index() };
         records.write_all(source)
     })
 }
@@ -92,12 +99,13 @@ struct RecordWriter<'a> {
     out: &'a mut dyn Write,
     /// The current record.
     buffer: Vec<u8>,
+    last_index: u64,
 }
 
 impl RecordWriter<'_> {
     fn write_all(mut self, source: &ExportSource) -> io::Result<()> {
         let state = &source.state;
-        value::encode(&mut self.buffer, &json!({ "LastIndex": state.applied() }))?;
+        value::encode(&mut self.buffer, &json!({ "LastIndex": self.last_index }), &[])?;
         self.out.write_all(&self.buffer)?;
         state.catalog.hosts().try_for_each(|host| self.node(&source.datacenter, host))?;
         for session in state.sessions.all() {
@@ -115,16 +123,18 @@ impl RecordWriter<'_> {
     fn record(&mut self, kind: RecordKind, value: &Value) -> io::Result<()> {
         self.buffer.clear();
         self.buffer.push(kind.0);
-        value::encode(&mut self.buffer, value)?;
+        value::encode(&mut self.buffer, value, kind.field_types())?;
         self.out.write_all(&self.buffer)
     }
 
     /// Writes a node, its services and its checks, each as a registration with the node.
     fn node(&mut self, datacenter: &Datacenter, host: &CatalogHost) -> io::Result<()> {
         let node = host.node();
+        // The ID of another agent would reserve the name against the agent of Consul.
+        let id = if host.check(SERF_HEALTH).is_some() { "" } else { &node.value.id };
         let mut registration = json!({
             "Datacenter": datacenter.as_str(),
-            "ID": node.value.id,
+            "ID": id,
             "Node": node.value.name,
             "Address": node.value.address,
             "TaggedAddresses": node.value.tagged_addresses,
@@ -157,7 +167,7 @@ impl RecordWriter<'_> {
         for (kind, record_kind) in ACL_KINDS {
             for record in state.acl.all(kind) {
                 let fields = serde_json::from_str(record.definition.body())?;
-                let value = with_indexes(fields, record.create_index, record.modify_index);
+                let value = with_indexes(fields, record.create_index, self.last_index);
                 self.record(record_kind, &value)?;
             }
         }
@@ -211,7 +221,7 @@ impl RecordWriter<'_> {
 
     fn config_entries(&mut self, state: &ReplicatedState) -> io::Result<()> {
         for entry in state.config_entries.all() {
-            let indexes @ (create_index, modify_index) = (entry.create_index, entry.modify_index);
+            let indexes @ (create_index, modify_index) = (entry.create_index, self.last_index);
             if &*entry.definition.kind == SERVICE_INTENTIONS {
                 for intention in intentions::for_consul(&entry.definition, indexes, &mut Vec::new())
                 {

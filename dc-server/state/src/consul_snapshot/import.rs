@@ -14,19 +14,15 @@ use api::{
     config_entry::SERVICE_INTENTIONS,
     definition,
     prepared_query::PreparedQueryDefinition,
-    rpc::{
-        session::{LOCK_DELAY_MAX, SessionBehavior, SessionDefinition},
-        snapshot::ConversionReport,
-    },
+    rpc::snapshot::ConversionReport,
 };
 use bytes::Bytes;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
-use topology::duration;
 
 use self::acl::ImportedAcl;
 use super::{
-    ConsulSnapshotError, config_entries,
+    ConsulSnapshotError, SessionRecord, config_entries,
     intentions::{self, IntentionNote},
     record::{ConsulRecord, RecordKind, read_all},
     value,
@@ -85,32 +81,6 @@ struct KeyRecord {
     partition: Text,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct SessionRecord {
-    #[serde(rename = "ID")]
-    id: Text,
-    name: Text,
-    node: Text,
-    /// In nanoseconds.
-    lock_delay: u64,
-    behavior: SessionBehavior,
-    #[serde(rename = "TTL")]
-    ttl: Text,
-    node_checks: Option<Vec<Text>>,
-    service_checks: Option<Vec<ServiceCheckRecord>>,
-    /// All checks, before Consul 1.7.
-    checks: Option<Vec<Text>>,
-    create_index: u64,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ServiceCheckRecord {
-    #[serde(rename = "ID")]
-    id: Text,
-}
-
 /// Durations are in nanoseconds.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -138,7 +108,10 @@ impl Importer {
         match self.convert(record) {
             Ok(Conversion::Converted) => self.report.add_converted(record.kind),
             Ok(Conversion::NotNeeded) => {}
-            Err(reason) => self.report.add_skipped(record.kind, &reason),
+            Err(reason) => match name_of(record) {
+                Some(name) => self.report.add_skipped(record.kind, &format!("{name}: {reason}")),
+                None => self.report.add_skipped(record.kind, &reason),
+            },
         }
     }
 
@@ -231,24 +204,7 @@ impl Importer {
     }
 
     fn add_session(&mut self, record: SessionRecord) -> Result<(), SkipReason> {
-        let ttl = match &*record.ttl {
-            "" => None,
-            text => Some(duration::parse(text).map_err(|error| format!("invalid TTL: {error}"))?),
-        };
-        let checks = record.node_checks.or(record.checks).unwrap_or_default();
-        let service_checks = record.service_checks.unwrap_or_default();
-        let lock_delay = Duration::from_nanos(record.lock_delay).min(LOCK_DELAY_MAX);
-        let definition = SessionDefinition {
-            name: record.name,
-            node: record.node,
-            remote: false,
-            lock_delay_ms: lock_delay.as_millis() as u64,
-            behavior: record.behavior,
-            ttl_ms: ttl.map(|ttl| ttl.as_millis() as u64).filter(|ttl| *ttl > 0),
-            ttl_text: record.ttl,
-            node_checks: checks,
-            service_checks: service_checks.into_iter().map(|check| check.id).collect(),
-        };
+        let definition = record.definition()?;
         let (id, create_index) = (record.id, record.create_index);
         self.state.sessions.restore(Session { id, definition, create_index });
         Ok(())
@@ -333,6 +289,18 @@ impl Importer {
             state.kv.restore(KeyRow::of(&key, &KvEntry { lock, ..entry }));
         }
     }
+}
+
+/// Returns what tells a record from others, without its secrets.
+fn name_of(record: ConsulRecord<'_>) -> Option<String> {
+    let json = (!record.kind.is_authority()).then(|| record.to_json())?;
+    let fields = ["/Kind", "/Name", "/Node", "/Service/ID", "/Check/CheckID", "/AccessorID"];
+    let names: Vec<_> = fields
+        .iter()
+        .filter_map(|it| json.pointer(it)?.as_str())
+        .filter(|it| !it.is_empty())
+        .collect();
+    record.key().or_else(|| (!names.is_empty()).then(|| names.join("/")))
 }
 
 /// Returns a definition as a record of a table.

@@ -67,7 +67,10 @@ pub fn group(intentions: &[Value], notes: &mut Vec<IntentionNote>) -> Vec<Map<St
             continue;
         }
         let fields = SOURCE_FIELDS.map(|(name, old)| (name.to_owned(), intention[old].clone()));
-        let source = without_zero_values(fields.into_iter().collect());
+        let source = without_zero_values(
+            fields.into_iter().collect(),
+            &[("LegacyMeta", api::json_record::FieldType::TextMap)],
+        );
         let entry = by_destination.entry(destination.to_lowercase());
         entry.or_insert((destination, Vec::new())).1.push(source.into());
     }

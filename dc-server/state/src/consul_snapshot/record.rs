@@ -8,6 +8,7 @@ use std::{
     io::{BufReader, Read},
 };
 
+use api::json_record::{FieldType, ObjectSchema};
 use rmp::Marker;
 use serde::Deserialize;
 
@@ -19,6 +20,10 @@ const RECORD_LEN_MAX: usize = 64 * 1024 * 1024;
 /// Maximum depth of a value. Consul's own have about ten levels, and the configuration of proxies a
 /// few more.
 const DEPTH_MAX: usize = 64;
+
+/// Maximum number of values in a record. Each takes a byte here, and a hundred when it is decoded. Consul
+/// accepts records of 512 KiB.
+const VALUES_MAX: u64 = 256 * 1024;
 
 /// How much memory is allocated before the data has arrived.
 const CHUNK_LEN: usize = 64 * 1024;
@@ -100,6 +105,24 @@ impl RecordKind {
     pub const CHUNKING_STATE: Self = Self(29);
     pub const SYSTEM_METADATA: Self = Self(31);
 
+    /// Returns the fields that Consul stores as durations or times, and Causeway as texts.
+    pub(super) fn field_types(self) -> ObjectSchema {
+        use FieldType::{Duration, Object, Time};
+        const CHECK: ObjectSchema = &[
+            ("Interval", Duration),
+            ("Timeout", Duration),
+            ("TTL", Duration),
+            ("DeregisterCriticalServiceAfter", Duration),
+        ];
+        match self {
+            Self::REGISTER => &[("Check", Object(&[("Definition", Object(CHECK))]))],
+            Self::TOKEN => &[("CreateTime", Time), ("ExpirationTime", Time)],
+            Self::AUTH_METHOD => &[("MaxTokenTTL", Duration)],
+            Self::INTENTION => &[("CreatedAt", Time), ("UpdatedAt", Time)],
+            _ => &[],
+        }
+    }
+
     /// Tells whether the record belongs to the certificate authority of the service mesh.
     pub(super) fn is_authority(self) -> bool {
         matches!(self, Self::CA_ROOT | Self::CA_PROVIDER_STATE | Self::CA_CONFIG)
@@ -157,7 +180,7 @@ pub(super) fn split_value(mut data: &[u8]) -> Result<(Vec<u8>, &[u8]), ConsulSna
 /// Appends the next value to `out`.
 fn read_value(input: &mut impl Read, out: &mut Vec<u8>) -> Result<(), ConsulSnapshotError> {
     // The number of values that are left at each level.
-    let mut levels = vec![1_u64];
+    let (mut levels, mut count) = (vec![1_u64], 0);
     while let Some(left) = levels.last_mut() {
         if *left == 0 {
             levels.pop();
@@ -165,6 +188,11 @@ fn read_value(input: &mut impl Read, out: &mut Vec<u8>) -> Result<(), ConsulSnap
         }
         *left -= 1;
         let inner = read_item(input, out)?;
+        count += inner;
+        if count > VALUES_MAX {
+            let text = format!("a record has more than {VALUES_MAX} values");
+            return Err(ConsulSnapshotError::TooLarge(text));
+        }
         if inner > 0 {
             if levels.len() == DEPTH_MAX {
                 let text = format!("a record has more than {DEPTH_MAX} levels");

@@ -23,13 +23,14 @@ impl Records {
     }
 
     fn value(mut self, value: &Value) -> Self {
-        value::encode(&mut self.0, value).unwrap();
+        value::encode(&mut self.0, value, &[]).unwrap();
         self
     }
 
     fn with(mut self, kind: u8, value: &Value) -> Self {
         self.0.push(kind);
-        self.value(value)
+        value::encode(&mut self.0, value, RecordKind(kind).field_types()).unwrap();
+        self
     }
 
     /// Adds a configuration entry in its two envelopes.
@@ -113,8 +114,8 @@ fn records() -> Records {
             "Template": { "Type": "", "Regexp": "", "RemoveEmptyTags": false },
         }))
         .with(9, &json!({
-            "CleanupDeadServers": false, "LastContactThreshold": "300ms", "MaxTrailingLogs": 333, "MinQuorum": 1,
-            "ServerStabilizationTime": "12s",
+            "CleanupDeadServers": false, "LastContactThreshold": 300_000_000, "MaxTrailingLogs": 333, "MinQuorum": 1,
+            "ServerStabilizationTime": 12_000_000_000_u64,
         }))
         .with(12, &json!({
             "ID": "i1", "SourceName": "*", "DestinationName": "db", "SourceType": "consul", "Action": "deny",
@@ -192,12 +193,17 @@ fn an_exported_state_is_the_same_after_an_import() {
         records
             .into_iter()
             .filter(|record| !record.definition.id().starts_with("0000"))
+            .map(|record| (record.definition.clone(), record.create_index))
             .collect::<Vec<_>>()
     };
     assert_eq!(without_builtin(&again.state), without_builtin(&imported));
-    assert_eq!(again.state.acl().local(), imported.acl().local());
-    assert_eq!(again.state.kv(), imported.kv());
-    assert_eq!(again.state.sessions(), imported.sessions());
+    let local = |state: &crate::ReplicatedState| {
+        state.acl().local().all().map(|record| record.definition.clone()).collect::<Vec<_>>()
+    };
+    assert_eq!(local(&again.state), local(&imported));
+    assert!(again.state.acl().global().all().all(|record| record.modify_index > 1 << 32));
+    assert!(again.state.kv().entries_from("").eq(imported.kv().entries_from("")));
+    assert!(again.state.sessions().all().eq(imported.sessions().all()));
     assert_eq!(again.state.queries(), imported.queries());
     assert!(again.state.catalog().hosts().eq(imported.catalog().hosts()));
     let bodies = |state: &crate::ReplicatedState| {
@@ -244,6 +250,63 @@ fn records_of_later_versions_are_named_or_stored() {
 }
 
 #[test]
+fn fields_are_converted_by_their_types_not_by_their_names() {
+    let cookie =
+        json!({ "Field": "cookie", "FieldValue": "s", "CookieConfig": { "TTL": "1h0m0s" } });
+    let resolver = json!({
+        "Kind": "service-resolver", "Name": "api", "LoadBalancer": { "Policy": "maglev", "HashPolicies": [cookie] },
+    });
+    let headers = json!({ "Set": { "Empty": "", "Timeout": "5s" } });
+    let router = json!({ "Kind": "service-router", "Name": "api", "Routes": [{ "Destination": { "RequestHeaders": headers } }] });
+    let records = Records::new().with_entry(&resolver).with_entry(&router);
+    let mut stored = Vec::new();
+    inspect(&*records.archive(), |record| stored.push(record.to_json())).unwrap();
+    assert_eq!(
+        stored[0]["LoadBalancer"]["HashPolicies"][0]["CookieConfig"]["TTL"],
+        3_600_000_000_000_u64
+    );
+    let state = records.import().state;
+    let bodies = state
+        .config_entries()
+        .all()
+        .map(|it| serde_json::from_str::<Value>(&it.definition.body).unwrap());
+    assert_eq!(bodies.collect::<Vec<_>>(), [resolver, router]);
+}
+
+#[test]
+fn entries_of_current_versions_lack_fields_and_have_hidden_ones() {
+    let mut mesh = Vec::new();
+    config_entries::encode(
+        &mut mesh,
+        "mesh",
+        &json!({ "HTTP": { "SanitizeXForwardedClientCert": true } }),
+    )
+    .unwrap();
+    let mut records = Records::new()
+        .with_entry(&json!({ "Kind": "proxy-defaults", "Name": "global", "Protocol": "http" }))
+        .with_entry(&json!({ "Kind": "service-resolver", "Name": "api", "RequestTimeout": -1 }));
+    records.0.push(22);
+    value::encode_bytes(&mut records.0, &mesh).unwrap();
+    let ImportedSnapshot { state, report } = records.import();
+    assert!(state.config_entries().get("mesh", "mesh").is_some());
+    let expected = [
+        "mesh mesh: stored, but Causeway does not use this kind",
+        "service-resolver api: RequestTimeout is negative, and is left out",
+    ];
+    assert!(report.notes.iter().eq(expected), "{report:?}");
+}
+
+#[test]
+fn the_names_of_agents_are_exported_without_their_ids() {
+    let node = json!({
+        "ID": "11111111-2222-4333-8444-555555555555", "Node": "s1", "Address": "10.0.0.1",
+        "Check": { "CheckID": "serfHealth", "Name": "Serf", "Status": "passing" },
+    });
+    let again = read(&*export(&Records::new().with(0, &node).import().state)).unwrap().state;
+    assert_eq!(&*again.catalog().host(&"s1".into()).unwrap().node().value.id, "");
+}
+
+#[test]
 fn the_certificate_authority_is_named_and_its_keys_are_not_shown() {
     let records = Records::new()
         .with(13, &json!({ "ID": "c7:bd", "RootCert": "public", "SigningKey": "secret" }))
@@ -264,7 +327,8 @@ fn times_and_other_bytes_have_the_form_of_the_api() {
     assert_eq!(value["CreateTime"], "2026-12-22T11:09:16.667507296Z");
     assert_eq!(value["Hash"].as_str().unwrap().len(), 44);
     let mut encoded = Vec::new();
-    value::encode(&mut encoded, &json!({ "CreateTime": value["CreateTime"] })).unwrap();
+    let token = json!({ "CreateTime": value["CreateTime"] });
+    value::encode(&mut encoded, &token, RecordKind::TOKEN.field_types()).unwrap();
     assert_eq!(encoded[encoded.len() - 15..][..13], TIME[..13]);
 }
 
@@ -333,6 +397,8 @@ fn damaged_archives_are_rejected() {
     assert_eq!(error(&compress(&files.concat())), "damaged: the checksum of meta.json is wrong");
     let nested = [&Records::new().0[..], &[0], &[0x91; 100], &[0]].concat();
     assert!(error(&Records(nested).archive()).contains("more than 64 levels"));
+    let many = [&Records::new().0[..], &[0, 0xdd, 0, 0x40, 0, 0]].concat();
+    assert!(error(&Records(many).archive()).ends_with("values"));
     let large = [&Records::new().0[..], &[2, 0xdb, 0xff, 0xff, 0xff, 0xff]].concat();
     assert!(error(&Records(large).archive()).contains("a record has more than"));
 }
@@ -355,7 +421,7 @@ proptest! {
         prop_assert_eq!(&*imported.kv().get(&key).unwrap().value, &*value);
         prop_assert_eq!(imported.kv().get("other").unwrap().flags, flags);
         let again = read(&*export(&imported)).unwrap().state;
-        prop_assert_eq!(again.kv(), imported.kv());
+        prop_assert!(again.kv().entries_from("").eq(imported.kv().entries_from("")));
     }
 
     #[test]

@@ -13,6 +13,7 @@
 
 use std::{fmt, io::Write};
 
+use api::json_record::{FieldType, ObjectSchema};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use rmp::{Marker, encode};
@@ -33,100 +34,57 @@ const TIME_LEN: usize = 13;
 /// The time zone of times in UTC.
 const UTC: [u8; 2] = [0xff, 0xff];
 
-/// How a field differs from its JSON.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum GoType {
-    Duration,
-    Time,
-    /// Written by users. The names in it have no meaning.
-    Opaque,
-}
-
-impl GoType {
-    /// Returns the type of a field; `None` if it has the form of JSON.
-    pub(super) fn of(field: &str) -> Option<Self> {
-        match field {
-            "BaseEjectionTime"
-            | "CacheDuration"
-            | "ConnectTimeout"
-            | "DeregisterCriticalServiceAfter"
-            | "IdleTimeout"
-            | "Interval"
-            | "LastContactThreshold"
-            | "MaxTokenTTL"
-            | "RequestTimeout"
-            | "ServerStabilizationTime"
-            | "Timeout" => Some(Self::Duration),
-            "CreateTime" | "CreatedAt" | "ExpirationTime" | "LegacyCreateTime"
-            | "LegacyUpdateTime" | "UpdatedAt" => Some(Self::Time),
-            "Arguments" | "Config" | "LegacyMeta" | "Meta" | "NodeMeta" | "ServiceMeta"
-            | "TaggedAddresses" => Some(Self::Opaque),
-            _ => None,
-        }
-    }
-}
-
 /// Returns a value as JSON. Durations remain numbers.
 pub(super) fn decode(data: &[u8]) -> Result<Value, rmp_serde::decode::Error> {
     rmp_serde::from_slice::<GoValue>(data).map(|value| value.0)
 }
 
-/// Appends JSON as a value.
-pub(super) fn encode(out: &mut Vec<u8>, value: &Value) -> std::io::Result<()> {
-    match value {
-        Value::Null => encode::write_nil(out)?,
-        Value::Bool(flag) => encode::write_bool(out, *flag)?,
-        Value::Number(number) => encode_number(out, number)?,
-        Value::String(text) => encode_bytes(out, text.as_bytes())?,
-        Value::Array(items) => {
-            encode::write_array_len(out, items.len() as u32)?;
-            items.iter().try_for_each(|item| encode(out, item))?;
+/// Appends a record. `types` must contain its durations and times.
+pub(super) fn encode(
+    out: &mut Vec<u8>,
+    record: &Value,
+    types: ObjectSchema,
+) -> std::io::Result<()> {
+    encode_value(out, record, FieldType::Object(types))
+}
+
+/// Returns the type of a field in an object of this type, or of an item if it has no name.
+pub(super) fn inner_type(outer: FieldType, name: Option<&str>) -> Option<FieldType> {
+    use FieldType::{FixedObject, Object, ObjectList, ObjectMap, OpaqueWith};
+    match (outer, name) {
+        (Object(schema) | FixedObject(schema) | OpaqueWith(schema), Some(name)) => {
+            schema.iter().find(|field| field.0 == name).map(|field| field.1)
         }
-        Value::Object(fields) => {
+        (ObjectList(schema), None) | (ObjectMap(schema), Some(_)) => Some(Object(schema)),
+        _ => None,
+    }
+}
+
+fn encode_value(out: &mut Vec<u8>, value: &Value, field_type: FieldType) -> std::io::Result<()> {
+    let inner = |name| inner_type(field_type, name).unwrap_or(FieldType::Any);
+    match (value, field_type) {
+        (Value::String(text), FieldType::Duration) => {
+            let nanos = duration::parse(text).unwrap_or_default().as_nanos();
+            encode::write_uint(out, u64::try_from(nanos).unwrap_or(u64::MAX))?;
+        }
+        (Value::String(text), FieldType::Time) => encode_bytes(out, &time_bytes(text))?,
+        (Value::String(text), _) => encode_bytes(out, text.as_bytes())?,
+        (Value::Null, _) => encode::write_nil(out)?,
+        (Value::Bool(flag), _) => encode::write_bool(out, *flag)?,
+        (Value::Number(number), _) => encode_number(out, number)?,
+        (Value::Array(items), _) => {
+            encode::write_array_len(out, items.len() as u32)?;
+            items.iter().try_for_each(|item| encode_value(out, item, inner(None)))?;
+        }
+        (Value::Object(fields), _) => {
             encode::write_map_len(out, fields.len() as u32)?;
             for (name, value) in fields {
                 encode_bytes(out, name.as_bytes())?;
-                encode_field(out, name, value)?;
+                encode_value(out, value, inner(Some(name)))?;
             }
         }
     }
     Ok(())
-}
-
-fn encode_field(out: &mut Vec<u8>, name: &str, value: &Value) -> std::io::Result<()> {
-    let Some(text) = value.as_str() else {
-        return match GoType::of(name) {
-            Some(GoType::Opaque) => encode_opaque(out, value),
-            _ => encode(out, value),
-        };
-    };
-    match GoType::of(name) {
-        Some(GoType::Duration) => {
-            let nanos = duration::parse(text).unwrap_or_default().as_nanos();
-            encode::write_uint(out, u64::try_from(nanos).unwrap_or(u64::MAX))?;
-            Ok(())
-        }
-        Some(GoType::Time) => encode_bytes(out, &time_bytes(text)),
-        Some(GoType::Opaque) | None => encode(out, value),
-    }
-}
-
-/// Appends what users have written: nothing in it is a duration or a time.
-fn encode_opaque(out: &mut Vec<u8>, value: &Value) -> std::io::Result<()> {
-    match value {
-        Value::Array(items) => {
-            encode::write_array_len(out, items.len() as u32)?;
-            items.iter().try_for_each(|item| encode_opaque(out, item))
-        }
-        Value::Object(fields) => {
-            encode::write_map_len(out, fields.len() as u32)?;
-            fields.iter().try_for_each(|(name, value)| {
-                encode_bytes(out, name.as_bytes())?;
-                encode_opaque(out, value)
-            })
-        }
-        scalar => encode(out, scalar),
-    }
 }
 
 fn encode_number(out: &mut Vec<u8>, number: &Number) -> std::io::Result<()> {

@@ -9,6 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::{KvEntry, KvKey, KvTable};
 use crate::ChangeSet;
 
+/// How many fencing numbers are skipped if unknown ones may have been given out: by another cluster
+/// after its snapshot, or by lost servers. This is far more than a cluster writes in years. A thousand
+/// gaps still fit into the integers of JavaScript.
+pub const FENCE_GAP: u64 = 1 << 40;
+
 /// The lock of a key that was locked at least once.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyLock {
@@ -106,6 +111,18 @@ impl KvTable {
         if let Some(holder) = entry.holder() {
             let content = (entry.value.clone(), entry.flags);
             self.release(index, key.clone(), content, &holder.session, touched);
+        }
+    }
+
+    /// Raises all fencing numbers, also those of the current holders.
+    pub(crate) fn skip_fences(&mut self, index: u64, gap: u64, touched: &mut ChangeSet) {
+        self.fence_offset = self.fence_offset.saturating_add(gap);
+        let fence = index.saturating_add(self.fence_offset);
+        for (session, key) in self.locked.clone() {
+            let Some(entry) = self.get(&key).cloned() else { continue };
+            let acquisitions = entry.lock.as_ref().map_or(0, |lock| lock.acquisitions);
+            let lock = KeyLock { acquisitions, holder: Some(LockHolder { session, fence }) };
+            self.put(index, key, (entry.value.clone(), entry.flags), Some(lock.into()), touched);
         }
     }
 

@@ -31,6 +31,7 @@ use crate::{
     coordinates::StoredCoordinate,
     drains::StoredDrain,
     failovers::StoredFailover,
+    import::ImportState,
     kv::{KeyRow, KvKey, TombstoneRow},
     mesh_ca::MeshCaRecord,
     prepared_queries::QueryRow,
@@ -223,6 +224,15 @@ sections! {
             is_needed.then(|| Ok(((), rmp_serde::to_vec_named(&state.mesh_ca)?))).transpose()
         },
         read: snapshot.state.mesh_ca = record,
+    }
+
+    /// Without it, an import takes all records for those of users.
+    21 | OPTIONAL => Import(import: ImportState) {
+        write: {
+            let import = state.import.as_ref().filter(|_| after.is_none());
+            import.map(|import| Ok(((), rmp_serde::to_vec_named(import)?))).transpose()
+        },
+        read: snapshot.state.import = Some(import),
     }
 
     4 => Requests(requests: RequestRows) {

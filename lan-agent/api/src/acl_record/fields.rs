@@ -8,31 +8,31 @@ use crate::{
     error::RpcError,
     json_record::{
         FieldType::{
-            Bool, Duration, Ignored, Object, ObjectList, OnlyDefault, Opaque, Text, TextList,
-            Unsupported,
+            Bool, Document, Duration, Ignored, Name, Object, ObjectList, OnlyDefault, Opaque, Text,
+            TextList, Time, Unsupported,
         },
         ObjectSchema, normalize,
     },
 };
 
-const LINK: ObjectSchema = &[("ID", Text), ("Name", Text)];
+const LINK: ObjectSchema = &[("ID", Name), ("Name", Name)];
 
-const SERVICE_IDENTITY: ObjectSchema = &[("ServiceName", Text), ("Datacenters", TextList)];
+const SERVICE_IDENTITY: ObjectSchema = &[("ServiceName", Name), ("Datacenters", TextList)];
 
-const NODE_IDENTITY: ObjectSchema = &[("NodeName", Text), ("Datacenter", Text)];
+const NODE_IDENTITY: ObjectSchema = &[("NodeName", Name), ("Datacenter", Name)];
 
 const TEMPLATED_POLICY: ObjectSchema = &[
     ("TemplateID", Ignored),
-    ("TemplateName", Text),
+    ("TemplateName", Name),
     ("TemplateVariables", Object(TEMPLATE_VARIABLES)),
     ("Datacenters", TextList),
 ];
 
-pub const TEMPLATE_VARIABLES: ObjectSchema = &[("Name", Text)];
+pub const TEMPLATE_VARIABLES: ObjectSchema = &[("Name", Name)];
 
 pub const TOKEN: ObjectSchema = &[
-    ("AccessorID", Text),
-    ("SecretID", Text),
+    ("AccessorID", Name),
+    ("SecretID", Name),
     ("Description", Text),
     ("Policies", ObjectList(LINK)),
     ("Roles", ObjectList(LINK)),
@@ -40,8 +40,8 @@ pub const TOKEN: ObjectSchema = &[
     ("NodeIdentities", ObjectList(NODE_IDENTITY)),
     ("TemplatedPolicies", ObjectList(TEMPLATED_POLICY)),
     ("Local", Bool),
-    ("AuthMethod", Text),
-    ("ExpirationTime", Text),
+    ("AuthMethod", Name),
+    ("ExpirationTime", Time),
     ("ExpirationTTL", Duration),
     ("Rules", Unsupported("rules of tokens")),
     ("Type", Unsupported("types of tokens")),
@@ -51,16 +51,16 @@ pub const TOKEN: ObjectSchema = &[
 ];
 
 pub const POLICY: ObjectSchema = &[
-    ("ID", Text),
-    ("Name", Text),
+    ("ID", Name),
+    ("Name", Name),
     ("Description", Text),
-    ("Rules", Text),
+    ("Rules", Document),
     ("Datacenters", TextList),
 ];
 
 pub const ROLE: ObjectSchema = &[
-    ("ID", Text),
-    ("Name", Text),
+    ("ID", Name),
+    ("Name", Name),
     ("Description", Text),
     ("Policies", ObjectList(LINK)),
     ("ServiceIdentities", ObjectList(SERVICE_IDENTITY)),
@@ -69,7 +69,7 @@ pub const ROLE: ObjectSchema = &[
 ];
 
 pub const AUTH_METHOD: ObjectSchema = &[
-    ("Name", Text),
+    ("Name", Name),
     ("Type", Text),
     ("DisplayName", Text),
     ("Description", Text),
@@ -81,9 +81,9 @@ pub const AUTH_METHOD: ObjectSchema = &[
 ];
 
 pub const BINDING_RULE: ObjectSchema = &[
-    ("ID", Text),
+    ("ID", Name),
     ("Description", Text),
-    ("AuthMethod", Text),
+    ("AuthMethod", Name),
     ("Selector", Text),
     ("BindType", Text),
     ("BindName", Text),

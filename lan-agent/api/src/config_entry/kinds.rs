@@ -2,9 +2,9 @@
 
 use crate::json_record::{
     FieldType::{
-        Any, Bool, Duration, Flag, Ignored, Number, Object, ObjectList, ObjectMap, OnlyDefault,
-        Opaque, Percent, SmallNumber, SmallNumberList, Text, TextList, TextMap, TextOr,
-        Unsupported,
+        Any, Bool, Document, Duration, Flag, Ignored, Name, Number, Object, ObjectList, ObjectMap,
+        OnlyDefault, Opaque, OpaqueWith, Percent, SmallNumber, SmallNumberList, Text, TextList,
+        TextMap, TextOr, Time, Unsupported,
     },
     ObjectSchema,
 };
@@ -15,8 +15,8 @@ const JWT: &str = "JSON web tokens";
 
 pub(super) const SERVICE_RESOLVER: ObjectSchema = &[
     ("Kind", Text),
-    ("Name", Text),
-    ("DefaultSubset", Text),
+    ("Name", Name),
+    ("DefaultSubset", Name),
     ("Subsets", ObjectMap(&[("Filter", Text), ("OnlyPassing", Bool)])),
     ("Redirect", Object(REDIRECT)),
     ("Failover", ObjectMap(FAILOVER)),
@@ -28,17 +28,17 @@ pub(super) const SERVICE_RESOLVER: ObjectSchema = &[
 ];
 
 const REDIRECT: ObjectSchema = &[
-    ("Service", Text),
-    ("ServiceSubset", Text),
+    ("Service", Name),
+    ("ServiceSubset", Name),
     ("SamenessGroup", OnlyDefault(SAMENESS_GROUPS)),
-    ("Datacenter", Text),
+    ("Datacenter", Name),
     ("Peer", Unsupported(PEERS)),
 ];
 
 /// The fields after `Policy` are extensions of Causeway.
 const FAILOVER: ObjectSchema = &[
-    ("Service", Text),
-    ("ServiceSubset", Text),
+    ("Service", Name),
+    ("ServiceSubset", Name),
     ("SamenessGroup", OnlyDefault(SAMENESS_GROUPS)),
     ("Datacenters", TextList),
     ("Targets", ObjectList(TARGET)),
@@ -54,9 +54,9 @@ const FAILOVER: ObjectSchema = &[
 ];
 
 const TARGET: ObjectSchema = &[
-    ("Service", Text),
-    ("ServiceSubset", Text),
-    ("Datacenter", Text),
+    ("Service", Name),
+    ("ServiceSubset", Name),
+    ("Datacenter", Name),
     ("Peer", Unsupported(PEERS)),
 ];
 
@@ -80,7 +80,7 @@ const LOAD_BALANCER: ObjectSchema = &[
 
 pub(super) const SERVICE_ROUTER: ObjectSchema = &[
     ("Kind", Text),
-    ("Name", Text),
+    ("Name", Name),
     (
         "Routes",
         ObjectList(&[
@@ -117,8 +117,8 @@ const HEADER_MATCH: ObjectSchema = &[
 ];
 
 const ROUTE_DESTINATION: ObjectSchema = &[
-    ("Service", Text),
-    ("ServiceSubset", Text),
+    ("Service", Name),
+    ("ServiceSubset", Name),
     ("PrefixRewrite", Text),
     ("RequestTimeout", Duration),
     ("IdleTimeout", Duration),
@@ -134,13 +134,13 @@ const HEADER_MODIFIERS: ObjectSchema = &[("Add", TextMap), ("Set", TextMap), ("R
 
 pub(super) const SERVICE_SPLITTER: ObjectSchema = &[
     ("Kind", Text),
-    ("Name", Text),
+    ("Name", Name),
     (
         "Splits",
         ObjectList(&[
             ("Weight", Percent),
-            ("Service", Text),
-            ("ServiceSubset", Text),
+            ("Service", Name),
+            ("ServiceSubset", Name),
             ("RequestHeaders", Object(HEADER_MODIFIERS)),
             ("ResponseHeaders", Object(HEADER_MODIFIERS)),
         ]),
@@ -150,7 +150,7 @@ pub(super) const SERVICE_SPLITTER: ObjectSchema = &[
 
 pub(super) const SERVICE_DEFAULTS: ObjectSchema = &[
     ("Kind", Text),
-    ("Name", Text),
+    ("Name", Name),
     ("Protocol", Text),
     ("BalanceInboundConnections", Text),
     ("Mode", Text),
@@ -173,10 +173,10 @@ pub(super) const SERVICE_DEFAULTS: ObjectSchema = &[
 ];
 
 const UPSTREAM: ObjectSchema = &[
-    ("Name", Text),
+    ("Name", Name),
     ("Peer", Unsupported(PEERS)),
-    ("EnvoyListenerJSON", Text),
-    ("EnvoyClusterJSON", Text),
+    ("EnvoyListenerJSON", Document),
+    ("EnvoyClusterJSON", Document),
     ("Protocol", Text),
     ("ConnectTimeoutMs", Number),
     ("Limits", Object(LIMITS)),
@@ -203,7 +203,7 @@ const TRANSPARENT_PROXY: ObjectSchema =
     &[("OutboundListenerPort", Number), ("DialedDirectly", Bool)];
 
 const ENVOY_EXTENSION: ObjectSchema = &[
-    ("Name", Text),
+    ("Name", Name),
     ("Required", Bool),
     ("Arguments", Opaque),
     ("ConsulVersion", Text),
@@ -241,7 +241,7 @@ const RATE_LIMITS: ObjectSchema = &[
 
 pub(super) const PROXY_DEFAULTS: ObjectSchema = &[
     ("Kind", Text),
-    ("Name", Text),
+    ("Name", Name),
     ("Config", Opaque),
     ("Mode", Text),
     ("TransparentProxy", Object(TRANSPARENT_PROXY)),
@@ -267,14 +267,14 @@ pub(super) const PROXY_DEFAULTS: ObjectSchema = &[
 
 pub(super) const SERVICE_INTENTIONS: ObjectSchema = &[
     ("Kind", Text),
-    ("Name", Text),
+    ("Name", Name),
     ("Sources", ObjectList(INTENTION_SOURCE)),
     ("JWT", Unsupported(JWT)),
     ("Meta", TextMap),
 ];
 
 const INTENTION_SOURCE: ObjectSchema = &[
-    ("Name", Text),
+    ("Name", Name),
     ("Action", Text),
     (
         "Permissions",
@@ -287,10 +287,10 @@ const INTENTION_SOURCE: ObjectSchema = &[
     ("Precedence", Ignored),
     ("Type", Text),
     ("Description", Text),
-    ("LegacyID", Text),
+    ("LegacyID", Name),
     ("LegacyMeta", TextMap),
-    ("LegacyCreateTime", Text),
-    ("LegacyUpdateTime", Text),
+    ("LegacyCreateTime", Time),
+    ("LegacyUpdateTime", Time),
     ("Peer", Unsupported(PEERS)),
     ("SamenessGroup", Unsupported(SAMENESS_GROUPS)),
 ];
@@ -299,13 +299,14 @@ const HTTP_PERMISSION: ObjectSchema = &[
     ("PathExact", Text),
     ("PathPrefix", Text),
     ("PathRegex", Text),
+    ("CaseInsensitive", Flag),
     ("Methods", TextList),
     ("Header", ObjectList(HEADER_MATCH)),
 ];
 
 pub(super) const INGRESS_GATEWAY: ObjectSchema = &[
     ("Kind", Text),
-    ("Name", Text),
+    ("Name", Name),
     ("TLS", Object(LISTENER_TLS)),
     (
         "Listeners",
@@ -316,7 +317,7 @@ pub(super) const INGRESS_GATEWAY: ObjectSchema = &[
             ("Services", ObjectList(INGRESS_SERVICE)),
         ]),
     ),
-    ("Defaults", Opaque),
+    ("Defaults", OpaqueWith(&[("PassiveHealthCheck", OpaqueWith(PASSIVE_HEALTH_CHECK))])),
     ("Meta", TextMap),
 ];
 
@@ -329,7 +330,7 @@ const LISTENER_TLS: ObjectSchema = &[
 ];
 
 const INGRESS_SERVICE: ObjectSchema = &[
-    ("Name", Text),
+    ("Name", Name),
     ("Hosts", TextList),
     ("TLS", Opaque),
     ("RequestHeaders", Object(HEADER_MODIFIERS)),
@@ -337,17 +338,17 @@ const INGRESS_SERVICE: ObjectSchema = &[
     ("MaxConnections", Number),
     ("MaxPendingRequests", Number),
     ("MaxConcurrentRequests", Number),
-    ("PassiveHealthCheck", Opaque),
+    ("PassiveHealthCheck", OpaqueWith(PASSIVE_HEALTH_CHECK)),
     ("Meta", TextMap),
 ];
 
 pub(super) const TERMINATING_GATEWAY: ObjectSchema = &[
     ("Kind", Text),
-    ("Name", Text),
+    ("Name", Name),
     (
         "Services",
         ObjectList(&[
-            ("Name", Text),
+            ("Name", Name),
             ("CAFile", Text),
             ("CertFile", Text),
             ("KeyFile", Text),

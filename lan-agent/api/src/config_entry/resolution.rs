@@ -4,10 +4,10 @@
 use topology::Datacenter;
 
 use super::{ConfigEntries, ResolverTarget, ServiceResolver};
-use crate::catalog::Text;
+use crate::{catalog::Text, intention::is_same_name, json_record::FieldError};
 
 /// Maximum number of redirects, in case they form a loop.
-const REDIRECTS_MAX: usize = 8;
+const REDIRECTS_MAX: usize = 32;
 
 /// Instances of a service, as resolvers name them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,19 +25,32 @@ impl ServiceTarget {
 
     /// Returns the final target, and the resolver of its service.
     pub fn resolve(mut self, entries: &impl ConfigEntries) -> (Self, Option<&ServiceResolver>) {
-        for _ in 0..REDIRECTS_MAX {
-            let resolver = entries.resolver(&self.service);
-            let Some(redirect) = resolver.and_then(|it| it.redirect.as_ref()) else { break };
-            let next = self.follow(redirect);
-            let ends = next.service == self.service;
-            self = next;
-            if ends {
-                break;
-            }
-        }
+        self.follow_redirects(entries);
         let resolver = entries.resolver(&self.service);
         self.subset = self.subset.or_else(|| resolver?.default_subset.clone());
         (self, resolver)
+    }
+
+    /// Fails if the redirects from here do not end.
+    pub fn check_redirects(&self, entries: &impl ConfigEntries) -> Result<(), FieldError> {
+        if self.clone().follow_redirects(entries) {
+            return Ok(());
+        }
+        let reason = format!("the redirects form a cycle, or are more than {REDIRECTS_MAX}");
+        Err(FieldError::new(reason).in_field("Redirect"))
+    }
+
+    /// Returns whether they end.
+    fn follow_redirects(&mut self, entries: &impl ConfigEntries) -> bool {
+        for _ in 0..REDIRECTS_MAX {
+            let resolver = entries.resolver(&self.service);
+            let Some(redirect) = resolver.and_then(|it| it.redirect.as_ref()) else { return true };
+            let next = self.follow(redirect);
+            if is_same_name(&std::mem::replace(self, next).service, &self.service) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns where a redirect or a failover leads from here.

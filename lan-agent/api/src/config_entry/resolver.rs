@@ -9,7 +9,6 @@ use topology::Datacenter;
 use crate::{
     catalog::Text,
     failover_policy::{FailoverPolicy, HOLD_DOWN, MinHealthy, Percentage, ReturnMode},
-    filter::{Filter, FilterSchema},
     json_record::{FieldError, FromJson, JsonField, RecordFields, RecordFormat},
 };
 
@@ -30,8 +29,6 @@ pub struct ServiceResolver {
 pub struct ServiceSubset {
     /// Filter expression as written; empty for all instances.
     pub filter_text: Text,
-    /// The same expression, compiled for records of `health/service`.
-    pub filter: Filter,
     /// Whether instances with warnings are excluded.
     pub only_passing: bool,
 }
@@ -78,7 +75,7 @@ impl ServiceResolver {
 
     /// Parses a normalized entry. Fields that lookups don't use are ignored.
     pub(super) fn parse(entry: &Map<String, Value>) -> Result<Self, FieldError> {
-        let mut fields = RecordFields::of_object(entry, RecordFormat::Converted);
+        let mut fields = RecordFields::of_object(entry, RecordFormat::Stored);
         Ok(Self {
             default_subset: fields.get("defaultsubset")?,
             subsets: fields.get("subsets")?,
@@ -91,10 +88,7 @@ impl ServiceResolver {
 impl FromJson<'_> for ServiceSubset {
     fn from_json(value: JsonField<'_>) -> Result<Self, FieldError> {
         let mut fields = RecordFields::from_json(value)?;
-        let filter_text = fields.text("filter")?;
-        let filter = Filter::compile(&filter_text, FilterSchema::Health)
-            .map_err(|error| FieldError::new(error).in_field("Filter"))?;
-        Ok(Self { filter_text, filter, only_passing: fields.get("onlypassing")? })
+        Ok(Self { filter_text: fields.text("filter")?, only_passing: fields.get("onlypassing")? })
     }
 }
 
@@ -116,14 +110,16 @@ impl FromJson<'_> for ResolverFailover {
         let in_datacenter = |dc| ResolverTarget { datacenter: Some(dc), ..base.clone() };
         let targets: Vec<ResolverTarget> = fields.get("targets")?;
         let datacenters: Vec<Datacenter> = fields.get("datacenters")?;
-        Ok(Self {
-            targets: match (targets.is_empty(), datacenters.is_empty()) {
-                (false, _) => targets,
-                (true, false) => datacenters.into_iter().map(in_datacenter).collect(),
-                (true, true) => vec![base],
-            },
-            policy: FailoverPolicy::from_json(value)?,
-        })
+        let listed = match (targets.is_empty(), datacenters.is_empty()) {
+            (false, _) => targets,
+            (true, false) => datacenters.into_iter().map(in_datacenter).collect(),
+            (true, true) => vec![base],
+        };
+        // Like Consul, accepts a target twice.
+        let is_first = |(at, target): &(usize, &ResolverTarget)| !listed[..*at].contains(target);
+        let targets =
+            listed.iter().enumerate().filter(is_first).map(|(_, it)| it.clone()).collect();
+        Ok(Self { targets, policy: FailoverPolicy::from_json(value)? })
     }
 }
 

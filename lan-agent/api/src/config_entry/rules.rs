@@ -3,7 +3,10 @@
 use serde_json::{Map, Value};
 
 use super::resolver::{ANY_SUBSET, ResolverTarget, ServiceResolver};
-use crate::json_record::FieldError;
+use crate::{
+    filter::{Filter, FilterSchema},
+    json_record::FieldError,
+};
 
 /// Subset names are DNS labels.
 const SUBSET_LEN_MAX: usize = 63;
@@ -20,7 +23,7 @@ pub(super) fn check(
     resolver: &ServiceResolver,
 ) -> Result<(), FieldError> {
     if let Some(redirect) = &resolver.redirect {
-        return check_redirect(name, entry, redirect).map_err(|error| error.in_field("Redirect"));
+        check_redirect(name, entry, redirect).map_err(|error| error.in_field("Redirect"))?;
     }
     check_subsets(resolver)?;
     if resolver.failovers().count() > ITEMS_MAX {
@@ -39,12 +42,9 @@ fn check_redirect(
     entry: &Map<String, Value>,
     redirect: &ResolverTarget,
 ) -> Result<(), FieldError> {
-    for field in ["DefaultSubset", "Subsets", "Failover"] {
-        if entry.contains_key(field) {
-            let reason =
-                format!("{field} has no effect together with a redirect: remove one of them");
-            return Err(FieldError::new(reason));
-        }
+    if entry.contains_key("Failover") {
+        let reason = "Failover has no effect together with a redirect: remove one of them";
+        return Err(FieldError::new(reason));
     }
     if *redirect == ResolverTarget::default() {
         let reason = "empty: set Service, Datacenter or both";
@@ -64,7 +64,10 @@ fn check_subsets(resolver: &ServiceResolver) -> Result<(), FieldError> {
     if resolver.subsets.len() > ITEMS_MAX {
         return Err(too_many_items().in_field("Subsets"));
     }
-    for name in resolver.subsets.keys() {
+    for (name, subset) in &resolver.subsets {
+        Filter::compile(&subset.filter_text, FilterSchema::Health).map_err(|error| {
+            FieldError::new(error).in_field("Filter").in_key(name).in_field("Subsets")
+        })?;
         if !is_label(name) {
             let reason = "the name of a subset must be a DNS label: \
                        at most 63 letters, digits and hyphens, no hyphen at either end";
@@ -120,11 +123,6 @@ fn check_failover(
         if target.datacenter.is_none() && leads_back(target, name, subset) {
             let reason = "same as the failed instances: name another service, subset or datacenter";
             return Err(locate(at, "", FieldError::new(reason)));
-        }
-        if let Some(first) = targets[..at].iter().position(|before| before == target) {
-            let reason = format!("duplicate of item {first}");
-            let field = if has("Datacenters") { "Datacenters" } else { "Targets" };
-            return Err(FieldError::new(reason).in_item(at).in_field(field));
         }
     }
     Ok(())

@@ -214,14 +214,6 @@ const MISTAKES: &[(&str, &str)] = &[
         "Redirect.Datacenter: datacenter name \"d c\" can't hold ' '",
     ),
     (
-        r#"{"Redirect":{"Service":"a"},"DefaultSubset":"v1"}"#,
-        "Redirect: DefaultSubset has no effect together with a redirect",
-    ),
-    (
-        r#"{"Redirect":{"Service":"a"},"Subsets":{"v1":{}}}"#,
-        "Redirect: Subsets has no effect together with a redirect",
-    ),
-    (
         r#"{"Redirect":{"Service":"a"},"Failover":{"*":{"Datacenters":["dc2"]}}}"#,
         "Redirect: Failover has no effect together with a redirect",
     ),
@@ -248,10 +240,6 @@ const MISTAKES: &[(&str, &str)] = &[
     (
         r#"{"Failover":{"*":{"Datacenters":["dc2",{}]}}}"#,
         r#"Failover["*"].Datacenters[1]: expected a string, found an object"#,
-    ),
-    (
-        r#"{"Failover":{"*":{"Datacenters":["dc2","dc3","dc2"]}}}"#,
-        r#"Failover["*"].Datacenters[2]: duplicate of item 0"#,
     ),
     (
         r#"{"Failover":{"*":{"Targets":[{"Datacenter":"dc2"}],"Service":"a"}}}"#,
@@ -324,6 +312,16 @@ fn every_error_contains_the_path() {
         let entry = "service-resolver/web: ";
         let expected = format!("{entry}{}", expected.trim_start_matches(entry));
         assert!(error.starts_with(&expected), "\n{fields}\n{error}\n{expected}");
+    }
+}
+
+#[test]
+fn resolvers_that_consul_accepts_are_valid() {
+    for fields in [
+        json!({ "Failover": { "*": { "Datacenters": ["dc2", "dc3", "dc2"] } } }),
+        json!({ "Redirect": { "Service": "a" }, "Subsets": { "v1": {} }, "DefaultSubset": "v1" }),
+    ] {
+        assert_eq!(read(&resolver(&fields)).err(), None, "{fields}");
     }
 }
 

@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use crate::{
     catalog::Text,
-    http_route::{ServiceRoute, ServiceSplit, check_each},
+    http_route::{Pattern, ServiceRoute, ServiceSplit, check_each},
     json_record::FieldError,
 };
 
@@ -30,7 +30,9 @@ impl TrafficEntry {
 
     pub(super) fn check_router(&self) -> Result<(), FieldError> {
         check_count("Routes", self.routes.len())?;
-        check_each("Routes", &self.routes, ServiceRoute::check)
+        check_each("Routes", &self.routes, ServiceRoute::check)?;
+        let patterns = self.routes.iter().flat_map(|route| route.matcher.http.patterns());
+        Pattern::check_sizes(&patterns.collect::<Vec<_>>())
     }
 
     pub(super) fn check_splitter(&self) -> Result<(), FieldError> {

@@ -10,7 +10,9 @@ use super::DefinitionError;
 use crate::{
     catalog::{CONNECT_PROXY, CatalogService, ServiceProxy},
     json_record::{
-        FieldType::{Any, FixedFlag, FixedObject, Flag, ObjectList, SmallNumber, Text, TextOr},
+        FieldType::{
+            Any, FixedFlag, FixedObject, Flag, Name, ObjectList, SmallNumber, Text, TextOr,
+        },
         ObjectSchema, RecordFields,
     },
 };
@@ -18,9 +20,9 @@ use crate::{
 /// Address that upstreams without `LocalBindAddress` listen on.
 const BIND_ADDRESS: &str = "127.0.0.1";
 
-const PROXY: ObjectSchema = &[
-    ("DestinationServiceName", Text),
-    ("DestinationServiceID", Text),
+pub(crate) const PROXY: ObjectSchema = &[
+    ("DestinationServiceName", Name),
+    ("DestinationServiceID", Name),
     ("LocalServiceAddress", Text),
     ("LocalServicePort", SmallNumber),
     ("LocalServiceSocketPath", Text),
@@ -39,9 +41,9 @@ const UPSTREAM: ObjectSchema = &[
     ("DestinationPartition", Text),
     ("DestinationNamespace", Text),
     ("DestinationPeer", Text),
-    ("DestinationName", Text),
+    ("DestinationName", Name),
     ("DestinationPort", Text),
-    ("Datacenter", Text),
+    ("Datacenter", Name),
     ("LocalBindAddress", Text),
     ("LocalBindPort", SmallNumber),
     ("LocalBindSocketPath", Text),

@@ -156,7 +156,7 @@ pub(super) fn check(fields: &mut RecordFields<'_>) -> Result<(Text, HealthCheck)
         name,
         status,
         notes: fields.text("notes")?,
-        output: fields.text("output")?,
+        output: fields.document("output")?,
         service_id: fields.text("serviceid")?,
         service_name: Text::default(),
         kind: if given_type.is_empty() { kind.into() } else { given_type },

@@ -116,7 +116,7 @@ pub(super) fn read_parts<'a>(
     name_field: &str,
     default_kind: &str,
 ) -> Result<ServiceParts<'a>, DefinitionError> {
-    let (id, name) = (fields.text("id")?, fields.text(name_field)?);
+    let (id, name) = (fields.text("id")?, fields.name(name_field)?);
     let kind = fields.text("kind")?;
     let kind = if kind.is_empty() { default_kind.into() } else { kind };
     let proxy = proxy::read(fields, &kind)?;

@@ -1,6 +1,11 @@
 //! Compiles configuration entries into a discovery chain. Pure functions.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    time::Duration,
+};
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -23,15 +28,17 @@ use crate::{
     json_record::FieldError,
 };
 
-/// The kinds of entries that a chain depends on.
-pub const CHAIN_KINDS: [&str; 5] =
-    [PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER];
-
 /// As in Consul.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Splitters that are read for one chain. Nested ones multiply their splits.
+/// Splitters that are read for one route. Nested ones multiply their splits.
 const SPLITTERS_MAX: usize = 128;
+
+/// Splits and failover targets of one chain.
+const BRANCHES_MAX: usize = 16 * 1024;
+
+/// Problems that a chain lists.
+const PROBLEMS_MAX: usize = 1024;
 
 /// The only namespace, and the only partition.
 const DEFAULT: &str = "default";
@@ -40,8 +47,10 @@ struct Compiler<'a, E> {
     entries: &'a E,
     request: &'a ChainRequest,
     trust_domain: &'a str,
-    global: Value,
+    /// The entries that have been parsed, by kind and name.
+    bodies: RefCell<BTreeMap<(&'static str, Text), Rc<Value>>>,
     splitters_read: usize,
+    branches: usize,
     chain: DiscoveryChain,
 }
 
@@ -70,11 +79,33 @@ pub fn compile(
         targets: BTreeMap::new(),
         problems: Vec::new(),
     };
-    let global = body(entries, PROXY_DEFAULTS, GLOBAL);
-    Compiler { entries, request, trust_domain, global, splitters_read: 0, chain }.run()
+    let bodies = RefCell::default();
+    Compiler { entries, request, trust_domain, bodies, splitters_read: 0, branches: 0, chain }.run()
 }
 
-/// Rejects a router or a splitter that would be ignored, in whole or in part. Problems that other
+/// Returns the kinds and names of all entries that the chain of a service may depend on, including missing
+/// ones.
+pub fn dependencies(entries: &impl ConfigEntries, service: &Text) -> Vec<(&'static str, Text)> {
+    let (mut found, mut seen) = (vec![(PROXY_DEFAULTS, GLOBAL.into())], BTreeSet::new());
+    let mut pending = vec![service.clone()];
+    found.push((SERVICE_ROUTER, service.clone()));
+    pending.extend(
+        entries.entry(SERVICE_ROUTER, service).into_iter().flat_map(|it| it.target_services()),
+    );
+    while let Some(service) = pending.pop() {
+        if seen.insert(service.to_lowercase()) {
+            for kind in [SERVICE_DEFAULTS, SERVICE_RESOLVER, SERVICE_SPLITTER] {
+                pending.extend(
+                    entries.entry(kind, &service).into_iter().flat_map(|it| it.target_services()),
+                );
+                found.push((kind, service.clone()));
+            }
+        }
+    }
+    found
+}
+
+/// Rejects a router, a splitter or a redirect that would be ignored, in whole or in part. Problems that other
 /// entries cause are no reason: they may be repaired in any order.
 pub fn check_entry(
     entries: &impl ConfigEntries,
@@ -82,6 +113,12 @@ pub fn check_entry(
     home: &Datacenter,
 ) -> Result<(), String> {
     let ConfigEntryDefinition { kind, name, .. } = entry;
+    if **kind == *SERVICE_RESOLVER {
+        let target = ServiceTarget::new(name.clone());
+        return target
+            .check_redirects(&WithEntry(entries, entry))
+            .map_err(|it| format!("{kind}/{name}: {it}"));
+    }
     if ![SERVICE_ROUTER, SERVICE_SPLITTER].contains(&&**kind) {
         return Ok(());
     }
@@ -161,6 +198,7 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
         if self.chain.nodes.contains_key(&*key) {
             return key.into();
         }
+        self.splitters_read = 0;
         match self.splits(service, &mut Vec::new()) {
             Some(splits) => self.add_node(key, ChainNode::Splitter { name, splits }),
             None => self.resolver(self.target(service, &Text::default())),
@@ -175,6 +213,9 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
         outer.push(service.clone());
         let mut splits = Vec::new();
         for (at, split) in entry.splits.into_iter().enumerate() {
+            if self.branches > BRANCHES_MAX {
+                break;
+            }
             match self.split(service, split, outer) {
                 Ok(found) => splits.extend(found),
                 Err(error) => {
@@ -192,6 +233,7 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
         definition: ServiceSplit,
         outer: &mut Vec<Text>,
     ) -> Result<Vec<ChainSplit>, FieldError> {
+        self.add_branch()?;
         definition.headers.check()?;
         let ServiceSplit { weight, service, service_subset, headers } = &definition;
         let (service, weight) = (if service.is_empty() { own } else { service }, *weight);
@@ -231,14 +273,25 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
 
     fn resolver(&mut self, requested: ServiceTarget) -> Text {
         self.chain.default &= self.entries.resolver(&requested.service).is_none();
+        if let Err(error) = requested.check_redirects(self.entries) {
+            self.report(SERVICE_RESOLVER, &requested.service, error);
+        }
         let (target, resolver) = requested.resolve(self.entries);
-        let entry = body(self.entries, SERVICE_RESOLVER, &target.service);
+        let entry = self.body(SERVICE_RESOLVER, &target.service);
         let connect_timeout = self.request.connect_timeout.or(time(&entry["ConnectTimeout"]));
         let connect_timeout = connect_timeout.unwrap_or(CONNECT_TIMEOUT);
         let name = self.add_target(&target, resolver, connect_timeout);
+        let key = format!("resolver:{name}");
+        if self.chain.nodes.contains_key(&*key) {
+            return key.into();
+        }
         let failover = resolver.and_then(|resolver| resolver.failover(target.subset.as_deref()));
         let mut targets = Vec::new();
         for other in failover.iter().flat_map(|failover| &failover.targets) {
+            if let Err(error) = self.add_branch() {
+                self.report(SERVICE_RESOLVER, &target.service, error);
+                break;
+            }
             let (other, resolver) = target.follow(other).resolve(self.entries);
             let id = self.add_target(&other, resolver, connect_timeout);
             if id != name && !targets.contains(&id) {
@@ -253,10 +306,15 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
             failover: ChainFailover { targets },
         };
         let load_balancer = entry["LoadBalancer"].clone();
-        self.add_node(
-            format!("resolver:{name}"),
-            ChainNode::Resolver { name, resolver, load_balancer },
-        )
+        self.add_node(key, ChainNode::Resolver { name, resolver, load_balancer })
+    }
+
+    fn add_branch(&mut self) -> Result<(), FieldError> {
+        self.branches += 1;
+        if self.branches > BRANCHES_MAX {
+            return Err(FieldError::new(format!("the chain has more than {BRANCHES_MAX} targets")));
+        }
+        Ok(())
     }
 
     /// Returns its ID.
@@ -274,10 +332,12 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
         let subset = defined.map(|(name, _)| name.clone()).unwrap_or_default();
         let dc = target.dc.as_ref().unwrap_or(&self.chain.datacenter);
         let dot = if subset.is_empty() { "" } else { "." };
-        let id: Text = format!("{subset}{dot}{service}.{DEFAULT}.{DEFAULT}.{dc}").into();
+        // Otherwise the service `v1.api` would have the ID of the subset `v1` of `api`.
+        let escaped = service.replace('%', "%25").replace('.', "%2E");
+        let id: Text = format!("{subset}{dot}{escaped}.{DEFAULT}.{DEFAULT}.{dc}").into();
         let name: Text = server_name(&subset, service, dc.as_str(), self.trust_domain).into();
-        let defaults = body(self.entries, SERVICE_DEFAULTS, service);
-        let modes = [GatewayMode::of(&defaults), GatewayMode::of(&self.global)];
+        let entries = [self.body(SERVICE_DEFAULTS, service), self.body(PROXY_DEFAULTS, GLOBAL)];
+        let modes = entries.map(|entry| GatewayMode::of(&entry));
         let selection = defined.map(|(_, subset)| SubsetSelection {
             filter: subset.filter_text.clone(),
             only_passing: subset.only_passing,
@@ -315,10 +375,16 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
     }
 
     fn protocol(&self, service: &str) -> Result<Protocol, String> {
-        let defaults = body(self.entries, SERVICE_DEFAULTS, service);
-        let settings = [&defaults["Protocol"], &self.global["Config"]["protocol"]];
+        let (defaults, global) =
+            (self.body(SERVICE_DEFAULTS, service), self.body(PROXY_DEFAULTS, GLOBAL));
+        let settings = [&defaults["Protocol"], &global["Config"]["protocol"]];
         let name = settings.into_iter().filter_map(Value::as_str).find(|name| !name.is_empty());
         name.map_or(Ok(Protocol::Tcp), Protocol::parse)
+    }
+
+    fn body(&self, kind: &'static str, name: &str) -> Rc<Value> {
+        let parse = || Rc::new(body(self.entries, kind, name));
+        self.bodies.borrow_mut().entry((kind, name.into())).or_insert_with(parse).clone()
     }
 
     fn traffic_entry(&mut self, kind: &str, service: &Text) -> Option<TrafficEntry> {
@@ -328,7 +394,7 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
 
     fn report(&mut self, kind: &str, service: &str, error: FieldError) {
         let problem = format!("{kind}/{service}: {error}");
-        if !self.chain.problems.contains(&problem) {
+        if self.chain.problems.len() < PROBLEMS_MAX && !self.chain.problems.contains(&problem) {
             self.chain.problems.push(problem);
         }
     }

@@ -1,6 +1,6 @@
 //! Compiles expressions: resolves selectors and converts values to the types of their fields.
 
-use regex::{Regex, RegexBuilder};
+use regex::Regex;
 use topology::boolean;
 
 use super::{
@@ -8,9 +8,7 @@ use super::{
     expression::{self, Expression, Match, Selector},
     schema::{ANY_KEY, FilterFieldType, FilterSchema, KnownSelector, Subject},
 };
-
-/// Largest size of a compiled regular expression. It can use as much again while it runs.
-const PATTERN_SIZE_MAX: usize = 1024 * 1024;
+use crate::re2;
 
 /// A selector is suggested if at most one in this many letters differs.
 const LETTERS_PER_TYPO: usize = 3;
@@ -126,14 +124,7 @@ impl PatternCompiler {
 
 /// Compiles a regular expression of a client. The error has one line.
 pub(crate) fn compile_pattern(pattern: &str) -> Result<Regex, String> {
-    let mut builder = RegexBuilder::new(pattern);
-    builder.size_limit(PATTERN_SIZE_MAX).dfa_size_limit(PATTERN_SIZE_MAX);
-    builder.build().map_err(|error| {
-        let text = error.to_string();
-        // The lines before show the position in the pattern.
-        let reason = text.lines().last().unwrap_or_default();
-        reason.strip_prefix("error: ").unwrap_or(reason).to_owned()
-    })
+    re2::compile(pattern, re2::COMPILED_LEN_MAX)
 }
 
 /// Finds a selector. If there is none, returns how many of the names exist: all of them refer to an

@@ -1,22 +1,23 @@
 //! Regular expressions in routes and intentions. They must match the whole text.
 //!
 //! Envoy evaluates them with RE2, and the built-in proxy with the crate `regex`. Only the syntax that
-//! both understand in the same way is valid.
+//! both understand in the same way is valid. Servers compile an expression once, when it is written;
+//! afterwards they only check its syntax.
 
 use std::sync::OnceLock;
 
-use regex::{Regex, RegexBuilder};
+use regex::Regex;
 use regex_syntax::ast::{
-    self, AssertionKind, Ast, ClassSetBinaryOp, ClassSetItem, ClassUnicode, ClassUnicodeKind, Flag,
-    Flags, FlagsItemKind, GroupKind, HexLiteralKind, Literal, LiteralKind, Repetition,
-    RepetitionKind, RepetitionRange, parse::Parser,
+    self, AssertionKind, Ast, ClassSetItem, ClassUnicode, ClassUnicodeKind, Flag, Flags,
+    FlagsItemKind, GroupKind, HexLiteralKind, Literal, LiteralKind, Repetition, RepetitionKind,
+    RepetitionRange, parse::Parser,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{catalog::Text, json_record::FieldError};
+use crate::{catalog::Text, json_record::FieldError, re2};
 
-/// Largest compiled expression, in bytes.
-const COMPILED_LEN_MAX: usize = 1 << 20;
+/// Largest size of the compiled expressions of one entry. Each caller's proxy has them.
+const ENTRY_LEN_MAX: usize = 16 * re2::COMPILED_LEN_MAX;
 
 /// RE2's limit for a counted repetition, multiplied by those around it.
 const REPETITIONS_MAX: u64 = 1000;
@@ -26,7 +27,9 @@ const REPETITIONS_MAX: u64 = 1000;
 pub struct Pattern {
     text: Text,
     #[serde(skip)]
-    compiled: OnceLock<Result<Regex, regex::Error>>,
+    compiled: OnceLock<Result<Regex, String>>,
+    #[serde(skip)]
+    ignoring_case: OnceLock<Box<Self>>,
 }
 
 /// Finds syntax that RE2 lacks. Has the product of the counts of each enclosing repetition.
@@ -42,23 +45,58 @@ impl Pattern {
 
     /// An invalid expression matches nothing.
     pub fn matches(&self, text: &str) -> bool {
-        self.compiled().as_ref().is_ok_and(|regex| regex.is_match(text))
+        let compiled = self.compiled.get_or_init(|| self.compile(re2::COMPILED_LEN_MAX));
+        compiled.as_ref().is_ok_and(|regex| regex.is_match(text))
     }
 
+    pub fn new(text: impl Into<Text>) -> Self {
+        Self { text: text.into(), compiled: OnceLock::new(), ignoring_case: OnceLock::new() }
+    }
+
+    pub fn ignoring_case(&self) -> &Self {
+        self.ignoring_case.get_or_init(|| Box::new(self.within("(?i)", "")))
+    }
+
+    /// Returns an expression that contains this one as a group.
+    pub fn within(&self, before: &str, after: &str) -> Self {
+        // A quotation may lack its end.
+        let is_open = re2::translate(&format!("{})", self.text)).ends_with("\\)")
+            && self.text.contains("\\Q");
+        Self::new(format!("{before}(?:{}{}){after}", self.text, if is_open { "\\E" } else { "" }))
+    }
+
+    /// Removes `^` and `$` at its ends, which have no effect there.
+    pub(crate) fn without_anchors(&self) -> Self {
+        let text = self.text.strip_prefix('^').filter(|it| !it.starts_with(['*', '+', '?', '{']));
+        let text = text.unwrap_or(&self.text);
+        let is_anchor = |rest: &&str| !rest.ends_with('\\') && !rest.contains("\\Q");
+        Self::new(text.strip_suffix('$').filter(is_anchor).unwrap_or(text))
+    }
+
+    /// Compiles all expressions of an entry. This may take seconds.
+    pub(crate) fn check_sizes(all: &[&Self]) -> Result<(), FieldError> {
+        let len_max = re2::COMPILED_LEN_MAX.min(ENTRY_LEN_MAX / all.len().max(1));
+        all.iter().try_for_each(|pattern| {
+            let invalid = |reason| {
+                let share = format!(" The {} expressions of this entry share 16 MiB.", all.len());
+                let share = if len_max < re2::COMPILED_LEN_MAX { &share } else { "" };
+                format!("invalid regular expression {:?}: {reason}{share}", pattern.text)
+            };
+            pattern.compile(len_max).map(drop).map_err(|reason| FieldError::new(invalid(reason)))
+        })
+    }
+
+    /// Checks the syntax.
     pub(super) fn check(&self) -> Result<(), FieldError> {
         let invalid =
             |reason: String| FieldError::new(format!("invalid regular expression: {reason}"));
-        let ast = Parser::new().parse(&self.text).map_err(|it| invalid(it.kind().to_string()))?;
-        ast::visit(&ast, Re2Check(vec![1]))
-            .map_err(|what| invalid(format!("Envoy (RE2) does not support {what}")))?;
-        let compiled = self.compiled().as_ref().map(drop);
-        compiled.map_err(|error| invalid(error.to_string().lines().last().unwrap_or("").into()))
+        let ast = Parser::new().parse(&re2::translate(&self.text));
+        ast::visit(&ast.map_err(|it| invalid(it.kind().to_string()))?, Re2Check(vec![1]))
+            .map_err(|what| invalid(format!("Envoy (RE2) does not support {what}")))
     }
 
-    fn compiled(&self) -> &Result<Regex, regex::Error> {
-        let whole = || format!("^(?:{})$", self.text);
-        self.compiled
-            .get_or_init(|| RegexBuilder::new(&whole()).size_limit(COMPILED_LEN_MAX).build())
+    fn compile(&self, len_max: usize) -> Result<Regex, String> {
+        re2::compile(self.within("^", "$").as_str(), len_max)
     }
 }
 
@@ -81,6 +119,8 @@ impl ast::Visitor for Re2Check {
             EndLine, EndText, NotWordBoundary, StartLine, StartText, WordBoundary,
         };
         match ast {
+            // The translation of a word boundary.
+            Ast::Group(group) if matches!(*group.ast, Ast::Assertion(_)) => Ok(()),
             Ast::Flags(set) => check_flags(&set.flags),
             Ast::Group(group) => match &group.kind {
                 GroupKind::NonCapturing(flags) => check_flags(flags),
@@ -117,7 +157,6 @@ impl ast::Visitor for Re2Check {
 
     fn visit_class_set_item_pre(&mut self, item: &ClassSetItem) -> Result<(), Extension> {
         match item {
-            ClassSetItem::Bracketed(_) => Err("nested classes"),
             ClassSetItem::Literal(literal) => check_literal(literal),
             ClassSetItem::Range(range) => {
                 check_literal(&range.start).and(check_literal(&range.end))
@@ -125,10 +164,6 @@ impl ast::Visitor for Re2Check {
             ClassSetItem::Unicode(class) => check_class(class),
             _ => Ok(()),
         }
-    }
-
-    fn visit_class_set_binary_op_pre(&mut self, _: &ClassSetBinaryOp) -> Result<(), Extension> {
-        Err("operations on classes")
     }
 }
 

@@ -85,11 +85,13 @@ fn errors_name_the_field() {
 #[test]
 fn regular_expressions_must_be_valid_in_envoy_too() {
     let check = |pattern| route(json!({ "PathRegex": pattern }), json!({})).check();
-    for valid in [r"(?i)/a/\d{1,3}/(?P<id>[^/]+)", r"\pL+\x{e4}[[:alpha:]]\b", "(a{10}){100}"] {
+    for valid in
+        [r"(?i)/a/\d{1,3}/(?P<id>[^/]+)", r"\pL+\x{e4}[[:alpha:]]\b", "(a{10}){100}", r"[\w-.]\Q)"]
+    {
         check(valid).unwrap();
     }
-    let invalid = ["(", "a)|(b", "(?x)a b", "a**", "(a{11}){100}", r"\u00e4", "[a&&b]", "[a[b]]"];
-    for invalid in invalid.into_iter().chain([r"\<a", r"\p{sc=Greek}", r"\pl", "(?<a.b>c)"]) {
+    let invalid = ["(", "a)|(b", "(?x)a b", "a**", "(a{11}){100}", r"\u00e4"];
+    for invalid in invalid.into_iter().chain([r"\p{sc=Greek}", r"\pl", "(?<a.b>c)"]) {
         let error = check(invalid).expect_err(invalid).to_string();
         assert!(error.contains("PathRegex: invalid regular expression"), "{error}");
     }

@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use super::{Intention, IntentionAction, WILDCARD, permission::HttpPermission, precedence};
 use crate::{
     catalog::{StrMap, Text},
+    http_route::Pattern,
     json_record::FieldError,
 };
 
@@ -107,6 +108,11 @@ pub(crate) fn complete(name: &str, entry: &mut Map<String, Value>) -> Result<(),
         }
         sources.push(source);
     }
+    let permissions = sources.iter().flat_map(|it| HttpPermission::parse_all(&it.permissions));
+    let permissions: Vec<HttpPermission> = permissions.flatten().collect();
+    Pattern::check_sizes(
+        &permissions.iter().flat_map(|it| it.http.patterns()).collect::<Vec<_>>(),
+    )?;
     sources.sort_by_key(|source| std::cmp::Reverse(source.precedence));
     *given = sources.iter().map(|source| serde_json::json!(source)).collect();
     Ok(())

@@ -5,13 +5,52 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::IntentionAction;
-use crate::{http_route::HttpMatch, json_record::FieldError};
+use super::{IntentionAction, condition::normalize_path};
+use crate::{
+    http_route::{HttpMatch, RoutedRequest},
+    json_record::FieldError,
+};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct HttpPermission {
     pub action: IntentionAction,
     pub http: HttpMatch,
+}
+
+/// A request to check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HttpRequest {
+    method: String,
+    path: String,
+    headers: Vec<(String, String)>,
+}
+
+impl HttpRequest {
+    pub fn new(method: &str, target: &str, headers: Vec<(String, String)>) -> Self {
+        Self { method: method.to_owned(), path: normalize_path(target), headers }
+    }
+}
+
+impl RoutedRequest for HttpRequest {
+    fn method(&self) -> &str {
+        &self.method
+    }
+
+    fn path(&self) -> &str {
+        &self.path
+    }
+
+    fn header(&self, name: &str) -> Option<String> {
+        let name = if name == ":authority" { "host" } else { name };
+        let named = self.headers.iter().filter(|it| it.0.eq_ignore_ascii_case(name));
+        let values: Vec<&str> = named.map(|it| it.1.trim()).collect();
+        (!values.is_empty()).then(|| values.join(","))
+    }
+
+    /// Permissions have no conditions for the query.
+    fn query_param(&self, _: &str) -> Option<&str> {
+        None
+    }
 }
 
 impl HttpPermission {
@@ -28,7 +67,8 @@ impl HttpPermission {
             .map_err(|_| FieldError::new("must be \"allow\" or \"deny\"").in_field("Action"))?;
         let http =
             Option::<HttpMatch>::deserialize(&permission["HTTP"]).map_err(FieldError::new)?;
-        let http = http.filter(|http| *http != HttpMatch::default());
+        let http =
+            http.filter(|it| it.path_test().is_some() || it.methods.len() + it.header.len() > 0);
         let http = http.ok_or_else(|| FieldError::new("set a path, methods or headers"));
         let http = http.and_then(|http| http.check().map(|()| http));
         Ok(Self { action, http: http.map_err(|error| error.in_field("HTTP"))? })

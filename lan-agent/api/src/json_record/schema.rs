@@ -7,7 +7,9 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 use topology::duration;
 
-use super::{FieldError, FromJson, JsonField, RecordFields, RecordFormat::Converted, normalized};
+use super::{
+    FieldError, FromJson, JsonField, RecordFields, RecordFormat::Converted, limits, normalized,
+};
 use crate::catalog::{StrMap, Text};
 
 /// Field names with their types, in the order in which they are returned.
@@ -15,7 +17,12 @@ pub type ObjectSchema = &'static [(&'static str, FieldType)];
 
 #[derive(Debug, Clone, Copy)]
 pub enum FieldType {
+    /// A name or an ID. It has a lower [limit](super::limits) than a text, and a document a higher one.
+    Name,
     Text,
+    Document,
+    /// A text that Consul stores as a time.
+    Time,
     /// With a default.
     TextOr(&'static str),
     TextList,
@@ -43,6 +50,8 @@ pub enum FieldType {
     Any,
     /// An object that is not interpreted.
     Opaque,
+    /// The same, but Consul has these types for some of its fields.
+    OpaqueWith(ObjectSchema),
     Object(ObjectSchema),
     /// Always stored, also if it is missing.
     FixedObject(ObjectSchema),
@@ -103,7 +112,9 @@ impl FieldType {
     /// Returns a value as it is stored; `None` if it is omitted.
     fn normalize(self, value: JsonField<'_>) -> Result<Option<Value>, FieldError> {
         Ok(match self {
-            FieldType::Text => filled(Text::from_json(value)?),
+            FieldType::Name => filled(value.text(limits::NAME_LEN_MAX)?),
+            FieldType::Text | FieldType::Time => filled(Text::from_json(value)?),
+            FieldType::Document => filled(value.text(limits::DOCUMENT_LEN_MAX)?),
             FieldType::TextOr(default) => {
                 filled(Text::from_json(value)?).or_else(|| Some(default.into()))
             }
@@ -137,8 +148,11 @@ impl FieldType {
             _ if value.json.is_null() => None,
             FieldType::Bool => Some(bool::from_json(value)?.into()),
             FieldType::Number => Some(u64::from_json(value)?.into()),
-            FieldType::Any => Some(value.any()),
-            FieldType::Opaque => Some(json!(value.map(|item| Ok(item.any()))?)),
+            FieldType::Any => limits::check_opaque(value.json).map(|()| Some(value.any()))?,
+            FieldType::Opaque | FieldType::OpaqueWith(_) => {
+                limits::check_opaque(value.json)?;
+                Some(json!(value.map(|item| Ok(item.any()))?))
+            }
             FieldType::Object(schema) => Some(record(value, schema)?.into()),
         })
     }

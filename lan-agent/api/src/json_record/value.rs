@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, time::Duration};
 use serde_json::{Map, Value};
 use topology::{boolean, duration};
 
-use super::{FieldError, RecordFields, RecordFormat};
+use super::{
+    FieldError, RecordFields, RecordFormat,
+    limits::{TEXT_LEN_MAX, check_count, check_len},
+};
 use crate::catalog::Text;
 
 /// Durations above this are rejected in converted records. Go's type ends at 292 years.
@@ -38,7 +41,25 @@ impl<'a> JsonField<'a> {
     }
 
     fn is_converted(self) -> bool {
-        self.format == RecordFormat::Converted
+        matches!(self.format, RecordFormat::Converted | RecordFormat::Stored)
+    }
+
+    pub(super) fn text(self, len_max: usize) -> Result<Text, FieldError> {
+        match self.json {
+            Value::Null => Ok(Text::default()),
+            Value::String(text) => {
+                self.limit(check_len(text, len_max)).map(|()| text.as_str().into())
+            }
+            Value::Number(number) if self.is_converted() => {
+                Ok(number.as_f64().unwrap_or_default().to_string().into())
+            }
+            Value::Bool(flag) if self.is_converted() => Ok(u8::from(*flag).to_string().into()),
+            _ => Err(self.mismatch("a string")),
+        }
+    }
+
+    fn limit(self, checked: Result<(), FieldError>) -> Result<(), FieldError> {
+        if self.format == RecordFormat::Stored { Ok(()) } else { checked }
     }
 
     /// Returns a whole number that is not negative. In converted records, fractions are cut off.
@@ -64,6 +85,7 @@ impl<'a> JsonField<'a> {
         match self.json {
             Value::Null => Ok(Vec::new()),
             Value::Array(items) => {
+                self.limit(check_count(items.len()))?;
                 let items = items.iter().enumerate();
                 let item = |(at, json)| {
                     read(Self { json, ..self }).map_err(|error: FieldError| error.in_item(at))
@@ -93,8 +115,10 @@ impl<'a> JsonField<'a> {
             _ => None,
         };
         let objects = objects.ok_or_else(|| self.mismatch("an object"))?;
+        self.limit(check_count(objects.iter().map(|object| object.len()).sum()))?;
         let mut entries = BTreeMap::new();
         for (name, json) in objects.into_iter().flatten() {
+            self.limit(check_len(name, TEXT_LEN_MAX))?;
             let entry = read(Self { json, ..self }).map_err(|error| error.in_key(name))?;
             if entries.insert(name.as_str().into(), entry).is_some() {
                 return Err(FieldError::new("set twice").in_key(name));
@@ -123,15 +147,7 @@ impl<'a> JsonField<'a> {
 
 impl FromJson<'_> for Text {
     fn from_json(value: JsonField<'_>) -> Result<Self, FieldError> {
-        match value.json {
-            Value::Null => Ok(Text::default()),
-            Value::String(text) => Ok(text.as_str().into()),
-            Value::Number(number) if value.is_converted() => {
-                Ok(number.as_f64().unwrap_or_default().to_string().into())
-            }
-            Value::Bool(flag) if value.is_converted() => Ok(u8::from(*flag).to_string().into()),
-            _ => Err(value.mismatch("a string")),
-        }
+        value.text(TEXT_LEN_MAX)
     }
 }
 

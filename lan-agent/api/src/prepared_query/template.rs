@@ -13,12 +13,10 @@
 
 use std::cell::Cell;
 
-use regex::{Captures, Regex, RegexBuilder};
+use regex::{Captures, Regex};
 
 use super::QueryServiceFields;
-
-/// Memory limit of a compiled regular expression, in bytes.
-const REGEX_LEN_MAX: usize = 1 << 20;
+use crate::re2;
 
 /// Maximum length of all texts of a rendered query, in bytes: twice the limit of a definition. A
 /// definition may contain a long name thousands of times.
@@ -63,10 +61,9 @@ impl QueryTemplate {
         regexp: &str,
         service: &QueryServiceFields,
     ) -> Result<Self, TemplateError> {
-        let compiled = || RegexBuilder::new(regexp).size_limit(REGEX_LEN_MAX).build();
         let regex = match regexp {
             "" => None,
-            _ => Some(compiled().map_err(|error| TemplateError::Regexp(error.to_string()))?),
+            _ => Some(re2::compile(regexp, re2::COMPILED_LEN_MAX).map_err(TemplateError::Regexp)?),
         };
         let template = Self { regex };
         template.render(&mut service.clone(), "", "", "")?;

@@ -113,6 +113,21 @@ pub struct Traffic {
 }
 
 impl MeshRead {
+    pub fn is_about_intentions(&self) -> bool {
+        match self {
+            Self::Intentions
+            | Self::IntentionsFrom(_)
+            | Self::IntentionsTo(_)
+            | Self::DecidingIntention { .. }
+            | Self::Intention(_) => true,
+            Self::Roots
+            | Self::CaConfiguration
+            | Self::CaStatus
+            | Self::TrustBundle
+            | Self::DiscoveryChain(_) => false,
+        }
+    }
+
     pub(super) fn requirement(&self) -> Requirement<'_> {
         match self {
             Self::Roots => Requirement::Public,

@@ -23,6 +23,7 @@ use super::{
     coordinate::{CoordinateRead, CoordinateUpdate},
     drain::DrainRequest,
     event::UserEvent,
+    import::ImportRequest,
     keyring::KeyringRequest,
     mesh::{CaChange, LeafRequest, MeshRead, TrafficReport},
     operation_table::operations,
@@ -441,6 +442,10 @@ operations! {
         // The request names the server that keeps the snapshot.
         if let SnapshotRequest::Next { .. } = request { AnyServer } else { Leader }, Internal,
         whole(Resource::Acl, Access::Write), request.written_len();
+
+    /// `/v1/operator/import`. It names all keys, and needs the permission for snapshots.
+    86 Import(request: ImportRequest) => read_if(*request == ImportRequest::Authorship), Leader,
+        Internal, whole(Resource::Acl, Access::Write), request.written_len();
 
     /// Lists or changes the gossip keys of the datacenter that answers.
     82 Keyring(request: KeyringRequest)

@@ -100,7 +100,7 @@ pub struct ConversionReport {
 }
 
 /// Maximum number of different notes in a [`ConversionReport`].
-pub const NOTES_MAX: usize = 50;
+pub const NOTES_MAX: usize = 10_000;
 
 impl ConversionReport {
     pub fn add_converted(&mut self, kind: impl ToString) {

@@ -28,6 +28,7 @@ use super::{
     Blocking, Consistency, Operation, RequestId, RpcError, RpcRequest, TraceId,
     acl::{ACL_BODY_LEN_MAX, AclWrite},
     feed::PREFIXES_MAX,
+    import::Author,
     operation::{CONFIG_ENTRY_LEN_MAX, TXN_OPS_MAX, WRITE_LEN_MAX},
     span::{self, SpanContext},
     union::DATACENTERS_MAX,
@@ -64,6 +65,8 @@ struct RequestHead<'a> {
     token: Cow<'a, str>,
     trace: TraceId,
     request: RequestId,
+    #[serde(default, skip_serializing_if = "Author::is_user")]
+    author: Author,
     deadline_ms: u64,
     /// Only while the sender exports traces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -83,6 +86,7 @@ pub fn encode_request(request: &RpcRequest, now: Instant) -> Bytes {
         token: Cow::Borrowed(request.token.expose()),
         trace: request.trace_id,
         request: request.request_id,
+        author: request.author,
         deadline_ms: millis(left),
         span: SpanContext::current(),
     };
@@ -113,6 +117,7 @@ pub fn decode_request(bytes: &[u8], now: Instant) -> Result<RpcRequest, RpcError
         token: Secret::new(head.token),
         trace_id: head.trace,
         request_id: head.request,
+        author: head.author,
         deadline: now + left,
         operation,
     })

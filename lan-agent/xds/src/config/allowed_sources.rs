@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 use api::{
     acl::DefaultPolicy,
     intention::{Intention, IntentionAction},
+    json_record::limits::NAME_LEN_MAX,
 };
 use certs::mesh::identity::ServiceIdentity;
 use discovery::intentions::Rules;
 
-use super::{matcher, tls};
+use super::tls;
 use crate::messages::StringMatcher;
 
 /// The rest of a name. With all of Unicode, the program of a regular expression is ten times as large.
@@ -25,34 +26,83 @@ const NAMES_MAX: usize = 8;
 pub(super) fn matchers(rules: &Rules) -> Vec<StringMatcher> {
     let (named, others) = rules.by_source();
     let is_allowed = |it: &Intention| it.action == Some(IntentionAction::Allow);
-    let (allowed, denied): (Vec<_>, Vec<_>) = named.into_iter().partition(|it| is_allowed(it));
-    if others.map_or(rules.default == DefaultPolicy::Allow, is_allowed) {
+    // Earlier versions have stored longer names, which no certificate has.
+    let named = named.into_iter().filter(|it| it.source_name.len() <= NAME_LEN_MAX);
+    let (allowed, denied): (Vec<_>, Vec<_>) = named.partition(|it| is_allowed(it));
+    let patterns = if others.map_or(rules.default == DefaultPolicy::Allow, is_allowed) {
         let prefix = ServiceIdentity::service_path("");
         let path = |it: &Intention| ServiceIdentity::service_path(&it.source_name).to_lowercase();
         let paths: BTreeSet<_> = denied.into_iter().map(path).collect();
-        let names: Vec<_> = paths.iter().map(|path| &path.as_bytes()[prefix.len()..]).collect();
-        let identity = |name| matcher::regex(&format!("spiffe://.*{prefix}{name}"));
-        return all_except(&names).into_iter().map(identity).collect();
+        all_except(&Vec::from_iter(paths.iter().map(|path| &path.as_bytes()[prefix.len()..])))
+    } else {
+        let names: Vec<_> = allowed.iter().map(|it| tls::name_pattern(&it.source_name)).collect();
+        names.chunks(NAMES_MAX).map(|names| format!("(?:{})", names.join("|"))).collect()
+    };
+    if patterns.is_empty() {
+        return vec![StringMatcher {
+            exact: Some("nobody".to_owned()),
+            ..StringMatcher::default()
+        }];
     }
-    let nobody = StringMatcher { exact: Some("nobody".to_owned()), ..StringMatcher::default() };
-    let allowed: Vec<_> = allowed.iter().map(|it| tls::identity(&it.source_name, None)).collect();
-    if allowed.is_empty() { vec![nobody] } else { allowed }
+    patterns.iter().map(|names| tls::identities(names, None)).collect()
 }
 
 /// Returns regular expressions for all other names, in any case. RE2 has no negation: a name differs
 /// from these at its first character, or in its rest. `names` are sorted, in lower case and ASCII.
 fn all_except(names: &[&[u8]]) -> Vec<String> {
-    let (mut firsts, mut patterns) = (String::new(), Vec::new());
-    for group in names.chunk_by(|a, b| a.first() == b.first()) {
-        let Some(first) = group[0].first() else { continue };
-        let cases = format!("\\x{first:02x}\\x{:02x}", first.to_ascii_uppercase());
-        let rests: Vec<_> = group.iter().map(|name| &name[1..]).collect();
-        patterns.extend(all_except(&rests).into_iter().map(|rest| format!("[{cases}]{rest}")));
-        firsts += &cases;
+    let (mut patterns, mut pending) =
+        (Vec::new(), vec![(String::new(), Branch { names, depth: 0 })]);
+    while let Some((start, branch)) = pending.pop() {
+        if branch.names.len() <= NAMES_MAX {
+            patterns.push(start + &branch.nested());
+            continue;
+        }
+        patterns.push(format!("{start}(?:{})", branch.others()));
+        pending
+            .extend(branch.children().map(|(cases, child)| (format!("{start}[{cases}]"), child)));
     }
-    patterns.push(format!("[^/{firsts}[:^ascii:]]{ANY_REST}"));
-    patterns.extend(names.first().is_none_or(|name| !name.is_empty()).then(String::new));
-    if names.len() > NAMES_MAX { patterns } else { vec![format!("(?:{})", patterns.join("|"))] }
+    patterns
+}
+
+/// Names whose first `depth` characters are the same.
+#[derive(Clone, Copy)]
+struct Branch<'a> {
+    names: &'a [&'a [u8]],
+    depth: usize,
+}
+
+impl Branch<'_> {
+    /// Returns both cases of each next character, with the names that have it.
+    fn children(self) -> impl Iterator<Item = (String, Self)> {
+        let depth = self.depth;
+        self.names.chunk_by(move |a, b| a.get(depth) == b.get(depth)).filter_map(move |names| {
+            let next = names[0].get(depth)?;
+            let cases = format!("\\x{next:02x}\\x{:02x}", next.to_ascii_uppercase());
+            Some((cases, Self { names, depth: depth + 1 }))
+        })
+    }
+
+    /// Returns the alternatives for names that end here, or continue with another character.
+    fn others(self) -> String {
+        let nexts: String = self.children().map(|(cases, _)| cases).collect();
+        let ends_here = self.names.first().is_some_and(|name| name.len() == self.depth);
+        format!("[^/{nexts}[:^ascii:]]{ANY_REST}{}", if ends_here { "" } else { "|" })
+    }
+
+    /// Returns one expression for the rest of all other names.
+    fn nested(self) -> String {
+        let (mut pattern, mut open) = (format!("(?:{}", self.others()), vec![self.children()]);
+        while let Some(children) = open.last_mut() {
+            if let Some((cases, child)) = children.next() {
+                pattern += &format!("|[{cases}](?:{}", child.others());
+                open.push(child.children());
+            } else {
+                pattern.push(')');
+                open.pop();
+            }
+        }
+        pattern
+    }
 }
 
 #[cfg(test)]
@@ -63,8 +113,12 @@ mod tests {
     use super::*;
 
     fn as_regex(matcher: &StringMatcher) -> Option<String> {
-        let regex = matcher.safe_regex.as_ref().map(|it| format!("^(?:{})$", it.regex));
-        regex.or(matcher.suffix.as_ref().map(|suffix| format!("(?i){}$", regex::escape(suffix))))
+        matcher.safe_regex.as_ref().map(|it| format!("^(?:{})$", api::re2::translate(&it.regex)))
+    }
+
+    #[test]
+    fn the_length_of_a_name_needs_no_stack() {
+        assert_eq!(all_except(&[&[b'x'; 100_000]]).len(), 1);
     }
 
     proptest! {
@@ -82,7 +136,7 @@ mod tests {
                 ..Intention::default()
             };
             let default = if by_default { DefaultPolicy::Allow } else { DefaultPolicy::Deny };
-            let mut rules = Rules { destination: "db".to_owned(), intentions: intentions.iter().map(intention).collect(), default };
+            let mut rules = Rules { destination: "db".to_owned(), intentions: intentions.iter().map(intention).collect(), default, is_locked_out: false };
             rules.intentions.sort_by_key(|it| (&*it.destination_name == "*", &*it.source_name == "*"));
             let matchers = matchers(&rules);
             prop_assert!(!matchers.is_empty());
@@ -90,6 +144,7 @@ mod tests {
             for source in intentions.keys().map(|it| it.0.to_uppercase()).chain(others) {
                 let uri = format!("spiffe://a.consul/ns/default/dc/svc{}", ServiceIdentity::service_path(&source));
                 prop_assert_eq!(accepted.is_match(&uri), rules.allows(&source), "{}", uri);
+                prop_assert!(!accepted.is_match(&uri.replace("/ns/default", "")));
             }
         }
     }

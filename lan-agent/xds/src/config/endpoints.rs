@@ -100,7 +100,7 @@ pub(super) fn add_relay(snapshot: &mut Snapshot, addr: SocketAddr) {
 }
 
 fn relay_name(addr: SocketAddr) -> String {
-    format!("relay:{addr}")
+    format!("{}{addr}", super::RELAY_PREFIX)
 }
 
 fn localities(hosts: Vec<Host>, priority: u32) -> Vec<LocalityLbEndpoints> {

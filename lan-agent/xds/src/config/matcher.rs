@@ -54,6 +54,7 @@ pub(super) fn string(test: TextTest<'_>, ignore_case: bool) -> StringMatcher {
         TextTest::Prefix(text) => StringMatcher { prefix: Some(text.to_owned()), ..matcher },
         TextTest::Suffix(text) => StringMatcher { suffix: Some(text.to_owned()), ..matcher },
         TextTest::Contains(text) => StringMatcher { contains: Some(text.to_owned()), ..matcher },
+        TextTest::Regex(pattern) if ignore_case => regex(pattern.ignoring_case().as_str()),
         TextTest::Regex(pattern) => regex(pattern.as_str()),
     }
 }

@@ -9,8 +9,7 @@
 
 use api::{
     acl::DefaultPolicy,
-    http_route::HttpMatch,
-    intention::{Intention, IntentionAction, permission::HttpPermission},
+    intention::{Intention, IntentionAction, condition::Condition},
 };
 use discovery::intentions::Rules;
 
@@ -20,14 +19,11 @@ use crate::messages::{
     RbacRules, StringMatcher,
 };
 
-/// Paths that a service may read as another one: with repeated, encoded or reversed slashes.
-const AMBIGUOUS_PATH: &str = r"(?i).*(//|%2f|%5c|\\).*";
-
 pub(super) fn rules(rules: &Rules) -> RbacRules {
     let by_default = rules.default == DefaultPolicy::Allow;
     let ((named, others), mut sources, mut allowed) = (rules.by_source(), Vec::new(), Vec::new());
     for intention in named {
-        let principal_name = Some(tls::identity(&intention.source_name, None));
+        let principal_name = Some(tls::identity_suffix(&intention.source_name));
         let authenticated = Some(Authenticated { principal_name });
         let caller = Principal { authenticated, ..Default::default() };
         let requests = allowed_requests(intention, by_default);
@@ -48,36 +44,46 @@ fn allowed_requests(intention: &Intention, by_default: bool) -> Option<Principal
     if let Some(action) = intention.action {
         return (action == IntentionAction::Allow).then(anything);
     }
-    let permissions = HttpPermission::parse_all(&intention.permissions).ok();
-    let permissions = permissions.filter(|it| !it.is_empty())?;
-    let (mut allowed, mut denied) = (Vec::new(), Vec::new());
-    for HttpPermission { action, http } in &permissions {
-        match action {
-            IntentionAction::Allow => {
-                allowed.push(all_of(vec![none_of(denied.clone()), request(http, *action)]))
-            }
-            IntentionAction::Deny => denied.push(request(http, *action)),
-        }
-    }
-    allowed.extend(by_default.then(|| none_of(denied)));
+    let conditions = intention.conditions()?;
+    let others = by_default.then(|| none_of(denied(&conditions)));
+    let allowed: Vec<_> = first_allows(&conditions).into_iter().chain(others).collect();
     (!allowed.is_empty()).then(|| any_of(allowed))
 }
 
-fn request(http: &HttpMatch, action: IntentionAction) -> Principal {
+/// Matches the requests for which the first matching condition allows. Halving the list keeps both the size
+/// and the depth of the rule small.
+fn first_allows(conditions: &[Condition]) -> Option<Principal> {
+    if let [only] = conditions {
+        return (only.action == IntentionAction::Allow).then(|| request(only));
+    }
+    let (first, second) = conditions.split_at(conditions.len() / 2);
+    let later = first_allows(second).map(|later| all_of(vec![none_of(denied(first)), later]));
+    let allowed: Vec<_> = first_allows(first).into_iter().chain(later).collect();
+    (!allowed.is_empty()).then(|| any_of(allowed))
+}
+
+fn denied(conditions: &[Condition]) -> Vec<Principal> {
+    conditions.iter().filter(|it| it.action == IntentionAction::Deny).map(request).collect()
+}
+
+fn request(condition: &Condition) -> Principal {
+    let Condition { http, ambiguous_path, action } = condition;
     let path = |path: StringMatcher| Principal {
         url_path: Some(PathMatcher { path: Some(path) }),
         ..Default::default()
     };
-    let paths = http.path_test().map(|test| {
-        let mut paths = vec![path(matcher::string(test, http.case_insensitive))];
-        paths.extend(
-            (action == IntentionAction::Deny).then(|| path(matcher::regex(AMBIGUOUS_PATH))),
-        );
-        any_of(paths)
+    let paths = http.path_test().zip(ambiguous_path.as_ref()).map(|(test, ambiguous)| {
+        let matching = path(matcher::string(test, http.ignores_case()));
+        let ambiguous = path(matcher::regex(ambiguous.as_str()));
+        match action {
+            IntentionAction::Allow => all_of(vec![matching, none_of(vec![ambiguous])]),
+            IntentionAction::Deny => any_of(vec![matching, ambiguous]),
+        }
     });
-    let headers = matcher::headers(http).into_iter().map(|header| {
-        // Otherwise, leaving a header out would get around "deny unless it has this value".
-        let treat_missing_header_as_empty = header.invert_match && header.string_match.is_some();
+    let headers = matcher::headers(http).into_iter().enumerate().map(|(at, header)| {
+        let written = http.header.get(at);
+        let treat_missing_header_as_empty =
+            written.is_some_and(|it| condition.treats_missing_as_empty(it));
         Principal {
             header: Some(HeaderMatcher { treat_missing_header_as_empty, ..header }),
             ..Default::default()
@@ -126,6 +132,20 @@ mod tests {
             && name.is_none_or(|it| it.suffix == Some(format!("/svc/{source}")))
     }
 
+    #[test]
+    fn alternating_permissions_do_not_grow_with_the_square() {
+        let size = |count: usize| {
+            let permission = |at: usize| {
+                let action = ["allow", "deny"][at % 2];
+                serde_json::json!({ "Action": action, "HTTP": { "PathPrefix": format!("/{at}") } })
+            };
+            let permissions = (0..count).map(permission).collect();
+            let rule = allowed_requests(&Intention { permissions, ..Intention::default() }, true);
+            prost::Message::encoded_len(&rule.unwrap())
+        };
+        assert!(size(800) < 12 * size(100));
+    }
+
     proptest! {
         #[test]
         fn envoy_decides_about_sources_like_the_built_in_proxy(
@@ -141,7 +161,7 @@ mod tests {
                 ..Intention::default()
             });
             let default = if by_default { DefaultPolicy::Allow } else { DefaultPolicy::Deny };
-            let known = Rules { destination: "db".to_owned(), intentions: intentions.collect(), default };
+            let known = Rules { destination: "db".to_owned(), intentions: intentions.collect(), default, is_locked_out: false };
             let policies = rules(&known).policies;
             for source in ["a", "b", "c", "d"] {
                 let is_allowed = policies.values().flat_map(|it| &it.principals).any(|it| holds(it, source));

@@ -17,7 +17,7 @@ use discovery::{
 use serde_json::{Value, json};
 
 use super::{
-    Builder, LOCAL_CLUSTER,
+    Builder, LOCAL_CLUSTER, UPSTREAM_PREFIX,
     cluster::{CONNECT_TIMEOUT, ClusterPlan, HostSource, Security},
     inbound::Inbound,
     listener, route,
@@ -117,8 +117,10 @@ impl Builder<'_> {
             self.service_upstream(&query, &settings)
         };
         let dc = name.dc.as_ref().map_or(self.dc, |dc| dc.as_str());
-        let (key, stat_prefix) =
-            (format!("upstream:{place}"), format!("upstream.{}.default.default.{dc}", name.name));
+        let (key, stat_prefix) = (
+            format!("{UPSTREAM_PREFIX}{place}"),
+            format!("upstream.{}.default.default.{dc}", name.name),
+        );
         let filter = match forwarding {
             None => return,
             Some(Forwarding::Tcp(cluster)) => {

@@ -11,6 +11,7 @@ use discovery::{
     routing::Endpoint,
 };
 
+use super::matcher;
 use crate::{
     encoding::{from_stream, pack},
     messages::{
@@ -87,7 +88,8 @@ pub(super) fn client(
     trust_domain: &str,
     is_http2: bool,
 ) -> Option<TransportSocket> {
-    let mut context = mesh_context(source, vec![identity(&peer.service, Some(&peer.dc))]);
+    let mut context =
+        mesh_context(source, vec![identities(&name_pattern(&peer.service), Some(&peer.dc))]);
     context.alpn_protocols.extend(is_http2.then(|| "h2".to_owned()));
     let sni = Some(peer.server_name(trust_domain)).filter(|it| it.len() <= SERVER_NAME_LEN_MAX);
     socket(&UpstreamTlsContext { common_tls_context: Some(context), sni: sni.unwrap_or_default() })
@@ -120,15 +122,28 @@ pub(super) fn external_client(link: &Link) -> Option<TransportSocket> {
     socket(&UpstreamTlsContext { common_tls_context: Some(context), sni })
 }
 
-/// Matches the identity of a service, in one datacenter or in all.
-pub(super) fn identity(service: &str, dc: Option<&str>) -> StringMatcher {
-    let dc = dc.map(|dc| format!("/dc/{dc}")).unwrap_or_default();
-    let suffix = Some(dc + &ServiceIdentity::service_path(service));
+/// Matches the identities that end with an expression for the name, in one datacenter or in all. With an
+/// external root, there may be certificates with any other URI.
+pub(super) fn identities(names: &str, dc: Option<&str>) -> StringMatcher {
+    const PART: &str = "[^/[:^ascii:]]+";
+    let dc = dc.map_or(PART.to_owned(), |dc| format!("(?i:\\Q{dc}\\E)"));
+    matcher::regex(&format!("spiffe://{PART}/(?:ap/default/)?ns/default/dc/{dc}/svc/{names}"))
+}
+
+/// Returns an expression for the name of a service in its identity.
+pub(super) fn name_pattern(service: &str) -> String {
+    let path = ServiceIdentity::service_path(service);
+    format!("(?i:\\Q{}\\E)", &path[ServiceIdentity::service_path("").len()..])
+}
+
+/// Tells a service from the others that [`any_identity`] has accepted.
+pub(super) fn identity_suffix(service: &str) -> StringMatcher {
+    let suffix = Some(ServiceIdentity::service_path(service));
     StringMatcher { suffix, ignore_case: true, ..StringMatcher::default() }
 }
 
 pub(super) fn any_identity() -> StringMatcher {
-    StringMatcher { prefix: Some("spiffe://".to_owned()), ..StringMatcher::default() }
+    identities("[^/[:^ascii:]]+", None)
 }
 
 fn mesh_context(service: &str, peers: Vec<StringMatcher>) -> CommonTlsContext {

@@ -7,11 +7,13 @@ use serde_json::{Value, json};
 use tests::harness::{agent::AgentProcess, client::Client, timeouts, until};
 use tokio::{
     io::AsyncReadExt,
-    net::UnixStream,
+    net::{TcpStream, UnixStream},
     process::{Child, Command},
 };
 
-use super::fixture::{Envoy, add_service, expect, http_service, plan, set_entry, with_sidecar};
+use super::fixture::{
+    Envoy, add_service, call, expect, http_service, plan, set_entry, with_sidecar,
+};
 use crate::mesh_proxies::fixture::{EchoClient, EchoService, at, put, register, set_intention};
 
 const ROOT: &str = "11111111-1111-4111-8111-111111111111";
@@ -32,6 +34,11 @@ async fn as_root(agent: &AgentProcess, method: Method, path: &str, body: Value) 
         .unwrap();
     response.ok().unwrap();
     serde_json::from_slice(&response.body).unwrap_or_default()
+}
+
+async fn delete_token(agent: &AgentProcess, token: &Value) {
+    let path = format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap());
+    as_root(agent, Method::DELETE, &path, Value::Null).await;
 }
 
 /// Checks what Nomad reads about the agent.
@@ -130,15 +137,18 @@ async fn bootstrap_file_for_nomad_works_over_a_unix_socket_as_long_as_its_token_
     expect(&client, "GET /", "200 api").await;
     check_metrics(Client::new(at(agent, 9102))).await;
 
-    as_root(
-        agent,
-        Method::DELETE,
-        &format!("/v1/acl/token/{}", tokens[0]["AccessorID"].as_str().unwrap()),
-        Value::Null,
-    )
-    .await;
+    delete_token(agent, &tokens[0]).await;
     wait_for_log(agent, "Envoy refused reason=\"ACL not found").await;
     expect(&client, "GET /", "200 api").await;
+
+    // Without its token, the sidecar of the destination could miss a deny.
+    delete_token(agent, &tokens[1]).await;
+    until(timeouts::CHANGE, "api admits nobody", async || {
+        let (result, port) =
+            (call(&client, "GET /").await, TcpStream::connect(at(agent, 7001)).await);
+        (!result.starts_with("200") && port.is_err()).then_some(()).ok_or(result)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -94,7 +94,7 @@ fn length_nesting_and_patterns_are_limited() {
     let output = Filter::compile(&pattern(PATTERNS_MAX + 1), FilterSchema::Nodes).unwrap_err();
     assert_eq!(output, FilterError::TooManyPatterns);
     let output =
-        Filter::compile(r#"Node matches "(\\w{99}){99}""#, FilterSchema::Nodes).unwrap_err();
+        Filter::compile(r#"Node matches "(\\pL{99}){99}""#, FilterSchema::Nodes).unwrap_err();
     assert!(output.to_string().contains("exceeds size limit"), "{output}");
 }
 

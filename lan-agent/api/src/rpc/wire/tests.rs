@@ -37,6 +37,7 @@ fn request(operation: Operation) -> RpcRequest {
         token: Secret::default(),
         trace_id: TraceId(Uuid::from_u128(1)),
         request_id: RequestId(Uuid::from_u128(2)),
+        author: Default::default(),
         deadline: now() + Duration::from_secs(10),
         operation,
     }
@@ -834,6 +835,7 @@ proptest! {
             token: Secret::new(token),
             trace_id: TraceId(Uuid::from_u128(ids.0)),
             request_id: RequestId(Uuid::from_u128(ids.1)),
+            author: Default::default(),
             deadline: began + Duration::from_millis(left_ms),
             operation,
         };

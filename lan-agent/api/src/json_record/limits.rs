@@ -1,0 +1,144 @@
+//! Limits of all fields of records, far above real use. Only new records are checked: stored ones always
+//! open.
+
+use serde_json::Value;
+
+use super::FieldError;
+
+/// Names and IDs, which become parts of certificates, URLs and regular expressions.
+pub const NAME_LEN_MAX: usize = 512;
+
+/// All other texts, also in lists and maps.
+pub const TEXT_LEN_MAX: usize = 64 * 1024;
+
+/// Rules of policies, output of checks, embedded configuration.
+pub const DOCUMENT_LEN_MAX: usize = 512 * 1024;
+
+/// Items of a list or a map.
+pub const ITEMS_MAX: usize = 10_000;
+
+/// Levels of a value that is not interpreted. Answers add further ones, and parsers stop at 128.
+pub const DEPTH_MAX: usize = 32;
+
+pub(super) fn check_len(text: &str, len_max: usize) -> Result<(), FieldError> {
+    if text.len() > len_max {
+        return Err(FieldError::new(format!("longer than {len_max} bytes")));
+    }
+    Ok(())
+}
+
+pub(super) fn check_count(count: usize) -> Result<(), FieldError> {
+    if count > ITEMS_MAX {
+        return Err(FieldError::new(format!("more than {ITEMS_MAX} items")));
+    }
+    Ok(())
+}
+
+/// Checks a value that is not interpreted.
+pub(super) fn check_opaque(value: &Value) -> Result<(), FieldError> {
+    let mut pending = vec![(value, 0)];
+    while let Some((value, depth)) = pending.pop() {
+        let before = pending.len();
+        match value {
+            Value::String(text) => check_len(text, DOCUMENT_LEN_MAX)?,
+            Value::Array(_) | Value::Object(_) if depth == DEPTH_MAX => {
+                return Err(FieldError::new(format!("more than {DEPTH_MAX} levels")));
+            }
+            Value::Array(items) => pending.extend(items.iter().map(|item| (item, depth + 1))),
+            Value::Object(fields) => pending.extend(fields.values().map(|it| (it, depth + 1))),
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+        check_count(pending.len() - before)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Map, json};
+
+    use super::*;
+    use crate::{
+        acl_record::fields,
+        config_entry::KINDS,
+        definition::PROXY,
+        json_record::{FieldType, ObjectSchema, normalize},
+    };
+
+    /// Returns values of a field that exceed one of its limits by `excess`.
+    fn large_values(field_type: FieldType, excess: usize) -> Vec<Value> {
+        let text = |len: usize| json!("a".repeat(len + excess));
+        let list = |item: Value| json!(vec![item; ITEMS_MAX + excess]);
+        let map = |item: Value| {
+            Value::from_iter((0..ITEMS_MAX + excess).map(|n| (n.to_string(), item.clone())))
+        };
+        let nested = (0..DEPTH_MAX + excess).fold(json!(1), |inner, _| json!({ "a": inner }));
+        match field_type {
+            FieldType::Name => vec![text(NAME_LEN_MAX)],
+            FieldType::Text | FieldType::TextOr(_) | FieldType::Time => vec![text(TEXT_LEN_MAX)],
+            FieldType::Document => vec![text(DOCUMENT_LEN_MAX)],
+            FieldType::TextList => vec![json!([text(TEXT_LEN_MAX)]), list(json!("a"))],
+            FieldType::TextMap => vec![json!({ "a": text(TEXT_LEN_MAX) }), map(json!("a"))],
+            FieldType::TextLists => vec![json!({ "a": list(json!("a")) }), map(json!([]))],
+            FieldType::SmallNumberList => vec![list(json!(1))],
+            FieldType::Any | FieldType::Opaque | FieldType::OpaqueWith(_) => {
+                vec![nested, json!({ "a": text(DOCUMENT_LEN_MAX) }), json!({ "a": list(json!(1)) })]
+            }
+            FieldType::Object(schema) | FieldType::FixedObject(schema) => {
+                large_records(schema, excess)
+            }
+            FieldType::ObjectList(schema) => {
+                let items = large_records(schema, excess).into_iter().map(|item| json!([item]));
+                items.chain([list(json!({}))]).collect()
+            }
+            FieldType::ObjectMap(schema) => {
+                let items =
+                    large_records(schema, excess).into_iter().map(|item| json!({ "a": item }));
+                items.chain([map(json!({}))]).collect()
+            }
+            FieldType::Bool
+            | FieldType::Flag
+            | FieldType::FixedFlag
+            | FieldType::Number
+            | FieldType::SmallNumber
+            | FieldType::Percent
+            | FieldType::Duration
+            | FieldType::Nanoseconds
+            | FieldType::Unsupported(_)
+            | FieldType::OnlyDefault(_)
+            | FieldType::Ignored => Vec::new(),
+        }
+    }
+
+    fn large_records(schema: ObjectSchema, excess: usize) -> Vec<Value> {
+        let with_field = |(name, field_type): &'static (&str, FieldType)| {
+            large_values(*field_type, excess).into_iter().map(|value| json!({ *name: value }))
+        };
+        schema.iter().flat_map(with_field).collect()
+    }
+
+    #[test]
+    fn every_field_accepts_its_limit_and_nothing_beyond() {
+        let acl = [
+            fields::TOKEN,
+            fields::POLICY,
+            fields::ROLE,
+            fields::AUTH_METHOD,
+            fields::BINDING_RULE,
+        ];
+        for schema in KINDS.map(|(_, schema)| schema).into_iter().chain(acl).chain([PROXY]) {
+            let read =
+                |record: &Value| normalize(record.as_object().unwrap_or(&Map::new()), schema);
+            for record in large_records(schema, 0) {
+                read(&record).map(drop).unwrap();
+            }
+            for record in large_records(schema, 1) {
+                let error = read(&record).map(drop).unwrap_err().to_string();
+                assert!(
+                    error.contains(": longer than") || error.contains(": more than"),
+                    "{error}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! A deny holds when a token is deleted or a datacenter is rebuilt, and names stay hidden.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use tests::harness::{
+    agent::AgentProcess,
+    cluster::{Cluster, DatacenterSpec},
+    timeouts, until,
+};
+use tokio::net::TcpStream;
+
+use crate::mesh_proxies::fixture::{
+    EchoClient, EchoService, ProxyProcess, at, register, set_intention,
+};
+
+/// Starts datacenters with one server each. Requests without a token may do everything.
+async fn start(datacenters: &[&'static str], has_acls: bool) -> Cluster {
+    let spec = |dc: &&'static str| DatacenterSpec { dc, servers: 1, clients: 0 };
+    let mut cluster = Cluster::plan(&Vec::from_iter(datacenters.iter().map(spec)));
+    let root = uuid::Uuid::new_v4().to_string();
+    let tokens = json!({ "initial_management": root, "default": root, "replication": root });
+    let acl = json!({ "enabled": has_acls, "enable_token_replication": true, "tokens": tokens });
+    for agent in &mut cluster.agents {
+        agent.configure(json!({ "primary_datacenter": "dc1", "acl": acl }));
+    }
+    cluster.launch().await;
+    cluster
+}
+
+async fn create(agent: &AgentProcess, kind: &str, record: Value) -> Value {
+    let created = agent.client().put(&format!("/v1/acl/{kind}"), record.to_string()).await.unwrap();
+    created.ok().unwrap();
+    serde_json::from_slice(&created.body).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sidecar_without_a_valid_token_closes_its_port_until_its_file_has_another_one() {
+    let cluster = start(&["dc1"], true).await;
+    let agent = &cluster.agents[0];
+    let file = agent.dir.join("token");
+    let new_token = async || {
+        let identity = json!({ "ServiceIdentities": [{ "ServiceName": "db" }] });
+        let token = create(agent, "token", identity).await;
+        fs::write(&file, token["SecretID"].as_str().unwrap()).unwrap();
+        token["AccessorID"].as_str().unwrap().to_owned()
+    };
+    let accessor = new_token().await;
+    let _db = EchoService::start(at(agent, 7000), "db").await;
+    register(agent, crate::envoy::fixture::with_sidecar(agent, "db", "db", 7000, &[])).await;
+    let proxy = json!({ "DestinationServiceName": "web", "DestinationServiceID": "db" });
+    register(
+        agent,
+        json!({ "Kind": "connect-proxy", "Name": "impostor", "Port": 7005, "Proxy": proxy }),
+    )
+    .await;
+    let sidecar = format!("proxy -sidecar-for=db -token-file={}", file.display());
+    let _sidecar = ProxyProcess::start(agent, &sidecar).await;
+    let db = at(agent, 9191);
+    let _web = ProxyProcess::start(agent, &format!("proxy -service=web -upstream=db:{db}")).await;
+    let open = EchoClient::reach(db, "db").await;
+
+    assert_eq!(agent.run(&["acl", "token", "delete", "-accessor-id", &accessor]).0, Some(0));
+    set_intention(agent, "other", "db", "deny").await;
+    open.assert_closed().await;
+    until(timeouts::CHANGE, "the port is closed", async || {
+        TcpStream::connect(at(agent, 7001)).await.err().ok_or("open".to_owned())
+    })
+    .await;
+    new_token().await;
+    EchoClient::reach(db, "db").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rebuilt_datacenter_does_not_claim_that_there_are_no_intentions() {
+    let mut cluster = start(&["dc1", "dc2"], false).await;
+    set_intention(&cluster.agents[0], "web", "db", "deny").await;
+    let check = ["intention", "check", "web", "db"];
+    let is_denied = async |agent: &AgentProcess| {
+        let (code, _, error) = agent.run(&check);
+        (code == Some(1)).then_some(()).ok_or(error)
+    };
+    until(timeouts::CHANGE, "dc2 has the deny", async || is_denied(&cluster.agents[1]).await).await;
+    cluster.agents.iter_mut().for_each(AgentProcess::kill);
+    fs::remove_dir_all(cluster.agents[1].data_dir().join("raft")).unwrap();
+    cluster.run(1).await;
+    cluster.leader("dc2", None).await;
+    assert_eq!(cluster.agents[1].run(&check).0, Some(2));
+    cluster.run(0).await;
+    until(timeouts::RECOVERY, "dc2 has it again", async || is_denied(&cluster.agents[1]).await)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn timeline_and_drains_name_only_services_that_the_token_may_read() {
+    let cluster = start(&["dc1", "dc2"], true).await;
+    let (agent, client) = (&cluster.agents[0], cluster.agents[0].client());
+    register(&cluster.agents[1], json!({ "Name": "secret-project", "Port": 1 })).await;
+    let rules = r#"service_prefix "" { policy = "deny" } operator = "read""#;
+    create(agent, "policy", json!({ "Name": "operator", "Rules": rules })).await;
+    let token = create(agent, "token", json!({ "Policies": [{ "Name": "operator" }] })).await;
+    until(timeouts::RECOVERY, "the drain starts", async || {
+        let path = "/v1/federation/drain/dc2?expires=1h&override=nowhere:secret-project";
+        client.put(path, "").await.unwrap().ok().map(drop).map_err(|error| format!("{error:#}"))
+    })
+    .await;
+    for path in ["timeline", "drain"] {
+        let path = format!("/v1/federation/{path}");
+        until(timeouts::CHANGE, &path, async || {
+            let text = client.get(&path).await.unwrap().text();
+            text.contains("secret-project").then_some(()).ok_or(text)
+        })
+        .await;
+        let path = format!("{path}?token={}", token["SecretID"].as_str().unwrap());
+        let text = client.get(&path).await.unwrap().text();
+        assert!(text.contains("(hidden)") && !text.contains("secret-project"), "{path}: {text}");
+    }
+}

@@ -92,7 +92,7 @@ pub struct Failover {
     translate_wan: bool,
     mirrors: Mirrors,
     federation: Option<Federation>,
-    decisions: ArcSwap<imbl::HashMap<DecisionKey, Arc<CachedDecision>>>,
+    decisions: ArcSwap<cache::Decisions>,
     /// The length of the filters in `decisions`.
     filters_len: AtomicUsize,
     usage: Usage,

@@ -9,6 +9,8 @@ use std::{
 };
 
 use api::rpc::RpcError;
+use foldhash::fast::RandomState;
+use imbl::{GenericHashMap, shared_ptr::DefaultSharedPtr};
 use state::{catalog::CatalogPart, view::CurrentState};
 use topology::Datacenter;
 use wan_federation::Federation;
@@ -31,6 +33,10 @@ const FILTERS_LEN_MAX: usize = 16 * 1024 * 1024;
 
 /// How often a repeated lookup is recorded as used. That takes a lock.
 const RECORD_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Every lookup with a policy hashes its key, so the hash function is a fast one.
+pub(super) type Decisions =
+    GenericHashMap<DecisionKey, Arc<CachedDecision>, RandomState, DefaultSharedPtr>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct DecisionKey {

@@ -7,7 +7,7 @@
 //! size exceeds the limit, a clock hand moves around the table and clears slots.
 
 use std::{
-    hash::{DefaultHasher, Hash, Hasher},
+    hash::BuildHasher,
     sync::{
         Arc, LazyLock,
         atomic::{AtomicUsize, Ordering},
@@ -17,6 +17,7 @@ use std::{
 use api::catalog::CatalogLookup;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use foldhash::quality::FixedState;
 
 use super::InstancePortion;
 use crate::metrics::EncodingMetrics;
@@ -129,9 +130,7 @@ impl BodyCache {
 
     fn set(&self, lookup: &CatalogLookup, view: BodyView) -> &[ArcSwapOption<CachedBody>] {
         // Fixed hash keys are safe here: collisions only cause additional encoding.
-        let mut hasher = DefaultHasher::new();
-        (lookup, view).hash(&mut hasher);
-        let set = hasher.finish() as usize % SETS;
+        let set = FixedState::default().hash_one((lookup, view)) as usize % SETS;
         &self.slots[set * WAYS..(set + 1) * WAYS]
     }
 

@@ -47,7 +47,6 @@ class Vault(threading.Thread):
                 request = urllib.request.Request(f"{node}/v1/{path}", data, {"X-Vault-Token": self.root}, method=method)
                 try:
                     with urllib.request.urlopen(request, timeout=20) as answer:
-                        self.longest = max(self.longest, time.monotonic() - started)
                         return json.loads(answer.read() or "{}")
                 except urllib.error.HTTPError as error:
                     reason = f"{error.code} {error.read()}"
@@ -56,6 +55,8 @@ class Vault(threading.Thread):
                         return None
                 except OSError as error:
                     reason = error
+                finally:
+                    self.longest = max(self.longest, time.monotonic() - started)
             time.sleep(0.2)
         self.wrong.append(f"no answer to {path}: {reason}")
         raise SystemExit(f"migration.py: Vault: {self.wrong}")

@@ -142,8 +142,10 @@ await "all members are replicated" is_replicated 1
 writer=$!
 pids+=("$writer")
 locked_by=$(session 1)
+has_session() { [ -n "$(session "$1" 2>/dev/null)" ]; }
 keeps_its_role() { # AFTER-WHAT
   await "member $primary is the primary after $1" is_replicated "$primary"
+  await "the agent of the primary reaches the servers after $1" has_session "$primary"
   [ "$(session "$primary")" = "$locked_by" ] || {
     echo "$0: the session of the primary ended after $1" >&2
     exit 1

@@ -148,7 +148,7 @@ impl ReplicatedState {
         let is_recorded = self.import.as_ref().is_some_and(|import| {
             is_requested && !(import.is_incomplete && command.author.is_user())
         });
-        // These change locked keys, whoever has written them.
+        // These commands only change locks, so the authors of the keys stay the same.
         let is_about_locks = matches!(
             op,
             WriteOp::ImportLocks(_) | WriteOp::SessionDestroy { .. } | WriteOp::FenceLocks {}

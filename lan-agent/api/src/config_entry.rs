@@ -73,7 +73,7 @@ pub(crate) const KINDS: [(&str, ObjectSchema); 8] = [
 
 /// Kinds that this version does not use. Snapshots of Consul may contain them: they are stored, and can
 /// be read and deleted.
-const UNUSED_KINDS: [&str; 11] = [
+pub const UNUSED_KINDS: [&str; 11] = [
     "api-gateway",
     "bound-api-gateway",
     "control-plane-request-limit",

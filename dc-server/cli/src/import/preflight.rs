@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, bail, ensure};
-use api::acl_record::GLOBAL_MANAGEMENT_ID;
+use api::{acl_record::GLOBAL_MANAGEMENT_ID, config_entry::UNUSED_KINDS};
 use hyper::StatusCode;
 use serde_json::Value;
 
@@ -13,20 +13,6 @@ use super::{
     record::{RecordKind, Unsupported},
 };
 use crate::response::{list, text};
-
-/// Kinds of configuration entries that have no equivalent.
-const UNUSED_ENTRIES: [&str; 10] = [
-    "api-gateway",
-    "control-plane-request-limit",
-    "exported-services",
-    "file-system-certificate",
-    "http-route",
-    "inline-certificate",
-    "jwt-provider",
-    "mesh",
-    "sameness-group",
-    "tcp-route",
-];
 
 /// What an import depends on.
 #[derive(Debug)]
@@ -150,7 +136,7 @@ pub(super) async fn unused_entries(
     causeway: &mut Cluster,
 ) -> anyhow::Result<Vec<Unsupported>> {
     let mut found = Vec::new();
-    for kind in UNUSED_ENTRIES {
+    for kind in UNUSED_KINDS {
         let path = format!("/v1/config/{kind}");
         let entries = optional_items(consul, &path).await?;
         let stored = optional_items(causeway, &path).await?;

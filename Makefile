@@ -108,10 +108,10 @@ python:
 # The generator writes next to itself, so a copy of it runs.
 generated:
 	@tests/install.sh python
-	mkdir -p target/generated/src && cp lan-agent/xds/messages.py target/generated
+	mkdir -p target/generated/src && cp lan-agent/mesh/xds/messages.py target/generated
 	$(TOOLS)/python/bin/python target/generated/messages.py
-	@diff -u lan-agent/xds/src/messages.rs target/generated/src/messages.rs || \
-		{ echo "lan-agent/xds/src/messages.rs is outdated: run make fix"; false; }
+	@diff -u lan-agent/mesh/xds/src/messages.rs target/generated/src/messages.rs || \
+		{ echo "lan-agent/mesh/xds/src/messages.rs is outdated: run make fix"; false; }
 
 shellcheck:
 ifneq ($(CI)$(shell command -v shellcheck),)
@@ -126,7 +126,7 @@ deny:
 
 fix:
 	@tests/install.sh python
-	$(TOOLS)/python/bin/python lan-agent/xds/messages.py
+	$(TOOLS)/python/bin/python lan-agent/mesh/xds/messages.py
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace --all-targets
 	$(CARGO) fmt --all
 	$(TOOLS)/python/bin/ruff format

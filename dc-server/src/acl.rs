@@ -1,17 +1,15 @@
-//! Access control on the servers.
+//! The records of access control: tokens, policies, roles, auth methods and binding rules.
 //!
 //! ```text
-//! request ──▶ dispatch ──▶ engine ──▶ state::acl: tokens, policies, roles
-//!                │            └─────▶ Authorizer of the token ([`api::acl`])
-//!                ├──▶ the permission that the operation requires, or a filter for the answer
-//!                └──▶ requests about the records themselves: read, write, login
+//! requests ──▶ read, write, login ──▶ state::acl ◀── maintenance: the task of the leader
 //! ```
 //!
 //! The leader validates changes, and chooses IDs, secrets and times, before it writes them.
+//! [`crate::context::access`] enforces the records.
 
-pub mod engine;
 pub mod login;
 pub mod maintenance;
 pub mod read;
 pub mod replication_status;
+pub mod requests;
 pub mod write;

@@ -19,168 +19,139 @@
 //! [`RpcError::OutcomeUnknown`] if a leader may have applied the write. If no answer arrives by the
 //! deadline, it fails with [`RpcError::Deadline`]; a write may have been applied in this case, too.
 
-mod access;
-mod autopilot;
-mod drain;
-mod explain;
-mod gather;
-mod hidden_names;
-mod keyring;
+mod handlers;
+pub mod link_service;
 mod load;
-mod locks;
-mod mesh;
-mod operator;
-mod primary;
-mod readiness;
 mod record_access;
 mod remote;
-mod removal;
-mod retry;
-mod sessions;
-mod snapshots;
-mod state_answer;
+pub mod server_agent;
+mod state_read;
+mod state_write;
 mod union;
-mod usage;
 
-pub mod acl;
 pub mod request_rates;
 pub mod route;
 
-use std::{
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use api::{
     catalog::Text,
     rpc::{
-        Answer, RpcError, RpcRequest,
+        Answer, Requirement, RpcError, RpcRequest,
         acl::Confidential,
         span::{RequestSpan, SpanResult},
-        wire::{decode_reply, encode_request},
     },
 };
-use certs::{
-    error::CallError,
-    link::{LinkEndpoint, LinkRequest, LinkTarget},
-};
-use lan_agent::{
-    gossip_keys::KeysInUse, link_client::RPC, pool::LanPool, server_status::ServerStatus,
-};
 use parking_lot::Mutex;
-use raft::{OrderedReceiver, Raft, RaftLeader, coordinates::CoordinateWriter};
-use state::gossip_keys::GossipKeys;
+use raft::{RaftLeader, coordinates::CoordinateWriter};
 use tokio::time::{Instant, timeout_at};
-use topology::{Datacenter, NodeRole};
+use topology::{Datacenter, NodeRole, Primary};
 use tracing::{Instrument, debug};
 use wan_federation::{Federation, ForwardError, RemoteEffect};
 
+use self::{
+    handlers::AnswerRole,
+    load::Load,
+    request_rates::RequestLimiter,
+    route::{LeaderStatus, Origin, Route, RouteContext},
+};
 use crate::{
-    blocking::WaitLimits,
-    dispatch::{
+    acl::{login::KeySets, replication_status::ReplicationStatus, requests::AclRequests},
+    cluster::{
+        autopilot::health::AutopilotHandle,
+        keyring::Keyring,
+        requests::ClusterRequests,
+        sessions::{Sessions, task::SessionRenewal},
+        snapshots::Snapshots,
+    },
+    context::{
+        Context,
         access::PermittedAnswer,
-        acl::AclContext,
-        load::Load,
-        locks::LockAttempts,
-        remote::{decode_answer, envelope, forward_error, unknown_datacenter},
-        request_rates::RequestLimiter,
-        retry::{Attempts, RetryReason, deposed},
-        route::{DatacenterNames, LeaderStatus, Origin, Route, RouteContext},
-        snapshots::{OpenSaves, PendingImport},
-        state_answer::AnswerRole,
+        forward::{deadline_error, decode_answer, envelope},
+        retry::{self, Attempts, RetryReason, deposed},
     },
-    failover::{Failover, readiness::ReadinessReport},
-    leader::{health::AutopilotHandle, session_expiry::SessionRenewal},
-    mesh::{MeshConfig, traffic::TrafficTable},
+    failover::{Failover, requests::FailoverRequests},
+    federation::{
+        mirror::{
+            Mirrors,
+            policy::{self, MirrorUse},
+        },
+        removal::RemovalStore,
+        requests::FederationRequests,
+    },
+    mesh::{MeshConfig, requests::MeshRequests, traffic::TrafficTable},
     metrics::RouteMetrics,
-    mirror::{
-        Mirrors,
-        policy::{self, MirrorUse},
-    },
-    query::QueryEngine,
-    removals::RemovalStore,
 };
 
 /// Maximum wait for a new leader before the route is decided again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Dispatcher {
-    context: Context,
-    timeouts: RequestTimeouts,
+    pub context: Arc<Context>,
+    pub failover: Arc<FailoverRequests>,
+    pub mesh: Arc<MeshRequests>,
+    pub keyring: Keyring,
+    acl: AclRequests,
+    cluster: ClusterRequests,
+    federation: FederationRequests,
+    sessions: Sessions,
+    snapshots: Snapshots,
     load: Load,
-    lock_attempts: LockAttempts,
     limiter: RequestLimiter,
-    /// The next seed for random choices.
-    seeds: AtomicU64,
-    gossip_keys: KeysInUse,
-    queries: Arc<QueryEngine>,
-    saves: OpenSaves,
-    import: PendingImport,
-    traffic: TrafficTable,
-    /// The last reports about all datacenters.
-    readiness: Mutex<Option<(Instant, Vec<ReadinessReport>)>>,
     metrics: RouteMetrics,
 }
 
-/// The components that the dispatcher uses.
-pub struct Context {
-    pub datacenters: DatacenterNames,
-    pub raft: Raft,
-    /// Connections to servers of the same datacenter.
-    pub link: LinkEndpoint,
-    /// `None` if the WAN is disabled.
-    pub federation: Option<Federation>,
-    /// Saves which datacenters were removed.
-    pub removals: RemovalStore,
-    pub pool: LanPool,
-    pub server_status: OrderedReceiver<ServerStatus>,
-    /// Local copies of the catalogs of other datacenters.
-    pub mirrors: Mirrors,
+/// The settings of the features, and the state that they share with their tasks.
+pub struct Features {
     pub failover: Arc<Failover>,
+    pub mirrors: Mirrors,
+    pub removals: RemovalStore,
     pub coordinates: CoordinateWriter,
     pub sessions: SessionRenewal,
     pub autopilot: AutopilotHandle,
-    pub acl: AclContext,
+    pub acl_replication: ReplicationStatus,
     pub mesh: MeshConfig,
     /// The key in the setting `encrypt`, in base64.
     pub gossip_key: Confidential<Option<Text>>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RequestTimeouts {
-    /// Wait for a leader (`performance.rpc_hold_timeout`).
-    pub leader: Duration,
-    /// Wait times of blocking queries.
-    pub waits: WaitLimits,
+    /// `None` for servers that store nothing.
+    pub data_dir: Option<PathBuf>,
 }
 
 impl Dispatcher {
-    /// `seed` determines the jitter of blocking queries and the IDs of sessions.
-    pub fn new(context: Context, timeouts: RequestTimeouts, seed: u64) -> Arc<Self> {
-        let gossip_keys = GossipKeys::configured(context.gossip_key.0.clone()).shared();
+    pub fn new(context: Context, features: Features) -> Arc<Self> {
+        let Features { failover, mirrors, removals, coordinates, autopilot, data_dir, .. } =
+            features;
+        let (shared, traffic) = (Arc::new(context), Arc::new(TrafficTable::default()));
+        let context = || shared.clone();
+        let (replication, key_sets) = (features.acl_replication, KeySets::default());
         Arc::new(Self {
-            gossip_keys: KeysInUse::new(gossip_keys),
-            queries: context.failover.local().queries.clone(),
-            context,
-            timeouts,
+            context: context(),
+            failover: Arc::new(FailoverRequests {
+                context: context(),
+                failover,
+                mirrors: mirrors.clone(),
+                traffic: traffic.clone(),
+                readiness: Mutex::default(),
+            }),
+            mesh: Arc::new(MeshRequests { context: context(), config: features.mesh, traffic }),
+            keyring: Keyring::new(context(), features.gossip_key.0),
+            acl: AclRequests { context: context(), replication, key_sets, data_dir },
+            cluster: ClusterRequests { context: context(), autopilot, coordinates },
+            federation: FederationRequests { context: context(), mirrors, removals },
+            sessions: Sessions {
+                context: context(),
+                renewal: features.sessions,
+                lock_attempts: Default::default(),
+            },
+            snapshots: Snapshots::new(context()),
             load: Load::default(),
-            lock_attempts: LockAttempts::default(),
             limiter: RequestLimiter::new(NodeRole::Server),
-            seeds: AtomicU64::new(seed),
-            saves: OpenSaves::default(),
-            import: PendingImport::default(),
-            traffic: TrafficTable::default(),
-            readiness: Mutex::default(),
             metrics: RouteMetrics::resolve(),
         })
     }
 
     pub fn mirrors(&self) -> &Mirrors {
-        &self.context.mirrors
+        &self.federation.mirrors
     }
 
     /// Returns the limits for the rate of requests; none before they are configured.
@@ -196,17 +167,26 @@ impl Dispatcher {
     /// Answers a request by its deadline, within its trace span.
     pub async fn call(&self, request: RpcRequest, origin: Origin) -> Result<Answer, RpcError> {
         self.limiter.admit(&request, Instant::now())?;
-        let remote = request.dc.as_ref().filter(|dc| **dc != self.context.datacenters.home);
+        let remote = request.dc.as_ref().filter(|dc| **dc != self.context.home);
         let remote = remote.filter(|_| origin == Origin::Agent);
         let (span, exported) = (request.trace_id.span(), RequestSpan::operation(&request, &origin));
         // Boxed: it has some KiB, and each function that takes a future copies it.
         let answer = Box::pin(self.answer(&request, origin)).instrument(span);
         let answer = exported.run(answer, SpanResult::of_operation).await;
         if let (Some(dc), Ok(answer)) = (remote, &answer) {
-            let usage = self.context.failover.usage();
+            let usage = self.failover.failover.usage();
             usage.record_request(dc, &request.operation, answer);
         }
         answer
+    }
+
+    /// Answers a request of a client agent. Only servers may read and write replicated data.
+    pub async fn call_for_client(&self, request: RpcRequest) -> Result<Answer, RpcError> {
+        if request.operation.requirement() == Requirement::Server {
+            let reason = "Permission denied: only servers may send this request";
+            return Err(RpcError::Denied(reason.to_owned()));
+        }
+        self.call(request, Origin::Agent).await
     }
 
     async fn answer(&self, request: &RpcRequest, origin: Origin) -> Result<Answer, RpcError> {
@@ -232,10 +212,13 @@ impl Dispatcher {
                 Route::Datacenter(dc) if context.mirror == MirrorUse::Fallback => {
                     return Box::pin(self.forward_or_mirror(request, dc)).await;
                 }
-                Route::Primary(dc) => Box::pin(self.forward_to_primary(request, dc)).await,
-                Route::Datacenter(dc) => return Box::pin(self.forward(request, dc)).await,
+                Route::Primary(dc) => Box::pin(self.context.forward_to_primary(request, dc)).await,
+                Route::Datacenter(dc) => return Box::pin(self.context.forward(request, dc)).await,
                 Route::Mirror(dc) => return Box::pin(self.answer_from_mirror(request, dc)).await,
-                Route::Local => return self.answer_locally(request).await,
+                Route::Local => {
+                    let answered = self.answer_here(request, AnswerRole::AnyServer).await;
+                    return answered.map_err(RetryReason::into_error);
+                }
                 Route::AsLeader | Route::Leader => {
                     // Stop waiting for the contacted leader when it is replaced or has lost its
                     // quorum: it may never answer.
@@ -244,7 +227,7 @@ impl Dispatcher {
                     let answer = pin!(async {
                         match route {
                             Route::AsLeader => self.answer_here(request, AnswerRole::Leader).await,
-                            _ => Box::pin(self.forward_to_leader(request, &leader)).await,
+                            _ => Box::pin(self.context.forward_to_leader(request, &leader)).await,
                         }
                     });
                     retry::answer_of_leader(request, deposed, answer).await
@@ -292,13 +275,31 @@ impl Dispatcher {
     fn leader_timeout(&self) -> Duration {
         let status = self.context.server_status.borrow();
         let waited = if status.is_connected() { Duration::ZERO } else { status.since.elapsed() };
-        self.timeouts.leader.saturating_sub(waited)
+        self.context.timeouts.leader.saturating_sub(waited)
     }
 
-    /// Returns the current Unix time in milliseconds; 0 if the clock is before 1970.
-    pub fn unix_time_ms(&self) -> u64 {
-        let now = self.context.link.clock().now().unix_timestamp_nanos() / 1_000_000;
-        u64::try_from(now).unwrap_or_default()
+    fn decide(&self, request: &RpcRequest, origin: Origin, context: RouteContext) -> Route {
+        let names = &self.context;
+        let primary = request.operation.is_for_primary().then(|| names.primary.current().dc);
+        route::decide(request, origin, &names.home, primary.as_ref(), context)
+    }
+
+    /// Returns the reason for rejecting a write whose sender takes this datacenter for the primary.
+    fn not_primary(&self, origin: Origin) -> RetryReason {
+        let names = &self.context;
+        let Primary { epoch, dc } = names.primary.current();
+        let home = &names.home;
+        match (origin, epoch) {
+            // The sender has the same state, but may be a moment behind.
+            (Origin::Follower, 1..) => RetryReason::LeaderChanged,
+            (_, 0) => RetryReason::Failed(RpcError::NotPrimary(format!(
+                "config entries can only be written in the primary datacenter: {home} is configured with {dc}, \
+                 the sender with {home}; set the same primary_datacenter everywhere"
+            ))),
+            _ => RetryReason::Failed(RpcError::NotPrimary(format!(
+                "{dc} is the primary datacenter, and the sender does not know it yet: retry"
+            ))),
+        }
     }
 
     fn route_context(&self, request: &RpcRequest, leader: &Option<RaftLeader>) -> RouteContext {
@@ -314,13 +315,9 @@ impl Dispatcher {
 
     /// Decides whether the mirror of another datacenter may answer.
     fn mirror_use(&self, request: &RpcRequest, dc: &Datacenter) -> MirrorUse {
-        let Some(mirror) = self.context.mirrors.get(dc) else { return MirrorUse::Never };
+        let Some(mirror) = self.mirrors().get(dc) else { return MirrorUse::Never };
         let lost = self.context.federation.as_ref().is_none_or(|it| it.is_lost(dc));
-        policy::choose(
-            request,
-            mirror.status(&request.operation, lost),
-            self.context.mirrors.limits(),
-        )
+        policy::choose(request, mirror.status(&request.operation, lost), self.mirrors().limits())
     }
 
     fn leader_status(&self, leader: &Option<RaftLeader>) -> LeaderStatus {
@@ -339,42 +336,12 @@ impl Dispatcher {
         }
     }
 
-    async fn forward_to_leader(
-        &self,
-        request: &RpcRequest,
-        leader: &Option<RaftLeader>,
-    ) -> Result<Answer, RetryReason> {
-        let Some(leader) = leader else { return Err(RetryReason::LeaderChanged) };
-        let target = LinkTarget::server(&self.context.datacenters.home, &leader.name, leader.addr);
-        let body = encode_request(request, Instant::now());
-        let link_request = LinkRequest { kind: RPC, deadline: request.deadline, body };
-        match self.context.link.call(&target, link_request).await {
-            Ok(reply) => decode_reply(reply.body).map_err(RetryReason::from_answer),
-            Err(CallError::Deadline { .. }) => Err(RetryReason::Failed(deadline_error(request))),
-            // Don't retry: the leader would encode the same oversized answer again.
-            Err(
-                error @ (CallError::Rejected { .. }
-                | CallError::TooLarge { .. }
-                | CallError::ReplyTooLarge { .. }),
-            ) => Err(RetryReason::Failed(RpcError::Failed(error.to_string()))),
-            // A retry is safe because of the request ID.
-            Err(error) => {
-                debug!(%error, leader = %leader.name, "the leader did not respond");
-                Err(if error.is_safe_to_retry() {
-                    RetryReason::LeaderChanged
-                } else {
-                    RetryReason::OutcomeUnknown
-                })
-            }
-        }
-    }
-
     /// Forwards a request to the leader of this datacenter through another one.
     async fn detour(&self, request: &RpcRequest) -> Result<Answer, RetryReason> {
         let Some(federation) = &self.context.federation else {
             return Err(RetryReason::LeaderChanged);
         };
-        let envelope = envelope(request, self.context.datacenters.home.clone());
+        let envelope = envelope(request, self.context.home.clone());
         let forwarded = federation.forward(envelope).await;
         match forwarded.map(decode_answer) {
             Ok(answer) => answer.map_err(RetryReason::from_answer),
@@ -389,37 +356,19 @@ impl Dispatcher {
         }
     }
 
-    /// Forwards a request to another datacenter, without a token that is only valid here.
-    async fn forward(&self, request: &RpcRequest, dc: Datacenter) -> Result<Answer, RpcError> {
-        let request = &*self.without_local_token(request);
-        let Some(federation) = &self.context.federation else {
-            return Err(unknown_datacenter(
-                dc,
-                std::slice::from_ref(&self.context.datacenters.home),
-            ));
-        };
-        // Boxed: it has some KiB, and each caller copies this future.
-        let forwarded = Box::pin(federation.forward(envelope(request, dc))).await;
-        let forwarded = forwarded.map_err(|error| forward_error(request, error, federation));
-        decode_answer(match request.operation.is_for_primary() {
-            true => forwarded.map_err(primary::unreachable_error)?,
-            false => forwarded?,
-        })
-    }
-
     async fn answer_from_mirror(
         &self,
         request: &RpcRequest,
         dc: Datacenter,
     ) -> Result<Answer, RpcError> {
-        let Some(mirror) = self.context.mirrors.get(&dc) else {
+        let Some(mirror) = self.mirrors().get(&dc) else {
             return Err(RpcError::Busy(format!("no mirror of {dc} yet: retry later")));
         };
-        let authorizer = self.authorize(request, &dc)?;
-        let seed = self.seeds.fetch_add(1, Ordering::Relaxed);
-        let waits = self.timeouts.waits;
+        let authorizer = self.context.authorize(request, &dc)?;
+        let seed = self.context.next_seed();
+        let waits = self.context.timeouts.waits;
         let read = mirror.answer(request, &authorizer, waits, seed);
-        match self.while_permitted(request, &dc, &authorizer, read).await? {
+        match self.context.while_permitted(request, &dc, &authorizer, read).await? {
             PermittedAnswer::Current(answer) => Ok(answer),
             PermittedAnswer::Outdated(current) => {
                 let request = RpcRequest { blocking: None, ..request.clone() };
@@ -427,14 +376,4 @@ impl Dispatcher {
             }
         }
     }
-
-    pub fn is_led_by_other_server(&self) -> bool {
-        self.leader_status(&self.context.raft.leader()) == LeaderStatus::OtherServer
-    }
-}
-
-fn deadline_error(request: &RpcRequest) -> RpcError {
-    let what =
-        if request.operation.is_read_only() { "no answer" } else { "no result of the write" };
-    RpcError::Deadline(format!("{what} before the deadline"))
 }

@@ -21,18 +21,21 @@ mod cache;
 mod catalog;
 pub mod decision;
 pub mod drain;
+pub(crate) mod explain;
 #[cfg(test)]
 mod fixture;
 pub mod forecast;
+pub(crate) mod hidden_names;
 pub mod history;
 pub mod merge;
 mod monitor;
 pub mod plan;
 pub mod progress;
 pub mod readiness;
-pub mod recorder;
+pub mod requests;
 mod states;
 pub mod subject;
+pub mod task;
 pub mod usage;
 pub mod view;
 
@@ -73,8 +76,8 @@ use self::{
     view::{DatacenterView, FederationView},
 };
 use crate::{
-    acl::engine::RequestAccess,
-    mirror::{Mirror, Mirrors},
+    context::access::engine::RequestAccess,
+    federation::mirror::{Mirror, Mirrors},
     query::{
         self, AnswerSubject, CATALOG, InstancePortion, InstanceSample, QueryEngine, VisibleChanges,
     },
@@ -183,7 +186,7 @@ impl Failover {
 
     /// Returns whether the server has run long enough to know all datacenters.
     pub fn knows_federation(&self) -> bool {
-        self.start.elapsed() > recorder::MIRRORS_WAIT
+        self.start.elapsed() > task::MIRRORS_WAIT
     }
 
     /// Tells whether a resolver, a policy or a query decides how a lookup is answered.

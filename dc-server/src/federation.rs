@@ -1,8 +1,20 @@
-//! Response formats of `/v1/federation`: status and timeline.
+//! This datacenter among the others.
 //!
-//! docs/FEDERATION.md explains the fields. The functions are pure; [`crate::dispatch`] collects
-//! their input from other servers.
+//! ```text
+//! requests      `/v1/federation`: collects status and timeline from other servers, removes datacenters
+//! status        the format of the status; timeline: that of the events. Pure functions
+//! mirror/       local copies of the catalogs of other datacenters
+//! primary/      promotion of the primary datacenter, replication of its records
+//! removal       removed datacenters, on disk; roster: the addresses of remote servers, on disk
+//! coordinates   distances between the datacenters
+//! ```
 
+pub(crate) mod coordinates;
+pub mod mirror;
+pub mod primary;
+pub mod removal;
+pub mod requests;
+pub mod roster;
 pub mod status;
 pub mod timeline;
 

@@ -1,35 +1,35 @@
-//! The server of a datacenter (an agent with Raft and WAN federation), and the `causeway` command
-//! line.
+//! The server of a datacenter (an agent with Raft and WAN federation), and the `causeway` program.
+//!
+//! No folder uses one further up. Each feature has its decisions, its `requests` and its `task`.
+//!
+//! ```text
+//! commands/     commands that run something themselves: agent, gateway, drill, proxies
+//! node/         builds and runs a node; certificates of client agents; export of telemetry
+//! dispatch/     where a request is answered, its rate, and which feature handles it
+//! config/       settings from files and flags
+//! data_dir/     what survives a restart
+//!
+//! failover/     which datacenters answer a lookup; explain, drain/, readiness/
+//! federation/   status, timeline, removal, mirror/, primary/
+//! mesh/         the CA of the service mesh, intentions, reports of proxies
+//! cluster/      duties of the leader, autopilot/, keyring/, sessions/, snapshots/
+//! acl/          tokens, policies, roles, login/
+//!
+//! context/      what all features need: datacenter, time, Raft, access, forwarding
+//! query/        reads of the state, in Consul's format; blocking queries
+//! metrics       the metrics of a server
+//! ```
 
 pub mod acl;
-pub mod blocking;
-mod ca_renewal;
-pub mod catalog_replication;
-pub mod cluster_id;
+pub mod cluster;
 pub mod commands;
 pub mod config;
-pub mod config_replication;
+pub mod context;
 pub mod data_dir;
 pub mod dispatch;
-pub mod enrolment;
 pub mod failover;
 pub mod federation;
-pub mod gossip_keys;
-pub mod lan_segment;
-pub mod leader;
-mod leader_loss;
-pub mod link_service;
 pub mod mesh;
 pub mod metrics;
-pub mod mirror;
 pub mod node;
-pub mod primary;
-pub mod promotion;
 pub mod query;
-pub mod removals;
-pub mod server;
-pub mod status;
-pub mod telemetry;
-pub mod union;
-mod wan_coordinates;
-pub mod wan_roster;

@@ -7,11 +7,12 @@
 //!              intermediate ──▶ leaf certificates                       any server, without Raft
 //! ```
 //!
-//! [`authority`] decides what changes, `ca_renewal` carries that out on each leader. Requests are
-//! answered by `dispatch::mesh` and `query::mesh`. Intentions are configuration entries
-//! ([`api::intention`]).
+//! [`authority`] decides what changes, [`task`] carries that out on each leader. [`requests`] signs and
+//! changes; reads are in `query::mesh`. Intentions are configuration entries ([`api::intention`]).
 
 pub mod authority;
+pub mod requests;
+pub mod task;
 pub mod traffic;
 
 use api::mesh_ca::CaConfiguration;

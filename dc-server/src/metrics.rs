@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use lan_agent::server_status::{Reachability, ServerStatus};
+use lan_agent::servers::server_status::{Reachability, ServerStatus};
 use raft::{Raft, RaftRole};
 use tokio::{
     sync::watch,

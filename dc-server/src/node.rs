@@ -16,9 +16,12 @@
 //! server. A leader transfers its leadership before it stops.
 
 pub mod auto_config;
+pub mod enrolment;
+pub mod gossip_keys;
 pub mod keys;
 pub mod preflight;
 pub mod reload;
+pub mod telemetry;
 
 mod client;
 mod core;
@@ -49,19 +52,17 @@ use certs::{
 use cli::release;
 use futures::future::OptionFuture;
 use lan_agent::{
-    agent::{self, Agent},
-    anti_entropy,
+    agent::{
+        self, Agent, anti_entropy, coordinates, events, lookup, mesh::envoy_support::GrpcPorts,
+        process::ProcessHandles,
+    },
     checks::{self, CheckRunner},
-    coordinates,
     dns::{self, DnsHandle},
-    envoy_support::GrpcPorts,
-    events,
     http::{self, AdjustableLimit, listen::BoundAddress},
-    local, lookup,
+    local,
     pool::{LanPool, packets::PacketNetwork},
-    process::ProcessHandles,
     remote_exec,
-    rpc_client::RpcClient,
+    servers::rpc_client::RpcClient,
     tokens::AgentTokens,
     watches::WatchRunner,
 };
@@ -71,17 +72,15 @@ use tokio_util::sync::CancellationToken;
 use topology::{MemberProfile, NodeId, NodeRole, gateway::GATEWAYS_TAG};
 use tracing::{error, info, warn};
 use uuid::Builder;
-use wan_federation::gateway_directory;
+use wan_federation::pool::gateway_directory;
 
 use self::join::PoolJoiner;
 use crate::{
+    cluster::autopilot::{EXPECT_TAG, READ_REPLICA_TAG},
     config,
     data_dir::DataDir,
-    dispatch::request_rates::RequestLimiter,
-    enrolment,
-    leader::autopilot::{EXPECT_TAG, READ_REPLICA_TAG},
+    dispatch::{request_rates::RequestLimiter, server_agent::ServerAgent},
     metrics,
-    server::ServerAgent,
 };
 
 /// Timeout for notifying peers before the links are closed.

@@ -8,9 +8,11 @@
 //! Catalog lookups are frequent and their results rarely change, so encoded answers are cached
 //! ([`body_cache`]). Large answers are encoded on separate threads ([`large`]).
 
+pub mod blocking;
 mod body_cache;
 mod json;
 mod keys;
+pub mod lan_segment;
 mod large;
 mod lookup;
 mod mesh;
@@ -46,7 +48,7 @@ pub(crate) use json::session::SessionJson;
 pub use lookup::{InstancePortion, InstanceSample, count, group_key, served};
 pub use mesh::intention_by_id;
 pub use reads::{ResponseHead, head, hides_changes, topics, version};
-pub use stored_records::query_permission;
+pub use stored_records::{acl_index, query_permission};
 pub use validation::{check, check_lookup, check_room};
 pub(crate) use visibility::CATALOG;
 pub(crate) use visible_changes::{AnswerSubject, VisibleChanges};

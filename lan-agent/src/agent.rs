@@ -3,7 +3,14 @@
 //! HTTP and DNS requests go through an [`Agent`]. It holds no state of its own except the counter
 //! for IDs: the pool has its own task, and servers have their own request dispatch.
 
+pub mod anti_entropy;
 mod authorization;
+pub mod coordinates;
+pub mod events;
+pub mod lookup;
+pub mod mesh;
+pub mod process;
+pub(crate) mod registrations;
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -18,7 +25,10 @@ use std::{
 use api::{
     acl::{AclSettings, DefaultPolicy, Secret},
     catalog::CatalogLookup,
-    rpc::{Answer, Blocking, Consistency, Operation, RequestId, RpcError, RpcRequest, TraceId},
+    rpc::{
+        Answer, Blocking, Consistency, Operation, RequestId, RpcError, RpcRequest, SendFuture,
+        TraceId,
+    },
 };
 use arc_swap::ArcSwap;
 use certs::coarse_timer::CoarseTimer;
@@ -28,21 +38,19 @@ use tokio_util::sync::CancellationToken;
 use topology::{Datacenter, MemberProfile};
 use uuid::{Builder, Uuid};
 
+use self::{
+    mesh::{envoy_support::GrpcPorts, leaf_table::LeafTable},
+    process::ProcessHandles,
+};
 use crate::{
     cache::{Cache, CacheKey},
     checks::CatalogReader,
-    coalescer::Coalescer,
-    envoy_support::GrpcPorts,
-    event_log::EventLog,
-    large_bodies::LargeBodies,
-    leaf_table::LeafTable,
+    limits::large_bodies::LargeBodies,
     local::LocalServices,
     metrics::AgentMetrics,
-    pool::LanPool,
-    process::ProcessHandles,
-    rpc_client::{RpcClient, SendFuture},
-    token_cache::TokenCache,
-    tokens::AgentTokens,
+    pool::{LanPool, event_log::EventLog},
+    servers::{coalescer::Coalescer, rpc_client::RpcClient},
+    tokens::{AgentTokens, cache::TokenCache},
 };
 
 /// The version of Consul that agents are compatible with. Nomad and other clients reject agents of
@@ -107,7 +115,7 @@ pub struct Agent {
     pub events: EventLog,
     pub cache: Cache,
     token_cache: TokenCache,
-    token_recency: crate::token_recency::TokenRecency,
+    token_recency: crate::tokens::recency::TokenRecency,
     large_bodies: LargeBodies,
     /// By the lookup, and whether it requires the consistent mode.
     pub(crate) lookups: Coalescer<(CacheKey, bool)>,
@@ -198,7 +206,7 @@ impl Agent {
     }
 
     /// Like [`Agent::call_as_agent`], with another token than that of the agent.
-    pub(crate) async fn call_with_token(
+    pub async fn call_with_token(
         &self,
         operation: Operation,
         token: Secret,
@@ -228,7 +236,7 @@ impl Agent {
     }
 
     /// Returns the timeout of a request, which covers the wait of a blocking query and its jitter.
-    pub(crate) fn timeout(&self, blocking: Option<Blocking>) -> Duration {
+    pub fn timeout(&self, blocking: Option<Blocking>) -> Duration {
         match blocking {
             Some(Blocking { wait, .. }) => {
                 wait + wait / 16 + BLOCKING_SLACK.max(self.config.request_timeout)

@@ -48,7 +48,7 @@ use self::{
 };
 use crate::{
     metrics::{CacheMetrics, CacheStats},
-    server_status::DETECTION_TIME_MAX,
+    servers::server_status::DETECTION_TIME_MAX,
 };
 
 /// Maximum size of all entries: 10,000 services with a dozen instances each.

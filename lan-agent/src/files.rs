@@ -1,5 +1,7 @@
 //! Small private files that are replaced atomically ([`new_file`]), and directories for them.
 
+pub mod new_file;
+
 use std::{
     fs::{self, DirBuilder, File},
     io::{self, Read},
@@ -9,8 +11,6 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 use topology::text;
-
-use crate::new_file;
 
 /// The file in a data directory that an agent keeps locked while it uses the directory.
 pub const DATA_DIR_LOCK: &str = "lock";

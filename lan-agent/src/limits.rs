@@ -8,6 +8,9 @@
 //! quarters of it. Running checks may use most of the rest (`checks::slots`), so that the Raft log
 //! and links to other agents always find a free descriptor.
 
+pub mod large_bodies;
+pub mod long_work;
+
 use std::io;
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit, setrlimit};

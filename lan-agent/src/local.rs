@@ -5,7 +5,7 @@
 //!                     │  ▲
 //!                     │  └── results of checks
 //!                     ├────▶ CheckControl               starts and stops checks
-//!                     └────▶ sync ──▶ servers           updates the catalog ([`crate::anti_entropy`])
+//!                     └────▶ sync ──▶ servers           updates the catalog ([`crate::agent::anti_entropy`])
 //! ```
 //!
 //! The agent is authoritative for its node: it corrects differences in the catalog (anti-entropy).

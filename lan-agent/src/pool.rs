@@ -20,6 +20,8 @@
 //! lost.
 
 pub mod encryption;
+pub mod event_log;
+pub mod gossip_keys;
 pub mod packets;
 pub mod segments;
 
@@ -34,7 +36,13 @@ use std::{
     time::Duration,
 };
 
-use api::rpc::event::{EventError, UserEvent};
+use api::{
+    ordered_watch::{self, OrderedReceiver, OrderedSender},
+    rpc::{
+        SendFuture,
+        event::{EventError, UserEvent},
+    },
+};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use futures::{
@@ -50,14 +58,10 @@ use topology::{
 use self::{
     driver::LanPoolDriver,
     encryption::KeyRing,
+    event_log::EventLog,
     events::EventRelay,
     packets::{BindError, PacketNetwork},
     segments::{MemberLists, SegmentConfig},
-};
-use crate::{
-    event_log::EventLog,
-    ordered_watch::{self, OrderedReceiver, OrderedSender},
-    rpc_client::SendFuture,
 };
 
 /// Interval between attempts to join while the node is alone, as in Consul.

@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tracing::warn;
 
 use self::{job::JobKeys, runner::JobRunner};
-use crate::{agent::Agent, events};
+use crate::agent::{Agent, events};
 
 /// Maximum number of simultaneous commands. Further ones wait, unless their clients give up.
 const JOBS_MAX: usize = 16;

@@ -10,7 +10,12 @@
 //!
 //! All functions are pure: the caller provides members, connection states and the current time.
 
+pub(crate) mod coalescer;
+pub mod fallback;
 pub mod leader;
+pub mod link_client;
+pub mod rpc_client;
+pub mod server_status;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

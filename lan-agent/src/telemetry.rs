@@ -4,6 +4,7 @@
 //! [`MetricsRegistry`] is a recorder for the `metrics` crate, based on atomics. `main` installs it.
 //! Processes without it, such as simulations, record nothing.
 
+pub mod log;
 pub mod prefix_filter;
 pub mod sink;
 pub mod statsd;

@@ -9,6 +9,9 @@
 //! Tokens from the API take precedence over configured ones until the agent restarts, or beyond if
 //! they are saved. Reading a token takes no lock.
 
+pub mod cache;
+pub(crate) mod recency;
+
 use std::{
     io,
     path::{Path, PathBuf},

@@ -25,7 +25,7 @@ use api::{
 };
 use bytes::Bytes;
 use certs::{enroll, initial, link};
-use dc_server::mirror::{batch::ReplicationBatch, replica::Replica};
+use dc_server::federation::mirror::{batch::ReplicationBatch, replica::Replica};
 use lan_agent::{dns, http, pool::encryption};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use state::consul_snapshot::{self, ExportSource};
@@ -37,13 +37,12 @@ use topology::{
 };
 use uuid::Uuid;
 use wan_federation::{
-    envelope::Envelope,
     gateway::{
         flows::{DatagramAction, FlowLimits, Flows, GatewayClient},
         map::ServerMap,
     },
-    heartbeat::Heartbeat,
-    observations::Observations,
+    monitor::observations::Observations,
+    protocol::{envelope::Envelope, heartbeat::Heartbeat},
 };
 
 /// Maximum input length. Longer inputs find nothing new.

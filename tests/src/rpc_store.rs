@@ -16,7 +16,7 @@ use api::{
     },
 };
 use drills::drill::linearizable::RegisterValue;
-use lan_agent::rpc_client::RpcClient;
+use lan_agent::servers::rpc_client::RpcClient;
 use tokio::time::Instant;
 use topology::Datacenter;
 use uuid::Uuid;

@@ -29,12 +29,9 @@ use std::{
     time::Duration,
 };
 
-use api::{catalog::Text, failover_policy::FailoverPolicy};
-use dc_server::leader::autopilot::EXPECT_TAG;
-use lan_agent::{
-    pool::LanPool,
-    rpc_client::{RpcClient, SendFuture},
-};
+use api::{catalog::Text, failover_policy::FailoverPolicy, rpc::SendFuture};
+use dc_server::cluster::autopilot::EXPECT_TAG;
+use lan_agent::{pool::LanPool, servers::rpc_client::RpcClient};
 use parking_lot::Mutex;
 use raft::{
     Raft, RaftRole,
@@ -48,13 +45,14 @@ use topology::{Datacenter, MemberProfile, NodeId, NodeName, NodeRole};
 use uuid::Uuid;
 
 use self::start::NodeStart;
-pub use self::start::ServerSettings;
 use crate::{
     credentials::Credentials,
     fault_schedule::{ActiveFaults, FaultSchedule, ScheduleRunner},
     machine::{Machine, TIME_SLICE},
     simulated_network::{Clock, Link, SimulatedNetwork},
 };
+
+pub use self::start::ServerSettings;
 
 /// Maximum clock drift in microseconds per second. Two clocks drift apart by almost as much as the
 /// safety margin of leases allows.

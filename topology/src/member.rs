@@ -143,3 +143,26 @@ impl PoolMember {
         self.status == MemberStatus::Alive
     }
 }
+
+/// Returns the servers among the members of a LAN pool by their Raft IDs.
+///
+/// A renamed server is listed under both names until the pool forgets the old one. The entry that
+/// is alive has priority.
+pub fn servers_by_id<'a>(
+    members: impl IntoIterator<Item = &'a PoolMember>,
+) -> BTreeMap<u64, &'a PoolMember> {
+    let priority = |member: &PoolMember| match member.status {
+        MemberStatus::Alive => 0,
+        MemberStatus::Leaving => 1,
+        MemberStatus::Failed => 2,
+        MemberStatus::Left => 3,
+    };
+    let mut servers: BTreeMap<u64, &PoolMember> = BTreeMap::new();
+    for member in members.into_iter().filter(|member| member.profile.role == NodeRole::Server) {
+        let current = servers.entry(member.profile.id.raft_id()).or_insert(member);
+        if priority(member) < priority(current) {
+            *current = member;
+        }
+    }
+    servers
+}

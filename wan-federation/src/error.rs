@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use topology::Datacenter;
 
-use crate::envelope::EnvelopeError;
+use crate::protocol::envelope::EnvelopeError;
 
 /// Whether a failed request may have been executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -1,6 +1,8 @@
 //! The entry point of the crate. [`Federation::bind`] opens the WAN address and returns a handle
 //! and a future that runs the federation. Handles forward requests and return the current state.
 
+pub(crate) mod driver;
+pub mod inbound;
 mod transport;
 
 use std::{
@@ -36,27 +38,30 @@ use topology::{
     primary::Primary,
 };
 
-use self::transport::LinkEnvelopeTransport;
-use crate::{
-    detour::Detours,
+use self::{
     driver::{DueTimes, FederationDriver, local_peers::LocalPeers, paths::WanPaths},
-    envelope::Envelope,
+    inbound::{FederationHandler, InboundService},
+    transport::LinkEnvelopeTransport,
+};
+use crate::{
     error::{ForwardError, WanPoolError},
     forward::{Forwarded, Forwarder},
-    health::{DatacenterHealth, HealthVerdict},
-    inbound::{FederationHandler, InboundService},
-    inbox::{INBOX_MAX, Message},
-    matrix::Matrix,
+    health::{
+        DatacenterHealth, HealthVerdict,
+        matrix::Matrix,
+        report::FederationReport,
+        timeline::{FederationTimeline, TimelineEvent, TimelineNote},
+    },
     metrics::{FederationMetrics, MemberCounts},
-    monitor::DatacenterMonitor,
-    observations::Observations,
-    pool::WanPool,
-    protocol::FULL_STATE,
-    removal::{RemovalError, RemovalRequest},
-    report::FederationReport,
-    seeds::Seeds,
-    state::FederationState,
-    timeline::{FederationTimeline, TimelineEvent, TimelineNote},
+    monitor::{DatacenterMonitor, observations::Observations},
+    pool::{
+        WanPool,
+        inbox::{INBOX_MAX, Message},
+        removal::{RemovalError, RemovalRequest},
+        seeds::Seeds,
+    },
+    protocol::{FULL_STATE, envelope::Envelope},
+    routing::{detour::Detours, state::FederationState},
 };
 
 /// Timeout for joining through one address.

@@ -5,7 +5,7 @@
 //!      |          |                           |                       |
 //!      error      +---------------------------+-----------------------+
 //!                                             v
-//!                     detours: servers of other datacenters relay it (crate::relay); in
+//!                     detours: servers of other datacenters relay it (relay); in
 //!                     parallel if a direct server has missed a heartbeat
 //!                                             v
 //!                     unresponsive servers, if there is time left
@@ -16,9 +16,12 @@
 //! an ID and is applied once, so that writes can be retried on any route.
 //!
 //! A request for the own datacenter comes from a server that can't reach its leader and goes
-//! through another datacenter, see [`crate::envelope`].
+//! through another datacenter, see [`crate::protocol::envelope`].
 
+pub mod attempt;
 mod detours;
+pub mod relay;
+pub mod request;
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -28,17 +31,21 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use topology::Datacenter;
 
-use self::detours::{DetourAttempt, DetourPacing};
-use crate::{
+use self::{
     attempt::{AttemptLog, CONNECT_TIMEOUT, EnvelopeTransport},
-    detour::{Detours, RelayRefusals, RelayTarget},
-    envelope::Envelope,
+    detours::{DetourAttempt, DetourPacing},
+    request::{ForwardAttempt, ServerSelection},
+};
+use crate::{
     error::{ForwardError, RemoteEffect},
-    forward_attempt::{ForwardAttempt, ServerSelection},
     health::{DatacenterHealth, HealthVerdict},
-    limiter::{self, RequestLimiter},
-    ranking::ServerRequirement,
-    routing_table::{RemoteDatacenter, RemoteServer, RoutingTable},
+    protocol::envelope::Envelope,
+    routing::{
+        detour::{Detours, RelayRefusals, RelayTarget},
+        limiter::{self, RequestLimiter},
+        ranking::ServerRequirement,
+        table::{RemoteDatacenter, RemoteServer, RoutingTable},
+    },
 };
 
 /// How long it takes until the rows of the matrix reflect a health change: heartbeats announce a

@@ -1,8 +1,8 @@
 //! The health of another datacenter, derived from the observations of the local servers.
 //!
 //! Each server of the local datacenter is an observer: it monitors some servers of the other
-//! datacenters ([`crate::assignment`]) and sends its observations to its peers
-//! ([`crate::observations`]). A server is *down* if at least [`OBSERVERS_MIN`] observers (or all,
+//! datacenters ([`crate::monitor::assignment`]) and sends its observations to its peers
+//! ([`crate::monitor::observations`]). A server is *down* if at least [`OBSERVERS_MIN`] observers (or all,
 //! if there are fewer) report it as down, and none as up:
 //!
 //! ```text
@@ -29,6 +29,9 @@
 //! counts as reachable: requests then fail by their own timeouts.
 
 pub(crate) mod evaluator;
+pub mod matrix;
+pub mod report;
+pub mod timeline;
 
 mod tally;
 
@@ -36,7 +39,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 
 use topology::{Datacenter, NodeName};
 
-use crate::heartbeat::Heartbeat;
+use crate::protocol::heartbeat::Heartbeat;
 
 /// The number of observers that must agree that a server is down, if there are as many.
 pub const OBSERVERS_MIN: usize = 2;

@@ -4,55 +4,45 @@
 //! datacenters are reachable. A request to another datacenter is sent in an [`Envelope`] to one of
 //! its servers. The content of an envelope is opaque to this crate, so that datacenters with
 //! different versions can work together.
+//!
+//! No folder uses one further up.
+//!
+//! ```text
+//! federation/   the handle, the task that owns everything below, and requests from other datacenters
+//! metrics
+//! gateway/      one UDP port through which all servers of a datacenter are reached
+//! pool/         the WAN gossip pool: joining, servers behind gateways, removed datacenters
+//! monitor/      which servers to observe, and what the observations mean
+//! forward/      sends a request to another datacenter, directly or through a relay
+//! routing/      which servers to try: ranking, detours, circuit breakers, limits, hedged reads
+//! health/       the health of datacenters, the reachability matrix, the timeline
+//! error
+//! protocol/     what servers of different datacenters send to each other
+//! ```
 
-pub mod attempt;
-pub mod breaker;
-pub mod detour;
-pub mod envelope;
 pub mod error;
 pub mod federation;
 pub mod forward;
-pub mod forward_attempt;
 pub mod gateway;
-pub mod gateway_directory;
 pub mod health;
-pub mod heartbeat;
-pub mod hedge;
-pub mod inbound;
-pub mod limiter;
-pub mod matrix;
 pub mod metrics;
 pub mod monitor;
-pub mod observations;
 pub mod pool;
 pub mod protocol;
-pub mod ranking;
-pub mod relay;
-pub mod removal;
-pub mod report;
-pub mod seeds;
-pub mod timeline;
-
-mod activity;
-mod assignment;
-mod driver;
-mod event_detector;
-mod inbox;
-mod routing_table;
-mod state;
+pub mod routing;
 
 use std::pin::Pin;
 
-pub use detour::Detours;
-pub use envelope::{Envelope, EnvelopeConsistency};
+pub use crate::federation::inbound::FederationHandler;
+pub use crate::health::matrix::Matrix;
+pub use crate::health::report::FederationReport;
+pub use crate::protocol::envelope::{Envelope, EnvelopeConsistency};
+pub use crate::protocol::heartbeat::Heartbeat;
+pub use crate::routing::detour::Detours;
 pub use error::{ForwardError, RemoteEffect, WanPoolError};
 pub use federation::{Federation, FederationConfig, Randomness, Runner};
 pub use forward::Forwarded;
 pub use health::{DatacenterHealth, Degradation, HealthVerdict};
-pub use heartbeat::Heartbeat;
-pub use inbound::FederationHandler;
-pub use matrix::Matrix;
-pub use report::FederationReport;
 
 /// A future for traits that are used as trait objects.
 pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send + 'static>>;

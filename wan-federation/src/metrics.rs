@@ -6,8 +6,10 @@ use certs::link::ServiceRejection;
 use topology::{Datacenter, MemberStatus, PoolMember, series};
 
 use crate::{
-    error::ForwardError, forward::Forwarded, health::DatacenterHealth, relay::RelayReply,
-    routing_table::RoutingTable,
+    error::ForwardError,
+    forward::{Forwarded, relay::RelayReply},
+    health::DatacenterHealth,
+    routing::table::RoutingTable,
 };
 
 /// The number of members by status.

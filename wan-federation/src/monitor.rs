@@ -8,13 +8,16 @@
 //!   observations of peers ---+
 //! ```
 //!
-//! A server monitors the remote servers assigned to it ([`crate::assignment`]), and all servers of
-//! datacenters that it is sending requests to ([`crate::activity`]). Its local peers report the
+//! A server monitors the remote servers assigned to it ([`assignment`]), and all servers of
+//! datacenters that it is sending requests to ([`crate::routing::activity`]). Its local peers report the
 //! others.
 //!
 //! Pure, with the previous state. The driver calls it after every change and at an interval,
 //! because silence causes no event.
 
+pub(crate) mod assignment;
+pub(crate) mod event_detector;
+pub mod observations;
 mod peers;
 mod reporting;
 mod tracked_server;
@@ -33,24 +36,29 @@ use topology::{
     Datacenter, MemberProfile, MemberStatus, NodeName, PoolMember, drain::DatacenterDrain,
 };
 
-use self::{peers::PeerObservations, tracked_server::TrackedServer};
-use crate::{
-    activity::RequestActivity,
+use self::{
     assignment::{ServerKey, assigned_servers},
     event_detector::EventDetector,
+    observations::{Observations, sender::ObservationSender},
+    peers::PeerObservations,
+    tracked_server::TrackedServer,
+};
+use crate::{
     health::{
         self, DatacenterHealth, DatacenterObservations, HealthChange, Observation, PathStatus,
         evaluator::HealthEvaluator,
+        matrix::{
+            EncodedRow,
+            collector::{MatrixCollector, RowSource},
+        },
+        timeline::TimelineNote,
     },
-    heartbeat::Heartbeat,
-    limiter::{DatacenterLimiters, RequestLimiter},
-    matrix::{
-        EncodedRow,
-        collector::{MatrixCollector, RowSource},
+    protocol::heartbeat::Heartbeat,
+    routing::{
+        activity::RequestActivity,
+        limiter::{DatacenterLimiters, RequestLimiter},
+        table::{RemoteDatacenter, RemoteServer, RoutingTable},
     },
-    observations::{Observations, sender::ObservationSender},
-    routing_table::{RemoteDatacenter, RemoteServer, RoutingTable},
-    timeline::TimelineNote,
 };
 
 /// How long a heartbeat may be unanswered before other servers are preferred: a round trip of 300

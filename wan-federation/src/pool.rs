@@ -8,6 +8,11 @@
 //! the member's profile names, and packets from a member's address with another certificate are
 //! dropped.
 
+pub mod gateway_directory;
+pub(crate) mod inbox;
+pub mod removal;
+pub mod seeds;
+
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -25,12 +30,11 @@ use topology::{
 };
 use tracing::{debug, warn};
 
+use self::{gateway_directory::GatewayDirectory, inbox::Message};
 use crate::{
-    gateway_directory::GatewayDirectory,
-    inbox::Message,
+    health::timeline::{TimelineEventKind, TimelineNote},
     protocol::{FULL_STATE, GOSSIP_PACKET, REFUSED_CLUSTER, REFUSED_REMOVED},
-    state::FederationState,
-    timeline::{TimelineEventKind, TimelineNote},
+    routing::state::FederationState,
 };
 
 /// Timeout for sending a packet or exchanging the full state.

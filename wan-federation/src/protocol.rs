@@ -2,6 +2,9 @@
 //!
 //! They are part of the protocol: never reuse a number.
 
+pub mod envelope;
+pub mod heartbeat;
+
 use certs::link::{RequestKind, ServiceRejection};
 
 /// An envelope with a request for this datacenter.

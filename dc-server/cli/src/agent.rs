@@ -5,10 +5,8 @@ use std::{collections::BTreeMap, io::Write};
 use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::Value;
 
-use super::{
-    ArgumentCount, CliCommand, FORMAT, Invocation, client::Completion, response::ReadResponse,
-    usage_error,
-};
+use super::{ArgumentCount, CliCommand, FORMAT, Invocation, response::ReadResponse, usage_error};
+use crate::api_client::Completion;
 
 pub(super) const INFO: CliCommand = CliCommand {
     name: "info",

@@ -3,13 +3,12 @@
 use std::fs;
 
 use anyhow::{anyhow, bail, ensure};
+use client::go_error_text;
 use serde_json::Value;
 use topology::text;
 
 use super::{
-    CliCommand, FILTER, Invocation,
-    client::go_error_text,
-    config_text,
+    CliCommand, FILTER, Invocation, config_text,
     flags::{ArgumentCount, Flag},
     kv::{MODIFY_INDEX, strict_cas},
     response::{ReadResponse, text_field},

@@ -8,10 +8,10 @@ use serde_json::{Map, Serializer, Value, ser::PrettyFormatter};
 
 use super::{
     CliCommand, Invocation,
-    client::ApiClient,
     response::{ReadResponse, text},
     usage_error,
 };
+use crate::api_client::ApiClient;
 
 const CONFIGURATION: &str = "/v1/connect/ca/configuration";
 

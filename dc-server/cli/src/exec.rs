@@ -17,7 +17,7 @@ use api::rpc::event::UserEvent;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use lan_agent::{
-    events::REMOTE_EXEC,
+    agent::events::REMOTE_EXEC,
     remote_exec::job::{JobSpec, PREFIX},
 };
 use tokio::time::Instant;
@@ -25,7 +25,8 @@ use topology::duration;
 use uuid::Uuid;
 
 use self::{job::Job, results::JobResults};
-use super::{ArgumentCount, CliCommand, Invocation, client::Completion, usage_error};
+use super::{ArgumentCount, CliCommand, Invocation, usage_error};
+use crate::api_client::Completion;
 
 pub(super) const COMMAND: CliCommand = CliCommand {
     name: "exec",

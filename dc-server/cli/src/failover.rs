@@ -2,16 +2,16 @@
 
 use std::io::Write;
 
-use lan_agent::log::escape::escape;
+use lan_agent::telemetry::log::escape::escape;
 use serde_json::{Value, json};
 
 use super::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
-    client::ApiClient,
     response::{ReadResponse, list, text},
     table::{columns, row},
     usage_error,
 };
+use crate::api_client::ApiClient;
 
 pub(super) const EXPLAIN: CliCommand = CliCommand {
     name: "failover explain",

@@ -5,7 +5,8 @@
 
 use std::{collections::BTreeMap, io, io::Write};
 
-use super::{CliCommand, CommandRunner, GROUPS, Io, StartContext, client, find_command, flags};
+use super::{CliCommand, CommandRunner, GROUPS, Io, StartContext, find_command, flags};
+use crate::api_client;
 
 /// Exit code for unknown commands, as in shells.
 const COMMAND_NOT_FOUND: u8 = 127;
@@ -128,7 +129,7 @@ pub fn command(command: &CliCommand, program: &str) -> String {
         let line = line.replace('%', program);
         text.push_str(format!("\n  {line}").trim_end_matches(' '));
     }
-    let api = client::flags(command.api);
+    let api = api_client::flags(command.api);
     if !api.is_empty() {
         text.push_str(&format!("\n\nHTTP API Options\n{}", flags::help(&api).trim_end()));
     }

@@ -36,7 +36,7 @@ use self::{
     transfer::{Transfer, TransferMode},
 };
 use crate::{
-    ArgumentCount, CliCommand, Invocation, client::ApiClient, flags::ParsedArgs, usage_error,
+    ArgumentCount, CliCommand, Invocation, api_client::ApiClient, flags::ParsedArgs, usage_error,
 };
 
 pub(super) const COMMAND: CliCommand = CliCommand {

@@ -6,17 +6,17 @@ use std::{collections::BTreeMap, io::Write};
 
 use anyhow::{Context, bail, ensure};
 use hyper::StatusCode;
-use lan_agent::log::escape::escape;
+use lan_agent::telemetry::log::escape::escape;
 use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339, macros::format_description};
 
 use super::{
     ArgumentCount, CliCommand, FILTER, Invocation,
-    client::ApiClient,
     response::{ReadResponse, list, plain, text},
     table::{self, row},
     usage_error,
 };
+use crate::api_client::ApiClient;
 
 const INTENTIONS: &str = "/v1/connect/intentions";
 

@@ -3,7 +3,7 @@
 mod transfer;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use lan_agent::wrapped_base64;
+use api::wrapped_base64;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 

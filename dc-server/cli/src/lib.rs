@@ -11,7 +11,7 @@
 #[macro_use]
 pub mod flags;
 
-pub mod client;
+pub mod api_client;
 pub mod config_text;
 pub mod interrupt;
 pub mod logging;
@@ -61,15 +61,17 @@ use std::{
     time::Duration,
 };
 
-use ::topology::text;
 use anyhow::{Context, anyhow, bail};
-use lan_agent::log::escape::escape;
+use lan_agent::telemetry::log::escape::escape;
 use serde_json::{Map, Value};
 use tokio::runtime::Builder;
+use topology::text;
 
-use self::client::ApiClient;
-use self::flags::{ArgumentCount, Flag, FlagError, ParsedArgs};
-use self::output::Output;
+use self::{
+    flags::{ArgumentCount, Flag, FlagError, ParsedArgs},
+    output::Output,
+};
+use crate::api_client::ApiClient;
 
 /// The commands of this crate except those of [`acl`].
 const COMMANDS: &[&CliCommand] = &[
@@ -493,7 +495,7 @@ fn run_one_shot(
     io: &mut Io<'_>,
 ) -> anyhow::Result<u8> {
     let mut flags = (command.flags)();
-    flags.extend(client::flags(command.api));
+    flags.extend(api_client::flags(command.api));
     let args = match flags::parse(&flags, command.arguments, args) {
         Ok(args) => args,
         // These messages include the correct syntax.

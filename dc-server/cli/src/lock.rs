@@ -22,7 +22,8 @@ use tokio::runtime;
 use topology::duration::{self, DurationError};
 
 use self::{child::ProgramSpec, keys::LockKeys};
-use super::{ArgumentCount, CliCommand, Invocation, client::ApiClient, flags::ParsedArgs};
+use super::{ArgumentCount, CliCommand, Invocation, flags::ParsedArgs};
+use crate::api_client::ApiClient;
 
 pub(super) const COMMAND: CliCommand = CliCommand {
     name: "lock",

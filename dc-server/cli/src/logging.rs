@@ -16,7 +16,7 @@ use std::{
 };
 
 use api::rpc::span::ENDED_SPANS;
-use lan_agent::log::{
+use lan_agent::telemetry::log::{
     file::LogFileConfig,
     output::{NonBlockingOutput, OutputTarget},
 };

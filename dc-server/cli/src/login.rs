@@ -7,15 +7,11 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
-use lan_agent::{files::PRIVATE_FILE_MODE, new_file::NewFile};
+use lan_agent::files::{PRIVATE_FILE_MODE, new_file::NewFile};
 use serde_json::{Value, json};
 
-use super::{
-    CliCommand, Invocation,
-    client::{ApiClient, token},
-    response::ReadResponse,
-    usage_error,
-};
+use super::{CliCommand, Invocation, response::ReadResponse, usage_error};
+use crate::api_client::ApiClient;
 
 pub(super) const LOGIN: CliCommand = CliCommand {
     name: "login",
@@ -54,7 +50,7 @@ fn login(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         bail!("Auth methods of type oidc are a feature of Consul Enterprise");
     }
     let meta = call.metadata()?;
-    let bearer = token::read_file(bearer_file)?;
+    let bearer = client::token::read_file(bearer_file)?;
     // If the file could only be written after the login, an error would leave an unused token.
     let created = create_sink(&sink).with_context(|| format!("cannot write {}", sink.display()))?;
     let body = json!({ "AuthMethod": method, "BearerToken": bearer, "Meta": meta });

@@ -8,7 +8,7 @@ use hyper::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::client::ApiResponse;
+use client::response::ApiResponse;
 
 pub(crate) trait ReadResponse {
     /// Returns the body of a successful response.

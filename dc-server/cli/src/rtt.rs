@@ -7,10 +7,10 @@ use topology::Coordinate;
 
 use super::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
-    client::ApiClient,
     response::{ReadResponse, text},
     usage_error,
 };
+use crate::api_client::ApiClient;
 
 pub(super) const COMMAND: CliCommand = CliCommand {
     name: "rtt",

@@ -9,12 +9,12 @@ use certs::{
     ca::{Authority, CertificateSubject, KeyAlgorithm, San},
     identity::Identity,
 };
+use client::go_error_text;
 use time::OffsetDateTime;
 use topology::{Datacenter, NodeName, NodeRole};
 
 use super::{
     CliCommand, Invocation,
-    client::go_error_text,
     flags::{Flag, ParsedArgs},
 };
 

@@ -13,9 +13,10 @@ use serde_json::{Map, Value, ser::PrettyFormatter};
 use topology::boolean;
 
 use super::{
-    ArgumentCount, CliCommand, FILTER, Invocation, client::ApiClient, flags::ParsedArgs,
-    response::ReadResponse, usage_error,
+    ArgumentCount, CliCommand, FILTER, Invocation, flags::ParsedArgs, response::ReadResponse,
+    usage_error,
 };
+use crate::api_client::ApiClient;
 
 pub(super) const COMMAND: CliCommand = CliCommand {
     name: "watch",
@@ -76,7 +77,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
                 let pause = progress.record_failure();
                 let kind = view.kind();
                 writeln!(call.io.err, "watch of {kind} failed, retrying in {pause:?}: {error:#}")?;
-                if client.pause(pause) == super::client::Completion::Interrupted {
+                if client.pause(pause) == crate::api_client::Completion::Interrupted {
                     return Ok(());
                 }
             }

@@ -21,7 +21,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lan_agent::{envoy_support::ENVOY_VERSIONS, files};
+use lan_agent::{agent::mesh::envoy_support::ENVOY_VERSIONS, files};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use topology::{

@@ -7,13 +7,13 @@
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
+use client::exchange::root_cause;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{HeaderMap, Method, Request, StatusCode, header::HeaderValue};
 use hyper_util::{
     client::legacy::{self, connect::HttpConnector},
     rt::{TokioExecutor, TokioTimer},
 };
-use lan_agent::http_client::root_cause;
 use serde::de::DeserializeOwned;
 
 /// Maximum response size: many times the keys of a drill.

@@ -14,7 +14,7 @@
 //! When a user restores a snapshot, its parts are in the log. So this ends the interval at once, and
 //! the log keeps nothing from before.
 
-use lan_agent::ordered_watch::{self, OrderedReceiver, OrderedSender};
+use api::ordered_watch::{self, OrderedReceiver, OrderedSender};
 use openraft::{RaftMetrics, errors::Fatal};
 
 use super::{

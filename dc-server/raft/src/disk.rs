@@ -20,8 +20,8 @@ mod wal;
 
 use std::{io, path::Path};
 
+use api::rpc::SendFuture;
 use bytes::Bytes;
-use lan_agent::rpc_client::SendFuture;
 
 use super::protocol::{LogEntry, LogId, Vote};
 

@@ -43,6 +43,7 @@ use std::{
     time::Duration,
 };
 
+use api::ordered_watch::OrderedReceiver;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use openraft::{
@@ -59,13 +60,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use topology::NodeName;
 
-pub use compaction::SNAPSHOT_ENTRIES;
-pub use inbound::RaftMessageError;
-pub use lan_agent::ordered_watch::OrderedReceiver;
-pub use lan_agent::ordered_watch::channel as ordered_channel;
-pub use status::{LeadershipStatus, LogProgress, RaftLeader, RaftRole, RaftServer, RaftStatus};
-pub use timing::RaftTiming;
-
 use self::{
     disk::{Disk, DiskError},
     freshness::StateFreshness,
@@ -79,6 +73,11 @@ use self::{
     state_machine::StateMachine,
     supervisor::RaftSupervisor,
 };
+
+pub use compaction::SNAPSHOT_ENTRIES;
+pub use inbound::RaftMessageError;
+pub use status::{LeadershipStatus, LogProgress, RaftLeader, RaftRole, RaftServer, RaftStatus};
+pub use timing::RaftTiming;
 
 type OpenRaft = openraft::Raft<TypeConfig, StateMachine>;
 

@@ -6,17 +6,15 @@
 //! pre-vote, which would otherwise count as granted.
 
 mod commits;
-pub mod directory;
-pub mod link;
 
 use std::{
     future::Future,
     sync::{Arc, OnceLock},
 };
 
+use api::{ordered_watch::OrderedReceiver, rpc::SendFuture};
 use bytes::Bytes;
 use futures::Stream;
-use lan_agent::{ordered_watch::OrderedReceiver, rpc_client::SendFuture};
 use openraft::{
     Instant as _, OptionalSend, RaftMetrics, RaftNetworkFactory, RaftNetworkV2,
     async_runtime::watch::WatchReceiver,

@@ -23,14 +23,13 @@ mod peers_file;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
+    fs, io,
     path::Path,
     pin::pin,
     sync::Arc,
 };
 
 use futures::TryStreamExt;
-use lan_agent::files;
 use openraft::{EntryPayload, RaftLogReader, entry::RaftEntry};
 use state::{ApplyError, ChangeSet, ReplicatedState};
 use topology::{MemberProfile, text};
@@ -86,12 +85,21 @@ pub async fn recover(
         let path = path.clone();
         move |source| RecoveryError::File { action, path, source }
     };
-    let Some(text) = files::read(&file, LEN_MAX).map_err(error("read"))? else { return Ok(()) };
+    let text = match fs::metadata(&file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Ok(found) if found.len() > LEN_MAX => {
+            Err(io::Error::other(format!("longer than {LEN_MAX} bytes")))
+        }
+        _ => fs::read(&file),
+    };
+    let text = text.map_err(error("read"))?;
     let peers = peers_file::parse(text::decode(text).as_bytes(), me.id)
         .map_err(|reason| RecoveryError::Invalid { path: path.clone(), reason })?;
     let own = RaftNode { name: me.name.clone(), addr: me.link.unwrap_or(me.addr) };
     let membership = replace_membership((me.id.raft_id(), &own), disk, &peers).await?;
-    files::remove(&file).map_err(error("remove"))?;
+    fs::remove_file(&file)
+        .and_then(|()| fs::File::open(dir)?.sync_all())
+        .map_err(error("remove"))?;
     let servers: Vec<String> = membership.nodes().map(|(_, node)| node.to_string()).collect();
     let servers = servers.join(", ");
     tracing::warn!(%path, servers, "replaced the Raft membership and removed the file");

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lan_agent::ordered_watch::OrderedReceiver;
+use api::ordered_watch::OrderedReceiver;
 use openraft::RaftMetrics;
 use state::view::StateView;
 use tokio::{

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::atomic::Ordering, time::Duration};
 
-use lan_agent::ordered_watch::{self, OrderedReceiver, OrderedSender};
+use api::ordered_watch::{self, OrderedReceiver, OrderedSender};
 use openraft::{
     Instant as _, RaftMetrics, ServerState, TokioInstant,
     async_runtime::watch::{WatchReceiver, WatchSender},

@@ -14,9 +14,9 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use api::ordered_watch::OrderedSender;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use lan_agent::ordered_watch::OrderedSender;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 

@@ -12,7 +12,7 @@ use topology::Datacenter;
 use tracing::{debug, info, warn};
 
 use super::write::{self, WriteContext, bootstrap};
-use crate::primary::PrimaryHandle;
+use crate::context::primary::PrimaryHandle;
 
 /// How often the leader looks for expired tokens. They are rejected at once, whether or not they were
 /// deleted.

@@ -38,14 +38,6 @@ pub struct ReadContext<'a> {
     pub dc: Option<&'a Datacenter>,
 }
 
-/// Returns the index of an answer.
-pub fn index(table: &AclTable, read: &AclRead) -> u64 {
-    match read.expanded {
-        true => table.index(),
-        false => table.index_of_kind(read.kind),
-    }
-}
-
 /// Returns one record or a list of records as JSON; `None` if there is no such record.
 pub fn answer(
     table: &AclTable,

@@ -23,8 +23,8 @@ use cli::{
 };
 use drills::processes::process::{PARENT_PIPE, allow_parent_to_trace, request_parent_death_signal};
 use lan_agent::{
+    agent::process::{self, ProcessHandles, ReloadRequests, ReloadResult},
     limits, pool,
-    process::{self, ProcessHandles, ReloadRequests, ReloadResult},
     telemetry::MetricsRegistry,
 };
 use time::OffsetDateTime;
@@ -44,8 +44,11 @@ use crate::{
         self, HostInfo, LoadedConfig, agent::addresses::AdvertisedEndpoint, flags::ConfigSources,
     },
     data_dir::{self, consul_client, permissions},
-    node::{self, Environment, LocalNode, auto_config, reload::Reloader},
-    telemetry::{self, environment::OtelEnvironment},
+    node::{
+        self, Environment, LocalNode, auto_config,
+        reload::Reloader,
+        telemetry::{self, environment::OtelEnvironment},
+    },
 };
 
 const USAGE: &str = "\

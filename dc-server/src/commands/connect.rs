@@ -25,7 +25,7 @@ use cli::{
     release,
 };
 use discovery::instance::HostPort;
-use lan_agent::{address, limits, telemetry::MetricsRegistry};
+use lan_agent::{limits, sockets::address, telemetry::MetricsRegistry};
 use proxy::{Limits, ProxyConfig, Role};
 use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
@@ -135,7 +135,7 @@ async fn serve(config: ProxyConfig) -> anyhow::Result<()> {
 
 fn log_options(args: &ParsedArgs) -> anyhow::Result<LogOptions> {
     let level = args.value("log-level").unwrap_or("info");
-    let level = lan_agent::log::parse_level(level).with_context(|| {
+    let level = lan_agent::telemetry::log::parse_level(level).with_context(|| {
         format!("-log-level: unknown level {level:?}: use trace, debug, info, warn or err")
     })?;
     Ok(LogOptions { level, json: args.is_set("log-json"), file: None })

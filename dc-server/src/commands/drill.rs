@@ -19,7 +19,7 @@ use std::{
 use anyhow::{Context, bail};
 use cli::{
     CliCommand,
-    client::token,
+    api_client::token,
     flags::{self, ArgumentCount, Flag, ParsedArgs},
     interrupt::Interrupt,
 };

@@ -19,7 +19,7 @@ use topology::{Datacenter, NodeName};
 use tracing::info;
 use wan_federation::{
     gateway::{Gateway, GatewayConfig, flows::FlowLimits, map::SERVERS_MAX},
-    seeds,
+    pool::seeds,
 };
 
 use crate::commands::agent::{self, systemd::ServiceManager};
@@ -185,7 +185,7 @@ fn settings(args: &ParsedArgs) -> anyhow::Result<GatewaySettings> {
     let dc = dc.context("datacenter is missing: set it with -datacenter")?;
     let dc = Datacenter::new(dc).context("datacenter")?;
     let level = args.value("log-level").or(file.log_level.as_deref()).unwrap_or("info");
-    let level = lan_agent::log::parse_level(level).with_context(|| {
+    let level = lan_agent::telemetry::log::parse_level(level).with_context(|| {
         format!("log-level: unknown level {level:?}: use trace, debug, info, warn or err")
     })?;
     let json = args.is_set("log-json") || file.log_json.unwrap_or(false);

@@ -5,12 +5,12 @@
 //! directory of Consul joins with the same key. [`gossip_keys`] saves the keys.
 
 use anyhow::Context;
-use lan_agent::wrapped_base64;
+use api::wrapped_base64;
 use tracing::info;
 
 use crate::{
     config::{AgentConfig, agent::cluster::GossipKey},
-    gossip_keys,
+    node::gossip_keys,
 };
 
 /// Uses the saved key if none is configured.
@@ -36,7 +36,7 @@ mod tests {
 
     use api::{catalog::Text, rpc::keyring::IndexedKeys};
     use cli::config_text::SourceText;
-    use lan_agent::gossip_keys::files::SavedKeys;
+    use lan_agent::pool::gossip_keys::files::SavedKeys;
 
     use super::*;
     use crate::config::{self, HostInfo, flags::ConfigSources};

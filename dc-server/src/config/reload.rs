@@ -30,7 +30,7 @@ pub fn plan(started: &LoadedConfig, last: &LoadedConfig, new: &LoadedConfig) -> 
         |it: &AgentConfig| it.tls.grpc.as_ref().is_some_and(|it| it.files.is_some());
     // Switching between configured certificates and the development CA requires a restart.
     let same_tls_source = current.tls.link.is_some() == new.agent.tls.link.is_some()
-        && current.tls.https.is_some() == new.agent.tls.https.is_some()
+        && current.tls.https.files.is_some() == new.agent.tls.https.files.is_some()
         && has_grpc_files(current) == has_grpc_files(&new.agent);
     let is_reloadable = |key: &ConfigKey| match key.effect {
         ChangeEffect::AfterRestart => false,

@@ -14,12 +14,13 @@ mod services;
 
 use std::{net::SocketAddr, time::Duration};
 
-use cli::flags::{self as line, ArgumentCount};
+use cli::{
+    config_text::ConfigFormat,
+    flags::{self as line, ArgumentCount},
+};
 use expect_test::{Expect, expect};
-use lan_agent::log::file::{LogFileConfig, LogRetention};
+use lan_agent::telemetry::log::file::{LogFileConfig, LogRetention};
 use proptest::prelude::*;
-
-use cli::config_text::ConfigFormat;
 
 use super::*;
 

@@ -22,8 +22,7 @@ use state::{
     txn::{TxnFailure, TxnOutcome},
 };
 
-use super::sessions;
-use crate::query::query_permission;
+use crate::{cluster::sessions, context::access::check_key_list, query::query_permission};
 
 /// Checks the permission for a write whose requirement depends on its content or on records.
 pub(super) fn check_write(
@@ -115,19 +114,6 @@ pub(super) fn check_txn(
     match failures.is_empty() {
         true => Ok(ops.iter().map(|op| without_existence(authorizer, op)).collect()),
         false => Err(TxnOutcome { results: Vec::new(), failures }),
-    }
-}
-
-/// Checks the permission to read all keys below a prefix. Whether it needs a rule of its own depends on
-/// `acl.enable_key_list_policy`; the result contains only readable keys in any case.
-pub(super) fn check_key_list(
-    authorizer: &Authorizer,
-    settings: &AclSettings,
-    prefix: &str,
-) -> Result<(), RpcError> {
-    match settings.enable_key_list_policy {
-        true => authorizer.require(&Permission::exact(Resource::Key, Access::List, prefix)),
-        false => Ok(()),
     }
 }
 

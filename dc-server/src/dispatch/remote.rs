@@ -6,87 +6,26 @@ use api::{
     acl::{Authorizer, Resource},
     catalog::{CatalogLookup, LookupSubject},
     rpc::{
-        Answer, AnswerMeta, Consistency, Operation, RpcError, RpcRequest,
+        Answer, AnswerMeta, Operation, RpcError, RpcRequest,
         span::SpanContext,
-        wire::{decode_reply, decode_request, encode_request, sender_span},
+        wire::{decode_request, sender_span},
     },
 };
-use lan_agent::fallback::FallbackServers;
+use lan_agent::servers::fallback::FallbackServers;
 use tokio::time::Instant;
 use topology::Datacenter;
 use tracing::debug;
-use wan_federation::{
-    Envelope, Federation, ForwardError, Forwarded, RemoteEffect, protocol::REFUSED_LEADERLESS,
-};
 
-use super::{Dispatcher, access::PermittedAnswer, route::Origin};
-use crate::mirror::policy::MirrorUse;
+use super::{Dispatcher, route::Origin};
+use crate::{context::access::PermittedAnswer, federation::mirror::policy::MirrorUse};
 
 /// How long to wait for another datacenter before falling back to its mirror.
 const MIRROR_FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
-
-pub(super) fn envelope(request: &RpcRequest, dc: Datacenter) -> Envelope {
-    let any_server = request.operation.is_read_only() && request.consistency == Consistency::Stale;
-    Envelope {
-        dc,
-        path: Vec::new(),
-        deadline: request.deadline,
-        request_id: request.request_id.0,
-        read_only: request.operation.is_read_only(),
-        blocking: request.blocking.is_some(),
-        consistency: match any_server {
-            true => wan_federation::EnvelopeConsistency::Any,
-            false => wan_federation::EnvelopeConsistency::Leader,
-        },
-        trace_id: request.trace_id.0,
-        payload: encode_request(request, Instant::now()),
-    }
-}
-
-pub(super) fn decode_answer(forwarded: Forwarded) -> Result<Answer, RpcError> {
-    let Forwarded { answer, path } = forwarded;
-    let mut answer = decode_reply(answer)?;
-    answer.meta.path = path;
-    Ok(answer)
-}
-
-/// Converts a forwarding error to the error of the request.
-pub(super) fn forward_error(
-    request: &RpcRequest,
-    error: ForwardError,
-    federation: &Federation,
-) -> RpcError {
-    let reason = error.to_string();
-    match error {
-        ForwardError::Unreachable { effect: RemoteEffect::Unknown, .. }
-            if !request.operation.is_read_only() =>
-        {
-            RpcError::Failed(format!("{reason}; the write may have been applied"))
-        }
-        ForwardError::UnknownDatacenter { dc } => {
-            let known: Vec<_> = federation.datacenters().into_iter().map(|(dc, _)| dc).collect();
-            unknown_datacenter(dc, &known)
-        }
-        ForwardError::Lost { dc, .. } | ForwardError::Unreachable { dc, .. } => {
-            RpcError::NoServer { dc, reason }
-        }
-        ForwardError::Refused { code: REFUSED_LEADERLESS, .. } => RpcError::NoLeader,
-        ForwardError::Deadline { .. } => RpcError::Deadline(reason),
-        _ => RpcError::Failed(reason),
-    }
-}
 
 /// Tells whether the mirror of a datacenter may answer instead after this error. It must not if the
 /// datacenter has denied the request: permissions may be older here.
 pub(super) fn may_use_mirror(error: &RpcError) -> bool {
     !matches!(error, RpcError::Bad(_) | RpcError::Denied(_) | RpcError::TooLarge(_))
-}
-
-/// Returns the error for a datacenter that is not among the `known` ones.
-pub(super) fn unknown_datacenter(dc: Datacenter, known: &[Datacenter]) -> RpcError {
-    let known: Vec<&str> = known.iter().map(Datacenter::as_str).collect();
-    let reason = format!("unknown datacenter {dc}; known datacenters: {}", known.join(", "));
-    RpcError::NoPath { dc, reason }
 }
 
 impl Dispatcher {
@@ -103,7 +42,7 @@ impl Dispatcher {
         let deadline =
             if request.blocking.is_some() { request.deadline } else { fallback_deadline };
         let limited = RpcRequest { deadline, ..request.clone() };
-        let error = match self.forward(&limited, dc.clone()).await {
+        let error = match self.context.forward(&limited, dc.clone()).await {
             Err(error) if may_use_mirror(&error) => error,
             answered => return answered,
         };
@@ -124,8 +63,8 @@ impl Dispatcher {
         payload: &[u8],
     ) -> Result<Answer, RpcError> {
         let request = decode_request(payload, Instant::now())?;
-        let home = &self.context.datacenters.home;
-        if self.context.acl.engine.authorizer(&request.token, home).is_none() {
+        let home = &self.context.home;
+        if self.context.acl.authorizer(&request.token, home).is_none() {
             // It may be a local token of the other datacenter. With this error, the client answers
             // from its cache. As anonymous, it could get an empty list instead.
             let reason = format!("the token is unknown in the fallback datacenter {home}");
@@ -138,10 +77,10 @@ impl Dispatcher {
         if let Operation::Lookup(lookup) = &request.operation
             && request.dc.as_ref() == Some(caller)
             && caller != home
-            && self.context.failover.applies_to(lookup)
+            && self.failover.failover.applies_to(lookup)
             && match &lookup.subject {
                 LookupSubject::Health { service, .. } => {
-                    self.authorize(&request, caller)?.may_read(Resource::Service, service)
+                    self.context.authorize(&request, caller)?.may_read(Resource::Service, service)
                 }
                 _ => lookup.selection.catalog_failover,
             }
@@ -159,20 +98,23 @@ impl Dispatcher {
         lookup: &CatalogLookup,
     ) -> Result<Answer, RpcError> {
         self.limiter.admit(request, Instant::now())?;
-        let mirror = self.context.mirrors.get(caller);
+        let mirror = self.mirrors().get(caller);
         let Some(mirror) = mirror.filter(|_| self.mirror_use(request, caller) != MirrorUse::Never)
         else {
             let reason = format!("the fallback datacenter has no recent mirror of {caller}");
             return Err(RpcError::Disconnected(reason));
         };
-        let (failover, age) = (&self.context.failover, || mirror.age().unwrap_or(Duration::MAX));
+        let (failover, age) = (&self.failover.failover, || mirror.age().unwrap_or(Duration::MAX));
         let read = async |authorizer: &Arc<Authorizer>, blocking| {
-            let access = self.request_access(request, authorizer);
+            let access = self.context.request_access(request, authorizer);
             failover.answer(lookup, Some(caller), &access, blocking, age).await
         };
-        let (home, authorizer) = (self.home(), self.authorize(request, self.home())?);
-        let waiting = read(&authorizer, request.blocking.map(|it| self.timeouts.waits.clamp(it)));
-        let answer = match self.while_permitted(request, home, &authorizer, waiting).await? {
+        let (home, authorizer) =
+            (&self.context.home, self.context.authorize(request, &self.context.home)?);
+        let waiting =
+            read(&authorizer, request.blocking.map(|it| self.context.timeouts.waits.clamp(it)));
+        let answer = match self.context.while_permitted(request, home, &authorizer, waiting).await?
+        {
             PermittedAnswer::Current(answer) => answer,
             PermittedAnswer::Outdated(current) => read(&current, None).await?,
         };
@@ -180,15 +122,6 @@ impl Dispatcher {
             meta: AnswerMeta { mirrored: true, ..mirror.mark_stale(answer.meta) },
             ..answer
         })
-    }
-
-    /// Fetches changes for the mirror of another datacenter: from its servers if `direct`,
-    /// otherwise through the leader of this datacenter.
-    pub async fn pull(&self, request: RpcRequest, direct: bool) -> Result<Answer, RpcError> {
-        match request.dc.clone() {
-            Some(dc) if direct => self.forward(&request, dc).await,
-            _ => self.call(request, Origin::Agent).await,
-        }
     }
 
     /// Answers a request that arrived over the WAN.
@@ -206,12 +139,5 @@ mod tests {
     fn a_mirror_does_not_answer_denied_requests() {
         assert!(!may_use_mirror(&RpcError::token_not_found()));
         assert!(may_use_mirror(&RpcError::NoLeader));
-    }
-
-    #[test]
-    fn unknown_datacenter_error_lists_the_known_ones() {
-        let [dc, one, two] = ["dc9", "dc1", "dc2"].map(|name| Datacenter::new(name).unwrap());
-        let RpcError::NoPath { reason, .. } = unknown_datacenter(dc, &[one, two]) else { panic!() };
-        assert_eq!(reason, "unknown datacenter dc9; known datacenters: dc1, dc2");
     }
 }

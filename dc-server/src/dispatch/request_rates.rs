@@ -17,10 +17,10 @@
 
 use std::{future::ready, sync::Arc, time::Duration};
 
-use api::rpc::{Answer, Consistency, RpcError, RpcRequest, operation::Priority};
+use api::rpc::{Answer, Consistency, RpcError, RpcRequest, SendFuture, operation::Priority};
 use arc_swap::ArcSwap;
-use lan_agent::{
-    rpc_client::{RpcClient, SendFuture, ServerControl},
+use lan_agent::servers::{
+    rpc_client::{RpcClient, ServerControl},
     server_status::ServerStatus,
 };
 use parking_lot::Mutex;

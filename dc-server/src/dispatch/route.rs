@@ -23,7 +23,7 @@ use std::time::Duration;
 use api::rpc::{Operation, Place, RpcRequest};
 use topology::Datacenter;
 
-use crate::{metrics::RouteMetrics, mirror::policy::MirrorUse, primary::PrimaryHandle};
+use crate::{federation::mirror::policy::MirrorUse, metrics::RouteMetrics};
 
 /// How long the leader must be missing before requests take a detour through another datacenter.
 /// Longer than an election.
@@ -72,14 +72,6 @@ pub struct RouteContext {
     pub last_contact: Duration,
     /// Whether the mirror of the requested datacenter may be used.
     pub mirror: MirrorUse,
-}
-
-#[derive(Debug, Clone)]
-pub struct DatacenterNames {
-    /// The datacenter of this server.
-    pub home: Datacenter,
-    /// The datacenter that writes configuration entries and global ACL records for all.
-    pub primary: PrimaryHandle,
 }
 
 /// Where a request is answered.

@@ -9,6 +9,8 @@
 //! the index of any part differs from the one the client has seen, or when the health of a
 //! datacenter changes.
 
+pub(crate) mod merge;
+
 use std::{collections::BTreeMap, pin::pin, sync::Arc};
 
 use api::{
@@ -19,20 +21,16 @@ use api::{
     },
 };
 use bytes::Bytes;
-use futures::{
-    StreamExt,
-    future::{BoxFuture, join_all},
-    stream::FuturesUnordered,
-};
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::{Duration, Instant, sleep, sleep_until, timeout_at};
 use topology::Datacenter;
 use wan_federation::{DatacenterHealth, Federation};
 
-use super::{Dispatcher, gather::GATHER_TIMEOUT, remote::may_use_mirror, route::Origin};
+use super::{Dispatcher, remote::may_use_mirror, route::Origin};
 use crate::{
-    mirror::policy::MirrorUse,
+    context::forward::GATHER_TIMEOUT,
+    federation::mirror::policy::MirrorUse,
     query::{self, QueryEngine},
-    union,
 };
 
 /// Delay before a failed blocking query to a datacenter is repeated.
@@ -42,16 +40,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 struct UnionParts(Vec<(UnionPart, Option<Answer>)>);
 
 impl Dispatcher {
-    /// Boxed, because a request that sends further requests would have a recursive type.
-    pub(super) fn answer_union<'a>(
-        &'a self,
-        request: &'a RpcRequest,
-        union: &'a UnionLookup,
-    ) -> BoxFuture<'a, Result<Answer, RpcError>> {
-        Box::pin(self.build_union(request, union))
-    }
-
-    async fn build_union(
+    pub(super) async fn answer_union(
         &self,
         request: &RpcRequest,
         union: &UnionLookup,
@@ -62,7 +51,7 @@ impl Dispatcher {
         }
         let mut changes = self.context.federation.as_ref().map(Federation::changes);
         let parts = self.ask_parts(request, union).await;
-        let (queries, client) = (&self.queries, self.client(request));
+        let (queries, client) = (&self.context.queries, self.client(request));
         let Some(blocking) = request.blocking else {
             return parts.merge(queries, &client, union, request).await;
         };
@@ -73,7 +62,7 @@ impl Dispatcher {
         if has_changed {
             return parts.merge(queries, &client, union, request).await;
         }
-        let until = Instant::now() + self.timeouts.waits.clamp(blocking).wait;
+        let until = Instant::now() + self.context.timeouts.waits.clamp(blocking).wait;
         let health = parts.health_by_datacenter();
         let mut changed = pin!(self.wait_for_change(request, union, &parts, until));
         loop {
@@ -135,8 +124,8 @@ impl Dispatcher {
 
     /// Returns whose turn it is to process long answers. Each datacenter checks the token itself.
     fn client(&self, request: &RpcRequest) -> Arc<Authorizer> {
-        let unrestricted = self.context.acl.engine.unrestricted();
-        self.authorizer(&request.token).unwrap_or_else(|_| unrestricted.clone())
+        let unrestricted = self.context.acl.unrestricted();
+        self.context.authorizer(&request.token).unwrap_or_else(|_| unrestricted.clone())
     }
 
     async fn count_records(
@@ -146,8 +135,8 @@ impl Dispatcher {
         answer: &Answer,
     ) -> Result<usize, RpcError> {
         let (lookup, body) = (union.lookup.clone(), answer.body.clone());
-        let count = move || Ok(union::count_records(&lookup, &body));
-        self.queries.run(client, answer.body.len(), count).await
+        let count = move || Ok(merge::count_records(&lookup, &body));
+        self.context.queries.run(client, answer.body.len(), count).await
     }
 
     /// Queries one datacenter, or its mirror if it does not respond.
@@ -172,7 +161,7 @@ impl Dispatcher {
             stale.consistency != request.consistency && request.consistency == Consistency::Default;
         match may
             && may_use_mirror(&error)
-            && *dc != self.context.datacenters.home
+            && *dc != self.context.home
             && self.mirror_use(&stale, dc) != MirrorUse::Never
         {
             true => self.answer_from_mirror(&stale, dc.clone()).await,
@@ -189,7 +178,7 @@ impl Dispatcher {
         deadline: Instant,
     ) -> RpcRequest {
         let mut lookup = union.lookup.clone();
-        lookup.selection.wan &= *dc != self.context.datacenters.home;
+        lookup.selection.wan &= *dc != self.context.home;
         // Naming the local datacenter as well prevents failover.
         let (dc, operation) = (Some(dc.clone()), Operation::Lookup(lookup));
         RpcRequest { dc, blocking, deadline, operation, ..request.clone() }
@@ -227,7 +216,7 @@ impl Dispatcher {
     fn datacenters_by_distance(&self) -> Vec<Datacenter> {
         match &self.context.federation {
             Some(federation) => federation.datacenters().into_iter().map(|(dc, _)| dc).collect(),
-            None => vec![self.context.datacenters.home.clone()],
+            None => vec![self.context.home.clone()],
         }
     }
 
@@ -235,7 +224,7 @@ impl Dispatcher {
         let all = self.context.federation.iter().flat_map(Federation::datacenters);
         let mut all: BTreeMap<_, _> =
             all.map(|(dc, verdict)| (dc, verdict.health.to_string())).collect();
-        all.entry(self.context.datacenters.home.clone())
+        all.entry(self.context.home.clone())
             .or_insert_with(|| DatacenterHealth::Healthy.to_string());
         all
     }
@@ -282,7 +271,7 @@ impl UnionParts {
         };
         let bodies: Vec<Bytes> = answers.into_iter().map(|answer| answer.body).collect();
         let (lookup, len) = (union.lookup.clone(), bodies.iter().map(Bytes::len).sum());
-        let body = encoder.run(client, len, move || union::merge_bodies(&lookup, bodies)).await?;
+        let body = encoder.run(client, len, move || merge::merge_bodies(&lookup, bodies)).await?;
         Ok(Answer { outcome: AnswerOutcome::Found, meta, body })
     }
 }

@@ -22,7 +22,7 @@ use super::{
     view::FederationView,
 };
 use crate::{
-    acl::engine::RequestAccess,
+    context::access::engine::RequestAccess,
     query::{
         self,
         served::{ServedCatalog, ServedPart, VisibleCatalog},

@@ -7,14 +7,16 @@
 //! ```
 //!
 //! The record and its states are described in [`topology::drain`]. One datacenter takes the steps
-//! ([`coordinator`]), as [`progress`] decides. If it is lost, the next one continues. Without one, the
+//! ([`task`]), as [`progress`] decides. If it is lost, the next one continues. Without one, the
 //! share stays as it is. The share is only what should happen: [`remaining`] tells what has happened.
 
-pub mod coordinator;
 pub mod progress;
 pub mod receivers;
 pub mod remaining;
+pub(crate) mod requests;
 pub mod schedule;
+pub(crate) mod status;
+pub mod task;
 
 use std::time::Duration;
 
@@ -25,7 +27,7 @@ use tokio::time::{Instant, sleep};
 use topology::{Datacenter, drain::DatacenterDrain};
 use wan_federation::{
     DatacenterHealth, Federation,
-    timeline::{TimelineEventKind, TimelineNote},
+    health::timeline::{TimelineEventKind, TimelineNote},
 };
 
 /// A change usually needs a heartbeat in each direction and a check of the other leader: 1.5 s.

@@ -27,7 +27,7 @@ use super::{
     subject::FailoverSubject,
     view::FederationView,
 };
-use crate::acl::engine::RequestAccess;
+use crate::context::access::engine::RequestAccess;
 
 /// Where the lookups of clients in one datacenter go.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,7 +15,7 @@ use wan_federation::Federation;
 use super::{
     Failover, cache::DecisionKey, decision::Reason, plan::plan_subject, subject::FailoverSubject,
 };
-use crate::blocking::with_jitter;
+use crate::query::blocking::with_jitter;
 
 /// Retry interval for datacenters without a mirror, which can't be watched.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,5 +1,5 @@
 //! Decides how the failover of a service continues: when lookups leave a target for longer than a
-//! moment, and how they return. Pure functions, called by the leader ([`super::recorder`]).
+//! moment, and how they return. Pure functions, called by the leader ([`crate::failover::task`]).
 //!
 //! ```text
 //! too few instances ──▶ another target answers

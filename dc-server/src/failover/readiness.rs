@@ -11,6 +11,7 @@
 //! enough. Readiness never decides whether lookups fail over.
 
 mod capacity;
+pub(crate) mod requests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use state::view::CurrentState;
 use topology::Datacenter;
 
-use crate::mirror::Mirrors;
+use crate::federation::mirror::Mirrors;
 
 pub(super) struct RequestStates<'a> {
     pub(super) local: Arc<CurrentState>,

@@ -18,7 +18,7 @@ use state::{ReplicatedState, catalog::fold, watch::WatchTopic};
 use topology::Datacenter;
 use uuid::Uuid;
 
-use crate::lan_segment;
+use crate::query::lan_segment;
 
 /// Number of characters that messages show of the ID of a query. The whole ID permits to execute it.
 const QUERY_ID_SHOWN: usize = 8;

@@ -4,6 +4,7 @@
 //! Volumes are not known, because agents answer from their caches. What drills use does not count. Both
 //! tables are bounded: the entries that were used least recently make room.
 
+pub(crate) mod requests;
 pub mod store;
 
 use std::{

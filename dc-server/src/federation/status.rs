@@ -10,8 +10,10 @@ use topology::{
 };
 use wan_federation::{
     FederationReport, Matrix,
-    health::{Observation, PathStatus},
-    report::{DatacenterReport, RouteStatus, ServerReport},
+    health::{
+        Observation, PathStatus,
+        report::{DatacenterReport, RouteStatus, ServerReport},
+    },
 };
 
 use super::{millis, seconds};
@@ -333,17 +335,20 @@ fn refused((time_ms, conflict): &(u64, ClusterConflict)) -> RefusedServer {
 
 fn rows(report: &FederationReport) -> Vec<MatrixRowView> {
     let Matrix { rows } = &*report.matrix;
-    let cell = |(dc, cell): (&Datacenter, &wan_federation::matrix::MatrixCell)| MatrixCellView {
-        datacenter: dc.clone(),
-        health: cell.health.map_or("unknown", |health| health.as_str()),
-        rtt: cell.rtt.map(millis),
-    };
-    let row = |(dc, reported): (&Datacenter, &wan_federation::matrix::ReportedRow)| MatrixRowView {
-        from: dc.clone(),
-        told_by: reported.reported_by.clone(),
-        told_seconds_ago: report.row_ages.get(dc).copied().map_or(0.0, seconds),
-        current: reported.current,
-        to: reported.row.0.iter().map(cell).collect(),
+    let cell =
+        |(dc, cell): (&Datacenter, &wan_federation::health::matrix::MatrixCell)| MatrixCellView {
+            datacenter: dc.clone(),
+            health: cell.health.map_or("unknown", |health| health.as_str()),
+            rtt: cell.rtt.map(millis),
+        };
+    let row = |(dc, reported): (&Datacenter, &wan_federation::health::matrix::ReportedRow)| {
+        MatrixRowView {
+            from: dc.clone(),
+            told_by: reported.reported_by.clone(),
+            told_seconds_ago: report.row_ages.get(dc).copied().map_or(0.0, seconds),
+            current: reported.current,
+            to: reported.row.0.iter().map(cell).collect(),
+        }
     };
     rows.iter().map(row).collect()
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use topology::{Datacenter, MemberProfile, NodeName};
-use wan_federation::timeline::{TimelineEvent, merge};
+use wan_federation::health::timeline::{TimelineEvent, merge};
 
 /// Maximum number of events in an answer, the latest ones: full timelines of four servers, about 2
 /// MB.
@@ -83,7 +83,7 @@ impl MergedTimeline {
 
 #[cfg(test)]
 mod tests {
-    use wan_federation::timeline::{FederationTimeline, TimelineEventKind, TimelineNote};
+    use wan_federation::health::timeline::{FederationTimeline, TimelineEventKind, TimelineNote};
 
     use super::*;
 

@@ -11,10 +11,8 @@ use std::sync::Arc;
 use certs::link::SocketFactory;
 use cli::config_text::{ConfigFormat, SourceText};
 
-use crate::{
-    config::{self, HostInfo, LoadedConfig, flags::ConfigSources},
-    enrolment,
-};
+use super::enrolment;
+use crate::config::{self, HostInfo, LoadedConfig, flags::ConfigSources};
 
 /// Name of the settings in errors and warnings.
 const SOURCE_NAME: &str = "auto_config";

@@ -2,18 +2,16 @@
 
 use std::sync::Arc;
 
-use lan_agent::link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller};
+use lan_agent::servers::link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller};
 use topology::NodeRole;
 
 use super::{
-    BackgroundTask, Environment, LocalNode, NodeBase, NodeCore, core::bind_link, finish,
-    join::PoolJoiner, lan_pool::bind_pool, wan,
+    BackgroundTask, Environment, LocalNode, NodeBase, NodeCore, core::bind_link,
+    enrolment::CertificateRenewal, finish, gossip_keys, join::PoolJoiner, lan_pool::bind_pool, wan,
 };
 use crate::{
     config::AgentConfig,
     dispatch::request_rates::{LimitedRpcClient, RequestLimiter},
-    enrolment::CertificateRenewal,
-    gossip_keys,
 };
 
 /// `renewal` is absent if the certificate is configured.

@@ -9,11 +9,14 @@ use certs::{
     store::KeyStore,
 };
 use lan_agent::pool::LanPool;
-use raft::{Raft, disk, network::link::RaftLinkTransport};
+use raft::{Raft, disk};
 use topology::MemberProfile;
 
 use super::Environment;
-use crate::{blocking::WaitLimits, config, data_dir::DataDir, dispatch::RequestTimeouts};
+use crate::{
+    cluster::raft_transport::RaftLinkTransport, config, context::RequestTimeouts,
+    data_dir::DataDir, query::blocking::WaitLimits,
+};
 
 pub(super) fn bind_link(
     addr: SocketAddr,

@@ -45,7 +45,7 @@ pub(super) fn settings(
 ) -> anyhow::Result<(http::Config, Option<HttpsAcceptor>)> {
     let addresses = &config.addresses;
     let acceptor =
-        acceptor(config, "HTTPS", &addresses.https, config.tls.of_https(), me, development)?;
+        acceptor(config, "HTTPS", &addresses.https, config.tls.https.clone(), me, development)?;
     let listen = listeners(config, [&addresses.http, &addresses.https], acceptor.as_ref())?;
     let mut settings = http::Config::new(Vec::new());
     settings.listen = listen;

@@ -7,11 +7,11 @@ use std::{net::SocketAddr, time::Duration};
 
 use anyhow::bail;
 use lan_agent::{
-    address::resolve,
     pool::{LanPool, LanPoolError},
+    sockets::address::resolve,
 };
 use tracing::{info, warn};
-use wan_federation::{Federation, seeds};
+use wan_federation::{Federation, pool::seeds};
 
 use crate::config::agent::cluster::JoinOptions;
 

@@ -5,11 +5,10 @@ use std::{collections::BTreeSet, future::Future, net::SocketAddr, sync::Arc};
 use lan_agent::pool::{self, LanPool, encryption::KeyRing, segments::SegmentConfig};
 use topology::{MemberProfile, gossip};
 
-use super::Environment;
+use super::{Environment, gossip_keys};
 use crate::{
     config::{self, agent::segments::SegmentOptions},
     data_dir::DataDir,
-    gossip_keys,
 };
 
 pub(super) fn bind_pool(

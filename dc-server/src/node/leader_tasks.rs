@@ -9,12 +9,16 @@ use wan_federation::Federation;
 
 use super::{BackgroundTask, Environment};
 use crate::{
-    cluster_id, config,
-    leader::{
-        BootstrapAgreement, LeaderConfig, LeaderTasks,
-        cluster_search::{ClusterSearch, SearchConfig},
-        health::AutopilotHandle,
+    cluster::{
+        autopilot::health::AutopilotHandle,
+        bootstrap::{
+            agreement::BootstrapAgreement,
+            cluster_search::{ClusterSearch, SearchConfig},
+        },
+        id,
+        task::{LeaderConfig, LeaderTasks},
     },
+    config,
 };
 
 /// Returns the handle that the leader's tasks share with the requests about autopilot.
@@ -37,7 +41,7 @@ fn leader_config(
 ) -> LeaderConfig {
     let expect = usize::try_from(config.bootstrap_expect).ok().filter(|expect| *expect > 0);
     let expect = expect.filter(|_| !config.read_replica);
-    let cluster = cluster_id::generate(environment.seed, environment.boot_ms);
+    let cluster = id::generate(environment.seed, environment.boot_ms);
     let autopilot = autopilot.clone();
     LeaderConfig { dc: me.dc.clone(), me: me.name.clone(), expect, autopilot, cluster }
 }

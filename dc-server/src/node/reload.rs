@@ -16,10 +16,10 @@ use certs::{
 };
 use cli::logging::LevelHandle;
 use lan_agent::{
+    agent::process::{ReloadReport, ReloadResult},
     dns::DnsHandle,
     http::AdjustableLimit,
     local::LocalError,
-    process::{ReloadReport, ReloadResult},
     watches::WatchRunner,
 };
 use tokio::time::Instant;
@@ -151,7 +151,7 @@ impl ReloadTargets {
         }
         let of_grpc = config.tls.grpc.as_ref().and_then(|tls| tls.files.as_ref());
         let interfaces = [
-            ("HTTPS", config.tls.https.as_ref(), &self.acceptor),
+            ("HTTPS", config.tls.https.files.as_ref(), &self.acceptor),
             ("gRPC", of_grpc, &self.grpc_acceptor),
         ];
         for (of, pem, acceptor) in interfaces {

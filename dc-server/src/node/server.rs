@@ -2,43 +2,42 @@
 
 use std::sync::Arc;
 
+use api::ordered_watch::OrderedReceiver;
 use certs::link::{LinkEndpoint, Listener};
-use lan_agent::{link_client::LinkStatePuller, pool::LanPool, server_status::ServerStatus};
-use raft::{OrderedReceiver, Raft};
+use lan_agent::{
+    pool::LanPool,
+    servers::{link_client::LinkStatePuller, server_status::ServerStatus},
+};
+use raft::Raft;
 use wan_federation::{Federation, Runner};
 
 use super::{
     BackgroundTask, Environment, LocalNode, NodeBase, NodeCore,
     core::{bind_link, start_raft, timeouts},
-    finish,
+    enrolment, finish, gossip_keys,
     join::PoolJoiner,
     lan_pool::{bind_pool, segment_link_addresses},
     leader_tasks, wan,
 };
 use crate::{
-    acl::{
-        engine::AclEngine, login::KeySets, maintenance::AclMaintenance,
-        replication_status::ReplicationStatus,
+    acl::{maintenance::AclMaintenance, replication_status::ReplicationStatus},
+    cluster::{
+        autopilot::health::AutopilotHandle, bootstrap::agreement::BootstrapAgreement, leader_loss,
+        sessions::task,
     },
-    ca_renewal::CaRenewal,
     config::AgentConfig,
+    context::{Context, access::engine::AclEngine, primary::PrimaryHandle},
     data_dir::DataDir,
-    dispatch::{self, Dispatcher, acl::AclContext, route::DatacenterNames},
-    enrolment,
-    failover::{
-        Failover, LocalState, drain::coordinator::DrainCoordinator, recorder::FailoverRecorder,
-        usage,
+    dispatch::{
+        Dispatcher, Features,
+        link_service::LinkService,
+        server_agent::{FederationService, ServerAgent, watch_leader},
     },
-    gossip_keys,
-    leader::{BootstrapAgreement, health::AutopilotHandle, session_expiry},
-    leader_loss,
-    link_service::LinkService,
+    failover::{Failover, LocalState, task::FailoverRecorder, usage},
+    federation::{mirror::Mirrors, removal::RemovalStore},
+    mesh::task::CaRenewal,
     metrics::RaftMetrics,
-    mirror::Mirrors,
-    primary::PrimaryHandle,
     query::{QueryEngine, link_replies::LinkReplies},
-    removals::RemovalStore,
-    server::{FederationService, ServerAgent, watch_leader},
 };
 
 /// Connections and state of a server.
@@ -80,14 +79,17 @@ pub(super) async fn start(
     tasks.push(Box::pin(run));
     let autopilot = leader_tasks::autopilot(config);
     let core = ServerCore { link, pool, raft, federation, removals, server_status, autopilot };
-    let dispatch = dispatcher(config, &environment, (&core, data_dir), &mut tasks);
+    let server = start_features(config, &environment, (&core, data_dir), &mut tasks);
     let ServerCore { link, pool, raft, federation, server_status, autopilot, .. } = core;
-    let activation = config.mesh.server.activation;
-    tasks.push(Box::pin(
-        CaRenewal { raft: raft.clone(), dispatch: dispatch.clone(), activation }.run(),
-    ));
-    let gossip_keys =
-        gossip_keys::task(config, me, (&link, &pool), Some((&raft, &dispatch)), environment.seed)?;
+    let (mesh, client) = (server.dispatch.mesh.clone(), Arc::new(server.clone()));
+    tasks.push(Box::pin(CaRenewal { mesh, client }.run()));
+    let gossip_keys = gossip_keys::task(
+        config,
+        me,
+        (&link, &pool),
+        Some((&raft, &server.dispatch)),
+        environment.seed,
+    )?;
     tasks.push(Box::pin(gossip_keys));
     let (peers, leading) = ((&pool, federation.as_ref()), (&raft, &autopilot));
     let bootstrap =
@@ -103,7 +105,6 @@ pub(super) async fn start(
     );
     let wan = federation.clone().map(|wan| (config.join_wan.clone(), wan));
     let joiner = PoolJoiner::new((config.join.clone(), pool.clone()), wan);
-    let server = ServerAgent { dispatch, raft, federation, pool: pool.clone(), server_status };
     let mut listeners = vec![listener];
     for addr in segment_link_addresses(config) {
         listeners.push(bind_link(addr, &environment, me, keys)?.1);
@@ -123,72 +124,57 @@ pub(super) async fn start(
 }
 
 /// Creates the dispatcher, and starts the tasks that use it or maintain replicated records.
-fn dispatcher(
+fn start_features(
     config: &AgentConfig,
     environment: &Environment,
     (core, data_dir): (&ServerCore, Option<&DataDir>),
     tasks: &mut Vec<BackgroundTask>,
-) -> Arc<Dispatcher> {
+) -> ServerAgent {
     let ServerCore { link, pool, raft, federation, removals, server_status, autopilot } = core;
     let home = config.datacenter.clone();
     let mirrors = wan::mirrors(config);
     let (primary, promotions) = PrimaryHandle::new(config.primary().clone(), raft.view().clone());
-    let datacenters = DatacenterNames { home: home.clone(), primary: primary.clone() };
     let (coordinates, run) = raft::coordinates::writer(raft.clone());
     tasks.push(Box::pin(run));
-    let (sessions, run) = session_expiry::start(raft.clone());
+    let (sessions, run) = task::start(raft.clone());
     tasks.push(Box::pin(run));
     let failover = start_failover(config, environment, (core, data_dir), &mirrors, tasks);
     let (settings, view) = (config.acl.settings.clone(), raft.view().clone());
     let replication = ReplicationStatus::new(settings.enabled);
-    let acl = AclContext {
-        engine: AclEngine::new(settings, home.clone(), view, link.clock()),
-        replication: replication.clone(),
-        key_sets: KeySets::default(),
-        data_dir: config.data_dir.clone(),
-    };
-    let context = dispatch::Context {
-        acl,
-        mesh: config.mesh.server.clone(),
-        datacenters: datacenters.clone(),
+    let context = Context {
+        home: home.clone(),
+        primary: primary.clone(),
         raft: raft.clone(),
         link: link.clone(),
-        federation: federation.clone(),
-        removals: removals.clone(),
         pool: pool.clone(),
+        federation: federation.clone(),
         server_status: server_status.clone(),
-        mirrors: mirrors.clone(),
-        failover: failover.clone(),
+        acl: AclEngine::new(settings, home.clone(), view, link.clock()),
+        queries: failover.local().queries.clone(),
+        timeouts: timeouts(config),
+        seeds: environment.seed.into(),
+    };
+    let features = Features {
+        failover,
+        mirrors,
+        removals: removals.clone(),
         coordinates,
         sessions,
         autopilot: autopilot.clone(),
+        acl_replication: replication.clone(),
+        mesh: config.mesh.server.clone(),
         gossip_key: gossip_keys::configured(config),
+        data_dir: config.data_dir.clone(),
     };
-    let dispatch = Dispatcher::new(context, timeouts(config), environment.seed);
-    if let Some(federation) = federation.clone() {
-        let (raft, dispatch) = (raft.clone(), dispatch.clone());
-        let schedule = config.practice.clone();
-        let watch = (dispatch.clone(), raft.clone(), federation.clone());
-        tasks.push(Box::pin(DrainCoordinator::watch_readiness(watch.0, watch.1, watch.2)));
-        let coordinator = DrainCoordinator { failover, raft, federation, dispatch, schedule };
-        tasks.push(Box::pin(coordinator.run()));
-    }
-    tasks.extend(wan::replicators(
-        config,
-        environment,
-        (datacenters, promotions),
-        &dispatch,
-        raft,
-        (mirrors, federation.as_ref()),
-        replication,
-    ));
+    let server = ServerAgent::new(Dispatcher::new(context, features));
+    tasks.extend(wan::tasks(config, environment.seed, &server, promotions, replication));
     if config.acl.settings.enabled {
         let (raft, link) = (raft.clone(), link.clone());
         let initial_management = config.acl.initial_management.clone();
         let maintenance = AclMaintenance { home, primary, raft, link, initial_management };
         tasks.push(Box::pin(maintenance.run()));
     }
-    dispatch
+    server
 }
 
 /// Creates the failover, and starts the tasks that record what has moved and what callers use.

@@ -9,7 +9,7 @@ use lan_agent::{
 };
 use topology::MemberProfile;
 
-use crate::{config, data_dir::DataDir, lan_segment::SEGMENT_META};
+use crate::{config, data_dir::DataDir, query::lan_segment::SEGMENT_META};
 
 /// Restores services and checks that were registered through the API, and adds those from the
 /// configuration.

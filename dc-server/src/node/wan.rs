@@ -8,7 +8,10 @@ use certs::{
     link::{self, AcceptPolicy, LinkEndpoint, LinkLimits},
     store::KeyStore,
 };
-use lan_agent::{fallback::FallbackServers, link_client::ClientLinkService, pool::LanPool};
+use lan_agent::{
+    pool::LanPool,
+    servers::{fallback::FallbackServers, link_client::ClientLinkService},
+};
 use raft::Raft;
 use tokio::sync::mpsc;
 use topology::{
@@ -22,18 +25,18 @@ use wan_federation::{Detours, Federation, Runner};
 use super::{BackgroundTask, Environment};
 use crate::{
     acl::replication_status::ReplicationStatus,
-    catalog_replication::MirrorPuller,
-    cluster_id::ClusterId,
+    cluster::id::ClusterId,
     config,
-    config_replication::RecordReplicator,
+    context::primary::PromotionRequest,
     data_dir::DataDir,
-    dispatch::{Dispatcher, route::DatacenterNames},
-    failover::{Failover, LocalState},
-    mirror::{self, MIRRORS_TAG, Mirrors, policy::StalenessLimits},
-    primary::PromotionRequest,
-    promotion::PromotionTask,
-    removals::RemovalStore,
-    wan_roster::WanRoster,
+    dispatch::server_agent::ServerAgent,
+    failover::{Failover, LocalState, drain::task::DrainCoordinator},
+    federation::{
+        mirror::{self, MIRRORS_TAG, Mirrors, policy::StalenessLimits, task::MirrorPuller},
+        primary::{replication::RecordReplicator, task::PromotionTask},
+        removal::RemovalStore,
+        roster::WanRoster,
+    },
 };
 
 struct FederationContext<'a> {
@@ -172,31 +175,37 @@ pub(super) fn failover(
     )
 }
 
-/// Returns the tasks that replicate data from other datacenters: catalogs for the mirrors, and
-/// configuration entries from the primary one.
-pub(super) fn replicators(
+/// Returns the tasks that work with other datacenters: drains, mirrors, and the records of the primary one.
+pub(super) fn tasks(
     config: &config::AgentConfig,
-    environment: &Environment,
-    (datacenters, promotions): (DatacenterNames, mpsc::Receiver<PromotionRequest>),
-    dispatch: &Arc<Dispatcher>,
-    raft: &Raft,
-    (mirrors, federation): (Mirrors, Option<&Federation>),
+    seed: u64,
+    server: &ServerAgent,
+    requests: mpsc::Receiver<PromotionRequest>,
     status: ReplicationStatus,
 ) -> Vec<BackgroundTask> {
-    let (dispatch, seed) = (dispatch.clone(), environment.seed);
-    let mut tasks: Vec<BackgroundTask> = Vec::new();
-    if let Some(federation) = federation.filter(|_| config.federation.mirrors).cloned() {
-        let puller = MirrorPuller { mirrors, dispatch: dispatch.clone(), federation, seed };
-        tasks.push(Box::pin(puller.run()));
+    let (dispatch, mut tasks) = (&server.dispatch, Vec::<BackgroundTask>::new());
+    let parts = || (dispatch.context.clone(), Arc::new(server.clone()));
+    if let Some(federation) = server.federation.clone() {
+        let coordinator = DrainCoordinator {
+            requests: dispatch.failover.clone(),
+            federation: federation.clone(),
+            schedule: config.practice.clone(),
+        };
+        tasks.push(Box::pin(DrainCoordinator::watch_readiness(
+            dispatch.failover.clone(),
+            federation.clone(),
+        )));
+        tasks.push(Box::pin(coordinator.run()));
+        if config.federation.mirrors {
+            let ((context, client), mirrors) = (parts(), dispatch.mirrors().clone());
+            let puller =
+                MirrorPuller { mirrors, context, client, federation: federation.clone(), seed };
+            tasks.push(Box::pin(puller.run()));
+        }
+        let (context, client) = parts();
+        tasks.push(Box::pin(PromotionTask { context, client, federation, requests }.run()));
     }
-    if let Some(federation) = federation.cloned() {
-        let (datacenters, dispatch) = (datacenters.clone(), dispatch.clone());
-        let (raft, requests) = (raft.clone(), promotions);
-        let task = PromotionTask { datacenters, raft, dispatch, federation, requests };
-        tasks.push(Box::pin(task.run()));
-    }
-    let (raft, bootstrap) = (raft.clone(), config.config_entries.clone());
-    let replicator = RecordReplicator { datacenters, raft, dispatch, bootstrap, status, seed };
-    tasks.push(Box::pin(replicator.run()));
+    let ((context, client), bootstrap) = (parts(), config.config_entries.clone());
+    tasks.push(Box::pin(RecordReplicator { context, client, bootstrap, status, seed }.run()));
     tasks
 }

@@ -9,7 +9,7 @@ use api::{
     catalog::Text,
     rpc::{Answer, AnswerMeta, AnswerOutcome, Operation, RpcError},
 };
-use lan_agent::{
+use lan_agent::limits::{
     large_bodies::{LargeBodies, WeakBody},
     long_work::LongWork,
 };

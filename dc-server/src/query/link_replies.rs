@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::rpc::{Answer, RpcError, wire::encode_reply};
 use bytes::Bytes;
-use lan_agent::large_bodies::LARGE_LEN;
+use lan_agent::limits::large_bodies::LARGE_LEN;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Limit for large replies that are being sent, in units of [`LARGE_LEN`]: 256 MiB.

@@ -23,7 +23,6 @@ use topology::Datacenter;
 use super::{
     CATALOG, StateVersion, json, keys, lookup, mesh, size, stored_records, visibility::Visibility,
 };
-use crate::acl;
 
 /// Length of a key in a JSON list of keys, without the key itself.
 const KEY_LEN: usize = 25;
@@ -187,7 +186,7 @@ pub fn head(
             }
         }
         Operation::SessionRead(_) => (state.sessions().index(), true),
-        Operation::AclRead(read) => (acl::read::index(state.acl(), read), true),
+        Operation::AclRead(read) => (stored_records::acl_index(state.acl(), read), true),
         Operation::AclReplicate => {
             (state.clock().created_ms().saturating_add(state.acl().global().index()), true)
         }

@@ -7,11 +7,14 @@ use api::{
     catalog::Text,
     go_json,
     prepared_query::PreparedQueryDefinition,
-    rpc::{RpcError, requirement::config_entry_read_permission, session::SessionSelect},
+    rpc::{
+        RpcError, acl::AclRead, requirement::config_entry_read_permission, session::SessionSelect,
+    },
 };
 use bytes::Bytes;
 use state::{
     ReplicatedState,
+    acl::AclTable,
     config_entries::{ConfigEntry, ConfigEntryTable},
     coordinates::StoredCoordinate,
     prepared_queries::{PreparedQueryEntry, PreparedQueryTable},
@@ -20,9 +23,9 @@ use state::{
 
 use super::{
     json::{self, session::SessionJson},
+    lan_segment,
     visibility::Visibility,
 };
-use crate::lan_segment;
 
 /// What decides which configuration entries are visible.
 pub(super) const CONFIG_ENTRIES: [Resource; 3] =
@@ -159,4 +162,12 @@ fn query_json(
         }
     };
     json.map_err(|error| RpcError::Failed(format!("could not encode a prepared query: {error}")))
+}
+
+/// Returns the index of an answer about access control.
+pub fn acl_index(table: &AclTable, read: &AclRead) -> u64 {
+    match read.expanded {
+        true => table.index(),
+        false => table.index_of_kind(read.kind),
+    }
 }

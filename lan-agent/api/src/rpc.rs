@@ -43,6 +43,9 @@ pub use union::{UnionLookup, UnionPart};
 
 use crate::acl::Secret;
 
+/// A future for traits that are used as trait objects.
+pub type SendFuture<T> = futures::future::BoxFuture<'static, T>;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Consistency {

@@ -10,13 +10,13 @@ use std::{sync::Arc, time::Duration};
 use api::{
     acl::Secret,
     catalog::{CatalogLookup, CheckStatus, HealthCheck, LookupSubject, NodeServices, Text},
-    rpc::{Answer, Blocking, RpcError},
+    rpc::{Answer, Blocking, RpcError, SendFuture},
 };
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
 use tokio::{sync::mpsc, time::sleep};
 
 use super::{CheckResult, driver::AliasResult};
-use crate::{local::LocalServices, rpc_client::SendFuture};
+use crate::local::LocalServices;
 
 /// Shortest time between two evaluations of the local checks, of which hundreds may change every
 /// second.

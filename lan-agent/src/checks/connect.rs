@@ -11,7 +11,7 @@ use tokio::{net::TcpStream, time::sleep};
 
 use certs::resolver::HostResolver;
 
-use crate::address::split;
+use crate::sockets::address::split;
 
 /// Most addresses of a host name that are tried.
 const ADDRESSES_MAX: usize = 16;

@@ -16,13 +16,11 @@ mod frames;
 use std::{fs, time::Duration};
 
 use api::definition::DockerCommand;
+use client::exchange::HttpReply;
 use rustix::process::Pid;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-
-pub(super) use self::engine::DockerClient;
-pub use self::engine::DockerHost;
 
 use self::{engine::DockerError, frames::FrameDecoder};
 use super::{
@@ -31,7 +29,9 @@ use super::{
     process::kill_tree,
     script::{health_from_exit_code, timeout_message},
 };
-use crate::http_client::HttpReply;
+
+pub(super) use self::engine::DockerClient;
+pub use self::engine::DockerHost;
 
 /// Most bytes of output that are read.
 const OUTPUT_READ_MAX: u64 = 16 << 20;

@@ -11,13 +11,13 @@
 
 use api::definition::TargetProbe;
 use bytes::Bytes;
+use client::exchange::{ExchangeError, IoStream, over_http2};
 use hyper::{
     HeaderMap, Request, StatusCode, Version,
     header::{CONTENT_TYPE, HeaderValue, TE, USER_AGENT},
 };
 
 use super::{CheckResult, connect::CheckTarget, http, prober::ProbeContext, tls::AlpnOffer};
-use crate::http_client::{ExchangeError, IoStream, over_http2};
 
 /// Longest response that is read; a status has 7 bytes.
 const ANSWER_LEN_MAX: usize = 4 * 1024;

@@ -2,11 +2,11 @@
 //! critical.
 
 use api::definition::TargetProbe;
+use client::exchange::IoStream;
 use h2::Ping;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{CheckResult, prober::ProbeContext, tls::AlpnOffer};
-use crate::http_client::IoStream;
 
 /// Sends one ping. The caller sets the deadline.
 pub(super) async fn check(h2ping: &TargetProbe, tools: &ProbeContext) -> CheckResult {

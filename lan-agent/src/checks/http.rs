@@ -16,6 +16,7 @@ use api::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use certs::https::HttpProtocol;
+use client::exchange::{HttpReply, over_http1, over_http2};
 use hyper::{
     HeaderMap, Method, Request, StatusCode, Uri, Version,
     ext::ReasonPhrase,
@@ -26,7 +27,6 @@ use topology::duration;
 
 use self::url::{Scheme, Url, without_password};
 use super::{CheckResult, output::OutputTail, prober::ProbeContext, tls::AlpnOffer};
-use crate::http_client::{HttpReply, over_http1, over_http2};
 
 /// Default `User-Agent`. Some servers recognise Consul's.
 pub(super) const USER_AGENT: &str = "Consul Health Check";

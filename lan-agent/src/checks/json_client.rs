@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{acl::Secret, definition::HttpProbe};
 use certs::store::WallClock;
+use client::exchange::ExchangeError;
 use hyper::{HeaderMap, header::RETRY_AFTER};
 use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
@@ -16,7 +17,6 @@ use super::{
     prober::ProbeContext,
     tls::CheckCredentials,
 };
-use crate::http_client::ExchangeError;
 
 /// A client that trusts certain certificate authorities.
 pub struct JsonClient {

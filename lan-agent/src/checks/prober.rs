@@ -7,6 +7,7 @@ use api::{
     definition::{CheckDefinition, HttpProbe, Probe, TargetProbe},
 };
 use certs::resolver::HostResolver;
+use client::exchange::IoStream;
 use tokio::time::timeout;
 use topology::duration;
 
@@ -21,7 +22,6 @@ use super::{
     tls::{AlpnOffer, CheckCredentials, ProbeTls},
     udp,
 };
-use crate::http_client::IoStream;
 
 /// Default timeout of programs, as in Consul.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,7 +10,7 @@ use api::{
     acl::Secret,
     catalog::{CatalogLookup, CatalogNode, CheckStatus, Text},
     definition::{CheckDefinition, OUTPUT_LEN_MAX, Probe, Thresholds},
-    rpc::{Answer, Blocking, RpcError},
+    rpc::{Answer, Blocking, RpcError, SendFuture},
 };
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -21,10 +21,7 @@ use super::{
     prober::{PreparedCheck, ProbeContext, prepare},
     slots::RunLimits,
 };
-use crate::{
-    local::{self, LocalServices, state::DefinitionSource},
-    rpc_client::SendFuture,
-};
+use crate::local::{self, LocalServices, state::DefinitionSource};
 
 /// Longer than any successful operation.
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(20);

@@ -12,7 +12,7 @@ use super::{
     CheckResult,
     connect::{CheckConnectError, CheckTarget},
 };
-use crate::connections::connect_udp;
+use crate::sockets::connect_udp;
 
 /// Sends a datagram to all addresses of the host name. One response is enough.
 pub(super) async fn check(

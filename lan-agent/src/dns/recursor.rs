@@ -36,7 +36,7 @@ use tracing::debug;
 
 use self::{answer_cache::RecursorCache, unresponsive::UnresponsiveRecursors};
 use super::{answer::DnsReply, message::Transport, request::DnsRequest, settings::Recursors};
-use crate::connections::connect_udp;
+use crate::sockets::connect_udp;
 
 /// Most recursors that are tried for a question.
 const ATTEMPTS_MAX: usize = 8;

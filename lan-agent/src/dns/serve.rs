@@ -10,8 +10,8 @@
 //! Questions for recursors ([`super::recursor`]) and other datacenters ([`super::source`]) have
 //! lower limits than those here, so there is always capacity for local names.
 //!
-//! Only encoding and decoding use hickory. Its server starts a task for every datagram, which is a
-//! third of the cost of an answer when the agent is a server and has the data in memory.
+//! hickory-server reads and writes the messages of a connection, and ends idle ones. Its loops for
+//! accepting connections and for UDP are not used: docs/ARCHITECTURE.md says why.
 
 use std::{
     io,
@@ -20,19 +20,18 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Bytes, BytesMut};
-use futures::{FutureExt, SinkExt, StreamExt, stream::FuturesUnordered};
-use hickory_proto::op::ResponseCode;
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use hickory_proto::op::{ResponseCode, SerialMessage};
+use hickory_server::{
+    net::{DnsStreamHandle, runtime::iocompat::AsyncIoTokioAsStd, tcp},
+    server::TimeoutStream,
+};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{Semaphore, SemaphorePermit},
-    time::{Instant, timeout},
+    time::Instant,
 };
-use tokio_util::{
-    codec::{Framed, LengthDelimitedCodec},
-    sync::CancellationToken,
-    task::TaskTracker,
-};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{debug, warn};
 
 use super::{
@@ -43,9 +42,9 @@ use super::{
     resolve::DnsResolver,
 };
 use crate::{
-    connections::{self, ClientKey, ConnectionLimiter},
     limits,
     metrics::DnsMetrics,
+    sockets::{self, ClientKey, ConnectionLimiter},
 };
 
 /// Most sockets per address. Machines with more cores need them for other work.
@@ -59,11 +58,8 @@ const WAITING_MAX: usize = 16_384;
 /// datacenters.
 const PIPELINED_MAX: usize = 256;
 
-/// How long a connection may be idle, as in Consul.
+/// How long a connection may be idle, as in Consul. That includes a client that does not read.
 const IDLE_MAX: Duration = Duration::from_secs(8);
-
-/// Timeout for sending an answer to a client.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Delay after a socket error, which is usually a lack of memory or file descriptors.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
@@ -93,7 +89,7 @@ impl DnsSockets {
     pub(super) fn bind(addr: SocketAddr) -> Result<(Self, SocketAddr), DnsBindError> {
         let failed = |source| DnsBindError { addr, source };
         // TCP first: it fails if another process uses the port, while UDP ports can be shared.
-        let tcp = connections::listen(addr).map_err(failed)?;
+        let tcp = sockets::listen(addr).map_err(failed)?;
         let addr = tcp.local_addr().map_err(failed)?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let udp = (0..cores.min(SOCKETS_MAX))
@@ -228,7 +224,7 @@ impl DnsServer {
                         tokio::select! {
                             biased;
                             () = server.stop.cancelled() => {}
-                            ended = server.handle_connection(stream, from.ip()) => {
+                            ended = server.handle_connection(stream, from) => {
                                 if let Err(error) = ended {
                                     debug!(%from, %error, "DNS connection failed");
                                 }
@@ -248,36 +244,55 @@ impl DnsServer {
     async fn handle_connection(
         self: &Arc<Self>,
         stream: TcpStream,
-        from: IpAddr,
+        from: SocketAddr,
     ) -> io::Result<()> {
         stream.set_nodelay(true)?;
-        let mut frames: Framed<TcpStream, LengthDelimitedCodec> =
-            LengthDelimitedCodec::builder().length_field_length(2).new_framed(stream);
+        let (stream, mut answers) = tcp::TcpStream::from_stream_with_buffer_size(
+            AsyncIoTokioAsStd(stream),
+            from,
+            PIPELINED_MAX,
+        );
+        // It sends the queued answers before it reads the next question.
+        let mut questions = TimeoutStream::new(stream, IDLE_MAX);
+        let mut send =
+            |bytes| answers.send(SerialMessage::new(bytes, from)).map_err(io::Error::other);
         let mut in_progress = FuturesUnordered::new();
-        let mut open = true;
-        while open || !in_progress.is_empty() {
-            tokio::select! {
-                Some(answer) = in_progress.next() => write(&mut frames, answer).await?,
-                frame = timeout(IDLE_MAX, frames.next()), if open && in_progress.len() < PIPELINED_MAX => {
-                    match frame {
-                        Ok(Some(frame)) => match self.parse_frame(&frame?) {
-                            Some(Ok(request)) => match self.admit_pipelined(&request, in_progress.len()) {
-                                Some(permit) => {
-                                    let answer = self.clone().answer(request, Transport::Tcp, from);
-                                    in_progress.push(answer.inspect(move |_| drop(permit)));
-                                }
-                                None => write(&mut frames, request.header_only(ResponseCode::ServFail).to_vec()).await?,
-                            },
-                            Some(Err(header)) => write(&mut frames, header).await?,
-                            // The client does not speak DNS: close the connection.
-                            None => open = false,
-                        },
-                        Ok(None) | Err(_) => open = false,
+        loop {
+            let question = tokio::select! {
+                biased;
+                question = questions.next(), if in_progress.len() < PIPELINED_MAX => question,
+                Some(answer) = in_progress.next() => {
+                    send(answer)?;
+                    continue;
+                }
+            };
+            let Some(question) = question.transpose()? else {
+                // The client has sent all questions, and may still read.
+                match in_progress.next().await {
+                    Some(answer) => send(answer)?,
+                    None => return Ok(()),
+                }
+                continue;
+            };
+            let parsed = request::parse(question.bytes());
+            if !matches!(parsed, IncomingMessage::Question(_)) {
+                self.metrics.malformed.increment(1);
+            }
+            match parsed {
+                IncomingMessage::Question(request) => {
+                    match self.admit_pipelined(&request, in_progress.len()) {
+                        Some(permit) => {
+                            let answer = self.clone().answer(request, Transport::Tcp, from.ip());
+                            in_progress.push(answer.inspect(move |_| drop(permit)));
+                        }
+                        None => send(request.header_only(ResponseCode::ServFail).to_vec())?,
                     }
                 }
+                IncomingMessage::Malformed(header) => send(header.to_vec())?,
+                // The client does not speak DNS.
+                IncomingMessage::Ignored => return Ok(()),
             }
         }
-        Ok(())
     }
 
     /// Returns a permit for a question on a connection where `waiting` others wait.
@@ -295,19 +310,6 @@ impl DnsServer {
         }
         permit
     }
-
-    /// Parses a message: a question, or the response to a malformed one.
-    fn parse_frame(&self, bytes: &BytesMut) -> Option<Result<Box<request::DnsRequest>, Vec<u8>>> {
-        let request = request::parse(bytes);
-        if !matches!(request, IncomingMessage::Question(_)) {
-            self.metrics.malformed.increment(1);
-        }
-        match request {
-            IncomingMessage::Question(request) => Some(Ok(request)),
-            IncomingMessage::Malformed(header) => Some(Err(header.to_vec())),
-            IncomingMessage::Ignored => None,
-        }
-    }
 }
 
 async fn send(socket: &DatagramSocket, bytes: &[u8], to: datagrams::DatagramPeer) {
@@ -315,11 +317,4 @@ async fn send(socket: &DatagramSocket, bytes: &[u8], to: datagrams::DatagramPeer
     if let Err(error) = socket.send(bytes, to).await {
         debug!(to = %to.addr, %error, "could not send a DNS answer");
     }
-}
-
-async fn write(
-    frames: &mut Framed<TcpStream, LengthDelimitedCodec>,
-    bytes: Vec<u8>,
-) -> io::Result<()> {
-    timeout(WRITE_TIMEOUT, frames.send(Bytes::from(bytes))).await?
 }

@@ -17,7 +17,10 @@ use tokio::{sync::Semaphore, time::Instant};
 use topology::Datacenter;
 
 use super::{decode_cache::DecodeCache, records::LookupRecords, settings::DnsSettings};
-use crate::{agent::Agent, cache::CacheKey, lookup::LookupRequest};
+use crate::{
+    agent::{Agent, lookup::LookupRequest},
+    cache::CacheKey,
+};
 
 /// Timeout for an answer. Most resolvers give up or try another server after 5 s and should get
 /// SERVFAIL before that.

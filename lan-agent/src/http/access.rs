@@ -11,10 +11,7 @@ use axum::http::StatusCode;
 use tokio::time::sleep;
 
 use super::{context::RequestContext, error::RequestError, reply::ApiReply};
-use crate::{
-    agent::Agent,
-    local::state::{LocalCheck, NodeState},
-};
+use crate::agent::Agent;
 
 /// Consul's answer without ACLs. Nomad, for example, recognizes it and continues without tokens.
 const ACL_DISABLED: &str = "ACL support disabled";
@@ -95,18 +92,6 @@ pub(super) fn check_enabled(agent: &Agent, path: &str) -> Result<(), RequestErro
     match !agent.config.acl.enabled && is_missing() {
         true => Err(RequestError::new(StatusCode::UNAUTHORIZED, ACL_DISABLED)),
         false => Ok(()),
-    }
-}
-
-/// Returns the permission for a check: that of its service, or of the node.
-pub(super) fn check_permission<'a>(
-    state: &'a NodeState,
-    check: &'a LocalCheck,
-    access: Access,
-) -> Permission<'a> {
-    match &*check.check.service_id {
-        "" => Permission::exact(Resource::Node, access, &state.node().name),
-        _ => Permission::exact(Resource::Service, access, &check.check.service_name),
     }
 }
 

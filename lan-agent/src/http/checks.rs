@@ -1,26 +1,24 @@
 //! `/v1/agent/check*`: the checks of this node, answered by the agent itself.
 
 use api::{
-    acl::{Access, Authorizer, Permission, Resource},
+    acl::{Access, Permission, Resource},
     catalog::{CheckStatus, CheckView, HealthCheck, Text, to_json},
-    definition::{self, Probe},
+    definition::{self},
     filter::FilterSchema,
     json_record::{RecordFields, RecordFormat},
-    rpc::RpcError,
 };
 use serde_json::{Map, Value, json};
 
 use super::{
-    access::{ListFilter, check_permission},
+    access::ListFilter,
     context::RequestContext,
     error::RequestError,
     lookup::filter,
     reply::{ApiReply, ApiResult},
-    services::{apply_change, check_scripts_allowed, read_json},
+    services::read_json,
 };
 use crate::{
-    agent::Agent,
-    checks::truncate_output,
+    agent::registrations::check_permission,
     local::{
         ignore_unknown,
         state::{DefinitionSource, LocalCheck, NodeState, UnknownId},
@@ -56,7 +54,7 @@ pub(super) async fn register(mut cx: RequestContext) -> ApiResult {
     let value = read_json(&mut cx).await?;
     let mut check =
         definition::check(&value).map_err(|error| RequestError::bad_request(error.to_string()))?;
-    check_scripts_allowed(&cx, &check)?;
+    cx.agent.check_scripts_allowed(&check)?;
     check.token = cx.client_token();
     let authorizer = cx.authorizer().await?;
     let allowed = cx.agent.local.read(|state| {
@@ -67,20 +65,18 @@ pub(super) async fn register(mut cx: RequestContext) -> ApiResult {
         Ok(authorizer.require(&permission))
     });
     allowed.map_err(|unknown: UnknownId| RequestError::internal(unknown.to_string()))??;
-    require_write(&cx.agent, &authorizer, &check.id)?;
-    apply_change(cx.agent.local.clone(), move |local| {
-        local.register_check(check, DefinitionSource::Api)
-    })
-    .await
+    cx.agent.require_check_write(&authorizer, &check.id)?;
+    cx.agent.apply_change(move |local| local.register_check(check, DefinitionSource::Api)).await?;
+    Ok(ApiReply::empty())
 }
 
 /// `PUT /v1/agent/check/deregister/:id`.
 pub(super) async fn deregister(cx: RequestContext) -> ApiResult {
     let id: Text = cx.path_end()?.into();
     let authorizer = cx.authorizer().await?;
-    require_write(&cx.agent, &authorizer, &id)?;
-    apply_change(cx.agent.local.clone(), move |local| ignore_unknown(local.deregister_check(&id)))
-        .await
+    cx.agent.require_check_write(&authorizer, &id)?;
+    cx.agent.apply_change(move |local| ignore_unknown(local.deregister_check(&id))).await?;
+    Ok(ApiReply::empty())
 }
 
 /// `PUT /v1/agent/check/update/:id` with `{"Status": "passing", "Output": ""}`.
@@ -92,44 +88,16 @@ pub(super) async fn update(mut cx: RequestContext) -> ApiResult {
     let Some(health) = CheckStatus::from_name(&status) else {
         return Err(RequestError::bad_request(format!("Invalid check status: '{status}'")));
     };
-    report(cx, id, health, output).await
+    cx.agent.report_check(id.into(), health, output, &cx.client_token()).await?;
+    Ok(ApiReply::empty())
 }
 
 /// `PUT /v1/agent/check/pass/:id?note=`, and the same with `warn` and `fail`.
 pub(super) async fn report_note(cx: RequestContext, health: CheckStatus) -> ApiResult {
     let id = cx.path_end()?;
     let note = cx.query.get("note").unwrap_or_default().to_owned();
-    report(cx, id, health, note).await
-}
-
-/// Records the result of a TTL check. Other checks do not accept results.
-async fn report(cx: RequestContext, id: String, health: CheckStatus, output: String) -> ApiResult {
-    let id: Text = id.into();
-    let authorizer = cx.authorizer().await?;
-    require_write(&cx.agent, &authorizer, &id)?;
-    let ttl = cx.agent.local.read(|state| {
-        let definition = &state.check(&id)?.definition;
-        let len_max = cx.agent.local.output_len_max(definition);
-        matches!(definition.probe, Probe::Ttl(_)).then_some(len_max)
-    });
-    let Some(len_max) = ttl else {
-        let text = format!("CheckID {id:?} does not have associated TTL");
-        return Err(RequestError::internal(text));
-    };
-    let output = truncate_output(output, len_max);
-    apply_change(cx.agent.local.clone(), move |local| local.report(&id, health, &output)).await
-}
-
-/// Checks whether a token permits to change a registered check.
-pub(super) fn require_write(
-    agent: &Agent,
-    authorizer: &Authorizer,
-    id: &str,
-) -> Result<(), RpcError> {
-    agent.local.read(|state| match state.check(id) {
-        Some(check) => authorizer.require(&check_permission(state, check, Access::Write)),
-        None => Ok(()),
-    })
+    cx.agent.report_check(id.into(), health, note, &cx.client_token()).await?;
+    Ok(ApiReply::empty())
 }
 
 /// Returns the tags of a check's service.

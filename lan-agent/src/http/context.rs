@@ -42,11 +42,13 @@ use super::{
     union::{DatacenterSelection, parse_index_vector},
 };
 use crate::{
-    agent::Agent,
+    agent::{
+        Agent,
+        lookup::{LookupAnswer, LookupRequest},
+    },
     cache::{CacheKey, CachedRead, rules::CacheControl},
-    connections::ClientKey,
-    long_work::LongWork,
-    lookup::{LookupAnswer, LookupRequest},
+    limits::long_work::LongWork,
+    sockets::ClientKey,
 };
 
 /// The trace ID, in requests and responses.
@@ -176,8 +178,7 @@ impl RequestContext {
 
     /// Resolves what the token of the request permits.
     pub(super) async fn authorizer(&self) -> Result<Arc<Authorizer>, RequestError> {
-        let token = self.agent.config.tokens.or_default(self.client_token());
-        Ok(self.agent.authorizer(&token).await?)
+        Ok(self.agent.client_authorizer(&self.client_token()).await?)
     }
 
     /// Runs work for a number of records, without delaying other requests if there are many.

@@ -17,7 +17,10 @@ use super::{
     error::RequestError,
     reply::{ApiReply, ApiResult},
 };
-use crate::{event_log::ReceivedEvent, events::EventQuery, pool::LanPoolError};
+use crate::{
+    agent::events::EventQuery,
+    pool::{LanPoolError, event_log::ReceivedEvent},
+};
 
 const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 

@@ -1,14 +1,9 @@
-//! The HTTP API for parts of the agent itself that act for a client, with the token of that client.
-//!
-//! There is no connection, so the rules and limits for clients (`http_config`) do not apply.
+//! The HTTP API without a connection, for simulations. The rules and limits of `http_config` do not apply.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
-use axum::{
-    Router,
-    body::{Body, Bytes},
-    http::{Request, Response},
-};
+use axum::{body::Body, http::Response};
+use client::AgentConnection;
 use http_body_util::BodyExt;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
@@ -19,24 +14,21 @@ use super::{
     routes,
     rules::{AccessRules, HttpLimits},
 };
-use crate::{agent::Agent, http_client::RequestBody};
+use crate::agent::Agent;
 
-#[derive(Debug, Clone)]
-pub struct InProcessApi(TowerToHyperService<Router>);
-
-impl InProcessApi {
-    pub fn new(agent: Arc<Agent>) -> Self {
-        let origins = OriginRules::new(&agent, &[], Vec::new(), &[]);
-        let state = HttpState::new(agent, AccessRules::default(), origins, HttpLimits::default());
-        Self(TowerToHyperService::new(routes::router(state, [].into(), None)))
-    }
-
-    pub async fn send(
-        &self,
-        request: Request<RequestBody>,
-    ) -> Result<Response<Bytes>, axum::Error> {
-        let Ok(response) = self.0.call(request.map(Body::new)).await;
-        let (head, body) = response.into_parts();
-        Ok(Response::from_parts(head, body.collect().await?.to_bytes()))
-    }
+pub fn connect(agent: Arc<Agent>) -> AgentConnection {
+    let origins = OriginRules::new(&agent, &[], Vec::new(), &[]);
+    let state = HttpState::new(agent, AccessRules::default(), origins, HttpLimits::default());
+    let router = TowerToHyperService::new(routes::router(state, [].into(), None));
+    AgentConnection::in_process(Arc::new(move |request| {
+        let response = router.call(request.map(Body::new));
+        Box::pin(async move {
+            let Ok(response) = response.await;
+            let (head, body) = response.into_parts();
+            Ok(Response::from_parts(
+                head,
+                body.collect().await.map_err(io::Error::other)?.to_bytes(),
+            ))
+        })
+    }))
 }

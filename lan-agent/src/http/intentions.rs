@@ -22,7 +22,7 @@ use super::{
     lookup::{CachePolicy, cached_reply},
     reply::{ApiReply, ApiResult, IndexHeader},
 };
-use crate::lookup::LookupAnswer;
+use crate::agent::lookup::LookupAnswer;
 
 /// `GET /v1/connect/intentions`, with `?filter`.
 pub(super) async fn list(cx: RequestContext) -> ApiResult {

@@ -22,7 +22,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixSocket, UnixStream};
 use tracing::{info, warn};
 
 use super::rules::PeerAddress;
-use crate::connections::{self, BACKLOG};
+use crate::sockets::{self, BACKLOG};
 
 #[derive(Debug, Clone)]
 pub enum ListenConfig {
@@ -126,7 +126,7 @@ impl HttpListener {
 }
 
 fn bind_tcp(addr: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
-    let listener = connections::listen(addr)?;
+    let listener = sockets::listen(addr)?;
     let addr = listener.local_addr()?;
     Ok((listener, addr))
 }

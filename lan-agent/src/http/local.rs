@@ -20,9 +20,9 @@ use super::{
     stats::stats,
 };
 use crate::{
-    address,
     agent::{CAUSEWAY_VERSION_KEY, CONSUL_VERSION},
     pool::LanPoolError,
+    sockets::address,
 };
 
 /// Consul's tag that tells whether a node has access control. Nodes without it do not set it.

@@ -20,7 +20,7 @@ use super::{
     reply::{ApiReply, ApiResult, IndexHeader},
     union::{self, DatacenterSelection},
 };
-use crate::lookup::LookupAnswer;
+use crate::agent::lookup::LookupAnswer;
 
 const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 

@@ -13,7 +13,7 @@ use super::{
     error::RequestError,
     reply::{ApiReply, ApiResult},
 };
-use crate::log::{self, LogFormat, LogLine};
+use crate::telemetry::log::{self, LogFormat, LogLine};
 
 /// Interval of streamed metrics, as in Consul.
 const METRICS_INTERVAL: Duration = Duration::from_secs(10);

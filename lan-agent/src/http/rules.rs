@@ -6,7 +6,7 @@ use api::rpc::operation::{VALUE_LEN_MAX, WRITE_LEN_MAX};
 use axum::http::{Method, StatusCode};
 
 use super::{context::decode_path, error::RequestError, network::Network};
-use crate::connections::ClientKey;
+use crate::sockets::ClientKey;
 
 /// Default limit for the request line and headers, in bytes.
 pub const HEAD_LEN_MAX: usize = 32 * 1024;

@@ -48,8 +48,8 @@ use super::{
 };
 use crate::{
     agent::Agent,
-    connections::{ConnectionLimiter, ConnectionPermit, ExceededLimit},
     limits,
+    sockets::{ConnectionLimiter, ConnectionPermit, ExceededLimit},
 };
 
 /// How long a client may neither complete a request head nor read a part of a response. Longer than

@@ -1,26 +1,20 @@
 //! `/v1/agent/service*`, `/v1/agent/health/service/*`, `/v1/agent/maintenance`: the services of
 //! this node, answered by the agent itself.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
-
 use api::{
-    acl::{Access, Authorizer, Permission, Resource},
-    catalog::{
-        CatalogService, CheckStatus, Field, FieldValue, NODE_MAINTENANCE, SERVICE_MAINTENANCE,
-        Text, to_json,
-    },
-    definition::{self, CheckDefinition, ServiceDefinition},
+    acl::Access,
+    catalog::{CatalogService, CheckStatus, NODE_MAINTENANCE, SERVICE_MAINTENANCE, Text},
     filter::FilterSchema,
     rpc::RpcError,
 };
 use axum::http::{HeaderName, HeaderValue, StatusCode, header::ACCEPT};
 use serde_json::{Map, Value, json};
-use tokio::time::{Instant, timeout_at};
-use topology::{Datacenter, boolean};
+use tokio::time::Instant;
+use topology::boolean;
 
 use super::{
     access::ListFilter,
-    checks::{self, check_json},
+    checks::check_json,
     context::{RequestContext, parse_wait},
     error::RequestError,
     go_json::read_body,
@@ -28,11 +22,8 @@ use super::{
     reply::{ApiReply, ApiResult},
 };
 use crate::{
-    agent::Agent,
-    local::{
-        LocalError, LocalServices, ServiceWatch, ignore_unknown,
-        state::{DefinitionSource, NodeState},
-    },
+    agent::registrations::{service_json, service_permission},
+    local::state::NodeState,
 };
 
 /// Changes whenever the service definition does.
@@ -43,25 +34,6 @@ const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 
 /// Explanation in 413 responses.
 const BODY_SETTING: &str = "It is the limit for KV values (limits.kv_max_value_size).";
-
-/// Agents return these fields first, in another order than servers.
-const FIRST_FIELDS: [&str; 12] = [
-    "Kind",
-    "ID",
-    "Service",
-    "Tags",
-    "Meta",
-    "Port",
-    "Address",
-    "SocketPath",
-    "TaggedAddresses",
-    "Weights",
-    "EnableTagOverride",
-    "Datacenter",
-];
-
-const SCRIPTS_DISABLED: &str = "Scripts are disabled on this agent from remote calls; to enable, \
-                          configure 'enable_script_checks' to true";
 
 /// `GET /v1/agent/services`, with `?filter`.
 pub(super) async fn list(cx: RequestContext) -> ApiResult {
@@ -88,7 +60,7 @@ pub(super) async fn list(cx: RequestContext) -> ApiResult {
 /// most for `?wait`.
 pub(super) async fn get(cx: RequestContext) -> ApiResult {
     let id = cx.path_end()?;
-    let known = cx.query.get("hash").map(str::to_owned);
+    let known = cx.query.get("hash").and_then(|hash| u64::from_str_radix(hash, 16).ok());
     let wait = match cx.query.get("wait") {
         Some(text) => {
             parse_wait(text).ok_or_else(|| RequestError::bad_request("Invalid wait time"))?
@@ -96,86 +68,30 @@ pub(super) async fn get(cx: RequestContext) -> ApiResult {
         None => std::time::Duration::ZERO,
     };
     let until = Instant::now() + cx.bounds.wait(wait);
-    let mut watch = None;
-    loop {
-        watch.iter_mut().for_each(ServiceWatch::mark_unchanged);
-        let found = cx.agent.local.read(|state| state.service(&id).map(|it| it.service.clone()));
-        let Some(service) = found else {
-            let text = format!("unknown service ID: {id}");
-            return Err(RequestError::new(StatusCode::NOT_FOUND, text));
-        };
-        // The token may have changed in the meantime.
-        cx.authorizer().await?.require(&service_permission(&service.name, Access::Read))?;
-        let mut body = service_json(&cx.agent.config.me.dc, &service);
-        let hash = content_hash(&body);
-        let is_known = known.as_ref() == Some(&hash) && !cx.agent.stopping().is_cancelled();
-        let waits = is_known && Instant::now() < until;
-        // After a change or the wait, the permission is checked again.
-        if waits {
-            match &mut watch {
-                // The service may have changed since it was read.
-                None => watch = Some(cx.agent.local.watch(&id.as_str().into())),
-                Some(watch) => drop(timeout_at(until, watch.changed()).await),
-            }
-            continue;
-        }
-        body["ContentHash"] = Value::from(hash.as_str());
-        let value = HeaderValue::from_str(&hash).unwrap_or(HeaderValue::from_static(""));
-        return Ok(ApiReply::value(&body).with_header(CONTENT_HASH, value));
-    }
+    let Some((mut body, hash)) =
+        cx.agent.watch_service(&id, &cx.client_token(), known, until).await?
+    else {
+        return Err(RequestError::new(StatusCode::NOT_FOUND, format!("unknown service ID: {id}")));
+    };
+    // Consul's format.
+    let hash = format!("{hash:016x}");
+    body["ContentHash"] = Value::from(hash.as_str());
+    let value = HeaderValue::from_str(&hash).unwrap_or(HeaderValue::from_static(""));
+    Ok(ApiReply::value(&body).with_header(CONTENT_HASH, value))
 }
 
 /// `PUT /v1/agent/service/register`, with `?replace-existing-checks`.
 pub(super) async fn register(mut cx: RequestContext) -> ApiResult {
     let replace = cx.query.is_true("replace-existing-checks");
     let value = read_json(&mut cx).await?;
-    let mut definition = definition::service(&value)
-        .map_err(|error| RequestError::bad_request(error.to_string()))?;
-    definition.all_checks().try_for_each(|check| check_scripts_allowed(&cx, check))?;
-    definition.set_token(cx.client_token());
-    let agent = cx.agent.clone();
-    require_register(&agent, &definition).await?;
-    if let Some(sidecar) = &definition.sidecar {
-        require_register(&agent, sidecar).await?;
-    }
-    apply_change(cx.agent.local.clone(), move |local| {
-        local.register(definition, DefinitionSource::Api, replace)
-    })
-    .await
-}
-
-/// Checks whether the token of a definition permits to register it, and to replace the service and
-/// the checks with its IDs.
-async fn require_register(agent: &Agent, definition: &ServiceDefinition) -> Result<(), RpcError> {
-    let token = agent.config.tokens.or_default(definition.token.clone());
-    let authorizer = agent.authorizer(&token).await?;
-    authorizer.require_registration(&definition.service)?;
-    let mut checks = definition.checks.iter();
-    checks.try_for_each(|check| checks::require_write(agent, &authorizer, &check.id))?;
-    agent.local.read(|state| {
-        let replaced = state.service(&definition.service.id);
-        replaced.map_or(Ok(()), |it| authorizer.require_registration(&it.service))
-    })
-}
-
-/// Checks whether a token permits to change a registered service.
-fn require_write(agent: &Agent, authorizer: &Authorizer, id: &str) -> Result<(), RpcError> {
-    agent.local.read(|state| match state.service(id) {
-        Some(it) => authorizer.require(&service_permission(&it.service.name, Access::Write)),
-        None => Ok(()),
-    })
-}
-
-fn service_permission(name: &str, access: Access) -> Permission<'_> {
-    Permission::exact(Resource::Service, access, name)
+    cx.agent.register_service(&value, cx.client_token(), replace).await?;
+    Ok(ApiReply::empty())
 }
 
 /// `PUT /v1/agent/service/deregister/:id`.
 pub(super) async fn deregister(cx: RequestContext) -> ApiResult {
-    let id: Text = cx.path_end()?.into();
-    let authorizer = cx.authorizer().await?;
-    require_write(&cx.agent, &authorizer, &id)?;
-    apply_change(cx.agent.local.clone(), move |local| ignore_unknown(local.deregister(&id))).await
+    cx.agent.deregister_service(cx.path_end()?.into(), &cx.client_token()).await?;
+    Ok(ApiReply::empty())
 }
 
 /// `PUT /v1/agent/service/maintenance/:id?enable=true|false&reason=`.
@@ -190,22 +106,20 @@ pub(super) async fn maintain(cx: RequestContext) -> ApiResult {
         return Err(RequestError::new(StatusCode::NOT_FOUND, text));
     }
     let authorizer = cx.authorizer().await?;
-    require_write(&cx.agent, &authorizer, &id)?;
+    cx.agent.require_service_write(&authorizer, &id)?;
     let token = cx.client_token();
-    apply_change(cx.agent.local.clone(), move |local| {
-        local.set_maintenance(Some(&id), enable, &reason, token)
-    })
-    .await
+    cx.agent
+        .apply_change(move |local| local.set_maintenance(Some(&id), enable, &reason, token))
+        .await?;
+    Ok(ApiReply::empty())
 }
 
 /// `PUT /v1/agent/maintenance?enable=true|false&reason=`.
 pub(super) async fn maintain_node(cx: RequestContext) -> ApiResult {
     let (enable, reason) = maintenance(&cx)?;
     let token = cx.client_token();
-    apply_change(cx.agent.local.clone(), move |local| {
-        local.set_maintenance(None, enable, &reason, token)
-    })
-    .await
+    cx.agent.apply_change(move |local| local.set_maintenance(None, enable, &reason, token)).await?;
+    Ok(ApiReply::empty())
 }
 
 /// `GET /v1/agent/health/service/id/:id`: status 200, 429 or 503 depending on the health.
@@ -307,58 +221,8 @@ fn health_json(
     })
 }
 
-fn service_json(dc: &Datacenter, service: &CatalogService) -> Value {
-    let mut fields = Vec::from(service.fields());
-    fields.push(Field::new("Datacenter", FieldValue::Text(dc.as_str())));
-    fields.retain(|Field { value, optional, .. }| {
-        let optional = *optional || matches!(value, FieldValue::Proxy(_) | FieldValue::Native(_));
-        !(optional && value.is_empty())
-    });
-    fields.sort_by_key(|field| {
-        FIRST_FIELDS.iter().position(|name| *name == field.name).unwrap_or(FIRST_FIELDS.len())
-    });
-    to_json(&fields)
-}
-
-/// Returns a hash of the service in Consul's format: 16 hexadecimal digits.
-fn content_hash(service: &Value) -> String {
-    let mut hasher = DefaultHasher::new();
-    service.to_string().hash(&mut hasher);
-    format!("{:016x}", hasher.finish())
-}
-
 pub(super) async fn read_json(cx: &mut RequestContext) -> Result<Value, RequestError> {
     read_body(cx, cx.bounds.value_len_max, BODY_SETTING).await
-}
-
-/// Rejects checks that run programs unless they are enabled for API clients.
-pub(super) fn check_scripts_allowed(
-    cx: &RequestContext,
-    check: &CheckDefinition,
-) -> Result<(), RequestError> {
-    match check.probe.runs_programs() && !cx.agent.config.remote_scripts {
-        true => Err(RequestError::internal(SCRIPTS_DISABLED)),
-        false => Ok(()),
-    }
-}
-
-/// Applies a change to the services of this node, and waits until the servers know it, so that the
-/// client's next request can read it from the catalog. If the servers cannot be reached, the change
-/// remains in effect and is synced later.
-pub(super) async fn apply_change(
-    local: LocalServices,
-    change: impl FnOnce(&LocalServices) -> Result<(), LocalError> + Send + 'static,
-) -> ApiResult {
-    let changes = local.changes();
-    let changing = local.clone();
-    // Writes to disk.
-    let changed = tokio::task::spawn_blocking(move || change(&changing)).await?;
-    changed.map_err(|error| RequestError::internal(error.to_string()))?;
-    // A TTL check with an unchanged result has nothing to sync.
-    if changes.has_changed().unwrap_or(false) {
-        local.sync().await;
-    }
-    Ok(ApiReply::empty())
 }
 
 fn maintenance(cx: &RequestContext) -> Result<(bool, String), RequestError> {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::rules::PeerAddress;
-use crate::connections::ClientKey;
+use crate::sockets::ClientKey;
 
 /// Maximum number of rejected sign-ins of a client within [`INTERVAL`]. People make fewer mistakes.
 const REJECTED_MAX: u32 = 10;

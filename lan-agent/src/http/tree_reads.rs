@@ -12,7 +12,7 @@ use api::{
 use futures::future::Either;
 use tokio::time::Instant;
 
-use crate::{agent::Agent, coalescer::Coalescer};
+use crate::{agent::Agent, servers::coalescer::Coalescer};
 
 pub(super) type TreeReads = Coalescer<TreeRead>;
 

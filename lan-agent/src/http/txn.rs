@@ -8,6 +8,7 @@ use api::{
         operation::TXN_OPS_MAX,
         session::{KvLock, LockVerb},
     },
+    wrapped_base64,
 };
 use axum::http::StatusCode;
 use serde_json::{Deserializer, Value, json};
@@ -17,7 +18,6 @@ use super::{
     error::RequestError,
     reply::{ApiReply, ApiResult},
 };
-use crate::wrapped_base64;
 
 /// `PUT`: applies all operations of a JSON list or none.
 pub(super) async fn put(mut cx: RequestContext) -> ApiResult {

@@ -21,7 +21,7 @@ use aws_lc_rs::aead::{
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use topology::Datacenter;
 
-use crate::wrapped_base64;
+use api::wrapped_base64;
 
 /// Maximum number of keys in a ring: enough for a rotation and a previous one that was not
 /// completed.

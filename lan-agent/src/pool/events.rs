@@ -14,7 +14,7 @@ use topology::gossip::{
 };
 use tracing::{debug, warn};
 
-use crate::event_log::{EventLog, ReceivedEvent};
+use super::event_log::{EventLog, ReceivedEvent};
 
 /// Separates the random numbers from other uses of the seed.
 const SEED_MASK: u64 = 0x7573_6572_6576_6e74;

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use api::catalog::Text;
+use api::{catalog::Text, wrapped_base64};
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 use tokio::{
@@ -19,10 +19,7 @@ use tokio::{
 };
 
 use super::job::JobSpec;
-use crate::{
-    checks::{ProcessTree, run_on_new_thread},
-    wrapped_base64,
-};
+use crate::checks::{ProcessTree, run_on_new_thread};
 
 const SHELL: &str = "/bin/sh";
 

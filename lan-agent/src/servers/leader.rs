@@ -19,7 +19,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use topology::NodeName;
 
-use crate::server_status;
+use super::server_status;
 
 /// An agent connects to the leader if it sends this many requests that need it within
 /// [`COUNT_INTERVAL`]. Forwarding fewer requests costs less than the heartbeats.
@@ -90,7 +90,7 @@ pub(crate) fn named_leader(payload: &[u8]) -> Option<NodeName> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server_status::{Reachability, from_heartbeats};
+    use crate::servers::server_status::{Reachability, from_heartbeats};
 
     #[test]
     fn only_many_requests_make_a_connection_to_the_leader_worthwhile() {

@@ -19,7 +19,7 @@ use super::{
     MetricsRegistry,
     statsd::{StatsdFormat, StatsdReporter, packets},
 };
-use crate::{address::split, connections::connect_udp};
+use crate::sockets::{address::split, connect_udp};
 
 /// Time between reports. Consul aggregates metrics for the same time, and statsd expects it.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);

@@ -19,9 +19,8 @@ use super::{
     target::WatchQuery,
 };
 use crate::{
-    agent::Agent,
+    agent::{Agent, events::EventQuery},
     checks::{CallbackClient, without_password},
-    events::EventQuery,
     http::rules::HttpLimits,
 };
 

@@ -7,10 +7,8 @@ use api::{
     definition::{CheckDefinition, OUTPUT_LEN_MAX, SIDECAR_PORTS},
 };
 use lan_agent::{
-    agent::{self, Agent},
-    anti_entropy,
+    agent::{self, Agent, anti_entropy, lookup},
     local::{self, CheckControl, LocalServices},
-    lookup,
 };
 use rand::RngExt;
 use serde_json::Value;

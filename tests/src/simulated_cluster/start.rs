@@ -13,45 +13,55 @@ use certs::{
     link::{self, AcceptPolicy, LinkEndpoint, LinkLimits, Listener},
 };
 use dc_server::{
-    acl::{engine::AclEngine, login::KeySets, replication_status::ReplicationStatus},
-    blocking::WaitLimits,
-    catalog_replication::MirrorPuller,
-    cluster_id::{self, ClusterId},
-    config_replication::RecordReplicator,
-    dispatch::{self, Dispatcher, RequestTimeouts, acl::AclContext, route::DatacenterNames},
-    failover::{
-        Failover, LocalState, drain::coordinator::DrainCoordinator, recorder::FailoverRecorder,
+    acl::replication_status::ReplicationStatus,
+    cluster::{
+        autopilot::health::AutopilotHandle,
+        bootstrap::{
+            agreement::BootstrapAgreement,
+            cluster_search::{ClusterSearch, SearchConfig},
+        },
+        id::{self, ClusterId},
+        keyring::RaftCluster,
+        raft_transport::RaftLinkTransport,
+        sessions::task,
+        task::{LeaderConfig, LeaderTasks},
     },
-    gossip_keys::RaftCluster,
-    leader::{
-        BootstrapAgreement, LeaderConfig, LeaderTasks,
-        cluster_search::{ClusterSearch, SearchConfig},
-        health::AutopilotHandle,
-        session_expiry,
+    context::{
+        Context, RequestTimeouts,
+        access::engine::AclEngine,
+        primary::{PrimaryHandle, PromotionRequest},
     },
-    link_service::LinkService,
-    mirror::{self, MIRRORS_TAG, Mirrors},
-    primary::PrimaryHandle,
-    promotion::PromotionTask,
-    query::{QueryEngine, link_replies::LinkReplies},
-    removals::RemovalStore,
-    server::{FederationService, ServerAgent, watch_leader},
+    dispatch::{
+        Dispatcher, Features,
+        link_service::LinkService,
+        server_agent::{FederationService, ServerAgent, watch_leader},
+    },
+    failover::{Failover, LocalState, drain::task::DrainCoordinator, task::FailoverRecorder},
+    federation::{
+        mirror::{self, MIRRORS_TAG, Mirrors, task::MirrorPuller},
+        primary::{replication::RecordReplicator, task::PromotionTask},
+        removal::RemovalStore,
+    },
+    query::{QueryEngine, blocking::WaitLimits, link_replies::LinkReplies},
 };
 use lan_agent::{
-    gossip_keys::{KeyUpdater, KeyUpdaterConfig, KeysInUse, ServerCluster, selection},
-    link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller},
-    pool::{self, LanPool, encryption::KeyRing},
+    pool::{
+        self, LanPool,
+        encryption::KeyRing,
+        gossip_keys::{KeyUpdater, KeyUpdaterConfig, KeysInUse, ServerCluster, selection},
+    },
+    servers::link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller},
 };
 use raft::{
     Raft, StartError,
     disk::{Disk, DiskError, MemoryDisk},
-    network::link::RaftLinkTransport,
     recovery::{self, RecoveryError},
 };
 use rand::{RngExt, rngs::SmallRng};
 use state::autopilot::AutopilotSettings;
 use tempfile::TempDir;
 use time::OffsetDateTime;
+use tokio::sync::mpsc;
 use topology::{Datacenter, MemberProfile, NodeRole, gossip};
 use wan_federation::{Detours, Federation, Randomness, Runner};
 
@@ -128,37 +138,45 @@ impl NodeStart {
         let raft = self.raft(&link, &pool).await;
         let status = spawned(watch_leader(raft.clone()));
         let (primary, promotions) = PrimaryHandle::new(self.primary.clone(), raft.view().clone());
-        let names = DatacenterNames { home: self.me.dc.clone(), primary };
         let coordinates = spawned(raft::coordinates::writer(raft.clone()));
-        let sessions = spawned(session_expiry::start(raft.clone()));
+        let sessions = spawned(task::start(raft.clone()));
         let (federation, runner) = self.federation(&link, &raft).unzip();
         let mirrors = Mirrors::new(mirror::MirrorSettings::default());
         let failover = self.failover(&raft, &mirrors, federation.clone());
         let autopilot = autopilot(self.settings.stabilization);
-        let context = dispatch::Context {
-            mesh: Default::default(),
-            datacenters: names.clone(),
+        let view = raft.view().clone();
+        let context = Context {
+            home: self.me.dc.clone(),
+            primary,
             raft: raft.clone(),
             link: link.clone(),
-            federation: federation.clone(),
-            removals: RemovalStore::open(None).0,
             pool: pool.clone(),
-            server_status: status.clone(),
-            mirrors: mirrors.clone(),
+            federation: federation.clone(),
+            server_status: status,
+            acl: AclEngine::new(AclSettings::default(), self.me.dc.clone(), view, link.clock()),
+            queries: failover.local().queries.clone(),
+            timeouts: timeouts(),
+            seeds: self.seed.into(),
+        };
+        let features = Features {
+            failover: failover.clone(),
+            mirrors,
+            removals: RemovalStore::open(None).0,
             coordinates,
             sessions,
-            failover: failover.clone(),
-            acl: self.acl(&raft, &link),
             autopilot: autopilot.clone(),
+            acl_replication: ReplicationStatus::new(false),
+            mesh: Default::default(),
             gossip_key: Confidential(self.gossip_key.clone()),
+            data_dir: None,
         };
-        let dispatch = Dispatcher::new(context, timeouts(), self.seed);
+        let dispatch = Dispatcher::new(context, features);
         let search = self.cluster_search(&link, &pool, federation.as_ref());
         let (agreement, tasks) = (BootstrapAgreement::new(search), self.leader_config(autopilot));
         let expect = tasks.expect;
         let tasks = LeaderTasks::new(tasks, &raft, (&pool, federation.as_ref()), &link, &agreement);
         tokio::spawn(tasks.run());
-        let gossip_keys = dispatch.gossip_keys_in_use().clone();
+        let gossip_keys = dispatch.keyring.in_use().clone();
         let cluster = Arc::new(RaftCluster(raft.clone()));
         self.update_gossip_keys(&link, &pool, gossip_keys, Some(cluster));
         let service = LinkService {
@@ -171,14 +189,10 @@ impl NodeStart {
             replies: LinkReplies::default(),
         };
         tokio::spawn(listener.serve(Arc::new(service)));
-        if let Some(federation) = federation.clone() {
-            let (datacenters, requests) = (names, promotions);
-            let (raft, dispatch) = (raft.clone(), dispatch.clone());
-            let task = PromotionTask { datacenters, raft, dispatch, federation, requests };
-            self.replicate(&task, mirrors, failover);
-            tokio::spawn(task.run());
+        let server = ServerAgent::new(dispatch);
+        if let Some(federation) = federation {
+            self.replicate(&server, federation, failover, promotions);
         }
-        let server = ServerAgent { dispatch, raft, federation, pool, server_status: status };
         if let Some(runner) = runner {
             let handler = FederationService { server: server.clone(), replies: Default::default() };
             tokio::spawn(runner.run(Arc::new(handler)));
@@ -202,51 +216,43 @@ impl NodeStart {
         })
     }
 
-    /// Access control is disabled.
-    fn acl(&self, raft: &Raft, link: &LinkEndpoint) -> AclContext {
-        let (settings, view) = (AclSettings::default(), raft.view().clone());
-        AclContext {
-            engine: AclEngine::new(settings, self.me.dc.clone(), view, link.clock()),
-            replication: ReplicationStatus::new(false),
-            key_sets: KeySets::default(),
-            data_dir: None,
-        }
-    }
-
     fn leader_config(&self, autopilot: AutopilotHandle) -> LeaderConfig {
         LeaderConfig {
             dc: self.me.dc.clone(),
             me: self.me.name.clone(),
             expect: Some(self.bootstrap_expect),
             autopilot,
-            cluster: cluster_id::generate(self.seed, self.boot_ms()),
+            cluster: id::generate(self.seed, self.boot_ms()),
         }
     }
 
     /// Starts to copy data from other datacenters, and to record failovers and drains.
-    fn replicate(&self, task: &PromotionTask, mirrors: Mirrors, failover: Arc<Failover>) {
-        tokio::spawn(FailoverRecorder::new(failover.clone(), task.raft.clone()).run());
+    fn replicate(
+        &self,
+        server: &ServerAgent,
+        federation: Federation,
+        failover: Arc<Failover>,
+        requests: mpsc::Receiver<PromotionRequest>,
+    ) {
+        let (dispatch, seed) = (&server.dispatch, self.seed);
+        let parts = || (dispatch.context.clone(), Arc::new(server.clone()));
+        tokio::spawn(FailoverRecorder::new(failover, server.raft.clone()).run());
         let coordinator = DrainCoordinator {
-            failover,
-            raft: task.raft.clone(),
-            federation: task.federation.clone(),
-            dispatch: task.dispatch.clone(),
+            requests: dispatch.failover.clone(),
+            federation: federation.clone(),
             schedule: None,
         };
         tokio::spawn(coordinator.run());
-        let (dispatch, seed) = (task.dispatch.clone(), self.seed);
-        let federation = task.federation.clone();
-        let puller = MirrorPuller { mirrors, dispatch: dispatch.clone(), federation, seed };
-        tokio::spawn(puller.run());
-        let replicator = RecordReplicator {
-            datacenters: task.datacenters.clone(),
-            raft: task.raft.clone(),
-            dispatch,
-            bootstrap: Vec::new(),
-            status: ReplicationStatus::new(false),
-            seed,
-        };
-        tokio::spawn(replicator.run());
+        let ((context, client), mirrors) = (parts(), dispatch.mirrors().clone());
+        tokio::spawn(
+            MirrorPuller { mirrors, context, client, federation: federation.clone(), seed }.run(),
+        );
+        let ((context, client), status) = (parts(), ReplicationStatus::new(false));
+        tokio::spawn(
+            RecordReplicator { context, client, bootstrap: Vec::new(), status, seed }.run(),
+        );
+        let (context, client) = parts();
+        tokio::spawn(PromotionTask { context, client, federation, requests }.run());
     }
 
     /// Joins the federation if the node has a WAN address.

@@ -3,13 +3,13 @@
 use std::{convert::Infallible, net::SocketAddr};
 
 use bytes::Bytes;
+use client::exchange::{over_http1, over_http2};
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto,
 };
-use lan_agent::http_client::{over_http1, over_http2};
 use serde_json::{Value, json};
 use tests::harness::{
     cluster::{Cluster, DatacenterSpec},

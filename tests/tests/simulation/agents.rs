@@ -12,10 +12,9 @@ use api::{
     rpc::{Consistency, Operation},
 };
 use lan_agent::{
-    agent::Agent,
+    agent::{Agent, lookup::LookupRequest},
     cache::{CacheKey, CachedRead, rules::CacheControl},
     local::state::DefinitionSource,
-    lookup::LookupRequest,
 };
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};

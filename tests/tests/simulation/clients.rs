@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api::rpc::Consistency;
-use lan_agent::rpc_client::RpcClient;
+use lan_agent::servers::rpc_client::RpcClient;
 use tests::{
     rpc_store::RpcStore,
     simulated_cluster::{NodeWorkload, SimulatedCluster},

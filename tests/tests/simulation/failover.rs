@@ -17,7 +17,7 @@ use api::{
     failover_policy::{DatacenterPreference, FailoverPolicy, Percentage},
     rpc::{Consistency, FailoverExplain, Operation, RpcRequest, operation::FederationScope},
 };
-use lan_agent::rpc_client::RpcClient;
+use lan_agent::servers::rpc_client::RpcClient;
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 use serde_json::Value;

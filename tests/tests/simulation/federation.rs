@@ -11,8 +11,8 @@ use tokio::{task::JoinSet, time::Instant};
 use topology::MemberStatus;
 use wan_federation::{
     DatacenterHealth, Degradation, ForwardError,
-    removal::RemovalRequest,
-    timeline::{TimelineEvent, TimelineEventKind, merge},
+    health::timeline::{TimelineEvent, TimelineEventKind, merge},
+    pool::removal::RemovalRequest,
 };
 
 /// Guarantee P2: all servers detect a lost datacenter within this time.

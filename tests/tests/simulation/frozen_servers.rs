@@ -9,7 +9,7 @@ use std::{
 };
 
 use api::rpc::Consistency;
-use lan_agent::rpc_client::RpcClient;
+use lan_agent::servers::rpc_client::RpcClient;
 use tests::{
     fault_schedule::ActiveFaults,
     rpc_store::RpcStore,

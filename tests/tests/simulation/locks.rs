@@ -8,7 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api::rpc::session::TTL_MIN;
-use lan_agent::rpc_client::RpcClient;
+use lan_agent::servers::rpc_client::RpcClient;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tests::{
     fault_schedule::{ActiveFaults, FaultSchedule, FaultType, ScheduleConfig},

@@ -3,9 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use cli::client::{AgentConnection, ApiRequest};
+use client::{AgentConnection, ApiRequest};
 use hyper::Method;
-use lan_agent::{http::in_process::InProcessApi, rpc_client::RpcClient};
+use lan_agent::{http::in_process, servers::rpc_client::RpcClient};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tests::{fault_schedule::ActiveFaults, simulated_cluster::SimulatedCluster};
@@ -51,7 +51,7 @@ fn intentions_of_a_proxy_never_go_backwards() {
         cluster.run_until(Duration::from_secs(30), "a leader", |it| it.leader().is_some());
         let [writer, reader] = [WRITER, READER].map(|number| {
             let agent = cluster.start_agent(number, Default::default());
-            cluster.enter(number, || AgentConnection::in_process(InProcessApi::new(agent), None))
+            cluster.enter(number, || in_process::connect(agent))
         });
         let seen = Arc::new(Mutex::new(Vec::new()));
         cluster.spawn(WRITER, write(writer));

@@ -18,7 +18,7 @@ use api::{
     failover_policy::FailoverPolicy,
     rpc::{Answer, Operation, RpcError, RpcRequest},
 };
-use lan_agent::rpc_client::RpcClient;
+use lan_agent::servers::rpc_client::RpcClient;
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use state::config_entries::ConfigEntry;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use api::rpc::{Operation, RequestId};
-use lan_agent::rpc_client::RpcClient;
+use lan_agent::servers::rpc_client::RpcClient;
 use tests::{
     fault_schedule::ActiveFaults, rpc_store::rpc_request, simulated_cluster::SimulatedCluster,
     simulated_network::Clock,

@@ -23,20 +23,21 @@ const FILE_LINES_MAX: usize = 700;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Each crate with the workspace crates that it may depend on.
-const CRATES: [(&str, &[&str]); 16] = [
+const CRATES: [(&str, &[&str]); 17] = [
     ("seeds", &[]),
     ("topology", &["seeds"]),
     ("certs", &["topology"]),
     ("api", &["topology"]),
-    ("lan-agent", &["topology", "certs", "api"]),
+    ("client", &["topology", "certs"]),
+    ("lan-agent", &["topology", "certs", "api", "client"]),
     ("wan-federation", &["seeds", "topology", "certs"]),
     ("state", &["topology", "api"]),
-    ("raft", &["seeds", "topology", "certs", "api", "lan-agent", "state"]),
-    ("cli", &["topology", "certs", "api", "lan-agent", "state"]),
-    ("discovery", &["topology", "api", "cli"]),
-    ("proxy", &["topology", "certs", "api", "lan-agent", "cli", "discovery"]),
-    ("xds", &["topology", "certs", "api", "lan-agent", "cli", "discovery"]),
-    ("drills", &["topology", "certs", "api", "lan-agent", "wan-federation"]),
+    ("raft", &["seeds", "topology", "certs", "api", "state"]),
+    ("cli", &["topology", "certs", "api", "client", "lan-agent", "state"]),
+    ("discovery", &["topology", "api", "client"]),
+    ("proxy", &["topology", "certs", "api", "lan-agent", "client", "discovery"]),
+    ("xds", &["topology", "certs", "api", "lan-agent", "client", "discovery"]),
+    ("drills", &["topology", "certs", "api", "client", "lan-agent", "wan-federation"]),
     ("web-ui", &["topology", "api", "lan-agent", "drills"]),
     (
         "dc-server",
@@ -45,6 +46,7 @@ const CRATES: [(&str, &[&str]); 16] = [
             "topology",
             "certs",
             "api",
+            "client",
             "lan-agent",
             "wan-federation",
             "state",
@@ -64,6 +66,7 @@ const CRATES: [(&str, &[&str]); 16] = [
             "topology",
             "certs",
             "api",
+            "client",
             "lan-agent",
             "wan-federation",
             "state",
@@ -164,12 +167,13 @@ fn sources() -> Vec<Source> {
 fn directory_of(name: &str) -> &str {
     match name {
         "api" => "lan-agent/api",
+        "client" => "lan-agent/client",
         "state" => "dc-server/state",
         "raft" => "dc-server/raft",
         "cli" => "dc-server/cli",
-        "discovery" => "lan-agent/discovery",
-        "proxy" => "lan-agent/proxy",
-        "xds" => "lan-agent/xds",
+        "discovery" => "lan-agent/mesh/discovery",
+        "proxy" => "lan-agent/mesh/proxy",
+        "xds" => "lan-agent/mesh/xds",
         "drills" => "dc-server/drills",
         "web-ui" => "dc-server/ui",
         "seeds" => "tests/seeds",
@@ -178,7 +182,8 @@ fn directory_of(name: &str) -> &str {
 }
 
 fn crate_of(path: &str) -> &str {
-    let nested = ["api", "state", "raft", "cli", "discovery", "proxy", "xds", "drills", "web-ui"];
+    let nested =
+        ["api", "client", "state", "raft", "cli", "discovery", "proxy", "xds", "drills", "web-ui"];
     let nested =
         nested.into_iter().find(|name| path.starts_with(&format!("{}/", directory_of(name))));
     nested.unwrap_or_else(|| path.split('/').next().unwrap_or(path))
@@ -234,6 +239,22 @@ fn crates_depend_only_on_lower_layers() {
                     "{name} must not depend on {other}: move shared code to a crate below both"
                 ));
             }
+        }
+    }
+    assert_none(violations);
+}
+
+#[test]
+fn the_agent_depends_on_nothing_of_the_server() {
+    let below = |top: &'static str| {
+        CRATES.iter().map(|(name, _)| *name).filter(move |name| directory_of(name).starts_with(top))
+    };
+    let mut violations = Vec::new();
+    for name in below("lan-agent") {
+        for other in
+            below("dc-server").filter(|other| dependencies(name).iter().any(|it| it == other))
+        {
+            violations.push(format!("{name} is below lan-agent/ and must not depend on {other}"));
         }
     }
     assert_none(violations);

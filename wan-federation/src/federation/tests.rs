@@ -20,10 +20,11 @@ use uuid::Uuid;
 use super::*;
 use crate::{
     BoxedFuture,
-    envelope::EnvelopeConsistency,
-    heartbeat::Heartbeat,
-    protocol::{ENVELOPE, GOSSIP_PACKET, OBSERVATIONS, RELAY},
-    relay::RelayReply,
+    forward::relay::RelayReply,
+    protocol::{
+        ENVELOPE, GOSSIP_PACKET, OBSERVATIONS, RELAY, envelope::EnvelopeConsistency,
+        heartbeat::Heartbeat,
+    },
 };
 
 /// Far longer than any step takes, because test machines can be busy.

@@ -9,10 +9,12 @@ use tokio::time::Instant;
 
 use crate::{
     BoxedFuture,
-    attempt::{EnvelopeSendError, EnvelopeTransport, ForwardAction, RetryTarget},
+    forward::{
+        attempt::{EnvelopeSendError, EnvelopeTransport, ForwardAction, RetryTarget},
+        relay::RelayReply,
+    },
     protocol::{ENVELOPE, REFUSED_OUTCOME_UNKNOWN, RELAY},
-    relay::RelayReply,
-    routing_table::RemoteServer,
+    routing::table::RemoteServer,
 };
 
 pub(super) struct LinkEnvelopeTransport(pub(super) LinkEndpoint);

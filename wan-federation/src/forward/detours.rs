@@ -21,15 +21,18 @@ use tokio::{
 use topology::Datacenter;
 use tracing::debug;
 
-use super::{Forwarded, Forwarder, relay_target};
-use crate::{
+use super::{
+    Forwarded, Forwarder,
     attempt::{ForwardAction, RetryTarget},
+    relay_target,
+    request::{AttemptStep, ForwardAttempt, NoAnswer, outcome_of},
+};
+use crate::routing::{
     breaker::CallOutcome,
     detour::{self, Detours, OnwardPath, RelayCandidate},
-    forward_attempt::{AttemptStep, ForwardAttempt, NoAnswer, outcome_of},
     limiter::RequestLimiter,
     ranking::ServerRequirement,
-    routing_table::{RemoteDatacenter, RemoteServer, RoutingTable},
+    table::{RemoteDatacenter, RemoteServer, RoutingTable},
 };
 
 /// The delay between overlapping attempts.

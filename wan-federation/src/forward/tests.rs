@@ -9,18 +9,21 @@ use tokio::sync::watch;
 use topology::NodeName;
 use uuid::Uuid;
 
-use super::*;
-use crate::{
-    activity::RequestActivity,
+use super::{
     attempt::{CONNECT_TIMEOUT, EnvelopeSendError, ForwardAction, RetryTarget},
-    detour,
-    envelope::{EnvelopeConsistency, EnvelopeError},
-    forward_attempt::ATTEMPTS_MAX,
+    request::ATTEMPTS_MAX,
+    *,
+};
+use crate::{
     health::{Degradation, HealthVerdict},
-    heartbeat::Heartbeat,
-    limiter::DatacenterLimiters,
     monitor::{DELAYED_AFTER, SILENT_AFTER},
-    ranking::ServerReachability,
+    protocol::{
+        envelope::{EnvelopeConsistency, EnvelopeError},
+        heartbeat::Heartbeat,
+    },
+    routing::{
+        activity::RequestActivity, detour, limiter::DatacenterLimiters, ranking::ServerReachability,
+    },
 };
 
 /// How a server behaves.
@@ -311,7 +314,7 @@ async fn breaker_rejects_requests_after_consecutive_failures() {
     for name in ["b1", "b2", "b3"] {
         harness.script(name, ServerScript::Fail(EnvelopeSendError::NotSent("refused".into())));
     }
-    for _ in 0..crate::breaker::FAILURES_MAX {
+    for _ in 0..crate::routing::breaker::FAILURES_MAX {
         harness.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap_err();
     }
     let requests = harness.requests().len();

@@ -7,11 +7,11 @@ use std::{
 
 use topology::NodeName;
 
-use crate::{
+use super::{
     assignment::ServerKey,
-    health::{Observation, PathStatus},
     observations::{ObservationSequence, Observations, sender::OBSERVATION_TTL},
 };
+use crate::health::{Observation, PathStatus};
 
 #[derive(Debug, Default)]
 pub(super) struct PeerObservations {

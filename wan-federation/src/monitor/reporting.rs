@@ -4,11 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use topology::{Datacenter, PoolMember};
 
-use super::DatacenterMonitor;
+use super::{DatacenterMonitor, event_detector::leader};
 use crate::{
-    event_detector::leader,
-    limiter::RequestLimiter,
-    report::{DatacenterReport, RouteStatus, ServerReport},
+    health::report::{DatacenterReport, RouteStatus, ServerReport},
+    routing::limiter::RequestLimiter,
 };
 
 impl DatacenterMonitor {

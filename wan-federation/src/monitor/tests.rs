@@ -5,8 +5,8 @@ mod model;
 
 use topology::{NodeId, NodeRole};
 
-use super::*;
-use crate::{activity, assignment::WATCHERS_PER_SERVER, breaker, ranking::ServerReachability};
+use super::{assignment::WATCHERS_PER_SERVER, *};
+use crate::routing::{activity, breaker, ranking::ServerReachability};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -8,8 +8,8 @@ use tokio::sync::watch;
 use super::{DELAYED_AFTER, FIRST_DIAL_TIMEOUT, LinkState, PathReport, SILENT_AFTER, STALE_AFTER};
 use crate::{
     health::{Observation, PathStatus},
-    heartbeat::Heartbeat,
-    ranking::ServerReachability,
+    protocol::heartbeat::Heartbeat,
+    routing::ranking::ServerReachability,
 };
 
 pub(super) struct TrackedServer {

@@ -5,9 +5,7 @@ use serde_json::{Value, json};
 use topology::text;
 
 use super::{kinds, output};
-use crate::{
-    CliCommand, FORMAT, Invocation, client::token, flags::ArgumentCount, response::ReadResponse,
-};
+use crate::{CliCommand, FORMAT, Invocation, flags::ArgumentCount, response::ReadResponse};
 
 pub(super) static COMMANDS: [CliCommand; 1] = [CliCommand {
     name: "acl bootstrap",
@@ -31,7 +29,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
             ensure!(!secret.is_empty(), "standard input does not contain a secret");
             Some(secret)
         }
-        Some(path) => Some(token::read_file(path)?),
+        Some(path) => Some(client::token::read_file(path)?),
     };
     let body = secret.map_or(String::new(), |it| json!({ "BootstrapSecret": it }).to_string());
     let created: Value =

@@ -8,7 +8,7 @@ use super::{
     lists,
     record::{Field, FieldValue, RecordKind},
 };
-use crate::{Invocation, client::ApiClient, flags::Flag, usage_error};
+use crate::{Invocation, api_client::ApiClient, flags::Flag, usage_error};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriteCommand {

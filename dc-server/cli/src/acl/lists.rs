@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::{kinds, lookup, record::ListUpdate, templated_policy};
 use crate::{
-    client::ApiClient,
+    api_client::ApiClient,
     flags::{Flag, ParsedArgs},
     response::{capitalized, plain, text},
     usage_error,

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::record::{Lookup, RecordKind};
 use crate::{
-    client::ApiClient,
+    api_client::ApiClient,
     flags::{Flag, ParsedArgs},
     response::{ReadResponse, text},
     usage_error,

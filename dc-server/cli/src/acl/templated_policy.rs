@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use super::{kinds, lists, output};
 use crate::{
     CliCommand, FORMAT, Invocation,
-    client::ApiClient,
+    api_client::ApiClient,
     config_text,
     flags::Flag,
     response::{self, ReadResponse, capitalized, text},

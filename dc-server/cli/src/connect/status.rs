@@ -2,12 +2,12 @@
 
 use api::acl_record::Timestamp;
 use hyper::StatusCode;
-use lan_agent::log::escape::escape;
+use lan_agent::telemetry::log::escape::escape;
 use serde_json::{Value, json};
 
 use crate::{
     CliCommand, FORMAT, Invocation,
-    client::ApiClient,
+    api_client::ApiClient,
     import::now_ms,
     response::{ReadResponse, list, text},
     table,

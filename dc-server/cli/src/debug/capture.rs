@@ -7,16 +7,14 @@ use std::{cell::RefCell, io::Write, time::Duration};
 
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
+use client::{AgentConnection, ApiRequest};
 use futures::future::join_all;
 use hyper::Method;
 use serde_json::Value;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 
 use super::{DebugOptions, archive::CaptureDir};
-use crate::{
-    client::{AgentConnection, ApiRequest},
-    interrupt::Interrupt,
-};
+use crate::interrupt::Interrupt;
 
 /// Timeout of a request. Without a leader, agents respond after a few seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

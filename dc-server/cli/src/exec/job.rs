@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use hyper::StatusCode;
 use lan_agent::{
-    events::REMOTE_EXEC,
+    agent::events::REMOTE_EXEC,
     remote_exec::job::{JobKeys, JobSpec, NodeKey},
 };
 use serde_json::json;
@@ -23,7 +23,7 @@ use topology::duration;
 use super::results::JobResults;
 use crate::{
     Io,
-    client::{ApiClient, Completion},
+    api_client::{ApiClient, Completion},
     response::{CreatedRecord, ReadResponse},
 };
 

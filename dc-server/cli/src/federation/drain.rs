@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use lan_agent::log::escape::escape;
+use lan_agent::telemetry::log::escape::escape;
 use serde_json::{Value, json};
 
 use super::ready::{Precision, format_time};
 use crate::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
-    client::ApiClient,
+    api_client::ApiClient,
     failover::lookup_name,
     response::{ReadResponse, list, text},
     table::{columns, row},

@@ -1,7 +1,7 @@
 //! `federation ready`, `federation accept`: whether datacenters can be lost now, and what may fail.
 
 use anyhow::Context;
-use lan_agent::log::escape::escape;
+use lan_agent::telemetry::log::escape::escape;
 use serde_json::{Value, json};
 use time::macros::format_description;
 

@@ -7,7 +7,7 @@ use time::{OffsetDateTime, macros::format_description};
 
 use crate::{
     CliCommand, FORMAT, Invocation,
-    client::{ApiClient, Completion},
+    api_client::{ApiClient, Completion},
     response::{ReadResponse, list, text},
     table::columns,
 };

@@ -15,6 +15,7 @@ use api::{
     rpc::import::ImportRequest,
 };
 use bytes::Bytes;
+use client::{AgentConnection, ApiRequest, response::ApiResponse};
 use futures::future::try_join_all;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -24,10 +25,7 @@ use super::{
     key_tree::KeyTree,
     record::{Record, RecordKind, Unsupported},
 };
-use crate::{
-    client::{AgentConnection, ApiRequest, ApiResponse},
-    response::text,
-};
+use crate::response::text;
 
 /// Enough to keep a server busy. Agents permit many more connections per client.
 const CONNECTIONS: usize = 8;

@@ -13,9 +13,10 @@ use std::{
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use client::{AgentConnection, ApiRequest};
 use futures::{StreamExt, stream::FuturesUnordered};
 use hyper::Method;
-use lan_agent::log::escape::escape;
+use lan_agent::telemetry::log::escape::escape;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
@@ -26,11 +27,7 @@ use super::{
     report,
     transfer::{KindReport, Transfer, TransferResult},
 };
-use crate::{
-    Invocation,
-    client::{AgentConnection, ApiRequest},
-    interrupt::Interrupt,
-};
+use crate::{Invocation, interrupt::Interrupt};
 
 /// Lists whose index changes with the records of a kind.
 const WATCHED: [(RecordKind, &str); 18] = [

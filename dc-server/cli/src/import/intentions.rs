@@ -5,6 +5,7 @@
 
 use anyhow::Context;
 use api::config_entry::SERVICE_INTENTIONS;
+use client::response::ApiResponse;
 use hyper::StatusCode;
 use serde_json::{Map, Value};
 use state::consul_snapshot::intentions;
@@ -13,7 +14,6 @@ use super::{
     cluster::{Cluster, Inventory},
     record::{Record, RecordKind, Unsupported},
 };
-use crate::client::ApiResponse;
 
 /// All versions of Consul have this list. Its index changes with every intention.
 pub(super) const LIST: &str = "/v1/connect/intentions";

@@ -4,17 +4,17 @@
 //! application is lost.
 
 use anyhow::Context;
+use api::wrapped_base64;
 use bytes::Bytes;
+use client::{AgentConnection, ApiRequest};
 use futures::future::try_join_all;
 use hyper::Method;
-use lan_agent::wrapped_base64;
 use serde_json::{Value, json};
 
 use super::{
     cluster::{Cluster, RESPONSE_TIMEOUT},
     record::{Record, RecordContent, RecordKind},
 };
-use crate::client::{AgentConnection, ApiRequest};
 
 /// Maximum number of operations in a transaction, as in Consul.
 const OPERATIONS_MAX: usize = 128;

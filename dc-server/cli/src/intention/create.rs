@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{EXACT, INTENTIONS, pair, read, service, summary};
 use crate::{
     ArgumentCount, CliCommand, Invocation,
-    client::ApiClient,
+    api_client::ApiClient,
     response::{ReadResponse, text},
     usage_error,
 };

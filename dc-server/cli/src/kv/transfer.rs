@@ -5,7 +5,7 @@
 //! and a single entry without a list, which PowerShell creates.
 
 use anyhow::anyhow;
-use lan_agent::wrapped_base64;
+use api::wrapped_base64;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use topology::text;

@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::bail;
+use client::{AgentConnection, go_error_text};
 use rustix::process::Signal;
 use tokio::{
     signal::unix::{self, SignalKind},
@@ -21,7 +22,6 @@ use super::{
     engine::{LockEngine, Outcome, Output, RequestError, Settings, StopReason},
     exchange::{LockExchange, wait_until},
 };
-use crate::client::{AgentConnection, go_error_text};
 
 /// Signals that end the command. The program receives them too.
 const SHUTDOWN: [Signal; 2] = [Signal::INT, Signal::TERM];

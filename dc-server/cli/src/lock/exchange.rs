@@ -6,6 +6,7 @@ use std::{
     pin::Pin,
 };
 
+use client::AgentConnection;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -14,7 +15,6 @@ use super::{
     lease::Lease,
     requests::LockRequest,
 };
-use crate::client::AgentConnection;
 
 /// The outstanding requests of a contender for a lock: at most one about the keys of the lock, and
 /// one about the session.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::{AgentConnection, ApiRequest, response::ApiResponse};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use topology::duration;
@@ -12,7 +13,6 @@ use super::{
     keys::{KvWrite, LockKeys},
     lease::TTL,
 };
-use crate::client::{AgentConnection, ApiRequest, ApiResponse};
 
 /// How long a blocking query waits for a change. If the connection to the agent is lost without
 /// notice, the next change is noticed this much later.

@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::anyhow;
+use client::AgentConnection;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -18,7 +19,6 @@ use super::{
     exchange::{LockExchange, wait_until},
     keys::LockKeys,
 };
-use crate::client::AgentConnection;
 
 /// A task that is running, or `None`.
 type RunningTask<'a, T> = Option<Pin<Box<dyn Future<Output = T> + 'a>>>;

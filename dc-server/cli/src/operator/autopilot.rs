@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::{
     CliCommand, FORMAT, Invocation,
-    client::ApiClient,
+    api_client::ApiClient,
     flags::Flag,
     response::{ReadResponse, capitalized, list, plain},
     usage_error,

@@ -21,6 +21,7 @@ use std::{convert::Infallible, future::pending, time::Duration};
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use client::{AgentConnection, ApiRequest};
 use hyper::Method;
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
@@ -32,13 +33,8 @@ use self::{
     settings::Settings,
     storage::Storage,
 };
-use super::super::{
-    CliCommand, Invocation,
-    client::{AgentConnection, ApiClient, ApiRequest},
-    interrupt::Interrupt,
-    lock::task::run_locked,
-};
-use crate::logging;
+use super::super::{CliCommand, Invocation, interrupt::Interrupt, lock::task::run_locked};
+use crate::{api_client::ApiClient, logging};
 
 pub(crate) const COMMAND: CliCommand = CliCommand {
     name: "snapshot agent",

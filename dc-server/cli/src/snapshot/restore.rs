@@ -10,12 +10,13 @@ use std::{
 
 use api::rpc::snapshot::ConversionReport;
 use bytes::Bytes;
+use client::exchange::RequestBody;
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 
 use super::{consul, reader::SnapshotReader, save::open_error};
-use crate::{ArgumentCount, CliCommand, Invocation, client::RequestBody, response::ReadResponse};
+use crate::{ArgumentCount, CliCommand, Invocation, response::ReadResponse};
 
 /// Time for everything but the transfer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);

@@ -10,16 +10,14 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
+use client::{AgentConnection, ApiRequest, go_error_text};
 use flate2::write::GzDecoder;
 use hyper::Method;
-use lan_agent::{files::PRIVATE_FILE_MODE, new_file::NewFile};
+use lan_agent::files::{PRIVATE_FILE_MODE, new_file::NewFile};
 use state::{consul_snapshot::RecordKind, snapshot::frames::FrameReader};
 
 use super::{consul, reader::SnapshotReader};
-use crate::{
-    ArgumentCount, CliCommand, Invocation,
-    client::{AgentConnection, ApiRequest, go_error_text},
-};
+use crate::{ArgumentCount, CliCommand, Invocation};
 
 /// Standard output, as a file name.
 const STANDARD_OUTPUT: &str = "-";

@@ -11,9 +11,9 @@ use std::{
     thread,
 };
 
+use api::rpc::SendFuture;
 use bytes::Bytes;
 use futures::executor::block_on;
-use lan_agent::rpc_client::SendFuture;
 
 use super::{Disk, DiskError, Wal, directory::SystemDirectory, wal::FileLog};
 

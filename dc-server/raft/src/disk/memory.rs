@@ -8,11 +8,11 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use lan_agent::{
+use api::{
     ordered_watch::{self, OrderedSender},
-    rpc_client::SendFuture,
+    rpc::SendFuture,
 };
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 

@@ -1,6 +1,6 @@
-//! The watch channel of openraft: [`lan_agent::ordered_watch`], so that simulations are reproducible.
+//! The watch channel of openraft: [`api::ordered_watch`], so that simulations are reproducible.
 
-use lan_agent::ordered_watch::{OrderedReceiver, OrderedSender, channel};
+use api::ordered_watch::{OrderedReceiver, OrderedSender, channel};
 use openraft_rt::{
     OptionalSend, OptionalSync,
     watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender},

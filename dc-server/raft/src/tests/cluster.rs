@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
+use api::rpc::SendFuture;
 use bytes::Bytes;
-use lan_agent::rpc_client::SendFuture;
 use parking_lot::Mutex;
 use state::{
     ApplyResult, LogCommand, ReplicatedState, command::support::CommandGroup, fixtures::set_key,

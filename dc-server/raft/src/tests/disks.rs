@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
+use api::rpc::SendFuture;
 use bytes::Bytes;
-use lan_agent::rpc_client::SendFuture;
 use parking_lot::{Condvar, Mutex};
 use state::{LogCommand, fixtures::set_key};
 use tokio::time::{Instant, timeout};

@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
+use api::rpc::SendFuture;
 use bytes::Bytes;
-use lan_agent::rpc_client::SendFuture;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{RaftTestCluster, get, set};

@@ -20,9 +20,10 @@ use api::{
 };
 use cli::{
     CliCommand, Invocation,
-    client::{ApiClient, ApiResponse, token},
+    api_client::{ApiClient, token},
     flags::{ArgumentCount, Flag, ParsedArgs},
 };
+use client::response::ApiResponse;
 use discovery::{
     defaults::Defaults,
     records::{represented_service, sidecars_of, text},

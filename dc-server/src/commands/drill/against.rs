@@ -4,7 +4,7 @@
 use std::{env, net::SocketAddr, time::Duration};
 
 use anyhow::{Context, bail};
-use cli::{client::token, interrupt::Interrupt};
+use cli::{api_client::token, interrupt::Interrupt};
 use drills::{
     drill::{
         external,

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use lan_agent::wrapped_base64;
+use api::wrapped_base64;
 use serde::{Serialize, Serializer};
 use topology::NodeRole;
 

@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use api::acl::Secret;
-use lan_agent::address::split;
+use lan_agent::sockets::address::split;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use topology::NodeRole;

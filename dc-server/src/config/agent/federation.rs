@@ -11,7 +11,7 @@ use api::{
 };
 use serde::Serialize;
 use topology::{Datacenter, gateway::GATEWAYS_MAX, member::LABEL_LEN_MAX};
-use wan_federation::gateway_directory;
+use wan_federation::pool::gateway_directory;
 
 use super::duration_string;
 use crate::{
@@ -28,7 +28,7 @@ use crate::{
         progress::check_expiry,
         schedule::{PracticeSchedule, PracticeWindow, WINDOW_FORMAT, parse_date},
     },
-    mirror::policy::StalenessLimits,
+    federation::mirror::policy::StalenessLimits,
 };
 
 pub(in crate::config) const KEYS: &[ConfigKey] = &[

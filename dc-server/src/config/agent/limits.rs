@@ -15,7 +15,6 @@ use serde::Serialize;
 
 use super::duration_string;
 use crate::{
-    blocking::JITTER_FRACTION,
     config::{
         build::ConfigBuilder,
         keys::{
@@ -25,6 +24,7 @@ use crate::{
         },
         settings::SettingValue,
     },
+    query::blocking::JITTER_FRACTION,
 };
 
 pub(in crate::config) const KEYS: &[ConfigKey] = &[

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use certs::https::TlsVersion;
-use serde::Serialize;
+use serde::{Serialize, Serializer, ser::SerializeMap};
 
 use super::addresses::AgentAddresses;
 use crate::config::{
@@ -83,18 +83,14 @@ const CIPHER_SUITES: &str = "Causeway always uses the default cipher suites of i
 pub struct TlsOptions {
     /// Connections between agents; `None`: development CA of the user.
     pub link: Option<CertificateFiles>,
-    /// HTTPS API; `None`: development CA of the user.
-    pub https: Option<CertificateFiles>,
-    /// Whether HTTPS clients need a certificate.
-    pub https_verify_incoming: bool,
-    /// Oldest TLS version that HTTPS clients can use.
-    pub https_min_version: TlsVersion,
+    #[serde(flatten, serialize_with = "with_prefix")]
+    pub https: InterfaceTls,
     /// `None` if `ports.grpc_tls` is not set.
     pub grpc: Option<InterfaceTls>,
 }
 
 /// The settings of an interface for applications.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct InterfaceTls {
     /// `None`: the certificate that a server has issued, or one of the development CA.
     pub files: Option<CertificateFiles>,
@@ -103,11 +99,13 @@ pub struct InterfaceTls {
     pub min_version: TlsVersion,
 }
 
-impl TlsOptions {
-    pub fn of_https(&self) -> InterfaceTls {
-        let (verify_incoming, min_version) = (self.https_verify_incoming, self.https_min_version);
-        InterfaceTls { files: self.https.clone(), verify_incoming, min_version }
-    }
+/// `/v1/agent/self` shows the settings of HTTPS next to each other.
+fn with_prefix<S: Serializer>(https: &InterfaceTls, serializer: S) -> Result<S::Ok, S::Error> {
+    let mut map = serializer.serialize_map(None)?;
+    map.serialize_entry("https", &https.files)?;
+    map.serialize_entry("https_verify_incoming", &https.verify_incoming)?;
+    map.serialize_entry("https_min_version", &https.min_version)?;
+    map.end()
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -123,25 +121,21 @@ impl ConfigBuilder<'_> {
     pub(super) fn tls(&mut self, addresses: Option<&AgentAddresses>) -> TlsOptions {
         let tls = TlsOptions {
             link: self.certificate_files("tls.internal_rpc"),
-            https: self.certificate_files("tls.https"),
-            https_verify_incoming: self.verifies_clients("tls.https"),
-            https_min_version: self.min_version("tls.https"),
-            grpc: addresses.filter(|it| !it.grpc_tls.is_empty()).map(|_| InterfaceTls {
-                files: self.certificate_files("tls.grpc"),
-                verify_incoming: self.verifies_clients("tls.grpc"),
-                min_version: self.min_version("tls.grpc"),
-            }),
+            https: self.interface_tls("tls.https"),
+            grpc: addresses
+                .filter(|it| !it.grpc_tls.is_empty())
+                .map(|_| self.interface_tls("tls.grpc")),
         };
         let Some(addresses) = addresses.filter(|addresses| !addresses.https.is_empty()) else {
             return tls;
         };
         let has_issued = self.bool("auto_encrypt.tls") || self.bool("auto_config.enabled");
-        match &tls.https {
+        match &tls.https.files {
             None if !addresses.are_loopback_only() && !has_issued => self.add_rule_violation(
                 "ports.https requires tls.https.cert_file and key_file (or tls.defaults): the \
                  development certificate is valid only for agents that other machines cannot reach",
             ),
-            Some(pem) if pem.ca.is_empty() && tls.https_verify_incoming => self.add_rule_violation(
+            Some(pem) if pem.ca.is_empty() && tls.https.verify_incoming => self.add_rule_violation(
                 "tls.https.verify_incoming requires tls.https.ca_file or ca_path (or tls.defaults) \
                  to verify client certificates",
             ),
@@ -150,9 +144,13 @@ impl ConfigBuilder<'_> {
         tls
     }
 
-    fn verifies_clients(&self, interface: &str) -> bool {
-        let own = self.optional_bool(&format!("{interface}.verify_incoming"));
-        own.unwrap_or(self.bool("tls.defaults.verify_incoming"))
+    fn interface_tls(&mut self, interface: &str) -> InterfaceTls {
+        let verifies = self.optional_bool(&format!("{interface}.verify_incoming"));
+        InterfaceTls {
+            files: self.certificate_files(interface),
+            verify_incoming: verifies.unwrap_or(self.bool("tls.defaults.verify_incoming")),
+            min_version: self.min_version(interface),
+        }
     }
 
     /// Returns the oldest TLS version. Names without "v" are those of Consul before 1.12.

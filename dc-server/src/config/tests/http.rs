@@ -16,13 +16,13 @@ fn https_requires_a_certificate_unless_loopback_only() {
     let addresses = agent(&["-dev", "-https-port=8501"], "").addresses;
     assert_eq!(addresses.https, [agent::addresses::ListenAddress::Tcp(addr("127.0.0.1:8501"))]);
     let files = "tls { https { cert_file = \"c\" key_file = \"k\" } }";
-    assert!(agent(&["-data-dir=/d", "-https-port=8501"], files).tls.https.is_some());
+    assert!(agent(&["-data-dir=/d", "-https-port=8501"], files).tls.https.files.is_some());
 }
 
 #[test]
 fn https_verify_incoming_inherits_defaults_and_requires_a_ca() {
     let files = "cert_file = \"c\" key_file = \"k\"";
-    let verify = |body: &str| agent(&["-dev"], body).tls.https_verify_incoming;
+    let verify = |body: &str| agent(&["-dev"], body).tls.https.verify_incoming;
     assert!(!verify(""));
     assert!(verify("verify_incoming = true"));
     assert!(verify("verify_incoming_https = true"));
@@ -40,7 +40,7 @@ fn https_verify_incoming_inherits_defaults_and_requires_a_ca() {
 
 #[test]
 fn https_accepts_tls_1_2_unless_the_minimum_is_higher() {
-    let version = |body: &str| agent(&["-dev"], body).tls.https_min_version;
+    let version = |body: &str| agent(&["-dev"], body).tls.https.min_version;
     assert_eq!(version(""), TlsVersion::Tls12);
     assert_eq!(version("tls_min_version = \"tls13\""), TlsVersion::Tls13);
     let https = "tls { defaults { tls_min_version = \"TLSv1_3\" } https { tls_min_version = \"TLSv1_2\" } }";
@@ -118,5 +118,5 @@ fn interface_certificates_override_defaults() {
     assert_eq!(link.cert_file.to_str(), Some("c2"));
     assert_eq!(link.key_file.to_str(), Some("k"));
     assert_eq!(link.ca.len(), 1);
-    assert_eq!(tls.https.unwrap().cert_file.to_str(), Some("c"));
+    assert_eq!(tls.https.files.unwrap().cert_file.to_str(), Some("c"));
 }

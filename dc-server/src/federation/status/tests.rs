@@ -6,7 +6,7 @@ use expect_test::expect;
 use topology::{NodeId, NodeRole, member::CLUSTER_TAG};
 use wan_federation::{
     DatacenterHealth, HealthVerdict, Heartbeat,
-    matrix::{MatrixCell, MatrixRow, ReportedRow},
+    health::matrix::{MatrixCell, MatrixRow, ReportedRow},
 };
 
 use super::*;

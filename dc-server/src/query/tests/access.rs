@@ -18,7 +18,7 @@ use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, view::StateView};
 use tokio::{task::JoinHandle, time::Instant};
 
 use super::{get, keys, list};
-use crate::{blocking, query::QueryEngine};
+use crate::query::{QueryEngine, blocking};
 
 /// Permits to read what is listed, as in `service:web node:` (prefixes).
 fn token(permissions: &str) -> Arc<Authorizer> {

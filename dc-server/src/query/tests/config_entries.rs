@@ -11,10 +11,7 @@ use expect_test::expect;
 use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, view::StateView};
 
 use super::check_in;
-use crate::{
-    blocking,
-    query::{QueryEngine, check},
-};
+use crate::query::{QueryEngine, blocking, check};
 
 fn set(json: &str) -> WriteOp {
     WriteOp::ConfigSet { definition: ConfigEntryDefinition::parse(json).unwrap(), cas: None }

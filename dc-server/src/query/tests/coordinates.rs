@@ -18,10 +18,7 @@ use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, view::StateView};
 use topology::Coordinate;
 
 use super::check_in;
-use crate::{
-    blocking,
-    query::{QueryEngine, check},
-};
+use crate::query::{QueryEngine, blocking, check};
 
 fn apply(state: &mut ReplicatedState, op: &WriteOp) -> ChangeSet {
     let mut touched = ChangeSet::default();

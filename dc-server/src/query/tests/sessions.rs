@@ -14,7 +14,7 @@ use expect_test::expect;
 use state::{ApplyResult, ChangeSet, LogCommand, ReplicatedState, WriteOp, view::StateView};
 
 use super::{access::authorizer, answer, check_in, get};
-use crate::{blocking, query::QueryEngine};
+use crate::query::{QueryEngine, blocking};
 
 fn apply(state: &mut ReplicatedState, op: &WriteOp) -> (ApplyResult, ChangeSet) {
     let mut touched = ChangeSet::default();

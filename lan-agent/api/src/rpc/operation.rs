@@ -2,7 +2,8 @@
 //! request it, and where it is answered.
 //!
 //! ```text
-//! NUMBER NAME PARAMETERS => effect, where it is answered, priority, permission, size in bytes;
+//! NUMBER NAME PARAMETERS => effect: Effect, place: Place, priority: Priority, needs: Requirement,
+//!     len: bytes of keys, values and texts, if it has any;
 //! ```
 //!
 //! Each operation has one entry. `dc_server::dispatch` and `dc_server::query` answer them.
@@ -101,13 +102,16 @@ operations! {
         /// Return only the bytes of the value.
         #[serde(default)]
         raw: bool,
-    } => Read, Leader, LockMonitor, exact(Resource::Key, Access::Read, key), key.len();
+    } =>
+        effect: Read, place: Leader, priority: LockMonitor,
+        needs: exact(Resource::Key, Access::Read, key), len: key.len();
 
     /// Lists all entries below a prefix as JSON. Absent if there are none.
     2 KvList {
         /// Empty for all keys.
         prefix: String,
-    } => Read, Leader, LockMonitor, Filtered, prefix.len();
+    } =>
+        effect: Read, place: Leader, priority: LockMonitor, needs: Filtered, len: prefix.len();
 
     /// Lists the keys below a prefix, up to and including the first separator after it.
     3 KvKeys {
@@ -116,7 +120,9 @@ operations! {
         /// Empty for complete keys.
         #[serde(default)]
         separator: String,
-    } => Read, Leader, Normal, Filtered, prefix.len() + separator.len();
+    } =>
+        effect: Read, place: Leader, priority: Normal, needs: Filtered,
+        len: prefix.len() + separator.len();
 
     /// Sets a key. Returns `true`, or `false` if the comparison failed.
     4 KvPut {
@@ -129,7 +135,9 @@ operations! {
         /// Set the key only if its modify index has this value; 0: only if it does not exist.
         #[serde(default)]
         cas: Option<u64>,
-    } => Write, Leader, Normal, exact(Resource::Key, Access::Write, key), key.len() + value.len();
+    } =>
+        effect: Write, place: Leader, priority: Normal,
+        needs: exact(Resource::Key, Access::Write, key), len: key.len() + value.len();
 
     /// Deletes a key. Returns `true`, or `false` if the comparison failed.
     5 KvDelete {
@@ -137,13 +145,17 @@ operations! {
         /// Delete the key only if its modify index has this value.
         #[serde(default)]
         cas: Option<u64>,
-    } => Write, Leader, Normal, exact(Resource::Key, Access::Write, key), key.len();
+    } =>
+        effect: Write, place: Leader, priority: Normal,
+        needs: exact(Resource::Key, Access::Write, key), len: key.len();
 
     /// Deletes all keys below a prefix. Returns `true`.
     6 KvDeleteTree {
         /// Empty for all keys.
         prefix: String,
-    } => Write, Leader, Normal, keys_below(prefix), prefix.len();
+    } =>
+        effect: Write, place: Leader, priority: Normal, needs: keys_below(prefix),
+        len: prefix.len();
 
     /// Applies all operations or none. Returns a JSON object with the results, or
     /// [`super::AnswerOutcome::Conflict`] with the errors. Read-only transactions respect the
@@ -151,48 +163,58 @@ operations! {
     7 Txn {
         /// 1 to [`TXN_OPS_MAX`] operations.
         ops: Vec<TxnOp>,
-    } => read_if(ops.iter().all(TxnOp::is_read_only)), Leader, Normal, Records,
-        ops.iter().map(TxnOp::written_len).sum();
+    } =>
+        effect: read_if(ops.iter().all(TxnOp::is_read_only)), place: Leader, priority: Normal,
+        needs: Records, len: ops.iter().map(TxnOp::written_len).sum();
 
     /// Acquires or releases the lock of a key. Returns `true`, or `false` if another session holds it.
-    70 KvLock(lock: KvLock) => Write, Leader,
+    70 KvLock(lock: KvLock) =>
+        effect: Write, place: Leader,
         // Otherwise the key would stay locked.
-        if lock.verb == LockVerb::Release { Essential } else { Normal },
-        exact(Resource::Key, Access::Write, &lock.key), lock.written_len();
+        priority: if lock.verb == LockVerb::Release { Essential } else { Normal },
+        needs: exact(Resource::Key, Access::Write, &lock.key), len: lock.written_len();
 
     /// Creates a session, and returns its ID as JSON.
-    71 SessionCreate(new: SessionDefinition)
-        => Write, Leader, Normal, exact(Resource::Session, Access::Write, &new.node), new.written_len();
+    71 SessionCreate(new: SessionDefinition) =>
+        effect: Write, place: Leader, priority: Normal,
+        needs: exact(Resource::Session, Access::Write, &new.node), len: new.written_len();
 
     /// Ends a session and releases its locks. Returns `true`, also if there is no such session.
-    72 SessionDestroy { id: Text } => Write, Leader, Essential, Records, id.len();
+    72 SessionDestroy { id: Text } =>
+        effect: Write, place: Leader, priority: Essential, needs: Records, len: id.len();
 
     /// Restarts the TTL of a session, and returns the session like [`Operation::SessionRead`]. Only
     /// the leader knows when sessions expire.
-    73 SessionRenew { id: Text } => Write, Leader, Essential, Records, id.len();
+    73 SessionRenew { id: Text } =>
+        effect: Write, place: Leader, priority: Essential, needs: Records, len: id.len();
 
     /// Lists sessions as JSON.
-    74 SessionRead(select: SessionSelect) => Read, Leader, Normal, Filtered, 0;
+    74 SessionRead(select: SessionSelect) =>
+        effect: Read, place: Leader, priority: Normal, needs: Filtered;
 
     /// Registers a node, a service or checks with at most [`WRITE_LEN_MAX`] bytes of text. Returns
     /// `true`.
-    12 Register(new: Arc<Registration>) => Write, Leader, Essential, Records, new.text_len();
+    12 Register(new: Arc<Registration>) =>
+        effect: Write, place: Leader, priority: Essential, needs: Records, len: new.text_len();
 
     /// Removes a node, a service or a check. Returns `true`, even if it does not exist.
-    13 Deregister(what: Deregistration) => Write, Leader, Essential, Records, what.text_len();
+    13 Deregister(what: Deregistration) =>
+        effect: Write, place: Leader, priority: Essential, needs: Records, len: what.text_len();
 
     /// Reads from the catalog.
-    14 Lookup(lookup: CatalogLookup) => Read, Leader,
-        match lookup.subject {
+    14 Lookup(lookup: CatalogLookup) =>
+        effect: Read, place: Leader,
+        priority: match lookup.subject {
             // Agents compare these with their own services and checks.
             LookupSubject::NodeServices(_) | LookupSubject::NodeChecks(_) => Essential,
             _ => Normal,
         },
-        Filtered, 0;
+        needs: Filtered;
 
     /// Reads from the catalogs of several datacenters. Each part is requested separately, with the
     /// requested consistency.
-    24 Union(union: UnionLookup) => Read, AnyServer, Normal, Filtered, 0;
+    24 Union(union: UnionLookup) =>
+        effect: Read, place: AnyServer, priority: Normal, needs: Filtered;
 
     /// Sets a configuration entry in the primary datacenter. Returns `true`, or `false` if the
     /// comparison failed.
@@ -202,7 +224,8 @@ operations! {
         /// Set the entry only if its modify index has this value; 0: only if it does not exist.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cas: Option<u64>,
-    } => Write, Primary, Normal, Records, entry.len();
+    } =>
+        effect: Write, place: Primary, priority: Normal, needs: Records, len: entry.len();
 
     /// Deletes a configuration entry in the primary datacenter. Returns `true`, or `false` if the
     /// comparison failed.
@@ -212,7 +235,9 @@ operations! {
         /// Delete the entry only if its modify index has this value.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cas: Option<u64>,
-    } => Write, Primary, Normal, config_write(kind, name), kind.len() + name.len();
+    } =>
+        effect: Write, place: Primary, priority: Normal, needs: config_write(kind, name),
+        len: kind.len() + name.len();
 
     /// Reads a configuration entry, which may be absent, or lists the entries of a kind as JSON.
     19 ConfigRead {
@@ -226,8 +251,9 @@ operations! {
         /// and earlier return only the entries.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         replicate: bool,
-    } => Read, Leader, if *replicate { Internal } else { Normal },
-        if *replicate { Server } else { config_read(kind.as_deref(), name.as_deref()) }, 0;
+    } =>
+        effect: Read, place: Leader, priority: if *replicate { Internal } else { Normal },
+        needs: if *replicate { Server } else { config_read(kind.as_deref(), name.as_deref()) };
 
     /// Restores configuration entry changes that the primary datacenter has lost. Returns `true`.
     /// Used only by servers of other datacenters.
@@ -236,7 +262,8 @@ operations! {
         from: Datacenter,
         /// The changes in the format of the servers; at most [`WRITE_LEN_MAX`] bytes.
         changes: Bytes,
-    } => Write, Primary, Internal, Server, changes.len();
+    } =>
+        effect: Write, place: Primary, priority: Internal, needs: Server, len: changes.len();
 
     /// Creates or updates a prepared query. Returns `true`.
     25 QuerySet {
@@ -247,41 +274,53 @@ operations! {
         /// `true` to create a query, `false` to update an existing one.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         new: bool,
-    } => Write, Leader, Normal, Records, id.len() + query.len();
+    } =>
+        effect: Write, place: Leader, priority: Normal, needs: Records, len: id.len() + query.len();
 
     /// Deletes a prepared query. Returns `true`.
-    26 QueryDelete { id: Text } => Write, Leader, Normal, Records, id.len();
+    26 QueryDelete { id: Text } =>
+        effect: Write, place: Leader, priority: Normal, needs: Records, len: id.len();
 
     /// Lists one prepared query, which may be absent, or all of them as JSON.
     27 QueryRead {
         /// `None` for all queries.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<Text>,
-    } => Read, Leader, Normal, Records, 0;
+    } =>
+        effect: Read, place: Leader, priority: Normal, needs: Records;
 
     /// Returns a prepared query as it would run for a name, with its template rendered.
     28 QueryExplain {
         /// A name or an ID.
         name: Text,
-    } => Read, Leader, Normal, Records, 0;
+    } =>
+        effect: Read, place: Leader, priority: Normal, needs: Records;
 
     /// Returns the leader's address as a JSON string; empty if there is no leader.
-    8 StatusLeader => Read, AnyServer, Internal, Public, 0;
+    8 StatusLeader =>
+        effect: Read, place: AnyServer, priority: Internal, needs: Public;
 
     /// Lists the addresses of the Raft peers as JSON.
-    9 StatusPeers => Read, AnyServer, Internal, Public, 0;
+    9 StatusPeers =>
+        effect: Read, place: AnyServer, priority: Internal, needs: Public;
 
     /// Lists the names of the known datacenters as JSON, the local one first.
-    10 Datacenters => Read, AnyServer, Internal, Public, 0;
+    10 Datacenters =>
+        effect: Read, place: AnyServer, priority: Internal, needs: Public;
 
     /// Lists the names of the LAN segments as JSON, the default one first.
-    85 Segments => Read, AnyServer, Internal, whole(Resource::Operator, Access::Read), 0;
+    85 Segments =>
+        effect: Read, place: AnyServer, priority: Internal,
+        needs: whole(Resource::Operator, Access::Read);
 
-    /// Lists servers of other datacenters that mirror this one (`lan_agent::fallback`).
-    16 FallbackServers => Read, AnyServer, Internal, Public, 0;
+    /// Lists servers of other datacenters that mirror this one (`lan_agent::servers::fallback`).
+    16 FallbackServers =>
+        effect: Read, place: AnyServer, priority: Internal, needs: Public;
 
     /// `/v1/federation/status`: the answering server's view of all datacenters.
-    20 FederationStatus => Read, AnyServer, Internal, whole(Resource::Operator, Access::Read), 0;
+    20 FederationStatus =>
+        effect: Read, place: AnyServer, priority: Internal,
+        needs: whole(Resource::Operator, Access::Read);
 
     /// `/v1/federation/timeline`: events between the datacenters.
     21 FederationTimeline {
@@ -289,7 +328,9 @@ operations! {
         #[serde(default)]
         about: Option<Datacenter>,
         scope: FederationScope,
-    } => Read, AnyServer, Internal, whole(Resource::Operator, Access::Read), 0;
+    } =>
+        effect: Read, place: AnyServer, priority: Internal,
+        needs: whole(Resource::Operator, Access::Read);
 
     /// `/v1/federation/remove`: removes a datacenter from the federation, or readmits it. Returns
     /// `true`. Spreads by gossip.
@@ -297,14 +338,18 @@ operations! {
         dc: Datacenter,
         #[serde(rename = "removing")]
         mode: RemovalMode,
-    } => Write, AnyServer, Internal, whole(Resource::Operator, Access::Write), 0;
+    } =>
+        effect: Write, place: AnyServer, priority: Internal,
+        needs: whole(Resource::Operator, Access::Write);
 
     /// `/v1/federation/promote`: makes the datacenter that answers the primary one. Returns `true`.
     43 FederationPromote {
         /// Replace the primary even if it is reachable.
         #[serde(default)]
         force: bool,
-    } => Write, Leader, Internal, whole(Resource::Operator, Access::Write), 0;
+    } =>
+        effect: Write, place: Leader, priority: Internal,
+        needs: whole(Resource::Operator, Access::Write);
 
     /// Asks the primary datacenter to accept no more writes, because another one takes over.
     /// Returns `true`, or `false` if a later promotion is known. Used only by servers of the new
@@ -314,99 +359,120 @@ operations! {
         epoch: u64,
         /// The new primary.
         dc: Datacenter,
-    } => Write, Leader, Internal, Server, 0;
+    } =>
+        effect: Write, place: Leader, priority: Internal, needs: Server;
 
     /// `/v1/federation/failover`: where lookups are answered now, and where after the loss of
     /// datacenters.
-    23 FailoverExplain(explain: FailoverExplain) => Read, Leader, Normal,
-        if explain.is_complete { Server } else { Filtered }, 0;
+    23 FailoverExplain(explain: FailoverExplain) =>
+        effect: Read, place: Leader, priority: Normal,
+        needs: if explain.is_complete { Server } else { Filtered };
 
     /// Lets the lookups of a service return to the local datacenter, although its policy waits for a
     /// person; those of all services if the name is empty. Returns `true`, or `false` if they are not
     /// failed over.
-    90 FailoverReturn { service: Text }
-        => Write, Leader, Internal, whole(Resource::Operator, Access::Write), service.len();
+    90 FailoverReturn { service: Text } =>
+        effect: Write, place: Leader, priority: Internal,
+        needs: whole(Resource::Operator, Access::Write), len: service.len();
 
     /// `/v1/federation/readiness`: which datacenters can be lost now.
     91 Readiness {
         /// `None` for all.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         dc: Option<Datacenter>,
-    } => Read, Leader, Internal, whole(Resource::Operator, Access::Read), 0;
+    } =>
+        effect: Read, place: Leader, priority: Internal,
+        needs: whole(Resource::Operator, Access::Read);
 
     /// Returns what callers of the answering server or datacenter use in other datacenters. Used only
     /// by servers.
-    92 RemoteUsage { scope: FederationScope } => Read, AnyServer, Internal, Server, 0;
+    92 RemoteUsage { scope: FederationScope } =>
+        effect: Read, place: AnyServer, priority: Internal, needs: Server;
 
     /// `/v1/federation/drain`: the drains of all datacenters.
-    93 DrainStatus => Read, AnyServer, Internal, whole(Resource::Operator, Access::Read), 0;
+    93 DrainStatus =>
+        effect: Read, place: AnyServer, priority: Internal,
+        needs: whole(Resource::Operator, Access::Read);
 
     /// `/v1/federation/drain/:datacenter`: moves the lookups of a datacenter to others, or back.
-    94 Drain(request: DrainRequest)
-        => Write, Leader, Internal, whole(Resource::Operator, Access::Write), request.written_len();
+    94 Drain(request: DrainRequest) =>
+        effect: Write, place: Leader, priority: Internal,
+        needs: whole(Resource::Operator, Access::Write), len: request.written_len();
 
     /// Returns a list that tells for each session whether it exists, and holds the lock of the key if
     /// that is not empty. Used only by servers.
-    95 HeldLocks { sessions_and_keys: Vec<(Text, Text)> } => Read, Leader, Internal, Server, 0;
+    95 HeldLocks { sessions_and_keys: Vec<(Text, Text)> } =>
+        effect: Read, place: Leader, priority: Internal, needs: Server;
 
     /// Returns changes for a mirror. Servers that mirror another datacenter also answer this for
     /// the other servers of their own datacenter.
-    15 Feed(position: FeedRequest) => Read, Leader, Internal, Server, 0;
+    15 Feed(position: FeedRequest) =>
+        effect: Read, place: Leader, priority: Internal, needs: Server;
 
     /// Updates the coordinate of a node. Returns `true` once it is written, or `false` if the node
     /// is not in the catalog. The leader writes updates in batches every few seconds.
-    40 CoordinateUpdate(new: CoordinateUpdate) => Write, Leader, Essential,
-        exact(Resource::Node, Access::Write, &new.node), new.written_len();
+    40 CoordinateUpdate(new: CoordinateUpdate) =>
+        effect: Write, place: Leader, priority: Essential,
+        needs: exact(Resource::Node, Access::Write, &new.node), len: new.written_len();
 
     /// Lists the coordinates of nodes as JSON. Absent if a single node has none.
-    41 CoordinateRead(wanted: CoordinateRead) => Read, Leader, Normal,
-        match &wanted.node {
+    41 CoordinateRead(wanted: CoordinateRead) =>
+        effect: Read, place: Leader, priority: Normal,
+        needs: match &wanted.node {
             Some(node) => exact(Resource::Node, Access::Read, node),
             None => Filtered,
-        }, 0;
+        };
 
     /// Lists the coordinates of the servers of all datacenters as JSON, as far as known to the
     /// answering server.
-    42 CoordinateDatacenters => Read, AnyServer, Normal, Public, 0;
+    42 CoordinateDatacenters =>
+        effect: Read, place: AnyServer, priority: Normal, needs: Public;
 
     /// Reads tokens, policies, roles, auth methods or binding rules as JSON.
-    50 AclRead(wanted: AclRead) => Read, Leader, Normal,
-        match wanted.select {
+    50 AclRead(wanted: AclRead) =>
+        effect: Read, place: Leader, priority: Normal,
+        needs: match wanted.select {
             AclSelect::Self_ => Public,
             _ => whole(Resource::Acl, Access::Read),
-        }, 0;
+        };
 
     /// Changes a token, policy, role, auth method or binding rule.
-    51 AclWrite(change: AclWrite) => Write,
-        if change.scope == AclScope::Global { Primary } else { Leader }, Normal,
-        whole(Resource::Acl, Access::Write), change.id.len() + change.body.len();
+    51 AclWrite(change: AclWrite) =>
+        effect: Write, place: if change.scope == AclScope::Global { Primary } else { Leader },
+        priority: Normal, needs: whole(Resource::Acl, Access::Write),
+        len: change.id.len() + change.body.len();
 
     /// Reads or renders the templated policies, which are built in, as JSON.
-    52 AclTemplatedPolicy(wanted: TemplatedPolicyRead)
-        => Read, Leader, Normal, whole(Resource::Acl, Access::Read), 0;
+    52 AclTemplatedPolicy(wanted: TemplatedPolicyRead) =>
+        effect: Read, place: Leader, priority: Normal, needs: whole(Resource::Acl, Access::Read);
 
     /// Creates the first management token, and returns it. Works once, until it is reset.
     53 AclBootstrap {
         /// Empty, or JSON with the secret to use.
         #[serde(default)]
         body: Confidential<Text>,
-    } => Write, Primary, Normal, Public, body.len();
+    } =>
+        effect: Write, place: Primary, priority: Normal, needs: Public, len: body.len();
 
     /// Exchanges the credentials of an auth method for a token, and returns it.
     54 AclLogin {
         /// JSON with the name of the auth method, the bearer token and metadata.
         #[serde(default)]
         body: Confidential<Text>,
-    } => Write, Leader, Normal, Public, body.len();
+    } =>
+        effect: Write, place: Leader, priority: Normal, needs: Public, len: body.len();
 
     /// Deletes the token of the request, which a login has created. Returns `true`.
-    55 AclLogout => Write, Leader, Normal, Public, 0;
+    55 AclLogout =>
+        effect: Write, place: Leader, priority: Normal, needs: Public;
 
     /// Returns what the token of the request permits, in a format for agents.
-    56 AclResolve => Read, Leader, Essential, Public, 0;
+    56 AclResolve =>
+        effect: Read, place: Leader, priority: Essential, needs: Public;
 
     /// Returns all global records and the deleted ones. Used only by servers that replicate them.
-    57 AclReplicate => Read, Leader, Internal, Server, 0;
+    57 AclReplicate =>
+        effect: Read, place: Leader, priority: Internal, needs: Server;
 
     /// Restores changes of global records that the primary datacenter has lost. Returns `true`.
     /// Used only by servers of other datacenters.
@@ -415,72 +481,91 @@ operations! {
         from: Datacenter,
         /// The changes in the format of the servers; at most [`WRITE_LEN_MAX`] bytes.
         changes: Confidential<Bytes>,
-    } => Write, Primary, Internal, Server, changes.len();
+    } =>
+        effect: Write, place: Primary, priority: Internal, needs: Server, len: changes.len();
 
     /// `/v1/acl/replication`: what the leader has replicated from the primary datacenter.
-    59 AclReplicationStatus => Read, Leader, Normal, Public, 0;
+    59 AclReplicationStatus =>
+        effect: Read, place: Leader, priority: Normal, needs: Public;
 
     /// Returns a local token with the identity of a node, which is created if there is none. Used
     /// only by servers that configure an agent (`auto_config`).
-    60 AclAgentToken { node: Text } => Write, Leader, Internal, Server, node.len();
+    60 AclAgentToken { node: Text } =>
+        effect: Write, place: Leader, priority: Internal, needs: Server, len: node.len();
 
     /// Fires an event in the LAN pool of the datacenter that answers. Returns `true`. Spreads by
     /// gossip.
-    75 EventFire(event: UserEvent) => Write, AnyServer, Normal,
-        exact(Resource::Event, Access::Write, &event.name), event.written_len();
+    75 EventFire(event: UserEvent) =>
+        effect: Write, place: AnyServer, priority: Normal,
+        needs: exact(Resource::Event, Access::Write, &event.name), len: event.written_len();
 
     /// `/v1/operator/raft/configuration`.
-    11 RaftConfiguration => Read, Leader, Internal, whole(Resource::Operator, Access::Read), 0;
+    11 RaftConfiguration =>
+        effect: Read, place: Leader, priority: Internal,
+        needs: whole(Resource::Operator, Access::Read);
 
     /// Changes the Raft cluster of the datacenter that answers.
-    80 RaftChange(change: RaftChange)
-        => Write, Leader, Internal, whole(Resource::Operator, Access::Write), 0;
+    80 RaftChange(change: RaftChange) =>
+        effect: Write, place: Leader, priority: Internal,
+        needs: whole(Resource::Operator, Access::Write);
 
     /// Saves or restores the replicated state. The permission is that for changes, because snapshots
     /// contain all tokens.
-    81 Snapshot(request: SnapshotRequest) => read_if(request.is_read_only()),
+    81 Snapshot(request: SnapshotRequest) =>
+        effect: read_if(request.is_read_only()),
         // The request names the server that keeps the snapshot.
-        if let SnapshotRequest::Next { .. } = request { AnyServer } else { Leader }, Internal,
-        whole(Resource::Acl, Access::Write), request.written_len();
+        place: if let SnapshotRequest::Next { .. } = request { AnyServer } else { Leader },
+        priority: Internal, needs: whole(Resource::Acl, Access::Write), len: request.written_len();
 
     /// `/v1/operator/import`. It names all keys, and needs the permission for snapshots.
-    86 Import(request: ImportRequest) => read_if(*request == ImportRequest::Authorship), Leader,
-        Internal, whole(Resource::Acl, Access::Write), request.written_len();
+    86 Import(request: ImportRequest) =>
+        effect: read_if(*request == ImportRequest::Authorship), place: Leader, priority: Internal,
+        needs: whole(Resource::Acl, Access::Write), len: request.written_len();
 
     /// Lists or changes the gossip keys of the datacenter that answers.
-    82 Keyring(request: KeyringRequest)
-        => read_if(request.is_read_only()), Leader, Internal,
-        whole(Resource::Keyring, access_if(request.is_read_only())), 0;
+    82 Keyring(request: KeyringRequest) =>
+        effect: read_if(request.is_read_only()), place: Leader, priority: Internal,
+        needs: whole(Resource::Keyring, access_if(request.is_read_only()));
 
     /// Reads or changes the settings of autopilot, or reads its state.
-    83 Autopilot(request: AutopilotRequest)
-        => read_if(request.is_read_only()), Leader, Internal,
-        whole(Resource::Operator, access_if(request.is_read_only())), request.written_len();
+    83 Autopilot(request: AutopilotRequest) =>
+        effect: read_if(request.is_read_only()), place: Leader, priority: Internal,
+        needs: whole(Resource::Operator, access_if(request.is_read_only())),
+        len: request.written_len();
 
     /// `/v1/operator/usage`: how many services, instances and nodes there are.
-    84 Usage => Read, Leader, Internal, whole(Resource::Operator, Access::Read), 0;
+    84 Usage =>
+        effect: Read, place: Leader, priority: Internal,
+        needs: whole(Resource::Operator, Access::Read);
 
     /// Reads the certificate authority of the service mesh, or intentions, as JSON.
-    100 MeshRead(wanted: MeshRead) => Read, Leader,
-        if *wanted == MeshRead::TrustBundle { Internal } else { Normal }, wanted.requirement(), 0;
+    100 MeshRead(wanted: MeshRead) =>
+        effect: Read, place: Leader,
+        priority: if *wanted == MeshRead::TrustBundle { Internal } else { Normal },
+        needs: wanted.requirement();
 
     /// Changes the certificate authority of the service mesh.
-    101 CaChange(change: CaChange) => Write, Primary, Internal, change.requirement(), 0;
+    101 CaChange(change: CaChange) =>
+        effect: Write, place: Primary, priority: Internal, needs: change.requirement();
 
     /// Returns a [`super::mesh::LeafGrant`] as JSON. It requires `service:write` in the datacenter
     /// that the certificate names.
-    102 SignLeaf(leaf: LeafRequest) => Read, AnyServer, Essential, Records, 0;
+    102 SignLeaf(leaf: LeafRequest) =>
+        effect: Read, place: AnyServer, priority: Essential, needs: Records;
 
     /// Changes one intention. Returns `true`, or the ID of a created one as JSON.
-    103 IntentionChange(change: IntentionChange)
-        => Write, Primary, Normal, Records, change.written_len();
+    103 IntentionChange(change: IntentionChange) =>
+        effect: Write, place: Primary, priority: Normal, needs: Records, len: change.written_len();
 
     /// Tells the leader the traffic of a proxy. Returns `true`.
-    104 ReportTraffic(report: TrafficReport)
-        => Write, Leader, Essential, exact(Resource::Service, Access::Write, &report.service), 0;
+    104 ReportTraffic(report: TrafficReport) =>
+        effect: Write, place: Leader, priority: Essential,
+        needs: exact(Resource::Service, Access::Write, &report.service);
 
     /// `/v1/federation/mesh/usage`: the traffic of all services.
-    105 MeshTraffic => Read, Leader, Normal, whole(Resource::Operator, Access::Read), 0;
+    105 MeshTraffic =>
+        effect: Read, place: Leader, priority: Normal,
+        needs: whole(Resource::Operator, Access::Read);
 }
 
 /// Operations without parameters are encoded as an empty map.

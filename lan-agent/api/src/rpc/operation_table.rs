@@ -3,6 +3,8 @@
 
 /// See [`super::operation`] for the format of the entries.
 macro_rules! operations {
+    (@len) => { 0 };
+    (@len $len:expr) => { $len };
     (@has_parameters) => { false };
     (@has_parameters $($parameter:ident)+) => { true };
     (@decode $body:ident $name:ident) => { Operation::$name };
@@ -24,7 +26,8 @@ macro_rules! operations {
         $number:literal $name:ident
         $( { $( $(#[$meta:meta])* $field:ident: $field_type:ty ),* $(,)? } )?
         $( ($value:ident: $value_type:ty) )?
-        => $effect:expr, $place:expr, $priority:expr, $requirement:expr, $len:expr;
+        => effect: $effect:expr, place: $place:expr, priority: $priority:expr,
+        needs: $requirement:expr $(, len: $len:expr)?;
     )*) => {
         #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
         #[serde(untagged)]
@@ -71,7 +74,9 @@ macro_rules! operations {
             /// Returns the size of the keys, values and texts in bytes.
             pub fn content_len(&self) -> usize {
                 match self {
-                    $( Self::$name $( { $($field),* } )? $( ($value) )? => $len, )*
+                    $( Self::$name $( { $($field),* } )? $( ($value) )? => {
+                        operations!(@len $($len)?)
+                    } )*
                 }
             }
 

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use certs::resolver::HostResolver;
+use client::exchange::{ExchangeError, HttpReply, over_http1};
 use hyper::{
     Method, Request, StatusCode,
     header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue},
@@ -13,10 +14,7 @@ use serde_json::Value;
 use tokio::net::UnixStream;
 
 use super::{CreatedExec, DockerExecState};
-use crate::{
-    checks::connect::{CheckConnectError, CheckTarget},
-    http_client::{ExchangeError, HttpReply, over_http1},
-};
+use crate::checks::connect::{CheckConnectError, CheckTarget};
 
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 

@@ -9,6 +9,7 @@ use certs::{
     identity::Identity,
     store::{PemBundle, WallClock},
 };
+use client::exchange::IoStream;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming, service::service_fn};
 use hyper_util::{
@@ -25,7 +26,7 @@ use tokio::{
 };
 use topology::NodeRole;
 
-use crate::{checks::CheckCredentials, http_client::IoStream};
+use crate::checks::CheckCredentials;
 
 /// A port that refuses connections while the returned socket exists.
 pub(in crate::checks) fn closed_port() -> (SocketAddr, Socket) {

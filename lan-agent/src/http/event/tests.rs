@@ -14,15 +14,17 @@ use tokio::{sync::mpsc, task::JoinHandle};
 use uuid::Uuid;
 
 use crate::{
-    agent::{Agent, fixture},
-    event_log::ReceivedEvent,
-    events::{EventQuery, REMOTE_EXEC},
+    agent::{
+        Agent,
+        events::{EventQuery, REMOTE_EXEC},
+        fixture,
+    },
     http::{
         self,
         listen::BoundAddress,
         tests::fake::{FakeRpcClient, TestHttpClient, found},
     },
-    pool::PoolCommand,
+    pool::{PoolCommand, event_log::ReceivedEvent},
 };
 
 struct EventFixture {

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use api::{
     acl::{Authorizer, Secret},
-    rpc::RpcError,
+    rpc::{RpcError, SendFuture},
 };
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -15,7 +15,7 @@ use crate::{
     agent::fixture::profile,
     http::tests::fake::{FakeRpcClient, HttpFixture, TestResponse},
     pool::{LanPoolError, PoolCommand},
-    rpc_client::{SendFuture, ServerControl},
+    servers::rpc_client::ServerControl,
 };
 
 /// Records the calls that it receives.

@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::{PageFuture, VERSION_HEADER};
-use crate::{connections::ClientKey, http::rules::is_read, long_work::LongWork};
+use crate::{http::rules::is_read, limits::long_work::LongWork, sockets::ClientKey};
 
 /// Clones share the pages and the limit.
 #[derive(Clone)]

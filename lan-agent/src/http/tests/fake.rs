@@ -7,7 +7,7 @@ use api::{
         ANONYMOUS_ACCESSOR, DefaultPolicy, Resource, Rule, RuleName, RuleSet, Secret, TokenInfo,
         TokenPermissions,
     },
-    rpc::{Answer, AnswerMeta, AnswerOutcome, Operation, RpcError, RpcRequest},
+    rpc::{Answer, AnswerMeta, AnswerOutcome, Operation, RpcError, RpcRequest, SendFuture},
 };
 use axum::{body::Body, http::HeaderMap};
 use bytes::Bytes;
@@ -30,8 +30,10 @@ use crate::{
     },
     http::{self, listen::BoundAddress},
     pool,
-    rpc_client::{RpcClient, SendFuture, ServerControl},
-    server_status::{Reachability, ServerStatus},
+    servers::{
+        rpc_client::{RpcClient, ServerControl},
+        server_status::{Reachability, ServerStatus},
+    },
     tokens::AgentTokens,
 };
 

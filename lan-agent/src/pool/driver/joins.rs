@@ -9,8 +9,8 @@ use tracing::{debug, info, warn};
 
 use super::{DriverTimer, LanPoolDriver};
 use crate::{
-    address::resolve,
     pool::{JoinError, LanPoolError},
+    sockets::address::resolve,
 };
 
 /// Default port of the LAN pool.

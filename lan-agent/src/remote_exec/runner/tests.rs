@@ -1,6 +1,6 @@
 //! Jobs with real commands and simulated servers.
 
-use api::rpc::AnswerMeta;
+use api::rpc::{AnswerMeta, SendFuture};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
 
@@ -8,8 +8,10 @@ use super::*;
 use crate::{
     agent::fixture,
     checks::tests::process_tracker::ProcessTracker,
-    rpc_client::{RpcClient, SendFuture, ServerControl},
-    server_status::{Reachability, ServerStatus},
+    servers::{
+        rpc_client::{RpcClient, ServerControl},
+        server_status::{Reachability, ServerStatus},
+    },
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,10 +1,10 @@
 //! An application that uses every way to look a service up, through the real interfaces of its agent.
 
-use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
+use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use api::gateway_mode::GatewayMode;
 use bytes::Bytes;
-use cli::client::{AgentConnection, ApiRequest};
+use client::{AgentConnection, ApiRequest};
 use discovery::{
     instance::{InstanceQuery, Scope, Subject},
     query::AgentApi,
@@ -16,9 +16,10 @@ use hickory_proto::{
     rr::{Name, RData, RecordType},
 };
 use hyper::Method;
-use lan_agent::{dns, http::in_process::InProcessApi};
+use lan_agent::{dns, http::in_process};
 use serde_json::Value;
 use tests::simulated_cluster::SimulatedCluster;
+use xds::agent_source::AgentSource;
 
 use super::{list, texts};
 use crate::failover::datacenter_name;
@@ -38,10 +39,10 @@ pub(super) enum Interface {
 
 #[derive(Clone)]
 pub(super) struct Caller {
-    api: InProcessApi,
+    api: Arc<AgentConnection>,
     dns: dns::DnsHandle,
-    /// Those of the service `db`, and of the query `near-db`.
-    upstreams: [Watched<Endpoints>; 2],
+    /// Those of the service `db` and of the query `near-db`, for the built-in proxy and for Envoy.
+    upstreams: [[Watched<Endpoints>; 2]; 2],
 }
 
 /// Returns the address of an instance. It names the datacenter.
@@ -54,16 +55,19 @@ impl Caller {
         let agent = cluster.start_agent(dc, Default::default());
         cluster.enter(dc, || {
             let config = dns::Config { listen: Vec::new(), settings: Default::default() };
-            let (api, (dns, _)) =
-                (InProcessApi::new(agent.clone()), dns::bind(config, agent).unwrap());
-            let proxy = AgentApi::new(AgentConnection::in_process(api.clone(), None));
+            let api = Arc::new(in_process::connect(agent.clone()));
+            let envoy = AgentSource { agent: agent.clone(), token: Default::default() };
+            let (dns, _) = dns::bind(config, agent).unwrap();
+            let proxies = [AgentApi::new(AgentConnection::another(&api)), AgentApi::new(envoy)];
             let service = InstanceQuery::new(Subject::Mesh, "db", Scope::Nearest);
             let service = InstanceQuery { gateway_mode: mode, ..service };
             let upstreams =
                 [service, InstanceQuery::prepared("near-db", None, mode)].map(|query| {
-                    let own_dc = datacenter_name(dc).to_string();
-                    Routing { mode, own_dc, subsets: SubsetNames::default() }
-                        .watch(&proxy, query.watch(&proxy))
+                    proxies.each_ref().map(|proxy| {
+                        let own_dc = datacenter_name(dc).to_string();
+                        Routing { mode, own_dc, subsets: SubsetNames::default() }
+                            .watch(proxy, query.watch(proxy))
+                    })
                 });
             Self { api, dns, upstreams }
         })
@@ -79,7 +83,9 @@ impl Caller {
             Interface::Dns(name) => self.resolve(name).await,
             Interface::Catalog => self.read_catalog(service).await,
             Interface::Upstream(subject) => {
-                let endpoints = self.upstreams[usize::from(subject != Subject::Mesh)].get().await;
+                let [built_in, envoy] = &self.upstreams[usize::from(subject != Subject::Mesh)];
+                let endpoints = built_in.get().await;
+                assert_eq!(endpoints, envoy.get().await);
                 endpoints.keys().map(|endpoint| endpoint.dc.clone()).collect()
             }
         }
@@ -99,7 +105,7 @@ impl Caller {
 
     async fn get(&self, path: &str, query: &[(&str, &str)]) -> Value {
         let request = ApiRequest { method: Method::GET, path, query, body: Bytes::new() };
-        let mut agent = AgentConnection::in_process(self.api.clone(), None);
+        let mut agent = AgentConnection::another(&self.api);
         agent.send(request, TIMEOUT).await.unwrap().json().unwrap()
     }
 

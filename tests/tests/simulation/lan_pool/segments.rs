@@ -9,16 +9,13 @@ use std::{
     time::Duration,
 };
 
-use api::rpc::event::UserEvent;
+use api::rpc::{SendFuture, event::UserEvent};
 use bytes::Bytes;
-use lan_agent::{
-    pool::{
-        self, LanPool, StatePuller,
-        encryption::KeyRing,
-        packets::{PacketNetwork, PacketSocket},
-        segments::SegmentConfig,
-    },
-    rpc_client::SendFuture,
+use lan_agent::pool::{
+    self, LanPool, StatePuller,
+    encryption::KeyRing,
+    packets::{PacketNetwork, PacketSocket},
+    segments::SegmentConfig,
 };
 use parking_lot::Mutex;
 use tests::{

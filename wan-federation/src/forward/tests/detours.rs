@@ -214,11 +214,11 @@ async fn refusal_is_remembered_for_later_requests() {
 async fn failed_detours_open_breaker() {
     let harness = ForwardHarness::with_dc3(DatacenterHealth::Lost, Detours::On);
     harness.script("c1", ServerScript::Fail(EnvelopeSendError::NotSent("reset".into())));
-    for _ in 0..10 * crate::breaker::FAILURES_MAX {
+    for _ in 0..10 * crate::routing::breaker::FAILURES_MAX {
         let error = harness.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap_err();
         assert!(matches!(error, ForwardError::Lost { .. }), "{error}");
     }
-    assert_eq!(harness.requests().len(), crate::breaker::FAILURES_MAX as usize);
+    assert_eq!(harness.requests().len(), crate::routing::breaker::FAILURES_MAX as usize);
     let error = harness.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap_err();
     let sentence = error.to_string();
     assert!(sentence.contains("evidence; no detour: circuit breaker open"), "{sentence}");

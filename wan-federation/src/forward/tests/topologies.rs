@@ -9,8 +9,8 @@ use topology::NodeRole;
 
 use super::*;
 use crate::{
-    matrix::{Matrix, MatrixCell, MatrixRow, ReportedRow},
-    relay::RelayReply,
+    forward::relay::RelayReply,
+    health::matrix::{Matrix, MatrixCell, MatrixRow, ReportedRow},
 };
 
 const DEADLINE: Duration = Duration::from_secs(9);

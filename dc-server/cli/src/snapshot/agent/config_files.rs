@@ -115,14 +115,14 @@ mod tests {
     use std::{fs, path::Path};
 
     use super::*;
-    use crate::{Api, client, flags, snapshot::agent::COMMAND};
+    use crate::{Api, api_client, flags, snapshot::agent::COMMAND};
 
     fn apply_file(name: &str, text: &str, args: &[&str]) -> anyhow::Result<ParsedArgs> {
         let dir = tempfile::tempdir()?;
         let path: &Path = &dir.path().join(name);
         fs::write(path, text)?;
         let mut known = (COMMAND.flags)();
-        known.extend(client::flags(Api::Datacenter));
+        known.extend(api_client::flags(Api::Datacenter));
         let file = format!("-config-file={}", path.display());
         let args: Vec<String> = args.iter().map(|it| (*it).to_owned()).chain([file]).collect();
         let mut args = flags::parse(&known, COMMAND.arguments, &args)?;
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn every_setting_has_a_flag() {
         let mut known = (COMMAND.flags)();
-        known.extend(client::flags(Api::Datacenter));
+        known.extend(api_client::flags(Api::Datacenter));
         for (setting, flag) in SETTINGS {
             assert!(known.iter().any(|known| known.name == flag), "{setting}: -{flag}");
         }

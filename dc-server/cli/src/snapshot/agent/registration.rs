@@ -12,6 +12,7 @@ use std::{convert::Infallible, time::Duration};
 
 use api::catalog::CheckStatus;
 use bytes::Bytes;
+use client::{AgentConnection, ApiRequest};
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::{sync::watch, time::sleep};
@@ -19,7 +20,6 @@ use topology::duration;
 use tracing::{info, warn};
 
 use super::{REQUEST_TIMEOUT, settings::Settings};
-use crate::client::{AgentConnection, ApiRequest};
 
 /// Interval of the reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);

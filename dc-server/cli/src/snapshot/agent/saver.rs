@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use api::catalog::CheckStatus;
+use client::AgentConnection;
 use time::OffsetDateTime;
 use tokio::{
     sync::watch,
@@ -17,10 +18,7 @@ use super::{
     registration::SavingStatus,
     storage::Storage,
 };
-use crate::{
-    client::AgentConnection,
-    snapshot::save::{self, SnapshotFormat},
-};
+use crate::snapshot::save::{self, SnapshotFormat};
 
 /// Pause after a failure. Shorter intervals have shorter pauses.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);

@@ -12,7 +12,7 @@ use api::{
 };
 use cli::flags::{Flag, ParsedArgs};
 use discovery::{records::own_or_any, registrar::OwnService};
-use lan_agent::address;
+use lan_agent::sockets::address;
 use serde_json::{Map, Value, json};
 
 use crate::{commands::connect::parse_socket_addr, config};

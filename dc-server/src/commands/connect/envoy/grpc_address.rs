@@ -10,11 +10,11 @@ use std::{
 use anyhow::{Context, bail, ensure};
 use certs::https::system_ca_file;
 use cli::{
-    client::ApiClient,
+    api_client::ApiClient,
     flags::{Flag, ParsedArgs},
 };
 use hyper::StatusCode;
-use lan_agent::address;
+use lan_agent::sockets::address;
 use serde_json::Value;
 use xds::bootstrap::{AgentAddress, AgentTrust};
 

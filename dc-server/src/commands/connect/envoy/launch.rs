@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context, bail};
 use cli::flags::{Flag, ParsedArgs};
 use drills::processes::process::PARENT_PIPE;
-use lan_agent::envoy_support::ENVOY_VERSIONS;
+use lan_agent::agent::mesh::envoy_support::ENVOY_VERSIONS;
 use rustix::{
     fs::{MemfdFlags, memfd_create},
     process::{Signal, set_parent_process_death_signal},

@@ -3,7 +3,7 @@
 //! At random, servers fail, datacenters are disconnected, the root is rotated, and another datacenter
 //! is promoted. After each step, every proxy has a valid leaf, and accepts those of all that it reaches.
 
-use lan_agent::leaf_table::renewal::{RenewalSchedule, RootId, RootIds};
+use lan_agent::agent::mesh::leaf_table::renewal::{RenewalSchedule, RootId, RootIds};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::*;

@@ -8,12 +8,11 @@ use certs::{
     https::{ConnectorConfig, HttpProtocol, HttpsConnector, ServerVerification, system_ca_file},
     store::WallClock,
 };
+use client::exchange::{body_error, over_http1, with_causes};
 use hyper::{HeaderMap, Request, StatusCode, header};
-use lan_agent::http_client::over_http1;
 use tokio::{net::TcpStream, time::timeout};
 
 use super::xml::Element;
-use crate::client::{body_error, with_causes};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 

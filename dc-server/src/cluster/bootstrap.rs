@@ -1,0 +1,163 @@
+//! Creates the Raft cluster of a new datacenter.
+//!
+//! Servers without a Raft log wait until `bootstrap_expect` of them have joined the LAN pool. The
+//! ones with the lowest IDs become the initial voters. The one with the lowest ID proposes them to
+//! the others and writes the first log entry when all have accepted. The others receive it through
+//! Raft. A server accepts only one proposal at a time, and none once it has a log. Therefore two
+//! proposals with a common server can't both succeed. Read replicas and servers without
+//! `bootstrap_expect` do not count.
+
+pub mod agreement;
+pub mod cluster_search;
+pub mod existing_cluster;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use topology::MemberStatus;
+
+use super::autopilot::LanServer;
+
+/// Why a server that belongs to a cluster rejects all proposals. Servers of earlier versions answer this if
+/// they are asked for their cluster.
+pub const HAS_LOG: &str = "it already has a Raft log";
+
+/// The next step of a server without a Raft log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BootstrapStep {
+    /// Too few servers are known.
+    Wait { missing: usize },
+    /// Wait for the proposal of another server.
+    Follow {
+        /// Raft ID.
+        initiator: u64,
+    },
+    /// Propose these servers, including this one, as the initial voters.
+    Initiate { voters: BTreeSet<u64> },
+}
+
+/// Returns the next step of the server `me`, which expects `expect` servers.
+pub fn plan(me: u64, expect: usize, pool: &BTreeMap<u64, LanServer>) -> BootstrapStep {
+    let takes_part = |server: &&LanServer| {
+        server.status == MemberStatus::Alive && server.has_expect && !server.read_replica
+    };
+    let candidates = || pool.values().filter(takes_part);
+    let missing = expect.saturating_sub(candidates().count());
+    if missing > 0 {
+        return BootstrapStep::Wait { missing };
+    }
+    let voters: BTreeSet<u64> = candidates().map(|server| server.id).take(expect).collect();
+    match voters.first() {
+        Some(first) if *first == me => BootstrapStep::Initiate { voters },
+        Some(first) => BootstrapStep::Follow { initiator: *first },
+        None => BootstrapStep::Wait { missing: expect },
+    }
+}
+
+/// Decides whether a server accepts a proposal of initial voters. An error contains the reason.
+///
+/// `agreed` is the proposal that it accepted before, if that is still valid.
+pub fn check_proposal(
+    has_log: bool,
+    expect: Option<usize>,
+    agreed: Option<&BTreeSet<u64>>,
+    voters: &BTreeSet<u64>,
+) -> Result<(), String> {
+    if has_log {
+        return Err(HAS_LOG.to_owned());
+    }
+    match expect {
+        None => return Err("it was started without bootstrap_expect".to_owned()),
+        Some(expect) if expect != voters.len() => {
+            return Err(format!(
+                "it expects {expect} servers, not {}: give all servers the same bootstrap_expect",
+                voters.len()
+            ));
+        }
+        Some(_) => {}
+    }
+    match agreed {
+        Some(other) if other != voters => Err("it has accepted another proposal".to_owned()),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{net::SocketAddr, time::Duration};
+
+    use super::*;
+    use topology::NodeName;
+
+    fn pool(ids: &[u64]) -> BTreeMap<u64, LanServer> {
+        ids.iter()
+            .map(|id| {
+                let candidate = LanServer {
+                    id: *id,
+                    name: NodeName::new(format!("s{id}")).unwrap(),
+                    link: SocketAddr::from(([127, 0, 0, 1], 8300)),
+                    status: MemberStatus::Alive,
+                    since: Duration::ZERO,
+                    read_replica: false,
+                    has_expect: true,
+                };
+                (*id, candidate)
+            })
+            .collect()
+    }
+
+    #[test]
+    fn waits_for_as_many_as_expected() {
+        assert_eq!(plan(1, 3, &pool(&[1, 2])), BootstrapStep::Wait { missing: 1 });
+    }
+
+    #[test]
+    fn read_replicas_do_not_count() {
+        let mut all = pool(&[1, 2, 3]);
+        all.get_mut(&1).unwrap().read_replica = true;
+        assert_eq!(plan(2, 3, &all), BootstrapStep::Wait { missing: 1 });
+        assert_eq!(plan(2, 2, &all), BootstrapStep::Initiate { voters: BTreeSet::from([2, 3]) });
+    }
+
+    #[test]
+    fn servers_without_bootstrap_expect_do_not_count() {
+        let mut all = pool(&[1, 2, 3]);
+        all.get_mut(&1).unwrap().has_expect = false;
+        all.get_mut(&2).unwrap().has_expect = false;
+        assert_eq!(plan(3, 1, &all), BootstrapStep::Initiate { voters: BTreeSet::from([3]) });
+        assert_eq!(plan(3, 3, &all), BootstrapStep::Wait { missing: 2 });
+    }
+
+    #[test]
+    fn the_server_with_the_lowest_id_proposes() {
+        let all = pool(&[1, 2, 3]);
+        assert_eq!(plan(1, 3, &all), BootstrapStep::Initiate { voters: BTreeSet::from([1, 2, 3]) });
+        assert_eq!(plan(2, 3, &all), BootstrapStep::Follow { initiator: 1 });
+    }
+
+    #[test]
+    fn additional_servers_do_not_change_the_voters() {
+        let all = pool(&[1, 2, 3, 4]);
+        assert_eq!(plan(1, 3, &all), BootstrapStep::Initiate { voters: BTreeSet::from([1, 2, 3]) });
+        assert_eq!(plan(4, 3, &all), BootstrapStep::Follow { initiator: 1 });
+    }
+
+    #[test]
+    fn a_server_with_a_log_rejects_all_proposals() {
+        assert!(check_proposal(true, Some(1), None, &BTreeSet::from([1])).is_err());
+    }
+
+    #[test]
+    fn overlapping_proposals_cannot_both_succeed() {
+        let one = BTreeSet::from([1, 2, 3]);
+        let other = BTreeSet::from([2, 3, 4]);
+        assert!(check_proposal(false, Some(3), None, &one).is_ok());
+        assert!(check_proposal(false, Some(3), Some(&one), &one).is_ok());
+        assert!(check_proposal(false, Some(3), Some(&one), &other).is_err());
+    }
+
+    #[test]
+    fn a_different_bootstrap_expect_is_rejected_with_advice() {
+        let refusal = check_proposal(false, Some(5), None, &BTreeSet::from([1, 2, 3])).unwrap_err();
+        assert!(refusal.contains("same bootstrap_expect"), "{refusal}");
+    }
+}

@@ -1,0 +1,196 @@
+//! Saves and restores the replicated state.
+
+mod conversion;
+mod open_saves;
+
+use std::{sync::Arc, time::Duration};
+
+use api::{
+    go_json,
+    rpc::{
+        Answer, AnswerMeta, RpcError, RpcRequest,
+        snapshot::{ConversionReport, SnapshotPart, SnapshotRequest},
+    },
+};
+use raft::{RaftLeader, RaftServer, ReadConsistency};
+use state::{
+    ApplyResult, WriteOp,
+    restore::{ABANDONED, RestoreScope},
+    snapshot::SnapshotFormatError,
+};
+use tokio::time::sleep;
+use tracing::{info, warn};
+use uuid::Uuid;
+
+use crate::context::{Context, retry::RetryReason};
+use conversion::PendingImport;
+use open_saves::{OpenSaves, SnapshotSource};
+
+/// How often another server is asked for a part, if the connection fails.
+const FORWARD_ATTEMPTS: usize = 3;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) struct Snapshots {
+    context: Arc<Context>,
+    saves: OpenSaves,
+    import: PendingImport,
+}
+
+impl Snapshots {
+    pub(crate) fn new(context: Arc<Context>) -> Self {
+        Self { context, saves: OpenSaves::default(), import: PendingImport::default() }
+    }
+
+    /// Saves from the state of this server, and restores as the leader.
+    pub(crate) async fn answer(
+        &self,
+        request: &RpcRequest,
+        snapshot: &SnapshotRequest,
+    ) -> Result<Answer, RetryReason> {
+        match snapshot {
+            SnapshotRequest::Begin => {
+                self.context.confirm_unless_stale(request).await?;
+                let (encoder, index) = self.context.raft.archive();
+                info!(index, "saving a snapshot");
+                self.begin_save(request, SnapshotSource::Encoder(encoder.into()), index, None)
+            }
+            SnapshotRequest::BeginForConsul => {
+                self.context.confirm_unless_stale(request).await?;
+                let (source, index, report) = self.export_for_consul().await?;
+                self.begin_save(request, source, index, Some(report))
+            }
+            SnapshotRequest::Next { server, id, part } if *server == self.context.raft.id() => {
+                Ok(save_answer(&self.save_part(*id, *part)?))
+            }
+            SnapshotRequest::Next { server, .. } => self.forward_to_server(request, *server).await,
+            SnapshotRequest::Upload { id, part, data } => {
+                let (id, part, data) = (*id, *part, data.clone());
+                let applied = self
+                    .context
+                    .write(request, &WriteOp::StageSnapshot { id, part, data }, None)
+                    .await?;
+                let state = self.context.raft.view().load();
+                let staged = state.staged().filter(|staged| staged.id() == id);
+                let checked = staged.map_or(Ok(()), |staged| staged.check());
+                checked.map_err(|error| invalid(&error))?;
+                Ok(self.restore_answer(&applied)?)
+            }
+            SnapshotRequest::Restore { id, parts } => self.restore(request, *id, *parts).await,
+            SnapshotRequest::Cancel { id } => {
+                self.import.remove(*id);
+                let applied =
+                    self.context.write(request, &WriteOp::CancelRestore { id: *id }, None).await?;
+                Ok(self.restore_answer(&applied)?)
+            }
+            SnapshotRequest::Import { id, part, data } => {
+                self.import.add(*id, *part, data.0.clone())?;
+                Ok(Answer::plain("true"))
+            }
+            SnapshotRequest::Convert { id, parts } => {
+                let (source, report) = self.convert_from_consul(*id, *parts).await?;
+                self.begin_save(request, source, 0, Some(report))
+            }
+        }
+    }
+
+    /// Lists the records that an import must not change.
+    pub(crate) async fn authorship(&self) -> Result<Answer, RetryReason> {
+        self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
+        Ok(Answer::plain(go_json::to_string(&self.context.raft.view().load().authorship())))
+    }
+
+    /// Returns the first part of a snapshot to index `index`.
+    fn begin_save(
+        &self,
+        request: &RpcRequest,
+        source: SnapshotSource,
+        index: u64,
+        conversion: Option<ConversionReport>,
+    ) -> Result<Answer, RetryReason> {
+        let raft = &self.context.raft;
+        let last_contact = raft.last_contact();
+        let part = self.save_part(self.saves.begin(source)?, 0)?;
+        let answer = save_answer(&SnapshotPart { conversion, ..part });
+        let known_leader = Some(raft.leader().is_some());
+        let consistency = request.consistency;
+        let meta = AnswerMeta { index, known_leader, last_contact, consistency, ..answer.meta };
+        Ok(Answer { meta, ..answer })
+    }
+
+    fn save_part(&self, id: u64, part: u32) -> Result<SnapshotPart, RpcError> {
+        let (data, more) = self.saves.part(id, part)?;
+        let server = self.context.raft.id();
+        Ok(SnapshotPart { server, id, more, data: data.into(), conversion: None })
+    }
+
+    /// Forwards a request to the server that keeps the state.
+    async fn forward_to_server(
+        &self,
+        request: &RpcRequest,
+        server: u64,
+    ) -> Result<Answer, RetryReason> {
+        let mut servers = self.context.raft.servers().into_iter();
+        let Some(RaftServer { id, name, addr, .. }) = servers.find(|it| it.id == server) else {
+            let text = "the server that was sending the snapshot is gone: save it again";
+            return Err(RpcError::Failed(text.to_owned()).into());
+        };
+        let server = Some(RaftLeader { id, name: name.clone(), addr });
+        for _ in 0..FORWARD_ATTEMPTS {
+            match self.context.forward_to_leader(request, &server).await {
+                Err(RetryReason::LeaderChanged | RetryReason::OutcomeUnknown) => {
+                    sleep(RETRY_INTERVAL).await;
+                }
+                answered => return answered,
+            }
+        }
+        let text =
+            format!("{name}, which was sending the snapshot, does not respond: save it again");
+        Err(RpcError::Failed(text).into())
+    }
+
+    /// Replaces the state with an uploaded snapshot, after checking that it is complete.
+    async fn restore(
+        &self,
+        request: &RpcRequest,
+        id: Uuid,
+        parts: u32,
+    ) -> Result<Answer, RetryReason> {
+        if parts == 0 {
+            return Err(invalid(&SnapshotFormatError::Empty).into());
+        }
+        let names = &self.context;
+        let primary = names.primary.current();
+        let (scope, epoch) = match primary.dc == names.home {
+            true => (RestoreScope::Primary, Some(primary.epoch)),
+            false => (RestoreScope::Secondary, None),
+        };
+        // No server can apply the command to an invalid snapshot, so this must be certain.
+        self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
+        let state = self.context.raft.view().load();
+        match state.staged().filter(|staged| staged.has_parts(id, parts)) {
+            Some(staged) => staged.check_complete().map_err(|error| invalid(&error))?,
+            // A retry gets the first result.
+            None if state.requests().get(request.request_id).is_some() => {}
+            None => return Err(RpcError::Failed(ABANDONED.to_owned()).into()),
+        }
+        drop(state);
+        let op = WriteOp::RestoreSnapshot { id, parts, scope };
+        let applied = self.context.write(request, &op, epoch).await?;
+        let answer = self.restore_answer(&applied)?;
+        warn!(?scope, "restored the state of this datacenter from a snapshot");
+        Ok(answer)
+    }
+
+    fn restore_answer(&self, applied: &ApplyResult) -> Result<Answer, RpcError> {
+        self.context.queries.write_answer(applied, self.context.acl.unrestricted())
+    }
+}
+
+fn save_answer(part: &SnapshotPart) -> Answer {
+    Answer::plain(part.encode())
+}
+
+fn invalid(error: &SnapshotFormatError) -> RpcError {
+    RpcError::Bad(format!("cannot restore the snapshot, nothing was changed: the file is {error}"))
+}

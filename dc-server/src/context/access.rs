@@ -1,0 +1,167 @@
+//! Authorization: the only place that checks whether a token permits a request.
+//!
+//! The datacenter that answers a request checks it, on the server that answers: from its state, as
+//! the leader, or from the mirror of another datacenter. Servers that only forward a request do not.
+//! Answers are filtered while they are encoded ([`crate::query`]), and requests whose permission
+//! depends on stored records are checked against these ([`crate::dispatch::record_access`]).
+
+pub mod engine;
+
+use std::{borrow::Cow, sync::Arc, time::Duration};
+
+use api::{
+    acl::{Access, AclSettings, Authorizer, Permission, Resource, Secret},
+    rpc::{Answer, Operation, Requirement, RpcError, RpcRequest},
+};
+use state::primary::ReplicatedRecords;
+use tokio::time::sleep;
+use topology::Datacenter;
+
+use self::engine::RequestAccess;
+use super::Context;
+
+/// Replaces a name or a text that a token may not read.
+pub(crate) const HIDDEN: &str = "(hidden)";
+
+pub(crate) enum PermittedAnswer {
+    Current(Answer),
+    /// What the token permits now.
+    Outdated(Arc<Authorizer>),
+}
+
+/// Minimum time between two checks of a waiting query's token.
+const TTL_MIN: Duration = Duration::from_secs(1);
+
+impl Context {
+    /// Returns what a token permits in this datacenter. Fails if it does not exist.
+    pub fn authorizer(&self, secret: &Secret) -> Result<Arc<Authorizer>, RpcError> {
+        self.authorizer_in(secret, &self.home)
+    }
+
+    fn authorizer_in(&self, secret: &Secret, dc: &Datacenter) -> Result<Arc<Authorizer>, RpcError> {
+        self.acl.authorizer(secret, dc).ok_or_else(|| {
+            match self.raft.ever_contacted() {
+                true => {
+                    let replicated = self.require_replicated(ReplicatedRecords::Acl);
+                    replicated.err().unwrap_or_else(RpcError::token_not_found)
+                }
+                // A server that has just started may not have all records yet.
+                false => RpcError::NoLeader,
+            }
+        })
+    }
+
+    /// Fails in a secondary datacenter that has never had these records of the primary.
+    pub(crate) fn require_replicated(&self, table: ReplicatedRecords) -> Result<(), RpcError> {
+        if self.raft.view().load().has_replicated(table) {
+            return Ok(());
+        }
+        let (home, dc) = (&self.home, self.primary.current().dc);
+        let records = match table {
+            ReplicatedRecords::ConfigEntries => "intentions",
+            ReplicatedRecords::Acl => "tokens",
+        };
+        let reason =
+            format!("{home} has not received the {records} of the primary datacenter {dc} yet");
+        if dc == *home { Ok(()) } else { Err(RpcError::NoServer { dc, reason }) }
+    }
+
+    /// Checks whether a request is permitted in a datacenter: this one, or one that is mirrored here.
+    /// Returns what its token permits there.
+    pub(crate) fn authorize(
+        &self,
+        request: &RpcRequest,
+        dc: &Datacenter,
+    ) -> Result<Arc<Authorizer>, RpcError> {
+        let engine = &self.acl;
+        let requirement = request.operation.requirement();
+        if let Requirement::Public | Requirement::Server = requirement {
+            return Ok(engine.unrestricted().clone());
+        }
+        // A server that has just started may not have all records yet.
+        if engine.settings().enabled && !self.raft.ever_contacted() {
+            return Err(RpcError::NoLeader);
+        }
+        let authorizer = self.authorizer_in(&request.token, dc)?;
+        if let Requirement::Permission(permission) = requirement {
+            authorizer.require(&permission)?;
+        }
+        if let Operation::KvList { prefix } | Operation::KvKeys { prefix, .. } = &request.operation
+        {
+            check_key_list(&authorizer, engine.settings(), prefix)?;
+        }
+        Ok(authorizer)
+    }
+
+    /// Waits for the answer to a read, which may take minutes. If its token permits less or more in
+    /// the meantime, the wait ends. The answer must then be read again.
+    pub(crate) async fn while_permitted(
+        &self,
+        request: &RpcRequest,
+        dc: &Datacenter,
+        authorizer: &Arc<Authorizer>,
+        read: impl Future<Output = Result<Answer, RpcError>>,
+    ) -> Result<PermittedAnswer, RpcError> {
+        if request.blocking.is_none() || authorizer.is_unrestricted() {
+            return read.await.map(PermittedAnswer::Current);
+        }
+        let changed = async {
+            loop {
+                sleep(self.acl.settings().token_ttl.max(TTL_MIN)).await;
+                match self.authorize(request, dc) {
+                    Ok(current) if current.sees_the_same(authorizer) => {}
+                    changed => return changed,
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = read => {
+                let (answer, current) = (answer?, self.authorize(request, dc)?);
+                Ok(match current.sees_the_same(authorizer) {
+                    true => PermittedAnswer::Current(answer),
+                    false => PermittedAnswer::Outdated(current),
+                })
+            }
+            changed = changed => changed.map(PermittedAnswer::Outdated),
+        }
+    }
+
+    /// Adds what the token permits in other datacenters.
+    pub(crate) fn request_access(
+        &self,
+        request: &RpcRequest,
+        here: &Arc<Authorizer>,
+    ) -> RequestAccess {
+        let engine = self.acl.clone();
+        RequestAccess::new(request.token.clone(), here.clone(), engine)
+    }
+
+    /// Returns a request as other datacenters may see it: a local token, which they do not know, is
+    /// replaced by the anonymous one.
+    pub(crate) fn without_local_token<'a>(&self, request: &'a RpcRequest) -> Cow<'a, RpcRequest> {
+        let (engine, home) = (&self.acl, &self.home);
+        let authorizer = engine.authorizer(&request.token, home);
+        match authorizer.is_some_and(|authorizer| authorizer.token().is_local) {
+            true => Cow::Owned(RpcRequest { token: Secret::default(), ..request.clone() }),
+            false => Cow::Borrowed(request),
+        }
+    }
+}
+
+/// Checks the permission to read all keys below a prefix. Whether it needs a rule of its own depends on
+/// `acl.enable_key_list_policy`; the result contains only readable keys in any case.
+pub(crate) fn check_key_list(
+    authorizer: &Authorizer,
+    settings: &AclSettings,
+    prefix: &str,
+) -> Result<(), RpcError> {
+    match settings.enable_key_list_policy {
+        true => authorizer.require(&Permission::exact(Resource::Key, Access::List, prefix)),
+        false => Ok(()),
+    }
+}
+
+pub(crate) fn sees_all_services(authorizer: &Authorizer) -> bool {
+    authorizer.allows_all(Resource::Service, Access::Read)
+}

@@ -1,0 +1,203 @@
+//! Sends requests to the leader, to the other servers of this datacenter, and to other datacenters.
+
+use std::time::Duration;
+
+use api::rpc::{
+    Answer, Consistency, RpcError, RpcRequest,
+    wire::{decode_reply, encode_request},
+};
+use certs::{
+    error::CallError,
+    link::{LinkRequest, LinkTarget},
+};
+use futures::future::join_all;
+use lan_agent::servers::link_client::RPC;
+use raft::RaftLeader;
+use tokio::time::{Instant, timeout_at};
+use topology::{Datacenter, MemberProfile, NodeName, NodeRole};
+use tracing::debug;
+use wan_federation::{
+    Envelope, Federation, ForwardError, Forwarded, RemoteEffect, protocol::REFUSED_LEADERLESS,
+};
+
+use super::{Context, primary, retry::RetryReason};
+
+/// Timeout for servers of the same datacenter.
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Timeout for another datacenter: [`PEER_TIMEOUT`] for its servers, and the same again for the
+/// network.
+pub(crate) const GATHER_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Context {
+    pub(crate) async fn forward_to_leader(
+        &self,
+        request: &RpcRequest,
+        leader: &Option<RaftLeader>,
+    ) -> Result<Answer, RetryReason> {
+        let Some(leader) = leader else { return Err(RetryReason::LeaderChanged) };
+        let target = LinkTarget::server(&self.home, &leader.name, leader.addr);
+        let body = encode_request(request, Instant::now());
+        let link_request = LinkRequest { kind: RPC, deadline: request.deadline, body };
+        match self.link.call(&target, link_request).await {
+            Ok(reply) => decode_reply(reply.body).map_err(RetryReason::from_answer),
+            Err(CallError::Deadline { .. }) => Err(RetryReason::Failed(deadline_error(request))),
+            // Don't retry: the leader would encode the same oversized answer again.
+            Err(
+                error @ (CallError::Rejected { .. }
+                | CallError::TooLarge { .. }
+                | CallError::ReplyTooLarge { .. }),
+            ) => Err(RetryReason::Failed(RpcError::Failed(error.to_string()))),
+            // A retry is safe because of the request ID.
+            Err(error) => {
+                debug!(%error, leader = %leader.name, "the leader did not respond");
+                Err(if error.is_safe_to_retry() {
+                    RetryReason::LeaderChanged
+                } else {
+                    RetryReason::OutcomeUnknown
+                })
+            }
+        }
+    }
+
+    /// Forwards a request to another datacenter, without a token that is only valid here.
+    pub(crate) async fn forward(
+        &self,
+        request: &RpcRequest,
+        dc: Datacenter,
+    ) -> Result<Answer, RpcError> {
+        let request = &*self.without_local_token(request);
+        let Some(federation) = &self.federation else {
+            return Err(unknown_datacenter(dc, std::slice::from_ref(&self.home)));
+        };
+        // Boxed: it has some KiB, and each caller copies this future.
+        let forwarded = Box::pin(federation.forward(envelope(request, dc))).await;
+        let forwarded = forwarded.map_err(|error| forward_error(request, error, federation));
+        decode_answer(match request.operation.is_for_primary() {
+            true => forwarded.map_err(primary::unreachable_error)?,
+            false => forwarded?,
+        })
+    }
+
+    /// Sends a request to the other servers of this datacenter.
+    pub(crate) async fn ask_local_servers(
+        &self,
+        request: &RpcRequest,
+    ) -> Vec<(NodeName, Result<Answer, RpcError>)> {
+        let members = self.pool.members();
+        let me = self.raft.id();
+        let servers = members.iter().map(|member| &member.profile);
+        let peers = servers.filter(|it| it.role == NodeRole::Server && it.id.raft_id() != me);
+        let ask =
+            async |peer: &MemberProfile| (peer.name.clone(), self.ask_peer(peer, request).await);
+        join_all(peers.map(ask)).await
+    }
+
+    async fn ask_peer(
+        &self,
+        peer: &MemberProfile,
+        request: &RpcRequest,
+    ) -> Result<Answer, RpcError> {
+        let failed = |reason: String| RpcError::Failed(reason);
+        let link = peer.link.ok_or_else(|| failed("its link address is unknown".to_owned()))?;
+        let target = LinkTarget::server(&self.home, &peer.name, link);
+        let body = encode_request(request, Instant::now());
+        let link_request = LinkRequest { kind: RPC, deadline: request.deadline, body };
+        let reply = timeout_at(request.deadline, self.link.call(&target, link_request)).await;
+        let reply = reply.map_err(|_| failed("no answer in time".to_owned()))?;
+        decode_reply(reply.map_err(|error| failed(error.to_string()))?.body)
+    }
+
+    /// Returns the other datacenters, without those that left.
+    pub(crate) fn remote_datacenters(&self) -> Vec<Datacenter> {
+        let all = self.federation.iter().flat_map(Federation::datacenters).map(|(dc, _)| dc);
+        all.filter(|dc| *dc != self.home).collect()
+    }
+
+    /// Sends a request to several datacenters in parallel.
+    pub(crate) async fn ask_datacenters(
+        &self,
+        dcs: &[Datacenter],
+        request: impl Fn(&Datacenter) -> RpcRequest,
+    ) -> Vec<(Datacenter, Result<Answer, RpcError>)> {
+        let one = async |dc: &Datacenter| {
+            let request = request(dc);
+            let response = timeout_at(request.deadline, self.forward(&request, dc.clone())).await;
+            let late = |_| Err(RpcError::Deadline("no answer in time".to_owned()));
+            (dc.clone(), response.unwrap_or_else(late))
+        };
+        join_all(dcs.iter().map(one)).await
+    }
+}
+
+pub(crate) fn envelope(request: &RpcRequest, dc: Datacenter) -> Envelope {
+    let any_server = request.operation.is_read_only() && request.consistency == Consistency::Stale;
+    Envelope {
+        dc,
+        path: Vec::new(),
+        deadline: request.deadline,
+        request_id: request.request_id.0,
+        read_only: request.operation.is_read_only(),
+        blocking: request.blocking.is_some(),
+        consistency: match any_server {
+            true => wan_federation::EnvelopeConsistency::Any,
+            false => wan_federation::EnvelopeConsistency::Leader,
+        },
+        trace_id: request.trace_id.0,
+        payload: encode_request(request, Instant::now()),
+    }
+}
+
+pub(crate) fn decode_answer(forwarded: Forwarded) -> Result<Answer, RpcError> {
+    let Forwarded { answer, path } = forwarded;
+    let mut answer = decode_reply(answer)?;
+    answer.meta.path = path;
+    Ok(answer)
+}
+
+/// Converts a forwarding error to the error of the request.
+fn forward_error(request: &RpcRequest, error: ForwardError, federation: &Federation) -> RpcError {
+    let reason = error.to_string();
+    match error {
+        ForwardError::Unreachable { effect: RemoteEffect::Unknown, .. }
+            if !request.operation.is_read_only() =>
+        {
+            RpcError::Failed(format!("{reason}; the write may have been applied"))
+        }
+        ForwardError::UnknownDatacenter { dc } => {
+            let known: Vec<_> = federation.datacenters().into_iter().map(|(dc, _)| dc).collect();
+            unknown_datacenter(dc, &known)
+        }
+        ForwardError::Lost { dc, .. } | ForwardError::Unreachable { dc, .. } => {
+            RpcError::NoServer { dc, reason }
+        }
+        ForwardError::Refused { code: REFUSED_LEADERLESS, .. } => RpcError::NoLeader,
+        ForwardError::Deadline { .. } => RpcError::Deadline(reason),
+        _ => RpcError::Failed(reason),
+    }
+}
+
+/// Returns the error for a datacenter that is not among the `known` ones.
+fn unknown_datacenter(dc: Datacenter, known: &[Datacenter]) -> RpcError {
+    let known: Vec<&str> = known.iter().map(Datacenter::as_str).collect();
+    let reason = format!("unknown datacenter {dc}; known datacenters: {}", known.join(", "));
+    RpcError::NoPath { dc, reason }
+}
+
+pub(crate) fn deadline_error(request: &RpcRequest) -> RpcError {
+    let what =
+        if request.operation.is_read_only() { "no answer" } else { "no result of the write" };
+    RpcError::Deadline(format!("{what} before the deadline"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_datacenter_error_lists_the_known_ones() {
+        let [dc, one, two] = ["dc9", "dc1", "dc2"].map(|name| Datacenter::new(name).unwrap());
+        let RpcError::NoPath { reason, .. } = unknown_datacenter(dc, &[one, two]) else { panic!() };
+        assert_eq!(reason, "unknown datacenter dc9; known datacenters: dc1, dc2");
+    }
+}

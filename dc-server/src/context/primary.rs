@@ -1,0 +1,167 @@
+//! Which datacenter is the primary, and the writes that belong there.
+//!
+//! A write applies only in the epoch in which its datacenter accepted it. If another datacenter is
+//! promoted in between, the write is routed again.
+
+use std::time::Duration;
+
+use api::rpc::{Answer, Operation, RpcError, RpcRequest};
+use state::view::StateView;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep, timeout},
+};
+use topology::{Datacenter, Primary};
+
+use super::{Context, retry::RetryReason};
+
+/// How often the state is checked for a promotion. Few tasks and requests wait for one.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+const READS_STILL_WORK: &str = "config entries and global ACL records can only be written in the \
+                                primary datacenter; reads still work here. If it does not return, \
+                                promote another datacenter";
+
+/// How long a write is repeated while datacenters disagree on the primary. Longer than a promotion
+/// takes to spread in a healthy federation.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum number of waiting [`PromotionRequest`]s. Operators send few.
+const REQUESTS_MAX: usize = 16;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PrimaryChange {
+    /// Makes this datacenter the primary.
+    Promote { force: bool },
+    /// Lets another one replace it.
+    StepDown(Primary),
+}
+
+pub struct PromotionRequest {
+    pub request: RpcRequest,
+    pub change: PrimaryChange,
+    pub reply: oneshot::Sender<Result<Answer, RpcError>>,
+}
+
+/// Knows the current primary datacenter, and passes on requests to change it.
+#[derive(Debug, Clone)]
+pub struct PrimaryHandle {
+    /// `primary_datacenter`.
+    configured: Datacenter,
+    state: StateView,
+    requests: mpsc::Sender<PromotionRequest>,
+}
+
+impl PrimaryHandle {
+    /// `configured` is the primary until another datacenter is promoted. The receiver is for
+    /// [`crate::federation::primary::task`].
+    pub fn new(
+        configured: Datacenter,
+        state: StateView,
+    ) -> (Self, mpsc::Receiver<PromotionRequest>) {
+        let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
+        (Self { configured, state, requests }, receiver)
+    }
+
+    /// Returns the current primary. Takes no lock.
+    pub fn current(&self) -> Primary {
+        let promoted = self.state.load().primary().promoted().cloned();
+        promoted.unwrap_or_else(|| Primary { epoch: 0, dc: self.configured.clone() })
+    }
+
+    /// Completes at the next promotion after a known one.
+    pub async fn replaced(&self, known: &Primary) {
+        while self.current() == *known {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Changes the primary as requested. Only the leader can do this.
+    pub(crate) async fn change(
+        &self,
+        request: RpcRequest,
+        change: PrimaryChange,
+    ) -> Result<Answer, RpcError> {
+        let (reply, answer) = oneshot::channel();
+        let stopping = || RpcError::NoLeader;
+        self.requests
+            .send(PromotionRequest { request, change, reply })
+            .await
+            .map_err(|_| stopping())?;
+        answer.await.map_err(|_| stopping())?
+    }
+}
+
+impl Context {
+    /// Returns the epoch in which a write applies; `None` if it does not belong in the primary
+    /// datacenter. Fails if that is no longer this one.
+    pub(crate) fn write_epoch(&self, operation: &Operation) -> Result<Option<u64>, RetryReason> {
+        if !operation.is_for_primary() {
+            return Ok(None);
+        }
+        let Primary { epoch, dc } = self.primary.current();
+        match dc == self.home {
+            true => Ok(Some(epoch)),
+            false => Err(RetryReason::LeaderChanged),
+        }
+    }
+
+    /// Forwards a write to the primary datacenter. After a promotion, either datacenter may not know
+    /// of it yet: then repeats the request, or lets the caller decide on another route.
+    pub(crate) async fn forward_to_primary(
+        &self,
+        request: &RpcRequest,
+        dc: Datacenter,
+    ) -> Result<Answer, RetryReason> {
+        let (view, started) = (&self.primary, Instant::now());
+        loop {
+            let known = view.current();
+            if known.dc != dc {
+                return Err(RetryReason::LeaderChanged);
+            }
+            match self.forward(request, dc.clone()).await {
+                Err(RpcError::NotPrimary(_)) if started.elapsed() < PROMOTION_TIMEOUT => {}
+                answered => return answered.map_err(RetryReason::Failed),
+            }
+            // After the timeout, the same datacenter is asked again.
+            let _ = timeout(POLL_INTERVAL, view.replaced(&known)).await;
+        }
+    }
+}
+
+/// Adds to the error that reads still work.
+pub(crate) fn unreachable_error(error: RpcError) -> RpcError {
+    match error {
+        RpcError::NoPath { dc, reason } | RpcError::NoServer { dc, reason } => {
+            RpcError::NoServer { dc, reason: format!("{reason}; {READS_STILL_WORK}") }
+        }
+        RpcError::Deadline(text) => RpcError::Deadline(format!("{text}; {READS_STILL_WORK}")),
+        RpcError::Failed(text) => RpcError::Failed(format!("{text}; {READS_STILL_WORK}")),
+        error => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn handle_returns_the_configured_primary_until_a_promotion() {
+        let state = StateView::default();
+        let (handle, _) = PrimaryHandle::new("dc1".parse().unwrap(), state.clone());
+        let configured = Primary { epoch: 0, dc: "dc1".parse().unwrap() };
+        let next = Primary { epoch: 1, dc: "dc2".parse().unwrap() };
+        assert_eq!(handle.current(), configured);
+        let mut promoted = ReplicatedState::default();
+        let command = LogCommand::new(None, &WriteOp::Promote(next.clone()));
+        promoted.apply(1, &command, &mut ChangeSet::default()).unwrap();
+        let publish = async {
+            sleep(POLL_INTERVAL * 3).await;
+            state.publish(promoted);
+        };
+        tokio::join!(handle.replaced(&configured), publish);
+        assert_eq!(handle.current(), next);
+    }
+}

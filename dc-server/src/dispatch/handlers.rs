@@ -1,0 +1,143 @@
+//! Which feature answers which operation on this server. An operation without a handler does not compile.
+
+use std::sync::Arc;
+
+use api::{
+    acl::Authorizer,
+    rpc::{Answer, Operation as Op, RpcError, RpcRequest, import::ImportRequest},
+};
+use futures::{TryFutureExt, future::BoxFuture};
+use topology::Primary;
+use tracing::debug;
+
+use self::Handler::{Read, Ready, Write};
+use super::{Dispatcher, state_read::StateRead};
+use crate::{
+    acl::requests::{AclChange, AclQuery},
+    cluster::status,
+    context::{Context, primary::PrimaryChange, retry::RetryReason},
+    federation::{
+        coordinates,
+        requests::{FederationRead, datacenters, fallback_servers},
+    },
+};
+
+/// In which role this server answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AnswerRole {
+    Leader,
+    AnyServer,
+}
+
+enum Handler<'a> {
+    Ready(Answer),
+    Read(StateRead<'a>),
+    /// One Raft command.
+    Write,
+    /// Boxed: the future of each request would have room for all of these.
+    Feature(BoxFuture<'a, Result<Answer, RetryReason>>),
+}
+
+impl Dispatcher {
+    /// Answers a request on this server, in the given role.
+    pub(super) async fn answer_here(
+        &self,
+        request: &RpcRequest,
+        role: AnswerRole,
+    ) -> Result<Answer, RetryReason> {
+        let authorizer = self.context.authorize(request, &self.context.home)?;
+        match self.handler(request, &authorizer, role)? {
+            Ready(answer) => Ok(answer),
+            Read(wanted) => self.read(request, wanted, &authorizer, role).await,
+            Write => Box::pin(self.write_state(request, &authorizer)).await,
+            Handler::Feature(answer) => answer.await,
+        }
+    }
+
+    fn handler<'a>(
+        &'a self,
+        request: &'a RpcRequest,
+        token: &'a Arc<Authorizer>,
+        role: AnswerRole,
+    ) -> Result<Handler<'a>, RpcError> {
+        let Self { acl, cluster, failover, federation, mesh, sessions, snapshots, .. } = self;
+        let Context { home, raft, pool, federation: wan, .. } = &*self.context;
+        let read_federation = |wanted| run(federation.read(request, token, wanted));
+        let change_primary = |change| run(federation.change_primary(request, change));
+        let change_acl = |change| run(acl.write(request, change));
+        Ok(match &request.operation {
+            Op::StatusLeader => Ready(status::leader(raft)),
+            Op::StatusPeers => Ready(status::peers(raft)),
+            Op::Segments => Ready(status::segments(pool)),
+            Op::Datacenters => Ready(datacenters(home, wan.as_ref())),
+            Op::FallbackServers => Ready(fallback_servers(wan.as_ref())),
+            Op::CoordinateDatacenters => Ready(coordinates::answer(home, wan.as_ref())),
+            Op::FederationStatus => read_federation(FederationRead::Status),
+            Op::FederationTimeline { about, scope } => {
+                read_federation(FederationRead::Timeline(about.as_ref(), *scope))
+            }
+            Op::FederationRemove { dc, mode } => run(federation.remove_datacenter(dc, *mode)),
+            Op::RemoteUsage { scope } => run(failover.answer_usage(request, *scope)),
+            Op::DrainStatus => run(failover.drain_status(request, token)),
+            Op::Union(union) => run(self.answer_union(request, union)),
+            Op::EventFire(event) => run(cluster.fire(event)),
+            Op::SignLeaf(leaf) => Ready(mesh.sign_leaf(request, leaf)?),
+            operation if role == AnswerRole::AnyServer && !raft.ever_contacted() => {
+                debug!(?operation, "stale read rejected: no contact with a leader yet");
+                return Err(RpcError::NoLeader);
+            }
+            Op::KvGet { .. } | Op::KvList { .. } | Op::KvKeys { .. } => Read(StateRead::Records),
+            Op::KvPut { .. } | Op::KvDelete { .. } | Op::KvDeleteTree { .. } => Write,
+            Op::Txn { ops } if request.operation.is_read_only() => Read(StateRead::Txn(ops)),
+            Op::Txn { .. } | Op::KvLock(_) | Op::Register(_) | Op::Deregister(_) => Write,
+            Op::Lookup(lookup) => Read(StateRead::Lookup(lookup)),
+            Op::SessionRead(_) | Op::CoordinateRead(_) => Read(StateRead::Records),
+            Op::SessionCreate(_) | Op::SessionDestroy { .. } => Write,
+            Op::SessionRenew { id } => run(sessions.renew_session(id, token)),
+            Op::ConfigRead { .. } | Op::MeshRead(_) | Op::AclReplicate => Read(StateRead::Records),
+            Op::ConfigSet { .. } | Op::ConfigDelete { .. } | Op::ConfigRecover { .. } => Write,
+            Op::QueryRead { .. } | Op::QueryExplain { .. } => Read(StateRead::Records),
+            Op::QuerySet { .. } | Op::QueryDelete { .. } | Op::AclRecover { .. } => Write,
+            Op::AclRead(wanted) => Read(StateRead::Acl(AclQuery::Records(wanted))),
+            Op::AclTemplatedPolicy(it) => Read(StateRead::Acl(AclQuery::TemplatedPolicy(it))),
+            Op::AclResolve => Read(StateRead::Acl(AclQuery::Permissions)),
+            Op::AclReplicationStatus => Read(StateRead::Acl(AclQuery::Replication)),
+            Op::AclWrite(change) => change_acl(AclChange::Record(change)),
+            Op::AclAgentToken { node } => change_acl(AclChange::AgentToken(node)),
+            Op::AclBootstrap { body } => change_acl(AclChange::Bootstrap(body)),
+            Op::AclLogin { body } => change_acl(AclChange::Login(body)),
+            Op::AclLogout => change_acl(AclChange::Logout),
+            Op::RaftConfiguration => Read(StateRead::RaftConfiguration),
+            Op::RaftChange(change) => run(cluster.change_raft(change)),
+            Op::Autopilot(autopilot) => run(cluster.answer_autopilot(request, autopilot)),
+            Op::Usage => run(cluster.usage(request)),
+            Op::CoordinateUpdate(update) => run(cluster.coordinates.write(update.clone())),
+            Op::Keyring(keyring) => run(self.keyring.answer(request, keyring)),
+            Op::Snapshot(snapshot) => run(snapshots.answer(request, snapshot)),
+            Op::Import(ImportRequest::Authorship) => run(snapshots.authorship()),
+            Op::Import(_) => Write,
+            Op::Feed(feed) => Read(StateRead::Feed(feed)),
+            Op::FederationPromote { force } => {
+                change_primary(PrimaryChange::Promote { force: *force })
+            }
+            Op::FederationStepDown { epoch, dc } => {
+                change_primary(PrimaryChange::StepDown(Primary { epoch: *epoch, dc: dc.clone() }))
+            }
+            Op::FailoverExplain(explain) => Read(StateRead::Explain(explain)),
+            Op::FailoverReturn { service } => run(failover.permit_return(service)),
+            Op::Readiness { dc } => run(failover.readiness(request, dc.as_ref(), token)),
+            Op::HeldLocks { sessions_and_keys } => Ready(failover.held_locks(sessions_and_keys)?),
+            Op::Drain(drain) => run(failover.change_drain(request, drain, token)),
+            Op::CaChange(change) => run(mesh.change_ca(request, change)),
+            Op::IntentionChange(change) => run(mesh.change_intention(request, change, token)),
+            Op::ReportTraffic(report) => Ready(mesh.record_traffic(report)?),
+            Op::MeshTraffic => Ready(mesh.mesh_traffic(token)?),
+        })
+    }
+}
+
+fn run<'a, E: Into<RetryReason> + 'a>(
+    answer: impl Future<Output = Result<Answer, E>> + Send + 'a,
+) -> Handler<'a> {
+    Handler::Feature(Box::pin(answer.err_into()))
+}

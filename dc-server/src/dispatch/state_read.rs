@@ -1,0 +1,133 @@
+//! Reads of the replicated state: confirms the leadership, waits for changes, and checks the token again.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use api::{
+    acl::Authorizer,
+    catalog::CatalogLookup,
+    rpc::{
+        Answer, AnswerMeta, Consistency, FailoverExplain, FeedRequest, Operation, RpcError,
+        RpcRequest, TxnOp,
+    },
+};
+use raft::ReadConsistency;
+use state::primary::ReplicatedRecords;
+
+use super::{Dispatcher, handlers::AnswerRole, record_access};
+use crate::{
+    acl::requests::AclQuery,
+    cluster::status,
+    context::{Context, access::PermittedAnswer, retry::RetryReason},
+    federation::mirror,
+    query::blocking,
+};
+
+#[derive(Clone, Copy)]
+pub(super) enum StateRead<'a> {
+    /// [`crate::query`] has the answer.
+    Records,
+    Lookup(&'a CatalogLookup),
+    Txn(&'a [TxnOp]),
+    Acl(AclQuery<'a>),
+    RaftConfiguration,
+    Feed(&'a FeedRequest),
+    Explain(&'a FailoverExplain),
+}
+
+impl Dispatcher {
+    /// Answers a read from the state of this server, with what the token may read.
+    pub(super) async fn read(
+        &self,
+        request: &RpcRequest,
+        wanted: StateRead<'_>,
+        authorizer: &Arc<Authorizer>,
+        role: AnswerRole,
+    ) -> Result<Answer, RetryReason> {
+        let Context { home, raft, .. } = &*self.context;
+        let confirm_leadership = async || match (role, request.consistency) {
+            (AnswerRole::AnyServer, _) => Ok(()),
+            (AnswerRole::Leader, Consistency::Consistent) => {
+                raft.confirm_leadership(ReadConsistency::Index).await
+            }
+            (AnswerRole::Leader, Consistency::Default | Consistency::Stale) => {
+                raft.confirm_leadership(ReadConsistency::Lease).await
+            }
+        };
+        confirm_leadership().await?;
+        if matches!(&request.operation, Operation::MeshRead(read) if read.is_about_intentions()) {
+            self.context.require_replicated(ReplicatedRecords::ConfigEntries)?;
+        }
+        // Pinned, because it is passed on several times.
+        let read = pin!(self.read_state(request, wanted, authorizer));
+        let answer = match self.context.while_permitted(request, home, authorizer, read).await? {
+            PermittedAnswer::Current(answer) => answer,
+            PermittedAnswer::Outdated(current) => {
+                let request = Box::new(RpcRequest { blocking: None, ..request.clone() });
+                Box::pin(self.read_state(&request, wanted, &current)).await?
+            }
+        };
+        if request.blocking.is_some() {
+            // The query may have waited for minutes.
+            confirm_leadership().await?;
+        }
+        self.failover.record_lookup(request, &answer);
+        let known_leader = Some(role == AnswerRole::Leader || raft.leader().is_some());
+        let meta = AnswerMeta { known_leader, consistency: request.consistency, ..answer.meta };
+        Ok(Answer { meta, ..answer })
+    }
+
+    async fn read_state(
+        &self,
+        request: &RpcRequest,
+        wanted: StateRead<'_>,
+        authorizer: &Arc<Authorizer>,
+    ) -> Result<Answer, RpcError> {
+        let Context { raft, pool, acl, queries, timeouts, .. } = &*self.context;
+        let (view, operation) = (raft.view(), &request.operation);
+        let contact = || raft.last_contact();
+        let blocking = request.blocking.map(|blocking| timeouts.waits.clamp(blocking));
+        let seed = self.context.next_seed();
+        Ok(match wanted {
+            StateRead::RaftConfiguration => {
+                with_contact(status::configuration(raft, &pool.members()), contact())
+            }
+            StateRead::Feed(feed) => {
+                Box::pin(mirror::answer_feed(view, queries, feed, request, contact)).await?
+            }
+            StateRead::Explain(explain) => {
+                Box::pin(self.failover.explain(request, explain, authorizer)).await?
+            }
+            StateRead::Lookup(lookup)
+                if self.failover.may_fail_over(request, lookup, authorizer) =>
+            {
+                let (failover, access) =
+                    (&self.failover.failover, self.context.request_access(request, authorizer));
+                Box::pin(failover.answer(lookup, None, &access, blocking, contact)).await?
+            }
+            StateRead::Txn(ops) if !authorizer.is_unrestricted() => {
+                let (last_contact, state) = (contact(), view.load());
+                let checked =
+                    record_access::check_txn(authorizer, acl.settings(), state.catalog(), ops);
+                drop(state);
+                let answer = match checked {
+                    Ok(ops) => queries.read(view, &Operation::Txn { ops }, authorizer).await?,
+                    Err(denied) => queries.read_txn_answer(&denied, authorizer),
+                };
+                with_contact(answer, last_contact)
+            }
+            StateRead::Acl(query) => {
+                blocking::wait_for_change(view, queries, operation, authorizer, blocking, seed)
+                    .await?;
+                Box::pin(self.acl.read(request, query, authorizer)).await?
+            }
+            StateRead::Records | StateRead::Lookup(_) | StateRead::Txn(_) => {
+                blocking::answer(view, queries, operation, authorizer, blocking, seed, contact)
+                    .await?
+            }
+        })
+    }
+}
+
+fn with_contact(answer: Answer, last_contact: Duration) -> Answer {
+    Answer { meta: AnswerMeta { last_contact, ..answer.meta }, ..answer }
+}

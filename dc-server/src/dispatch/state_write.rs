@@ -1,0 +1,99 @@
+//! Writes that become one Raft command: keys, sessions, the catalog, configuration entries and queries.
+
+use std::sync::Arc;
+
+use api::{
+    acl::Authorizer,
+    discovery_chain::compile::check_entry,
+    rpc::{Answer, Operation, RpcError, RpcRequest},
+};
+use raft::ReadConsistency;
+use state::{ApplyResult, WriteOp, txn::TxnOutcome};
+
+use super::{Dispatcher, record_access};
+use crate::{context::retry::RetryReason, federation::primary::replication, query};
+
+impl Dispatcher {
+    /// Writes a command to Raft for the request, as the leader.
+    pub(super) async fn write_state(
+        &self,
+        request: &RpcRequest,
+        authorizer: &Authorizer,
+    ) -> Result<Answer, RetryReason> {
+        // Unknown sessions require no permission, so they must not be written to the log.
+        if let Operation::SessionDestroy { id } = &request.operation
+            && !self.sessions.has_session(id).await?
+        {
+            return Ok(Answer::plain("true"));
+        }
+        let _first_attempt = self.sessions.lock_attempts.begin(&request.operation).await;
+        let op = self.command(request, authorizer).await?;
+        query::check(&request.operation)?;
+        let op = match self.permitted(op, authorizer).await? {
+            Ok(op) => op,
+            Err(denied) => {
+                let denied = ApplyResult::Txn(Arc::new(denied));
+                return Ok(self.context.queries.write_answer(&denied, authorizer)?);
+            }
+        };
+        if let WriteOp::ConfigSet { definition, .. } = &op {
+            // A new leader may not have all entries yet.
+            self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
+            let entries = self.context.raft.view().load().config_entries().clone();
+            let (definition, home) = (definition.clone(), self.context.home.clone());
+            let check = move || check_entry(&entries, &definition, &home).map_err(RpcError::Bad);
+            self.context.queries.run_apart(authorizer, check).await?;
+        }
+        let epoch = self.context.write_epoch(&request.operation)?;
+        let applied = self.context.write(request, &op, epoch).await?;
+        replication::log_recovery(&request.operation, &op);
+        Ok(self.context.queries.write_answer(&applied, authorizer)?)
+    }
+
+    /// Checks the permission for a write that depends on records. Returns the write as it may be
+    /// applied, or why a transaction is denied.
+    async fn permitted(
+        &self,
+        op: WriteOp,
+        authorizer: &Authorizer,
+    ) -> Result<Result<WriteOp, TxnOutcome>, RetryReason> {
+        if authorizer.is_unrestricted() {
+            return Ok(Ok(op));
+        }
+        // A new leader may not have all records yet.
+        self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
+        let state = self.context.raft.view().load();
+        if let WriteOp::Txn { ops } = &op {
+            let settings = self.context.acl.settings();
+            let checked = record_access::check_txn(authorizer, settings, state.catalog(), ops);
+            return Ok(checked.map(|ops| WriteOp::Txn { ops }));
+        }
+        record_access::check_write(authorizer, &state, &op)?;
+        Ok(Ok(op))
+    }
+
+    /// Returns the command that a request writes to Raft.
+    async fn command(
+        &self,
+        request: &RpcRequest,
+        authorizer: &Authorizer,
+    ) -> Result<WriteOp, RpcError> {
+        let convert = |operation: &Operation| {
+            let op = WriteOp::from_question(operation)?;
+            op.ok_or_else(|| RpcError::Bad("not a request for the state".to_owned()))
+        };
+        match &request.operation {
+            Operation::SessionCreate(definition) => {
+                let id = self.sessions.new_session_id(request.request_id);
+                Ok(WriteOp::SessionCreate { id, definition: definition.clone() })
+            }
+            // Their regular expressions are compiled.
+            operation @ (Operation::ConfigSet { .. } | Operation::QuerySet { .. }) => {
+                let operation = operation.clone();
+                Box::pin(self.context.queries.run_apart(authorizer, move || convert(&operation)))
+                    .await
+            }
+            operation => convert(operation),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Requests to drain datacenters: checks whether a drain harms anyone, and stores it.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use api::{
+    acl::Authorizer,
+    rpc::{
+        Answer, Operation, RpcError, RpcRequest,
+        drain::{DrainChange, DrainOptions, DrainRequest},
+    },
+};
+use serde::Serialize;
+use topology::{
+    Datacenter,
+    drain::{DatacenterDrain, DrainState, Practice, PracticeOutcome, PracticeResult},
+};
+use tracing::warn;
+
+use super::status::DrainStatus;
+use crate::failover::{
+    drain::{self, progress},
+    hidden_names::hide_in_findings,
+    readiness::{
+        Finding, Readiness, ReadinessRule, check_subject, names_finding, objections, parse_finding,
+    },
+    requests::FailoverRequests,
+};
+
+/// Checks that more services have are meant for all of them.
+const CHECK_OWNERS_MAX: usize = 8;
+
+/// The answer to a request.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct DrainAnswer {
+    /// `None`: the datacenter cannot be drained.
+    drain: Option<DrainStatus>,
+    /// Why not, or what the operator has overridden.
+    objections: Vec<Finding>,
+}
+
+impl FailoverRequests {
+    /// Starts, changes or ends a drain.
+    pub(crate) async fn change_drain(
+        &self,
+        request: &RpcRequest,
+        DrainRequest { dc, change }: &DrainRequest,
+        authorizer: &Arc<Authorizer>,
+    ) -> Result<Answer, RpcError> {
+        let federation = self.context.require_federation()?;
+        self.check_datacenters(std::slice::from_ref(dc), &self.context.remote_datacenters())?;
+        let (mut objections, mut is_refused, mut is_dry_run) = (Vec::new(), false, false);
+        if let DrainChange::Start(options) = change {
+            objections = self.drain_objections(request, dc, options).await?;
+            is_refused = !objections.iter().all(|it| is_overridden(options, it));
+            is_dry_run = options.is_dry_run;
+        }
+        let (access, overridden) =
+            (self.context.request_access(request, authorizer), objections.clone());
+        hide_in_findings(dc, &mut objections, &access);
+        if is_refused {
+            return self.context.federation_answer(1, &DrainAnswer { drain: None, objections });
+        }
+        let (view, by) = (self.failover.view(), federation.me().name.wan_name(&self.context.home));
+        if let DrainChange::Accept { finding, reason: Some(_) } = change {
+            check_subject(&finding.to_lowercase(), &view.service_names()).map_err(RpcError::Bad)?;
+        }
+        let (known, index) = (view.rules().drains().get(dc), view.catalog_version(dc));
+        let next = progress::apply(dc, known, change, &by, index, self.context.unix_time_ms());
+        let mut next = next.map_err(RpcError::Bad)?;
+        self.set_check_owners(&mut next);
+        if !is_dry_run {
+            drain::store(&self.context.raft, vec![next.clone()]).await?;
+            let (text, details) = describe(&next, change, &overridden);
+            drain::record(federation, dc, text, &details).await;
+            *self.readiness.lock() = None;
+            drain::wait_until_spread(federation, &next).await;
+        }
+        let status = self.statuses(request, vec![next], &access).await.pop();
+        self.context.federation_answer(1, &DrainAnswer { drain: status, objections })
+    }
+
+    /// Returns what speaks against a drain. Fails if the options name something that does not exist.
+    async fn drain_objections(
+        &self,
+        request: &RpcRequest,
+        dc: &Datacenter,
+        options: &DrainOptions,
+    ) -> Result<Vec<Finding>, RpcError> {
+        for name in &options.overrides {
+            parse_finding(name)
+                .map_err(|error| RpcError::Bad(format!("cannot override: {error}")))?;
+        }
+        let view = self.failover.view();
+        let mut checks = options.practice.iter().flatten();
+        if let Some(unknown) = checks.find(|name| view.worst_check(name, None).is_none()) {
+            return Err(RpcError::Bad(format!("there is no check {unknown:?}")));
+        }
+        let facts = self.federation_facts(request).await?;
+        let gathered = self.gather_readiness(request, dc, facts).await?;
+        let exists = |name: &String| {
+            let mut known = gathered.failover.services.iter();
+            known.any(|it| it.service.eq_ignore_ascii_case(name))
+        };
+        if let Some(unknown) = options.services.iter().find(|name| !exists(name)) {
+            return Err(RpcError::Bad(format!("there is no service {unknown:?}")));
+        }
+        let mut found = objections(&self.readiness_facts(dc, &gathered), &options.services);
+        let too_early = options.expires.is_some_and(|expires| expires <= options.over);
+        let too_early = too_early
+            .then(|| "the drain would end before its last step: raise -expires".to_owned());
+        if let Some(text) = progress::check_expiry(options.expires).err().or(too_early) {
+            found.push(Finding::new(Readiness::No, ReadinessRule::Expiry, "expires", &text));
+        }
+        Ok(found)
+    }
+
+    /// Starts a practice that is due, or records why it cannot start.
+    pub(super) async fn start_scheduled_practice(
+        &self,
+        dc: Datacenter,
+        options: DrainOptions,
+    ) -> Result<(), RpcError> {
+        let request = self.context.internal_request(Operation::DrainStatus);
+        let obstacle = match self.drain_objections(&request, &dc, &options).await {
+            Ok(found) => {
+                let first = found.iter().find(|it| !is_overridden(&options, it));
+                first.map(|it| format!("{}: {}", it.subject, it.text))
+            }
+            Err(RpcError::Bad(reason)) => Some(reason),
+            Err(error) => return Err(error),
+        };
+        let (state, now_ms) = (self.context.raft.view().load(), self.context.unix_time_ms());
+        let (change, known) = (DrainChange::Start(options), state.drains().get(&dc));
+        let mut next =
+            progress::apply(&dc, known, &change, "schedule", 0, now_ms).map_err(RpcError::Bad)?;
+        self.set_check_owners(&mut next);
+        let (mut text, mut details) = ("scheduled practice begins", String::new());
+        if let Some(reason) = obstacle {
+            warn!(%dc, reason, "scheduled practice not started");
+            (text, details) = ("practice not started", format!(": {reason}"));
+            next.state = DrainState::Returned;
+            next.practised = Some(PracticeResult {
+                outcome: PracticeOutcome::NotStarted,
+                reason,
+                started_ms: now_ms,
+                lasted_ms: 0,
+                index: known.and_then(|it| it.practised.as_ref()).map_or(0, |it| it.index),
+            });
+        }
+        drain::store(&self.context.raft, vec![next]).await?;
+        drain::record(self.context.require_federation()?, &dc, text.to_owned(), &details).await;
+        Ok(())
+    }
+
+    fn set_check_owners(&self, drain: &mut DatacenterDrain) {
+        let is_new = |it: &&mut Practice| it.owners.is_none() && !it.checks.is_empty();
+        let Some(practice) = drain.practice.as_mut().filter(is_new) else { return };
+        let view = self.failover.view();
+        let checks = practice.checks.iter().flat_map(|name| view.checks_named(name));
+        let owners: BTreeSet<String> = checks.map(|(owner, _)| owner).collect();
+        practice.owners = (owners.len() <= CHECK_OWNERS_MAX).then(|| owners.into_iter().collect());
+    }
+}
+
+fn is_overridden(options: &DrainOptions, Finding { rule, subject, .. }: &Finding) -> bool {
+    options
+        .overrides
+        .iter()
+        .any(|name| name == rule.as_str() || names_finding(name, *rule, subject))
+}
+
+/// Describes a request for the timeline: a text, and its details.
+fn describe(
+    drain: &DatacenterDrain,
+    change: &DrainChange,
+    overridden: &[Finding],
+) -> (String, String) {
+    let reason = if drain.reason.is_empty() { "" } else { ": " };
+    let what = match change {
+        DrainChange::Start(options) if options.practice.is_some() => "practice requested",
+        DrainChange::Start(_) => "drain requested",
+        DrainChange::Pause { .. } => "drain paused",
+        DrainChange::Resume => "drain resumed",
+        DrainChange::Extend { .. } => "drain extended",
+        DrainChange::Return { .. } => "return of lookups requested",
+        DrainChange::Accept { finding, reason: Some(reason) } => {
+            return ("finding accepted".to_owned(), format!(": {finding}: {reason}"));
+        }
+        DrainChange::Accept { finding, reason: None } => {
+            return ("finding no longer accepted".to_owned(), format!(": {finding}"));
+        }
+    };
+    let mut details = String::new();
+    for finding in overridden {
+        let Finding { rule, subject, text: objection, .. } = finding;
+        let rule = rule.as_str();
+        details.push_str(&format!("; overridden: {rule} ({subject} {objection})"));
+    }
+    (format!("{what} at {}{reason}{}", drain.by, drain.reason), details)
+}

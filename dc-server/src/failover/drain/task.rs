@@ -1,0 +1,292 @@
+//! Takes the steps of drains, and passes on what other datacenters report.
+//!
+//! Every leader stores the latest drains of the others. The leader of the first healthy datacenter by
+//! name that is not drained itself decides on the next step. It asks all datacenters who answers their
+//! lookups in a separate loop, so that one that does not answer delays no step.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use api::{catalog::CheckStatus, rpc::RpcError};
+use parking_lot::Mutex;
+use state::command::support::CommandGroup;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use topology::{
+    Datacenter,
+    drain::{DatacenterDrain, DrainState},
+};
+use tracing::{info, warn};
+use wan_federation::{DatacenterHealth, Federation};
+
+use super::{
+    progress::{DrainFacts, next},
+    receivers::ReceiverWatch,
+    remaining::{health_obstacle, instances_obstacle, is_drained, remaining},
+    schedule::PracticeSchedule,
+};
+use crate::{
+    failover::{
+        forecast::report::FailoverReport, readiness::Readiness, requests::FailoverRequests,
+        view::FederationView,
+    },
+    metrics::{DrainMetrics, ReadinessMetrics},
+};
+
+/// How often drains are checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The pause between two forecasts is this many times as long as the last one took, within these bounds.
+const FORECAST_PAUSE_FACTOR: u32 = 10;
+const FORECAST_PAUSE_MIN: Duration = Duration::from_secs(1);
+const FORECAST_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// How long the last step may take to reach all datacenters, before remaining lookups are reported.
+const STEP_SPREADS: Duration = Duration::from_secs(5);
+
+/// How often a leader evaluates whether its datacenter can be lost, per datacenter of the federation.
+const READINESS_INTERVAL: Duration = Duration::from_secs(10);
+
+pub struct DrainCoordinator {
+    pub requests: Arc<FailoverRequests>,
+    pub federation: Federation,
+    /// `None`: practices only start on request.
+    pub schedule: Option<PracticeSchedule>,
+}
+
+/// What the coordinator knows about the drains that it continues.
+type Memories = Mutex<BTreeMap<Datacenter, DrainMemory>>;
+
+#[derive(Default)]
+struct DrainMemory {
+    /// The version of the record after the last check. Another one comes from a request.
+    version: u64,
+    receivers: ReceiverWatch,
+    /// Whether the services of the datacenter had enough instances in the last forecast.
+    has_instances: bool,
+    stranded_lookup: Option<String>,
+    /// Whether the timeline says that the datacenter is drained; `None` if it says neither.
+    is_reported_drained: Option<bool>,
+    last_step_seen: Option<Instant>,
+}
+
+impl DrainCoordinator {
+    /// Updates the metric that tells whether this datacenter can be lost, until it is dropped.
+    pub async fn watch_readiness(requests: Arc<FailoverRequests>, federation: Federation) {
+        let metrics = ReadinessMetrics::resolve();
+        loop {
+            // Each datacenter asks all others, so many of them have to ask less often.
+            let count = u32::try_from(federation.datacenters().len()).unwrap_or(u32::MAX);
+            sleep(READINESS_INTERVAL * count.max(3)).await;
+            let value = match requests.context.raft.is_leader() {
+                true => requests.own_readiness().await.unwrap_or(Readiness::Unknown),
+                false => Readiness::Unknown,
+            };
+            let value = match value {
+                Readiness::Yes => 1.0,
+                Readiness::No => 0.0,
+                Readiness::Unknown => -1.0,
+            };
+            metrics.ready.with([federation.me().dc.as_str()]).set(value);
+        }
+    }
+
+    /// Runs until it is dropped.
+    pub async fn run(self) {
+        let memories = Memories::default();
+        tokio::join!(self.take_steps(&memories), self.follow_lookups(&memories));
+    }
+
+    async fn take_steps(&self, memories: &Memories) {
+        let (metrics, mut healthy_since) = (DrainMetrics::resolve(), Instant::now());
+        let mut tick = interval(CHECK_INTERVAL);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tick.tick().await;
+            let view = self.requests.failover.view();
+            for drain in view.rules().drains().all() {
+                metrics.share.with([drain.datacenter.as_str()]).set(f64::from(drain.share));
+            }
+            if view.datacenters().iter().any(|dc| dc.health != DatacenterHealth::Healthy) {
+                healthy_since = Instant::now();
+            }
+            let is_leader = self.requests.context.raft.is_leader();
+            let is_coordinator = is_leader && coordinator(&view) == Some(view.home());
+            let is_active = |dc: &_| view.rules().drains().get(dc).is_some_and(|it| it.is_active());
+            memories.lock().retain(|dc, _| is_coordinator && is_active(dc));
+            if is_leader && let Err(error) = self.check(&view, memories, healthy_since).await {
+                warn!(%error, "could not continue the drains of datacenters, retrying");
+            }
+        }
+    }
+
+    async fn check(
+        &self,
+        view: &FederationView,
+        memories: &Memories,
+        healthy_since: Instant,
+    ) -> Result<(), RpcError> {
+        if self.requests.context.raft.check_support(CommandGroup::Failover).is_err() {
+            return Ok(());
+        }
+        let (drains, reported) = (view.rules().drains(), self.federation.drains());
+        let is_new = |drain: &&DatacenterDrain| {
+            drains.get(&drain.datacenter).is_none_or(|known| drain.supersedes(known))
+        };
+        let new: Vec<DatacenterDrain> = reported.values().filter(is_new).cloned().collect();
+        if !new.is_empty() {
+            return super::store(&self.requests.context.raft, new).await;
+        }
+        if coordinator(view) != Some(view.home()) {
+            return Ok(());
+        }
+        let now_ms = self.requests.context.unix_time_ms();
+        for drain in drains.all().filter(|drain| drain.is_active()) {
+            let next = {
+                let mut memories = memories.lock();
+                let memory = memories.entry(drain.datacenter.clone()).or_default();
+                let next = next(drain, &self.facts(view, drain, memory), now_ms);
+                memory.version = next.as_ref().unwrap_or(drain).version;
+                next
+            };
+            if let Some(next) = next {
+                self.report(drain, &next).await;
+                super::store(&self.requests.context.raft, vec![next]).await?;
+            }
+        }
+        let names: Vec<Datacenter> = view.datacenters().iter().map(|dc| dc.name.clone()).collect();
+        if let Some(schedule) = &self.schedule
+            && let Some((dc, options)) =
+                schedule.next(drains, &names, healthy_since.elapsed(), now_ms)
+        {
+            self.requests.start_scheduled_practice(dc, options).await?;
+        }
+        Ok(())
+    }
+
+    fn facts(
+        &self,
+        view: &FederationView,
+        drain: &DatacenterDrain,
+        memory: &mut DrainMemory,
+    ) -> DrainFacts {
+        let (dc, health) = (&drain.datacenter, view.health(&drain.datacenter));
+        if memory.version != drain.version {
+            memory.receivers.reset();
+            memory.stranded_lookup = None;
+        }
+        if health_obstacle(dc, health).is_some() {
+            memory.has_instances = false;
+        }
+        let mut others = view.datacenters().iter().filter(|it| it.name != *dc);
+        let lost = others.find(|it| it.health == DatacenterHealth::Lost);
+        let mut checks =
+            drain.practice.iter().flat_map(|it| it.checks.iter().map(move |name| (it, name)));
+        let failed_check =
+            checks.find_map(|(it, name)| match view.worst_check(name, it.owners.as_deref()) {
+                Some(CheckStatus::Critical) => Some(format!("check {name} is critical")),
+                None => Some(format!("there is no check {name}")),
+                Some(CheckStatus::Passing | CheckStatus::Warning) => None,
+            });
+        DrainFacts {
+            is_healthy: health_obstacle(dc, health).is_none(),
+            has_instances: memory.has_instances,
+            is_lost: health == DatacenterHealth::Lost,
+            is_gone: health == DatacenterHealth::Left && self.requests.failover.knows_federation(),
+            shortages: memory.receivers.update(dc, self.requests.failover.history.lock().counts()),
+            emergency: lost.map(|it| format!("{} is lost", it.name)),
+            stranded_lookup: memory.stranded_lookup.clone(),
+            failed_check,
+            catalog_index: view.catalog_version(dc),
+        }
+    }
+
+    /// Asks who answers the lookups of the drained datacenters, again and again.
+    async fn follow_lookups(&self, memories: &Memories) {
+        let mut pause = FORECAST_PAUSE_MIN;
+        loop {
+            sleep(pause).await;
+            let (began, state) = (Instant::now(), self.requests.context.raft.view().load());
+            let followed: Vec<Datacenter> = memories.lock().keys().cloned().collect();
+            for drain in followed.iter().filter_map(|dc| state.drains().get(dc)) {
+                let dc = &drain.datacenter;
+                let event = match self.requests.stale_loss_report(dc).await {
+                    Ok(report) => {
+                        memories.lock().get_mut(dc).and_then(|it| it.update(drain, &report))
+                    }
+                    Err(error) => {
+                        warn!(%dc, %error, "could not find out what a drained datacenter answers");
+                        continue;
+                    }
+                };
+                if let Some((text, details)) = event {
+                    info!(%dc, "{text}{details}");
+                    super::record(&self.federation, dc, text, &details).await;
+                }
+            }
+            pause = began.elapsed() * FORECAST_PAUSE_FACTOR;
+            pause = pause.clamp(FORECAST_PAUSE_MIN, FORECAST_PAUSE_MAX);
+        }
+    }
+
+    /// Logs a step, and records changes of the state in the timeline.
+    async fn report(&self, before: &DatacenterDrain, next: &DatacenterDrain) {
+        let DatacenterDrain { datacenter: dc, state, share, paused, .. } = next;
+        info!(%dc, %state, share, paused, "drain continues");
+        let (text, reason) = match (&next.practised, paused.is_empty()) {
+            (Some(result), _) if before.practised != next.practised => {
+                (format!("practice {}", result.outcome), &*result.reason)
+            }
+            (_, false) => (format!("drain paused at {share} %"), &**paused),
+            _ if before.state == *state => return,
+            _ => {
+                let text = match state {
+                    DrainState::Planned | DrainState::Draining => "drain begins",
+                    DrainState::Drained => "the last step of the drain is taken",
+                    DrainState::Returning => "lookups begin to return",
+                    DrainState::Returned => "the drain has ended",
+                };
+                (text.to_owned(), "")
+            }
+        };
+        let colon = if reason.is_empty() { "" } else { ": " };
+        super::record(&self.federation, dc, text, &format!("{colon}{reason}")).await;
+    }
+}
+
+impl DrainMemory {
+    /// Takes a new forecast. Returns an event if the datacenter has become drained, or is not.
+    fn update(
+        &mut self,
+        drain: &DatacenterDrain,
+        report: &FailoverReport,
+    ) -> Option<(String, String)> {
+        self.receivers.add_receivers(drain, report);
+        self.has_instances = instances_obstacle(drain, report).is_none();
+        let remaining = remaining(drain, report);
+        let open = || remaining.iter().filter(|it| !it.accepted);
+        self.stranded_lookup = open().find(|it| it.would_fail).map(|it| it.name());
+        if drain.state != DrainState::Drained {
+            (self.is_reported_drained, self.last_step_seen) = (None, None);
+            return None;
+        }
+        let is_spreading =
+            self.last_step_seen.get_or_insert_with(Instant::now).elapsed() < STEP_SPREADS;
+        let (is_drained, text) = match (open().next(), remaining.len()) {
+            (Some(_), _) if is_spreading && self.is_reported_drained.is_none() => return None,
+            (Some(_), _) => (false, format!("still answers {} lookups", open().count())),
+            _ if !is_drained(&remaining, report) => return None,
+            (None, 0) => (true, "all lookups are answered by other datacenters".to_owned()),
+            (None, count) => (true, format!("drained, except for {count} accepted lookups")),
+        };
+        let example = open().next().map(|it| format!(", such as {}: {}", it.name(), it.reason));
+        let is_news = self.is_reported_drained.replace(is_drained) != Some(is_drained);
+        is_news.then(|| (text, example.unwrap_or_default()))
+    }
+}
+
+/// Returns the datacenter that decides on the steps of all drains. If possible, it is not drained itself.
+fn coordinator(view: &FederationView) -> Option<&Datacenter> {
+    let is_drained =
+        |dc: &Datacenter| view.rules().drains().get(dc).is_some_and(|it| it.is_active());
+    let healthy = view.datacenters().iter().filter(|dc| dc.health == DatacenterHealth::Healthy);
+    healthy.map(|dc| &dc.name).min_by_key(|dc| (is_drained(dc), *dc))
+}

@@ -1,0 +1,202 @@
+//! Where lookups go now, and where they would go if some datacenters were lost: the answer for
+//! `failover explain`, the web UI and the API. Each datacenter computes the result for its own
+//! clients; the contacted server combines them. Datacenters that are lost now are always included in
+//! the lost ones.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use api::{
+    acl::Authorizer,
+    rpc::{
+        Answer, AnswerMeta, AnswerOutcome, FailoverExplain, Operation, RpcError, RpcRequest,
+        operation::{FederationScope, OVERLOAD_PERCENT},
+    },
+};
+use bytes::Bytes;
+use serde::Serialize;
+use tokio::time::Instant;
+use topology::Datacenter;
+use wan_federation::{DatacenterHealth, Federation};
+
+use crate::{
+    context::{access::engine::RequestAccess, decode, forward::GATHER_TIMEOUT},
+    failover::{
+        forecast::{
+            DatacenterForecast, available_weights, forecast,
+            report::{FailoverReport, UnreachableDatacenter, report},
+        },
+        requests::FailoverRequests,
+    },
+};
+
+/// Cost of explaining where the lookups of a service go, expressed in encoded bytes: its instances are
+/// counted for each target.
+const SERVICE_COST: usize = 16 * 1024;
+
+impl FailoverRequests {
+    pub(crate) async fn explain(
+        &self,
+        request: &RpcRequest,
+        explain: &FailoverExplain,
+        authorizer: &Arc<Authorizer>,
+    ) -> Result<Answer, RpcError> {
+        let access = self.context.request_access(request, authorizer);
+        if explain.scope != FederationScope::Federation {
+            let (local, filtered) = self.local_forecast(request, explain, &access).await?;
+            return self.explain_answer(&local, filtered);
+        }
+        let (report, mut filtered) = self.failover_report(request, explain, &access).await?;
+        filtered &= !authorizer.token().is_anonymous();
+        self.explain_answer(&report, filtered)
+    }
+
+    /// Returns the forecast for clients of this datacenter, and whether services were hidden.
+    async fn local_forecast(
+        &self,
+        request: &RpcRequest,
+        explain: &FailoverExplain,
+        access: &RequestAccess,
+    ) -> Result<(DatacenterForecast, bool), RpcError> {
+        let (failover, explain, access) = (self.failover.clone(), explain.clone(), access.clone());
+        let used = self.datacenter_usage(request).await.lookups;
+        let cost = self.explain_cost(&explain) + used.len() * SERVICE_COST;
+        let client = access.here().clone();
+        let forecast = move || {
+            let mut local =
+                forecast(&failover.view(), explain.service.as_ref(), &used, &explain.lost)?;
+            let has_hidden = !explain.is_complete && local.retain_visible(&access);
+            // The anonymous token does not learn that records are hidden.
+            Ok((local, has_hidden && !access.here().token().is_anonymous()))
+        };
+        self.context.queries.run(&client, cost, forecast).await
+    }
+
+    /// Returns the cost of a forecast, expressed in encoded bytes.
+    fn explain_cost(&self, explain: &FailoverExplain) -> usize {
+        let state = self.context.raft.view().load();
+        let services =
+            explain.service.as_ref().map_or_else(|| state.catalog().names().len(), |_| 1);
+        services * SERVICE_COST
+    }
+
+    /// Combines the forecasts of all datacenters. Returns whether services were hidden.
+    async fn failover_report(
+        &self,
+        request: &RpcRequest,
+        explain: &FailoverExplain,
+        access: &RequestAccess,
+    ) -> Result<(FailoverReport, bool), RpcError> {
+        let lost = &explain.lost;
+        let others = self.context.remote_datacenters();
+        self.check_datacenters(lost, &others)?;
+        let deadline = request.deadline.min(Instant::now() + GATHER_TIMEOUT);
+        let explain_local =
+            FailoverExplain { scope: FederationScope::Datacenter, ..explain.clone() };
+        let request_to = |dc: &Datacenter| RpcRequest {
+            dc: Some(dc.clone()),
+            blocking: None,
+            deadline,
+            operation: Operation::FailoverExplain(explain_local.clone()),
+            ..request.clone()
+        };
+        let (local, answers) = tokio::join!(
+            self.local_forecast(request, explain, access),
+            self.context.ask_datacenters(&others, request_to)
+        );
+        let (local, mut filtered) = local?;
+        let (mut callers, mut lost) = (vec![local], lost.clone());
+        let (mut unknown, mut silent) = (Vec::new(), Vec::new());
+        for (datacenter, answer) in answers {
+            match answer.and_then(|answer| Ok((decode(&answer)?, answer.meta.filtered))) {
+                Ok((remote, is_filtered)) => {
+                    filtered |= is_filtered;
+                    callers.push(remote);
+                }
+                // A lost datacenter has no clients to report on.
+                Err(_) if self.is_lost(&datacenter) && lost.contains(&datacenter) => {}
+                Err(_) if self.is_lost(&datacenter) => lost.push(datacenter),
+                Err(_) if lost.contains(&datacenter) => silent.push(datacenter),
+                Err(error) => {
+                    unknown.push(UnreachableDatacenter { datacenter, reason: error.to_string() })
+                }
+            }
+        }
+        let (failover, access) = (self.failover.clone(), access.clone());
+        let (client, cost) = (access.here().clone(), self.explain_cost(explain));
+        let FailoverExplain { service, overload_percent, is_complete, .. } = explain.clone();
+        let combine = move || {
+            let mut available = available_weights(&failover.view(), service.as_ref())?;
+            available.retain(|service, datacenters| {
+                datacenters.retain(|dc, _| {
+                    let visible = is_complete || access.may_read_service(dc, service);
+                    filtered |= !visible;
+                    visible
+                });
+                !datacenters.is_empty()
+            });
+            let overload = f64::from(overload_percent) / 100.0;
+            let report = report(&lost, overload, &callers, &available, unknown);
+            Ok((FailoverReport { silent, ..report }, filtered))
+        };
+        self.context.queries.run(&client, cost, combine).await
+    }
+
+    /// Returns the complete report about the loss of a datacenter.
+    pub(crate) async fn loss_report(
+        &self,
+        request: &RpcRequest,
+        dc: &Datacenter,
+    ) -> Result<FailoverReport, RpcError> {
+        let deadline = request.deadline.min(Instant::now() + 2 * GATHER_TIMEOUT);
+        let request = RpcRequest { deadline, blocking: None, ..request.clone() };
+        let explain = FailoverExplain {
+            service: None,
+            lost: vec![dc.clone()],
+            overload_percent: OVERLOAD_PERCENT,
+            scope: FederationScope::Federation,
+            is_complete: true,
+        };
+        let access = self.context.request_access(&request, self.context.acl.unrestricted());
+        Ok(self.failover_report(&request, &explain, &access).await?.0)
+    }
+
+    /// Returns whether a datacenter is marked as lost.
+    pub(crate) fn is_lost(&self, dc: &Datacenter) -> bool {
+        let mut known = self.context.federation.iter().flat_map(Federation::datacenters);
+        known.any(|(name, verdict)| name == *dc && verdict.health == DatacenterHealth::Lost)
+    }
+
+    /// Returns the datacenters with a drain that are no members of the federation. They have left to be
+    /// switched off, or all servers that knew them have restarted since.
+    pub(crate) fn absent_drained_datacenters(&self) -> Vec<Datacenter> {
+        let view = self.failover.view();
+        let drained =
+            view.rules().drains().all().filter(|it| it.is_active()).map(|it| &it.datacenter);
+        drained.filter(|dc| view.datacenter(dc).is_none()).cloned().collect()
+    }
+
+    /// Rejects unknown datacenter names, for example because of a typing error.
+    pub(crate) fn check_datacenters(
+        &self,
+        lost: &[Datacenter],
+        others: &[Datacenter],
+    ) -> Result<(), RpcError> {
+        let known: BTreeSet<_> = others
+            .iter()
+            .chain([&self.context.home])
+            .cloned()
+            .chain(self.absent_drained_datacenters())
+            .collect();
+        let Some(unknown) = lost.iter().find(|dc| !known.contains(*dc)) else { return Ok(()) };
+        let known: Vec<&str> = known.iter().map(Datacenter::as_str).collect();
+        let known = known.join(", ");
+        Err(RpcError::Bad(format!("unknown datacenter {unknown}; known datacenters: {known}")))
+    }
+
+    fn explain_answer(&self, what: &impl Serialize, filtered: bool) -> Result<Answer, RpcError> {
+        let body = serde_json::to_vec(what).map_err(|error| RpcError::Failed(error.to_string()))?;
+        let last_contact = self.context.raft.last_contact();
+        let meta = AnswerMeta { last_contact, filtered, ..AnswerMeta::default() };
+        Ok(Answer { outcome: AnswerOutcome::Found, meta, body: Bytes::from(body) })
+    }
+}

@@ -1,0 +1,303 @@
+//! Answers which datacenters can be lost now, from the data of all datacenters ([`crate::failover::readiness`]).
+
+use std::{
+    collections::BTreeMap,
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+    time::Duration,
+};
+
+use api::{
+    acl::Authorizer,
+    catalog::Text,
+    config_entry::SERVICE_RESOLVER,
+    rpc::{Answer, Operation, RpcError, RpcRequest},
+};
+use futures::{StreamExt, TryStreamExt, stream};
+use state::{
+    catalog::{FoldedKey, fold},
+    config_entries::ConfigEntryTable,
+    record_table::changes::ChangeTime,
+    view::CurrentState,
+};
+use tokio::time::{Instant, sleep_until};
+use topology::{
+    Datacenter,
+    drain::{DrainState, PracticeResult},
+};
+use wan_federation::DatacenterHealth;
+
+use crate::failover::{
+    forecast::{AvailableWeights, available_weights, report::FailoverReport},
+    hidden_names::{hide_in_findings, hide_in_result},
+    readiness::{
+        Finding, MeasuredUse, OtherDatacenter, Readiness, ReadinessFacts, ReadinessReport,
+    },
+    requests::FailoverRequests,
+    usage::requests::{UsageByDatacenter, traffic_to},
+};
+
+/// The name of the health check that reports how much of its capacity a service uses: its output begins
+/// with a percentage.
+const USE_CHECK: &str = "utilization";
+
+/// How long a report is used again, and how often blocking queries check for a new one.
+const REPORT_LIFE: Duration = Duration::from_secs(10);
+
+/// Number of datacenters that are examined at the same time.
+const PARALLEL_REPORTS: usize = 8;
+
+/// What is known about all datacenters.
+pub(crate) struct FederationFacts {
+    weights: AvailableWeights,
+    measured_use: MeasuredUse,
+    usage: UsageByDatacenter,
+}
+
+/// Everything about the loss of a datacenter that is asked for elsewhere.
+pub(crate) struct GatheredFacts {
+    pub(crate) failover: FailoverReport,
+    federation: Arc<FederationFacts>,
+    others: Vec<OtherDatacenter>,
+}
+
+impl FailoverRequests {
+    /// Returns the readiness of one datacenter or all. A blocking query waits until it differs from the
+    /// one with the given index.
+    pub(crate) async fn readiness(
+        &self,
+        request: &RpcRequest,
+        dc: Option<&Datacenter>,
+        authorizer: &Arc<Authorizer>,
+    ) -> Result<Answer, RpcError> {
+        let access = self.context.request_access(request, authorizer);
+        let waits = request.blocking.map(|blocking| self.context.wait_deadline(blocking));
+        loop {
+            let mut reports = match dc {
+                Some(dc) => {
+                    let facts = self.federation_facts(request).await?;
+                    vec![self.readiness_report(request, dc, &facts).await?]
+                }
+                None => self.all_reports(request).await?,
+            };
+            for ReadinessReport { datacenter, findings, practised, .. } in &mut reports {
+                hide_in_findings(datacenter, findings, &access);
+                hide_in_result(practised, &access);
+            }
+            let (index, next) = (content_index(&reports), Instant::now() + REPORT_LIFE);
+            match waits {
+                Some((known, until)) if known == index && next < until => sleep_until(next).await,
+                _ => return self.context.federation_answer(index, &reports),
+            }
+        }
+    }
+
+    /// Returns the reports about all datacenters. They are shared for a while: web pages ask often.
+    async fn all_reports(&self, request: &RpcRequest) -> Result<Vec<ReadinessReport>, RpcError> {
+        if let Some(reports) = self.recent_reports() {
+            return Ok(reports);
+        }
+        let datacenters = self.context.require_federation()?.datacenters();
+        let facts = self.federation_facts(request).await?;
+        let report = |(dc, _)| {
+            let facts = &facts;
+            async move { self.readiness_report(request, &dc, facts).await }
+        };
+        let reports = stream::iter(datacenters).map(report).buffered(PARALLEL_REPORTS);
+        let reports: Vec<ReadinessReport> = reports.try_collect().await?;
+        *self.readiness.lock() = Some((Instant::now(), reports.clone()));
+        Ok(reports)
+    }
+
+    /// Returns the last reports about all datacenters, unless they are old. Then the caller renews them,
+    /// and others get the old ones meanwhile.
+    fn recent_reports(&self) -> Option<Vec<ReadinessReport>> {
+        let mut recent = self.readiness.lock();
+        let (when, reports) = recent.as_mut()?;
+        if when.elapsed() < REPORT_LIFE {
+            return Some(reports.clone());
+        }
+        *when = Instant::now();
+        None
+    }
+
+    pub(crate) async fn own_readiness(&self) -> Result<Readiness, RpcError> {
+        let request = self.context.internal_request(Operation::Readiness { dc: None });
+        let facts = self.federation_facts(&request).await?;
+        Ok(self.readiness_report(&request, &self.context.home, &facts).await?.ready)
+    }
+
+    async fn readiness_report(
+        &self,
+        request: &RpcRequest,
+        dc: &Datacenter,
+        facts: &Arc<FederationFacts>,
+    ) -> Result<ReadinessReport, RpcError> {
+        let gathered = self.gather_readiness(request, dc, facts.clone()).await?;
+        let facts = self.readiness_facts(dc, &gathered);
+        let mut report = ReadinessReport::new(&facts, self.context.unix_time_ms());
+        report.state = self.datacenter_state(dc);
+        self.add_last_practice(&mut report);
+        Ok(report)
+    }
+
+    /// Asks all datacenters for what they use in others, and counts the instances of all services.
+    pub(crate) async fn federation_facts(
+        &self,
+        request: &RpcRequest,
+    ) -> Result<Arc<FederationFacts>, RpcError> {
+        let mut usage = self.remote_usage_by_datacenter(request).await;
+        self.remove_ended_locks(request, &mut usage).await;
+        let (view, mut measured_use) = (self.failover.view(), MeasuredUse::new());
+        for dc in view.datacenters() {
+            dc.state.iter().for_each(|state| add_measured_use(&dc.name, state, &mut measured_use));
+        }
+        Ok(Arc::new(FederationFacts {
+            weights: available_weights(&view, None)?,
+            measured_use,
+            usage,
+        }))
+    }
+
+    /// Asks all datacenters where their lookups would go without one.
+    pub(crate) async fn gather_readiness(
+        &self,
+        request: &RpcRequest,
+        dc: &Datacenter,
+        federation: Arc<FederationFacts>,
+    ) -> Result<GatheredFacts, RpcError> {
+        let failover = self.loss_report(request, dc).await?;
+        let others = self.other_datacenters(dc, &federation.usage);
+        Ok(GatheredFacts { failover, federation, others })
+    }
+
+    pub(crate) fn readiness_facts<'a>(
+        &self,
+        dc: &'a Datacenter,
+        gathered: &'a GatheredFacts,
+    ) -> ReadinessFacts<'a> {
+        ReadinessFacts {
+            dc,
+            failover: &gathered.failover,
+            weights: &gathered.federation.weights,
+            measured_use: &gathered.federation.measured_use,
+            traffic: traffic_to(dc, &gathered.federation.usage),
+            others: &gathered.others,
+            data_age_max: self.mirrors.limits().fresh,
+            is_primary: self.context.primary.current().dc == *dc,
+            accepted: {
+                let state = self.context.raft.view().load();
+                state.drains().get(dc).map(|drain| drain.accepted.clone()).unwrap_or_default()
+            },
+        }
+    }
+
+    /// Returns what is special about a datacenter now. Only the status of a drain says "drained".
+    fn datacenter_state(&self, dc: &Datacenter) -> Option<String> {
+        let view = self.failover.view();
+        let health = Some(view.health(dc)).filter(|health| *health != DatacenterHealth::Healthy);
+        let drain = view.rules().drains().get(dc).and_then(|drain| match drain.state {
+            DrainState::Returned => None,
+            DrainState::Returning => Some("returning from a drain"),
+            DrainState::Planned | DrainState::Draining | DrainState::Drained => Some("in a drain"),
+        });
+        let states = Vec::from_iter(health.map(DatacenterHealth::as_str).into_iter().chain(drain));
+        (!states.is_empty()).then(|| states.join(" and "))
+    }
+
+    fn other_datacenters(
+        &self,
+        dc: &Datacenter,
+        usage: &UsageByDatacenter,
+    ) -> Vec<OtherDatacenter> {
+        let home = &self.context.home;
+        let federation = self.context.federation.iter();
+        let all = federation.flat_map(|federation| federation.datacenters());
+        let others = all.filter(|(name, _)| name != dc).map(|(name, verdict)| {
+            let problem = self.datacenter_state(&name).map(|state| match verdict.health {
+                DatacenterHealth::Healthy => format!("is {state}"),
+                _ => format!("is {state}: {}", verdict.evidence),
+            });
+            let data_age = match name == *home {
+                true => Some(self.context.raft.last_contact()),
+                false => self.mirrors.get(&name).and_then(|mirror| mirror.age()),
+            };
+            let usage = usage.get(&name).cloned().unwrap_or_else(|| Err("no answer".to_owned()));
+            OtherDatacenter { name, problem, data_age, usage }
+        });
+        let absent = self.absent_drained_datacenters().into_iter().filter(|name| name != dc);
+        let absent = absent.map(|name| OtherDatacenter {
+            name,
+            problem: Some("is in a drain, and has left or is switched off".to_owned()),
+            data_age: None,
+            usage: Err("no answer".to_owned()),
+        });
+        others.chain(absent).collect()
+    }
+
+    /// Adds the result of the last practice, and what has changed since.
+    fn add_last_practice(&self, report: &mut ReadinessReport) {
+        let state = self.context.raft.view().load();
+        let drain = state.drains().get(&report.datacenter);
+        let Some(practised) = drain.and_then(|drain| drain.practised.clone()) else { return };
+        report.changed_policies = changed_policies(state.config_entries(), &practised);
+        report.new_services = match report.datacenter == self.context.home {
+            true => new_services(&state, practised.index),
+            false => self
+                .mirrors
+                .get(&report.datacenter)
+                .map_or(0, |mirror| new_services(&mirror.view().load(), practised.index)),
+        };
+        report.practised = Some(practised);
+    }
+}
+
+/// Counts the services whose first instance was registered after an index.
+fn new_services(state: &CurrentState, index: u64) -> usize {
+    let names = state.catalog().names().iter().map(|(name, _)| name);
+    let is_new = |name: &&Text| {
+        let instances = state.catalog().instances(name);
+        let first = instances.map(|(_, instance)| instance.service().create_index).min();
+        first.is_some_and(|first| first > index)
+    };
+    names.filter(is_new).count()
+}
+
+fn changed_policies(entries: &ConfigEntryTable, practised: &PracticeResult) -> usize {
+    let resolvers = entries.of_kind(SERVICE_RESOLVER);
+    let since = ChangeTime::at(practised.started_ms);
+    resolvers.filter(|entry| entry.modified > since).count()
+}
+
+/// Adds the use that the health checks of a datacenter report: the average of each service.
+fn add_measured_use(dc: &Datacenter, state: &CurrentState, measured: &mut MeasuredUse) {
+    let mut uses: BTreeMap<FoldedKey, Vec<u8>> = BTreeMap::new();
+    for host in state.catalog().hosts() {
+        for check in host.checks().filter(|check| check.value.name.eq_ignore_ascii_case(USE_CHECK))
+        {
+            let Some(instance) = host.instance(&check.value.service_id) else { continue };
+            let output = check.value.output.trim_start();
+            let digits = output.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
+            if let Ok(percent) = digits.parse() {
+                uses.entry(fold(&instance.service().value.name)).or_default().push(percent);
+            }
+        }
+    }
+    for (service, percents) in uses {
+        let sum: usize = percents.iter().map(|percent| usize::from(*percent)).sum();
+        let average = u8::try_from(sum / percents.len()).unwrap_or(u8::MAX);
+        measured.entry(service).or_default().insert(dc.clone(), average);
+    }
+}
+
+/// Returns an index that only changes with the content, not with ages and other measurements.
+fn content_index(reports: &[ReadinessReport]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for report in reports {
+        (&report.datacenter, report.new_services, report.changed_policies).hash(&mut hasher);
+        for Finding { answer, rule, subject, use_max, .. } in &report.findings {
+            (*answer as u8, *rule as u8, subject, use_max).hash(&mut hasher);
+        }
+    }
+    hasher.finish().max(1)
+}

@@ -1,0 +1,89 @@
+//! Requests about failover. This file has those about lookups; the others are next to their decisions:
+//! `explain`, `drain::requests`, `readiness::requests` and `usage::requests`.
+
+use std::sync::Arc;
+
+use api::{
+    acl::{Authorizer, Resource},
+    catalog::{CatalogLookup, LookupSubject, Text},
+    rpc::{Answer, Operation, RpcError, RpcRequest},
+};
+use parking_lot::Mutex;
+use state::{LogCommand, WriteOp, catalog::fold};
+use tokio::time::Instant;
+use topology::drain::DatacenterDrain;
+
+use super::{
+    Failover, decision::candidates, plan::plan_subject, progress::permit_return,
+    readiness::ReadinessReport, subject::FailoverSubject, usage::is_internal_service,
+};
+use crate::{context::Context, federation::mirror::Mirrors, mesh::traffic::TrafficTable};
+
+/// Number of permitted returns in one command.
+const RETURNS_BATCH_LEN: usize = 256;
+
+pub struct FailoverRequests {
+    pub(crate) context: Arc<Context>,
+    pub(crate) failover: Arc<Failover>,
+    pub(crate) mirrors: Mirrors,
+    pub(crate) traffic: Arc<TrafficTable>,
+    /// The last reports about all datacenters.
+    pub(crate) readiness: Mutex<Option<(Instant, Vec<ReadinessReport>)>>,
+}
+
+impl FailoverRequests {
+    /// Tells whether a failover policy applies. A lookup that names a remote datacenter is only answered
+    /// by that one, but a prepared query always applies its own failover settings. A hidden service
+    /// does not fail over, because that would reveal that it exists.
+    pub(crate) fn may_fail_over(
+        &self,
+        request: &RpcRequest,
+        lookup: &CatalogLookup,
+        authorizer: &Authorizer,
+    ) -> bool {
+        let may_apply = match &lookup.subject {
+            LookupSubject::Query(_) => true,
+            LookupSubject::Service(service) | LookupSubject::Health { service, .. } => {
+                request.dc.is_none() && authorizer.may_read(Resource::Service, service)
+            }
+            _ => request.dc.is_none(),
+        };
+        may_apply && self.failover.applies_to(lookup)
+    }
+
+    /// Records which datacenters' instances a lookup returned, while one of them is drained.
+    pub(crate) fn record_lookup(&self, request: &RpcRequest, answer: &Answer) {
+        let Operation::Lookup(CatalogLookup { subject, .. }) = &request.operation else { return };
+        match subject {
+            LookupSubject::Health { service, .. } if !is_internal_service(service) => {}
+            LookupSubject::Query(_) => {}
+            _ => return,
+        }
+        if !self.context.raft.view().load().drains().all().any(DatacenterDrain::is_active) {
+            return;
+        }
+        let home = std::slice::from_ref(&self.context.home);
+        let served = if answer.meta.served.is_empty() { home } else { &answer.meta.served };
+        served.iter().for_each(|dc| self.failover.usage().record_answer(dc));
+    }
+
+    /// Permits the lookups of a service to return, or of all if the name is empty.
+    pub(crate) async fn permit_return(&self, service: &Text) -> Result<Answer, RpcError> {
+        let (view, wanted) = (self.failover.view(), fold(service));
+        let mut services = Vec::new();
+        for (name, known) in view.rules().failovers().all() {
+            if (wanted.is_empty() || wanted == *name)
+                && let Some((plan, _)) = plan_subject(&view, &FailoverSubject::service(name))?
+            {
+                let targets = candidates(&view, &plan, Some(known))?;
+                services.push((name.clone(), permit_return(known, &targets)));
+            }
+        }
+        for batch in services.chunks(RETURNS_BATCH_LEN) {
+            let op = WriteOp::SetFailovers { services: batch.to_vec() };
+            let written = self.context.raft.write(LogCommand::new(None, &op)).await;
+            written.map_err(|error| RpcError::Failed(error.to_string()))?;
+        }
+        Ok(Answer::plain(if services.is_empty() { "false" } else { "true" }))
+    }
+}

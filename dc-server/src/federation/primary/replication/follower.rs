@@ -1,0 +1,281 @@
+//! Copies one table from the primary datacenter, and restores what the primary has lost.
+
+use std::{
+    mem::{Discriminant, discriminant},
+    time::Duration,
+};
+
+use api::{
+    acl::Secret,
+    rpc::{Answer, Blocking, Consistency, Operation, RequestId, RpcError, RpcRequest, TraceId},
+};
+use lan_agent::servers::rpc_client::RpcClient;
+use raft::{RaftError, ReadConsistency};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use state::{LogCommand, WriteOp, record_table::changes::RecordChanges};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
+use topology::Primary;
+use tracing::{debug, info, warn};
+use uuid::{Builder, Uuid};
+
+use super::{
+    plan::{ChangeBatches, InvalidResponse, SyncPlan},
+    table::{Comparison, ReplicatedTable},
+};
+use crate::{
+    acl::replication_status::ReplicationStatus, context::Context, metrics::ReplicationMetrics,
+};
+
+/// Wait time of the blocking query.
+const WAIT_TIME: Duration = Duration::from_secs(60);
+
+/// Minimum time between two requests. Changes in between are transferred together.
+const REQUEST_INTERVAL_MIN: Duration = Duration::from_millis(200);
+
+/// Average rate at which a table that changes all the time is transferred, in bytes per second.
+/// Each change transfers the whole table: one of 100 KiB at most every 0.2 seconds, one of 8 MiB at
+/// most every 8 seconds. So a secondary datacenter never uses more than about 8 Mbit/s of the WAN,
+/// and small tables are still replicated at once.
+const TRANSFER_RATE: usize = 1024 * 1024;
+
+/// Size above which a response is compared on a separate thread, because it takes milliseconds.
+const LARGE_LEN: usize = 256 * 1024;
+
+/// Delay after the first failure, doubled after each further one.
+const RETRY_FIRST: Duration = Duration::from_millis(500);
+
+/// Maximum delay after failures.
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReplicationError {
+    #[error(transparent)]
+    RequestFailed(#[from] RpcError),
+    #[error(transparent)]
+    InvalidResponse(#[from] InvalidResponse),
+    #[error("could not write the replicated records: {0}")]
+    WriteFailed(#[from] RaftError),
+    #[error(
+        "could not restore {changes} changes that the primary datacenter has lost: {error}; \
+         if its servers run an earlier version, upgrade them"
+    )]
+    NotRecovered {
+        changes: usize,
+        #[source]
+        error: RpcError,
+    },
+}
+
+/// What the replication of every table depends on.
+#[derive(Clone, Copy)]
+pub(super) struct ReplicationContext<'a> {
+    pub(super) server: &'a Context,
+    pub(super) client: &'a dyn RpcClient,
+    pub(super) primary: &'a Primary,
+    pub(super) status: &'a ReplicationStatus,
+}
+
+/// Replicates one table while this server is the leader of a secondary datacenter.
+pub(super) struct PrimaryFollower<'a> {
+    context: ReplicationContext<'a>,
+    table: ReplicatedTable,
+    metrics: ReplicationMetrics,
+    random: SmallRng,
+    /// Index of the primary up to which the table is replicated; 0 if unknown.
+    index: u64,
+    /// When the table was last known to be identical.
+    last_success: Instant,
+    /// Whether this leader has recorded that the table is replicated.
+    is_recorded: bool,
+    failures: u32,
+    /// Used to log each kind of failure once.
+    last_failure: Option<Discriminant<ReplicationError>>,
+}
+
+/// What the primary datacenter has sent.
+struct Response {
+    comparison: Comparison,
+    index: u64,
+    /// In bytes.
+    len: usize,
+}
+
+impl<'a> PrimaryFollower<'a> {
+    /// `seed` determines request IDs and jitter.
+    pub(super) fn new(context: ReplicationContext<'a>, table: ReplicatedTable, seed: u64) -> Self {
+        Self {
+            context,
+            table,
+            metrics: table.metrics(),
+            random: SmallRng::seed_from_u64(seed),
+            index: 0,
+            last_success: Instant::now(),
+            is_recorded: false,
+            failures: 0,
+            last_failure: None,
+        }
+    }
+
+    /// Runs until it is dropped.
+    pub(super) async fn run(mut self) {
+        loop {
+            let pause = match self.sync().await {
+                Ok(len) => transfer_interval(len),
+                Err(failure) => self.record_failure(&failure),
+            };
+            sleep(pause).await;
+        }
+    }
+
+    /// Copies the records that are newer in the primary datacenter, while [`Self::run`] may do the
+    /// same.
+    pub(super) async fn copy(&mut self) -> Result<(), ReplicationError> {
+        let SyncPlan { pull, .. } = self.fetch().await?.comparison.plan;
+        for changes in pull.iter() {
+            self.write(changes.clone().recovered()).await?;
+        }
+        Ok(())
+    }
+
+    /// Fetches the whole table once and applies the differences. Returns the size of the response.
+    async fn sync(&mut self) -> Result<usize, ReplicationError> {
+        let Response { comparison, index, len } = self.fetch().await?;
+        let Comparison { plan: SyncPlan { pull, push }, acl_indexes } = comparison;
+        self.restore_primary(&push).await?;
+        let is_first = !self.context.server.raft.view().load().has_replicated(self.table.into());
+        if is_first && pull.iter().count() > 1 {
+            self.set_replicated(false).await?;
+        }
+        for changes in pull.iter() {
+            self.write(changes.clone()).await?;
+            self.metrics.commands.increment(1);
+        }
+        if !self.is_recorded {
+            self.set_replicated(true).await?;
+            self.is_recorded = true;
+        }
+        let (table, primary) = (self.table.name(), &self.context.primary.dc);
+        if pull.changes() > 0 {
+            info!(%primary, changes = pull.changes(), "{table} replicated");
+        }
+        self.index = index;
+        self.last_failure = None;
+        self.last_success = Instant::now();
+        if std::mem::take(&mut self.failures) > 0 {
+            info!(%primary, "replication of {table} works again");
+        }
+        if let Some(indexes) = acl_indexes {
+            self.context.status.succeed(indexes, self.context.server.unix_time_ms());
+        }
+        self.metrics.failing.set(0.0);
+        self.metrics.lag.set(0.0);
+        Ok(len)
+    }
+
+    /// Fetches the table when it has changed, and compares it with the one of this datacenter.
+    async fn fetch(&mut self) -> Result<Response, ReplicationError> {
+        let blocking = Blocking { index: self.index, wait: WAIT_TIME };
+        let request = self.request(self.table.read(), Some(blocking).filter(|it| it.index > 0));
+        let ReplicationContext { server, primary, .. } = self.context;
+        let raft = &server.raft;
+        let Answer { meta, body, .. } = server.forward(&request, primary.dc.clone()).await?;
+        // The comparison must include everything that earlier leaders wrote.
+        raft.confirm_leadership(ReadConsistency::Index).await?;
+        let (state, table, index, len) = (raft.view().load(), self.table, meta.index, body.len());
+        let compare = move || table.compare(&state, &body, index);
+        let comparison = match len > LARGE_LEN {
+            true => spawn_blocking(compare).await.map_err(InvalidResponse::new)??,
+            false => compare()?,
+        };
+        Ok(Response { comparison, index, len })
+    }
+
+    async fn write(&self, changes: RecordChanges) -> Result<(), ReplicationError> {
+        // It must not revert changes that were made here after a promotion.
+        let epoch = Some(self.context.primary.epoch);
+        let command = LogCommand::new(None, &self.table.write(changes));
+        self.context.server.raft.write(LogCommand { epoch, ..command }).await?;
+        Ok(())
+    }
+
+    async fn set_replicated(&self, is_complete: bool) -> Result<(), ReplicationError> {
+        let op = WriteOp::SetReplicated { table: self.table.into(), is_complete };
+        self.context.server.raft.write(LogCommand::new(None, &op)).await?;
+        Ok(())
+    }
+
+    /// Sends the primary datacenter the changes that it lost.
+    async fn restore_primary(&mut self, batches: &ChangeBatches) -> Result<(), ReplicationError> {
+        let changes = batches.changes();
+        if changes == 0 {
+            return Ok(());
+        }
+        let ReplicationContext { server, client, primary, .. } = self.context;
+        for batch in batches.iter() {
+            let request = self.request(self.table.recover(server.home.clone(), batch), None);
+            let response = client.call(request).await;
+            response.map_err(|error| ReplicationError::NotRecovered { changes, error })?;
+        }
+        super::report_restored(server, &primary.dc, batches.names()).await;
+        self.metrics.recovered.increment(changes as u64);
+        Ok(())
+    }
+
+    fn request(&mut self, operation: Operation, blocking: Option<Blocking>) -> RpcRequest {
+        let mut id = || -> Uuid { Builder::from_random_bytes(self.random.random()).into_uuid() };
+        let wait = blocking.map_or(Duration::ZERO, |blocking| blocking.wait);
+        RpcRequest {
+            dc: Some(self.context.primary.dc.clone()),
+            // A stale answer could revert changes that were already replicated.
+            consistency: Consistency::Default,
+            max_stale: None,
+            blocking,
+            token: Secret::default(),
+            trace_id: TraceId(id()),
+            request_id: RequestId(id()),
+            author: Default::default(),
+            deadline: Instant::now() + wait + self.table.transfer_timeout(),
+            operation,
+        }
+    }
+
+    /// Returns the delay before the next attempt. Logs each kind of failure only once.
+    fn record_failure(&mut self, failure: &ReplicationError) -> Duration {
+        let (table, primary) = (self.table.name(), &self.context.primary.dc);
+        if self.last_failure.replace(discriminant(failure)) != Some(discriminant(failure)) {
+            warn!(%primary, error = %failure, "replication of {table} failed, using the last known ones");
+        } else {
+            debug!(%primary, error = %failure, "replication of {table} still fails");
+        }
+        if matches!(self.table, ReplicatedTable::Acl) {
+            let now_ms = self.context.server.unix_time_ms();
+            self.context.status.fail(failure.to_string(), now_ms);
+        }
+        self.metrics.failures.increment(1);
+        self.metrics.failing.set(1.0);
+        self.metrics.lag.set(self.last_success.elapsed().as_secs_f64());
+        let doubled = RETRY_FIRST.saturating_mul(1 << self.failures.min(8));
+        self.failures = self.failures.saturating_add(1);
+        self.index = 0;
+        doubled.min(RETRY_MAX).mul_f64(self.random.random_range(0.5..1.0))
+    }
+}
+
+/// Returns the time until the next request, after a response of `len` bytes.
+fn transfer_interval(len: usize) -> Duration {
+    REQUEST_INTERVAL_MIN.max(Duration::from_secs_f64(len as f64 / TRANSFER_RATE as f64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_tables_are_transferred_less_often() {
+        assert_eq!(transfer_interval(100 * 1024), REQUEST_INTERVAL_MIN);
+        assert_eq!(transfer_interval(8 * TRANSFER_RATE), Duration::from_secs(8));
+    }
+}

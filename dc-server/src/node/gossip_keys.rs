@@ -1,0 +1,110 @@
+//! The gossip keys of a node: its files and settings, and the task that keeps the keys up to date.
+//! [`lan_agent::pool::gossip_keys`] decides which keys are valid.
+
+use std::sync::Arc;
+
+use api::{
+    catalog::Text,
+    rpc::{acl::Confidential, keyring::IndexedKeys},
+    wrapped_base64,
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use certs::link::LinkEndpoint;
+use lan_agent::pool::{
+    LanPool,
+    encryption::KeyRing,
+    gossip_keys::{
+        KeyUpdater, KeyUpdaterConfig, KeysInUse, ServerCluster,
+        files::{KeyFiles, KeyringFile, SavedKeys},
+        selection,
+    },
+};
+use raft::Raft;
+use topology::MemberProfile;
+
+use crate::{
+    cluster::keyring::RaftCluster,
+    config::{
+        AgentConfig,
+        agent::{cluster::GossipKey, enrolment::server_addresses},
+    },
+    dispatch::Dispatcher,
+};
+
+/// Returns the key in the setting `encrypt`, in base64.
+pub fn configured(config: &AgentConfig) -> Confidential<Option<Text>> {
+    let key = config.encrypt.as_ref();
+    Confidential(key.map(|key| BASE64_STANDARD.encode(key.bytes()).into()))
+}
+
+/// Returns the files of a node; `None` without a data directory.
+pub fn files(config: &AgentConfig) -> Option<KeyFiles> {
+    let keyring = if config.disable_keyring_file { KeyringFile::Off } else { KeyringFile::On };
+    config.data_dir.clone().map(|dir| KeyFiles::new(dir, keyring))
+}
+
+/// Returns the keys that a node starts with.
+pub fn initial(config: &AgentConfig) -> IndexedKeys {
+    let SavedKeys { keys, setting, .. } = saved(config);
+    selection::initial(&keys, setting.as_ref(), configured(config).as_ref())
+}
+
+/// Returns the key that a node encrypts with when it starts.
+pub fn primary(config: &AgentConfig) -> Option<GossipKey> {
+    let keys = initial(config).keys;
+    keys.first().and_then(|key| wrapped_base64::decode(&**key).ok()).map(GossipKey)
+}
+
+/// Returns the key in the setting `encrypt` if an operator has changed it since the last start.
+pub(crate) fn changed_setting(config: &AgentConfig) -> Option<Text> {
+    let SavedKeys { keys, setting, .. } = saved(config);
+    let Confidential(configured) = configured(config);
+    configured.filter(|key| selection::is_new_setting(&keys, setting.as_ref(), key))
+}
+
+/// Returns the task that keeps the keys of a node up to date. `server` is absent on client agents.
+pub fn task(
+    config: &AgentConfig,
+    me: &MemberProfile,
+    (link, pool): (&LinkEndpoint, &LanPool),
+    server: Option<(&Raft, &Arc<Dispatcher>)>,
+    seed: u64,
+) -> anyhow::Result<impl Future<Output = ()> + Send + 'static + use<>> {
+    let keys = initial(config);
+    KeyRing::parse(&keys.keys)?;
+    let servers = match &config.enrolment {
+        Some(enrolment) => enrolment.servers.clone(),
+        None => server_addresses(&config.join.retry, config.addresses.server_port),
+    };
+    let in_use = match server {
+        Some((_, dispatch)) => dispatch.keyring.in_use().clone(),
+        None => KeysInUse::default(),
+    };
+    in_use.store(keys);
+    let updater = KeyUpdater::new(KeyUpdaterConfig {
+        me: me.clone(),
+        link: link.clone(),
+        pool: pool.clone(),
+        cluster: server
+            .map(|(raft, _)| Arc::new(RaftCluster(raft.clone())) as Arc<dyn ServerCluster>),
+        servers,
+        setting: configured(config),
+        in_use,
+        files: files(config),
+        seed,
+    });
+    let dispatch = server.map(|(_, dispatch)| Arc::clone(dispatch));
+    let introduced = dispatch.zip(changed_setting(config));
+    Ok(async move {
+        let introduce = async {
+            if let Some((dispatch, key)) = introduced {
+                dispatch.keyring.introduce_gossip_key(key).await;
+            }
+        };
+        tokio::join!(updater.run(), introduce);
+    })
+}
+
+fn saved(config: &AgentConfig) -> SavedKeys {
+    files(config).map(|files| files.load()).unwrap_or_default()
+}

@@ -1,0 +1,80 @@
+//! Follows the intentions for a destination. The last known ones apply while the agent is away.
+//! If the token may no longer read them, everything is denied: a new deny would not arrive.
+
+use std::collections::BTreeSet;
+
+use api::{
+    acl::DefaultPolicy,
+    intention::{Intention, WILDCARD, decide},
+};
+use tracing::{error, info};
+
+use crate::{
+    query::AgentApi,
+    source::{Read, Refusal, Reply},
+    watch::Watched,
+};
+
+#[derive(Debug, PartialEq)]
+pub struct Rules {
+    pub destination: String,
+    /// The highest precedence first.
+    pub intentions: Vec<Intention>,
+    pub default: DefaultPolicy,
+    /// Whether the agent rejects the token.
+    pub is_locked_out: bool,
+}
+
+impl Rules {
+    pub fn watch(agent: &AgentApi, destination: &str) -> Watched<Self> {
+        let query = Read::Intentions(destination.to_owned());
+        let destination = destination.to_owned();
+        let mut was_locked_out = false;
+        query.watch(agent, move |response| {
+            let reason = response.body.as_ref().err().map(ToString::to_string);
+            let rules = Self::parse(response, &destination)?;
+            match (std::mem::replace(&mut was_locked_out, rules.is_locked_out), reason) {
+                (false, Some(reason)) => {
+                    error!(
+                        destination,
+                        reason, "cannot read the intentions; admitting no connections"
+                    );
+                }
+                (true, None) => info!(destination, "the intentions can be read again"),
+                _ => {}
+            }
+            Ok(rules)
+        })
+    }
+
+    pub fn allows(&self, source: &str) -> bool {
+        decide(&self.intentions, source, &self.destination, self.default).is_allowed
+    }
+
+    /// Tells whether an intention denies a source or some of its requests, whatever the default policy is.
+    pub fn restricts(&self, source: &str) -> bool {
+        let decision = decide(&self.intentions, source, &self.destination, DefaultPolicy::Allow);
+        self.is_locked_out || !decision.is_allowed
+    }
+
+    /// Returns the intention that decides about each named source, and the one for all others.
+    pub fn by_source(&self) -> (Vec<&Intention>, Option<&Intention>) {
+        // It hides all intentions of lower precedence.
+        let wildcard = self.intentions.iter().position(|it| *it.source_name == *WILDCARD);
+        let (named, rest) = self.intentions.split_at(wildcard.unwrap_or(self.intentions.len()));
+        let mut seen = BTreeSet::new();
+        let named = named.iter().filter(|it| seen.insert(it.source_name.to_lowercase()));
+        (named.collect(), rest.first())
+    }
+
+    fn parse(response: Reply, destination: &str) -> anyhow::Result<Self> {
+        let destination = destination.to_owned();
+        if matches!(response.body, Err(Refusal::Denied(_))) {
+            let (intentions, default) = (Vec::new(), DefaultPolicy::Deny);
+            return Ok(Self { destination, intentions, default, is_locked_out: true });
+        }
+        let default = response.default_intention;
+        let intentions = response.json::<Option<Vec<Intention>>>()?.unwrap_or_default();
+        Ok(Self { destination, intentions, default, is_locked_out: false })
+    }
+}

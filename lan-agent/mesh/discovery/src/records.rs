@@ -1,0 +1,161 @@
+//! Reads registrations and configuration entries, in Consul's JSON.
+
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddr, UdpSocket},
+    time::Duration,
+};
+
+use api::catalog::CONNECT_PROXY;
+use serde_json::Value;
+use topology::Datacenter;
+
+use crate::{
+    query::AgentApi,
+    source::{Read, Refusal},
+    watch::Watched,
+};
+
+/// Longest timeout in a registration.
+const TIMEOUT_MAX: Duration = Duration::from_hours(24 * 365);
+
+/// What an upstream of a registration connects to.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UpstreamName {
+    pub name: String,
+    /// Whether the name is that of a prepared query.
+    pub is_query: bool,
+    /// `None` for the own datacenter, with failover.
+    pub dc: Option<Datacenter>,
+}
+
+impl UpstreamName {
+    pub fn of(upstream: &Value) -> Result<Self, &'static str> {
+        if text(&upstream["DestinationPeer"]).is_some() {
+            return Err("cluster peers are not supported");
+        }
+        let dc = text(&upstream["Datacenter"]).map(Datacenter::new).transpose();
+        Ok(Self {
+            name: text(&upstream["DestinationName"]).ok_or("it has no name")?.to_owned(),
+            is_query: upstream["DestinationType"] == "prepared_query",
+            dc: dc.map_err(|_| "its Datacenter is no valid name")?,
+        })
+    }
+}
+
+/// Returns the service of a sidecar, or the name of a gateway.
+pub fn represented_service(registration: &Value) -> &str {
+    let names = [&registration["Proxy"]["DestinationServiceName"], &registration["Service"]];
+    names.into_iter().find_map(text).unwrap_or_default()
+}
+
+/// Returns where a proxy listens for an upstream.
+pub fn upstream_addr(upstream: &Value) -> Result<SocketAddr, &'static str> {
+    let port = port(&upstream["LocalBindPort"]).ok_or("it has no LocalBindPort")?;
+    let ip = match text(&upstream["LocalBindAddress"]) {
+        None | Some("localhost") => Ipv4Addr::LOCALHOST.into(),
+        Some(ip) => ip.parse().map_err(|_| "its LocalBindAddress is no IP address")?,
+    };
+    Ok(SocketAddr::new(ip, port))
+}
+
+/// Follows a service of the agent. The last registration stays if the service is removed.
+pub fn watch_registration(agent: &AgentApi, id: &str) -> Watched<Value> {
+    Read::Registration(id.to_owned()).watch(agent, |response| response.json())
+}
+
+/// Returns the IDs of the proxies of the service with this ID. `services` are those of its agent.
+pub fn sidecars_of(services: BTreeMap<String, Value>, id: &str) -> anyhow::Result<Vec<String>> {
+    // The owner of any service can register a proxy that names this ID.
+    let own = services.iter().find(|(other, _)| other.eq_ignore_ascii_case(id));
+    let name = own.and_then(|(_, it)| text(&it["Service"])).map(str::to_owned);
+    let is_sidecar = |it: &Value| {
+        let is = |field: &str, expected: &str| {
+            text(&it["Proxy"][field]).is_some_and(|found| found.eq_ignore_ascii_case(expected))
+        };
+        it["Kind"] == CONNECT_PROXY
+            && is("DestinationServiceID", id)
+            && name.as_ref().is_none_or(|name| is("DestinationServiceName", name))
+    };
+    let ids: Vec<_> =
+        services.into_iter().filter(|(_, it)| is_sidecar(it)).map(|it| it.0).collect();
+    anyhow::ensure!(
+        !ids.is_empty(),
+        "no sidecar proxy is registered for the service ID {id}, or the token may not read it: add \
+         connect.sidecar_service to the definition of the service"
+    );
+    Ok(ids)
+}
+
+/// Follows a configuration entry; `null` while there is none.
+pub fn watch_entry(agent: &AgentApi, kind: &str, name: &str) -> Watched<Value> {
+    let query = Read::Entry { kind: kind.to_owned(), name: Some(name.to_owned()) };
+    query.watch(agent, |response| match response.body {
+        Err(Refusal::Absent(_)) => Ok(Value::Null),
+        _ => response.json(),
+    })
+}
+
+/// Returns where a registered proxy listens; `None` if it has no port.
+pub fn registered_addr(registration: &Value) -> Option<SocketAddr> {
+    let config = &registration["Proxy"]["Config"];
+    let port = port(&config["bind_port"]).or(port(&registration["Port"]))?;
+    let addr = |ip: &Value| Some(SocketAddr::new(text(ip)?.parse().ok()?, port));
+    let registered = || addr(&registration["Address"]).map(own_or_any);
+    let any = (Ipv4Addr::UNSPECIFIED, port).into();
+    Some(addr(&config["bind_address"]).or_else(registered).unwrap_or(any))
+}
+
+/// Returns where to listen for a registered address: there if it is an address of this machine, or
+/// else on all addresses, as for a container behind a forwarded port.
+pub fn own_or_any(addr: SocketAddr) -> SocketAddr {
+    let is_own = UdpSocket::bind((addr.ip(), 0)).is_ok();
+    if is_own { addr } else { (Ipv4Addr::UNSPECIFIED, addr.port()).into() }
+}
+
+/// Returns a field of an object in any spelling, such as `max_failures` or `MaxFailures`. In settings
+/// that agents do not interpret, a block of HCL is a list of one object.
+pub fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
+    fn letters(name: &str) -> impl Iterator<Item = u8> {
+        name.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase())
+    }
+    let mut fields = object.get(0).unwrap_or(object).as_object().into_iter().flatten();
+    fields.find(|(key, _)| letters(key).eq(letters(name))).map_or(&Value::Null, |(_, value)| value)
+}
+
+/// Returns a time that is not 0.
+pub fn milliseconds(value: &Value) -> Option<Duration> {
+    Some(Duration::from_millis(number(value)?).min(TIMEOUT_MAX))
+}
+
+/// Returns a text that is not empty.
+pub fn text(value: &Value) -> Option<&str> {
+    value.as_str().filter(|text| !text.is_empty())
+}
+
+/// Returns a number that is not 0. Opaque settings may have it as a text.
+pub fn number(value: &Value) -> Option<u64> {
+    value.as_u64().or_else(|| value.as_str()?.parse().ok()).filter(|number| *number > 0)
+}
+
+pub fn port(value: &Value) -> Option<u16> {
+    number(value)?.try_into().ok()
+}
+
+pub fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_proxy_without_a_local_address_listens_on_all_addresses() {
+        let addr = |host| registered_addr(&json!({ "Address": host, "Port": 1 })).unwrap();
+        assert_eq!(addr("127.0.0.2").to_string(), "127.0.0.2:1");
+        assert_eq!([addr("web.example"), addr("")].map(|it| it.to_string()), ["0.0.0.0:1"; 2]);
+    }
+}

@@ -1,0 +1,115 @@
+//! Where a proxy gets its data from. The built-in one uses the HTTP API of its agent ([`crate::http_source`]);
+//! for Envoy, the agent answers itself. Both check the token of the proxy, and answer from the agent's cache.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use api::{
+    acl::DefaultPolicy, catalog::CheckStatus, discovery_chain::ChainRequest,
+    gateway_mode::GatewayMode,
+};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// How long the agent may hold a read.
+pub const WAIT: Duration = Duration::from_secs(60);
+
+/// An agent, and the token for it. It handles one request at a time.
+pub trait Source: Send + Sync {
+    /// Returns a source with the same token, for other requests.
+    fn another(&self) -> Box<dyn Source>;
+
+    /// Waits up to [`WAIT`] while the answer has the `known` version.
+    fn read<'a>(
+        &'a mut self,
+        read: &'a Read,
+        known: Option<u64>,
+    ) -> BoxFuture<'a, anyhow::Result<Reply>>;
+
+    fn change(&mut self, change: Change) -> BoxFuture<'_, anyhow::Result<()>>;
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Read {
+    /// A service of the agent, by its ID.
+    Registration(String),
+    Roots,
+    /// The certificate of a service.
+    Leaf(String),
+    /// Those for a destination.
+    Intentions(String),
+    Chain(ChainRequest),
+    /// A configuration entry, or all of a kind.
+    Entry {
+        kind: String,
+        name: Option<String>,
+    },
+    Health(HealthRead),
+    PreparedQuery {
+        name: String,
+        dc: Option<String>,
+        gateway: GatewayMode,
+    },
+    /// The mesh gateways of a datacenter.
+    Gateways(String),
+    /// The names of the services that have proxies or native instances.
+    MeshServices,
+    Datacenters,
+}
+
+/// The instances of a service. The fields are the parameters of `/v1/health/service`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HealthRead {
+    pub service: String,
+    pub connect: bool,
+    pub passing: bool,
+    pub filter: Option<String>,
+    pub dc: Option<String>,
+    pub no_failover: bool,
+    pub prefer_dc: Option<String>,
+    pub subset: Option<String>,
+    pub standby: bool,
+    pub gateway: GatewayMode,
+}
+
+/// A change of the services of the agent.
+#[derive(Debug, Clone)]
+pub enum Change {
+    Register(Value),
+    Deregister(String),
+    /// The result of a TTL check.
+    Report {
+        check: String,
+        status: CheckStatus,
+        output: String,
+    },
+}
+
+#[derive(Debug, Clone)]
+pub struct Reply {
+    /// In Consul's JSON.
+    pub body: Result<Bytes, Refusal>,
+    /// `None` if the agent cannot wait for a change.
+    pub version: Option<u64>,
+    /// Whether it lacks records that the token may not read.
+    pub is_filtered: bool,
+    /// For connections that match no intention. Only answers with intentions have it.
+    pub default_intention: DefaultPolicy,
+}
+
+/// An answer of a working agent that has no data.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum Refusal {
+    #[error("{0}")]
+    Denied(String),
+    #[error("{0}")]
+    Absent(String),
+}
+
+impl Reply {
+    pub fn json<T: DeserializeOwned>(self) -> anyhow::Result<T> {
+        serde_json::from_slice(&self.body?).context("unexpected response from the agent")
+    }
+}

@@ -1,0 +1,47 @@
+//! The subsets of all resolvers. Mesh gateways find one in the server name of a connection.
+
+use std::collections::BTreeMap;
+
+use api::{config_entry::SERVICE_RESOLVER, discovery_chain::SubsetSelection};
+use serde::Deserialize;
+
+use crate::{instance::Subset, query::AgentApi, source::Read, watch::Watched};
+
+/// By the name of the service. All names are in lower case, like server names.
+#[derive(Debug, Default, PartialEq)]
+pub struct Subsets(BTreeMap<String, Vec<Subset>>);
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ResolverFields {
+    name: String,
+    #[serde(default)]
+    subsets: BTreeMap<String, SubsetSelection>,
+}
+
+impl Subsets {
+    pub fn watch(agent: &AgentApi) -> Watched<Self> {
+        let query = Read::Entry { kind: SERVICE_RESOLVER.to_owned(), name: None };
+        query.watch(agent, |response| {
+            let subset =
+                |(name, selection): (String, _)| Subset { name: name.to_lowercase(), selection };
+            let resolvers = response.json::<Vec<ResolverFields>>()?.into_iter();
+            let with_subsets = resolvers.filter(|resolver| !resolver.subsets.is_empty());
+            let entries = with_subsets
+                .map(|it| (it.name.to_lowercase(), it.subsets.into_iter().map(subset).collect()));
+            Ok(Self(entries.collect()))
+        })
+    }
+
+    pub fn of(&self, service: &str) -> &[Subset] {
+        self.0.get(service).map_or(&[], Vec::as_slice)
+    }
+
+    /// Splits `SUBSET.SERVICE`. Any other name is that of a service.
+    pub fn split<'a>(&self, name: &'a str) -> (&'a str, Option<Subset>) {
+        let found = name.split_once('.').and_then(|(label, service)| {
+            Some((service, Some(self.of(service).iter().find(|it| it.name == label)?.clone())))
+        });
+        found.unwrap_or((name, None))
+    }
+}

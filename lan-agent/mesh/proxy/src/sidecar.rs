@@ -1,0 +1,249 @@
+//! A sidecar proxy: a public listener in front of one service, and a local one for each upstream.
+//!
+//! ```text
+//! other proxies ══▶ Inbound ──▶ service ──▶ Upstream ══▶ other proxies
+//! ```
+//!
+//! An upstream with a router or a splitter gets HTTP requests; all others get connections.
+//! The proxy follows its registration. Parts that have not changed keep their state.
+
+pub mod plan;
+
+use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
+
+use api::{catalog::CONNECT_PROXY, gateway_mode::GatewayMode};
+use bytes::Bytes;
+use client::ApiRequest;
+use discovery::{
+    chain::ChainQuery,
+    defaults::Defaults,
+    instance::{InstanceKind, InstanceQuery},
+    intentions::Rules,
+    records::{UpstreamName, sidecars_of},
+    registrar::OwnService,
+    routing::{Endpoint, Endpoints, Routing, SubsetNames},
+    watch::{Watched, any_changed},
+};
+use hyper::Method;
+use serde_json::json;
+use tokio::time::sleep;
+use tracing::warn;
+
+use self::plan::{PublicListener, SidecarPlan};
+use crate::{
+    chain_upstream::{ChainUpstream, UpstreamPlan},
+    context::Context,
+    error::ProxyError,
+    frontend::Frontend,
+    http_session,
+    inbound::Inbound,
+    listener::{Handler, handler},
+    pool::{CONNECT_TIMEOUT, Pool},
+    registration,
+    socket::Socket,
+    source::Source,
+    usage::{Flow, Reporter},
+};
+
+/// How often the agent is asked for the sidecar of a service, and how long it has to answer.
+const FIND_INTERVAL: Duration = Duration::from_millis(250);
+const FIND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Where a sidecar proxy gets its plan.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SidecarConfig {
+    /// From its registration with this ID.
+    ProxyId(String),
+    /// From the registration of the only proxy of the service with this ID.
+    SidecarFor(String),
+    Fixed {
+        plan: SidecarPlan,
+        /// The ID with which it registers itself, if it does.
+        register_as: Option<String>,
+    },
+}
+
+/// The parts that exist for one identity.
+struct Sidecar {
+    source: Arc<Source>,
+    inbound: Option<(PublicListener, Arc<Inbound>)>,
+    /// By their plan, and whether they are prepared queries.
+    upstreams: BTreeMap<(UpstreamPlan, bool), Handler>,
+}
+
+pub(crate) async fn run(
+    context: &Arc<Context>,
+    config: SidecarConfig,
+    frontend: &mut Frontend,
+) -> Result<Infallible, ProxyError> {
+    let mut own_services = Vec::new();
+    let (id, mut plans) = match config {
+        SidecarConfig::ProxyId(id) => watch_plan(context, id).await?,
+        SidecarConfig::SidecarFor(service) => {
+            watch_plan(context, find_sidecar(context, service).await?).await?
+        }
+        SidecarConfig::Fixed { plan, register_as } => {
+            own_services.extend(register_as.as_ref().and_then(|id| own_service(&plan, id)));
+            (register_as.unwrap_or_else(|| context.unique_id(&plan.service)), Watched::fixed(plan))
+        }
+    };
+    let mut running: Option<Sidecar> = None;
+    loop {
+        let plan = plans.latest().await;
+        let reporter = Reporter { proxy: id.clone(), service: plan.service.clone() };
+        let mut sidecar = match running.filter(|sidecar| sidecar.source.reporter == reporter) {
+            Some(sidecar) => sidecar,
+            None => {
+                let source = Source::load(context, reporter).await;
+                Sidecar { source, inbound: None, upstreams: BTreeMap::new() }
+            }
+        };
+        let mut defaults = sidecar.source.defaults.clone();
+        let handlers = sidecar.update_upstreams(&plan, &*defaults.latest().await);
+        frontend.local.update(plan.upstreams.iter().map(|it| it.addr).zip(handlers))?;
+        sidecar.update_inbound(plan.public.as_ref()).await;
+        let mut rules = sidecar.inbound.as_ref().map(|(_, inbound)| inbound.rules.clone());
+        // Without a port, the health check of the proxy fails.
+        let is_locked_out =
+            rules.as_mut().and_then(Watched::observe).is_some_and(|it| it.is_locked_out);
+        let inbound = sidecar.inbound.clone().filter(|_| !is_locked_out);
+        frontend
+            .public
+            .update(inbound.map(|(it, inbound)| (it.addr, handler(inbound, Inbound::serve))))?;
+        let problem = is_locked_out.then_some("The token may not read the intentions.");
+        let own = own_services.iter().map(|own| OwnService { problem, ..own.clone() });
+        frontend.registrar.set(own.collect());
+        if !is_locked_out {
+            frontend.announce_ready();
+        }
+        running = Some(sidecar);
+        tokio::select! {
+            () = plans.changed() => {}
+            () = defaults.changed() => {}
+            () = any_changed(rules.iter_mut().collect()) => {}
+        }
+    }
+}
+
+impl Sidecar {
+    /// Returns the handler of each upstream of the plan.
+    fn update_upstreams(&mut self, plan: &SidecarPlan, defaults: &Defaults) -> Vec<Handler> {
+        let mut former = std::mem::take(&mut self.upstreams);
+        let proxy = json!({ "MeshGateway": { "Mode": plan.gateway_mode } });
+        let mut handlers = Vec::new();
+        for listener in &plan.upstreams {
+            let UpstreamName { name, is_query, dc } = listener.name.clone();
+            let settings = defaults.upstream(&name, &proxy, &listener.settings);
+            let global_mode = GatewayMode::of(&defaults.global).filter(|_| is_query);
+            let plan = UpstreamPlan {
+                chain: ChainQuery { service: name, dc, protocol: settings.protocol() },
+                gateway_mode: settings.gateway_mode.or(global_mode),
+                connect_timeout: settings.connect_timeout(),
+                allows_plain: false,
+            };
+            let create = |(plan, is_query): &(UpstreamPlan, bool)| match is_query {
+                true => query_handler(&self.source, plan),
+                false => handler(ChainUpstream::new(&self.source, plan.clone()), serve_upstream),
+            };
+            let handler = self.upstreams.entry((plan, is_query));
+            handlers.push(
+                handler
+                    .or_insert_with_key(|key| former.remove(key).unwrap_or_else(|| create(key)))
+                    .clone(),
+            );
+        }
+        handlers
+    }
+
+    /// Waits for the intentions, so that health checks only find a port that works.
+    async fn update_inbound(&mut self, wanted: Option<&PublicListener>) {
+        self.inbound.take_if(|(listener, _)| Some(&*listener) != wanted);
+        let (Some(listener), None) = (wanted, &self.inbound) else { return };
+        let Source { context, reporter, credentials, dc, .. } = &*self.source;
+        let endpoint = Endpoint {
+            addr: listener.service_addr.clone(),
+            service: reporter.service.clone(),
+            dc: dc.to_string(),
+            kind: InstanceKind::Plain,
+            is_gateway: false,
+            subset: String::new(),
+        };
+        let endpoints = Watched::fixed(Endpoints::from([(endpoint, 1)]));
+        let inbound = Inbound {
+            context: context.clone(),
+            service: reporter.service.clone(),
+            credentials: credentials.clone(),
+            rules: Rules::watch(&context.agent, &reporter.service),
+            pool: Pool::new(context, Flow::Inbound(reporter.clone()), endpoints),
+            connector: None,
+            handshake_timeout: listener.handshake_timeout,
+            connect_timeout: listener.connect_timeout,
+        };
+        inbound.ready().await;
+        self.inbound = Some((listener.clone(), Arc::new(inbound)));
+    }
+}
+
+async fn serve_upstream(upstream: Arc<ChainUpstream>, socket: Socket, client: IpAddr) {
+    if upstream.targets().await.chain.is_routed {
+        // Boxed, so that TCP connections do not have room for it.
+        Box::pin(http_session::serve(upstream, socket, client)).await;
+    } else {
+        upstream.serve_tcp(socket, client).await;
+    }
+}
+
+/// Prepared queries have no chain.
+fn query_handler(source: &Source, plan: &UpstreamPlan) -> Handler {
+    let (agent, ChainQuery { service, dc, .. }) = (&source.context.agent, &plan.chain);
+    let (mode, own_dc) = (plan.gateway_mode.unwrap_or_default(), source.dc.to_string());
+    let instances = InstanceQuery::prepared(service, dc.as_ref(), mode).watch(agent);
+    let endpoints =
+        Routing { mode, own_dc, subsets: SubsetNames::default() }.watch(agent, instances);
+    let timeout = plan.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
+    handler(
+        Arc::new((source.upstream(service, endpoints), timeout)),
+        |it, socket, client| async move {
+            it.0.serve(socket, client, it.1).await;
+        },
+    )
+}
+
+async fn watch_plan(
+    context: &Context,
+    id: String,
+) -> Result<(String, Watched<SidecarPlan>), ProxyError> {
+    let registration = registration::watch(&context.agent, &id, CONNECT_PROXY).await?;
+    Ok((id, registration.map(SidecarPlan::from_registration)))
+}
+
+/// Waits until the agent has a proxy for the service with this ID, and returns the ID of the proxy.
+async fn find_sidecar(context: &Context, service: String) -> Result<String, ProxyError> {
+    let (mut agent, mut logged) = (context.connection.another(), None);
+    loop {
+        let request = ApiRequest {
+            method: Method::GET,
+            path: "/v1/agent/services",
+            query: &[],
+            body: Bytes::new(),
+        };
+        let response = agent.send(request, FIND_TIMEOUT).await;
+        match response.and_then(|response| sidecars_of(response.json()?, &service)) {
+            Ok(mut proxies) if proxies.len() == 1 => return Ok(proxies.remove(0)),
+            Ok(proxies) => return Err(ProxyError::AmbiguousSidecar { service, proxies }),
+            Err(error) => {
+                let error = format!("{error:#}");
+                if logged.replace(error.clone()).as_ref() != Some(&error) {
+                    warn!(error, "query to the agent failed; retrying");
+                }
+            }
+        }
+        sleep(FIND_INTERVAL).await;
+    }
+}
+
+fn own_service(plan: &SidecarPlan, id: &str) -> Option<OwnService> {
+    let name = format!("{}-proxy", plan.service);
+    let service = OwnService::new(CONNECT_PROXY, &name, id, plan.public.as_ref()?.addr);
+    Some(service.with("Proxy", json!({ "DestinationServiceName": plan.service })))
+}

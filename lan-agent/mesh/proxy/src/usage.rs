@@ -1,0 +1,180 @@
+//! Counts connections and requests, and reports them to the agent for readiness and drains.
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use client::{AgentConnection, ApiRequest};
+use hyper::Method;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+use topology::series::{Counter, Gauge};
+use tracing::debug;
+
+use crate::metrics::ProxyMetrics;
+
+/// Also the timeout of a report.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Who sends a report.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Reporter {
+    /// Unique at the agent.
+    pub(crate) proxy: String,
+    pub(crate) service: String,
+}
+
+/// Where connections go, as seen from a proxy.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Flow {
+    /// To the service of the proxy.
+    Inbound(Reporter),
+    /// To an upstream.
+    Outbound(Reporter),
+    /// Through a mesh gateway. The proxies at both ends report them.
+    Transit,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct MeterKey {
+    flow: Flow,
+    service: String,
+    dc: String,
+}
+
+/// Counts the traffic to one service in one datacenter.
+pub(crate) struct Meter {
+    open: AtomicU64,
+    /// Since the last report.
+    started: AtomicU64,
+    open_gauge: Gauge,
+    forwarded: Counter,
+    pub(crate) sent: Counter,
+    pub(crate) received: Counter,
+}
+
+/// The meters that are in use.
+#[derive(Default)]
+pub(crate) struct Usage(Mutex<BTreeMap<MeterKey, Arc<Meter>>>);
+
+impl Meter {
+    pub(crate) fn start(&self) {
+        self.open.fetch_add(1, Relaxed);
+        self.started.fetch_add(1, Relaxed);
+        self.open_gauge.increment(1);
+        self.forwarded.increment(1);
+    }
+
+    pub(crate) fn end(&self) {
+        self.open.fetch_sub(1, Relaxed);
+        self.open_gauge.decrement(1);
+    }
+}
+
+impl Usage {
+    pub(crate) fn meter(
+        &self,
+        metrics: &ProxyMetrics,
+        flow: &Flow,
+        service: &str,
+        dc: &str,
+    ) -> Arc<Meter> {
+        let direction = match flow {
+            Flow::Inbound(_) => "inbound",
+            Flow::Outbound(_) => "outbound",
+            Flow::Transit => "transit",
+        };
+        let labels = [direction, service, dc];
+        let create = || Meter {
+            open: AtomicU64::new(0),
+            started: AtomicU64::new(0),
+            open_gauge: metrics.open.with(labels),
+            forwarded: metrics.forwarded.with(labels),
+            sent: metrics.sent.with(labels),
+            received: metrics.received.with(labels),
+        };
+        let key = MeterKey { flow: flow.clone(), service: service.to_owned(), dc: dc.to_owned() };
+        self.0.lock().entry(key).or_insert_with(|| Arc::new(create())).clone()
+    }
+
+    /// Sends reports until it is dropped. A lost one is not repeated.
+    pub(crate) async fn report(&self, mut agent: AgentConnection) -> Infallible {
+        let mut last = Instant::now();
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            let reports = self.take_reports(last.elapsed());
+            last = Instant::now();
+            for report in reports {
+                let (path, body) = ("/v1/federation/mesh/usage", report.to_string().into());
+                let request = ApiRequest { method: Method::PUT, path, query: &[], body };
+                let response = agent.send(request, REPORT_INTERVAL).await;
+                if let Err(error) = response.and_then(|response| response.ok()) {
+                    debug!(error = format!("{error:#}"), "could not report the usage to the agent");
+                }
+            }
+        }
+    }
+
+    /// Returns one report for each service of this process, and starts the next period.
+    fn take_reports(&self, period: Duration) -> Vec<Value> {
+        let mut meters = self.0.lock();
+        let mut reports = BTreeMap::new();
+        for (MeterKey { flow, service, dc }, meter) in meters.iter() {
+            let (Flow::Inbound(reporter) | Flow::Outbound(reporter)) = flow else { continue };
+            let rate = meter.started.swap(0, Relaxed) as f64 / period.as_secs_f64();
+            let mut figures = json!({ "OpenConnections": meter.open.load(Relaxed), "Rate": rate });
+            let (inbound, upstreams) = reports.entry(reporter).or_insert((None, Vec::new()));
+            if matches!(flow, Flow::Inbound(_)) {
+                *inbound = Some(figures);
+            } else {
+                figures["Service"] = service.as_str().into();
+                figures["Datacenter"] = dc.as_str().into();
+                upstreams.push(figures);
+            }
+        }
+        let reports = reports.into_iter().map(|(Reporter { proxy, service }, figures)| {
+            let (inbound, upstreams) = figures;
+            let mut report = json!({ "Proxy": proxy, "Service": service, "Upstreams": upstreams });
+            if let Some(inbound) = inbound {
+                report["Inbound"] = inbound;
+            }
+            report
+        });
+        let reports = reports.collect();
+        meters.retain(|_, meter| Arc::strong_count(meter) > 1);
+        reports
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_has_open_connections_and_the_rate_of_its_period() {
+        let (usage, metrics) = (Usage::default(), ProxyMetrics::resolve());
+        let reporter = Reporter { proxy: "p".to_owned(), service: "web".to_owned() };
+        let inbound = usage.meter(&metrics, &Flow::Inbound(reporter.clone()), "web", "dc1");
+        let db = usage.meter(&metrics, &Flow::Outbound(reporter), "db", "dc2");
+        let _transit = usage.meter(&metrics, &Flow::Transit, "other", "dc2");
+        (0..4).for_each(|_| inbound.start());
+        inbound.end();
+        db.start();
+        db.end();
+        drop(db);
+        let expected = json!({
+            "Proxy": "p", "Service": "web", "Inbound": { "OpenConnections": 3, "Rate": 2.0 },
+            "Upstreams": [{ "Service": "db", "Datacenter": "dc2", "OpenConnections": 0, "Rate": 0.5 }],
+        });
+        assert_eq!(usage.take_reports(Duration::from_secs(2)), [expected]);
+        let next = &usage.take_reports(Duration::from_secs(2))[0];
+        assert_eq!((&next["Inbound"]["Rate"], &next["Upstreams"]), (&json!(0.0), &json!([])));
+    }
+}

@@ -1,0 +1,178 @@
+//! The agent as the [`Source`] of an Envoy's configuration. It shows what the token of that Envoy may read.
+
+use std::{sync::Arc, time::Duration};
+
+use api::{
+    acl::Secret,
+    catalog::{
+        AnswerFormat, CatalogLookup, LookupSubject, MESH_GATEWAY, PreparedQueryRun, Selection,
+        TargetSelection,
+    },
+    rpc::{
+        Answer, AnswerMeta, AnswerOutcome, Blocking, Consistency, Operation, RpcError,
+        mesh::MeshRead,
+    },
+};
+use discovery::source::{Change, HealthRead, Read, Refusal, Reply, Source, WAIT};
+use futures::future::BoxFuture;
+use lan_agent::{
+    Agent,
+    agent::lookup::LookupRequest,
+    cache::{CacheKey, CachedRead, rules::CacheControl},
+};
+use tokio::time::Instant;
+use topology::Datacenter;
+
+#[derive(Clone)]
+pub struct AgentSource {
+    pub agent: Arc<Agent>,
+    /// Empty for the default token of the agent.
+    pub token: Secret,
+}
+
+impl Source for AgentSource {
+    fn another(&self) -> Box<dyn Source> {
+        Box::new(self.clone())
+    }
+
+    fn read<'a>(
+        &'a mut self,
+        read: &'a Read,
+        known: Option<u64>,
+    ) -> BoxFuture<'a, anyhow::Result<Reply>> {
+        Box::pin(async move {
+            let (body, meta) = match self.answer(read, known).await {
+                Ok(Answer { outcome: AnswerOutcome::Absent, meta, .. }) => {
+                    (Err(Refusal::Absent("it does not exist".to_owned())), meta)
+                }
+                Ok(answer) => (Ok(answer.body), answer.meta),
+                Err(RpcError::Denied(reason)) => {
+                    (Err(Refusal::Denied(reason)), AnswerMeta::default())
+                }
+                Err(error) => return Err(error.into()),
+            };
+            let version = Some(meta.index).filter(|index| *index > 0);
+            let default_intention = self.agent.config.default_intention;
+            Ok(Reply { body, version, is_filtered: meta.filtered, default_intention })
+        })
+    }
+
+    fn change(&mut self, change: Change) -> BoxFuture<'_, anyhow::Result<()>> {
+        let Self { agent, token } = self;
+        Box::pin(async move {
+            Ok(match change {
+                Change::Register(service) => {
+                    agent.register_service(&service, token.clone(), false).await
+                }
+                Change::Deregister(id) => agent.deregister_service(id.into(), token).await,
+                Change::Report { check, status, output } => {
+                    agent.report_check(check.into(), status, output, token).await
+                }
+            }?)
+        })
+    }
+}
+
+impl AgentSource {
+    async fn answer(&self, read: &Read, known: Option<u64>) -> Result<Answer, RpcError> {
+        let (agent, blocking) = (&self.agent, known.map(|index| Blocking { index, wait: WAIT }));
+        let token = agent.config.tokens.or_default(self.token.clone());
+        let (dc, read): (Option<&String>, CachedRead) = match read {
+            Read::Registration(id) => return self.registration(id, known).await,
+            Read::Roots => return agent.watch_roots(blocking).await,
+            Read::Leaf(name) => {
+                return agent.watch_leaf(&name.as_str().into(), &token, blocking).await;
+            }
+            Read::Datacenters => return agent.call_with_token(Operation::Datacenters, token).await,
+            Read::Intentions(name) => (None, MeshRead::IntentionsTo(name.as_str().into()).into()),
+            Read::Chain(chain) => (None, MeshRead::DiscoveryChain(chain.clone().into()).into()),
+            Read::Entry { kind, name } => (
+                None,
+                CachedRead::Config {
+                    kind: kind.as_str().into(),
+                    name: name.as_deref().map(Into::into),
+                },
+            ),
+            Read::Health(read) => (read.dc.as_ref(), health_lookup(read)?),
+            Read::PreparedQuery { name, dc, gateway } => {
+                let (name, agent) = (name.as_str().into(), agent.config.me.name.as_str().into());
+                let run = PreparedQueryRun { name, limit: 0, agent, connect: true };
+                let target = TargetSelection { gateway: *gateway, ..Default::default() };
+                (
+                    dc.as_ref(),
+                    lookup(LookupSubject::Query(run), Selection { target, ..Default::default() }),
+                )
+            }
+            Read::Gateways(dc) => {
+                let subject =
+                    LookupSubject::Health { service: MESH_GATEWAY.into(), passing: false };
+                (
+                    Some(dc),
+                    lookup(
+                        subject,
+                        Selection { by_kind: true, no_failover: true, ..Default::default() },
+                    ),
+                )
+            }
+            Read::MeshServices => (
+                None,
+                lookup(LookupSubject::Services, Selection { connect: true, ..Default::default() }),
+            ),
+        };
+        let request = LookupRequest {
+            key: CacheKey {
+                dc: datacenter(dc)?.filter(|dc| *dc != agent.config.me.dc),
+                token,
+                lookup: read,
+            },
+            consistency: Consistency::Default,
+            max_stale: None,
+            blocking,
+            cached: Some(CacheControl::default()),
+            trace_id: agent.new_trace_id(),
+            deadline: Instant::now() + agent.timeout(blocking),
+        };
+        Ok(agent.look_up(request).await?.answer)
+    }
+
+    /// The hash of the service takes the place of the index.
+    async fn registration(&self, id: &str, known: Option<u64>) -> Result<Answer, RpcError> {
+        let until = Instant::now() + known.map_or(Duration::ZERO, |_| WAIT);
+        let found = self.agent.watch_service(id, &self.token, known, until).await?;
+        let (service, index) =
+            found.ok_or_else(|| RpcError::Failed(format!("unknown service ID: {id}")))?;
+        Ok(Answer {
+            meta: AnswerMeta { index, ..AnswerMeta::default() },
+            ..Answer::plain(service.to_string())
+        })
+    }
+}
+
+fn health_lookup(read: &HealthRead) -> Result<CachedRead, RpcError> {
+    let target = TargetSelection {
+        subset: read.subset.as_deref().map(Into::into),
+        dc: datacenter(read.prefer_dc.as_ref())?,
+        standby: read.standby,
+        gateway: read.gateway,
+    };
+    let selection = Selection {
+        connect: read.connect,
+        no_failover: read.no_failover,
+        filter: read.filter.as_deref().unwrap_or_default().into(),
+        target,
+        ..Selection::default()
+    };
+    Ok(lookup(
+        LookupSubject::Health { service: read.service.as_str().into(), passing: read.passing },
+        selection,
+    ))
+}
+
+fn lookup(subject: LookupSubject, selection: Selection) -> CachedRead {
+    CatalogLookup { subject, selection, format: AnswerFormat::Json }.into()
+}
+
+fn datacenter(name: Option<&String>) -> Result<Option<Datacenter>, RpcError> {
+    let dc = name.map(Datacenter::new).transpose();
+    dc.map_err(|error| RpcError::Bad(error.to_string()))
+}

@@ -1,0 +1,433 @@
+//! Syncs the services and checks of this node to the catalog (anti-entropy).
+//!
+//! ```text
+//! change ────────────▶ plan, send                               immediately
+//! about every minute ▶ read the catalog, compare, plan, send    full sync
+//! failure ───────────▶ full sync                                with increasing delay
+//! ```
+//!
+//! After failures, the next attempt is made early when the pool changes or a leader is elected. A
+//! change that the servers reject for lack of a permission delays no others
+//! (`local::rejected`).
+//!
+//! Changes made during a sync are sent with the next one. A request that waits for its change
+//! triggers a sync immediately, even after failures. As in Consul, full syncs are less frequent and
+//! more spread out in larger pools.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use api::{
+    catalog::{CatalogLookup, HealthCheck, LookupSubject, NodeServices},
+    rpc::{Answer, Operation, RpcError},
+};
+use futures::{StreamExt, stream};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use tokio::time::{Instant, sleep_until};
+use tracing::{debug, info, warn};
+
+use crate::{
+    agent::Agent,
+    local::{
+        LocalServices, expiry,
+        sync::{self, CatalogChange, SyncStage},
+    },
+};
+
+/// Minimum time between two full syncs in a small pool.
+const FULL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Maximum size of a small pool. Each doubling adds [`FULL_INTERVAL`] to the random delay.
+const SMALL_POOL: usize = 128;
+
+/// Delay after the first failure. Doubles with each further one.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+
+/// Maximum delay after failures.
+const RETRY_MAX: Duration = Duration::from_secs(15);
+
+/// The first failures are not logged as warnings, because a new agent may not know a server yet.
+const FAILURES_BEFORE_WARNING: u64 = 3;
+
+/// Maximum random delay before a retry after the servers return or the pool changes.
+const RECOVERY_SPREAD: Duration = Duration::from_secs(3);
+
+/// Maximum number of concurrent requests. The servers write them to disk together.
+const CHANGES_MAX: usize = 16;
+
+struct SyncSchedule {
+    full_sync_at: Instant,
+    /// No sync before this time, after a failure.
+    retry_at: Option<Instant>,
+    retry_delay: Duration,
+    /// Whether a request waits for the next sync.
+    is_requested: bool,
+    /// Why the agent may not read the catalog. Its registrations are then not compared.
+    denied_comparison: Option<String>,
+}
+
+impl SyncSchedule {
+    /// Returns when to sync if nothing changes.
+    fn next_sync(&self, local: &LocalServices) -> Instant {
+        let rejected = || local.read(|state| state.rejected.next_retry());
+        self.retry_at.unwrap_or_else(|| match rejected() {
+            Some(retry) => retry.min(self.full_sync_at),
+            None => self.full_sync_at,
+        })
+    }
+
+    /// Brings the next retry forward.
+    fn retry_soon(&mut self, random: &mut SmallRng) {
+        let soon = Instant::now() + random_delay(random, RECOVERY_SPREAD);
+        self.retry_at = self.retry_at.map(|retry| retry.min(soon));
+    }
+}
+
+/// Syncs this node to the catalog and expires checks until the agent stops.
+pub async fn run(agent: Arc<Agent>, seed: u64) {
+    let local = &agent.local;
+    // Separate tasks, so that unresponsive servers do not delay expiry.
+    tokio::join!(expiry::run(local, agent.stopping()), sync_loop(local, &agent, seed));
+    local.0.attempted_changes.send_replace(None);
+}
+
+async fn sync_loop(local: &LocalServices, agent: &Agent, seed: u64) {
+    let mut random = SmallRng::seed_from_u64(seed);
+    let mut schedule = SyncSchedule {
+        full_sync_at: Instant::now(),
+        retry_at: None,
+        retry_delay: RETRY_MIN,
+        is_requested: false,
+        denied_comparison: None,
+    };
+    let (mut pool, mut status) = (agent.pool.changes(), agent.rpc_client.server_status());
+    let mut tokens = agent.config.tokens.changes();
+    local.0.attempted_changes.send_replace(Some(0));
+    loop {
+        tokio::select! {
+            biased;
+            () = agent.stopping().cancelled() => return,
+            () = local.0.sync_requested.notified() => schedule.is_requested = true,
+            () = local.0.sync_needed.notified() => {}
+            Ok(()) = pool.changed(), if schedule.retry_at.is_some() => {
+                schedule.retry_soon(&mut random);
+            }
+            Ok(()) = status.changed(), if schedule.retry_at.is_some() => {
+                if status.borrow_and_update().is_connected() {
+                    schedule.retry_soon(&mut random);
+                }
+            }
+            Ok(()) = tokens.changed() => {
+                (schedule.full_sync_at, schedule.retry_at) = (Instant::now(), None);
+            }
+            () = sleep_until(schedule.next_sync(local)) => {}
+        }
+        let now = Instant::now();
+        if schedule.is_requested || schedule.retry_at.is_none_or(|retry| retry <= now) {
+            let changes = *local.0.changes.borrow();
+            let outcome = sync_changes(local, agent, &mut schedule).await;
+            handle_outcome(local, agent, &mut schedule, &mut random, outcome);
+            schedule.is_requested = false;
+            local.0.attempted_changes.send_replace(Some(changes));
+        }
+    }
+}
+
+enum SyncOutcome {
+    /// All permitted changes are synced. `full` tells whether the catalog was compared.
+    Complete { full: bool },
+    /// Not all changes are synced.
+    Failed(RpcError),
+}
+
+fn handle_outcome(
+    local: &LocalServices,
+    agent: &Agent,
+    schedule: &mut SyncSchedule,
+    random: &mut SmallRng,
+    outcome: SyncOutcome,
+) {
+    let now = Instant::now();
+    match outcome {
+        SyncOutcome::Complete { full } => {
+            local.record_sync(full);
+            let is_recovered = local.0.failures.swap(0, Ordering::Relaxed) > 0;
+            if is_recovered && local.read(|state| state.rejected.next_retry().is_none()) {
+                info!("services and checks synced to the servers again");
+            }
+            (schedule.retry_at, schedule.retry_delay) = (None, RETRY_MIN);
+            if full {
+                let scale = spread_factor(agent.pool.members().len());
+                schedule.full_sync_at =
+                    now + FULL_INTERVAL + random_delay(random, FULL_INTERVAL * scale);
+            }
+        }
+        SyncOutcome::Failed(error) => {
+            let failures = local.0.failures.fetch_add(1, Ordering::Relaxed) + 1;
+            const TEXT: &str = "could not sync services and checks to the servers; retrying later";
+            if failures < FAILURES_BEFORE_WARNING && !schedule.is_requested {
+                debug!(%error, failures, "{TEXT}");
+            } else {
+                warn!(%error, failures, "{TEXT}");
+            }
+            schedule.retry_at =
+                Some(now + schedule.retry_delay + random_delay(random, schedule.retry_delay));
+            schedule.retry_delay = (schedule.retry_delay * 2).min(RETRY_MAX);
+            // Changes sent before the failure may or may not have been applied.
+            schedule.full_sync_at = now;
+        }
+    }
+}
+
+/// Returns the factor by which the random delay of full syncs grows with the pool.
+fn spread_factor(members: usize) -> u32 {
+    match members.div_ceil(SMALL_POOL).max(1).next_power_of_two().ilog2() {
+        0 => 1,
+        doublings => doublings + 1,
+    }
+}
+
+fn random_delay(random: &mut SmallRng, max: Duration) -> Duration {
+    max.mul_f64(random.random_range(0.0..1.0))
+}
+
+async fn sync_changes(
+    local: &LocalServices,
+    agent: &Agent,
+    schedule: &mut SyncSchedule,
+) -> SyncOutcome {
+    let now = Instant::now();
+    let full = schedule.full_sync_at <= now;
+    if full && let Err(error) = compare(local, agent, &mut schedule.denied_comparison).await {
+        return SyncOutcome::Failed(error);
+    }
+    let tokens = agent.config.tokens.current();
+    let mut changes = local.with(|state| {
+        let mut changes = sync::plan(state, &tokens);
+        state.rejected.defer(&mut changes, now);
+        changes
+    });
+    for stage in [SyncStage::First, SyncStage::AfterNode, SyncStage::AfterService] {
+        let of_stage = changes.extract_if(.., |change| change.stage == stage).collect();
+        if let Err(error) = send(local, agent, of_stage).await {
+            return SyncOutcome::Failed(error);
+        }
+    }
+    SyncOutcome::Complete { full }
+}
+
+/// Sends independent changes. Returns the last error, except for rejections.
+async fn send(
+    local: &LocalServices,
+    agent: &Agent,
+    changes: Vec<CatalogChange>,
+) -> Result<(), RpcError> {
+    let outcomes: Vec<(CatalogChange, Result<Answer, RpcError>)> = stream::iter(changes)
+        .map(|change| async {
+            let (operation, token) = (change.operation.clone(), change.token.clone());
+            (change, agent.call_with_token(operation, token).await)
+        })
+        .buffer_unordered(CHANGES_MAX)
+        .collect()
+        .await;
+    let mut failure = Ok(());
+    for (change, outcome) in outcomes {
+        match outcome {
+            Ok(_) => {
+                debug!(subject = ?change.subject, "synced");
+                local.with(|state| {
+                    sync::mark_synced(state, &change);
+                    state.rejected.forget(&change.subject);
+                });
+            }
+            Err(RpcError::Denied(reason)) => {
+                let now = Instant::now();
+                if local.with(|state| state.rejected.record(&change, &reason, now)) {
+                    let record = &change.subject;
+                    warn!(%record, reason, "catalog not updated; retrying until it is permitted");
+                }
+            }
+            Err(error) => failure = Err(error),
+        }
+    }
+    failure
+}
+
+/// Compares this node with the catalog and marks the differences. `denied` is the last rejection,
+/// which is logged once.
+async fn compare(
+    local: &LocalServices,
+    agent: &Agent,
+    denied: &mut Option<String>,
+) -> Result<(), RpcError> {
+    let me = local.read(|state| state.node().name.clone());
+    let found = async {
+        let services = lookup(agent, LookupSubject::NodeServices(me.clone())).await?;
+        Ok::<_, RpcError>((services, lookup(agent, LookupSubject::NodeChecks(me)).await?))
+    };
+    let (services, checks) = match found.await {
+        Ok(found) => found,
+        Err(RpcError::Denied(reason)) => {
+            if denied.as_ref() != Some(&reason) {
+                warn!(reason, "the agent may not read its registrations; check its token");
+            }
+            *denied = Some(reason);
+            return Ok(());
+        }
+        Err(error) => return Err(error),
+    };
+    *denied = None;
+    let known: Option<NodeServices> = services.records()?;
+    let checks: Vec<HealthCheck> = checks.records()?.unwrap_or_default();
+    local.with(|state| sync::compare(state, known.as_ref(), &checks));
+    Ok(())
+}
+
+async fn lookup(agent: &Agent, subject: LookupSubject) -> Result<Answer, RpcError> {
+    agent.call_as_agent(Operation::Lookup(CatalogLookup::records(subject))).await
+}
+
+#[cfg(test)]
+mod tests {
+    use api::{definition, rpc::RpcRequest};
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::{
+        agent::fixture::{self, AgentFixture},
+        local::{SYNC_TIMEOUT, state::DefinitionSource},
+        servers::{
+            rpc_client::{RpcClient, ServerControl},
+            server_status::{Reachability, ServerStatus},
+        },
+        tokens::TokenValues,
+    };
+    use api::rpc::SendFuture;
+
+    /// Servers that return the same answer to all requests, and record the last call.
+    struct FakeServers {
+        status: watch::Sender<ServerStatus>,
+        last_call: watch::Sender<Instant>,
+        /// `None` never answers.
+        answer: Option<Result<Answer, RpcError>>,
+        delay: Duration,
+    }
+
+    impl FakeServers {
+        fn new(answer: Option<Result<Answer, RpcError>>) -> Self {
+            let now = Instant::now();
+            let disconnected = ServerStatus {
+                reachability: Reachability::Disconnected("test".into()),
+                since: now,
+            };
+            let (status, last_call) = (watch::Sender::new(disconnected), watch::Sender::new(now));
+            Self { status, last_call, answer, delay: Duration::ZERO }
+        }
+    }
+
+    impl RpcClient for FakeServers {
+        fn call(&self, _: RpcRequest) -> SendFuture<Result<Answer, RpcError>> {
+            self.last_call.send_replace(Instant::now());
+            let (answer, after) = (self.answer.clone(), self.delay);
+            Box::pin(async move {
+                tokio::time::sleep(after).await;
+                match answer {
+                    Some(answer) => answer,
+                    None => std::future::pending().await,
+                }
+            })
+        }
+
+        fn server_status(&self) -> watch::Receiver<ServerStatus> {
+            self.status.subscribe()
+        }
+
+        fn server(&self) -> Option<&dyn ServerControl> {
+            None
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sync_resumes_soon_after_servers_return() {
+        for seed in 0..8 {
+            let servers = Arc::new(FakeServers::new(Some(Err(RpcError::NoLeader))));
+            let AgentFixture { agent, stop, pool: _pool, commands: _orders } =
+                fixture::agent(servers.clone(), |_| {});
+            let driving = tokio::spawn(run(agent, seed));
+            tokio::time::sleep(FULL_INTERVAL * 2).await;
+            let back = Instant::now();
+            servers.status.send_modify(|status| {
+                status.update(Reachability::Connected, back);
+            });
+            let mut last_call = servers.last_call.subscribe();
+            let at = *last_call.wait_for(|at| *at >= back).await.unwrap();
+            assert!(at - back <= RECOVERY_SPREAD, "seed {seed}: {:?}", at - back);
+            stop.cancel();
+            driving.await.unwrap();
+        }
+    }
+
+    fn register(local: &LocalServices, name: &str) {
+        let service = definition::service(&serde_json::json!({ "Name": name })).unwrap();
+        local.register(service, DefinitionSource::Api, false).unwrap();
+    }
+
+    /// Registers services one after the other. Returns for each how long the sync took, and whether
+    /// the servers knew it afterwards.
+    async fn registered(servers: FakeServers, gaps: [u64; 3]) -> Vec<(Duration, bool)> {
+        let AgentFixture { agent, stop, pool: _pool, commands: _orders } =
+            fixture::agent(Arc::new(servers), |_| {});
+        let local = agent.local.clone();
+        let driving = tokio::spawn(run(agent, 7));
+        local.0.attempted_changes.subscribe().wait_for(Option::is_some).await.unwrap();
+        let mut waited = Vec::new();
+        for (n, gap) in gaps.into_iter().enumerate() {
+            tokio::time::sleep(Duration::from_secs(gap)).await;
+            let began = Instant::now();
+            register(&local, &n.to_string());
+            local.sync().await;
+            waited.push((
+                began.elapsed(),
+                local.read(|state| sync::plan(state, &TokenValues::default())).is_empty(),
+            ));
+        }
+        stop.cancel();
+        driving.await.unwrap();
+        register(&local, "last");
+        local.sync().await;
+        waited
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sync_waits_until_servers_know_the_change() {
+        let after = Duration::from_millis(5);
+        let servers = FakeServers { delay: after, ..FakeServers::new(Some(Ok(Answer::plain("")))) };
+        let waited = registered(servers, [0, 1, 100]).await;
+        assert!(waited.iter().all(|(time, synced)| *synced && *time <= 4 * after), "{waited:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sync_does_not_wait_for_unreachable_servers() {
+        let unreachable = FakeServers::new(Some(Err(RpcError::Disconnected("test".to_owned()))));
+        // The second registration happens long before the next retry.
+        let refused = registered(unreachable, [0, 1, 100]).await;
+        let immediately = Duration::from_millis(10);
+        assert!(
+            refused.iter().all(|(time, synced)| !synced && *time <= immediately),
+            "{refused:?}"
+        );
+        let silent = registered(FakeServers::new(None), [0, 0, 0]).await;
+        assert!(silent.iter().all(|(time, _)| *time <= SYNC_TIMEOUT), "{silent:?}");
+    }
+
+    #[test]
+    fn full_syncs_are_rarer_in_larger_pools() {
+        for (members, expected) in
+            [(0, 1), (1, 1), (128, 1), (129, 2), (256, 2), (257, 3), (512, 3), (513, 4), (8192, 7)]
+        {
+            assert_eq!(spread_factor(members), expected, "{members}");
+        }
+    }
+}

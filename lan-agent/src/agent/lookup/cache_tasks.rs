@@ -1,0 +1,186 @@
+//! Background tasks for the cache of an agent.
+//!
+//! Entries are kept up to date with consecutive blocking queries. While the servers are unavailable,
+//! an entry records since when it is unconfirmed. When they return, the refreshes of all entries
+//! resume at staggered times. Answers with failover continue at fallback servers meanwhile.
+
+use std::{sync::Arc, time::Duration};
+
+use api::rpc::{Answer, Blocking, Consistency, RpcError, RpcRequest};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use tokio::time::{Instant, MissedTickBehavior, sleep, timeout};
+use tracing::{debug, warn};
+
+use crate::{
+    agent::Agent,
+    cache::{entry::CacheEntry, prune::KnownFailures, rules},
+    servers::server_status::DETECTION_TIME_MAX,
+};
+
+const SAVE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Timeout for saving while something waits for it. Usually takes milliseconds.
+pub(super) const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The file is written every 20 intervals even without changes, to update the times in it.
+const SAVE_UNCHANGED_EVERY: u64 = 20;
+
+const EXPIRE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Wait of a blocking query: the maximum that servers allow.
+const WAIT: Duration = Duration::from_secs(600);
+
+/// Minimum time between two queries. Frequently changing services are fetched ten times a second.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// Pause before an answer with failover is requested again while no local server is reachable.
+const FALLBACK_RETRY: Duration = Duration::from_secs(1);
+
+/// Refreshes an entry until it is evicted or the agent stops.
+pub(super) async fn refresh(agent: Arc<Agent>, entry: Arc<CacheEntry>) {
+    let stop = agent.stopping().clone();
+    tokio::select! {
+        biased;
+        () = stop.cancelled() => {}
+        () = entry.evicted.cancelled() => {}
+        () = refresh_loop(&agent, &entry) => {}
+    }
+}
+
+async fn refresh_loop(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
+    let mut random =
+        SmallRng::seed_from_u64(agent.new_request_id().0.as_u64_pair().1 ^ agent.config.seed);
+    let mut index = entry.answer().map_or(0, |answer| answer.meta.index);
+    let mut failures = 0;
+    loop {
+        let sent_at = Instant::now();
+        match agent.call_for_cache(&entry.key, query(agent, entry, index)).await {
+            Ok(answer) => {
+                failures = 0;
+                index = next_index(index, &answer);
+                agent.replace_cached(entry, &answer).await;
+                entry.mark_refreshing();
+                tokio::time::sleep_until(sent_at + INTERVAL_MIN).await;
+            }
+            Err(error @ RpcError::Denied(_)) => {
+                debug!(%error, "a cached answer is no longer permitted");
+                return agent.cache.forget(&entry.key);
+            }
+            Err(error) => {
+                let confirmed_ms =
+                    agent.now_ms().saturating_sub(DETECTION_TIME_MAX.as_millis() as u64);
+                entry.interrupt_refresh(confirmed_ms);
+                // Requests that no server has received are no reason to wait longer.
+                failures += u32::from(!matches!(error, RpcError::Disconnected(_)));
+                debug!(%error, failures, "could not refresh a cached answer");
+                match entry.has_failover() && agent.is_disconnected() {
+                    true => sleep(FALLBACK_RETRY.mul_f64(random.random_range(0.5..1.0))).await,
+                    false => wait_before_retry(agent, &error, failures, &mut random).await,
+                }
+                // Fetch the current state without waiting for a change.
+                index = 0;
+            }
+        }
+    }
+}
+
+/// Returns the index for the next blocking query. 0 if the index decreased, for example after a
+/// cluster reset.
+fn next_index(last_index: u64, answer: &Answer) -> u64 {
+    if answer.meta.index < last_index { 0 } else { answer.meta.index.max(1) }
+}
+
+/// Waits until a retry makes sense.
+async fn wait_before_retry(agent: &Agent, error: &RpcError, failures: u32, random: &mut SmallRng) {
+    let mut status = agent.rpc_client.server_status();
+    if !matches!(error, RpcError::Disconnected(_)) {
+        // A new leader or connection ends the delay.
+        status.mark_unchanged();
+        if timeout(rules::retry_delay(failures, random), status.changed()).await.is_err() {
+            return;
+        }
+    }
+    if status.wait_for(|it| it.disconnect_reason().is_none()).await.is_ok() {
+        sleep(rules::stagger(agent.cache.len(), random)).await;
+    }
+    // Limits the rate if servers become available and unavailable in quick succession.
+    sleep(INTERVAL_MIN.mul_f64(random.random_range(0.5..1.0))).await;
+}
+
+fn query(agent: &Agent, entry: &CacheEntry, index: u64) -> RpcRequest {
+    let blocking = (index > 0).then_some(Blocking { index, wait: WAIT });
+    let operation = entry.key.lookup.operation();
+    RpcRequest {
+        dc: entry.key.dc.clone(),
+        consistency: Consistency::Stale,
+        max_stale: agent.is_disconnected().then(|| agent.mirror_age_max(entry)).flatten(),
+        ..agent.request(operation, entry.key.token.clone(), blocking)
+    }
+}
+
+/// Saves the cache, expires entries and tracks failed nodes and services, until the agent stops.
+pub async fn maintain_cache(agent: Arc<Agent>) {
+    let began = Instant::now();
+    let tick = |every| {
+        let mut tick = tokio::time::interval_at(began + every, every);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        tick
+    };
+    let mut saves = tick(SAVE_INTERVAL);
+    let mut expiries = tick(EXPIRE_INTERVAL);
+    let mut members = agent.pool.changes();
+    let mut local_changes = agent.local.changes();
+    let cache = &agent.cache;
+    let mut round = 0;
+    agent.update_known_failures();
+    loop {
+        tokio::select! {
+            biased;
+            () = agent.stopping().cancelled() => return,
+            changed = members.changed() => match changed {
+                Ok(()) => agent.update_known_failures(),
+                Err(_) => return,
+            },
+            changed = local_changes.changed() => match changed {
+                Ok(()) => {
+                    let known_failures = cache.known_failures();
+                    let current = agent.local.read(|local| known_failures.with_checks_of(local));
+                    cache.set_known_failures(current);
+                }
+                Err(_) => return,
+            },
+            _ = expiries.tick() => {
+                cache.expire(agent.now_ms());
+                cache.metrics().record(&cache.stats(agent.now_ms()));
+            }
+            _ = saves.tick() => {
+                round += 1;
+                agent.write_cache(round % SAVE_UNCHANGED_EVERY == 0 && cache.len() > 0).await;
+            }
+        }
+    }
+}
+
+impl Agent {
+    /// Saves the cache when the agent stops.
+    pub async fn save_cache(&self) {
+        if timeout(SAVE_TIMEOUT, self.write_cache(true)).await.is_err() {
+            warn!("saving the cache timed out; stopping without it");
+        }
+    }
+
+    /// Writes the cache file if something has changed.
+    async fn write_cache(&self, force: bool) {
+        let (cache, now_ms) = (self.cache.clone(), self.now_ms());
+        if let Err(error) = tokio::task::spawn_blocking(move || cache.save(now_ms, force)).await {
+            warn!(%error, "saving the cache was aborted");
+        }
+    }
+
+    /// Updates the known failures from the LAN pool and the local checks.
+    fn update_known_failures(&self) {
+        let members = self.pool.members();
+        let known_failures = self.local.read(|local| KnownFailures::collect(&members, local));
+        self.cache.set_known_failures(known_failures);
+    }
+}

@@ -1,0 +1,31 @@
+//! The leaf certificates that an agent has received, each with the schedule of its [`renewal`].
+//! `mesh::leaves` requests them.
+
+pub mod renewal;
+
+use std::collections::BTreeMap;
+
+use api::{acl::Secret, acl_record::Timestamp, catalog::Text};
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use self::renewal::RenewalSchedule;
+use crate::servers::coalescer::Coalescer;
+
+/// A service and a token. A token only gets leaves that a server has signed for it.
+pub(crate) type LeafKey = (Text, Secret);
+
+#[derive(Default)]
+pub(crate) struct LeafTable {
+    pub(crate) leaves: Mutex<BTreeMap<LeafKey, (Leaf, RenewalSchedule)>>,
+    pub(crate) signings: Coalescer<LeafKey, Leaf>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Leaf {
+    /// Grows with each renewal, also after a restart of the agent.
+    pub(crate) index: u64,
+    /// In Consul's JSON, with the key.
+    pub(crate) body: Bytes,
+    pub(crate) expires: Timestamp,
+}

@@ -1,0 +1,179 @@
+//! The leaf certificates of the services that ask this agent.
+//!
+//! The agent creates the keys and keeps them in memory only. Any server signs, also without a leader.
+//! If none is reachable, a fallback server of another datacenter does. A leaf is renewed when it is
+//! requested after its time ([`RenewalSchedule`]); blocking queries check that every second.
+
+use std::{sync::Arc, time::Duration};
+
+use api::{
+    acl::{Access, Permission, Resource, Secret},
+    acl_record::Timestamp,
+    catalog::Text,
+    go_json,
+    rpc::{
+        Answer, AnswerMeta, Blocking, Consistency, Operation, RpcError, RpcRequest,
+        mesh::{LeafGrant, LeafRequest},
+    },
+};
+use bytes::Bytes;
+use certs::mesh::authority::{CertificateDetails, MeshKey};
+use serde_json::json;
+use tokio::time::{Instant, sleep_until};
+use tracing::{info, warn};
+
+use super::leaf_table::{
+    Leaf, LeafKey,
+    renewal::{RenewalSchedule, RootIds},
+};
+use crate::agent::Agent;
+
+/// Maximum number of leaves: one for each service of the largest recommended agent, and more.
+const LEAVES_MAX: usize = 16 * 1024;
+
+/// How long a request waits for a renewal while the current leaf is still valid.
+const RENEWAL_WAIT: Duration = Duration::from_millis(500);
+
+/// How often a blocking query checks its token, and whether a renewal is due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Agent {
+    /// Returns the leaf of a service. A blocking query waits for another one than its index names.
+    pub async fn watch_leaf(
+        self: &Arc<Self>,
+        service: &Text,
+        token: &Secret,
+        blocking: Option<Blocking>,
+    ) -> Result<Answer, RpcError> {
+        let permission = Permission::exact(Resource::Service, Access::Write, service);
+        let until = Instant::now() + blocking.map_or(Duration::ZERO, |blocking| blocking.wait);
+        loop {
+            self.authorizer(token).await?.require(&permission)?;
+            let Leaf { index, body, .. } = self.leaf(service, token).await?;
+            let is_known = blocking.is_some_and(|blocking| blocking.index == index);
+            if !is_known || Instant::now() >= until || self.stopping().is_cancelled() {
+                let known_leader = Some(self.rpc_client.current_status().is_connected());
+                let meta = AnswerMeta { index, known_leader, ..AnswerMeta::default() };
+                return Ok(Answer { meta, ..Answer::plain(body) });
+            }
+            let next = sleep_until(until.min(Instant::now() + CHECK_INTERVAL));
+            self.stopping().run_until_cancelled(next).await;
+        }
+    }
+
+    /// Returns a valid leaf of a service, which is renewed first if that is due.
+    async fn leaf(self: &Arc<Self>, service: &Text, token: &Secret) -> Result<Leaf, RpcError> {
+        let key = (service.clone(), token.clone());
+        let roots = self.mesh_roots().await;
+        let ids =
+            roots.as_ref().ok().and_then(|it| serde_json::from_slice::<RootIds>(&it.body).ok());
+        let now = Timestamp(wall_clock_ms());
+        let valid = {
+            let mut leaves = self.leaves.leaves.lock();
+            let known = leaves.get_mut(&key).filter(|(leaf, _)| now < leaf.expires);
+            known.map(|(leaf, schedule)| (leaf.clone(), schedule.begin_attempt(ids.as_ref(), now)))
+        };
+        match valid {
+            Some((leaf, false)) => Ok(leaf),
+            Some((leaf, true)) => match self.renew_leaf(&key, RENEWAL_WAIT).await {
+                Err(error @ RpcError::Denied(_)) => Err(error),
+                renewed => Ok(renewed.unwrap_or(leaf)),
+            },
+            None => {
+                let renewed = self.renew_leaf(&key, self.config.request_timeout).await;
+                // Without roots, their error is the cause.
+                renewed.or_else(|error| roots.and(Err(error)))
+            }
+        }
+    }
+
+    /// Waits for a new leaf. The renewal continues after the timeout.
+    async fn renew_leaf(
+        self: &Arc<Self>,
+        key: &LeafKey,
+        timeout: Duration,
+    ) -> Result<Leaf, RpcError> {
+        let send = || {
+            let (agent, key) = (self.clone(), key.clone());
+            async move {
+                let signed = agent.request_leaf(&key).await;
+                agent.store_leaf(key, signed)
+            }
+        };
+        let busy = || RpcError::Busy("too many certificates are being signed: retry".to_owned());
+        self.leaves.signings.join_current(key, send).ok_or_else(busy)?.answer_within(timeout).await
+    }
+
+    async fn request_leaf(
+        &self,
+        (service, token): &LeafKey,
+    ) -> Result<(LeafGrant, MeshKey), RpcError> {
+        let key = MeshKey::generate().map_err(failed)?;
+        let (dc, public_key) = (self.config.me.dc.clone(), key.public_der.clone().into());
+        let operation =
+            Operation::SignLeaf(LeafRequest { service: service.clone(), dc, public_key });
+        let request = self.request(operation, token.clone(), None);
+        let answer = self.call(RpcRequest { consistency: Consistency::Stale, ..request }).await?;
+        Ok((serde_json::from_slice(&answer.body).map_err(failed)?, key))
+    }
+
+    fn store_leaf(
+        &self,
+        key: LeafKey,
+        signed: Result<(LeafGrant, MeshKey), RpcError>,
+    ) -> Result<Leaf, RpcError> {
+        let (service, now) = (key.0.clone(), wall_clock_ms());
+        let mut leaves = self.leaves.leaves.lock();
+        let (grant, private) = signed.inspect_err(|error| {
+            if let Some((leaf, _)) = leaves.get(&key) {
+                let valid_minutes = leaf.expires.0.saturating_sub(now) / 60_000;
+                warn!(%service, valid_minutes, %error, "could not renew a leaf certificate");
+                self.metrics.leaf_renewals_failed.increment(1);
+            }
+            if let RpcError::Denied(_) = error {
+                leaves.remove(&key);
+            }
+        })?;
+        let before = leaves.remove(&key);
+        if leaves.len() >= LEAVES_MAX {
+            let oldest = leaves.iter().min_by_key(|(_, (leaf, _))| leaf.index);
+            let oldest = oldest.map(|(key, _)| key.clone());
+            leaves.retain(|key, _| Some(key) != oldest.as_ref());
+        }
+        let index = now.max(before.as_ref().map_or(0, |(leaf, _)| leaf.index + 1));
+        let body = encode(&service, &grant, &private, index)?;
+        let leaf = Leaf { index, body, expires: grant.validity.expires };
+        let random = self.new_request_id().0.as_u64_pair().1;
+        let schedule = RenewalSchedule::new(&grant, before.as_ref().map(|it| &it.1), random);
+        leaves.insert(key, (leaf.clone(), schedule));
+        info!(%service, root = %grant.root_id, "received a leaf certificate");
+        Ok(leaf)
+    }
+}
+
+/// Certificates expire by the wall clock, which also advances while the machine is suspended.
+fn wall_clock_ms() -> u64 {
+    let now = certs::store::WallClock::System.now();
+    u64::try_from(now.unix_timestamp_nanos() / 1_000_000).unwrap_or_default()
+}
+
+fn encode(service: &str, grant: &LeafGrant, key: &MeshKey, index: u64) -> Result<Bytes, RpcError> {
+    let details = CertificateDetails::from_pem(&grant.chain).map_err(failed)?;
+    let valid_after = u64::try_from(details.not_before.unix_timestamp()).unwrap_or_default() * 1000;
+    let leaf = json!({
+        "SerialNumber": details.serial,
+        "CertPEM": grant.chain,
+        "PrivateKeyPEM": key.private_pem,
+        "Service": service,
+        "ServiceURI": grant.uri,
+        "ValidAfter": Timestamp(valid_after),
+        "ValidBefore": grant.validity.expires,
+        "CreateIndex": index,
+        "ModifyIndex": index,
+    });
+    Ok(go_json::to_string(&leaf).into())
+}
+
+fn failed(error: impl std::fmt::Display) -> RpcError {
+    RpcError::Failed(format!("could not get a leaf certificate: {error}"))
+}

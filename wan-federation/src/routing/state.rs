@@ -1,0 +1,36 @@
+//! The published state of the federation, which handles read without waiting.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use tokio::sync::watch as signal;
+use topology::{
+    PoolMember,
+    gossip::{ClusterConflict, DatacenterRemoval},
+};
+
+use super::table::RoutingTable;
+use crate::health::matrix::EncodedRow;
+
+/// The state that [`crate::Federation`] handles read.
+#[derive(Clone, Default)]
+pub(crate) struct FederationState {
+    pub(crate) members: Arc<ArcSwap<Vec<PoolMember>>>,
+    pub(crate) table: Arc<ArcSwap<RoutingTable>>,
+    pub(crate) row: Arc<ArcSwap<EncodedRow>>,
+    /// Removed datacenters.
+    pub(crate) removals: Arc<ArcSwap<Vec<DatacenterRemoval>>>,
+    /// Servers rejected because of their cluster.
+    pub(crate) cluster_conflicts: Arc<ArcSwap<Vec<ClusterConflict>>>,
+    /// Incremented when members, health, breakers or the matrix change.
+    pub(crate) changes: Arc<signal::Sender<u64>>,
+}
+
+impl FederationState {
+    /// `boot` must be larger than at any earlier start and differ between servers, so that clients
+    /// don't confuse the change counters of two servers.
+    pub(crate) fn new(boot: u64) -> Self {
+        let changes = Arc::new(signal::Sender::new(boot.max(1)));
+        Self { changes, ..Self::default() }
+    }
+}

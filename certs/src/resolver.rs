@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    fmt, io,
+    io,
     net::{IpAddr, SocketAddr, ToSocketAddrs},
     sync::Arc,
     thread,
@@ -31,7 +31,8 @@ type LookupFn = dyn Fn(&str) -> io::Result<Vec<IpAddr>> + Send + Sync;
 type ResolvedIps = Result<Vec<IpAddr>, (io::ErrorKind, String)>;
 
 /// Clones share their lookups and the limit.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Resolver {{ pending: {:?} }}", _0.pending.lock().len())]
 pub struct HostResolver(Arc<ResolverState>);
 
 struct ResolverState {
@@ -43,12 +44,6 @@ impl Default for HostResolver {
     /// Uses the system's resolver.
     fn default() -> Self {
         Self::new(|host| Ok((host, 0).to_socket_addrs()?.map(|addr| addr.ip()).collect()))
-    }
-}
-
-impl fmt::Debug for HostResolver {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Resolver").field("pending", &self.0.pending.lock().len()).finish()
     }
 }
 

@@ -78,10 +78,14 @@ impl PreparedKeys {
     }
 }
 
+#[derive(derive_more::Display)]
 pub(crate) enum KeySource {
+    #[display("memory")]
     Memory,
+    #[display("{}", _0.certificate.display())]
     Files(KeyFiles),
     /// A certificate that is renewed by [`crate::enroll`].
+    #[display("{}", _0.certificate.display())]
     Enrolment(KeyFiles),
 }
 
@@ -306,17 +310,6 @@ impl KeyGeneration {
         Self {
             certificate: self.certificate + u64::from(old.certificates != new.certificates),
             authorities: self.authorities + u64::from(old.authorities != new.authorities),
-        }
-    }
-}
-
-impl fmt::Display for KeySource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            KeySource::Memory => f.write_str("memory"),
-            KeySource::Files(files) | KeySource::Enrolment(files) => {
-                write!(f, "{}", files.certificate.display())
-            }
         }
     }
 }

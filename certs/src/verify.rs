@@ -48,13 +48,16 @@ pub struct ExpectedPeer {
     pub node: Option<NodeName>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum AcceptPolicy {
     /// All nodes of one datacenter.
+    #[display("a node of {_0}")]
     Datacenter(Datacenter),
     /// Servers of all datacenters.
+    #[display("a server")]
     Servers,
     /// Servers and clients of all datacenters.
+    #[display("an agent")]
     Agents,
 }
 
@@ -153,16 +156,6 @@ impl AcceptPolicy {
             AcceptPolicy::Agents => true,
         };
         if accepted { Ok(()) } else { Err(UnexpectedIdentity::new(peer, self)) }
-    }
-}
-
-impl fmt::Display for AcceptPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AcceptPolicy::Datacenter(dc) => write!(f, "a node of {dc}"),
-            AcceptPolicy::Servers => f.write_str("a server"),
-            AcceptPolicy::Agents => f.write_str("an agent"),
-        }
     }
 }
 

@@ -24,11 +24,9 @@ use std::{
 };
 
 use api::{
-    acl::Secret,
     ordered_watch::OrderedReceiver,
     rpc::{
-        Answer, AnswerMeta, AnswerOutcome, Blocking, Consistency, Operation, RequestId, RpcError,
-        RpcRequest, TraceId,
+        Answer, AnswerMeta, AnswerOutcome, Blocking, Consistency, Operation, RpcError, RpcRequest,
     },
 };
 use bytes::Bytes;
@@ -89,18 +87,7 @@ impl Context {
     pub(crate) fn internal_request(&self, operation: Operation) -> RpcRequest {
         let seed = self.next_seed();
         let id = Uuid::from_u64_pair(seed, self.unix_time_ms());
-        RpcRequest {
-            dc: None,
-            consistency: Consistency::Default,
-            max_stale: None,
-            blocking: None,
-            token: Secret::default(),
-            trace_id: TraceId(id),
-            request_id: RequestId(id),
-            author: Default::default(),
-            deadline: Instant::now() + 2 * GATHER_TIMEOUT,
-            operation,
-        }
+        RpcRequest::new(operation, id, Instant::now() + 2 * GATHER_TIMEOUT)
     }
 
     /// Confirms that the state of this server is current, if the request requires that.

@@ -69,7 +69,7 @@ use lan_agent::{
 use state::command::support::CommandGroup;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
-use topology::{MemberProfile, NodeId, NodeRole, gateway::GATEWAYS_TAG};
+use topology::{MemberProfile, NodeId, NodeRole, duration, gateway::GATEWAYS_TAG};
 use tracing::{error, info, warn};
 use uuid::Builder;
 use wan_federation::pool::gateway_directory;
@@ -108,7 +108,7 @@ pub struct Environment {
 impl Environment {
     /// Returns the current Unix time in milliseconds.
     fn now_ms(&self) -> u64 {
-        let passed = u64::try_from(self.boot.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let passed = duration::millis(self.boot.elapsed());
         self.boot_ms.saturating_add(passed)
     }
 }

@@ -35,7 +35,7 @@ use certs::coarse_timer::CoarseTimer;
 use serde_json::Value;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use topology::{Datacenter, MemberProfile};
+use topology::{Datacenter, MemberProfile, duration};
 use uuid::{Builder, Uuid};
 
 use self::{
@@ -291,7 +291,7 @@ impl Agent {
     /// Returns the current time in milliseconds since 1970, derived from the start time and the
     /// monotonic clock.
     pub fn now_ms(&self) -> u64 {
-        let age = u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX);
+        let age = duration::millis(self.uptime());
         self.config.started_ms.saturating_add(age)
     }
 

@@ -77,16 +77,16 @@ pub struct CacheKey {
 
 /// The requests whose answers are cached.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(derive_more::From)]
 #[serde(untagged)]
 #[expect(clippy::large_enum_variant, reason = "most reads are lookups")]
 pub enum CachedRead {
+    #[from]
     Catalog(CatalogLookup),
+    #[from]
     Mesh(MeshRead),
     /// A configuration entry, or all of a kind.
-    Config {
-        kind: Text,
-        name: Option<Text>,
-    },
+    Config { kind: Text, name: Option<Text> },
 }
 
 impl CachedRead {
@@ -100,18 +100,6 @@ impl CachedRead {
                 replicate: false,
             },
         }
-    }
-}
-
-impl From<CatalogLookup> for CachedRead {
-    fn from(lookup: CatalogLookup) -> Self {
-        Self::Catalog(lookup)
-    }
-}
-
-impl From<MeshRead> for CachedRead {
-    fn from(read: MeshRead) -> Self {
-        Self::Mesh(read)
     }
 }
 

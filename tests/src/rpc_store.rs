@@ -8,12 +8,8 @@ use std::{
     time::Duration,
 };
 
-use api::{
-    acl::Secret,
-    rpc::{
-        Answer, AnswerMeta, AnswerOutcome, Blocking, Consistency, Operation, RequestId, RpcError,
-        RpcRequest, TraceId,
-    },
+use api::rpc::{
+    Answer, AnswerMeta, AnswerOutcome, Blocking, Consistency, Operation, RpcError, RpcRequest,
 };
 use drills::drill::linearizable::RegisterValue;
 use lan_agent::servers::rpc_client::RpcClient;
@@ -29,18 +25,7 @@ use crate::{
 
 /// Returns a request to the local datacenter with default consistency and without a token.
 pub fn rpc_request(id: Uuid, timeout: Duration, operation: Operation) -> RpcRequest {
-    RpcRequest {
-        dc: None,
-        consistency: Consistency::Default,
-        max_stale: None,
-        blocking: None,
-        token: Secret::default(),
-        trace_id: TraceId(id),
-        request_id: RequestId(id),
-        author: Default::default(),
-        deadline: Instant::now() + timeout,
-        operation,
-    }
+    RpcRequest::new(operation, id, Instant::now() + timeout)
 }
 
 /// The key-value store, accessed through one node.

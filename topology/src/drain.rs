@@ -13,8 +13,6 @@
 //! Callers in other datacenters move in the first half, those in the drained datacenter in the second
 //! half. On return, the order is reversed.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::{Datacenter, member::LABEL_LEN_MAX};
@@ -32,15 +30,21 @@ pub const TEXT_LEN_MAX: usize = 16 * 1024;
 pub const STEP_PERCENT: u8 = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(derive_more::Display)]
 #[serde(rename_all = "lowercase")]
 pub enum DrainState {
     /// Accepted, but nothing has moved yet.
+    #[display("planned")]
     Planned,
+    #[display("draining")]
     Draining,
     /// All steps are taken. Operators only get this state if no lookup has stayed.
+    #[display("drained")]
     Drained,
+    #[display("returning")]
     Returning,
     /// All lookups have returned.
+    #[display("returned")]
     Returned,
 }
 
@@ -131,14 +135,18 @@ pub struct PracticeResult {
     pub index: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(rename_all = "kebab-case")]
 pub enum PracticeOutcome {
+    #[display("passed")]
     Passed,
     /// A check failed, or other datacenters had too few healthy instances.
+    #[display("failed")]
     Failed,
     /// An operator ended it, or another datacenter was lost.
+    #[display("interrupted")]
     Interrupted,
+    #[display("not started")]
     NotStarted,
 }
 
@@ -209,29 +217,6 @@ impl DatacenterDrain {
             + result
             + [&self.reason, &self.paused].map(String::len).iter().sum::<usize>();
         self.services.len() <= SERVICES_MAX && len <= TEXT_LEN_MAX && self.by.len() <= LABEL_LEN_MAX
-    }
-}
-
-impl fmt::Display for DrainState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            DrainState::Planned => "planned",
-            DrainState::Draining => "draining",
-            DrainState::Drained => "drained",
-            DrainState::Returning => "returning",
-            DrainState::Returned => "returned",
-        })
-    }
-}
-
-impl fmt::Display for PracticeOutcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            PracticeOutcome::Passed => "passed",
-            PracticeOutcome::Failed => "failed",
-            PracticeOutcome::Interrupted => "interrupted",
-            PracticeOutcome::NotStarted => "not started",
-        })
     }
 }
 

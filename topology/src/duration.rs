@@ -137,6 +137,11 @@ fn decimal(nanos: u128, unit: u128) -> String {
     format!("{integer}.{}", fraction.trim_end_matches('0'))
 }
 
+/// Returns the whole milliseconds, for messages and records.
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -3,7 +3,7 @@
 //! A [`MemberProfile`] is written only by its own node and spread by gossip; the newest version
 //! wins. A [`PoolMember`] is a profile with the [`MemberStatus`] that this node has determined.
 
-use std::{collections::BTreeMap, fmt, net::SocketAddr};
+use std::{collections::BTreeMap, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,9 @@ pub const DEFAULT_SEGMENT: &str = "<default>";
 
 /// Role of a node in its datacenter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(derive_more::Display)]
 #[serde(rename_all = "snake_case")]
+#[display("{}", self.as_str())]
 pub enum NodeRole {
     /// Takes part in Raft and in the WAN pool.
     Server,
@@ -44,15 +46,11 @@ impl NodeRole {
     }
 }
 
-impl fmt::Display for NodeRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
-    }
-}
-
 /// Status of a member as seen by another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(derive_more::Display)]
 #[serde(rename_all = "snake_case")]
+#[display("{}", self.as_str())]
 pub enum MemberStatus {
     /// Responds, or is not yet known to have failed.
     Alive,
@@ -73,12 +71,6 @@ impl MemberStatus {
             MemberStatus::Left => "left",
             MemberStatus::Failed => "failed",
         }
-    }
-}
-
-impl fmt::Display for MemberStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
     }
 }
 

@@ -43,7 +43,10 @@ pub struct NodeName(Arc<str>);
 
 /// ID of a node's data directory: a random UUID that is generated when the directory is first used.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(derive_more::Display, derive_more::Debug)]
 #[serde(transparent)]
+#[display("{_0}")]
+#[debug("{_0}")]
 pub struct NodeId(pub Uuid);
 
 fn check_name(
@@ -167,18 +170,6 @@ impl NodeId {
     /// The probability that two servers of a datacenter share it is below 2^-50.
     pub fn raft_id(&self) -> u64 {
         self.0.as_u64_pair().0
-    }
-}
-
-impl fmt::Display for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
-    }
-}
-
-impl fmt::Debug for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
     }
 }
 

@@ -35,7 +35,7 @@ pub mod timeline;
 
 mod tally;
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use topology::{Datacenter, NodeName};
 
@@ -74,7 +74,8 @@ pub const LOSSY_HEARTBEATS_MIN: u32 = 100;
 /// How long the loss must last. Losses caused by a short failure are over by then.
 pub const LOSSY_AFTER: Duration = Duration::from_secs(5);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{}", self.as_str())]
 pub enum DatacenterHealth {
     /// All servers are reachable and there is a leader.
     Healthy,
@@ -150,12 +151,6 @@ impl DatacenterHealth {
             | DatacenterHealth::Left => false,
             DatacenterHealth::Healthy | DatacenterHealth::Degraded(_) => true,
         }
-    }
-}
-
-impl fmt::Display for DatacenterHealth {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
     }
 }
 

@@ -7,7 +7,7 @@
 mod trust;
 
 use std::{
-    fmt, io,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -93,7 +93,8 @@ pub struct ConnectorConfig {
 }
 
 /// Opens TLS connections. Clones share the loaded certificates.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Connector {{ name: {server_name:?} }}")]
 pub struct HttpsConnector {
     tls: TlsConnector,
     server_name: Option<String>,
@@ -214,10 +215,4 @@ fn verifier(
             None => Ok(()),
         });
     Ok(Arc::new(ServerVerifier { provider, rule }))
-}
-
-impl fmt::Debug for HttpsConnector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connector").field("name", &self.server_name).finish_non_exhaustive()
-    }
 }

@@ -6,7 +6,7 @@
 //!
 //! The chain to a trusted root authenticates a peer. The trust domain only names the federation.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use topology::Datacenter;
@@ -15,7 +15,8 @@ use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 /// All but the unreserved characters of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("spiffe://{trust_domain}/ns/default/dc/{dc}{}", Self::service_path(service))]
 pub struct ServiceIdentity {
     /// A UUID with the suffix `.consul`.
     pub trust_domain: String,
@@ -79,13 +80,6 @@ impl FromStr for ServiceIdentity {
 }
 
 /// The SPIFFE ID.
-impl fmt::Display for ServiceIdentity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { trust_domain, dc, service } = self;
-        write!(f, "spiffe://{trust_domain}/ns/default/dc/{dc}{}", Self::service_path(service))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,6 @@
 //! Verifies servers by a rule of the caller, for example the identity that their certificates need.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use rustls::{
     DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
@@ -14,6 +14,8 @@ use rustls::{
 };
 
 /// Accepts a server if `rule` accepts its certificate, and if it has the key of the certificate.
+#[derive(derive_more::Debug)]
+#[debug("ServerVerifier {{ .. }}")]
 pub(crate) struct ServerVerifier {
     pub(crate) provider: Arc<CryptoProvider>,
     pub(crate) rule: Box<ServerRule>,
@@ -35,12 +37,6 @@ pub(crate) fn verify_chain(
     let certificate = ParsedCertificate::try_from(end_entity)?;
     let algorithms = provider.signature_verification_algorithms.all;
     verify_server_cert_signed_by_trust_anchor(&certificate, roots, intermediates, now, algorithms)
-}
-
-impl fmt::Debug for ServerVerifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ServerVerifier").finish_non_exhaustive()
-    }
 }
 
 impl ServerCertVerifier for ServerVerifier {

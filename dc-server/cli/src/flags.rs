@@ -7,7 +7,7 @@
 //! the same reason, `true` or `false` after a boolean flag is an error, unless `--` is between
 //! them.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use anyhow::Context;
 use topology::boolean;
@@ -64,13 +64,18 @@ macro_rules! flags {
 }
 
 /// Number of positional arguments that a command accepts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum ArgumentCount {
+    #[display("0")]
     None,
+    #[display("1")]
     One,
     /// The second one is optional.
+    #[display("1 or 2")]
     OneOrTwo,
+    #[display("2")]
     Two,
+    #[display("any number")]
     Any,
 }
 
@@ -82,18 +87,6 @@ impl ArgumentCount {
             ArgumentCount::OneOrTwo | ArgumentCount::Two => 2,
             ArgumentCount::Any => usize::MAX,
         }
-    }
-}
-
-impl fmt::Display for ArgumentCount {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            ArgumentCount::None => "0",
-            ArgumentCount::One => "1",
-            ArgumentCount::OneOrTwo => "1 or 2",
-            ArgumentCount::Two => "2",
-            ArgumentCount::Any => "any number",
-        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! The types that openraft is used with.
 
-use std::{fmt, net::SocketAddr};
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use state::{ApplyResult, LogCommand};
@@ -19,17 +19,12 @@ openraft::declare_raft_types!(
 );
 
 /// A server in the Raft membership.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("{name} at {addr}")]
 pub struct RaftNode {
     pub name: NodeName,
     /// The address for Raft messages (QUIC).
     pub addr: SocketAddr,
-}
-
-impl fmt::Display for RaftNode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at {}", self.name, self.addr)
-    }
 }
 
 pub type LogEntry = openraft::alias::EntryOf<TypeConfig>;

@@ -6,7 +6,10 @@ use api::rpc::Answer;
 use lan_agent::pool::LanPool;
 use raft::{Raft, RaftRole, RaftServer};
 use serde::Serialize;
-use topology::{PoolMember, duration};
+use topology::{
+    PoolMember,
+    duration::{self, millis},
+};
 
 use crate::context::json;
 
@@ -87,10 +90,6 @@ pub fn stats(
     let failure = status.failure.map(|reason| ("raft", "broken".to_owned(), reason));
     let raft_values = raft_values.into_iter().map(|(key, value)| ("raft", key.to_owned(), value));
     own.chain(raft_values).chain(failure).collect()
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Formats the Raft configuration as Consul does.

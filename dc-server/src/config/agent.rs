@@ -246,11 +246,6 @@ impl AgentConfig {
         ))
     }
 
-    /// Returns whether RPC and gossip are reachable only from this machine.
-    pub fn is_loopback_only(&self) -> bool {
-        self.reachable_address().is_none()
-    }
-
     /// Returns an address of RPC or gossip that other machines may reach.
     fn reachable_address(&self) -> Option<IpAddr> {
         let segments = self.segments.iter().map(|segment| segment.endpoint(&self.addresses));

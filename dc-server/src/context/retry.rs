@@ -19,13 +19,14 @@ use tokio::time::timeout;
 /// in this time; one that lost its quorum would never answer.
 const LEADER_LOST_AFTER: Duration = Duration::from_secs(1);
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, derive_more::From)]
 pub(crate) enum RetryReason {
     /// There is no leader, or a new one. The request had no effect.
     LeaderChanged,
     /// The leader changed or did not respond. A write may have been applied.
     OutcomeUnknown,
     /// A final error: no retry.
+    #[from]
     Failed(RpcError),
 }
 
@@ -45,12 +46,6 @@ impl RetryReason {
             RetryReason::Failed(error) => error,
             RetryReason::LeaderChanged | RetryReason::OutcomeUnknown => RpcError::NoLeader,
         }
-    }
-}
-
-impl From<RpcError> for RetryReason {
-    fn from(error: RpcError) -> Self {
-        RetryReason::Failed(error)
     }
 }
 

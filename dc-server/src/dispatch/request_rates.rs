@@ -234,10 +234,9 @@ impl TokenBucket {
 #[cfg(test)]
 mod tests {
     use api::{
-        acl::Secret,
         catalog::{AnswerFormat, CatalogLookup, LookupSubject, Selection},
         rpc::{
-            Blocking, Operation, RequestId, TraceId,
+            Blocking, Operation,
             session::{KvLock, LockVerb},
         },
     };
@@ -247,18 +246,7 @@ mod tests {
     use super::*;
 
     fn request(operation: Operation) -> RpcRequest {
-        RpcRequest {
-            dc: None,
-            consistency: Consistency::Default,
-            max_stale: None,
-            blocking: None,
-            token: Secret::default(),
-            trace_id: TraceId(Uuid::nil()),
-            request_id: RequestId(Uuid::nil()),
-            author: Default::default(),
-            deadline: Instant::now(),
-            operation,
-        }
+        RpcRequest::new(operation, Uuid::nil(), Instant::now())
     }
 
     fn read() -> RpcRequest {

@@ -166,10 +166,7 @@ impl RouteMetrics {
 
 #[cfg(test)]
 mod tests {
-    use api::{
-        acl::Secret,
-        rpc::{Consistency, FeedRequest, RequestId, TraceId},
-    };
+    use api::rpc::{Consistency, FeedRequest};
     use bytes::Bytes;
     use uuid::Uuid;
 
@@ -185,14 +182,11 @@ mod tests {
         RpcRequest {
             dc: dc.map(|name| Datacenter::new(name).unwrap()),
             consistency,
-            max_stale: None,
-            blocking: None,
-            token: Secret::default(),
-            trace_id: TraceId(Uuid::nil()),
-            request_id: RequestId(Uuid::nil()),
-            author: Default::default(),
-            deadline: tokio::time::Instant::now() + Duration::from_secs(1),
-            operation,
+            ..RpcRequest::new(
+                operation,
+                Uuid::nil(),
+                tokio::time::Instant::now() + Duration::from_secs(1),
+            )
         }
     }
 

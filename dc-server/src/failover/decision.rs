@@ -15,8 +15,6 @@
 
 pub mod shares;
 
-use std::fmt;
-
 use api::{
     catalog::Text, failover_policy::InstanceCount, gateway_mode::GatewayMode,
     prepared_query::QuerySpec, rpc::RpcError,
@@ -60,31 +58,46 @@ pub struct Candidate {
 
 /// Why these instances answer, from the most to the least ordinary reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(derive_more::Display)]
 #[serde(rename_all = "kebab-case")]
 pub enum Reason {
     /// The requested instances are sufficient.
+    #[display("these are the requested instances")]
     Requested,
     /// The policy divides the lookups.
+    #[display("the policy divides the lookups")]
     Weights,
     /// The service is not registered in the requested datacenter.
+    #[display("the service is not registered in the callers' datacenter")]
     NotRegistered,
+    #[display("a preferred datacenter has too few healthy instances")]
     TooFewHealthy,
     /// A preferred target has instances, but its datacenter is lost or lacks mesh gateways.
+    #[display("a preferred datacenter or its mesh gateways cannot be reached")]
     Unreachable,
     /// Lookups have left a target that is sufficient again, and have not all returned.
+    #[display("lookups have not returned to the preferred datacenter yet")]
     Waiting,
+    #[display("a datacenter is drained")]
     Drained,
     /// Health checks have removed more than `max_failing`.
+    #[display("health checks are ignored (failover.max_failing)")]
     ChecksIgnored,
     /// Lookups should move, but the plan has no other datacenter.
+    #[display("no failover policy leads to another datacenter")]
     NoPolicy,
     /// Lookups should move, but no other target is sufficient.
+    #[display(
+        "no other datacenter of the policy is reachable and has enough healthy instances for it"
+    )]
     NoSubstitute,
     /// There is no instance, but a datacenter without a mirror may have some.
+    #[display("there is no mirror of a datacenter yet")]
     NoMirror,
     /// From a server of another version.
     #[default]
     #[serde(other)]
+    #[display("the servers of the callers have another version")]
     Unknown,
 }
 
@@ -327,27 +340,6 @@ impl Evaluation<'_> {
             _ if is_sufficient(requested) && !policy.weights.is_empty() => Reason::Weights,
             _ => Reason::TooFewHealthy,
         }
-    }
-}
-
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Reason::Requested => "these are the requested instances",
-            Reason::Weights => "the policy divides the lookups",
-            Reason::NotRegistered => "the service is not registered in the callers' datacenter",
-            Reason::TooFewHealthy => "a preferred datacenter has too few healthy instances",
-            Reason::Unreachable => "a preferred datacenter or its mesh gateways cannot be reached",
-            Reason::Waiting => "lookups have not returned to the preferred datacenter yet",
-            Reason::Drained => "a datacenter is drained",
-            Reason::ChecksIgnored => "health checks are ignored (failover.max_failing)",
-            Reason::NoPolicy => "no failover policy leads to another datacenter",
-            Reason::NoSubstitute => {
-                "no other datacenter of the policy is reachable and has enough healthy instances for it"
-            }
-            Reason::NoMirror => "there is no mirror of a datacenter yet",
-            Reason::Unknown => "the servers of the callers have another version",
-        })
     }
 }
 

@@ -25,6 +25,7 @@ use state::catalog::FoldedKey;
 use topology::{
     Datacenter,
     drain::{AcceptedFinding, PracticeResult},
+    duration,
 };
 
 use super::{
@@ -403,7 +404,7 @@ impl ReadinessReport {
             changed_policies: 0,
             not_checked: NOT_CHECKED.map(str::to_owned).to_vec(),
             calculated_ms,
-            data_age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
+            data_age_ms: duration::millis(age),
         }
     }
 }

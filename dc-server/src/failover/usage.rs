@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use state::catalog::{FoldedKey, fold};
 use tokio::time::Instant;
-use topology::Datacenter;
+use topology::{Datacenter, duration};
 
 use super::subject::FailoverSubject;
 use crate::mesh::traffic::TrafficTotals;
@@ -216,7 +216,7 @@ impl Usage {
 
     pub fn report(&self) -> UsageReport {
         let SavedUsage { uses, lookups } = self.to_saved();
-        let age = |last: &Instant| u64::try_from(last.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let age = |last: &Instant| duration::millis(last.elapsed());
         UsageReport {
             uses: uses.into_iter().map(|(used, _)| used).collect(),
             lookups: lookups.into_iter().map(|(_, subject, _)| subject).collect(),

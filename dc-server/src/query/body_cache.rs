@@ -59,6 +59,8 @@ pub(super) struct CachedAnswer {
 /// What a token can see, and the part of the instances that answers.
 pub(super) type BodyView = (u64, InstancePortion);
 
+#[derive(derive_more::Debug)]
+#[debug("Bodies {{ bytes: {bytes:?} }}")]
 pub(super) struct BodyCache {
     /// Created at the first lookup.
     slots: LazyLock<Box<[ArcSwapOption<CachedBody>]>>,
@@ -178,12 +180,6 @@ impl CachedBody {
 impl Default for BodyCache {
     fn default() -> Self {
         Self::new(BYTES_MAX)
-    }
-}
-
-impl std::fmt::Debug for BodyCache {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Bodies").field("bytes", &self.bytes).finish_non_exhaustive()
     }
 }
 

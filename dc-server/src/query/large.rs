@@ -47,6 +47,8 @@ pub(super) struct AnswerKey {
     pub(super) reaped: u64,
 }
 
+#[derive(derive_more::Debug)]
+#[debug("Recent {{ shown: {key:?} }}")]
 struct RecentAnswer {
     key: AnswerKey,
     outcome: AnswerOutcome,
@@ -88,11 +90,5 @@ impl LargeAnswerEncoder {
             recent.push(RecentAnswer { key, outcome, meta, body });
         }
         Ok(answer)
-    }
-}
-
-impl std::fmt::Debug for RecentAnswer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Recent").field("shown", &self.key).finish_non_exhaustive()
     }
 }

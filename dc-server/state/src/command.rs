@@ -9,8 +9,6 @@ pub mod support;
 mod request;
 mod table;
 
-use std::fmt;
-
 use api::{
     acl_record::AclDefinition,
     rpc::{RequestId, TxnOp, acl::Confidential, import::Author},
@@ -51,6 +49,9 @@ pub enum ApplyError {
 
 /// A command as stored in the log.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(derive_more::Debug, derive_more::Display)]
+#[debug("Command(kind {}, {} bytes)", kind, body.len())]
+#[display("{self:?}")]
 pub struct LogCommand {
     /// Makes a repeated write apply only once. `None` for commands that a leader writes on its own.
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
@@ -131,17 +132,5 @@ impl LogCommand {
     fn read<T: DeserializeOwned>(&self) -> Result<T, ApplyError> {
         rmp_serde::from_slice(&self.body)
             .map_err(|error| ApplyError::Malformed { kind: self.kind, why: error.to_string() })
-    }
-}
-
-impl fmt::Debug for LogCommand {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Command(kind {}, {} bytes)", self.kind, self.body.len())
-    }
-}
-
-impl fmt::Display for LogCommand {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
     }
 }

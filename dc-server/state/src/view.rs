@@ -2,7 +2,7 @@
 //!
 //! One task applies the log and publishes the state. Any number of readers load it without a lock.
 
-use std::{collections::VecDeque, ops::Deref, sync::Arc};
+use std::{collections::VecDeque, sync::Arc};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -23,8 +23,9 @@ pub struct StateView {
 }
 
 /// The state that readers currently see.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, derive_more::Deref)]
 pub struct CurrentState {
+    #[deref]
     state: ReplicatedState,
     lineage: u64,
 }
@@ -40,14 +41,6 @@ impl CurrentState {
 impl From<ReplicatedState> for CurrentState {
     fn from(state: ReplicatedState) -> Self {
         Self { state, lineage: 0 }
-    }
-}
-
-impl Deref for CurrentState {
-    type Target = ReplicatedState;
-
-    fn deref(&self) -> &ReplicatedState {
-        &self.state
     }
 }
 

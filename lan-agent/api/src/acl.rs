@@ -20,8 +20,6 @@ mod rule_set;
 mod settings;
 mod token_permissions;
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::Text;
@@ -37,7 +35,9 @@ pub const ANONYMOUS_ACCESSOR: &str = "00000000-0000-0000-0000-000000000002";
 
 /// The secret ID of a token; empty for the anonymous one. Its `Debug` output hides the value.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(derive_more::Debug)]
 #[serde(transparent)]
+#[debug("{}", if self.is_empty() { "Secret(none)" } else { "Secret(hidden)" })]
 pub struct Secret(Text);
 
 impl Secret {
@@ -52,12 +52,6 @@ impl Secret {
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.is_empty() { "Secret(none)" } else { "Secret(hidden)" })
     }
 }
 

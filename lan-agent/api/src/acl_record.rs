@@ -22,7 +22,7 @@ pub mod fields;
 pub mod rules;
 pub mod template;
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
@@ -46,7 +46,8 @@ pub const BINDING_RULE: &str = "acl-binding-rule";
 pub const GLOBAL_KINDS: [&str; 3] = [POLICY, ROLE, TOKEN];
 
 /// A record without the indexes that the state assigns.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("{kind}/{id}")]
 pub struct AclDefinition {
     kind: Text,
     id: Text,
@@ -67,7 +68,8 @@ pub enum AclContent {
 }
 
 /// An auth method or a binding rule, as JSON. It may contain secrets.
-#[derive(Clone, PartialEq)]
+#[derive(Clone, PartialEq, derive_more::Debug)]
+#[debug("[hidden]")]
 pub struct LoginRecord(pub Map<String, Value>);
 
 /// Returns the name of a kind in the tables.
@@ -187,22 +189,10 @@ impl PartialEq for AclDefinition {
 impl Eq for AclDefinition {}
 
 /// The body may contain secrets.
-impl fmt::Debug for AclDefinition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.kind, self.id)
-    }
-}
-
 impl LoginRecord {
     /// Returns a text field; empty if it is missing.
     pub fn text(&self, field: &str) -> &str {
         self.0.get(field).and_then(Value::as_str).unwrap_or_default()
-    }
-}
-
-impl fmt::Debug for LoginRecord {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("[hidden]")
     }
 }
 

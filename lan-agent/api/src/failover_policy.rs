@@ -1,6 +1,6 @@
 //! Failover policy of a server, for services with too few healthy instances.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Serialize, Serializer};
 use serde_json::Value;
@@ -97,11 +97,13 @@ pub struct InstanceCount {
 }
 
 /// Required number of healthy instances.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum MinHealthy {
     /// At least 1.
+    #[display("{_0}")]
     Instances(u32),
     /// From 1 to 100.
+    #[display("{_0}%")]
     Percent(u8),
 }
 
@@ -162,15 +164,6 @@ impl MinHealthy {
             }
         };
         required.saturating_sub(count.healthy)
-    }
-}
-
-impl fmt::Display for MinHealthy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            MinHealthy::Instances(required) => write!(f, "{required}"),
-            MinHealthy::Percent(percent) => write!(f, "{percent}%"),
-        }
     }
 }
 

@@ -15,7 +15,7 @@
 
 mod scanner;
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
@@ -26,16 +26,11 @@ use self::scanner::{Scanner, Token};
 const DEPTH_MAX: usize = 64;
 
 /// Line and column, starting at 1. Columns count characters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("{line}:{column}")]
 pub struct TextPosition {
     pub line: usize,
     pub column: usize,
-}
-
-impl fmt::Display for TextPosition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.line, self.column)
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

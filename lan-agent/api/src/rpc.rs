@@ -110,6 +110,22 @@ pub struct RpcRequest {
 }
 
 impl RpcRequest {
+    /// Returns a request to the local datacenter, without a token. `id` is its request ID and its trace ID.
+    pub fn new(operation: Operation, id: Uuid, deadline: Instant) -> Self {
+        Self {
+            dc: None,
+            consistency: Consistency::Default,
+            max_stale: None,
+            blocking: None,
+            token: Secret::default(),
+            trace_id: TraceId(id),
+            request_id: RequestId(id),
+            author: import::Author::default(),
+            deadline,
+            operation,
+        }
+    }
+
     /// Returns whether only the leader can answer.
     pub fn needs_leader(&self) -> bool {
         !self.is_stale_read() && self.operation.place() != Place::AnyServer

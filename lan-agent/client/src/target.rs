@@ -4,7 +4,7 @@
 //! With TLS, the certificate of the agent must be issued by one of the given CAs, or else by one
 //! that the system trusts. It must be valid for the host, or for the name that was given instead.
 
-use std::{fmt, io, path::PathBuf, sync::Arc};
+use std::{io, path::PathBuf, sync::Arc};
 
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
@@ -34,13 +34,17 @@ pub type InProcessHandler = Arc<
     dyn Fn(Request<RequestBody>) -> BoxFuture<'static, io::Result<Response<Bytes>>> + Send + Sync,
 >;
 
-#[derive(Clone)]
+#[derive(Clone, derive_more::Display)]
 pub(crate) enum AgentTarget {
     /// `host:port`
+    #[display("http://{_0}")]
     Http(String),
     /// `host:port`
+    #[display("https://{_0}")]
     Https(String, HttpsConnector),
+    #[display("unix://{}", _0.display())]
     Unix(PathBuf),
+    #[display("")]
     InProcess(InProcessHandler),
 }
 
@@ -94,17 +98,6 @@ impl AgentTarget {
             Self::InProcess(_) => bail!("responses cannot be streamed within the agent"),
         };
         connection.map_err(with_causes)
-    }
-}
-
-impl fmt::Display for AgentTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Http(addr) => write!(f, "http://{addr}"),
-            Self::Https(addr, _) => write!(f, "https://{addr}"),
-            Self::Unix(path) => write!(f, "unix://{}", path.display()),
-            Self::InProcess(_) => Ok(()),
-        }
     }
 }
 

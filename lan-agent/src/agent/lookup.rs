@@ -28,8 +28,8 @@ use api::{
     rpc::{Answer, Blocking, Consistency, RpcError, RpcRequest, TraceId},
 };
 use tokio::time::Instant;
+use topology::duration;
 
-pub use self::cache_tasks::maintain_cache;
 use crate::{
     agent::Agent,
     cache::{
@@ -40,6 +40,8 @@ use crate::{
     },
     servers::server_status::Reachability,
 };
+
+pub use self::cache_tasks::maintain_cache;
 
 /// How long a stale lookup waits for the servers if a cached answer exists.
 const CACHED_ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
@@ -442,7 +444,7 @@ impl Agent {
             Reachability::Leaderless => key.dc.is_none(),
             Reachability::Disconnected(_) => true,
         };
-        let for_ms = || u64::try_from(status.since.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let for_ms = || duration::millis(status.since.elapsed());
         leaderless.then(|| self.now_ms().saturating_sub(for_ms()))
     }
 

@@ -14,6 +14,7 @@ use api::rpc::Answer;
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use topology::duration;
 
 use super::{CacheKey, file::SavedEntry, prune::KnownFailures, rules::RefreshState};
 
@@ -161,7 +162,7 @@ impl CacheEntry {
     pub(super) fn replace(&self, answer: &Answer, now_ms: u64) -> isize {
         let before = self.answer.load_full();
         // Servers without a leader report how old their state is.
-        let contact_ms = u64::try_from(answer.meta.last_contact.as_millis()).unwrap_or(u64::MAX);
+        let contact_ms = duration::millis(answer.meta.last_contact);
         self.confirmed_ms.fetch_max(now_ms.saturating_sub(contact_ms), Relaxed);
         let len = |answer: &Option<Arc<Answer>>| answer.as_ref().map_or(0, |it| it.body.len());
         if before.as_deref().is_some_and(|before| is_same_answer(before, answer)) {

@@ -3,7 +3,7 @@
 //! A reload replaces all settings at once. Every question is answered with the settings that were
 //! valid when it arrived.
 
-use std::{collections::BTreeMap, fmt, net::SocketAddr, str::FromStr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, str::FromStr, time::Duration};
 
 use api::go_json;
 use hickory_proto::rr::Name;
@@ -165,7 +165,8 @@ impl Default for Soa {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{}", _0.to_ascii().trim_end_matches('.'))]
 pub struct Zone(Name);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -191,12 +192,6 @@ impl FromStr for Zone {
 }
 
 /// Without a trailing dot.
-impl fmt::Display for Zone {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0.to_ascii().trim_end_matches('.'))
-    }
-}
-
 impl Serialize for Zone {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)

@@ -23,6 +23,7 @@ use hyper::{
     body::{Body, Frame, SizeHint},
 };
 use tokio::time::{Instant, sleep};
+use topology::duration;
 
 /// Bytes of a response that the client must read within the timeout.
 const CHUNK_LEN: usize = 64 * 1024;
@@ -50,7 +51,7 @@ impl ConnectionActivity {
 
     /// Restarts the idle timeout.
     pub(super) fn touch(&self) {
-        let now = u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let now = duration::millis(self.start.elapsed());
         self.last_ms.store(now, Ordering::Relaxed);
     }
 

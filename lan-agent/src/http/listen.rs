@@ -5,7 +5,6 @@
 //! running listener, are not changed. The file is removed when the interface stops.
 
 use std::{
-    fmt,
     fs::{self, Permissions},
     io,
     net::SocketAddr,
@@ -45,21 +44,14 @@ pub struct SocketFileConfig {
 }
 
 /// The actual address of a listener.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum BoundAddress {
+    #[display("http://{_0}")]
     Http(SocketAddr),
+    #[display("https://{_0}")]
     Https(SocketAddr),
+    #[display("unix://{}", _0.display())]
     Unix(PathBuf),
-}
-
-impl fmt::Display for BoundAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BoundAddress::Http(addr) => write!(f, "http://{addr}"),
-            BoundAddress::Https(addr) => write!(f, "https://{addr}"),
-            BoundAddress::Unix(path) => write!(f, "unix://{}", path.display()),
-        }
-    }
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -13,7 +13,7 @@ use axum::{
 use bytes::Bytes;
 use futures::StreamExt;
 use tokio::sync::Semaphore;
-use topology::Datacenter;
+use topology::{Datacenter, duration};
 
 use super::{
     access::RequiredAccess,
@@ -288,7 +288,7 @@ fn meta_headers(meta: &AnswerMeta, indexed: IndexHeader) -> HeaderMap {
         headers.insert(INDEX, HeaderValue::from(meta.index.max(1)));
     }
     headers.insert(KNOWN_LEADER, if known_leader { TRUE } else { FALSE });
-    let millis = u64::try_from(meta.last_contact.as_millis()).unwrap_or(u64::MAX);
+    let millis = duration::millis(meta.last_contact);
     headers.insert(LAST_CONTACT, HeaderValue::from(millis));
     let effective = meta.consistency.effective_name();
     headers.insert(EFFECTIVE_CONSISTENCY, HeaderValue::from_static(effective));

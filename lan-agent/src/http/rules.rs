@@ -1,6 +1,6 @@
 //! Access rules and request limits from the agent's configuration.
 
-use std::{borrow::Cow, fmt, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{borrow::Cow, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use api::rpc::operation::{VALUE_LEN_MAX, WRITE_LEN_MAX};
 use axum::http::{Method, StatusCode};
@@ -71,10 +71,12 @@ impl HttpLimits {
 }
 
 /// The client's end of a connection.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_more::Display)]
 pub enum PeerAddress {
+    #[display("{_0}")]
     Addr(SocketAddr),
     /// The path of the socket file. Its clients have no address.
+    #[display("unix://{}", _0.display())]
     Socket(Arc<Path>),
 }
 
@@ -84,15 +86,6 @@ impl PeerAddress {
         match self {
             PeerAddress::Addr(addr) => ClientKey::Addr(addr.ip()),
             PeerAddress::Socket(path) => ClientKey::Socket(path.clone()),
-        }
-    }
-}
-
-impl fmt::Display for PeerAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PeerAddress::Addr(addr) => write!(f, "{addr}"),
-            PeerAddress::Socket(path) => write!(f, "unix://{}", path.display()),
         }
     }
 }

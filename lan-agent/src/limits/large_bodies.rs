@@ -6,7 +6,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     sync::{Arc, Weak},
 };
 
@@ -24,7 +23,8 @@ pub const TOTAL_LEN_MAX: usize = 512 * 1024 * 1024;
 const COMPARED_MAX: usize = 4;
 
 /// The large bodies in memory. Clones share them.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("LargeBodies {{ total_len: {:?} }}", _0.table.lock().total_len)]
 pub struct LargeBodies(Arc<LargeBodiesInner>);
 
 struct LargeBodiesInner {
@@ -147,12 +147,6 @@ impl AsRef<[u8]> for BodyOwner {
 impl Default for LargeBodies {
     fn default() -> Self {
         Self::new(TOTAL_LEN_MAX)
-    }
-}
-
-impl fmt::Debug for LargeBodies {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LargeBodies").field("total_len", &self.0.table.lock().total_len).finish()
     }
 }
 

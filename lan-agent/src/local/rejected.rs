@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     time::Duration,
 };
 
@@ -21,30 +20,23 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(120);
 
 /// The record that a change is about.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum ChangeSubject {
+    #[display("this node")]
     Node,
     /// A service, with or without its checks.
+    #[display("service {_0:?}")]
     Service(Text),
     /// A check, with others that have the same token.
+    #[display("check {_0:?}")]
     Check(Text),
+    #[display("removed service {_0:?}")]
     RemovedService(Text),
+    #[display("removed check {_0:?}")]
     RemovedCheck(Text),
 }
 
 /// As in log messages.
-impl fmt::Display for ChangeSubject {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ChangeSubject::Node => f.write_str("this node"),
-            ChangeSubject::Service(id) => write!(f, "service {id:?}"),
-            ChangeSubject::Check(id) => write!(f, "check {id:?}"),
-            ChangeSubject::RemovedService(id) => write!(f, "removed service {id:?}"),
-            ChangeSubject::RemovedCheck(id) => write!(f, "removed check {id:?}"),
-        }
-    }
-}
-
 #[derive(Debug)]
 struct Rejection {
     token: Secret,

@@ -13,7 +13,7 @@
 //! one key only if two starts draw the same 64 bits. Nodes with keys accept only encrypted packets.
 //! Replayed packets can be decrypted, but the gossip engine ignores outdated information.
 
-use std::{fmt, net::SocketAddr};
+use std::net::SocketAddr;
 
 use aws_lc_rs::aead::{
     AES_128_GCM, AES_192_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey,
@@ -43,7 +43,8 @@ pub enum EncryptionKeyError {
 }
 
 /// A key of 16, 24 or 32 bytes. Never logged.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Key(..)")]
 pub struct EncryptionKey(std::sync::Arc<LessSafeKey>);
 
 impl EncryptionKey {
@@ -62,12 +63,6 @@ impl EncryptionKey {
     /// Parses a key in the format of `keygen` and `-encrypt`.
     pub fn parse(text: &str) -> Result<Self, EncryptionKeyError> {
         Self::new(&wrapped_base64::decode(text).map_err(|_| EncryptionKeyError::Encoding)?)
-    }
-}
-
-impl fmt::Debug for EncryptionKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Key(..)")
     }
 }
 

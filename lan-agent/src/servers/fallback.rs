@@ -8,10 +8,7 @@
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use api::{
-    acl::Secret,
-    rpc::{Answer, Consistency, Operation, RequestId, RpcError, RpcRequest, TraceId, wire},
-};
+use api::rpc::{Answer, Consistency, Operation, RpcError, RpcRequest, wire};
 use arc_swap::ArcSwap;
 use certs::link::{
     GatewayRoutes, HeartbeatRate, LinkEndpoint, LinkRequest, LinkTarget, RequestKind,
@@ -81,16 +78,8 @@ pub fn encode(servers: &[FallbackServer]) -> Vec<u8> {
 
 fn list_request() -> RpcRequest {
     RpcRequest {
-        dc: None,
         consistency: Consistency::Stale,
-        max_stale: None,
-        blocking: None,
-        token: Secret::default(),
-        trace_id: TraceId(Uuid::nil()),
-        request_id: RequestId(Uuid::nil()),
-        author: Default::default(),
-        deadline: Instant::now() + LIST_TIMEOUT,
-        operation: Operation::FallbackServers,
+        ..RpcRequest::new(Operation::FallbackServers, Uuid::nil(), Instant::now() + LIST_TIMEOUT)
     }
 }
 

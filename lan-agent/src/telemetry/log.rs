@@ -12,12 +12,9 @@ pub mod escape;
 pub mod file;
 pub mod output;
 
-use std::{
-    fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
 };
 
 use bytes::Bytes;
@@ -78,6 +75,8 @@ pub struct LogSink {
 }
 
 /// The receiving side of a log stream.
+#[derive(derive_more::Debug)]
+#[debug("Lines {{ waiting: {:?} }}", queue.len())]
 pub struct LogLines {
     queue: mpsc::Receiver<(u64, Bytes)>,
     lost: Arc<AtomicU64>,
@@ -131,12 +130,6 @@ impl Drop for LogLines {
         if let Some(leave) = self.on_drop.take() {
             leave();
         }
-    }
-}
-
-impl fmt::Debug for LogLines {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lines").field("waiting", &self.queue.len()).finish()
     }
 }
 

@@ -6,7 +6,6 @@
 //! themselves ([`super::GossipInput::PathDown`]).
 
 use std::{
-    fmt,
     num::{NonZeroU8, NonZeroUsize},
     time::Duration,
 };
@@ -31,11 +30,13 @@ const PULL_SCALE_FROM: usize = 32;
 /// cost would otherwise grow with its square.
 const PULL_SPACING_MIN: Duration = Duration::from_millis(200);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum PoolScope {
     /// All nodes of one datacenter, by node name.
+    #[display("LAN")]
     Lan,
     /// The servers of all datacenters, by `node.dc`.
+    #[display("WAN")]
     Wan,
 }
 
@@ -55,15 +56,6 @@ impl PoolScope {
             PoolScope::Lan => profile.role == NodeRole::Server && profile.link.is_some(),
             PoolScope::Wan => true,
         }
-    }
-}
-
-impl fmt::Display for PoolScope {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            PoolScope::Lan => "LAN",
-            PoolScope::Wan => "WAN",
-        })
     }
 }
 

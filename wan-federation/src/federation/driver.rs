@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 use topology::{
-    Datacenter,
+    Datacenter, duration,
     gossip::{DatacenterRemoval, GossipInput},
 };
 use tracing::{debug, info, warn};
@@ -229,7 +229,7 @@ impl FederationDriver {
 
     /// Converts a time since the start to milliseconds since 1970.
     fn at_ms(&self, time: Duration) -> u64 {
-        self.wall_ms.saturating_add(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+        self.wall_ms.saturating_add(duration::millis(time))
     }
 
     fn record_events(&mut self, events: Vec<TimelineNote>) {

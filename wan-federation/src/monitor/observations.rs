@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use topology::{Datacenter, NodeName, primary::Primary};
+use topology::{Datacenter, NodeName, duration, primary::Primary};
 
 use super::assignment::ServerKey;
 use crate::{
@@ -88,7 +88,7 @@ impl Observations {
                 PathStatus::Down => Some(false),
                 PathStatus::Unknown => None,
             },
-            age_ms: u64::try_from(seen.age.as_millis()).unwrap_or(u64::MAX),
+            age_ms: duration::millis(seen.age),
             reason: shorten(&seen.reason),
             knocks: seen.inbound_attempt,
             rtt_us: seen.rtt.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),

@@ -16,6 +16,7 @@ use std::{
 };
 
 use tokio::{sync::Notify, time::Instant};
+use topology::duration;
 
 /// How long after its last request a datacenter counts as active.
 pub(crate) const ACTIVITY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,7 +64,7 @@ impl RequestActivity {
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1)
+        duration::millis(self.start.elapsed()).saturating_add(1)
     }
 }
 

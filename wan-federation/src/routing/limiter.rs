@@ -9,7 +9,6 @@
 //! unreachable datacenter tries all the others.
 
 use std::{
-    fmt,
     sync::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -86,28 +85,16 @@ pub struct RequestLimiter {
 }
 
 /// Why a request was rejected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum RequestRejection {
+    #[display("circuit breaker open, next attempt in {} ms", retry_after.as_millis())]
     BreakerOpen {
         /// Time until the next probe.
         retry_after: Duration,
     },
     /// The maximum number of requests is in progress.
+    #[display("{under_way} requests are already in progress")]
     Full { under_way: usize },
-}
-
-impl fmt::Display for RequestRejection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RequestRejection::BreakerOpen { retry_after } => {
-                let millis = retry_after.as_millis();
-                write!(f, "circuit breaker open, next attempt in {millis} ms")
-            }
-            RequestRejection::Full { under_way } => {
-                write!(f, "{under_way} requests are already in progress")
-            }
-        }
-    }
 }
 
 /// Held by a request while it is in progress.

@@ -2,8 +2,6 @@
 //!
 //! The parsers of Causeway bring the JSON of both into its stored form. What they reject has no equivalent.
 
-use std::fmt;
-
 use api::{
     acl::ANONYMOUS_ACCESSOR,
     acl_record::{self, Timestamp, fields},
@@ -39,7 +37,9 @@ pub(super) enum RecordKind {
 }
 
 /// Hash of the content of a record.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display, derive_more::Debug)]
+#[display("{:032x}", u128::from_be_bytes(*_0))]
+#[debug("{self}")]
 pub(super) struct Fingerprint([u8; 16]);
 
 #[derive(Debug, Clone, PartialEq)]
@@ -133,18 +133,6 @@ impl Fingerprint {
 
     pub(super) fn as_bytes(&self) -> &[u8] {
         &self.0
-    }
-}
-
-impl fmt::Display for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", u128::from_be_bytes(self.0))
-    }
-}
-
-impl fmt::Debug for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

@@ -7,7 +7,7 @@
 //! kernel would suspend it. Then only the program itself is stopped, and not its children.
 
 use std::{
-    fmt, io,
+    io,
     io::IsTerminal,
     process::{ExitStatus, Stdio},
     str::FromStr,
@@ -42,9 +42,11 @@ pub(super) struct LockChild {
 }
 
 /// The processes that receive signals. The text form is the number that kill(2) expects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub(super) enum ProcessSet {
+    #[display("-{}", _0.as_raw_nonzero())]
     Group(Pid),
+    #[display("{}", _0.as_raw_nonzero())]
     One(Pid),
 }
 
@@ -145,15 +147,6 @@ impl ProcessSet {
         match self {
             Self::Group(id) => test_kill_process_group(id).is_ok(),
             Self::One(_) => false,
-        }
-    }
-}
-
-impl fmt::Display for ProcessSet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Group(id) => write!(f, "-{}", id.as_raw_nonzero()),
-            Self::One(id) => write!(f, "{}", id.as_raw_nonzero()),
         }
     }
 }

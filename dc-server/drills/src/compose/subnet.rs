@@ -1,6 +1,6 @@
 //! Addresses of containers: one subnet, divided among the datacenters and the WAN.
 
-use std::{fmt, net::Ipv4Addr, str::FromStr};
+use std::{net::Ipv4Addr, str::FromStr};
 
 use crate::processes::layout::NodeAddresses;
 
@@ -23,7 +23,8 @@ const WAN: u8 = 128;
 const RELAY: u8 = WAN + 64;
 
 /// A private /16 network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("{}.{}.0.0/16", _0[0], _0[1])]
 pub struct Subnet([u8; 2]);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -81,12 +82,6 @@ impl FromStr for Subnet {
             Some((addr, [first, second, 0, 0])) if addr.is_private() => Ok(Self([first, second])),
             _ => Err(SubnetError(text.to_owned())),
         }
-    }
-}
-
-impl fmt::Display for Subnet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.0.0/16", self.0[0], self.0[1])
     }
 }
 

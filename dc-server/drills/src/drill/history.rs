@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     net::SocketAddr,
     ops::Range,
     sync::Arc,
@@ -246,20 +245,13 @@ pub struct ServiceLookup {
     pub result: LookupResult,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum LookupMethod {
     /// HTTP API with `?stale`.
+    #[display("HTTP")]
     Http,
+    #[display("DNS")]
     Dns,
-}
-
-impl fmt::Display for LookupMethod {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Http => "HTTP",
-            Self::Dns => "DNS",
-        })
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //! certificates.
 
 use std::{
-    fmt, fs,
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -69,6 +69,8 @@ pub(crate) fn new_gossip_key() -> String {
 
 /// The certificate authority of a run. Its private key is stored only if another run in the
 /// directory may need it.
+#[derive(derive_more::Debug)]
+#[debug("Issuer {{ file: {file:?} }}")]
 pub(crate) struct CertificateIssuer {
     authority: Authority,
     /// Certificates of the trusted authorities; several during a rotation.
@@ -179,12 +181,6 @@ impl CertificateIssuer {
             replace_file(file, self.authority.key_pem().as_bytes())?;
         }
         replace_file(&self.file, self.trusted.concat().as_bytes())
-    }
-}
-
-impl fmt::Debug for CertificateIssuer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Issuer").field("file", &self.file).finish_non_exhaustive()
     }
 }
 

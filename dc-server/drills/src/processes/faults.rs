@@ -3,7 +3,7 @@
 //! Faults in links have further parameters, so they are injected with
 //! [`LocalFederation::set_links`].
 
-use std::{collections::BTreeSet, fmt};
+use std::collections::BTreeSet;
 
 use futures::future::{LocalBoxFuture, ready};
 
@@ -16,6 +16,9 @@ use crate::{
 };
 
 /// Describes a kind of fault.
+#[derive(derive_more::Debug, derive_more::Display)]
+#[debug("{name}")]
+#[display("{name}")]
 pub struct FaultKind {
     /// Its name in drill files.
     pub name: &'static str,
@@ -274,15 +277,3 @@ impl PartialEq for FaultKind {
 }
 
 impl Eq for FaultKind {}
-
-impl fmt::Debug for FaultKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name)
-    }
-}
-
-impl fmt::Display for FaultKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.name)
-    }
-}

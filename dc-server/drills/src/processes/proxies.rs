@@ -5,7 +5,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
 };
@@ -66,7 +65,8 @@ pub enum ProxyRole {
 }
 
 /// An upstream of one sidecar.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{source} in {dc} calls {destination}{}", if *is_allowed { "" } else { ": denied" })]
 pub struct UpstreamRoute {
     pub dc: Datacenter,
     /// The sidecar, such as `sidecar-web-1.dc1`.
@@ -135,15 +135,6 @@ impl ProxyLayout {
             "interval": CHECK_INTERVAL,
             "timeout": CHECK_INTERVAL,
         })
-    }
-}
-
-/// Describes the route, such as `web in dc1 calls db: denied`.
-impl fmt::Display for UpstreamRoute {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { dc, source, destination, is_allowed, .. } = self;
-        let denial = if *is_allowed { "" } else { ": denied" };
-        write!(f, "{source} in {dc} calls {destination}{denial}")
     }
 }
 

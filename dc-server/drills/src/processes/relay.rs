@@ -19,7 +19,7 @@ pub mod link;
 
 use std::{
     collections::BTreeMap,
-    fmt, io, mem,
+    io, mem,
     net::{IpAddr, SocketAddr},
     sync::{
         Arc,
@@ -65,6 +65,8 @@ pub struct RelayedHost {
 pub type LinkEnds = (IpAddr, IpAddr);
 
 /// Relays packets until dropped.
+#[derive(derive_more::Debug)]
+#[debug("PacketRelay {{ relayed: {:?} }}", self.relayed())]
 pub struct PacketRelay {
     shared: Arc<RelayState>,
     _tasks: DropGuard,
@@ -184,12 +186,6 @@ impl PacketRelay {
     /// Returns the number of deliberately dropped packets.
     pub fn lost(&self) -> u64 {
         self.shared.lost.load(Ordering::Relaxed)
-    }
-}
-
-impl fmt::Debug for PacketRelay {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PacketRelay").field("relayed", &self.relayed()).finish_non_exhaustive()
     }
 }
 

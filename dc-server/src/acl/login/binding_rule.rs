@@ -6,8 +6,6 @@
 //! BindName: web-${value.region}
 //! ```
 
-use std::fmt;
-
 use api::{acl_record::template, rpc::RpcError};
 use serde_json::{Value, json};
 use topology::Datacenter;
@@ -39,12 +37,17 @@ enum BindType {
 }
 
 /// Something that a token is linked to.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Binding {
+    #[display("service {_0:?}")]
     Service(String),
+    #[display("node {_0:?}")]
     Node(String),
+    #[display("role {_0:?}")]
     Role(String),
+    #[display("policy {_0:?}")]
     Policy(String),
+    #[display("templated policy {template:?}")]
     TemplatedPolicy {
         template: String,
         /// The variable `Name` of the template.
@@ -135,18 +138,6 @@ impl BindingRule {
             }
         };
         if is_valid { Ok(create(name)) } else { Err(format!("invalid bind name: {name:?}")) }
-    }
-}
-
-impl fmt::Display for Binding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Binding::Service(name) => write!(f, "service {name:?}"),
-            Binding::Node(name) => write!(f, "node {name:?}"),
-            Binding::Role(name) => write!(f, "role {name:?}"),
-            Binding::Policy(name) => write!(f, "policy {name:?}"),
-            Binding::TemplatedPolicy { template, .. } => write!(f, "templated policy {template:?}"),
-        }
     }
 }
 

@@ -263,7 +263,7 @@ fn expiration(
         left if left > TTL_MAX => format!("more than {max}"),
         left if left < TTL_MIN => format!("less than {min}"),
         left => {
-            let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+            let left_ms = duration::millis(left);
             return Ok(Some(Timestamp(now_ms.saturating_add(left_ms))));
         }
     };

@@ -7,7 +7,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
 };
@@ -163,9 +162,11 @@ pub struct UnixSockets {
 }
 
 /// Address of an HTTP listener.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum ListenAddress {
+    #[display("{_0}")]
     Tcp(SocketAddr),
+    #[display("unix://{}", _0.display())]
     Unix(PathBuf),
 }
 
@@ -175,15 +176,6 @@ impl ListenAddress {
         match self {
             ListenAddress::Tcp(addr) => Some(addr.ip()),
             ListenAddress::Unix(_) => None,
-        }
-    }
-}
-
-impl fmt::Display for ListenAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ListenAddress::Tcp(addr) => write!(f, "{addr}"),
-            ListenAddress::Unix(path) => write!(f, "unix://{}", path.display()),
         }
     }
 }

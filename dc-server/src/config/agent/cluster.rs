@@ -1,7 +1,6 @@
 //! How an agent joins and leaves its cluster, and how the servers manage it.
 
 use std::{
-    fmt,
     net::{IpAddr, SocketAddr},
     time::Duration,
 };
@@ -109,18 +108,13 @@ pub struct JoinOptions {
 }
 
 /// Key of the LAN pool: 16, 24 or 32 bytes. Never printed.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("hidden")]
 pub struct GossipKey(pub(crate) Vec<u8>);
 
 impl GossipKey {
     pub fn bytes(&self) -> &[u8] {
         &self.0
-    }
-}
-
-impl fmt::Debug for GossipKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("hidden")
     }
 }
 

@@ -13,7 +13,7 @@ use topology::{
         AcceptedFinding, DatacenterDrain, DrainState, EXPIRES_HOURS_MAX, Practice, PracticeOutcome,
         PracticeResult, STEP_PERCENT, TEXT_LEN_MAX,
     },
-    duration,
+    duration::{self, millis},
 };
 
 use super::receivers::Shortage;
@@ -350,10 +350,6 @@ fn end_practice(
 /// the request wins, although clocks differ.
 fn later(version: u64, now_ms: u64) -> u64 {
     now_ms.max(version + 1000)
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl DrainFacts {

@@ -21,6 +21,7 @@ use state::{
     watch::WatchTopic,
 };
 use tokio::time::{Instant, timeout_at};
+use topology::duration;
 
 /// Approximate size of a page of records: a few thousand nodes.
 pub const PAGE_LEN: usize = 1024 * 1024;
@@ -126,7 +127,7 @@ impl ReplicationBatch {
         let started = Instant::now();
         // After a timeout, an empty batch confirms that nothing has changed.
         let _changed = timeout_at(started + wait.min(WAIT_MAX), changed(view, feed)).await;
-        let waited_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let waited_ms = duration::millis(started.elapsed());
         let age = age();
         (Self { waited_ms, ..Self::build(view, feed, PAGE_LEN) }, age)
     }

@@ -84,10 +84,6 @@ pub fn covers(operation: &Operation, prefixes: &[String]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use api::{
-        acl::Secret,
-        rpc::{RequestId, TraceId},
-    };
     use tokio::time::Instant;
     use uuid::Uuid;
 
@@ -98,16 +94,13 @@ mod tests {
 
     fn request(consistency: Consistency, max_stale: Option<u64>) -> RpcRequest {
         RpcRequest {
-            dc: None,
             consistency,
             max_stale: max_stale.map(Duration::from_secs),
-            blocking: None,
-            token: Secret::default(),
-            trace_id: TraceId(Uuid::nil()),
-            request_id: RequestId(Uuid::nil()),
-            author: Default::default(),
-            deadline: Instant::now(),
-            operation: Operation::KvGet { key: "k".into(), raw: false },
+            ..RpcRequest::new(
+                Operation::KvGet { key: "k".into(), raw: false },
+                Uuid::nil(),
+                Instant::now(),
+            )
         }
     }
 

@@ -10,10 +10,7 @@ use std::{
     time::Duration,
 };
 
-use api::{
-    acl::Secret,
-    rpc::{Answer, Blocking, Consistency, Operation, RequestId, RpcError, RpcRequest, TraceId},
-};
+use api::rpc::{Answer, Blocking, Consistency, Operation, RpcError, RpcRequest};
 use lan_agent::servers::rpc_client::RpcClient;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::{
@@ -274,15 +271,13 @@ impl MirrorTask {
         RpcRequest {
             dc: Some(self.dc.clone()),
             consistency: if self.lagging { Consistency::Default } else { Consistency::Stale },
-            max_stale: None,
             // The request contains its own versions. Any index except 0 makes the server wait.
             blocking: (!wait.is_zero()).then_some(Blocking { index: 1, wait }),
-            token: Secret::default(),
-            trace_id: TraceId(id()),
-            request_id: RequestId(id()),
-            author: Default::default(),
-            deadline: now + wait + RESPONSE_TIMEOUT,
-            operation: Operation::Feed(self.replica.next_request()),
+            ..RpcRequest::new(
+                Operation::Feed(self.replica.next_request()),
+                id(),
+                now + wait + RESPONSE_TIMEOUT,
+            )
         }
     }
 

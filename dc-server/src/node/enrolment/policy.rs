@@ -7,10 +7,7 @@ use api::{
     acl::{Access, Authorizer, Permission, Resource, Secret},
     catalog::Text,
     filter::{Filter, FilterSchema},
-    rpc::{
-        Consistency, Operation, RequestId, RpcError, RpcRequest, SendFuture, TraceId,
-        acl::Confidential,
-    },
+    rpc::{Operation, RpcError, RpcRequest, SendFuture, acl::Confidential},
     wrapped_base64,
 };
 use bytes::Bytes;
@@ -67,18 +64,11 @@ impl EnrolmentBackend for ServerAgent {
     fn create_agent_token(&self, node: &NodeName) -> SendFuture<Result<Secret, RpcError>> {
         let mut random: SmallRng = rand::make_rng();
         let mut id = || Builder::from_random_bytes(random.random()).into_uuid();
-        let request = RpcRequest {
-            dc: None,
-            consistency: Consistency::Default,
-            max_stale: None,
-            blocking: None,
-            token: Secret::default(),
-            trace_id: TraceId(id()),
-            request_id: RequestId(id()),
-            author: Default::default(),
-            deadline: Instant::now() + TOKEN_TIMEOUT,
-            operation: Operation::AclAgentToken { node: node.as_str().into() },
-        };
+        let request = RpcRequest::new(
+            Operation::AclAgentToken { node: node.as_str().into() },
+            id(),
+            Instant::now() + TOKEN_TIMEOUT,
+        );
         let dispatch = Arc::clone(&self.dispatch);
         Box::pin(async move {
             let answer = dispatch.call(request, Origin::Agent).await?;

@@ -37,7 +37,8 @@ const SOURCE_FIELDS: [(&str, &str); 12] = [
 const ORIGIN_FIELDS: [&str; 4] = ["Namespace", "Partition", "Peer", "SamenessGroup"];
 
 /// An intention that was left out, or that allows less than before.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("intention {name}: {reason}")]
 pub struct IntentionNote {
     /// For example `web => db`.
     pub name: String,
@@ -47,12 +48,6 @@ pub struct IntentionNote {
 impl IntentionNote {
     fn new(source: &str, destination: &str, reason: &'static str) -> Self {
         Self { name: format!("{source} => {destination}"), reason }
-    }
-}
-
-impl std::fmt::Display for IntentionNote {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "intention {}: {}", self.name, self.reason)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Records as rows, for snapshots and for replication from the primary datacenter.
 
-use std::{collections::BTreeMap, fmt, ops::Bound};
+use std::{collections::BTreeMap, ops::Bound};
 
 use api::catalog::Text;
 use bytes::Bytes;
@@ -10,7 +10,8 @@ use super::{Record, RecordDefinition, RecordKey, RecordTable, changes::ChangeTim
 use crate::range_after;
 
 /// A record with its indexes.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("{kind}/{name} (modify index {modify_index})")]
 pub struct StoredRecord {
     #[serde(rename = "k")]
     kind: Text,
@@ -32,7 +33,8 @@ pub struct StoredRecord {
 }
 
 /// A definition that is only copied or compared, not used.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("{kind}/{name}")]
 pub struct RecordText {
     #[serde(rename = "k")]
     pub(super) kind: Text,
@@ -110,20 +112,7 @@ impl StoredRecord {
 }
 
 /// The body may contain secrets.
-impl fmt::Debug for StoredRecord {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { kind, name, modify_index, .. } = self;
-        write!(f, "{kind}/{name} (modify index {modify_index})")
-    }
-}
-
 /// The body may contain secrets.
-impl fmt::Debug for RecordText {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.kind, self.name)
-    }
-}
-
 impl RecordDefinition for RecordText {
     const RECORDS: &'static str = "records";
 

@@ -1,6 +1,6 @@
 //! Encodes a state as a snapshot, one chunk at a time.
 
-use std::{collections::VecDeque, fmt, num::NonZeroU64};
+use std::{collections::VecDeque, num::NonZeroU64};
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -12,6 +12,8 @@ use super::{
 use crate::ReplicatedState;
 
 /// Turns a state into the chunks of a snapshot file.
+#[derive(derive_more::Debug)]
+#[debug("SnapshotEncoder({sum:?})")]
 pub struct SnapshotEncoder {
     state: ReplicatedState,
     /// `None` after it was returned.
@@ -72,11 +74,5 @@ impl SnapshotEncoder {
         frame.extend_from_slice(payload);
         self.sum.add(frame.len(), crc);
         frame.into()
-    }
-}
-
-impl fmt::Debug for SnapshotEncoder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SnapshotEncoder({:?})", self.sum)
     }
 }

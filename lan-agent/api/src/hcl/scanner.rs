@@ -3,41 +3,32 @@
 //! Comments (`#`, `//`, `/* */`) and white space, including line breaks, only separate tokens. A
 //! string ends on its line, except within `${...}`, which is not interpreted.
 
-use std::fmt;
-
 use serde_json::Number;
 
 use super::{SyntaxError, TextPosition};
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, derive_more::Display)]
 pub(super) enum Token {
+    #[display("{_0}")]
     Identifier(String),
+    #[display("{_0:?}")]
     Text(String),
+    #[display("{_0}")]
     Number(Number),
+    #[display("\"=\"")]
     Equals,
+    #[display("\",\"")]
     Comma,
+    #[display("\"{{\"")]
     BlockOpen,
+    #[display("\"}}\"")]
     BlockClose,
+    #[display("\"[\"")]
     ListOpen,
+    #[display("\"]\"")]
     ListClose,
+    #[display("end of input")]
     End,
-}
-
-impl fmt::Display for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Token::Identifier(word) => f.write_str(word),
-            Token::Text(text) => write!(f, "{text:?}"),
-            Token::Number(number) => write!(f, "{number}"),
-            Token::Equals => f.write_str("\"=\""),
-            Token::Comma => f.write_str("\",\""),
-            Token::BlockOpen => f.write_str("\"{\""),
-            Token::BlockClose => f.write_str("\"}\""),
-            Token::ListOpen => f.write_str("\"[\""),
-            Token::ListClose => f.write_str("\"]\""),
-            Token::End => f.write_str("end of input"),
-        }
-    }
 }
 
 pub(super) struct Scanner<'a> {

@@ -15,9 +15,7 @@ pub use crate::confidential::Confidential;
 pub const ACL_BODY_LEN_MAX: usize = 512 * 1024;
 
 /// The kinds of records.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AclKind {
     /// Identified by its accessor ID.

@@ -19,10 +19,7 @@ use std::{borrow::Cow, time::Duration};
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use topology::Datacenter;
-
-pub(super) use reply::microseconds;
-pub use reply::{decode_reply, encode_reply};
+use topology::{Datacenter, duration::millis};
 
 use super::{
     Blocking, Consistency, Operation, RequestId, RpcError, RpcRequest, TraceId,
@@ -34,6 +31,9 @@ use super::{
     union::DATACENTERS_MAX,
 };
 use crate::acl::Secret;
+
+pub(super) use reply::microseconds;
+pub use reply::{decode_reply, encode_reply};
 
 /// Maximum length of a head. Only tokens and error texts have a variable length.
 const HEAD_LEN_MAX: usize = 64 * 1024;
@@ -191,10 +191,6 @@ pub(super) fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8], what: &str) -> Resul
 
 fn malformed(what: &str, why: &str) -> RpcError {
     RpcError::Bad(format!("cannot decode the {what}: {why}"))
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@
 //! blocks. When it can write again, it logs the number of dropped lines.
 
 use std::{
-    fmt,
     io::{self, Write},
     mem,
     sync::Arc,
@@ -45,14 +44,9 @@ pub enum OutputTarget {
 }
 
 /// Handle to a queue of text to write. Clones share the queue.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("NonBlockingOutput {{ .. }}")]
 pub struct NonBlockingOutput(Arc<OutputState>);
-
-impl fmt::Debug for NonBlockingOutput {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NonBlockingOutput").finish_non_exhaustive()
-    }
-}
 
 struct OutputState {
     queue: Mutex<Queue>,

@@ -1,6 +1,6 @@
 //! Flags and settings of `snapshot agent`. The names are those of Consul Enterprise.
 
-use std::{collections::BTreeMap, env, fmt, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, env, path::PathBuf, time::Duration};
 
 use anyhow::{Context, bail, ensure};
 use topology::duration;
@@ -75,7 +75,8 @@ pub(super) enum StorageSettings {
     S3(Box<S3Settings>),
 }
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("S3Settings {{ bucket: {bucket:?}, endpoint: {endpoint:?}, .. }}")]
 pub(super) struct S3Settings {
     pub(super) bucket: String,
     pub(super) region: String,
@@ -94,16 +95,6 @@ pub(super) struct S3Settings {
     /// Trusted authorities for HTTPS; `None`: those of the system.
     pub(super) ca_file: Option<PathBuf>,
     pub(super) scratch_dir: PathBuf,
-}
-
-impl fmt::Debug for S3Settings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { bucket, endpoint, .. } = self;
-        f.debug_struct("S3Settings")
-            .field("bucket", bucket)
-            .field("endpoint", endpoint)
-            .finish_non_exhaustive()
-    }
 }
 
 /// Flags and environment variables. Empty values are treated as absent.

@@ -5,10 +5,7 @@ use std::{
     time::Duration,
 };
 
-use api::{
-    acl::Secret,
-    rpc::{Answer, Blocking, Consistency, Operation, RequestId, RpcError, RpcRequest, TraceId},
-};
+use api::rpc::{Answer, Blocking, Consistency, Operation, RpcError, RpcRequest};
 use lan_agent::servers::rpc_client::RpcClient;
 use raft::{RaftError, ReadConsistency};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
@@ -231,14 +228,12 @@ impl<'a> PrimaryFollower<'a> {
             dc: Some(self.context.primary.dc.clone()),
             // A stale answer could revert changes that were already replicated.
             consistency: Consistency::Default,
-            max_stale: None,
             blocking,
-            token: Secret::default(),
-            trace_id: TraceId(id()),
-            request_id: RequestId(id()),
-            author: Default::default(),
-            deadline: Instant::now() + wait + self.table.transfer_timeout(),
-            operation,
+            ..RpcRequest::new(
+                operation,
+                id(),
+                Instant::now() + wait + self.table.transfer_timeout(),
+            )
         }
     }
 

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, time::Duration};
 
 use serde::{Deserialize, Serialize};
-use topology::Datacenter;
+use topology::{Datacenter, duration};
 
 use super::HEAD_LEN_MAX;
 use crate::error::{self, RpcError};
@@ -65,9 +65,7 @@ impl<'a> ErrorHead<'a> {
         // Old versions would retry a denied request that had no effect.
         let no_effect = kind != kind::DENIED && error.had_no_effect();
         let retry_after_ms = match error {
-            RpcError::RateLimited { retry_after, .. } => {
-                Some(u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX))
-            }
+            RpcError::RateLimited { retry_after, .. } => Some(duration::millis(*retry_after)),
             _ => None,
         };
         ErrorHead { kind, text, dc, no_effect, retry_after_ms }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use api::{acl_record::Timestamp, catalog::Text, rpc::mesh::LeafGrant};
 use serde::Deserialize;
+use topology::duration::millis;
 
 /// Earliest renewal, and the range of the jitter, in percent of the life.
 const RENEWAL_PERCENT: u64 = 25;
@@ -83,10 +84,6 @@ impl RenewalSchedule {
         self.attempts = self.attempts.saturating_add(1);
         true
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    time.as_millis() as u64
 }
 
 #[cfg(test)]

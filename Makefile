@@ -154,7 +154,7 @@ endif
 clients: tested
 	@tests/install.sh clients
 	$(if $(CONSUL),,tests/bench/get_peers.sh consul)
-	set -e; for script in run failover traefik dns_forwarding setup acl locks exec mesh consul_snapshot patroni; do \
+	set -e; for script in run failover traefik dns_forwarding setup acl locks exec mesh consul_snapshot patroni patroni_sites; do \
 		echo "tests/clients/$$script.sh"; tests/clients/$$script.sh $(TESTED); done
 
 migration-test: tested

@@ -184,6 +184,16 @@ def server_fails(federation):
     federation["dc2/server-1"].start()
 
 
+def voters_lack_sites(federation):
+    """give only one server of dc3 a site"""
+    server = federation["dc3/server-1"]
+    server.kill()
+    server.start(options=["-site=a"])
+    yield {"CausewaySiteRuleViolated dc3"}
+    server.kill()
+    server.start()
+
+
 def datacenter_loses_quorum(federation):
     """kill two of the three servers of dc2"""
     lost = [federation["dc2/server-1"], federation["dc2/server-2"]]
@@ -276,6 +286,7 @@ def disk_is_full(federation):
 CASES = [
     service_fails,
     server_fails,
+    voters_lack_sites,
     datacenter_loses_quorum,
     primary_datacenter_fails,
     snapshots_fail,

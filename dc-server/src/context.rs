@@ -5,6 +5,7 @@
 //! forward    requests to the leader, to other servers and to other datacenters
 //! primary    which datacenter is the primary, and writes that belong there
 //! retry      why a request is repeated, and what is known about earlier attempts
+//! stretched  the datacenters whose servers have sites
 //! ```
 //!
 //! Features depend on a [`Context`], never on the dispatcher. Their tasks send requests that need a route
@@ -14,6 +15,7 @@ pub mod access;
 pub(crate) mod forward;
 pub mod primary;
 pub(crate) mod retry;
+pub(crate) mod stretched;
 
 use std::{
     sync::{

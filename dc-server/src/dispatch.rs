@@ -223,7 +223,8 @@ impl Dispatcher {
                     // Stop waiting for the contacted leader when it is replaced or has lost its
                     // quorum: it may never answer.
                     let mut status = self.context.server_status.clone();
-                    let deposed = pin!(deposed(&mut leadership, &mut status, &leader));
+                    let election = self.context.raft.timing().election_time();
+                    let deposed = pin!(deposed(&mut leadership, &mut status, &leader, election));
                     let answer = pin!(async {
                         match route {
                             Route::AsLeader => self.answer_here(request, AnswerRole::Leader).await,
@@ -331,7 +332,8 @@ impl Dispatcher {
                     if is_connected { Duration::ZERO } else { status.since.elapsed() };
                 let may_detour =
                     self.context.federation.as_ref().is_some_and(Federation::can_detour_to_leader);
-                LeaderStatus::leaderless(leaderless_for, may_detour)
+                let is_overdue = leaderless_for >= self.context.raft.timing().election_time();
+                if is_overdue && may_detour { LeaderStatus::Missing } else { LeaderStatus::Unknown }
             }
         }
     }

@@ -16,6 +16,7 @@ use tokio::{
 use topology::{
     MemberProfile, series,
     series::{Counter, Gauge},
+    site::VoterLayout,
 };
 use tracing::debug;
 
@@ -123,6 +124,8 @@ series! {
         voters: Gauge = "causeway.raft.voters",
         /// Number of voting servers that do not respond to this leader; 0 on other servers.
         voters_silent: Gauge = "causeway.raft.voters_unresponsive" formerly "causeway.raft.voters_silent",
+        /// 1 if a site has half of the voters or more, or only some voters have a site; 0 otherwise.
+        site_rule_violated: Gauge = "causeway.raft.site_rule_violated",
     }
 
     /// Drained datacenters.
@@ -190,7 +193,7 @@ impl From<AclReplicationMetrics> for ReplicationMetrics {
 }
 
 impl RaftMetrics {
-    fn update(&self, raft: &Raft) {
+    fn update(&self, raft: &Raft, voters: &VoterLayout) {
         // Indexes stay far below 2^53, up to which floats are exact.
         let number = |number: u64| number as f64;
         let status = raft.status();
@@ -205,14 +208,15 @@ impl RaftMetrics {
         let votes = usize::from(status.role != RaftRole::Learner);
         self.voters.set((status.peers + votes) as f64);
         self.voters_silent.set(status.unresponsive as f64);
+        self.site_rule_violated.set(bool_value(voters.violation().is_some()));
     }
 
     /// Updates the metrics until it is dropped.
-    pub async fn run(self, raft: Raft) {
+    pub async fn run(self, raft: Raft, voters: impl Fn(&Raft) -> VoterLayout) {
         let mut tick = sample_ticks();
         loop {
             tick.tick().await;
-            self.update(&raft);
+            self.update(&raft, &voters(&raft));
         }
     }
 }

@@ -69,7 +69,11 @@ use lan_agent::{
 use state::command::support::CommandGroup;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
-use topology::{MemberProfile, NodeId, NodeRole, duration, gateway::GATEWAYS_TAG};
+use topology::{
+    MemberProfile, NodeId, NodeRole, duration,
+    gateway::GATEWAYS_TAG,
+    site::{SITE_TAG, WITNESS_TAG},
+};
 use tracing::{error, info, warn};
 use uuid::Builder;
 use wan_federation::pool::gateway_directory;
@@ -251,6 +255,10 @@ fn profile(
     }
     if config.is_server() && config.read_replica {
         tags.insert(READ_REPLICA_TAG.to_owned(), "1".to_owned());
+    }
+    tags.extend(config.site.iter().map(|site| (SITE_TAG.to_owned(), site.to_string())));
+    if config.witness {
+        tags.insert(WITNESS_TAG.to_owned(), "1".to_owned());
     }
     let gateways = &config.federation.gateways;
     if config.is_server() && !gateways.is_empty() {

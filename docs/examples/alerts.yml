@@ -68,6 +68,13 @@ groups:
         annotations:
           summary: "{{ $labels.datacenter }} loses its quorum if one more server fails"
 
+      - alert: CausewaySiteRuleViolated
+        expr: max by (datacenter) (causeway_raft_site_rule_violated and causeway_raft_is_leader == 1) == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.datacenter }} does not survive the loss of every site: see causeway federation status"
+
       - alert: CausewayAgentDown
         expr: up{job="causeway"} == 0
         for: 1m

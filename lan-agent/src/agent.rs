@@ -253,8 +253,12 @@ impl Agent {
 
     /// Leaves Raft and the gossip pools gracefully, waits for the drain time, then stops the agent.
     ///
-    /// Returns an error if the servers could not be informed. The agent stops nevertheless.
-    pub async fn leave(&self) -> Result<(), String> {
+    /// Returns an error if the servers could not be informed. The agent stops nevertheless. Without `force`,
+    /// a server whose site needs its vote returns an error and continues.
+    pub async fn leave(&self, force: bool) -> Result<(), RpcError> {
+        if let Some(server) = self.rpc_client.server() {
+            server.resign(force).await?;
+        }
         let left = tokio::time::timeout(LEAVE_TIMEOUT, async {
             let left = match self.rpc_client.server() {
                 Some(server) => server.leave().await,
@@ -267,6 +271,7 @@ impl Agent {
         tokio::time::sleep(self.config.drain_time).await;
         self.stop.cancel();
         left.unwrap_or_else(|_| Err("graceful leave timed out".to_owned()))
+            .map_err(RpcError::Failed)
     }
 
     /// Returns the complete configuration, without secrets.

@@ -72,14 +72,15 @@ use std::{
 };
 
 use axum::http::{HeaderName, HeaderValue};
-
-pub use self::{context::parses_request, serve::bind};
+use topology::Datacenter;
 
 use self::{
     listen::ListenConfig,
     pages::WebPages,
     rules::{AccessRules, HttpLimits},
 };
+
+pub use self::{context::parses_request, serve::bind};
 
 pub const CONNECTIONS_PER_CLIENT_MAX: usize = 200;
 
@@ -108,6 +109,9 @@ impl AdjustableLimit {
 #[derive(Clone)]
 pub struct Config {
     pub listen: Vec<ListenConfig>,
+    /// Further listeners for clients that cannot name a datacenter: keys, transactions and sessions belong
+    /// to this one.
+    pub remote: Option<(Datacenter, Vec<ListenConfig>)>,
     /// Limit for each client address and each socket file.
     pub connections_per_client_max: AdjustableLimit,
     /// Limit for all connections; `None` derives it from the open files limit.
@@ -130,6 +134,7 @@ impl Config {
         Self {
             listen: addrs.into_iter().map(ListenConfig::Http).collect(),
             connections_per_client_max: AdjustableLimit::new(CONNECTIONS_PER_CLIENT_MAX),
+            remote: None,
             connections_max: None,
             rules: AccessRules::default(),
             bounds: HttpLimits::default(),

@@ -89,6 +89,7 @@ def main():
         for nth in range(1, args.runs + 1)
         for drill in args.drill or drills
         for plan in args.plan or PLANS
+        if not drill.endswith("-site")
         if (plan not in MESHES or drill in (args.drill or MESH_DRILLS)) and not report(args.reports, plan, drill, nth).exists()
     ]
     with ThreadPoolExecutor(args.at_once) as pool:

@@ -20,6 +20,7 @@
 
 mod agent;
 mod operations;
+mod sites;
 mod start;
 
 use std::{
@@ -41,7 +42,10 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use state::{ReplicatedState, command::support::CommandGroup};
 use tempfile::TempDir;
 use time::OffsetDateTime;
-use topology::{Datacenter, MemberProfile, NodeId, NodeName, NodeRole};
+use topology::{
+    Datacenter, MemberProfile, NodeId, NodeName, NodeRole, Site,
+    site::{SITE_TAG, WITNESS_TAG},
+};
 use uuid::Uuid;
 
 use self::start::NodeStart;
@@ -77,7 +81,7 @@ pub struct SimulatedCluster {
     pub network: SimulatedNetwork,
     credentials: Arc<Credentials>,
     nodes: Vec<SimulatedNode>,
-    /// The setting `bootstrap_expect`: at first the number of servers per datacenter.
+    /// The setting `bootstrap_expect` in dc1: at first the number of its servers.
     pub bootstrap_expect: usize,
     /// The failover policy of all datacenters; `None` if there is only one.
     failover: Option<FailoverPolicy>,
@@ -106,6 +110,8 @@ struct SimulatedNode {
     name: NodeName,
     host: IpAddr,
     role: NodeRole,
+    /// The settings `site` and `witness`.
+    site: Option<(Site, bool)>,
     disk: MemoryDisk,
     starts: u64,
     /// How often the disk was replaced by an empty one.
@@ -182,6 +188,10 @@ impl SimulatedCluster {
 
     pub fn datacenter(&self, number: usize) -> &Datacenter {
         &self.nodes[number].dc
+    }
+
+    fn expected_servers(&self, number: usize) -> usize {
+        if self.nodes[number].dc == self.nodes[0].dc { self.bootstrap_expect } else { 1 }
     }
 
     pub fn host(&self, number: usize) -> IpAddr {
@@ -367,7 +377,7 @@ impl SimulatedCluster {
             disk: node.disk.clone(),
             join: peers.map(at(8301)).collect(),
             join_wan: servers.map(at(8302)).collect(),
-            bootstrap_expect: self.bootstrap_expect,
+            bootstrap_expect: self.expected_servers(number),
             failover: self.failover.clone(),
             gossip_key: self.gossip_key.clone(),
             settings: self.settings,
@@ -450,6 +460,7 @@ impl SimulatedNode {
             name: NodeName::new(format!("{role}-{index}")).expect("a valid name"),
             host: IpAddr::from([10, 0, dc, index]),
             role,
+            site: None,
             disk: empty_disk(seed),
             starts: 0,
             rebuilds: 0,
@@ -461,6 +472,11 @@ impl SimulatedNode {
 
     fn profile(&self, number: usize, bootstrap_expect: usize, federated: bool) -> MemberProfile {
         let server = self.role == NodeRole::Server;
+        let mut tags = if server { server_tags(bootstrap_expect) } else { BTreeMap::new() };
+        if let Some((site, is_witness)) = &self.site {
+            tags.insert(SITE_TAG.to_owned(), site.to_string());
+            tags.extend(is_witness.then(|| (WITNESS_TAG.to_owned(), "1".to_owned())));
+        }
         MemberProfile {
             name: self.name.clone(),
             id: NodeId(Uuid::from_u64_pair(number as u64 + 1 + self.rebuilds * REBUILT_ID, 0)),
@@ -470,7 +486,7 @@ impl SimulatedNode {
             link: server.then_some(SocketAddr::new(self.host, 8300)),
             wan: (server && federated).then_some(SocketAddr::new(self.host, 8302)),
             version: "0.1.0".to_owned(),
-            tags: if server { server_tags(bootstrap_expect) } else { BTreeMap::new() },
+            tags,
         }
     }
 }

@@ -184,6 +184,12 @@ impl DatacenterDrain {
         self.state != DrainState::Returned
     }
 
+    /// Returns whether the operator prepares to switch off everything in the site of the datacenter.
+    pub fn empties_site(&self) -> bool {
+        let is_leaving = !matches!(self.state, DrainState::Returning | DrainState::Returned);
+        is_leaving && self.services.is_empty() && self.practice.is_none()
+    }
+
     /// Returns whether the operator has selected a service.
     pub fn selects(&self, service: &str) -> bool {
         self.services.is_empty() || self.services.iter().any(|it| it.eq_ignore_ascii_case(service))

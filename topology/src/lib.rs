@@ -18,6 +18,7 @@ pub mod member;
 pub mod name;
 pub mod plan;
 pub mod primary;
+pub mod site;
 pub mod text;
 
 pub mod series;
@@ -26,3 +27,4 @@ pub use coordinate::Coordinate;
 pub use member::{MemberProfile, MemberStatus, NodeRole, PoolMember};
 pub use name::{Datacenter, NameError, NodeId, NodeName};
 pub use primary::Primary;
+pub use site::Site;

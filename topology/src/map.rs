@@ -5,6 +5,8 @@ pub mod layout;
 pub mod svg;
 pub mod text;
 
+use std::collections::BTreeSet;
+
 use crate::{
     link::LinkQuality,
     name::Datacenter,
@@ -80,12 +82,13 @@ pub fn summary(plan: &TopologyPlan) -> String {
 
 /// Returns the content of a datacenter's box, one item per line.
 fn contents(plan: &TopologyPlan, datacenter: &PlannedDatacenter) -> Vec<String> {
-    let PlannedDatacenter { name, servers, clients, gateways } = datacenter;
+    let PlannedDatacenter { name, servers, clients, gateways, sites, .. } = datacenter;
     let mut lines = Vec::new();
     if plan.primary.as_ref() == Some(name) {
         lines.push("primary datacenter".to_owned());
     }
     lines.push(counted(usize::from(*servers), "server"));
+    lines.extend(BTreeSet::from_iter(sites).iter().map(|site| format!("site {site}")));
     let others = [(*clients, "client agent"), (*gateways, "gateway")];
     lines.extend(
         others

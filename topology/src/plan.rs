@@ -9,12 +9,18 @@
 //! clients = 1    # client agents; default: 0
 //! gateways = 2   # gateways in front of the servers; default: 0
 //!
+//! [[datacenter]]
+//! name = "global"
+//! servers = 5
+//! sites = ["dc1", "dc2", "office"]    # its nodes stand in these places, in turn
+//! witness = "office"                  # the site whose servers are witnesses
+//!
 //! [[service]]
 //! name = "web"            # runs in every datacenter, unless `datacenters` lists some
 //! failover = "nearest"    # datacenters to fail over to; default: none
 //!
 //! [[link]]
-//! between = ["dc1", "dc2"]
+//! between = ["dc1", "dc2"]    # datacenters or sites
 //! latency = "40ms"        # in each direction
 //! ```
 //!
@@ -28,15 +34,18 @@ mod service;
 
 use std::collections::BTreeSet;
 
+use crate::{
+    NodeRole, Site,
+    document::{self, DocumentError, DocumentSection},
+    gateway,
+    name::{Datacenter, NodeName},
+    site::{SITES_MIN, TWO_SITES},
+};
+
 pub use self::{
     links::PlannedLinks,
     mesh::{PlannedIntention, PlannedMesh, PlannedSidecar, ProxyProgram},
     service::{INSTANCES_MAX, PlannedFailover, PlannedService, SERVICES_MAX},
-};
-use crate::{
-    document::{self, DocumentError, DocumentSection},
-    gateway,
-    name::{Datacenter, NodeName},
 };
 
 /// Name of the default plan.
@@ -55,8 +64,9 @@ pub const CLIENTS_MAX: u16 = 200;
 pub const GATEWAYS_MAX: u16 = gateway::GATEWAYS_MAX as u16;
 
 /// Names and texts of the built-in plans.
-const EMBEDDED_PLANS: [(&str, &str); 6] = [
+const EMBEDDED_PLANS: [(&str, &str); 7] = [
     ("five-dc-gateways", include_str!("../plans/five-dc-gateways.toml")),
+    ("global", include_str!("../plans/global.toml")),
     ("mesh", include_str!("../plans/mesh.toml")),
     ("one", include_str!("../plans/one.toml")),
     ("primary-secondary", include_str!("../plans/primary-secondary.toml")),
@@ -91,6 +101,10 @@ pub struct PlannedDatacenter {
     /// At most [`GATEWAYS_MAX`]. Without gateways, other datacenters connect directly to the
     /// servers.
     pub gateways: u16,
+    /// Where its nodes stand, in turn. Empty: in the place of the datacenter, without the setting `site`.
+    pub sites: Vec<Site>,
+    /// The site whose servers are witnesses.
+    pub witness: Option<Site>,
 }
 
 impl TopologyPlan {
@@ -126,7 +140,10 @@ impl TopologyPlan {
             false => None,
         };
         let services = PlannedService::read_all(root, &known)?;
-        let links = PlannedLinks::from_document(root, &known)?;
+        let places = Vec::from_iter(BTreeSet::from_iter(
+            datacenters.iter().flat_map(PlannedDatacenter::places).cloned(),
+        ));
+        let links = PlannedLinks::from_document(root, &places)?;
         let mesh = PlannedMesh::from_document(root, &services)?;
         if !mesh.is_empty() && primary.is_none() && datacenters.len() > 1 {
             let reason =
@@ -146,6 +163,11 @@ impl TopologyPlan {
         EMBEDDED_PLANS.iter().map(|(name, _)| *name)
     }
 
+    /// Returns the first datacenter whose nodes stand in sites.
+    pub fn stretched(&self) -> Option<&PlannedDatacenter> {
+        self.datacenters.iter().find(|datacenter| !datacenter.sites.is_empty())
+    }
+
     pub fn datacenter(&self, name: &Datacenter) -> Option<&PlannedDatacenter> {
         self.datacenters.iter().find(|datacenter| datacenter.name == *name)
     }
@@ -153,7 +175,7 @@ impl TopologyPlan {
 
 impl PlannedDatacenter {
     fn from_section(section: &DocumentSection<'_, '_>) -> Result<Self, DocumentError> {
-        section.check_keys(&["name", "servers", "clients", "gateways"])?;
+        section.check_keys(&["name", "servers", "clients", "gateways", "sites", "witness"])?;
         let name = Datacenter::new(section.text("name")?)
             .map_err(|error| section.error("name", error.to_string()))?;
         let servers = section
@@ -161,7 +183,39 @@ impl PlannedDatacenter {
             .ok_or_else(|| section.error("servers", "is missing"))?;
         let clients = section.count("clients", 0..=CLIENTS_MAX)?.unwrap_or(0);
         let gateways = section.count("gateways", 0..=GATEWAYS_MAX)?.unwrap_or(0);
-        Ok(Self { name, servers, clients, gateways })
+        let sites =
+            section.texts("sites")?.into_iter().map(Site::new).collect::<Result<Vec<_>, _>>();
+        let sites = sites.map_err(|error| section.error("sites", error.to_string()))?;
+        let occupied = BTreeSet::from_iter(sites.iter().take(servers.into()));
+        if section.has("sites") && occupied.len() < SITES_MIN {
+            let reason = format!("the servers stand in {} sites; {TWO_SITES}", occupied.len());
+            return Err(section.error("sites", reason));
+        }
+        if section.has("sites") && gateways > 0 {
+            return Err(
+                section.error("gateways", "cannot be used with sites: gateways do not carry Raft")
+            );
+        }
+        let witness = section.optional_text("witness")?.map(|name| {
+            let site = sites.iter().find(|site| site.as_str() == name).cloned();
+            site.ok_or_else(|| {
+                section.error("witness", format!("{name:?} is not one of the sites"))
+            })
+        });
+        Ok(Self { name, servers, clients, gateways, witness: witness.transpose()?, sites })
+    }
+
+    /// Returns its sites, or else its own name.
+    pub fn places(&self) -> &[Site] {
+        if self.sites.is_empty() { std::slice::from_ref(&self.name) } else { &self.sites }
+    }
+
+    /// Returns the servers and then the client agents, each with its place.
+    pub fn nodes(&self) -> impl Iterator<Item = (NodeName, NodeRole, &Site)> {
+        let placed = |role| self.places().iter().cycle().map(move |place| (role, place));
+        let servers = self.server_names().zip(placed(NodeRole::Server));
+        let clients = self.client_names().zip(placed(NodeRole::Client));
+        servers.chain(clients).map(|(name, (role, place))| (name, role, place))
     }
 
     /// Returns `server-1` and so on.

@@ -248,6 +248,12 @@ impl Federation {
         result
     }
 
+    /// Returns whether a request may wait for a datacenter: it is reachable, and has not been without a leader
+    /// for longer than `limit`.
+    pub fn may_recover(&self, dc: &Datacenter, limit: Duration) -> bool {
+        self.0.forwarder.may_recover(dc, limit)
+    }
+
     /// Returns whether a server of another datacenter may be able to reach the local leader.
     pub fn can_detour_to_leader(&self) -> bool {
         self.0.forwarder.can_detour_to_leader()

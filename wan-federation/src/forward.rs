@@ -38,7 +38,7 @@ use self::{
 };
 use crate::{
     error::{ForwardError, RemoteEffect},
-    health::{DatacenterHealth, HealthVerdict},
+    health::{DatacenterHealth, Degradation, HealthVerdict},
     protocol::envelope::Envelope,
     routing::{
         detour::{Detours, RelayRefusals, RelayTarget},
@@ -163,6 +163,15 @@ impl Forwarder {
     ) -> Forwarded {
         let path = envelope.path.iter().chain(through).chain([&envelope.dc]);
         Forwarded { answer, path: path.cloned().collect() }
+    }
+
+    pub(crate) fn may_recover(&self, dc: &Datacenter, limit: Duration) -> bool {
+        self.table.load().remotes.get(dc).is_some_and(|remote| match remote.verdict.health {
+            DatacenterHealth::Degraded(Degradation::Leaderless) => {
+                self.start.elapsed() < remote.verdict.since.saturating_add(limit)
+            }
+            health => health.accepts_requests(),
+        })
     }
 
     /// Returns whether a datacenter was marked as lost so recently that the others may not have

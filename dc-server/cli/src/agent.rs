@@ -73,7 +73,11 @@ fn join(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 pub(super) const LEAVE: CliCommand = CliCommand {
     name: "leave",
     about: "Make an agent leave gracefully and stop",
-    help: "Makes the agent leave the cluster gracefully and stop.",
+    help: "Makes the agent leave the cluster gracefully and stop. A server with a site refuses if\n\
+           the datacenter would then not survive the loss of every site.",
+    flags: flags! {
+        "force" => "Leave even if a site then has half of the voters or more.",
+    },
     ..CliCommand::for_agent(leave)
 };
 
@@ -92,7 +96,9 @@ pub(super) const FORCE_LEAVE: CliCommand = CliCommand {
 };
 
 fn leave(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    call.client()?.put("/v1/agent/leave", &[], "").read_body("Error leaving")?;
+    call.client()?
+        .put("/v1/agent/leave", &call.args.switches(&["force"]), "")
+        .read_body("Error leaving")?;
     call.print("Graceful leave complete")
 }
 

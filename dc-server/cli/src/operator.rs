@@ -30,6 +30,7 @@ pub(super) const RAFT_REMOVE_PEER: CliCommand = CliCommand {
     flags: flags! {
         "address=IP:PORT" => "Address of the server, as shown by list-peers.",
         "id=ID" => "ID of the server, as shown by list-peers.",
+        "force" => "Remove it even if a site then has half of the voters or more.",
     },
     ..CliCommand::for_datacenter(remove_peer)
 };
@@ -63,6 +64,10 @@ struct RaftPeer {
     voter: bool,
     #[serde(default)]
     protocol_version: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    witness: bool,
 }
 
 fn list_peers(call: &mut Invocation<'_>) -> anyhow::Result<()> {
@@ -91,6 +96,15 @@ fn list_peers(call: &mut Invocation<'_>) -> anyhow::Result<()> {
             protocol,
         ]));
     }
+    if servers.iter().any(|server| server.site.is_some()) {
+        let sites = servers.iter().map(|server| {
+            let site = server.site.as_deref().unwrap_or("-");
+            if server.witness { format!("{site} (witness)") } else { site.to_owned() }
+        });
+        for (row, site) in rows.iter_mut().zip(std::iter::once("Site".to_owned()).chain(sites)) {
+            row.push(site);
+        }
+    }
     call.print(columns(&rows))
 }
 
@@ -100,9 +114,9 @@ fn remove_peer(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         [] => bail!("Error removing peer: an address or id is required for the peer to remove"),
         _ => bail!("Error removing peer: cannot give both an address and id"),
     };
-    call.client()?
-        .delete("/v1/operator/raft/peer", &[(name, value)])
-        .read_body("Error removing peer")?;
+    let mut query = vec![(name, value)];
+    query.extend(call.args.switches(&["force"]));
+    call.client()?.delete("/v1/operator/raft/peer", &query).read_body("Error removing peer")?;
     call.print(format!("Removed peer with {name} {value:?}"))
 }
 

@@ -110,6 +110,17 @@ pub enum RelayScope {
     All,
 }
 
+impl RelayScope {
+    /// Returns what the links of a plan need. The servers of a datacenter with sites use them, too.
+    pub fn of_plan(plan: &TopologyPlan) -> Self {
+        match (plan.links.is_unimpaired(), plan.stretched()) {
+            (true, _) => Self::Off,
+            (false, None) => Self::Wan,
+            (false, Some(_)) => Self::All,
+        }
+    }
+}
+
 /// A node, gateway, proxy or service instance.
 #[derive(Debug)]
 struct ManagedProcess {

@@ -98,6 +98,11 @@ impl Raft {
         self.change(ChangeMembers::AddVoterIds(ids)).await
     }
 
+    /// Makes exactly these members the voters, in one joint change. The others become learners.
+    pub async fn set_voters(&self, ids: BTreeSet<u64>) -> Result<(), RaftError> {
+        self.change(ChangeMembers::ReplaceAllVoters(ids)).await
+    }
+
     /// Turns voters into learners. One voter has to remain.
     pub async fn demote(&self, ids: BTreeSet<u64>) -> Result<(), RaftError> {
         self.change(ChangeMembers::RemoveVoters(ids)).await
@@ -115,12 +120,23 @@ impl Raft {
         self.change(ChangeMembers::RemoveNodes(ids)).await
     }
 
-    /// Removes a server on behalf of an operator. If it is still running, autopilot adds it again
-    /// after [`REJOIN_DELAY`], or when another server becomes the leader.
-    pub async fn remove_by_operator(&self, id: u64) -> Result<(), RaftError> {
+    /// Removes a server on behalf of an operator, after a change to other `voters` if there are some. If it
+    /// is still running, autopilot adds it again after [`REJOIN_DELAY`], or when another server becomes the
+    /// leader.
+    pub async fn remove_by_operator(
+        &self,
+        id: u64,
+        voters: Option<BTreeSet<u64>>,
+    ) -> Result<(), RaftError> {
         // Before the removal, which has several steps.
         self.removed.current().insert(id, Instant::now());
-        let removed = self.remove([id].into()).await;
+        let remove = async {
+            if let Some(voters) = voters {
+                self.set_voters(voters).await?;
+            }
+            self.remove([id].into()).await
+        };
+        let removed = remove.await;
         if removed.is_err() {
             self.removed.current().remove(&id);
         }
@@ -199,7 +215,8 @@ impl Raft {
         }
     }
 
-    /// Returns the given server, or the voter with the longest log, if it can take over now.
+    /// Returns the given server, or the voter with the longest log, if it can take over now. A witness is the
+    /// last choice.
     fn successor(&self, wanted: Option<u64>) -> Option<RaftServer> {
         let can_lead = |server: &RaftServer| {
             server.voter
@@ -209,7 +226,9 @@ impl Raft {
         };
         let servers = self.servers().into_iter().filter(can_lead);
         let with_lag = servers.filter_map(|server| Some((server.progress?.lag, server)));
-        with_lag.min_by_key(|(lag, _)| *lag).map(|(_, server)| server)
+        with_lag
+            .min_by_key(|(lag, server)| (server.logged.is_witness, *lag))
+            .map(|(_, server)| server)
     }
 }
 

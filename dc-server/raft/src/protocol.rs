@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use state::{ApplyResult, LogCommand};
-use topology::NodeName;
+use topology::{MemberProfile, NodeName, Site};
 
 use super::runtime::Runtime;
 
@@ -25,6 +25,25 @@ pub struct RaftNode {
     pub name: NodeName,
     /// The address for Raft messages (QUIC).
     pub addr: SocketAddr,
+    /// Recorded here, because the site of a failed voter still counts when gossip has forgotten it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<Site>,
+    /// Whether it only leads until a better server can.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_witness: bool,
+}
+
+impl RaftNode {
+    /// Returns a server without a site.
+    pub fn new(name: NodeName, addr: SocketAddr) -> Self {
+        Self { name, addr, site: None, is_witness: false }
+    }
+
+    /// Returns what a member of the LAN pool announces; `None` if it is no server.
+    pub fn of(member: &MemberProfile) -> Option<Self> {
+        let node = Self::new(member.name.clone(), member.link?);
+        Some(Self { site: member.site(), is_witness: member.is_witness(), ..node })
+    }
 }
 
 pub type LogEntry = openraft::alias::EntryOf<TypeConfig>;

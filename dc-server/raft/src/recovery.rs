@@ -95,7 +95,7 @@ pub async fn recover(
     let text = text.map_err(error("read"))?;
     let peers = peers_file::parse(text::decode(text).as_bytes(), me.id)
         .map_err(|reason| RecoveryError::Invalid { path: path.clone(), reason })?;
-    let own = RaftNode { name: me.name.clone(), addr: me.link.unwrap_or(me.addr) };
+    let own = RaftNode::of(me).unwrap_or_else(|| RaftNode::new(me.name.clone(), me.addr));
     let membership = replace_membership((me.id.raft_id(), &own), disk, &peers).await?;
     fs::remove_file(&file)
         .and_then(|()| fs::File::open(dir)?.sync_all())
@@ -193,13 +193,13 @@ fn new_membership(
     peers: &[Peer],
 ) -> Result<Membership, RecoveryError> {
     let node = |peer: &Peer| {
-        let name = match before.get(&peer.id) {
-            _ if peer.id == me => &own.name,
-            Some(node) => &node.name,
+        let node = match before.get(&peer.id) {
+            _ if peer.id == me => own.clone(),
+            Some(node) => node.clone(),
             // Until the LAN pool knows the server.
-            None => &peer.label,
+            None => RaftNode::new(peer.label.clone(), peer.addr),
         };
-        (peer.id, RaftNode { name: name.clone(), addr: peer.addr })
+        (peer.id, RaftNode { addr: peer.addr, ..node })
     };
     let nodes: BTreeMap<u64, RaftNode> = peers.iter().map(node).collect();
     let voters: BTreeSet<u64> =

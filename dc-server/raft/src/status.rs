@@ -1,6 +1,6 @@
 //! The status of Raft: leader, members, and progress of the log.
 
-use std::{net::SocketAddr, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, sync::atomic::Ordering, time::Duration};
 
 use api::ordered_watch::{self, OrderedReceiver, OrderedSender};
 use openraft::{
@@ -67,7 +67,7 @@ pub struct RaftServer {
     pub name: NodeName,
     /// The address for Raft messages.
     pub addr: SocketAddr,
-    /// Its name and address in the Raft membership. Outdated until a leader has updated them.
+    /// Its entry in the Raft membership. Outdated until a leader has updated it.
     pub logged: RaftNode,
     pub voter: bool,
     pub leader: bool,
@@ -262,7 +262,7 @@ impl Raft {
                     && self.leader_contact.elapsed() <= self.timing.leader_timeout()
             }
         };
-        let RaftNode { name, addr } = self.transport.locate(id, &peer);
+        let RaftNode { name, addr, .. } = self.transport.locate(id, &peer);
         is_leading.then_some(RaftLeader { id, name, addr })
     }
 
@@ -335,7 +335,7 @@ impl Raft {
             Some(LogProgress { term, index, lag: last.saturating_sub(index), contact })
         };
         let server = |(id, logged): (&u64, &RaftNode)| {
-            let RaftNode { name, addr } = self.transport.locate(*id, logged);
+            let RaftNode { name, addr, .. } = self.transport.locate(*id, logged);
             let (voter, leader) = (voters.contains(id), leader == Some(*id));
             let (progress, responsive) = (progress(id), self.is_responsive(&metrics, *id));
             RaftServer {
@@ -350,6 +350,14 @@ impl Raft {
             }
         };
         membership.nodes().map(server).collect()
+    }
+
+    /// Returns the sets of voters of which a write needs a majority: two during a joint change, the new
+    /// one last.
+    pub fn voter_sets(&self) -> Vec<BTreeSet<u64>> {
+        let run = self.current.load();
+        let metrics = run.metrics.borrow();
+        metrics.membership_config.membership().get_joint_config().clone()
     }
 
     /// Returns whether a server has responded to this leader recently.

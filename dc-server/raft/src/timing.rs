@@ -59,6 +59,11 @@ impl RaftTiming {
         self.election_max + self.heartbeat * 2
     }
 
+    /// Returns how long a server that has lost its leader usually waits for the next one, at most.
+    pub fn election_time(&self) -> Duration {
+        self.election_max * 5 / 3
+    }
+
     /// Returns the time without contact to the leader during which no election can be due. openraft
     /// needs up to a quarter of a heartbeat interval to notice that one is.
     pub(super) fn election_pause(&self) -> Duration {

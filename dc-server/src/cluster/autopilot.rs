@@ -9,23 +9,27 @@
 //! becomes a learner. There is one change at a time; the next one is planned when it is complete.
 //! Gossip may be wrong, so a voter is only removed if a majority of the others responds to the leader.
 //!
-//! The rules are those of Consul's autopilot, with one exception: Consul removes failed servers
+//! If the servers stand in three or more sites, [`sites`] chooses the voters instead.
+//!
+//! The other rules are those of Consul's autopilot, with one exception: Consul removes failed servers
 //! immediately. Here a restart does not cause two membership changes.
 
 pub mod health;
 pub(crate) mod requests;
 pub(crate) mod servers;
 pub(crate) mod settings;
+pub mod sites;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
     time::Duration,
 };
 
 use raft::protocol::RaftNode;
 use state::autopilot::AutopilotSettings;
-use topology::{MemberStatus, NodeName, PoolMember, member::servers_by_id};
+use topology::{MemberStatus, PoolMember, member::servers_by_id};
+
+use self::health::{ClusterHealth, ServerHealth};
 
 /// Tag of a read replica in the LAN pool, as in Consul.
 pub const READ_REPLICA_TAG: &str = "read_replica";
@@ -41,9 +45,8 @@ const ABSENCE_FACTOR: u32 = 6;
 pub struct LanServer {
     /// Raft ID.
     pub id: u64,
-    pub name: NodeName,
-    /// Address for Raft messages.
-    pub link: SocketAddr,
+    /// What it announces now.
+    pub node: RaftNode,
     pub status: MemberStatus,
     /// Time since the last change of the status.
     pub since: Duration,
@@ -51,13 +54,6 @@ pub struct LanServer {
     pub read_replica: bool,
     /// Whether it has the setting `bootstrap_expect`.
     pub has_expect: bool,
-}
-
-impl LanServer {
-    /// Returns the name and address for the Raft membership.
-    pub fn peer(&self) -> RaftNode {
-        RaftNode { name: self.name.clone(), addr: self.link }
-    }
 }
 
 /// The current members of the Raft cluster, by ID.
@@ -74,6 +70,26 @@ pub struct RaftMembership {
 }
 
 impl RaftMembership {
+    /// Groups the servers by voters and learners.
+    pub fn new(health: &ClusterHealth) -> Self {
+        let mut peers = Self::default();
+        for ServerHealth { server, healthy, .. } in &health.servers {
+            if *healthy {
+                peers.healthy.insert(server.id);
+            }
+            if server.responsive {
+                peers.responsive.insert(server.id);
+            }
+            peers.nodes.insert(server.id, server.logged.clone());
+            if server.voter {
+                peers.voters.insert(server.id);
+            } else {
+                peers.learners.insert(server.id);
+            }
+        }
+        peers
+    }
+
     /// Returns whether a quorum responds without a member. Otherwise its removal could neither be
     /// completed nor undone, and the datacenter would accept no writes.
     fn can_spare(&self, id: u64, leader: u64) -> bool {
@@ -95,7 +111,9 @@ pub enum MembershipChange {
     Promote(u64),
     /// Make a voter a learner.
     Demote(u64),
-    /// Make another voter the leader, because this one must not vote any more.
+    /// Make exactly these members the voters, in one joint change.
+    SetVoters(BTreeSet<u64>),
+    /// Make another voter the leader, because this one must not vote any more, or is a worse leader.
     TransferLeadership(u64),
     Remove(u64),
 }
@@ -116,6 +134,20 @@ pub fn plan(
     peers: &RaftMembership,
     pool: &BTreeMap<u64, LanServer>,
 ) -> Option<MembershipChange> {
+    let candidates = sites::candidates(settings, leader, peers, pool);
+    if sites::is_stretched(&candidates) {
+        let is_obsolete = |id: &&u64| {
+            is_gone(**id, peers, pool)
+                || (settings.cleanup_dead_servers && is_dead(**id, settings, leader, pool))
+        };
+        let obsolete = peers.learners.iter().find(is_obsolete);
+        let hand_over = new_read_replica(leader.id, peers, pool)
+            .filter(|change| matches!(change, MembershipChange::TransferLeadership(_)));
+        return (obsolete.map(|id| MembershipChange::Remove(*id)))
+            .or_else(|| new_or_changed(peers, pool))
+            .or(hand_over)
+            .or_else(|| sites::plan(&candidates).map(MembershipChange::SetVoters));
+    }
     replaced_or_left(leader.id, peers, pool)
         .or_else(|| new_or_changed(peers, pool))
         .or_else(|| promotable(settings, peers, pool))
@@ -123,35 +155,67 @@ pub fn plan(
         .or_else(|| failed_server(settings, leader, peers, pool))
 }
 
-/// Finds a member that left, or whose name now belongs to another live server, because its disk was
+/// Returns whether a member left, or its name now belongs to another live server, because its disk was
 /// wiped. A reused address proves nothing: restarted servers may swap addresses.
+fn is_gone(id: u64, peers: &RaftMembership, pool: &BTreeMap<u64, LanServer>) -> bool {
+    let has_successor = |peer: &RaftNode| {
+        pool.values()
+            .any(|other| other.node.name == peer.name && other.status == MemberStatus::Alive)
+    };
+    match pool.get(&id) {
+        Some(server) => server.status == MemberStatus::Left,
+        None => peers.nodes.get(&id).is_some_and(has_successor),
+    }
+}
+
+/// Returns whether a server has failed for the stabilization time. One that was removed from the pool
+/// counts, too. A new leader first waits for servers that it has not discovered yet.
+fn is_dead(
+    id: u64,
+    settings: &AutopilotSettings,
+    leader: CurrentLeader,
+    pool: &BTreeMap<u64, LanServer>,
+) -> bool {
+    let stabilization = settings.server_stabilization_time;
+    match pool.get(&id) {
+        None => id != leader.id && leader.since >= stabilization * ABSENCE_FACTOR,
+        Some(server) => server.status == MemberStatus::Failed && server.since >= stabilization,
+    }
+}
+
+/// Returns whether a learner may become a voter.
+fn can_vote(
+    id: u64,
+    settings: &AutopilotSettings,
+    peers: &RaftMembership,
+    pool: &BTreeMap<u64, LanServer>,
+) -> bool {
+    let is_stable = |server: &LanServer| {
+        server.status == MemberStatus::Alive
+            && server.since >= settings.server_stabilization_time
+            && !server.read_replica
+    };
+    peers.healthy.contains(&id) && pool.get(&id).is_some_and(is_stable)
+}
+
 fn replaced_or_left(
     me: u64,
     peers: &RaftMembership,
     pool: &BTreeMap<u64, LanServer>,
 ) -> Option<MembershipChange> {
-    let has_left = |id: &u64| pool.get(id).is_some_and(|peer| peer.status == MemberStatus::Left);
-    let replaced = |id: &u64| {
-        !pool.contains_key(id)
-            && peers.nodes.get(id).is_some_and(|peer| {
-                pool.values()
-                    .any(|other| other.name == peer.name && other.status == MemberStatus::Alive)
-            })
-    };
-    let learner = peers.learners.iter().find(|id| has_left(id) || replaced(id));
-    let voter =
-        peers.voters.iter().find(|id| (has_left(id) || replaced(id)) && peers.can_spare(**id, me));
-    learner.or(voter).map(|id| MembershipChange::Remove(*id))
+    let mut members = peers.learners.iter().chain(&peers.voters);
+    let gone = members.find(|id| is_gone(**id, peers, pool) && peers.can_spare(**id, me));
+    gone.map(|id| MembershipChange::Remove(*id))
 }
 
 fn new_or_changed(
     peers: &RaftMembership,
     pool: &BTreeMap<u64, LanServer>,
 ) -> Option<MembershipChange> {
-    let unknown = |server: &&LanServer| peers.nodes.get(&server.id) != Some(&server.peer());
+    let unknown = |server: &&LanServer| peers.nodes.get(&server.id) != Some(&server.node);
     let server =
         pool.values().filter(|server| server.status == MemberStatus::Alive).find(unknown)?;
-    Some(MembershipChange::AddLearner { id: server.id, peer: server.peer() })
+    Some(MembershipChange::AddLearner { id: server.id, peer: server.node.clone() })
 }
 
 fn promotable(
@@ -159,15 +223,8 @@ fn promotable(
     peers: &RaftMembership,
     pool: &BTreeMap<u64, LanServer>,
 ) -> Option<MembershipChange> {
-    let stable = |id: &&u64| {
-        pool.get(id).is_some_and(|server| {
-            server.status == MemberStatus::Alive
-                && server.since >= settings.server_stabilization_time
-                && !server.read_replica
-        })
-    };
-    let mut healthy = peers.learners.intersection(&peers.healthy);
-    healthy.find(stable).map(|id| MembershipChange::Promote(*id))
+    let learner = peers.learners.iter().find(|id| can_vote(**id, settings, peers, pool));
+    learner.map(|id| MembershipChange::Promote(*id))
 }
 
 /// Finds a voter that has become a read replica. It continues to vote as long as the quorum of the
@@ -198,13 +255,7 @@ fn failed_server(
     if !settings.cleanup_dead_servers {
         return None;
     }
-    let stabilization = settings.server_stabilization_time;
-    // Servers that were removed from the pool count as failed. A new leader first waits for servers
-    // that it has not discovered yet.
-    let is_dead = |id: &u64| match pool.get(id) {
-        None => *id != leader.id && leader.since >= stabilization * ABSENCE_FACTOR,
-        Some(server) => server.status == MemberStatus::Failed && server.since >= stabilization,
-    };
+    let is_dead = |id: &u64| is_dead(*id, settings, leader, pool);
     if let Some(learner) = peers.learners.iter().find(|id| is_dead(id)) {
         return Some(MembershipChange::Remove(*learner));
     }
@@ -230,8 +281,7 @@ pub fn lan_servers<'a>(
         let PoolMember { profile, status } = member;
         let server = LanServer {
             id,
-            name: profile.name.clone(),
-            link: profile.link?,
+            node: RaftNode::of(profile)?,
             status: *status,
             since: since(member),
             read_replica: profile.tags.contains_key(READ_REPLICA_TAG),
@@ -257,6 +307,10 @@ pub fn add_forgotten(
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
+    use topology::NodeName;
+
     use super::*;
     use proptest::prelude::*;
 
@@ -267,12 +321,11 @@ mod tests {
     }
 
     fn peer(id: u64) -> RaftNode {
-        RaftNode { name: NodeName::new(format!("s{id}")).unwrap(), addr: link(id) }
+        RaftNode::new(NodeName::new(format!("s{id}")).unwrap(), link(id))
     }
 
     fn server(id: u64, status: MemberStatus, since: Duration) -> (u64, LanServer) {
-        let RaftNode { name, addr: link } = peer(id);
-        (id, LanServer { id, name, link, status, since, read_replica: false, has_expect: true })
+        (id, LanServer { id, node: peer(id), status, since, read_replica: false, has_expect: true })
     }
 
     fn peers(voters: &[u64], learners: &[u64]) -> RaftMembership {
@@ -410,7 +463,7 @@ mod tests {
     fn a_wiped_server_is_removed_before_it_is_added_again() {
         let mut pool = alive(&[1, 2]);
         let (_, mut wiped) = server(9, MemberStatus::Alive, Duration::ZERO);
-        wiped.name = peer(3).name;
+        wiped.node.name = peer(3).name;
         pool.insert(9, wiped);
         assert_eq!(planned(&peers(&[1, 2, 3], &[]), &pool), Some(MembershipChange::Remove(3)));
     }
@@ -418,7 +471,7 @@ mod tests {
     #[test]
     fn reusing_an_address_does_not_replace_a_server() {
         let mut pool = alive(&[1, 2]);
-        pool.get_mut(&2).unwrap().link = link(3);
+        pool.get_mut(&2).unwrap().node.addr = link(3);
         let change = planned(&peers(&[1, 2, 3], &[]), &pool);
         let moved = RaftNode { addr: link(3), ..peer(2) };
         assert_eq!(change, Some(MembershipChange::AddLearner { id: 2, peer: moved }));
@@ -448,7 +501,7 @@ mod tests {
         {
             let mut pool = alive(&[1, 2, 3]);
             let server = pool.get_mut(&3).unwrap();
-            (server.name, server.link) = (changed.name.clone(), changed.addr);
+            server.node = changed.clone();
             let expected = MembershipChange::AddLearner { id: 3, peer: changed };
             assert_eq!(planned(&voters, &pool), Some(expected));
         }

@@ -6,6 +6,9 @@
 //! Raft. A server accepts only one proposal at a time, and none once it has a log. Therefore two
 //! proposals with a common server can't both succeed. Read replicas and servers without
 //! `bootstrap_expect` do not count.
+//!
+//! Servers with a site wait for three sites, and the first log entry only names voters that meet the rule of
+//! [`topology::site`].
 
 pub mod agreement;
 pub mod cluster_search;
@@ -13,9 +16,15 @@ pub mod existing_cluster;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use topology::MemberStatus;
+use topology::{
+    MemberStatus, Site,
+    site::{SITES_MIN, TWO_SITES},
+};
 
-use super::autopilot::LanServer;
+use super::autopilot::{
+    LanServer,
+    sites::{self, Candidacy, Candidate},
+};
 
 /// Why a server that belongs to a cluster rejects all proposals. Servers of earlier versions answer this if
 /// they are asked for their cluster.
@@ -26,13 +35,15 @@ pub const HAS_LOG: &str = "it already has a Raft log";
 pub enum BootstrapStep {
     /// Too few servers are known.
     Wait { missing: usize },
+    /// The servers stand in too few sites, or some have none.
+    WaitForSites { reason: String },
     /// Wait for the proposal of another server.
     Follow {
         /// Raft ID.
         initiator: u64,
     },
-    /// Propose these servers, including this one, as the initial voters.
-    Initiate { voters: BTreeSet<u64> },
+    /// Propose these servers, including this one, for the new cluster.
+    Initiate { servers: BTreeSet<u64>, voters: BTreeSet<u64> },
 }
 
 /// Returns the next step of the server `me`, which expects `expect` servers.
@@ -45,12 +56,43 @@ pub fn plan(me: u64, expect: usize, pool: &BTreeMap<u64, LanServer>) -> Bootstra
     if missing > 0 {
         return BootstrapStep::Wait { missing };
     }
-    let voters: BTreeSet<u64> = candidates().map(|server| server.id).take(expect).collect();
+    let has_sites = expect >= SITES_MIN && candidates().any(|server| server.node.site.is_some());
+    let voters = match has_sites {
+        true => voters_in_sites(&Vec::from_iter(candidates()), expect),
+        false => Ok(candidates().map(|server| server.id).take(expect).collect()),
+    };
+    let voters: BTreeSet<u64> = match voters {
+        Ok(voters) => voters,
+        Err(reason) => return BootstrapStep::WaitForSites { reason },
+    };
+    let others = candidates().map(|server| server.id).filter(|id| !voters.contains(id));
+    let servers = voters.iter().copied().chain(others).take(expect).collect();
     match voters.first() {
-        Some(first) if *first == me => BootstrapStep::Initiate { voters },
+        Some(first) if *first == me => BootstrapStep::Initiate { servers, voters },
         Some(first) => BootstrapStep::Follow { initiator: *first },
         None => BootstrapStep::Wait { missing: expect },
     }
+}
+
+/// Returns at most `expect` voters that meet the rule, or why there are none.
+fn voters_in_sites(servers: &[&LanServer], expect: usize) -> Result<BTreeSet<u64>, String> {
+    if let Some(server) = servers.iter().find(|server| server.node.site.is_none()) {
+        return Err(format!(
+            "{} has no site, but others have: set site on all servers",
+            server.node.name
+        ));
+    }
+    let spare = |server: &&LanServer| Candidate {
+        id: server.id,
+        site: server.node.site.clone(),
+        status: Candidacy::Spare,
+        responds: true,
+    };
+    sites::at_most(&Vec::from_iter(servers.iter().map(spare)), expect).ok_or_else(|| {
+        let sites = servers.iter().filter_map(|server| server.node.site.as_ref());
+        let names = Vec::from_iter(BTreeSet::from_iter(sites.map(Site::as_str))).join(" and ");
+        format!("the servers only stand in {names}, and wait for three sites; {TWO_SITES}")
+    })
 }
 
 /// Decides whether a server accepts a proposal of initial voters. An error contains the reason.
@@ -93,8 +135,10 @@ mod tests {
             .map(|id| {
                 let candidate = LanServer {
                     id: *id,
-                    name: NodeName::new(format!("s{id}")).unwrap(),
-                    link: SocketAddr::from(([127, 0, 0, 1], 8300)),
+                    node: raft::protocol::RaftNode::new(
+                        NodeName::new(format!("s{id}")).unwrap(),
+                        SocketAddr::from(([127, 0, 0, 1], 8300)),
+                    ),
                     status: MemberStatus::Alive,
                     since: Duration::ZERO,
                     read_replica: false,
@@ -103,6 +147,29 @@ mod tests {
                 (*id, candidate)
             })
             .collect()
+    }
+
+    fn initiate(servers: &[u64], voters: &[u64]) -> BootstrapStep {
+        let set = |ids: &[u64]| ids.iter().copied().collect();
+        BootstrapStep::Initiate { servers: set(servers), voters: set(voters) }
+    }
+
+    #[test]
+    fn servers_with_sites_wait_for_three_and_begin_with_voters_that_meet_the_rule() {
+        let step = |expect, sites: &str| {
+            let mut all = pool(&Vec::from_iter(1..=sites.len() as u64));
+            for (server, site) in all.values_mut().zip(sites.chars()) {
+                server.node.site = Site::new(site.to_string()).ok();
+            }
+            plan(1, expect, &all)
+        };
+        let waits = |step, text: &str| matches!(step, BootstrapStep::WaitForSites { reason } if reason.contains(text));
+        assert!(waits(step(3, "aabb"), "no automatic failover is possible"));
+        assert!(waits(step(3, "ab?"), "s3 has no site"));
+        assert_eq!(step(3, "aabc"), initiate(&[1, 3, 4], &[1, 3, 4]));
+        assert_eq!(step(5, "aabbc"), initiate(&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5]));
+        assert_eq!(step(5, "aaabc"), initiate(&[1, 2, 3, 4, 5], &[1, 4, 5]));
+        assert_eq!(step(1, "a"), initiate(&[1], &[1]));
     }
 
     #[test]
@@ -115,7 +182,7 @@ mod tests {
         let mut all = pool(&[1, 2, 3]);
         all.get_mut(&1).unwrap().read_replica = true;
         assert_eq!(plan(2, 3, &all), BootstrapStep::Wait { missing: 1 });
-        assert_eq!(plan(2, 2, &all), BootstrapStep::Initiate { voters: BTreeSet::from([2, 3]) });
+        assert_eq!(plan(2, 2, &all), initiate(&[2, 3], &[2, 3]));
     }
 
     #[test]
@@ -123,21 +190,21 @@ mod tests {
         let mut all = pool(&[1, 2, 3]);
         all.get_mut(&1).unwrap().has_expect = false;
         all.get_mut(&2).unwrap().has_expect = false;
-        assert_eq!(plan(3, 1, &all), BootstrapStep::Initiate { voters: BTreeSet::from([3]) });
+        assert_eq!(plan(3, 1, &all), initiate(&[3], &[3]));
         assert_eq!(plan(3, 3, &all), BootstrapStep::Wait { missing: 2 });
     }
 
     #[test]
     fn the_server_with_the_lowest_id_proposes() {
         let all = pool(&[1, 2, 3]);
-        assert_eq!(plan(1, 3, &all), BootstrapStep::Initiate { voters: BTreeSet::from([1, 2, 3]) });
+        assert_eq!(plan(1, 3, &all), initiate(&[1, 2, 3], &[1, 2, 3]));
         assert_eq!(plan(2, 3, &all), BootstrapStep::Follow { initiator: 1 });
     }
 
     #[test]
     fn additional_servers_do_not_change_the_voters() {
         let all = pool(&[1, 2, 3, 4]);
-        assert_eq!(plan(1, 3, &all), BootstrapStep::Initiate { voters: BTreeSet::from([1, 2, 3]) });
+        assert_eq!(plan(1, 3, &all), initiate(&[1, 2, 3], &[1, 2, 3]));
         assert_eq!(plan(4, 3, &all), BootstrapStep::Follow { initiator: 1 });
     }
 

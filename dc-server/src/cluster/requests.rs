@@ -1,6 +1,6 @@
 //! Answers requests of operators: changes of the Raft cluster, events, and the number of services.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::rpc::{
     Answer, RpcError, RpcRequest,
@@ -8,11 +8,17 @@ use api::rpc::{
     operation::RaftChange,
 };
 use lan_agent::pool::LanPoolError;
-use raft::{RaftServer, coordinates::CoordinateWriter};
+use raft::{RaftServer, ReadConsistency, coordinates::CoordinateWriter};
+use state::autopilot::AutopilotSettings;
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::{
-    autopilot::health::AutopilotHandle,
+    autopilot::{
+        self, CurrentLeader, RaftMembership,
+        health::{AutopilotHandle, ClusterHealth},
+        sites,
+    },
     status,
     usage::{self, AnswerSource},
 };
@@ -57,25 +63,77 @@ impl ClusterRequests {
                 self.context.raft.transfer_leadership(to.map(|server| server.id)).await?;
                 Ok(Answer::plain(r#"{"Success":true}"#))
             }
-            RaftChange::RemoveId(id) => self.remove_server(self.server_with_id(id)?).await,
+            RaftChange::RemoveId(id) => self.remove_server(self.server_with_id(id)?, false).await,
             RaftChange::RemoveAddress(address) => {
-                let mut servers = self.context.raft.servers().into_iter();
-                let server = servers.find(|server| server.addr.to_string() == **address);
-                self.remove_server(server.ok_or_else(|| not_found("address", address))?).await
+                self.remove_server(self.server_with_address(address)?, false).await
+            }
+            RaftChange::ForceRemove(server) if server.contains(':') => {
+                self.remove_server(self.server_with_address(server)?, true).await
+            }
+            RaftChange::ForceRemove(id) => self.remove_server(self.server_with_id(id)?, true).await,
+            RaftChange::Leave { id, force } => {
+                let servers = self.context.raft.servers();
+                let is_alone = servers.len() == 1;
+                match servers.into_iter().find(|server| server.id == *id && !is_alone) {
+                    Some(server) => self.remove_server(server, *force).await,
+                    None => Ok(Answer::plain("")),
+                }
             }
         }
     }
 
-    async fn remove_server(&self, server: RaftServer) -> Result<Answer, RetryReason> {
+    async fn remove_server(&self, server: RaftServer, force: bool) -> Result<Answer, RetryReason> {
         let raft = &self.context.raft;
+        raft.confirm_leadership(ReadConsistency::Lease).await?;
+        let voters = match self.voters_without(&server).transpose() {
+            Err(violation) if !force => {
+                let (name, dc) = (&server.name, &self.context.home);
+                let text = format!(
+                    "without {name}, {dc} would not survive the loss of every site: {violation}. Use -force to remove it anyway"
+                );
+                return Err(RpcError::Bad(text).into());
+            }
+            voters => voters.unwrap_or_default(),
+        };
         if server.id == raft.id() && raft.servers().len() > 1 {
             // The next leader removes this server.
             raft.transfer_leadership(None).await?;
             return Err(RetryReason::LeaderChanged);
         }
-        raft.remove_by_operator(server.id).await?;
+        raft.remove_by_operator(server.id, voters).await?;
         warn!(server = %server.name, address = %server.addr, "server removed from the Raft cluster by an operator");
         Ok(Answer::plain(""))
+    }
+
+    /// Returns the voters that replace the present ones, or how they would violate the rule for sites. `None`
+    /// if the rule is not at stake: the server does not vote, or there are too few sites already.
+    fn voters_without(&self, server: &RaftServer) -> Option<Result<BTreeSet<u64>, String>> {
+        let Context { raft, pool, .. } = &*self.context;
+        let (members, heartbeat) = (pool.members(), raft.timing().heartbeat);
+        // The operator has decided, so a spare needs no time to prove that it is stable.
+        let configured = self.autopilot.settings(&raft.view().load()).clone();
+        let settings =
+            AutopilotSettings { server_stabilization_time: Duration::ZERO, ..configured };
+        let health = ClusterHealth::observe(
+            None,
+            &settings,
+            heartbeat,
+            raft.servers(),
+            &members,
+            Instant::now(),
+        );
+        let servers = autopilot::lan_servers(members.iter(), |_| Duration::ZERO);
+        let leader = CurrentLeader { id: raft.id(), since: Duration::ZERO };
+        let candidates =
+            sites::candidates(&settings, leader, &RaftMembership::new(&health), &servers);
+        (server.voter && sites::is_stretched(&candidates))
+            .then(|| sites::without(&candidates, server.id))
+    }
+
+    fn server_with_address(&self, address: &str) -> Result<RaftServer, RpcError> {
+        let mut servers = self.context.raft.servers().into_iter();
+        let server = servers.find(|server| server.addr.to_string() == address);
+        server.ok_or_else(|| not_found("address", address))
     }
 
     fn server_with_id(&self, id: &str) -> Result<RaftServer, RpcError> {

@@ -7,7 +7,7 @@ use lan_agent::pool::LanPool;
 use raft::{Raft, RaftRole, RaftServer};
 use serde::Serialize;
 use topology::{
-    PoolMember,
+    PoolMember, Site,
     duration::{self, millis},
 };
 
@@ -31,6 +31,10 @@ struct RaftServerView {
     leader: bool,
     protocol_version: &'static str,
     voter: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    site: Option<Site>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    witness: bool,
 }
 
 /// The version that Consul's clients expect.
@@ -120,6 +124,8 @@ pub fn configuration(raft: &Raft, members: &[PoolMember]) -> Answer {
         leader: server.leader,
         protocol_version: PROTOCOL_VERSION,
         voter: server.voter,
+        site: server.logged.site.clone(),
+        witness: server.logged.is_witness,
     });
     json(&RaftConfigurationView { servers: servers.collect(), index: 0 })
 }

@@ -29,7 +29,8 @@ use wan_federation::Federation;
 use super::{
     autopilot::{
         self, LanServer, MembershipChange, RaftMembership,
-        health::{AutopilotHandle, ClusterHealth, ServerHealth},
+        health::{AutopilotHandle, ClusterHealth},
+        sites,
     },
     bootstrap::{
         self, BootstrapStep,
@@ -38,6 +39,7 @@ use super::{
     reconcile,
     wan_pool::{self, WanPoolRemoval},
 };
+use crate::context::stretched::voter_layout;
 
 /// Interval of checks without a change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,6 +52,9 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a new server waits for a cluster before it logs why there is none.
 const QUIET_BOOTSTRAP: Duration = Duration::from_secs(10);
+
+/// A transfer of the leadership that fails costs an election, so it is not repeated earlier.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(30);
 
 /// Maximum number of concurrent catalog changes. Raft writes them to disk together.
 const CATALOG_CHANGES_MAX: usize = 64;
@@ -76,6 +81,10 @@ pub struct LeaderTasks {
     agreement: BootstrapAgreement,
     /// Why there was no bootstrap at the last check.
     delay: String,
+    /// How the voters violated the rule for sites at the last check as the leader.
+    violation: Option<String>,
+    /// When a transfer to a better leader has last failed.
+    failed_transfer: Option<Instant>,
     /// The servers in the LAN pool at the last check, and those that were removed from it.
     servers: BTreeMap<u64, LanServer>,
     /// Status of each member, and since when it has had it.
@@ -111,6 +120,8 @@ impl LeaderTasks {
             link: link.clone(),
             agreement: agreement.clone(),
             delay: String::new(),
+            violation: None,
+            failed_transfer: None,
             servers: BTreeMap::new(),
             statuses: BTreeMap::new(),
             leader_since: None,
@@ -249,13 +260,7 @@ impl LeaderTasks {
             let _retry_later =
                 attempt("logging the recovered membership", self.raft.log_membership()).await;
         }
-        let peers = membership(health);
-        let leader = autopilot::CurrentLeader { id: self.raft.id(), since };
-        let settings = self.config.autopilot.settings(&self.raft.view().load()).clone();
-        if let Some(change) = autopilot::plan(&settings, leader, &peers, pool) {
-            info!(?change, "changing the Raft membership");
-            let _retry_later = attempt("membership", self.change(change)).await;
-        }
+        self.change_voters(since, &RaftMembership::new(health), pool).await;
         if self.raft.state().cluster().is_none() {
             let cluster = self.config.cluster;
             info!(%cluster, "assigning the cluster ID");
@@ -271,6 +276,45 @@ impl LeaderTasks {
                 let reap = async { self.raft.write(command).await.map(|_applied| ()) };
                 let _retry_later = attempt("reaping tombstones", reap).await;
             }
+        }
+    }
+
+    /// Makes the next change of the membership. If none is needed, hands over to a better leader.
+    async fn change_voters(
+        &mut self,
+        since: Duration,
+        peers: &RaftMembership,
+        pool: &BTreeMap<u64, LanServer>,
+    ) {
+        let leader = autopilot::CurrentLeader { id: self.raft.id(), since };
+        let (change, drained) = {
+            let state = self.raft.view().load();
+            let change = match &self.raft.voter_sets()[..] {
+                // A former leader has failed in the middle of a joint change.
+                [_, voters] => Some(MembershipChange::SetVoters(voters.clone())),
+                _ => autopilot::plan(self.config.autopilot.settings(&state), leader, peers, pool),
+            };
+            let drained = state.drains().all().filter(|drain| drain.empties_site());
+            (change, drained.map(|drain| drain.datacenter.clone()).collect())
+        };
+        if let Some(change) = change {
+            info!(?change, "changing the Raft membership");
+            let _retry_later = attempt("membership", self.change(change)).await;
+            return;
+        }
+        let violation = voter_layout(&self.raft, &self.pool).violation();
+        match &violation {
+            _ if violation == self.violation => {}
+            Some(reason) => warn!(reason, "the datacenter does not survive the loss of every site"),
+            None => info!("every site has fewer than half of the voters again"),
+        }
+        self.violation = violation;
+        if self.failed_transfer.is_none_or(|when| when.elapsed() >= TRANSFER_PAUSE)
+            && let Some(better) = sites::better_leader(leader.id, peers, &drained)
+        {
+            let transfer = self.raft.transfer_leadership(Some(better));
+            let result = attempt("transfer to a better leader", transfer).await;
+            self.failed_transfer = result.is_err().then(Instant::now);
         }
     }
 
@@ -321,6 +365,7 @@ impl LeaderTasks {
             MembershipChange::AddLearner { id, peer } => self.raft.add_learner(id, peer).await,
             MembershipChange::Promote(id) => self.raft.promote(BTreeSet::from([id])).await,
             MembershipChange::Demote(id) => self.raft.demote(BTreeSet::from([id])).await,
+            MembershipChange::SetVoters(ids) => self.raft.set_voters(ids).await,
             MembershipChange::TransferLeadership(id) => {
                 self.raft.transfer_leadership(Some(id)).await
             }
@@ -339,12 +384,13 @@ impl LeaderTasks {
         }
         let step = bootstrap::plan(self.raft.id(), expect, pool);
         let me = self.config.me.clone();
-        let BootstrapStep::Initiate { voters } = step else {
+        let BootstrapStep::Initiate { servers, voters } = step else {
             let known = self.agreement.search().check_known(expect);
             let delay = known.and_then(|()| match step {
                 BootstrapStep::Wait { missing } => Err(format!(
                     "{missing} of {expect} servers with bootstrap_expect are missing in the LAN pool"
                 )),
+                BootstrapStep::WaitForSites { reason } => Err(reason),
                 BootstrapStep::Follow { .. } | BootstrapStep::Initiate { .. } => Ok(()),
             });
             if let Err(reason) = delay {
@@ -353,16 +399,16 @@ impl LeaderTasks {
             return;
         };
         // If this server rejects the proposal, the others stay free for the next one.
-        if let Err(reason) = self.agreement.accept(&self.raft, Some(expect), &voters).await {
+        if let Err(reason) = self.agreement.accept(&self.raft, Some(expect), &servers).await {
             return self.report_delay(&me, reason);
         }
-        let initial_servers = || pool.values().filter(|server| voters.contains(&server.id));
-        let others = initial_servers().filter(|server| server.id != self.raft.id());
-        let proposals = others.map(|server| self.propose_voters(server, &voters));
+        let others = pool.values().filter(|it| servers.contains(&it.id) && it.id != self.raft.id());
+        let proposals = others.map(|server| self.propose_voters(server, &servers));
         if let Err((server, reason)) = try_join_all(proposals).await {
             return self.report_delay(&server, reason);
         }
-        let servers = initial_servers().map(|server| (server.id, server.peer())).collect();
+        let initial = pool.values().filter(|server| voters.contains(&server.id));
+        let servers = initial.map(|server| (server.id, server.node.clone())).collect();
         info!(servers = voters.len(), "bootstrapping a new Raft cluster");
         let _retry_later = attempt("bootstrap", self.raft.bootstrap(servers)).await;
     }
@@ -381,34 +427,14 @@ impl LeaderTasks {
         server: &LanServer,
         voters: &BTreeSet<u64>,
     ) -> Result<(), (NodeName, String)> {
-        let failed = |reason: String| (server.name.clone(), reason);
+        let failed = |reason: String| (server.node.name.clone(), reason);
         let body = VoterProposal { voters: voters.clone() }.encode().map_err(failed)?;
         let deadline = Instant::now() + PROPOSAL_TIMEOUT;
         let request = LinkRequest { kind: BOOTSTRAP, deadline, body };
-        let target = LinkTarget::server(&self.config.dc, &server.name, server.link);
+        let target = LinkTarget::server(&self.config.dc, &server.node.name, server.node.addr);
         let answered = self.link.call(&target, request).await;
         answered.map(|_agreed| ()).map_err(|error| failed(error.to_string()))
     }
-}
-
-/// Groups the servers by voters and learners.
-fn membership(health: &ClusterHealth) -> RaftMembership {
-    let mut peers = RaftMembership::default();
-    for ServerHealth { server, healthy, .. } in &health.servers {
-        if *healthy {
-            peers.healthy.insert(server.id);
-        }
-        if server.responsive {
-            peers.responsive.insert(server.id);
-        }
-        peers.nodes.insert(server.id, server.logged.clone());
-        if server.voter {
-            peers.voters.insert(server.id);
-        } else {
-            peers.learners.insert(server.id);
-        }
-    }
-    peers
 }
 
 /// The failure was logged. The next check tries again.

@@ -40,7 +40,7 @@ pub fn plan<'a>(
 ) -> Vec<(NodeName, WanPoolRemoval)> {
     let is_alive = |name: &NodeName| {
         pool.values().any(|server| {
-            server.name == *name
+            server.node.name == *name
                 && matches!(server.status, MemberStatus::Alive | MemberStatus::Leaving)
         })
     };
@@ -97,8 +97,7 @@ mod tests {
                 *id,
                 LanServer {
                     id: *id,
-                    name: name(*id),
-                    link,
+                    node: raft::protocol::RaftNode::new(name(*id), link),
                     status: *status,
                     since,
                     read_replica: false,

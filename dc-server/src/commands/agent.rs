@@ -205,7 +205,7 @@ async fn run_until_stopped(
     info!(?reason, leave, "stopping");
     systemd.stopping();
     let shutdown = async {
-        if leave && let Err(error) = agent.leave().await {
+        if leave && let Err(error) = agent.leave(false).await {
             warn!(%error, "graceful leave failed; peers will see this node as failed");
         }
         agent.stopping().cancel();

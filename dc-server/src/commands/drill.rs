@@ -222,7 +222,7 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
             vec![DrillTask { name, text: topology::text::decode(data) }]
         }
         ["random"] => vec![random_task(&args, seed)?],
-        ["all"] => embedded_drills()?,
+        ["all"] => embedded_drills(&args)?,
         [name, ..] => vec![embedded_drill(name)?],
         [] => Vec::new(),
     };
@@ -236,9 +236,15 @@ fn drill_list() -> String {
     })
 }
 
-fn embedded_drills() -> anyhow::Result<Vec<DrillTask>> {
+/// Returns the drills that need neither an earlier version nor other sites than `-plan` has.
+fn embedded_drills(args: &ParsedArgs) -> anyhow::Result<Vec<DrillTask>> {
+    let plan = args.value("plan").map(|name| plan_runner::load_plan(Some(name))).transpose()?;
+    let has_sites = plan.is_none_or(|plan| plan.stretched().is_some());
     let all = DrillScript::all_embedded().filter(|(name, _)| *name != UPGRADE_DRILL);
-    all.map(|(name, _)| embedded_drill(name)).collect()
+    let mut tasks: Vec<DrillTask> =
+        all.map(|(name, _)| embedded_drill(name)).collect::<Result<_, _>>()?;
+    tasks.retain(|task| has_sites || !DrillScript::needs_sites(&task.text));
+    Ok(tasks)
 }
 
 fn embedded_drill(name: &str) -> anyhow::Result<DrillTask> {
@@ -446,12 +452,10 @@ async fn start_containers(
 /// Returns which packets must pass a relay to inject the faults of a drill.
 fn relayed(script: &DrillScript, plan: &TopologyPlan) -> RelayScope {
     let links = || script.faults().filter(|it| matches!(it, DrillFault::Link { .. }));
-    if links().any(DrillFault::is_within_datacenter) {
-        RelayScope::All
-    } else if links().next().is_some() || !plan.links.is_unimpaired() {
-        RelayScope::Wan
-    } else {
-        RelayScope::Off
+    match RelayScope::of_plan(plan) {
+        _ if links().any(DrillFault::is_within_datacenter) => RelayScope::All,
+        RelayScope::Off if links().next().is_some() => RelayScope::Wan,
+        planned => planned,
     }
 }
 
@@ -555,7 +559,8 @@ mod tests {
         assert_eq!(checked(UPGRADE_DRILL, "-from=old"), Ok(()));
         assert!(checked(UPGRADE_DRILL, "").unwrap_err().contains("-from=PATH"));
         assert!(checked("lose-leader", "-from=old").unwrap_err().contains(UPGRADE_DRILL));
-        assert!(embedded_drills().unwrap().iter().all(|task| task.name != UPGRADE_DRILL));
+        let args = flags::parse(&FLAGS, ArgumentCount::None, &[]).unwrap();
+        assert!(embedded_drills(&args).unwrap().iter().all(|task| task.name != UPGRADE_DRILL));
     }
 
     #[test]

@@ -71,7 +71,7 @@ pub(super) fn run_config(
     executable: PathBuf,
 ) -> LaunchConfig {
     LaunchConfig {
-        relayed: if plan.links.is_unimpaired() { RelayScope::Off } else { RelayScope::Wan },
+        relayed: RelayScope::of_plan(&plan),
         plan,
         binary: args.value("binary").map_or_else(|| executable.clone(), PathBuf::from),
         earlier: args.value("from").map(PathBuf::from),

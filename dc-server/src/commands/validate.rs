@@ -7,6 +7,7 @@ use cli::{
     flags::{ArgumentCount, Flag},
     table::{self, Column},
 };
+use topology::site::TWO_SITES;
 
 use crate::{
     config::{
@@ -77,6 +78,12 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if !call.args.is_set("quiet") {
         for warning in loaded.warnings.into_iter().chain(insecure) {
             call.print(warning)?;
+        }
+        if let Some(site) = &loaded.agent.site {
+            call.print(format!(
+                "Note: besides {site}, the servers of {} need two further sites; {TWO_SITES}",
+                loaded.agent.datacenter
+            ))?;
         }
         call.print(match missing {
             None => "Configuration is valid!".to_owned(),

@@ -29,7 +29,10 @@ use cli::logging::LogOptions;
 use lan_agent::dns::settings::DnsSettings;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
-use topology::{Datacenter, NodeId, NodeName, NodeRole, duration, name::DNS_LABEL_LEN_MAX};
+use topology::{
+    Datacenter, NodeId, NodeName, NodeRole, Site, duration, name::DNS_LABEL_LEN_MAX,
+    site::TWO_SITES,
+};
 use uuid::Uuid;
 
 use self::{
@@ -85,6 +88,13 @@ pub(super) const KEYS: &[ConfigKey] = &[
     used("read_replica", Bool).flag("read-replica", "Run as a server that never votes."),
     alias("non_voting_server", Bool, "read_replica")
         .flag("non-voting-server", "Same as -read-replica."),
+    used("site", Text).flag(
+        "site=name",
+        "Place of this server, if the servers of its datacenter stand in several. Every site gets \
+         fewer than half of the voters.",
+    ),
+    used("witness", Bool)
+        .flag("witness", "Run as a server that votes, but hands the leadership over."),
     used("bootstrap", Bool).flag("bootstrap", "Bootstrap a cluster with a single server."),
     used("bootstrap_expect", Integer)
         .flag("bootstrap-expect=count", "Number of servers that bootstrap the datacenter."),
@@ -128,6 +138,10 @@ pub struct AgentConfig {
     pub role: NodeRole,
     /// Whether this server never votes (`read_replica`).
     pub read_replica: bool,
+    /// Where this server stands; `None` on client agents.
+    pub site: Option<Site>,
+    /// Whether this server only leads until a better one can.
+    pub witness: bool,
     /// Number of servers that bootstrap the cluster; 0: join an existing one.
     pub bootstrap_expect: u32,
     /// Development mode: a single server on loopback addresses, with all state in memory.
@@ -212,7 +226,7 @@ impl AgentConfig {
 
     /// Returns whether accounts other than that of the agent need access to the data directory.
     pub fn data_dir_access(&self) -> DataDirAccess {
-        let interfaces = self.addresses.http.iter().chain(&self.addresses.https);
+        let interfaces = self.addresses.plain_http().chain(self.addresses.tls_http());
         let sockets = interfaces.filter_map(|listen| match listen {
             ListenAddress::Tcp(_) => None,
             ListenAddress::Unix(path) => Some(path),
@@ -271,6 +285,8 @@ impl ConfigBuilder<'_> {
             node_meta: self.node_meta(),
             role: self.role,
             read_replica: self.bool("read_replica"),
+            site: self.site(),
+            witness: self.bool("witness"),
             segment: self.segment(),
             segments: self.segments(),
             request_rates: self.request_rates(),
@@ -319,6 +335,26 @@ impl ConfigBuilder<'_> {
 
     fn datacenter(&mut self, path: &str) -> Option<Datacenter> {
         self.parse(path, |name| Datacenter::new(name).map_err(|error| format!("a name ({error})")))
+    }
+
+    fn site(&mut self) -> Option<Site> {
+        let expected = "a name of up to 63 letters, digits, dashes and underscores";
+        let site = self.parse("site", |name| Site::new(name).map_err(|_| expected));
+        let is_server = self.role == NodeRole::Server;
+        if self.bool("witness")
+            && (!is_server || self.text("site").is_none() || self.bool("read_replica"))
+        {
+            self.add_rule_violation(
+                "'witness = true' requires 'server = true' and a site, and no read_replica",
+            );
+        }
+        if site.is_some() && !is_server {
+            self.warnings.push("site is ignored: only servers have one".to_owned());
+        }
+        if site.is_some() && is_server && self.integer("bootstrap_expect") == 2 {
+            self.warnings.push(format!("bootstrap_expect = 2: {TWO_SITES}"));
+        }
+        site.filter(|_| is_server)
     }
 
     fn node_name(&mut self) -> Option<NodeName> {

@@ -45,7 +45,7 @@ impl AgentConfig {
     }
 
     fn plain_http(&self) -> Option<String> {
-        let address = self.addresses.http.iter().find(|address| is_public(address))?;
+        let address = self.addresses.plain_http().find(|address| is_public(address))?;
         Some(format!(
             "the HTTP API on {address} is not encrypted: others can read tokens and data. Set \
              ports.https, and addresses.http to a loopback address or a Unix socket"
@@ -61,7 +61,7 @@ impl AgentConfig {
     }
 
     fn remote_scripts(&self) -> Option<String> {
-        let has_api = !self.addresses.http.is_empty() || !self.addresses.https.is_empty();
+        let has_api = self.addresses.plain_http().chain(self.addresses.tls_http()).next().is_some();
         (self.checks.remote_scripts && has_api).then(|| {
             "enable_script_checks is true: clients of the HTTP API that can register checks can run \
              programs on this machine. Set enable_local_script_checks instead"
@@ -102,7 +102,7 @@ impl AgentConfig {
 /// Returns whether other machines can connect to the agent.
 fn is_reachable(addresses: &AgentAddresses) -> bool {
     !addresses.are_loopback_only()
-        || addresses.http.iter().chain(&addresses.https).chain(&addresses.grpc).any(is_public)
+        || addresses.plain_http().chain(addresses.tls_http()).chain(&addresses.grpc).any(is_public)
         || addresses.dns.iter().any(|address| !address.ip().is_loopback())
 }
 

@@ -13,14 +13,19 @@ use certs::{
 use futures::future::join_all;
 use lan_agent::servers::link_client::RPC;
 use raft::RaftLeader;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use topology::{Datacenter, MemberProfile, NodeName, NodeRole};
 use tracing::debug;
 use wan_federation::{
-    Envelope, Federation, ForwardError, Forwarded, RemoteEffect, protocol::REFUSED_LEADERLESS,
+    Envelope, Federation, ForwardError, Forwarded, RemoteEffect,
+    protocol::{REFUSED_LEADERLESS, REFUSED_OUTCOME_UNKNOWN},
 };
 
-use super::{Context, primary, retry::RetryReason};
+use super::{
+    Context, primary,
+    retry::{Attempts, RetryReason},
+    stretched,
+};
 
 /// Timeout for servers of the same datacenter.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,6 +33,9 @@ pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for another datacenter: [`PEER_TIMEOUT`] for its servers, and the same again for the
 /// network.
 pub(crate) const GATHER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Pause between two attempts while a request is held.
+const HOLD_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Context {
     pub(crate) async fn forward_to_leader(
@@ -71,12 +79,46 @@ impl Context {
             return Err(unknown_datacenter(dc, std::slice::from_ref(&self.home)));
         };
         // Boxed: it has some KiB, and each caller copies this future.
-        let forwarded = Box::pin(federation.forward(envelope(request, dc))).await;
-        let forwarded = forwarded.map_err(|error| forward_error(request, error, federation));
-        decode_answer(match request.operation.is_for_primary() {
-            true => forwarded.map_err(primary::unreachable_error)?,
-            false => forwarded?,
-        })
+        let forwarded = match Box::pin(federation.forward(envelope(request, dc.clone()))).await {
+            Err(error) if is_transient(&error) && stretched::has_sites(federation, &dc) => {
+                return Box::pin(self.hold(federation, request, dc, error)).await;
+            }
+            forwarded => forwarded,
+        };
+        result_of(request, forwarded, federation)
+    }
+
+    /// Repeats a request while a datacenter with sites elects a leader: it has probably just lost a site.
+    /// Clients of locks take the first error for the loss of their lock. The request ID makes this safe.
+    async fn hold(
+        &self,
+        federation: &Federation,
+        request: &RpcRequest,
+        dc: Datacenter,
+        mut error: ForwardError,
+    ) -> Result<Answer, RpcError> {
+        let (limit, mut attempts) =
+            (self.timeouts.leader, Attempts::new(request.operation.is_read_only()));
+        let mut until = Instant::now() + limit;
+        let result = loop {
+            let retry_at = Instant::now() + HOLD_INTERVAL;
+            if retry_at >= until.min(request.deadline) || !federation.may_recover(&dc, limit) {
+                break Err(error);
+            }
+            if may_have_applied(&error) {
+                attempts.record(RetryReason::OutcomeUnknown)?;
+            }
+            sleep_until(retry_at).await;
+            match federation.forward(envelope(request, dc.clone())).await {
+                Err(next) if is_transient(&next) => error = next,
+                forwarded => break forwarded,
+            }
+            // A blocking query that has waited that long meets another election.
+            if request.blocking.is_some() && retry_at.elapsed() >= limit {
+                until = Instant::now() + limit;
+            }
+        };
+        result_of(request, result, federation).map_err(|error| attempts.explain(error))
     }
 
     /// Sends a request to the other servers of this datacenter.
@@ -128,6 +170,32 @@ impl Context {
         };
         join_all(dcs.iter().map(one)).await
     }
+}
+
+/// Returns whether another server or another leader may soon answer.
+fn is_transient(error: &ForwardError) -> bool {
+    matches!(
+        error,
+        ForwardError::Unreachable { .. }
+            | ForwardError::Refused { code: REFUSED_LEADERLESS | REFUSED_OUTCOME_UNKNOWN, .. }
+    )
+}
+
+fn may_have_applied(error: &ForwardError) -> bool {
+    error.effect() == RemoteEffect::Unknown
+        || matches!(error, ForwardError::Refused { code: REFUSED_OUTCOME_UNKNOWN, .. })
+}
+
+fn result_of(
+    request: &RpcRequest,
+    forwarded: Result<Forwarded, ForwardError>,
+    federation: &Federation,
+) -> Result<Answer, RpcError> {
+    let forwarded = forwarded.map_err(|error| forward_error(request, error, federation));
+    decode_answer(match request.operation.is_for_primary() {
+        true => forwarded.map_err(primary::unreachable_error)?,
+        false => forwarded?,
+    })
 }
 
 pub(crate) fn envelope(request: &RpcRequest, dc: Datacenter) -> Envelope {

@@ -15,10 +15,6 @@ use lan_agent::servers::server_status::ServerStatus;
 use raft::{LeadershipStatus, RaftError, RaftLeader, coordinates::CoordinateUpdateError};
 use tokio::time::timeout;
 
-/// How long a leader may be missing before pending calls to it are given up. A busy leader recovers
-/// in this time; one that lost its quorum would never answer.
-const LEADER_LOST_AFTER: Duration = Duration::from_secs(1);
-
 #[derive(Debug, PartialEq, Eq, derive_more::From)]
 pub(crate) enum RetryReason {
     /// There is no leader, or a new one. The request had no effect.
@@ -91,14 +87,18 @@ impl Attempts {
                 self.may_have_applied = !self.reads;
                 Ok(())
             }
-            RetryReason::Failed(RpcError::NoLeader) => Err(self.final_error()),
-            RetryReason::Failed(error) if self.may_have_applied && error.had_no_effect() => {
-                Err(RpcError::Failed(format!(
-                    "{}; the retry failed: {error}",
-                    RpcError::OutcomeUnknown
-                )))
+            RetryReason::Failed(error) => Err(self.explain(error)),
+        }
+    }
+
+    /// Returns the error of the last attempt, without a claim that earlier ones had no effect.
+    pub(crate) fn explain(&self, error: RpcError) -> RpcError {
+        match error {
+            RpcError::NoLeader => self.final_error(),
+            error if self.may_have_applied && error.had_no_effect() => {
+                RpcError::Failed(format!("{}; the retry failed: {error}", RpcError::OutcomeUnknown))
             }
-            RetryReason::Failed(error) => Err(error),
+            error => error,
         }
     }
 
@@ -140,24 +140,26 @@ pub(crate) async fn answer_of_leader<T>(
 }
 
 /// Completes when the contacted leader (possibly this server) is replaced, or when there has been
-/// no leader for [`LEADER_LOST_AFTER`].
+/// no leader for `election_time`. A busy leader recovers in this time; one that lost its quorum would never
+/// answer.
 pub(crate) async fn deposed(
     leadership: &mut OrderedReceiver<LeadershipStatus>,
     status: &mut OrderedReceiver<ServerStatus>,
     leader: &Option<RaftLeader>,
+    election_time: Duration,
 ) {
     tokio::select! {
         biased;
         () = other_server_leads(leadership, leader) => (),
-        () = leader_lost(status) => (),
+        () = leader_lost(status, election_time) => (),
     }
 }
 
 /// Pending requests wait for this in the order of their start, so that their retries have the same
 /// order in each run of a simulation.
-async fn leader_lost(status: &mut OrderedReceiver<ServerStatus>) {
+async fn leader_lost(status: &mut OrderedReceiver<ServerStatus>, election_time: Duration) {
     while status.wait_for(|now| !now.is_connected()).await.is_ok() {
-        match timeout(LEADER_LOST_AFTER, status.wait_for(ServerStatus::is_connected)).await {
+        match timeout(election_time, status.wait_for(ServerStatus::is_connected)).await {
             Ok(Ok(())) => (),
             // This server is stopping. The contacted leader may still answer.
             Ok(Err(_)) => break,
@@ -189,6 +191,8 @@ mod tests {
 
     use super::*;
 
+    const ELECTION: Duration = Duration::from_secs(1);
+
     fn after(
         reads: bool,
         all: impl IntoIterator<Item = RetryReason>,
@@ -203,20 +207,16 @@ mod tests {
         let at = |reach| ServerStatus { reachability: reach, since: Instant::now() };
         let (sender, mut status) = channel(at(Reachability::Connected));
         let started = Instant::now();
-        let given_up = tokio::spawn(async move { leader_lost(&mut status).await });
+        let given_up = tokio::spawn(async move { leader_lost(&mut status, ELECTION).await });
         for reach in [Reachability::Leaderless, Reachability::Connected, Reachability::Leaderless] {
-            tokio::time::sleep(LEADER_LOST_AFTER / 2).await;
+            tokio::time::sleep(ELECTION / 2).await;
             sender.send_if_modified(|status| {
                 *status = at(reach);
                 true
             });
         }
         given_up.await.unwrap();
-        assert_eq!(
-            started.elapsed(),
-            LEADER_LOST_AFTER * 5 / 2,
-            "half of the timeout is not enough"
-        );
+        assert_eq!(started.elapsed(), ELECTION * 5 / 2, "half of the timeout is not enough");
     }
 
     #[tokio::test(start_paused = true)]
@@ -227,7 +227,7 @@ mod tests {
         for number in 0..20 {
             let (mut status, given_up) = (status.clone(), given_up.clone());
             tokio::spawn(async move {
-                leader_lost(&mut status).await;
+                leader_lost(&mut status, ELECTION).await;
                 given_up.send(number).unwrap();
             });
         }
@@ -246,7 +246,7 @@ mod tests {
         let (sender, mut status) =
             channel(ServerStatus { reachability: Reachability::Leaderless, since: Instant::now() });
         drop(sender);
-        assert!(timeout(LEADER_LOST_AFTER * 9, leader_lost(&mut status)).await.is_err());
+        assert!(timeout(ELECTION * 9, leader_lost(&mut status, ELECTION)).await.is_err());
     }
 
     #[tokio::test]

@@ -25,10 +25,6 @@ use topology::Datacenter;
 
 use crate::{federation::mirror::policy::MirrorUse, metrics::RouteMetrics};
 
-/// How long the leader must be missing before requests take a detour through another datacenter.
-/// Longer than an election.
-pub const DETOUR_AFTER: Duration = Duration::from_secs(1);
-
 /// Where a request came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
@@ -51,17 +47,6 @@ pub enum LeaderStatus {
     /// There has been no known leader for longer than an election takes. Other datacenters may
     /// still reach one.
     Missing,
-}
-
-impl LeaderStatus {
-    /// Returns the status without a known leader. `may_detour` tells whether another datacenter is
-    /// available for a detour.
-    pub fn leaderless(leaderless_for: Duration, may_detour: bool) -> Self {
-        match may_detour && leaderless_for >= DETOUR_AFTER {
-            true => LeaderStatus::Missing,
-            false => LeaderStatus::Unknown,
-        }
-    }
 }
 
 /// The local state that the decision depends on.
@@ -341,14 +326,6 @@ mod tests {
         }
         let stale = read(Consistency::Stale, None);
         assert_eq!(route(&stale, Origin::Agent, LeaderStatus::Missing), Route::Local);
-    }
-
-    #[test]
-    fn a_leader_counts_as_missing_after_the_time_of_an_election() {
-        let just = DETOUR_AFTER - Duration::from_millis(1);
-        assert_eq!(LeaderStatus::leaderless(just, true), LeaderStatus::Unknown);
-        assert_eq!(LeaderStatus::leaderless(DETOUR_AFTER, true), LeaderStatus::Missing);
-        assert_eq!(LeaderStatus::leaderless(DETOUR_AFTER, false), LeaderStatus::Unknown);
     }
 
     #[test]

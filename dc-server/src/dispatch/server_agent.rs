@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use api::{
     acl::{Authorizer, Secret},
     ordered_watch::{self, OrderedReceiver},
-    rpc::{Answer, RpcError, RpcRequest, SendFuture},
+    rpc::{Answer, Operation, RpcError, RpcRequest, SendFuture, operation::RaftChange},
 };
 use bytes::Bytes;
 use certs::{
@@ -13,6 +13,7 @@ use certs::{
     link::{LinkRequest, RequestKind, ServiceRejection},
 };
 use lan_agent::{
+    agent::REQUEST_TIMEOUT,
     pool::LanPool,
     servers::{
         fallback::FALLBACK_REQUEST,
@@ -35,7 +36,7 @@ use wan_federation::{
 
 use crate::{
     cluster::status,
-    context::Context,
+    context::{Context, stretched::voter_layout},
     dispatch::{Dispatcher, route::Origin},
     query::link_replies::LinkReplies,
 };
@@ -126,6 +127,26 @@ impl ServerControl for ServerAgent {
         Box::pin(async move {
             let federation = federation.ok_or_else(wan_disabled)?;
             federation.force_leave(&name, prune).await.map_err(|error| error.to_string())
+        })
+    }
+
+    fn resign(&self, force: bool) -> SendFuture<Result<(), RpcError>> {
+        let server = self.clone();
+        Box::pin(async move {
+            if voter_layout(&server.raft, &server.pool).is_empty() {
+                return Ok(());
+            }
+            let change = RaftChange::Leave { id: server.raft.id(), force };
+            let request = server.dispatch.context.internal_request(Operation::RaftChange(change));
+            let deadline = Instant::now() + REQUEST_TIMEOUT;
+            match server.call(RpcRequest { deadline, ..request }).await {
+                Ok(_) => Ok(()),
+                Err(_) if force => Ok(()),
+                Err(error @ RpcError::Bad(_)) => Err(error),
+                Err(error) => Err(RpcError::Failed(format!(
+                    "could not give up the vote of this server: {error}. Use -force to leave anyway"
+                ))),
+            }
         })
     }
 
@@ -246,6 +267,7 @@ impl FederationHandler for FederationService {
             applied: server.raft.applied(),
             load: server.dispatch.load(),
             primary: server.raft.view().load().primary().promoted().cloned(),
+            sites: voter_layout(&server.raft, &server.pool),
             ..Heartbeat::default()
         }
     }

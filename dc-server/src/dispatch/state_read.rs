@@ -86,6 +86,7 @@ impl Dispatcher {
         let (view, operation) = (raft.view(), &request.operation);
         let contact = || raft.last_contact();
         let blocking = request.blocking.map(|blocking| timeouts.waits.clamp(blocking));
+        let blocking = blocking.map(|it| blocking::before_deadline(it, request.deadline));
         let seed = self.context.next_seed();
         Ok(match wanted {
             StateRead::RaftConfiguration => {

@@ -11,6 +11,7 @@
 //! enough. Readiness never decides whether lookups fail over.
 
 mod capacity;
+mod majority;
 pub(crate) mod requests;
 
 use std::{
@@ -36,7 +37,7 @@ use super::{
     },
     usage::{RemoteUse, UsageReport, UseKind, is_internal_service},
 };
-use crate::mesh::traffic::ServiceTraffic;
+use crate::{context::stretched::StretchedDatacenter, mesh::traffic::ServiceTraffic};
 
 /// What nobody but the operator can know.
 const NOT_CHECKED: [&str; 4] = ["free CPU", "databases", "public DNS", "autoscaling"];
@@ -77,6 +78,8 @@ api::named_enum! {
         Datacenter = "datacenter",
         /// The datacenter is the primary one.
         Primary = "primary",
+        /// A datacenter with voters in the site of this one needs them for its majority.
+        Majority = "majority",
         /// A certificate expires soon.
         Certificate = "certificate",
         /// A drain must end.
@@ -123,6 +126,9 @@ pub struct ReadinessReport {
     /// Set if the datacenter is not healthy or has a drain, such as `lost` or `draining`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
+    /// Whether its servers stand beside other datacenters. Then the question is whether any one site can be lost.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stretched: bool,
     /// The last practice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub practised: Option<PracticeResult>,
@@ -161,6 +167,8 @@ pub struct ReadinessFacts<'a> {
     pub traffic: ServiceTraffic,
     /// All other datacenters, including the local one.
     pub others: &'a [OtherDatacenter],
+    /// All datacenters whose servers have sites.
+    pub stretched: &'a [StretchedDatacenter],
     /// Data that is older does not count.
     pub data_age_max: Duration,
     pub is_primary: bool,
@@ -169,7 +177,33 @@ pub struct ReadinessFacts<'a> {
 
 /// Returns everything that is to be known before a datacenter is lost, the worst first.
 pub fn findings(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let mut findings = match facts.as_stretched() {
+        Some(stretched) => majority::without_each_site(stretched),
+        None => findings_without_datacenter(facts),
+    };
+    for finding in &mut findings {
+        finding.accepted =
+            is_accepted(&facts.accepted, finding.rule, &finding.subject).map(Into::into);
+        finding.answer = if finding.accepted.is_some() { Readiness::Yes } else { finding.answer };
+    }
+    findings.sort();
+    findings
+}
+
+impl ReadinessFacts<'_> {
+    /// Returns the datacenter if its servers stand beside other ones, so that it is not lost as a whole. Sites
+    /// with other names, such as availability zones, may all be lost together.
+    fn as_stretched(&self) -> Option<&StretchedDatacenter> {
+        let own = self.stretched.iter().find(|it| it.name == *self.dc)?;
+        self.others.iter().any(|other| own.sites.contains(&other.name)).then_some(own)
+    }
+}
+
+fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
+    let beside =
+        facts.stretched.iter().filter(|it| it.name != *facts.dc && it.sites.contains(facts.dc));
+    let mut findings: Vec<Finding> =
+        beside.map(|it| majority::without_site(it, facts.dc)).collect();
     for service in facts.failover.services.iter().filter(|it| !is_internal_service(&it.service)) {
         let lost = lost_lookups(facts, service);
         let capacity = lost.is_empty().then(|| capacity::finding(facts, service)).flatten();
@@ -186,12 +220,6 @@ pub fn findings(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
             "if no configuration entries and global ACLs change: it is the primary datacenter",
         ));
     }
-    for finding in &mut findings {
-        finding.accepted =
-            is_accepted(&facts.accepted, finding.rule, &finding.subject).map(Into::into);
-        finding.answer = if finding.accepted.is_some() { Readiness::Yes } else { finding.answer };
-    }
-    findings.sort();
     findings
 }
 
@@ -256,6 +284,7 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
                 is_drained(&finding.subject) && (finding.answer == Readiness::No || is_low)
             }
             ReadinessRule::Unreachable | ReadinessRule::Datacenter | ReadinessRule::Primary => true,
+            ReadinessRule::Majority => finding.answer != Readiness::Yes,
             ReadinessRule::Dependency | ReadinessRule::Certificate | ReadinessRule::Expiry => false,
         };
         if finding.rule == ReadinessRule::Primary {
@@ -399,6 +428,7 @@ impl ReadinessReport {
             ready: verdict(&findings),
             findings,
             state: None,
+            stretched: facts.as_stretched().is_some(),
             practised: None,
             new_services: 0,
             changed_policies: 0,

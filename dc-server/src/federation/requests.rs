@@ -39,6 +39,7 @@ use crate::context::{
     json,
     primary::PrimaryChange,
     retry::RetryReason,
+    stretched::voter_layout,
 };
 
 /// How often a blocking query checks for new results.
@@ -141,6 +142,7 @@ impl FederationRequests {
                 true => state.primary().restored().to_vec(),
                 false => vec![HIDDEN.into(); state.primary().restored().len()],
             },
+            voters: voter_layout(&self.context.raft, &self.context.pool),
             in_drain: state
                 .drains()
                 .all()

@@ -5,8 +5,9 @@ use std::{collections::BTreeMap, time::Duration};
 use api::catalog::Text;
 use serde::Serialize;
 use topology::{
-    Datacenter, MemberProfile, MemberStatus, NodeName, Primary,
+    Datacenter, MemberProfile, MemberStatus, NodeName, Primary, Site,
     gossip::{ClusterConflict, DatacenterRemoval},
+    site::{SiteVoters, VoterLayout},
 };
 use wan_federation::{
     FederationReport, Matrix,
@@ -31,6 +32,7 @@ pub struct LocalServerInfo {
     pub restored: Vec<Text>,
     /// The datacenters whose drain has not ended.
     pub in_drain: Vec<Datacenter>,
+    pub voters: VoterLayout,
 }
 
 /// Health of a datacenter that rejects this one, for example because this one was removed from the
@@ -98,6 +100,30 @@ struct DatacenterSummary {
     servers: Vec<ServerSummary>,
     #[serde(skip_serializing_if = "Option::is_none")]
     requests: Option<DatacenterRoutes>,
+    /// Only if its voters have sites.
+    #[serde(flatten)]
+    sites: Option<SitesSummary>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct SitesSummary {
+    sites: Vec<SiteSummary>,
+    /// How the voters violate the rule for sites.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    site_problem: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct SiteSummary {
+    /// `None` for the voters without the setting.
+    name: Option<Site>,
+    voters: usize,
+    available: usize,
+    leader: bool,
+    /// Whether the available voters of the other sites are a majority.
+    can_be_lost: bool,
 }
 
 impl DatacenterSummary {
@@ -241,6 +267,7 @@ fn local_datacenter(
         mirror_age_seconds: None,
         servers: report.local_servers.iter().map(server).collect(),
         requests: None,
+        sites: Some(&home.voters).filter(|voters| !voters.is_empty()).map(sites_summary),
     }
 }
 
@@ -261,6 +288,21 @@ fn remote_datacenter(dc: &Datacenter, report: &DatacenterReport) -> DatacenterSu
         mirror_age_seconds: None,
         servers: report.servers.iter().map(|(name, server)| server_summary(name, server)).collect(),
         requests: Some(routes(report)),
+        sites: report.voter_layout().map(sites_summary),
+    }
+}
+
+fn sites_summary(layout: &VoterLayout) -> SitesSummary {
+    let site = |it: &SiteVoters| SiteSummary {
+        name: it.site.clone(),
+        voters: it.voters,
+        available: it.available,
+        leader: it.has_leader,
+        can_be_lost: it.site.as_ref().is_some_and(|site| layout.remaining_without(site).1),
+    };
+    SitesSummary {
+        sites: layout.sites().iter().map(site).collect(),
+        site_problem: layout.violation(),
     }
 }
 

@@ -44,11 +44,14 @@ pub(super) fn settings(
     development: &Path,
 ) -> anyhow::Result<(http::Config, Option<HttpsAcceptor>)> {
     let addresses = &config.addresses;
-    let acceptor =
-        acceptor(config, "HTTPS", &addresses.https, config.tls.https.clone(), me, development)?;
+    let with_tls: Vec<ListenAddress> = addresses.tls_http().cloned().collect();
+    let acceptor = acceptor(config, "HTTPS", &with_tls, config.tls.https.clone(), me, development)?;
     let listen = listeners(config, [&addresses.http, &addresses.https], acceptor.as_ref())?;
     let mut settings = http::Config::new(Vec::new());
     settings.listen = listen;
+    let remote =
+        listeners(config, [&addresses.remote_http, &addresses.remote_https], acceptor.as_ref())?;
+    settings.remote = config.http.remote_datacenter.clone().map(|dc| (dc, remote));
     settings.connections_per_client_max = AdjustableLimit::new(connections_max(config));
     settings.headers = headers(config)?;
     let alternative = config.dns.alt_domain.as_ref().map(ToString::to_string);

@@ -26,7 +26,9 @@ use crate::{
         sessions::task,
     },
     config::AgentConfig,
-    context::{Context, access::engine::AclEngine, primary::PrimaryHandle},
+    context::{
+        Context, access::engine::AclEngine, primary::PrimaryHandle, stretched::voter_layout,
+    },
     data_dir::DataDir,
     dispatch::{
         Dispatcher, Features,
@@ -95,7 +97,10 @@ pub(super) async fn start(
     let bootstrap =
         leader_tasks::start(config, me, &environment, leading, peers, &link, &mut tasks);
     tasks.push(Box::pin(keys.clone().watch()));
-    tasks.push(Box::pin(RaftMetrics::resolve().run(raft.clone())));
+    let lan = pool.clone();
+    tasks.push(Box::pin(
+        RaftMetrics::resolve().run(raft.clone(), move |raft| voter_layout(raft, &lan)),
+    ));
     let port = config.addresses.link.advertise.port();
     let loss_log =
         leader_loss::run(raft.clone(), pool.clone(), server_status.clone(), bootstrap.1, port);

@@ -28,6 +28,9 @@ use crate::query::{self, QueryEngine, ResponseHead};
 /// Up to 1/16 of the wait time is added as jitter, so that many clients do not return at once.
 pub const JITTER_FRACTION: u32 = 16;
 
+/// Time for an answer to reach the client, also in another datacenter.
+const ANSWER_TIME: Duration = Duration::from_secs(1);
+
 /// Wait time of queries with an index above all that this server knows. A follower may be that far behind the leader.
 /// Otherwise, the index is from another cluster, such as Consul before a migration, and the client has to begin again.
 const UNKNOWN_INDEX_WAIT: Duration = Duration::from_secs(1);
@@ -47,6 +50,14 @@ impl WaitLimits {
         let wait = if blocking.wait.is_zero() { self.default } else { blocking.wait };
         Blocking { wait: wait.min(self.max), ..blocking }
     }
+}
+
+/// Shortens a wait that would end after the deadline. A query that is repeated after an election has used a
+/// part of its time, and its client expects an answer rather than an error.
+pub fn before_deadline(blocking: Blocking, deadline: Instant) -> Blocking {
+    let left = deadline.saturating_duration_since(Instant::now());
+    let usable = left - (left / 4).min(ANSWER_TIME);
+    Blocking { wait: blocking.wait.min(usable - usable / (JITTER_FRACTION + 1)), ..blocking }
 }
 
 /// Adds a random jitter to a wait time.

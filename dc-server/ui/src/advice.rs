@@ -32,6 +32,8 @@ enum Problem {
     OneWay,
     Leaderless,
     Partial,
+    /// A site has half of the voters or more.
+    Sites,
     Lossy,
     Unseen,
     /// Lost after it was drained.
@@ -48,6 +50,9 @@ pub(crate) fn advise<'a>(status: &'a FederationStatus, drained: &[String]) -> Ve
             let is_planned = problem == Problem::Lost && drained.contains(&dc.name);
             let problem = if is_planned { Problem::SwitchedOff } else { problem };
             problems.entry(problem).or_default().push(dc);
+        }
+        if dc.site_problem.is_some() {
+            problems.entry(Problem::Sites).or_default().push(dc);
         }
     }
     let advice = problems.into_iter().map(|(problem, datacenters)| Advice {
@@ -111,6 +116,7 @@ fn title(status: &FederationStatus, problem: Problem, datacenters: &[&Datacenter
             )
         }
         (Problem::Partial, _) => format!("Some servers of {names} are down"),
+        (Problem::Sites, _) => format!("{names} would not survive the loss of every site"),
         (Problem::Lossy, _) => format!("Packets to {names} get lost"),
         (Problem::Unseen, _) => {
             format!("{names} {} never reached", if one { "was" } else { "were" })
@@ -142,6 +148,9 @@ fn effect(
         },
         Problem::Leaderless => html! { "Writes fail. DNS and stale reads work." },
         Problem::Partial => html! { "Requests are answered by the other servers." },
+        Problem::Sites => {
+            html! { "None now. If the largest site is lost, writes and locks stop, and the latest writes may be gone." }
+        }
         Problem::Lossy => html! { "Requests to " (names) " take longer, and some may fail." },
         Problem::Rejecting | Problem::Unseen => html! { "Requests to " (names) " fail." },
         Problem::Other => html! { "Requests to " (names) " may fail." },
@@ -184,6 +193,10 @@ fn action(
         Problem::Partial => {
             html! { b { "Check the failed servers" (failed_servers(datacenters)) "." } }
         }
+        Problem::Sites => html! {
+            b { "Give every site fewer than half of the voters." }
+            @for dc in datacenters { " " (dc.name) ": " (dc.site_problem.as_deref().unwrap_or_default()) "." }
+        },
         Problem::Lossy => html! { b { "Check the network between " (own) " and " (names) "." } },
         Problem::Unseen => html! {
             b { "Check the addresses that the servers of " (names) " advertise, firewalls (UDP port 8302) and certificates." }

@@ -17,6 +17,9 @@ struct Readiness {
     datacenter: String,
     ready: String,
     findings: Vec<Finding>,
+    /// Whether the answer is about any one of its sites.
+    #[serde(default)]
+    stretched: bool,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -44,6 +47,8 @@ struct Drain {
     practice: Option<serde_json::Value>,
     #[serde(default)]
     remaining: Vec<RemainingLookup>,
+    #[serde(default)]
+    leader_of: Vec<String>,
     return_waits_for: Option<String>,
     expires_ms: Option<i64>,
 }
@@ -88,7 +93,8 @@ fn ready(all: &[Readiness]) -> Markup {
             summary {
                 "Can be lost now: "
                 @for dc in all {
-                    (badge(class(&dc.ready), &format!("{}: {}", dc.datacenter, dc.ready))) " "
+                    @let part = if dc.stretched { "a site of " } else { "" };
+                    (badge(class(&dc.ready), &format!("{part}{}: {}", dc.datacenter, dc.ready))) " "
                 }
             }
             @for dc in all {
@@ -117,6 +123,7 @@ fn in_progress(drain: &Drain) -> Markup {
                     }
                 },
             }
+            @for dc in &drain.leader_of { p { "The leader of " (dc) " is still in its site." } }
             @if let Some(obstacle) = &drain.return_waits_for {
                 p { "The return waits: " (obstacle) "." }
             } @else if let Some(end) = drain.expires_ms.filter(|_| drain.state != "returning") {

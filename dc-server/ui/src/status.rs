@@ -38,6 +38,8 @@ pub(crate) struct DatacenterStatus {
     pub(crate) leader: Option<String>,
     pub(crate) mirror_age_seconds: Option<f64>,
     pub(crate) servers: Vec<ServerStatus>,
+    /// How its voters violate the rule for sites.
+    pub(crate) site_problem: Option<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]

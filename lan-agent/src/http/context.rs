@@ -62,6 +62,14 @@ const TOKEN_HEADER: &str = "x-consul-token";
 /// Maximum number of records that are encoded at once. More take longer than a millisecond.
 const RECORDS_MAX: usize = 100;
 
+/// The paths to which [`RemoteDatacenter`] applies. Creating a session names no key, and transactions and lists
+/// cross prefixes, so it cannot depend on the key.
+const REMOTE_PATHS: [&str; 3] = ["/v1/kv/", "/v1/txn", "/v1/session/"];
+
+/// Marks the requests of a listener on which `?dc` has another default.
+#[derive(Clone)]
+pub(super) struct RemoteDatacenter(pub(super) Datacenter);
+
 type AnswerResult = Result<Answer, RequestError>;
 
 /// The state shared by all requests.
@@ -128,11 +136,19 @@ impl RequestContext {
     pub(super) fn new(state: &Arc<HttpState>, request: Request<Body>) -> Self {
         let (parts, body) = request.into_parts();
         let agent = state.agent.clone();
+        let given = parts.uri.query().unwrap_or_default();
+        let mut query = QueryParams::parse(given);
+        if let Some(RemoteDatacenter(dc)) = parts.extensions.get()
+            && REMOTE_PATHS.iter().any(|path| parts.uri.path().starts_with(path))
+            && query.get("dc").is_none_or(str::is_empty)
+        {
+            query = QueryParams::parse(&format!("dc={dc}&{given}"));
+        }
         Self {
             trace_id: trace_id(&parts.headers).unwrap_or_else(|| agent.new_trace_id()),
             agent,
             bounds: state.bounds,
-            query: QueryParams::parse(parts.uri.query().unwrap_or_default()),
+            query,
             parts: Box::new(parts),
             state: state.clone(),
             body: Mutex::new(body),

@@ -174,12 +174,11 @@ pub(super) async fn join(cx: RequestContext) -> ApiResult {
     Ok(ApiReply::empty())
 }
 
-/// `/v1/agent/leave`: responds once the other nodes are informed. The agent then stops.
+/// `/v1/agent/leave`, with `?force`: responds once the other nodes are informed. The agent then stops.
 pub(super) async fn leave(cx: RequestContext) -> ApiResult {
     // The leave completes even if the client disconnects.
-    let agent = cx.agent.clone();
-    let left = tokio::spawn(async move { agent.leave().await }).await;
-    left?.map_err(RequestError::internal)?;
+    let (agent, force) = (cx.agent.clone(), cx.query.is_true("force"));
+    tokio::spawn(async move { agent.leave(force).await }).await??;
     Ok(ApiReply::empty())
 }
 

@@ -34,9 +34,12 @@ pub(super) async fn import(mut cx: RequestContext) -> ApiResult {
     cx.answer_call(Operation::Import(request)).await
 }
 
-/// `DELETE /v1/operator/raft/peer` with `?id=` or `?address=`.
+/// `DELETE /v1/operator/raft/peer` with `?id=` or `?address=`, and `?force`.
 pub(super) async fn remove_peer(cx: RequestContext) -> ApiResult {
     let change = match (cx.query.get("id"), cx.query.get("address")) {
+        (Some(server), None) | (None, Some(server)) if cx.query.is_true("force") => {
+            RaftChange::ForceRemove(server.into())
+        }
         (Some(id), None) => RaftChange::RemoveId(id.into()),
         (None, Some(address)) => RaftChange::RemoveAddress(address.into()),
         (Some(_), Some(_)) => {

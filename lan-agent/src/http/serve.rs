@@ -39,7 +39,7 @@ use tracing::{debug, warn};
 use super::{
     AdjustableLimit, Config,
     activity::{ConnectionActivity, ResponseBody},
-    context::HttpState,
+    context::{HttpState, RemoteDatacenter},
     listen::{BoundAddress, HttpBindError, HttpListener, IncomingConnection},
     origin::OriginRules,
     routes,
@@ -103,6 +103,12 @@ struct HttpServer {
     force_close: CancellationToken,
 }
 
+/// The client of a connection, and the listener that it has chosen.
+struct Caller {
+    peer: PeerAddress,
+    remote: Option<RemoteDatacenter>,
+}
+
 /// Opens the listeners. Returns their addresses and a future that serves requests. The future ends
 /// when the agent has stopped and all requests have ended or [`Config::shutdown_grace`] has passed.
 ///
@@ -111,11 +117,12 @@ pub fn bind(
     config: Config,
     agent: Arc<Agent>,
 ) -> Result<(Vec<BoundAddress>, impl Future<Output = ()> + Send + use<>), HttpBindError> {
-    let mut listeners = Vec::new();
-    let mut places = Vec::new();
-    for listen in &config.listen {
+    let (mut listeners, mut places) = (Vec::new(), Vec::new());
+    let remote =
+        config.remote.iter().flat_map(|(dc, all)| all.iter().map(move |it| (it, Some(dc))));
+    for (listen, dc) in config.listen.iter().map(|it| (it, None)).chain(remote) {
         let (listener, place) = HttpListener::bind(listen)?;
-        listeners.push(listener);
+        listeners.push((listener, dc.cloned().map(RemoteDatacenter)));
         places.push(place);
     }
     let Config { rules, headers, domains, pages, .. } = config;
@@ -159,9 +166,13 @@ fn protocol(head_len_max: usize) -> auto::Builder<TokioExecutor> {
     protocol
 }
 
-async fn run(server: Arc<HttpServer>, listeners: Vec<HttpListener>, grace: Duration) {
-    for listener in listeners {
-        server.tasks.spawn(accept(server.clone(), listener));
+async fn run(
+    server: Arc<HttpServer>,
+    listeners: Vec<(HttpListener, Option<RemoteDatacenter>)>,
+    grace: Duration,
+) {
+    for (listener, remote) in listeners {
+        server.tasks.spawn(accept(server.clone(), listener, remote));
     }
     server.agent.stopping().cancelled().await;
     server.tasks.close();
@@ -175,7 +186,7 @@ async fn run(server: Arc<HttpServer>, listeners: Vec<HttpListener>, grace: Durat
     }
 }
 
-async fn accept(server: Arc<HttpServer>, listener: HttpListener) {
+async fn accept(server: Arc<HttpServer>, listener: HttpListener, remote: Option<RemoteDatacenter>) {
     loop {
         let accepted = tokio::select! {
             biased;
@@ -183,7 +194,9 @@ async fn accept(server: Arc<HttpServer>, listener: HttpListener) {
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((incoming, peer)) => handle_connection(&server, incoming, peer),
+            Ok((incoming, peer)) => {
+                handle_connection(&server, incoming, Caller { peer, remote: remote.clone() })
+            }
             Err(error) => {
                 warn!(%error, "could not accept an HTTP connection");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -192,7 +205,8 @@ async fn accept(server: Arc<HttpServer>, listener: HttpListener) {
     }
 }
 
-fn handle_connection(server: &Arc<HttpServer>, incoming: IncomingConnection, peer: PeerAddress) {
+fn handle_connection(server: &Arc<HttpServer>, incoming: IncomingConnection, caller: Caller) {
+    let peer = &caller.peer;
     let per_client_max = server.connections_per_client_max.get();
     let permit = match server.connections.open(peer.key(), per_client_max) {
         Ok(permit) => permit,
@@ -207,13 +221,13 @@ fn handle_connection(server: &Arc<HttpServer>, incoming: IncomingConnection, pee
     }
     match incoming {
         IncomingConnection::Tcp(stream, None) => {
-            tasks.spawn(serve_connection(server, stream, peer, permit))
+            tasks.spawn(serve_connection(server, stream, caller, permit))
         }
         IncomingConnection::Tcp(stream, Some(acceptor)) => {
-            tasks.spawn(serve_tls(server, stream, acceptor, peer, permit))
+            tasks.spawn(serve_tls(server, stream, acceptor, caller, permit))
         }
         IncomingConnection::Unix(stream) => {
-            tasks.spawn(serve_connection(server, stream, peer, permit))
+            tasks.spawn(serve_connection(server, stream, caller, permit))
         }
     };
 }
@@ -248,7 +262,7 @@ async fn serve_tls(
     server: Arc<HttpServer>,
     stream: TcpStream,
     acceptor: HttpsAcceptor,
-    peer: PeerAddress,
+    caller: Caller,
     permit: ConnectionPermit,
 ) {
     let shaken = tokio::select! {
@@ -257,9 +271,9 @@ async fn serve_tls(
         () = server.agent.stopping().cancelled() => return,
     };
     match shaken {
-        Ok(Some(stream)) => serve_connection(server, stream, peer, permit).await,
+        Ok(Some(stream)) => serve_connection(server, stream, caller, permit).await,
         Ok(None) => {}
-        Err(error) => server.log_handshake_error(&peer, &error),
+        Err(error) => server.log_handshake_error(&caller.peer, &error),
     }
 }
 
@@ -287,7 +301,7 @@ async fn tls_handshake(
 async fn serve_connection<S>(
     server: Arc<HttpServer>,
     stream: S,
-    peer: PeerAddress,
+    caller: Caller,
     _permit: ConnectionPermit,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -295,7 +309,8 @@ async fn serve_connection<S>(
     let stream = StallTimeoutStream::new(stream, STALL_TIMEOUT);
     let activity = ConnectionActivity::new();
     let router = TowerToHyperService::new(server.router.clone());
-    let service = ConnectionService { router, peer: peer.clone(), activity: activity.clone() };
+    let peer = caller.peer.clone();
+    let service = ConnectionService { router, caller, activity: activity.clone() };
     let connection = server.protocol.serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
     // A token of its own: each poll locks the token, which would be shared by all threads.
@@ -328,7 +343,7 @@ async fn serve_connection<S>(
 /// Handles the requests of one connection.
 struct ConnectionService {
     router: TowerToHyperService<Router>,
-    peer: PeerAddress,
+    caller: Caller,
     activity: Arc<ConnectionActivity>,
 }
 
@@ -338,7 +353,10 @@ impl Service<Request<Body>> for ConnectionService {
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn call(&self, mut request: Request<Body>) -> Self::Future {
-        request.extensions_mut().insert(self.peer.clone());
+        request.extensions_mut().insert(self.caller.peer.clone());
+        if let Some(remote) = &self.caller.remote {
+            request.extensions_mut().insert(remote.clone());
+        }
         // With HTTP/2, the authority replaces the header. In HTTP/1.1, it has precedence.
         let authority = request.uri().authority().map(|it| HeaderValue::from_str(it.as_str()));
         if let Some(Ok(host)) = authority {

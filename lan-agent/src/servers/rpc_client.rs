@@ -45,6 +45,10 @@ pub trait ServerControl: Send + Sync {
     /// name has the form `node.dc`; the datacenter may be omitted for local servers.
     fn wan_force_leave(&self, name: &str, prune: bool) -> SendFuture<Result<(), String>>;
 
+    /// Gives up the vote of a server with a site, before it leaves. Fails if the datacenter would then not
+    /// survive the loss of every site, unless `force` is set.
+    fn resign(&self, force: bool) -> SendFuture<Result<(), RpcError>>;
+
     /// Leaves Raft and the WAN pool. Called before the agent leaves the LAN pool.
     fn leave(&self) -> SendFuture<Result<(), String>>;
 

@@ -119,13 +119,13 @@ impl SimulatedCluster {
         format!("at {:?}:\n{}", self.now, lines.collect::<Vec<_>>().join("\n"))
     }
 
-    fn with_raft<T>(&self, server: usize, call: impl FnOnce(&Raft) -> T) -> Option<T> {
+    pub fn with_raft<T>(&self, server: usize, call: impl FnOnce(&Raft) -> T) -> Option<T> {
         let running = self.nodes[server].running.as_ref()?;
         let raft = running.raft.lock().clone()?;
         Some(running.machine.enter(|| call(&raft)))
     }
 
     pub(super) fn profile(&self, number: usize) -> MemberProfile {
-        self.nodes[number].profile(number, self.bootstrap_expect, self.failover.is_some())
+        self.nodes[number].profile(number, self.expected_servers(number), self.failover.is_some())
     }
 }

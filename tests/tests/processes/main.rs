@@ -73,6 +73,7 @@ mod request_limits;
 mod second_clusters;
 mod services;
 mod sessions;
+mod sites;
 mod snapshots;
 mod startup;
 mod stored_data;

@@ -24,6 +24,7 @@ mod random_faults;
 mod remote_locks;
 mod second_clusters;
 mod sessions;
+mod sites;
 mod snapshots;
 mod traffic;
 

@@ -1,4 +1,4 @@
-//! The links of a plan: link quality between its datacenters.
+//! The links of a plan: link quality between its places, which are sites and datacenters without sites.
 
 use std::collections::BTreeMap;
 

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use topology::{
     Datacenter, MemberStatus, NodeName,
     gossip::{ClusterConflict, DatacenterRemoval},
+    site::VoterLayout,
 };
 
 use super::matrix::Matrix;
@@ -70,6 +71,17 @@ pub struct RouteStatus {
     /// Whether the circuit breaker rejects requests.
     pub breaker_open: bool,
     pub under_way: usize,
+}
+
+impl DatacenterReport {
+    /// Returns its voters by their sites, according to the server that knows best. `None` if they have no
+    /// sites, or no server is reachable.
+    pub fn voter_layout(&self) -> Option<&VoterLayout> {
+        let heartbeats = self.servers.values().filter_map(|server| server.heartbeat.as_ref());
+        let best =
+            heartbeats.max_by_key(|it| (it.is_leader, it.leader_known, it.term, it.applied))?;
+        Some(&best.sites).filter(|sites| !sites.is_empty())
+    }
 }
 
 impl ServerReport {

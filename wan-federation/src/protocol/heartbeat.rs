@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use certs::link::HEARTBEAT_PAYLOAD_LEN_MAX;
 use serde::{Deserialize, Serialize};
-use topology::primary::Primary;
+use topology::{primary::Primary, site::VoterLayout};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Heartbeat {
@@ -31,6 +31,9 @@ pub struct Heartbeat {
     /// The datacenter that was last promoted to the primary one. `None`: none that it knows of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub primary: Option<Primary>,
+    /// The voters of its datacenter, if they have sites.
+    #[serde(default, skip_serializing_if = "VoterLayout::is_empty")]
+    pub sites: VoterLayout,
 }
 
 impl Heartbeat {
@@ -38,7 +41,11 @@ impl Heartbeat {
     pub fn encode(&self) -> Bytes {
         // Some named numbers and a datacenter take less than 200 bytes and can't fail to be encoded
         // in memory. Otherwise, an empty payload would correctly mean "unknown".
-        rmp_serde::to_vec_named(self).map(Bytes::from).unwrap_or_default()
+        let bytes = rmp_serde::to_vec_named(self).unwrap_or_default();
+        if bytes.len() > HEARTBEAT_PAYLOAD_LEN_MAX && !self.sites.is_empty() {
+            return Self { sites: VoterLayout::default(), ..self.clone() }.encode();
+        }
+        bytes.into()
     }
 
     /// Returns `None` if there is no payload or it is invalid.
@@ -60,6 +67,7 @@ mod tests {
     #[test]
     fn wire_format_is_unchanged() {
         let heartbeat = Heartbeat {
+            sites: VoterLayout::default(),
             leader_known: true,
             is_leader: false,
             term: 7,
@@ -103,7 +111,7 @@ mod tests {
         ) {
             let primary =
                 primary.map(|(epoch, dc)| Primary { epoch, dc: dc.parse().unwrap() });
-            let heartbeat = Heartbeat { leader_known, is_leader, term, applied, load, row, primary };
+            let heartbeat = Heartbeat { leader_known, is_leader, term, applied, load, row, primary, ..Heartbeat::default() };
             let bytes = heartbeat.encode();
             prop_assert!(bytes.len() <= HEARTBEAT_PAYLOAD_LEN_MAX);
             prop_assert_eq!(Heartbeat::decode(&bytes), Some(heartbeat));

@@ -214,6 +214,8 @@ fn describe(drain: &Value) -> String {
         }
     };
     add("paused", text(drain, "Paused").to_owned());
+    let led = list(drain, "LeaderOf").iter().filter_map(Value::as_str);
+    add("still has the leader of", led.collect::<Vec<_>>().join(", "));
     let listed = list(drain, "Remaining").iter().take(REMAINING_MAX);
     for lookup in listed.clone() {
         let name = lookup_name(text(lookup, "Service"), lookup);

@@ -86,8 +86,10 @@ fn format_report(report: &Value) -> String {
     let (dc, ready) = (text(report, "Datacenter"), text(report, "Ready"));
     let calculated = format_time(&report["CalculatedMs"], Precision::Seconds);
     let age = report["DataAgeMs"].as_u64().unwrap_or_default().div_ceil(1000);
+    let question =
+        if report["Stretched"] == true { "can lose any one site" } else { "can be lost" };
     let mut lines = vec![format!(
-        "{dc} can be lost: {ready} (calculated {calculated}, data at most {age} s old)"
+        "{dc} {question}: {ready} (calculated {calculated}, data at most {age} s old)"
     )];
     let findings = list(report, "Findings");
     let rows = findings.iter().take(FINDINGS_MAX).map(|finding| {

@@ -44,6 +44,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         call.print(format!("\n{}", servers(&status)))?;
     }
     call.print(format!("\n{}", matrix(&status)))?;
+    for dc in list(&status, "Datacenters").iter().filter(|dc| dc.get("Sites").is_some()) {
+        call.print(format!("\n{}", sites(dc)))?;
+    }
     if !status["Primary"].is_null() {
         call.print(format!("\n{}", primary(&status)))?;
     }
@@ -77,6 +80,22 @@ fn datacenters(status: &Value) -> String {
             ("Evidence", &field("Evidence")),
         ],
     )
+}
+
+/// Describes the voters of a datacenter by their sites.
+fn sites(dc: &Value) -> String {
+    let yes_no = |value: &Value| if *value == true { "yes" } else { "no" }.to_owned();
+    let table = table::format(
+        list(dc, "Sites"),
+        &[
+            ("Site", &|site| site["Name"].as_str().unwrap_or(EMPTY_CELL).to_owned()),
+            ("Voters up", &|site| format!("{}/{}", site["Available"], site["Voters"])),
+            ("Leader", &|site| yes_no(&site["Leader"])),
+            ("Can be lost", &|site| yes_no(&site["CanBeLost"])),
+        ],
+    );
+    let problem = dc["SiteProblem"].as_str().map(|problem| format!("\nWarning: {problem}"));
+    format!("Sites of {}:\n\n{table}{}", text(dc, "Name"), problem.unwrap_or_default())
 }
 
 fn servers_up(servers: &[Value]) -> String {

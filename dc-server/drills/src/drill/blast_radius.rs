@@ -9,14 +9,16 @@ use std::{
 
 use topology::{Datacenter, link::LinkQuality};
 
-use crate::drill::{
-    history::{AffectedTargets, InjectedFault, OperationKind, ProxyCall, RecordedOperation},
-    script::DatacenterInventory,
-    workload::TargetInstance,
-};
-use crate::processes::{
-    faults::{FaultEffect, FaultKind},
-    proxies::UpstreamRoute,
+use crate::{
+    drill::{
+        history::{AffectedTargets, InjectedFault, OperationKind, ProxyCall, RecordedOperation},
+        script::DatacenterInventory,
+        workload::TargetInstance,
+    },
+    processes::{
+        faults::{FaultEffect, FaultKind},
+        proxies::UpstreamRoute,
+    },
 };
 
 pub type FederationInventory = BTreeMap<Datacenter, DatacenterInventory>;
@@ -55,7 +57,8 @@ pub fn of_node_fault(
         let servers = members.servers.iter().filter(|name| is_down(name)).count();
         let left = members.servers.len() - servers;
         let leader_down = members.leader.as_ref().is_none_or(is_down);
-        if servers > 0 && (leader_down || left <= members.servers.len() / 2) {
+        if servers > 0 && ((leader_down && !members.has_sites) || left <= members.servers.len() / 2)
+        {
             affected.leaderless.insert(dc.clone(), None);
         }
         // Without a majority that has the data, acknowledged writes are lost.
@@ -109,7 +112,23 @@ pub fn of_link_fault(
         affected
             .nodes
             .extend(smaller.iter().filter(|label| datacenter_of(label) == dc.as_str()).cloned());
-        affected.leaderless.insert(dc.clone(), None);
+        let members = &inventory[dc];
+        let is_cut_off = |name: &&String| from.contains(&format!("{name}.{dc}"));
+        if members.has_sites
+            && members.servers.iter().filter(is_cut_off).count() * 2 < members.servers.len()
+        {
+            // Only the servers of the cut-off site lose the others, and nobody loses this datacenter.
+            affected.nodes.retain(|label| datacenter_of(label) != dc.as_str());
+            affected
+                .nodes
+                .extend(from.iter().filter(|label| datacenter_of(label) == dc.as_str()).cloned());
+            affected
+                .cut_links
+                .retain(|(one, other)| other != dc && (one != dc || senders.contains(other)));
+            affected.isolated.clone_from(from);
+        } else {
+            affected.leaderless.insert(dc.clone(), None);
+        }
     }
     affected
 }
@@ -129,11 +148,12 @@ impl InjectedFault {
     /// Whether this fault may be the reason for a failed request. Stale reads need no leader.
     pub fn explains_failure(&self, operation: &RecordedOperation) -> bool {
         let RecordedOperation { via, to, kind, start, end, .. } = operation;
-        let AffectedTargets { nodes, leaderless, cut_links, lost, .. } = &self.affected;
+        let AffectedTargets { nodes, isolated, leaderless, cut_links, lost, .. } = &self.affected;
         let leaderless_until = leaderless.get(to).filter(|_| *kind != OperationKind::ReadStale);
         let elected_at = leaderless_until.map(|until| until.unwrap_or(Duration::MAX));
         self.covers(*start, *end)
             && (nodes.contains(&via.label)
+                || (isolated.contains(&via.label) && via.dc != *to)
                 || elected_at.is_some_and(|until| *start <= until.saturating_add(RECOVERY_MARGIN))
                 || cut_links.contains(&(via.dc.clone(), to.clone()))
                 || lost.contains(to)
@@ -177,6 +197,11 @@ impl InjectedFault {
     /// Whether an agent may not have responded because of this fault.
     pub fn explains_silence(&self, label: &str, start: Duration, end: Duration) -> bool {
         self.covers(start, end) && self.affected.nodes.contains(label)
+    }
+
+    /// Whether this fault has cut a node off with its site.
+    pub fn isolates(&self, label: &str, at: Duration) -> bool {
+        self.covers(at, at) && self.affected.isolated.contains(label)
     }
 
     /// Whether a datacenter may mark another one as lost because of this fault.

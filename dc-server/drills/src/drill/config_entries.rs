@@ -75,6 +75,14 @@ impl TestConfigEntries {
         let agent = writers.iter().find(|agent| agent.dc == *dc);
         let agent = agent.ok_or_else(|| format!("no agent of {dc} responds"))?;
         succeed(agent, http.put(agent.http, &path, "", ANSWER_TIMEOUT).await)?;
+        Self::write_through(http, writers).await
+    }
+
+    /// Writes an entry through each of the agents.
+    pub async fn write_through(
+        http: &HttpClient,
+        writers: &[Arc<history::AgentEndpoint>],
+    ) -> Result<(), String> {
         for agent in writers {
             let written = put(http, std::slice::from_ref(agent), &promoted_name(agent)).await;
             written.map_err(|error| error.to_string())?;

@@ -40,6 +40,8 @@ pub struct DrillHistory {
     pub proxy_clients: Vec<ProxyClientHistory>,
     /// Unordered.
     pub locks: Vec<LockHolding>,
+    /// The requests of clients while they held a lock of a datacenter with sites, unordered.
+    pub holder_requests: Vec<RecordedOperation>,
     /// Health that servers reported of datacenters, unordered.
     pub observations: Vec<HealthObservation>,
     /// Blocking queries that missed the last change of a key.
@@ -94,6 +96,8 @@ pub struct AffectedTargets {
     pub nodes: BTreeSet<String>,
     /// Processes that do not respond at all.
     pub unresponsive: BTreeSet<String>,
+    /// Nodes that are cut off with their site. They only reach a minority of a datacenter with sites.
+    pub isolated: BTreeSet<String>,
     /// Datacenters that may have no leader, each with the time when it had one again.
     pub leaderless: BTreeMap<Datacenter, Option<Duration>>,
     /// Links between datacenters that drop all packets in at least one direction.

@@ -41,6 +41,7 @@ pub fn targets(layout: &FederationLayout) -> DrillTargets {
     DrillTargets {
         agents: agents.collect(),
         indirect: Vec::new(),
+        stretched: layout.datacenters().into_iter().filter(|dc| layout.has_sites(dc)).collect(),
         services: services.collect(),
         instances: instances.collect(),
         routes: layout.routes(),
@@ -62,6 +63,7 @@ pub async fn inventory(http: &HttpClient, layout: &FederationLayout) -> Federati
         let members = DatacenterInventory {
             leader: observe::leader(http, &servers).await,
             servers: names(NodeRole::Server),
+            has_sites: layout.has_sites(&dc),
             clients: names(NodeRole::Client),
             gateways: gateways.collect(),
             instances: instances.map(|instance| instance.name.to_string()).collect(),

@@ -59,6 +59,7 @@ pub fn evaluate(history: &DrillHistory, audit: &WriteAudit) -> Vec<LimitResult> 
     results.extend(proxies::evaluate(history));
     results.extend(write_limits(audit));
     results.extend(locks::evaluate(history));
+    results.extend(locks::no_errors_for_holders(history));
     results.extend(final_state_limits(history, audit));
     results
 }
@@ -300,10 +301,10 @@ fn no_dead_instances(history: &DrillHistory) -> LimitResult {
 fn no_false_loss(history: &DrillHistory) -> LimitResult {
     let lost = history.observations.iter().filter(|observation| observation.health == "lost");
     let unfounded = lost.filter(|observation| {
-        !history
-            .faults
-            .iter()
-            .any(|fault| fault.explains_loss(&observation.by, &observation.of, observation.at))
+        !history.faults.iter().any(|fault| {
+            fault.explains_loss(&observation.by, &observation.of, observation.at)
+                || fault.isolates(&observation.server, observation.at)
+        })
     });
     let details = unfounded.map(|observation| {
         format!(

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use topology::Datacenter;
 
 use crate::drill::history::{
-    AgentEndpoint, HealthObservation, LockHolding, LookupMethod, OperationOutcome,
+    AgentEndpoint, HealthObservation, LockHolding, LookupMethod, OperationKind, OperationOutcome,
     RecordedOperation, ServiceLookup,
 };
 
@@ -79,7 +79,11 @@ impl LiveStatus {
         let Some(counts) = self.counts.get(&operation.to) else { return };
         let which = if operation.succeeded() { &counts.answers } else { &counts.errors };
         which.fetch_add(1, Ordering::Relaxed);
-        let is_written = operation.kind.is_write() && operation.outcome == OperationOutcome::Done;
+        // An agent accepts registrations without its servers.
+        let is_local =
+            matches!(operation.kind, OperationKind::Register | OperationKind::Deregister);
+        let is_written =
+            operation.kind.is_write() && !is_local && operation.outcome == OperationOutcome::Done;
         if is_written && micros(operation.start) > self.last_change.load(Ordering::Relaxed) {
             counts.first_write.fetch_min(micros(operation.end), Ordering::Relaxed);
         }

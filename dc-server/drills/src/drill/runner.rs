@@ -371,6 +371,10 @@ impl DrillRunner<'_> {
             ExpectedState::AcceptsWrites(dc) => {
                 (format!("{dc} acknowledges writes again"), "writes_seconds")
             }
+            ExpectedState::AcceptsEntries => (
+                "all unaffected datacenters accept configuration entries".to_owned(),
+                "entries_seconds",
+            ),
             ExpectedState::LocksHeld(dc) => {
                 (format!("clients hold all locks of {dc}"), "locks_seconds")
             }
@@ -433,7 +437,7 @@ impl DrillRunner<'_> {
     fn is_affected(&self, label: &str) -> bool {
         let mut active =
             self.active.iter().map(|active_fault| &self.faults[active_fault.index].affected);
-        active.any(|affected| affected.nodes.contains(label))
+        active.any(|affected| affected.nodes.contains(label) || affected.isolated.contains(label))
     }
 
     /// Keeps the clients running for some time.

@@ -23,12 +23,15 @@
 //! recover = "all"
 //! ```
 //!
+//! With `each_site = true`, the steps are repeated for each site of the datacenter `{stretched}`. Then `{dc}` is that site,
+//! and `site:{dc}` selects everything that stands there.
+//!
 //! Parsing is a function of the text and the plan.
 
 mod fault;
 mod node_selector;
 
-use std::{ops::RangeInclusive, time::Duration};
+use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 
 use topology::{
     Datacenter,
@@ -36,12 +39,12 @@ use topology::{
     plan::{self, INSTANCES_MAX, TopologyPlan},
 };
 
+use crate::processes::faults::FaultKind;
+
 pub use self::{
     fault::{DrillFault, Flapping},
     node_selector::{DatacenterInventory, NodeSelection, NodeSelector},
 };
-
-use crate::processes::faults::FaultKind;
 
 /// Allowed durations. The whole history is kept in memory.
 const DURATIONS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(600);
@@ -58,7 +61,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 const SNAPSHOT_THRESHOLD: u32 = 256;
 
 /// Built-in drills: name and text, in the order of `causeway drill all`.
-const EMBEDDED: [(&str, &str); 28] = [
+const EMBEDDED: [(&str, &str); 31] = [
     ("lose-leader", include_str!("../../definitions/lose-leader.toml")),
     ("lose-server", include_str!("../../definitions/lose-server.toml")),
     ("lose-datacenter", include_str!("../../definitions/lose-datacenter.toml")),
@@ -66,6 +69,9 @@ const EMBEDDED: [(&str, &str); 28] = [
     ("lose-primary", include_str!("../../definitions/lose-primary.toml")),
     ("lose-lock-holder", include_str!("../../definitions/lose-lock-holder.toml")),
     ("lose-lock-datacenter", include_str!("../../definitions/lose-lock-datacenter.toml")),
+    ("lose-site", include_str!("../../definitions/lose-site.toml")),
+    ("freeze-site", include_str!("../../definitions/freeze-site.toml")),
+    ("cut-site", include_str!("../../definitions/cut-site.toml")),
     ("split-datacenter", include_str!("../../definitions/split-datacenter.toml")),
     ("split-wan", include_str!("../../definitions/split-wan.toml")),
     ("one-way-wan", include_str!("../../definitions/one-way-wan.toml")),
@@ -130,6 +136,8 @@ pub enum ExpectedState {
     /// All remote servers report one of these health values for a datacenter.
     Health(Datacenter, Vec<String>),
     AcceptsWrites(Datacenter),
+    /// All datacenters without a fault accept configuration entries.
+    AcceptsEntries,
     /// Clients hold all locks of a datacenter.
     LocksHeld(Datacenter),
     /// All agents report this state of a datacenter's drain.
@@ -149,10 +157,12 @@ pub struct ScriptContext<'a> {
 }
 
 impl ScriptContext<'_> {
-    /// Expands `{dc}`, `{primary}` and `{others}`. The last one may have several values.
+    /// Expands `{dc}`, `{primary}`, `{stretched}` and `{others}`. The last one may have several values.
     fn expand(self, text: &str) -> Vec<String> {
         let primary = self.plan.primary.as_ref().unwrap_or(&self.plan.datacenters[0].name);
         let text = text.replace("{dc}", self.dc.as_str()).replace("{primary}", primary.as_str());
+        let stretched = self.plan.stretched().map_or("{stretched}", |it| it.name.as_str());
+        let text = text.replace("{stretched}", stretched);
         if !text.contains("{others}") {
             return vec![text];
         }
@@ -200,6 +210,11 @@ impl DrillScript {
         })
     }
 
+    /// Returns whether a drill repeats its steps for each site.
+    pub fn needs_sites(text: &str) -> bool {
+        document::read(text, |root| root.flag("each_site")).unwrap_or_default()
+    }
+
     /// Starts at least as many instances of each service as the drill needs, and lets servers write
     /// snapshots soon.
     pub fn adapt_plan(text: &str, plan: &mut TopologyPlan) -> Result<(), DocumentError> {
@@ -218,13 +233,24 @@ impl DrillScript {
         context: ScriptContext<'_>,
     ) -> Result<Self, DocumentError> {
         document::read(text, |root| {
-            root.check_keys(&["about", "plan", "instances", "recovery", "step"])?;
+            root.check_keys(&["about", "plan", "instances", "recovery", "each_site", "step"])?;
             let sections = root.sections("step")?;
             if sections.len() > STEPS_MAX {
                 let reason = format!("{} steps exceed the maximum of {STEPS_MAX}", sections.len());
                 return Err(root.error("step", reason));
             }
-            let steps = sections.iter().map(|section| DrillStep::parse(section, context));
+            let targets = match (root.flag("each_site")?, context.plan.stretched()) {
+                (true, Some(stretched)) => BTreeSet::from_iter(&stretched.sites),
+                (true, None) => {
+                    return Err(
+                        root.error("each_site", "the plan has no sites: use the plan global")
+                    );
+                }
+                _ => BTreeSet::from([context.dc]),
+            };
+            let steps = targets.into_iter().flat_map(|dc| {
+                sections.iter().map(move |it| DrillStep::parse(it, ScriptContext { dc, ..context }))
+            });
             let steps = steps.collect::<Result<Vec<_>, _>>()?;
             if !steps.iter().any(|step| matches!(step, DrillStep::Inject(_))) {
                 return Err(root.error("step", "no fault: add a [[step]] with break"));
@@ -295,6 +321,7 @@ impl Expectation {
         let states = section.texts("expect")?;
         let state = match states.as_slice() {
             ["served"] => ExpectedState::ServicesReachable,
+            ["entries"] => ExpectedState::AcceptsEntries,
             ["renewed"] => ExpectedState::LeavesRenewed,
             ["writes"] => ExpectedState::AcceptsWrites(context.datacenter(section, "of")?),
             ["drained"] => ExpectedState::Drain(context.datacenter(section, "of")?, "drained"),
@@ -305,7 +332,7 @@ impl Expectation {
                 if let Some(other) = states.iter().find(|it| !HEALTH_VALUES.contains(*it)) {
                     let all = HEALTH_VALUES.join(", ");
                     let reason = format!(
-                        "unknown state {other:?}; available: served, writes, locks, drained, returned, renewed, {all}"
+                        "unknown state {other:?}; available: served, writes, entries, locks, drained, returned, renewed, {all}"
                     );
                     return Err(section.error("expect", reason));
                 }

@@ -66,6 +66,8 @@ pub struct DrillTargets {
     pub agents: Vec<Arc<AgentEndpoint>>,
     /// Datacenters without an accessible agent, reached only through other datacenters.
     pub indirect: Vec<Datacenter>,
+    /// Datacenters whose servers have sites.
+    pub stretched: Vec<Datacenter>,
     /// Services to look up, with the datacenters where they must resolve.
     pub services: BTreeMap<Arc<str>, Vec<Datacenter>>,
     /// Known instances, by address.
@@ -213,6 +215,7 @@ impl DrillWorkload {
             history.lookups.extend(part.lookups);
             history.proxy_clients.extend(part.proxy_clients);
             history.locks.extend(part.locks);
+            history.holder_requests.extend(part.holder_requests);
             history.observations.extend(part.observations);
             history.missed_updates.extend(part.missed_updates);
         }

@@ -72,6 +72,10 @@ pub fn render(
         if !gateways.is_empty() {
             config["federation"] = json!({ "gateways": gateways });
         }
+        if let Some(site) = &node.site {
+            config["site"] = json!(site);
+            config["witness"] = json!(node.is_witness);
+        }
         if let Some(entries) = layout.snapshot_threshold {
             config["raft_snapshot_threshold"] = json!(entries);
         }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use topology::{
-    Datacenter, NodeName, NodeRole,
+    Datacenter, NodeName, NodeRole, Site,
     plan::{PlannedFailover, PlannedMesh, PlannedService, TopologyPlan},
 };
 
@@ -29,6 +29,9 @@ pub struct NodeLayout {
     pub dc: Datacenter,
     pub name: NodeName,
     pub role: NodeRole,
+    /// `None` if it stands in the place of its datacenter.
+    pub site: Option<Site>,
+    pub is_witness: bool,
     /// The node's own address, with the standard ports.
     pub ip: Ipv4Addr,
     /// Address for links from other agents. Differs from `ip` only after a change of addresses.
@@ -89,6 +92,11 @@ impl NodeLayout {
         self.name.wan_name(&self.dc)
     }
 
+    /// Returns its end of the links of the plan.
+    pub fn place(&self) -> &Site {
+        self.site.as_ref().unwrap_or(&self.dc)
+    }
+
     pub fn data(&self) -> PathBuf {
         self.dir.join("data")
     }
@@ -104,13 +112,23 @@ impl FederationLayout {
     ) -> Self {
         let (mut nodes, mut gateways) = (Vec::new(), Vec::new());
         for (dc_nth, site) in plan.datacenters.iter().enumerate() {
-            let servers = site.server_names().map(|name| (name, NodeRole::Server));
-            let clients = site.client_names().map(|name| (name, NodeRole::Client));
-            for (nth, (name, role)) in servers.chain(clients).enumerate() {
+            for (nth, (name, role, place)) in site.nodes().enumerate() {
                 let dir = dir.join(site.name.as_str()).join(name.as_str());
                 let NodeAddresses { own: ip, lan, wan } = addresses(dc_nth, nth);
-                let dc = site.name.clone();
-                nodes.push(NodeLayout { dc, name, role, ip, bind: ip, lan, wan, dir });
+                let (dc, is_witness) = (site.name.clone(), site.witness.as_ref() == Some(place));
+                let site = (!site.sites.is_empty()).then(|| place.clone());
+                nodes.push(NodeLayout {
+                    dc,
+                    name,
+                    role,
+                    site,
+                    is_witness,
+                    ip,
+                    bind: ip,
+                    lan,
+                    wan,
+                    dir,
+                });
             }
             for (nth, name) in
                 (usize::from(site.servers + site.clients)..).zip(site.gateway_names())
@@ -161,6 +179,10 @@ impl FederationLayout {
     pub fn failover_of(&self, service: &str) -> &PlannedFailover {
         let planned = self.services.iter().find(|planned| planned.name == service);
         planned.map_or(&PlannedFailover::None, |planned| &planned.failover)
+    }
+
+    pub fn has_sites(&self, dc: &Datacenter) -> bool {
+        self.datacenter(dc).any(|node| node.site.is_some())
     }
 
     /// Returns the datacenters in the order of the plan.

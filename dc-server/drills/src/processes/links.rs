@@ -5,7 +5,7 @@ use std::{
     net::Ipv4Addr,
 };
 
-use topology::{Datacenter, NodeRole, link::LinkQuality, plan::PlannedLinks};
+use topology::{NodeRole, Site, link::LinkQuality, plan::PlannedLinks};
 
 use crate::processes::{
     LocalFederation, Platform, RelayScope,
@@ -27,7 +27,7 @@ pub(crate) struct NodeLinks {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct NodeLocation {
-    dc: Datacenter,
+    place: Site,
     ip: Ipv4Addr,
 }
 
@@ -42,11 +42,12 @@ impl NodeLinks {
         if relayed == RelayScope::Off {
             return Ok(None);
         }
-        let nodes = layout.nodes.iter().map(|it| (it.label(), &it.dc, it.ip));
+        let nodes = layout.nodes.iter().map(|it| (it.label(), it.place(), it.ip));
         let gateways = layout.gateways.iter().map(|it| (it.label(), &it.dc, it.ip));
         let locations = nodes.chain(gateways);
-        let locations =
-            locations.map(|(label, dc, ip)| (label, NodeLocation { dc: dc.clone(), ip })).collect();
+        let locations = locations
+            .map(|(label, place, ip)| (label, NodeLocation { place: place.clone(), ip }))
+            .collect();
         let relay = PacketRelay::bind(&relayed_hosts(layout, relayed), SEED)
             .map_err(|source| ProcessesError::Relay { source })?;
         let links = Self { relay, locations, planned };
@@ -58,7 +59,9 @@ impl NodeLinks {
     fn restore(&self) {
         let all = || self.locations.values();
         self.relay.set_links(all().flat_map(|from| {
-            all().map(|to| ((from.ip.into(), to.ip.into()), self.planned.quality(&from.dc, &to.dc)))
+            all().map(|to| {
+                ((from.ip.into(), to.ip.into()), self.planned.quality(&from.place, &to.place))
+            })
         }));
     }
 

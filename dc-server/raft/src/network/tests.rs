@@ -36,7 +36,7 @@ impl RaftTransport for RecordingTransport {
 }
 
 fn peer() -> RaftNode {
-    RaftNode { name: "s1".parse().unwrap(), addr: "10.0.0.1:8300".parse().unwrap() }
+    RaftNode::new("s1".parse().unwrap(), "10.0.0.1:8300".parse().unwrap())
 }
 
 fn id(index: u64) -> LogId {

@@ -70,7 +70,7 @@ impl Disk for FailingDisk {
 
 fn peers(cluster: &RaftTestCluster, ids: &[u64]) -> Vec<Peer> {
     let peer = |id: &u64| {
-        let RaftNode { name, addr } = cluster.peer(*id);
+        let RaftNode { name, addr, .. } = cluster.peer(*id);
         Peer { id: *id, label: name, addr, voter: true }
     };
     ids.iter().map(peer).collect()
@@ -229,7 +229,7 @@ async fn a_server_without_data_is_not_recovered() {
 #[tokio::test(start_paused = true)]
 async fn the_file_is_removed_only_after_the_recovery() {
     let (cluster, [id, _]) = cluster_without_quorum(45, 1000).await;
-    let RaftNode { name, addr } = cluster.peer(id);
+    let RaftNode { name, addr, .. } = cluster.peer(id);
     let me = MemberProfile {
         name,
         id: NodeId(Uuid::from_u64_pair(id, 0)),

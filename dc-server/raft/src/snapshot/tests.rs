@@ -13,7 +13,7 @@ use crate::{
 
 fn meta(index: u64) -> SnapshotMeta {
     let id = |index| Some(LogId::new(LeaderId::new(3, 1), index));
-    let peer = RaftNode { name: "s1".parse().unwrap(), addr: "10.0.0.1:8300".parse().unwrap() };
+    let peer = RaftNode::new("s1".parse().unwrap(), "10.0.0.1:8300".parse().unwrap());
     let members = Members::new(
         vec![[1].into()],
         [(1, peer)].into_iter().collect::<std::collections::BTreeMap<_, _>>(),

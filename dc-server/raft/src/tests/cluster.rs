@@ -118,10 +118,10 @@ impl RaftTestCluster {
     }
 
     pub(crate) fn peer(&self, id: u64) -> RaftNode {
-        RaftNode {
-            name: NodeName::new(format!("s{id}")).unwrap(),
-            addr: format!("10.0.0.{id}:8300").parse().unwrap(),
-        }
+        RaftNode::new(
+            NodeName::new(format!("s{id}")).unwrap(),
+            format!("10.0.0.{id}:8300").parse().unwrap(),
+        )
     }
 
     pub(crate) fn disk(&self, id: u64) -> MemoryDisk {
@@ -141,7 +141,7 @@ impl RaftTestCluster {
 
     /// Starts a server on the given disk.
     pub(crate) async fn start_on(&mut self, id: u64, disk: Arc<dyn Disk>) {
-        let RaftNode { name, addr } = self.peer(id);
+        let RaftNode { name, addr, .. } = self.peer(id);
         let config = Config {
             id,
             name,

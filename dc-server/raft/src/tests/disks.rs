@@ -55,7 +55,7 @@ async fn start_on(disk: Arc<dyn Disk>, snapshot_entries: u64) -> Result<Raft, St
     };
     let raft = Raft::start(config, disk, Arc::new(UnreachableTransport)).await?;
     if !raft.is_bootstrapped().await.unwrap() {
-        raft.bootstrap([(1, RaftNode { name, addr })].into()).await.unwrap();
+        raft.bootstrap([(1, RaftNode::new(name, addr))].into()).await.unwrap();
     }
     let mut leadership = raft.leadership();
     let is_elected = leadership.wait_for(|now| now.leader == Some(1));

@@ -42,7 +42,7 @@ async fn a_removed_server_is_no_longer_a_member() {
     let leader = cluster.bootstrap().await;
     let removed = cluster.other(leader);
     let raft = cluster.raft(leader);
-    raft.remove_by_operator(removed).await.unwrap();
+    raft.remove_by_operator(removed, None).await.unwrap();
     assert!(raft.was_removed(removed), "autopilot must not add it again");
     let ids: Vec<u64> = raft.servers().into_iter().map(|server| server.id).collect();
     assert!(!ids.contains(&removed) && ids.len() == 2, "{ids:?}");

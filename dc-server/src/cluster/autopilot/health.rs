@@ -124,7 +124,7 @@ mod tests {
             id,
             name: name.clone(),
             addr,
-            logged: RaftNode { name, addr },
+            logged: RaftNode::new(name, addr),
             voter: true,
             leader: id == 1,
             responsive: true,

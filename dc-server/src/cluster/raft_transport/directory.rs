@@ -52,10 +52,7 @@ impl ServerDirectory {
 
 impl RaftServerIndex {
     fn new(members: Arc<Vec<PoolMember>>) -> Self {
-        let peer = |(id, member): (u64, &PoolMember)| {
-            let profile = &member.profile;
-            Some((id, RaftNode { name: profile.name.clone(), addr: profile.link? }))
-        };
+        let peer = |(id, member): (u64, &PoolMember)| Some((id, RaftNode::of(&member.profile)?));
         let servers = servers_by_id(members.iter()).into_iter().filter_map(peer).collect();
         Self { members, servers }
     }

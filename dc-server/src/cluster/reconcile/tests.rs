@@ -202,7 +202,7 @@ fn a_server_that_responds_in_raft_has_time_to_refute_its_failure() {
         id: failed.profile.id.raft_id(),
         name: name.clone(),
         addr,
-        logged: raft::protocol::RaftNode { name: name.clone(), addr },
+        logged: raft::protocol::RaftNode::new(name.clone(), addr),
         voter: true,
         leader: false,
         responsive,

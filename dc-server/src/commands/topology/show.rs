@@ -45,12 +45,17 @@ fn mesh_text(mesh: &PlannedMesh) -> String {
 fn plan_json(plan: &TopologyPlan) -> Value {
     let names = |all: &[Datacenter]| all.iter().map(Datacenter::to_string).collect::<Vec<_>>();
     let datacenters = plan.datacenters.iter().map(|site| {
-        json!({
+        let mut datacenter = json!({
             "name": site.name.as_str(),
             "servers": site.servers,
             "clients": site.clients,
             "gateways": site.gateways,
-        })
+        });
+        if !site.sites.is_empty() {
+            datacenter["sites"] = json!(site.sites);
+            datacenter["witness"] = json!(site.witness);
+        }
+        datacenter
     });
     let services = plan.services.iter().map(|service| {
         let failover = match &service.failover {

@@ -64,6 +64,8 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("addresses", Block),
     used("addresses.http", Text).templates(),
     used("addresses.https", Text).templates(),
+    used("addresses.remote_http", Text).templates(),
+    used("addresses.remote_https", Text).templates(),
     used("addresses.dns", Text).templates(),
     used("addresses.grpc", Text).templates(),
     used("addresses.grpc_tls", Text).templates(),
@@ -74,6 +76,8 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
         "Port of the HTTPS API. Requires certificates (tls.https or tls.defaults) unless \
          the agent is reachable only from this machine.",
     ),
+    used("ports.remote_http", Port),
+    used("ports.remote_https", Port),
     used("ports.dns", Port)
         .default_integer(8600)
         .flag("dns-port=port", "DNS port (UDP and TCP). The default is 8600; -1 disables it."),
@@ -131,6 +135,9 @@ pub struct AgentAddresses {
     pub wan: Option<AdvertisedEndpoint>,
     pub http: Vec<ListenAddress>,
     pub https: Vec<ListenAddress>,
+    /// The HTTP API again, with keys, transactions and sessions of `http_config.remote_datacenter`.
+    pub remote_http: Vec<ListenAddress>,
+    pub remote_https: Vec<ListenAddress>,
     /// For Envoy.
     pub grpc: Vec<ListenAddress>,
     pub grpc_tls: Vec<ListenAddress>,
@@ -143,6 +150,16 @@ impl AgentAddresses {
     /// Returns whether RPC and gossip are reachable only from this machine.
     pub fn are_loopback_only(&self) -> bool {
         self.endpoints().all(|endpoint| endpoint.reachable_address().is_none())
+    }
+
+    /// Returns all listeners of the HTTP API without TLS.
+    pub fn plain_http(&self) -> impl Iterator<Item = &ListenAddress> {
+        self.http.iter().chain(&self.remote_http)
+    }
+
+    /// Returns all listeners of the HTTP API with TLS.
+    pub fn tls_http(&self) -> impl Iterator<Item = &ListenAddress> {
+        self.https.iter().chain(&self.remote_https)
     }
 
     /// Returns the endpoints of RPC and gossip, without those of further segments.
@@ -215,8 +232,12 @@ impl<'a> ConfigBuilder<'a> {
                 .map(|port| endpoint(wan, advertise_wan, port)),
             http: self.listeners("addresses.http", http_port),
             https: self.listeners("addresses.https", https_port),
-            grpc: self.grpc_listeners("addresses.grpc", grpc_port),
-            grpc_tls: self.grpc_listeners("addresses.grpc_tls", self.port("ports.grpc_tls")),
+            remote_http: self
+                .further_listeners("addresses.remote_http", self.port("ports.remote_http")),
+            remote_https: self
+                .further_listeners("addresses.remote_https", self.port("ports.remote_https")),
+            grpc: self.further_listeners("addresses.grpc", grpc_port),
+            grpc_tls: self.further_listeners("addresses.grpc_tls", self.port("ports.grpc_tls")),
             dns: self.dns_listeners(dns_port),
             unix: self.unix_sockets(),
         };
@@ -312,7 +333,7 @@ impl<'a> ConfigBuilder<'a> {
     }
 
     /// A socket file in `client_addr` is that of the HTTP API.
-    fn grpc_listeners(&mut self, path: &'static str, port: Option<u16>) -> Vec<ListenAddress> {
+    fn further_listeners(&mut self, path: &'static str, port: Option<u16>) -> Vec<ListenAddress> {
         let is_own = self.client_addrs(path).0 == path;
         let mut listeners = self.listeners(path, port);
         listeners.retain(|listener| is_own || listener.ip().is_some());
@@ -359,6 +380,8 @@ impl<'a> ConfigBuilder<'a> {
         udp.extend(&dns);
         let mut all_tcp = tcp("ports.http", &addresses.http);
         all_tcp.extend(tcp("ports.https", &addresses.https));
+        all_tcp.extend(tcp("ports.remote_http", &addresses.remote_http));
+        all_tcp.extend(tcp("ports.remote_https", &addresses.remote_https));
         all_tcp.extend(dns);
         for listeners in [udp, all_tcp] {
             let mut used: BTreeMap<u16, (&str, IpAddr)> = BTreeMap::new();

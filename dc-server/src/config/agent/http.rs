@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use hyper::header::{HeaderName, HeaderValue};
 use lan_agent::http::{network::Network, rules::HEAD_LEN_MAX};
 use serde::Serialize;
+use topology::Datacenter;
 
 use crate::config::{
     build::ConfigBuilder,
     keys::{
         ConfigKey, NOT_IMPLEMENTED,
-        ValueKind::{Block, Bool, Integer, TextList, TextMap, Time},
+        ValueKind::{Block, Bool, Integer, Text, TextList, TextMap, Time},
         alias, ignored, used,
     },
 };
@@ -27,6 +28,7 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     ),
     used("http_config.max_header_bytes", Integer),
     used("http_config.catalog_failover", Bool),
+    used("http_config.remote_datacenter", Text),
     ignored("http_config.use_cache", Bool, NOT_IMPLEMENTED),
     ignored("http_config.read_timeout", Time, FIXED_HTTP_TIMEOUTS),
     ignored("http_config.read_header_timeout", Time, FIXED_HTTP_TIMEOUTS),
@@ -57,6 +59,8 @@ pub struct HttpOptions {
     pub max_header_bytes: usize,
     /// Whether the catalog shows the instances that answer lookups, instead of the registered ones.
     pub catalog_failover: bool,
+    /// Whose keys, transactions and sessions the listeners `remote_http` and `remote_https` serve.
+    pub remote_datacenter: Option<Datacenter>,
 }
 
 impl ConfigBuilder<'_> {
@@ -87,7 +91,19 @@ impl ConfigBuilder<'_> {
             allow_write_http_from,
             max_header_bytes: self.head_len(),
             catalog_failover: self.bool("http_config.catalog_failover"),
+            remote_datacenter: self.remote_datacenter(),
         }
+    }
+
+    fn remote_datacenter(&mut self) -> Option<Datacenter> {
+        const PATH: &str = "http_config.remote_datacenter";
+        let has_port = self.port("ports.remote_http").or(self.port("ports.remote_https")).is_some();
+        if has_port != self.text(PATH).is_some() {
+            self.add_rule_violation(format!(
+                "{PATH} and ports.remote_http (or ports.remote_https) need each other: set both"
+            ));
+        }
+        self.datacenter(PATH)
     }
 
     fn head_len(&mut self) -> usize {

@@ -126,7 +126,8 @@ impl ConfigBuilder<'_> {
                 .filter(|it| !it.grpc_tls.is_empty())
                 .map(|_| self.interface_tls("tls.grpc")),
         };
-        let Some(addresses) = addresses.filter(|addresses| !addresses.https.is_empty()) else {
+        let Some(addresses) = addresses.filter(|addresses| addresses.tls_http().next().is_some())
+        else {
             return tls;
         };
         let has_issued = self.bool("auto_encrypt.tls") || self.bool("auto_config.enabled");

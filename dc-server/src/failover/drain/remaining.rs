@@ -6,10 +6,13 @@ use serde::Serialize;
 use topology::{Datacenter, drain::DatacenterDrain};
 use wan_federation::{DatacenterHealth, health::Degradation};
 
-use crate::failover::{
-    forecast::report::FailoverReport,
-    readiness::{ReadinessRule, is_accepted, names_finding},
-    usage::is_internal_service,
+use crate::{
+    context::stretched::StretchedDatacenter,
+    failover::{
+        forecast::report::FailoverReport,
+        readiness::{ReadinessRule, is_accepted, names_finding},
+        usage::is_internal_service,
+    },
 };
 
 /// A lookup that returns instances of a drained datacenter.
@@ -61,6 +64,23 @@ pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<Remain
 /// Returns whether it is known that only accepted lookups remain.
 pub fn is_drained(remaining: &[RemainingLookup], report: &FailoverReport) -> bool {
     remaining.iter().all(|lookup| lookup.accepted) && report.missing().next().is_none()
+}
+
+/// Returns the other datacenters whose leader stands in the site that a drain empties. Their autopilot moves it.
+pub fn leaders_in_site(
+    drain: &DatacenterDrain,
+    stretched: &[StretchedDatacenter],
+) -> Vec<Datacenter> {
+    let site = &drain.datacenter;
+    let leads = |dc: &&StretchedDatacenter| {
+        dc.name != *site && dc.layout.as_ref().is_some_and(|it| it.leader_site() == Some(site))
+    };
+    stretched
+        .iter()
+        .filter(|_| drain.empties_site())
+        .filter(leads)
+        .map(|dc| dc.name.clone())
+        .collect()
 }
 
 /// Returns why a datacenter cannot take lookups back.

@@ -20,7 +20,8 @@ use crate::{
         drain::{
             progress::waits_for_instances,
             remaining::{
-                RemainingLookup, health_obstacle, instances_obstacle, is_drained, remaining,
+                RemainingLookup, health_obstacle, instances_obstacle, is_drained, leaders_in_site,
+                remaining,
             },
         },
         forecast::report::FailoverReport,
@@ -43,6 +44,9 @@ pub(crate) struct DrainStatus {
     remaining: Vec<RemainingLookup>,
     /// Their number, including those that are not listed.
     remaining_count: usize,
+    /// The datacenters whose leader has not left the site of this one yet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    leader_of: Vec<Datacenter>,
     /// Why lookups do not return although they should.
     #[serde(skip_serializing_if = "Option::is_none")]
     return_waits_for: Option<String>,
@@ -103,7 +107,9 @@ impl FailoverRequests {
                 || is_overdue(drain);
             if is_needed { self.stale_loss_report(&drain.datacenter).await.ok() } else { None }
         }));
-        let ((usage, reports), view) = (tokio::join!(usage, reports), self.failover.view());
+        let (usage, reports, stretched) =
+            tokio::join!(usage, reports, self.context.stretched_datacenters());
+        let view = self.failover.view();
         let status = |(drain, report): (DatacenterDrain, Option<FailoverReport>)| {
             let dc = &drain.datacenter;
             let should_return = is_overdue(&drain) || drain.state == DrainState::Returning;
@@ -117,6 +123,7 @@ impl FailoverRequests {
             });
             let mut status = DrainStatus::new(drain, &usage);
             status.return_waits_for = obstacle.filter(|_| should_return);
+            status.leader_of = leaders_in_site(&status.drain, &stretched);
             status.check_drained(report.as_ref(), access);
             hide_in_drain(&mut status.drain, access);
             status
@@ -135,6 +142,7 @@ impl DrainStatus {
         Self {
             remaining: Vec::new(),
             remaining_count: 0,
+            leader_of: Vec::new(),
             return_waits_for: None,
             last_lookup_ms: ages.min().copied(),
             open_connections: traffic.map(|traffic| traffic.open_connections),
@@ -150,7 +158,9 @@ impl DrainStatus {
             return;
         }
         self.remaining = report.map(|report| remaining(&self.drain, report)).unwrap_or_default();
-        if !report.is_some_and(|report| is_drained(&self.remaining, report)) {
+        if !report.is_some_and(|report| is_drained(&self.remaining, report))
+            || !self.leader_of.is_empty()
+        {
             self.drain.state = DrainState::Draining;
         }
         self.unknown.extend(report.into_iter().flat_map(FailoverReport::missing).cloned());

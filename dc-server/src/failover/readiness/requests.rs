@@ -25,16 +25,19 @@ use topology::{
     Datacenter,
     drain::{DrainState, PracticeResult},
 };
-use wan_federation::DatacenterHealth;
+use wan_federation::{DatacenterHealth, health::Degradation};
 
-use crate::failover::{
-    forecast::{AvailableWeights, available_weights, report::FailoverReport},
-    hidden_names::{hide_in_findings, hide_in_result},
-    readiness::{
-        Finding, MeasuredUse, OtherDatacenter, Readiness, ReadinessFacts, ReadinessReport,
+use crate::{
+    context::stretched::StretchedDatacenter,
+    failover::{
+        forecast::{AvailableWeights, available_weights, report::FailoverReport},
+        hidden_names::{hide_in_findings, hide_in_result},
+        readiness::{
+            Finding, MeasuredUse, OtherDatacenter, Readiness, ReadinessFacts, ReadinessReport,
+        },
+        requests::FailoverRequests,
+        usage::requests::{UsageByDatacenter, traffic_to},
     },
-    requests::FailoverRequests,
-    usage::requests::{UsageByDatacenter, traffic_to},
 };
 
 /// The name of the health check that reports how much of its capacity a service uses: its output begins
@@ -52,6 +55,7 @@ pub(crate) struct FederationFacts {
     weights: AvailableWeights,
     measured_use: MeasuredUse,
     usage: UsageByDatacenter,
+    stretched: Vec<StretchedDatacenter>,
 }
 
 /// Everything about the loss of a datacenter that is asked for elsewhere.
@@ -148,6 +152,7 @@ impl FailoverRequests {
     ) -> Result<Arc<FederationFacts>, RpcError> {
         let mut usage = self.remote_usage_by_datacenter(request).await;
         self.remove_ended_locks(request, &mut usage).await;
+        let stretched = self.context.stretched_datacenters().await;
         let (view, mut measured_use) = (self.failover.view(), MeasuredUse::new());
         for dc in view.datacenters() {
             dc.state.iter().for_each(|state| add_measured_use(&dc.name, state, &mut measured_use));
@@ -156,6 +161,7 @@ impl FailoverRequests {
             weights: available_weights(&view, None)?,
             measured_use,
             usage,
+            stretched,
         }))
     }
 
@@ -167,7 +173,7 @@ impl FailoverRequests {
         federation: Arc<FederationFacts>,
     ) -> Result<GatheredFacts, RpcError> {
         let failover = self.loss_report(request, dc).await?;
-        let others = self.other_datacenters(dc, &federation.usage);
+        let others = self.other_datacenters(dc, &federation);
         Ok(GatheredFacts { failover, federation, others })
     }
 
@@ -183,6 +189,7 @@ impl FailoverRequests {
             measured_use: &gathered.federation.measured_use,
             traffic: traffic_to(dc, &gathered.federation.usage),
             others: &gathered.others,
+            stretched: &gathered.federation.stretched,
             data_age_max: self.mirrors.limits().fresh,
             is_primary: self.context.primary.current().dc == *dc,
             accepted: {
@@ -208,7 +215,7 @@ impl FailoverRequests {
     fn other_datacenters(
         &self,
         dc: &Datacenter,
-        usage: &UsageByDatacenter,
+        FederationFacts { usage, stretched, .. }: &FederationFacts,
     ) -> Vec<OtherDatacenter> {
         let home = &self.context.home;
         let federation = self.context.federation.iter();
@@ -218,6 +225,10 @@ impl FailoverRequests {
                 DatacenterHealth::Healthy => format!("is {state}"),
                 _ => format!("is {state}: {}", verdict.evidence),
             });
+            // Failed servers in its sites are counted by the rule for its majority.
+            let is_beside = stretched.iter().any(|it| it.name == name && it.sites.contains(dc));
+            let is_partial = verdict.health == DatacenterHealth::Degraded(Degradation::Partial);
+            let problem = problem.filter(|_| !(is_beside && is_partial));
             let data_age = match name == *home {
                 true => Some(self.context.raft.last_contact()),
                 false => self.mirrors.get(&name).and_then(|mirror| mirror.age()),

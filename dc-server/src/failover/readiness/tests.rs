@@ -48,6 +48,7 @@ impl Federation {
             others: &self.others,
             data_age_max: Duration::from_secs(10),
             is_primary: false,
+            stretched: &[],
             accepted: self.accepted.clone(),
         })
     }

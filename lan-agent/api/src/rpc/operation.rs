@@ -507,7 +507,10 @@ operations! {
     /// Changes the Raft cluster of the datacenter that answers.
     80 RaftChange(change: RaftChange) =>
         effect: Write, place: Leader, priority: Internal,
-        needs: whole(Resource::Operator, Access::Write);
+        needs: match change {
+            RaftChange::Leave { .. } => Server,
+            _ => whole(Resource::Operator, Access::Write),
+        };
 
     /// Saves or restores the replicated state. The permission is that for changes, because snapshots
     /// contain all tokens.
@@ -602,6 +605,10 @@ pub enum RaftChange {
     RemoveId(Text),
     /// Removes the server with this address for Raft messages. Returns nothing.
     RemoveAddress(Text),
+    /// Removes the server with this ID or address, even if a site then has half of the voters or more.
+    ForceRemove(Text),
+    /// Removes the server with this Raft ID, which is about to leave. Only servers with a site send it.
+    Leave { id: u64, force: bool },
 }
 
 /// Parameters of [`Operation::FailoverExplain`].

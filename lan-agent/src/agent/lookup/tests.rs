@@ -133,6 +133,10 @@ impl RpcClient for ScriptedServers {
 }
 
 impl ServerControl for ScriptedServers {
+    fn resign(&self, _: bool) -> SendFuture<Result<(), RpcError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     fn authorizer(&self, _secret: &Secret) -> SendFuture<Result<Arc<Authorizer>, RpcError>> {
         Box::pin(std::future::ready(match self.has_tokens.load(Ordering::Relaxed) {
             true => Ok(Authorizer::unrestricted()),

@@ -31,6 +31,10 @@ impl FakeServerControl {
 }
 
 impl ServerControl for FakeServerControl {
+    fn resign(&self, _: bool) -> SendFuture<Result<(), RpcError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     fn authorizer(&self, _secret: &Secret) -> SendFuture<Result<Arc<Authorizer>, RpcError>> {
         Box::pin(std::future::ready(Ok(Authorizer::unrestricted())))
     }

@@ -57,7 +57,7 @@ fn last_lookups<'a>(
             *known = lookup;
         }
     }
-    last.into_values()
+    last.into_values().filter(|it| !history.was_unresponsive(&it.via.label, it.start, it.end))
 }
 
 fn datacenters(lookup: &ServiceLookup) -> BTreeSet<String> {

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::zero_limit;
+use super::{none_of, zero_limit};
 use crate::{
-    drill::history::{DrillHistory, LockEndReason, LockHolding},
+    drill::history::{DrillHistory, LockEndReason, LockHolding, RecordedOperation},
     report::LimitResult,
 };
 
@@ -57,6 +57,17 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
         zero_limit("the fencing numbers of every lock increase", &disordered),
         zero_limit("no session of an unaffected node ends before its TTL", &ended_early),
     ]
+}
+
+/// Clients give up a lock at the first error. Returns `None` if no datacenter has sites.
+pub(super) fn no_errors_for_holders(history: &DrillHistory) -> Option<LimitResult> {
+    let is_unaffected =
+        |it: &&RecordedOperation| !history.faults.iter().any(|fault| fault.explains_failure(it));
+    let requests: Vec<_> = history.holder_requests.iter().filter(is_unaffected).collect();
+    let failed =
+        requests.iter().filter(|it| !it.succeeded()).map(|it| super::describe(history, it));
+    let what = "no holder of a lock in another site sees an error";
+    (!requests.is_empty()).then(|| none_of(what, &Vec::from_iter(failed), requests.len()))
 }
 
 /// Whether the datacenter lost its data, including the lock, after the lock was acquired.

@@ -109,6 +109,11 @@ impl DrillRunner<'_> {
                 sleep(HANDSHAKE_INTERVAL).await;
                 Err(outdated)
             }
+            WaitCondition::Expected(ExpectedState::AcceptsEntries) => {
+                let written =
+                    TestConfigEntries::write_through(&self.http, &self.unaffected_agents()).await;
+                written.map(|()| self.start.elapsed()).map_err(|missing| vec![missing])
+            }
             WaitCondition::Expected(state) => self.check_expected(state),
             WaitCondition::Promoted { dc, writers } => {
                 let promoted = TestConfigEntries::promote(&self.http, dc, writers).await;
@@ -143,7 +148,9 @@ impl DrillRunner<'_> {
                 self.live.first_write(dc).ok_or_else(missing)
             }
             ExpectedState::LocksHeld(dc) => self.live.locks_held_since(dc),
-            ExpectedState::Drain(..) | ExpectedState::LeavesRenewed => Err(Vec::new()),
+            ExpectedState::Drain(..)
+            | ExpectedState::LeavesRenewed
+            | ExpectedState::AcceptsEntries => Err(Vec::new()),
         }
     }
 

@@ -43,6 +43,8 @@ pub enum NodeSelection {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DatacenterInventory {
     pub servers: Vec<String>,
+    /// Whether they have sites. Then clients must not notice an election.
+    pub has_sites: bool,
     /// `None` if unknown.
     pub leader: Option<String>,
     /// `None` if unknown.
@@ -72,14 +74,34 @@ impl NodeSelector {
     ) -> Result<Vec<Self>, DocumentError> {
         let texts = section.texts(key)?.into_iter().flat_map(|text| context.expand(text));
         let all = texts.map(|name| {
-            Self::parse(&name, context, names).map_err(|reason| section.error(key, reason))
+            let parsed = match name.strip_prefix("site:") {
+                Some(site) => Self::in_site(site, context.plan),
+                None => Self::parse(&name, context, names).map(|one| vec![one]),
+            };
+            parsed.map_err(|reason| section.error(key, reason))
         });
-        let all = all.collect::<Result<Vec<_>, _>>()?;
+        let all = all.collect::<Result<Vec<_>, _>>()?.concat();
         match all.is_empty() {
             true => Err(section
                 .error(key, "is missing: specify a datacenter, or nodes such as server-1.dc2")),
             false => Ok(all),
         }
+    }
+
+    /// Selects the datacenter with the name of a site, and the nodes of others that stand there.
+    fn in_site(site: &str, plan: &TopologyPlan) -> Result<Vec<Self>, String> {
+        let mut all = Vec::new();
+        for planned in &plan.datacenters {
+            let select = |selection| Self { dc: planned.name.clone(), selection };
+            let mut nodes = planned.nodes().filter(|(.., place)| place.as_str() == site);
+            match planned.sites.is_empty() {
+                true => all.extend(nodes.next().map(|_| select(NodeSelection::All))),
+                false => {
+                    all.extend(nodes.map(|(name, ..)| select(NodeSelection::Named(name.into()))))
+                }
+            }
+        }
+        if all.is_empty() { Err(format!("nothing stands in the site {site:?}")) } else { Ok(all) }
     }
 
     fn parse(text: &str, context: ScriptContext<'_>, names: ListNames) -> Result<Self, String> {

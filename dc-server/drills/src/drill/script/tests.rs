@@ -37,8 +37,24 @@ fn every_drill_supports_two_datacenters_and_gateways() {
     for (plan, (name, text)) in
         ["two-dc", "five-dc-gateways"].iter().flat_map(|plan| EMBEDDED.map(|it| (plan, it)))
     {
-        parse_embedded(plan, name, text);
+        if !DrillScript::needs_sites(text) {
+            parse_embedded(plan, name, text);
+        }
     }
+}
+
+#[test]
+fn a_drill_for_each_site_selects_everything_that_stands_there() {
+    let text = DrillScript::embedded("lose-site").unwrap();
+    let faults =
+        Vec::from_iter(parse_embedded("global", "", text).faults().map(ToString::to_string));
+    let expected = [
+        "kill dc1, server-1.global, server-4.global",
+        "kill dc2, server-2.global, server-5.global",
+        "kill dc3, server-3.global",
+    ];
+    assert_eq!(faults, expected);
+    assert!(parse(text).unwrap_err().contains("the plan has no sites"));
 }
 
 #[test]

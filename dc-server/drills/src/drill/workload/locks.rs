@@ -5,6 +5,9 @@
 //! the lock is free, and acquires it. It stops using the lock when a TTL has passed since it sent
 //! the last successful renewal. The lock delay is as long as the TTL, so that nobody acquires the
 //! lock before that, even if the session ends early because its node fails.
+//!
+//! The holder of a lock of a datacenter with sites also watches its key, like Consul's Go library, and records
+//! the outcome of each request.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,9 +16,14 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use topology::Datacenter;
 
-use super::{ANSWER_TIMEOUT, ClientContext, DrillTargets, ticker};
+use super::{
+    ANSWER_TIMEOUT, ClientContext, DrillTargets, error_outcome, ticker, transport_outcome,
+};
 use crate::{
-    drill::history::{AgentEndpoint, DrillHistory, LockEndReason, LockHolding, StoredKey},
+    drill::history::{
+        AgentEndpoint, DrillHistory, LockEndReason, LockHolding, OperationKind, OperationOutcome,
+        RecordedOperation, StoredKey,
+    },
     http_client::{HttpAnswer, HttpError},
 };
 
@@ -61,6 +69,8 @@ struct LockClient {
     session: Option<LockSession>,
     current: Option<LockHolding>,
     ended: Vec<LockHolding>,
+    /// Its requests as the holder; `None` unless the datacenter has sites.
+    requests: Option<Vec<RecordedOperation>>,
 }
 
 /// Starts the clients that compete for the locks of a datacenter.
@@ -84,6 +94,7 @@ pub(super) fn start(
                 session: None,
                 current: None,
                 ended: Vec::new(),
+                requests: targets.stretched.contains(dc).then(Vec::new),
             };
             clients.spawn(client.run());
         }
@@ -94,8 +105,10 @@ impl LockClient {
     async fn run(mut self) -> DrillHistory {
         let mut tick = ticker(RENEWAL_INTERVAL);
         while self.context.next_tick(&mut tick).await {
-            if self.renew_session().await && self.current.is_none() && self.wait_until_free().await
-            {
+            if !self.renew_session().await || (self.current.is_some() && self.requests.is_none()) {
+                continue;
+            }
+            if self.wait_until_free().await && self.current.is_none() {
                 self.acquire().await;
             }
         }
@@ -104,7 +117,11 @@ impl LockClient {
             // Without a response, the session expires.
             let _ = self.put(&format!("session/destroy/{}?", session.id), String::new()).await;
         }
-        DrillHistory { locks: self.ended, ..DrillHistory::default() }
+        DrillHistory {
+            locks: self.ended,
+            holder_requests: self.requests.unwrap_or_default(),
+            ..DrillHistory::default()
+        }
     }
 
     fn now(&self) -> Duration {
@@ -117,6 +134,7 @@ impl LockClient {
         let Some(session) = &self.session else { return self.create_session(sent).await };
         let answer = self.put(&format!("session/renew/{}?", session.id), String::new()).await;
         let received = self.now();
+        self.record(OperationKind::Put, sent, &answer);
         if self.current.as_ref().is_some_and(|current| current.end <= received) {
             self.stop_using(received, LockEndReason::NotRenewed);
         }
@@ -155,7 +173,9 @@ impl LockClient {
     async fn wait_until_free(&mut self) -> bool {
         let (key, dc, index, wait) = (self.key, &self.dc, self.index, QUERY_WAIT.as_secs());
         let path = format!("/v1/kv/{key}?dc={dc}&index={index}&wait={wait}s");
+        let sent = self.now();
         let answer = self.context.http.get(self.via.http, &path, ANSWER_TIMEOUT).await;
+        self.record(OperationKind::Read, sent, &answer);
         let Ok(answer) = answer else { return false };
         self.index = answer.number("x-consul-index").unwrap_or(0);
         if answer.status.as_u16() == 404 {
@@ -190,6 +210,32 @@ impl LockClient {
         };
         self.context.live.record_lock(&holding, sent, start);
         self.current = Some(holding);
+    }
+
+    fn record(
+        &mut self,
+        kind: OperationKind,
+        start: Duration,
+        answer: &Result<HttpAnswer, HttpError>,
+    ) {
+        let end = self.now();
+        let (Some(requests), Some(_)) = (&mut self.requests, &self.current) else { return };
+        let outcome = match answer {
+            Ok(answer) if answer.status.is_success() => OperationOutcome::Done,
+            Ok(answer) => error_outcome(answer),
+            Err(error) => transport_outcome(error),
+        };
+        let (via, to, key) = (self.via.clone(), self.dc.clone(), self.key.into());
+        requests.push(RecordedOperation {
+            via,
+            to,
+            kind,
+            key,
+            start,
+            end,
+            age: Duration::ZERO,
+            outcome,
+        });
     }
 
     /// Ends the use of the lock, which ended earlier if the session was not renewed in time: the

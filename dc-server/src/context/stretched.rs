@@ -1,0 +1,71 @@
+//! The datacenters of the federation whose servers have sites ([`topology::site`]).
+//!
+//! The WAN pool tells the sites of their servers. Which of them vote is part of their heartbeats.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lan_agent::pool::LanPool;
+use raft::Raft;
+use topology::{
+    Datacenter, MemberStatus, Site,
+    site::{SITE_TAG, Voter, VoterLayout},
+};
+use wan_federation::Federation;
+
+use super::Context;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StretchedDatacenter {
+    pub name: Datacenter,
+    /// The sites of its servers, whether they vote or not.
+    pub sites: BTreeSet<Site>,
+    /// `None` while none of its servers is reachable.
+    pub layout: Option<VoterLayout>,
+}
+
+/// Returns the voters by their sites; during a joint change, the new ones. The leader knows which of them
+/// respond to it, other servers rely on gossip.
+pub(crate) fn voter_layout(raft: &Raft, pool: &LanPool) -> VoterLayout {
+    let (servers, voters) = (raft.servers(), raft.voter_sets().pop().unwrap_or_default());
+    if servers.iter().all(|server| server.logged.site.is_none()) {
+        return VoterLayout::default();
+    }
+    let (members, leads) = (pool.members(), raft.is_leader());
+    let is_alive = |id| members.iter().any(|it| it.is_alive() && it.profile.id.raft_id() == id);
+    VoterLayout::new(servers.iter().filter(|it| voters.contains(&it.id)).map(|it| Voter {
+        site: it.logged.site.as_ref(),
+        is_available: if leads { it.leader || it.responsive } else { is_alive(it.id) },
+        is_leader: it.leader,
+    }))
+}
+
+pub(super) fn has_sites(federation: &Federation, dc: &Datacenter) -> bool {
+    let members = federation.members();
+    members.iter().any(|it| it.profile.dc == *dc && it.profile.tags.contains_key(SITE_TAG))
+}
+
+impl Context {
+    /// Includes the local datacenter.
+    pub(crate) async fn stretched_datacenters(&self) -> Vec<StretchedDatacenter> {
+        let Some(federation) = &self.federation else { return Vec::new() };
+        let mut sites: BTreeMap<Datacenter, BTreeSet<Site>> = BTreeMap::new();
+        for member in federation.members().iter().filter(|it| it.status != MemberStatus::Left) {
+            if let Some(site) = member.profile.site() {
+                sites.entry(member.profile.dc.clone()).or_default().insert(site);
+            }
+        }
+        if sites.is_empty() {
+            return Vec::new();
+        }
+        let report = federation.report().await.ok();
+        let stretched = |(name, sites): (Datacenter, _)| {
+            let layout = match name == self.home {
+                true => Some(voter_layout(&self.raft, &self.pool)),
+                false => (report.as_ref())
+                    .and_then(|it| it.datacenters.get(&name)?.voter_layout().cloned()),
+            };
+            StretchedDatacenter { name, sites, layout: layout.filter(|it| !it.is_empty()) }
+        };
+        sites.into_iter().map(stretched).collect()
+    }
+}

@@ -1,0 +1,53 @@
+//! A datacenter whose servers stand in three sites, and clients in another one.
+
+use std::net::SocketAddr;
+
+use serde_json::json;
+use tests::harness::{
+    client::Client,
+    cluster::{Cluster, DatacenterSpec},
+    timeouts,
+};
+
+/// The server of dc1. Those of `global` come first.
+const LOCAL: usize = 3;
+
+async fn start() -> Cluster {
+    let spec = |dc, servers| DatacenterSpec { dc, servers, clients: 0 };
+    let mut cluster = Cluster::plan(&[spec("global", 3), spec("dc1", 1)]);
+    for (server, site) in cluster.agents.iter_mut().zip(["dc1", "dc2", "office"]) {
+        server.configure(json!({ "site": site, "performance": { "leave_drain_time": "0s" } }));
+    }
+    cluster.agents[LOCAL].configure(json!({
+        "ports": { "remote_http": 8510 },
+        "http_config": { "remote_datacenter": "global" },
+    }));
+    cluster.launch().await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_second_listener_serves_keys_and_sessions_of_global_and_a_site_keeps_its_last_voter() {
+    let mut cluster = start().await;
+    let local = cluster.agents[LOCAL].client();
+    let remote = Client::new(SocketAddr::new(cluster.agents[LOCAL].http_addr().ip(), 8510));
+    let session = remote.put("/v1/session/create", r#"{"TTL": "60s"}"#).await.unwrap().text();
+    let session = session.split('"').nth(3).unwrap();
+    assert!(remote.kv_put(&format!("lock?acquire={session}"), "held").await.unwrap());
+    assert!(local.kv_get("lock").await.unwrap().is_none());
+    assert!(remote.kv_get("lock?dc=dc1").await.unwrap().is_none());
+    assert_eq!(local.json("/v1/kv/lock?dc=global").await.unwrap()[0]["Session"], session);
+    assert_eq!(remote.json("/v1/catalog/nodes").await.unwrap()[0]["Datacenter"], "dc1");
+
+    let (code, _, error) = cluster.agents[2].run(&["leave"]);
+    assert!(code == Some(1) && error.contains("no automatic failover is possible"), "{error}");
+    let (_, peers, _) = cluster.agents[2].run(&["operator", "raft", "list-peers"]);
+    assert!(peers.contains("office"), "{peers}");
+
+    let (code, _, error) = cluster.agents[2].run(&["leave", "-force"]);
+    assert_eq!(code, Some(0), "{error}");
+    assert!(cluster.agents[2].wait_for_exit(timeouts::RECOVERY).await.success());
+    let leader = cluster.leader("global", Some(2)).await;
+    let (_, status, _) = cluster.agents[leader].run(&["federation", "status"]);
+    assert!(status.contains("has 1 of 2 voters"), "{status}");
+}

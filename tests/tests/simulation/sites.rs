@@ -1,0 +1,322 @@
+//! A datacenter, dc1, whose servers stand in the sites dc2, dc3 and dc4, and datacenters with these names beside them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use api::rpc::{
+    Blocking, Operation, RpcError, RpcRequest,
+    drain::{DrainChange, DrainOptions, DrainRequest},
+    operation::RaftChange,
+    session::SessionBehavior,
+};
+use parking_lot::Mutex;
+use raft::Raft;
+use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
+use serde_json::Value;
+use tests::{
+    fault_schedule::ActiveFaults,
+    locks::{Acquisition, LockStore, SessionRequest},
+    machine::TIME_SLICE,
+    rpc_store::{RpcStore, rpc_request},
+    simulated_cluster::SimulatedCluster,
+};
+use tokio::time::sleep;
+use topology::Site;
+use uuid::Uuid;
+
+use super::clients::{Clients, START_MAX};
+
+const SITES: [u8; 3] = [2, 3, 4];
+
+const WRITES_RESUME_MAX: Duration = Duration::from_secs(5);
+
+/// Longer than autopilot and gossip need to notice a failure or a recovery.
+const SETTLE: Duration = Duration::from_secs(25);
+
+#[derive(Debug, Clone, Copy)]
+enum Loss {
+    Crash,
+    Freeze,
+    Cut,
+}
+
+fn site(number: u8) -> Site {
+    Site::new(format!("dc{number}")).unwrap()
+}
+
+fn lose(cluster: &SimulatedCluster, site: &Site, loss: Loss) -> ActiveFaults {
+    let (inside, outside): (BTreeSet<_>, BTreeSet<_>) =
+        (0..cluster.len()).partition(|it| cluster.place(*it) == site);
+    let pairs = inside
+        .iter()
+        .flat_map(|one| outside.iter().flat_map(|other| [(*one, *other), (*other, *one)]));
+    match loss {
+        Loss::Crash => ActiveFaults { down: inside, ..ActiveFaults::default() },
+        Loss::Freeze => ActiveFaults { frozen: inside, ..ActiveFaults::default() },
+        Loss::Cut => ActiveFaults { cut_links: pairs.collect(), ..ActiveFaults::default() },
+    }
+}
+
+/// Starts dc1 and a datacenter in each site. Returns the servers of the latter, too.
+fn federation(
+    sites: &[u8],
+    witness: Option<usize>,
+    rtt_ms: u64,
+    seed: u64,
+) -> (SimulatedCluster, [usize; 3]) {
+    let idle = Arc::new(|_, _, _, _| Box::pin(std::future::pending()) as _);
+    let mut cluster = SimulatedCluster::stretched(super::credentials(), sites, seed, idle);
+    witness.into_iter().for_each(|server| cluster.set_witness(server));
+    let beside = SITES.map(|site| cluster.add_datacenter(site));
+    cluster.clock_error_max = 1;
+    cluster.set_distance(Duration::from_millis(rtt_ms));
+    cluster.apply_faults(&ActiveFaults::default());
+    cluster.run(SETTLE);
+    (cluster, beside)
+}
+
+/// Returns the leader of dc1 in the highest term.
+fn leader(cluster: &SimulatedCluster) -> usize {
+    let servers = (0..cluster.len()).filter(|it| cluster.datacenter(*it) == cluster.datacenter(0));
+    let terms = servers.filter_map(|it| {
+        Some((cluster.with_raft(it, |raft| raft.is_leader().then(|| raft.term()))??, it))
+    });
+    terms.max().expect("there is a leader").1
+}
+
+fn in_dc1(
+    cluster: &SimulatedCluster,
+    id: u64,
+    timeout: Duration,
+    operation: Operation,
+) -> RpcRequest {
+    let dc = Some(cluster.datacenter(0).clone());
+    RpcRequest {
+        dc,
+        ..rpc_request(Uuid::from_u64_pair(id, cluster.now().as_millis() as u64), timeout, operation)
+    }
+}
+
+/// Writes a configuration entry, which only the primary datacenter dc1 accepts.
+fn write(cluster: &mut SimulatedCluster, node: usize) -> Result<(), RpcError> {
+    let entry =
+        format!(r#"{{"Kind": "service-defaults", "Name": "s{}"}}"#, cluster.now().as_millis());
+    cluster.request(node, Operation::ConfigSet { entry: entry.into(), cas: None }).map(drop)
+}
+
+/// Acquires a lock of dc1 from another datacenter, and holds it like Consul's Go library: it renews the session,
+/// and watches the key with long blocking queries. Returns the errors that it sees from then on.
+fn hold_lock(cluster: &mut SimulatedCluster, node: usize) -> Arc<Mutex<Vec<String>>> {
+    const WAIT: Duration = Duration::from_secs(30);
+    let (client, clock) = (cluster.client(node).unwrap(), cluster.clock(node).unwrap());
+    let id = node as u64 + cluster.now().as_secs() * 100;
+    let store = Arc::new(
+        RpcStore::new(client.clone(), id, clock).for_remote(cluster.datacenter(0).clone()),
+    );
+    let (key, owner) =
+        (format!("lock-{id}"), format!("server-{}.{}", node + 1, cluster.datacenter(node)));
+    let (ttl, behavior) = (Duration::from_secs(10), SessionBehavior::Release);
+    let request =
+        SessionRequest { node: Some(owner), ttl, lock_delay: ttl, behavior, checks_node: false };
+    let (acquiring, locked) = (store.clone(), key.clone());
+    let acquire = async move {
+        let session = acquiring.create_session(&request).await.unwrap();
+        assert!(matches!(
+            acquiring.acquire(&locked, &session).await,
+            Ok(Acquisition::Acquired { .. })
+        ));
+        session
+    };
+    let session = cluster.complete(node, acquire).unwrap();
+    let errors = Arc::new(Mutex::new(Vec::new()));
+    let seen = errors.clone();
+    cluster.spawn(node, async move {
+        loop {
+            sleep(Duration::from_secs(1)).await;
+            let renewed = store.renew_session(&session).await;
+            seen.lock().extend((renewed != Ok(true)).then(|| format!("renewal: {renewed:?}")));
+        }
+    });
+    let read = cluster.enter(node, || {
+        in_dc1(cluster, id, WAIT, Operation::KvGet { key: key.into(), raw: false })
+    });
+    let seen = errors.clone();
+    cluster.spawn(node, async move {
+        let mut blocking = None;
+        loop {
+            let deadline = tokio::time::Instant::now() + WAIT + WAIT / 16 + Duration::from_secs(10);
+            match client.call(RpcRequest { blocking, deadline, ..read.clone() }).await {
+                Ok(answer) => blocking = Some(Blocking { index: answer.meta.index, wait: WAIT }),
+                Err(error) => return seen.lock().push(format!("watch: {error}")),
+            }
+        }
+    });
+    errors
+}
+
+#[test]
+fn holders_in_other_sites_see_no_error_when_the_site_of_the_leader_is_lost() {
+    for seed in seeds::of(0..3) {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let layouts: [&[u8]; 2] = [&[2, 3, 4, 2, 3], &[2, 3, 4]];
+        let (layout, rtt_ms) = (layouts[seed as usize % 2], rng.random_range(80..=100));
+        let (mut cluster, beside) = federation(layout, None, rtt_ms, seed);
+        let loss = [Loss::Crash, Loss::Freeze, Loss::Cut][seed as usize % 3];
+        let lost = cluster.place(leader(&cluster)).clone();
+        let others: Vec<usize> =
+            beside.into_iter().filter(|it| *cluster.place(*it) != lost).collect();
+        let holders: Vec<_> = others.iter().map(|node| hold_lock(&mut cluster, *node)).collect();
+        // The blocking queries have used most of their time.
+        cluster.run(Duration::from_millis(rng.random_range(15_000..25_000)));
+
+        let since = cluster.now();
+        cluster.apply_faults(&lose(&cluster, &lost, loss));
+        write(&mut cluster, others[0]).unwrap_or_else(|error| panic!("{loss:?}: {error}"));
+        assert!(
+            cluster.now() - since < WRITES_RESUME_MAX,
+            "{loss:?}: after {:?}",
+            cluster.now() - since
+        );
+        cluster.run(Duration::from_secs(35));
+        cluster.apply_faults(&ActiveFaults::default());
+        cluster.run(Duration::from_secs(10));
+        for errors in holders {
+            assert_eq!(*errors.lock(), Vec::<String>::new(), "{loss:?} at {rtt_ms} ms");
+        }
+    }
+}
+
+#[test]
+fn a_witness_hands_the_leadership_over_and_a_drain_moves_it() {
+    let (mut cluster, beside) = federation(&[4, 2, 3], Some(0), 80, 1);
+    // The witness has the lowest ID, so it has created the cluster.
+    let first = leader(&cluster);
+    assert_ne!(first, 0);
+
+    let dc = cluster.place(first).clone();
+    let options =
+        DrainOptions { expires: Some(Duration::from_secs(3600)), ..DrainOptions::default() };
+    let drain = Operation::Drain(DrainRequest { dc, change: DrainChange::Start(options) });
+    let answer: Value =
+        serde_json::from_slice(&cluster.request(beside[2], drain).unwrap().body).unwrap();
+    assert!(!answer["Drain"].is_null(), "{answer}");
+    cluster.run(Duration::from_secs(5));
+    assert_eq!(leader(&cluster), 3 - first);
+}
+
+#[test]
+fn the_readiness_tells_whether_writes_survive_the_loss_of_a_site() {
+    for seed in seeds::of(0..2) {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let (mut cluster, beside) = federation(&[2, 3, 4, 2, 3], None, 20, seed);
+        // One that has failed before: in the lost site, or in another one.
+        let (failed, lost) = (rng.random_range(0..2) * 3, 2 + (seed % 2) as u8);
+        cluster.apply_faults(&ActiveFaults { down: [failed].into(), ..ActiveFaults::default() });
+        cluster.run(SETTLE);
+        let answer =
+            cluster.request(beside[2], Operation::Readiness { dc: Some(site(lost)) }).unwrap();
+        let report: Value = serde_json::from_slice(&answer.body).unwrap();
+
+        let mut faults = lose(&cluster, &site(lost), Loss::Crash);
+        faults.down.insert(failed);
+        cluster.apply_faults(&faults);
+        let expected = if write(&mut cluster, beside[2]).is_ok() { "yes" } else { "no" };
+        assert_eq!(expected == "yes", lost == 2);
+        assert_eq!(report[0]["Ready"], expected, "{report}");
+    }
+}
+
+#[test]
+fn a_voter_is_only_removed_with_a_spare_or_with_force() {
+    let idle = Arc::new(|_, _, _, _| Box::pin(std::future::pending()) as _);
+    let mut cluster = SimulatedCluster::stretched(super::credentials(), &[2, 3, 4, 4], 1, idle);
+    cluster.bootstrap_expect = 3;
+    cluster.apply_faults(&ActiveFaults::default());
+    cluster.run(SETTLE);
+    let mut remove = |server: usize, change: fn(api::catalog::Text) -> RaftChange| {
+        let address = format!("{}:8300", cluster.host(server));
+        let result = cluster.request(1, Operation::RaftChange(change(address.into())));
+        result.map(|_| {
+            cluster.with_raft(leader(&cluster), |raft| raft.voter_sets()[0].len()).unwrap()
+        })
+    };
+    assert!(remove(0, RaftChange::RemoveAddress).unwrap_err().to_string().contains("-force"));
+    assert_eq!(remove(2, RaftChange::RemoveAddress), Ok(3));
+    assert!(remove(3, RaftChange::RemoveAddress).is_err());
+    assert_eq!(remove(3, RaftChange::ForceRemove), Ok(2));
+}
+
+/// Checks every set of voters that any server has ever had in its log.
+#[derive(Default)]
+struct VoterCheck {
+    seen: BTreeSet<BTreeSet<u64>>,
+    /// By Raft ID.
+    sites: BTreeMap<u64, Site>,
+    count_min: usize,
+}
+
+impl VoterCheck {
+    fn run(&mut self, cluster: &mut SimulatedCluster, time: Duration) {
+        let end = cluster.now() + time;
+        while cluster.now() < end {
+            cluster.run(TIME_SLICE);
+            let read = |raft: &Raft| (raft.id(), raft.voter_sets());
+            let all: Vec<_> = (0..cluster.len())
+                .filter_map(|it| Some((it, cluster.with_raft(it, read)?)))
+                .collect();
+            self.sites
+                .extend(all.iter().map(|(node, (id, _))| (*id, cluster.place(*node).clone())));
+            for voters in
+                all.into_iter().flat_map(|(_, (_, sets))| sets).filter(|it| !it.is_empty())
+            {
+                let sites: Vec<&Site> = voters.iter().map(|id| &self.sites[id]).collect();
+                let largest =
+                    sites.iter().map(|site| sites.iter().filter(|it| *it == site).count()).max();
+                assert!(largest.unwrap() * 2 < sites.len(), "the voters stand in {sites:?}");
+                if self.seen.insert(voters.clone()) {
+                    assert!(voters.len() >= self.count_min, "only {} voters remain", voters.len());
+                    self.count_min = voters.len();
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn the_rule_holds_after_every_change_with_random_losses_and_replacements() {
+    for seed in seeds::of(0..2) {
+        let (mut rng, clients) = (SmallRng::seed_from_u64(seed), Clients::new());
+        let layouts: [&[u8]; 3] = [&[2, 3, 4, 2, 3, 4], &[2, 3, 4, 2], &[2, 2, 2, 3, 3, 4, 4]];
+        let layout = layouts[seed as usize % 3];
+        let mut cluster =
+            SimulatedCluster::stretched(super::credentials(), layout, seed, clients.workload(seed));
+        cluster.bootstrap_expect = layout.len().min(5) - usize::from(layout.len() == 4);
+        cluster.set_distance(Duration::from_millis(rng.random_range(1..=100)));
+        cluster.apply_faults(&ActiveFaults::default());
+        let mut check = VoterCheck::default();
+        check.run(&mut cluster, Duration::from_secs(12));
+        clients.check_all_nodes_serve(&mut cluster, START_MAX);
+        for round in 0..seeds::size(seed, 3, 8) {
+            let loss = *[Loss::Crash, Loss::Freeze, Loss::Cut].choose(&mut rng).unwrap();
+            let faults = match if round == 0 { 0 } else { rng.random_range(0..3) } {
+                0 => ActiveFaults { down: [0].into(), ..ActiveFaults::default() },
+                1 => lose(&cluster, &site(*SITES.choose(&mut rng).unwrap()), loss),
+                _ => {
+                    cluster.rebuild(rng.random_range(0..layout.len()));
+                    ActiveFaults::default()
+                }
+            };
+            cluster.apply_faults(&faults);
+            // Often the faults end in the middle of a change.
+            let time = if round == 0 { 16_000 } else { rng.random_range(8_000..16_000) };
+            check.run(&mut cluster, Duration::from_millis(time));
+            cluster.apply_faults(&ActiveFaults::default());
+            check.run(&mut cluster, Duration::from_secs(12));
+        }
+        assert!(check.seen.len() > 1, "no voter was exchanged");
+        clients.finish(&mut cluster);
+    }
+}

@@ -1,0 +1,178 @@
+//! Sites: the places in which the servers of one datacenter stand.
+//!
+//! There is one rule: *every site has fewer than half of the voters.* Then every majority spans two
+//! sites, and a majority remains after the loss of any one. Autopilot chooses the voters by it; status,
+//! readiness and metrics report it from the same [`VoterLayout`].
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Datacenter, MemberProfile};
+
+/// A site has a name like a datacenter: by convention that of the datacenter beside it.
+pub type Site = Datacenter;
+
+/// Member tag with the site of a server. Absent without the setting `site`.
+pub const SITE_TAG: &str = "site";
+
+/// Member tag of a server that only leads until a better one can.
+pub const WITNESS_TAG: &str = "witness";
+
+/// With fewer sites, one of them has at least half of the voters.
+pub const SITES_MIN: usize = 3;
+
+/// What operators need to know about fewer than [`SITES_MIN`] sites.
+pub const TWO_SITES: &str = "with only two sites no automatic failover is possible: add a server or a witness in a third site";
+
+/// Returns how many of the voters one site may have.
+pub fn voters_per_site_max(voters: usize) -> usize {
+    voters.saturating_sub(1) / 2
+}
+
+/// The voters of a datacenter by their sites, as one of its servers sees them. Empty if no voter has a site.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct VoterLayout(Vec<SiteVoters>);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "EncodedSite", into = "EncodedSite")]
+pub struct SiteVoters {
+    /// `None` for the voters without the setting.
+    pub site: Option<Site>,
+    pub voters: usize,
+    /// How many of them are running and reachable.
+    pub available: usize,
+    pub has_leader: bool,
+}
+
+/// Without the names of the fields, because it is part of each heartbeat.
+type EncodedSite = (Option<Site>, usize, usize, bool);
+
+#[derive(Debug, Clone, Copy)]
+pub struct Voter<'a> {
+    pub site: Option<&'a Site>,
+    pub is_available: bool,
+    pub is_leader: bool,
+}
+
+impl VoterLayout {
+    pub fn new<'a>(voters: impl IntoIterator<Item = Voter<'a>>) -> Self {
+        let mut sites: BTreeMap<Option<&Site>, SiteVoters> = BTreeMap::new();
+        for Voter { site, is_available, is_leader } in voters {
+            let empty = || SiteVoters { site: site.cloned(), ..SiteVoters::default() };
+            let counts = sites.entry(site).or_insert_with(empty);
+            counts.voters += 1;
+            counts.available += usize::from(is_available);
+            counts.has_leader |= is_leader;
+        }
+        let has_sites = sites.keys().any(Option::is_some);
+        Self(if has_sites { sites.into_values().collect() } else { Vec::new() })
+    }
+
+    /// Sorted by name.
+    pub fn sites(&self) -> &[SiteVoters] {
+        &self.0
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn voters(&self) -> usize {
+        self.0.iter().map(|site| site.voters).sum()
+    }
+
+    pub fn leader_site(&self) -> Option<&Site> {
+        self.0.iter().find(|site| site.has_leader)?.site.as_ref()
+    }
+
+    /// Returns how the rule is violated, and what to do.
+    pub fn violation(&self) -> Option<String> {
+        let (all, largest) = (self.voters(), self.0.iter().max_by_key(|site| site.voters)?);
+        if let Some(unknown) = self.0.iter().find(|site| site.site.is_none()) {
+            let count = unknown.voters;
+            return Some(format!("{count} of {all} voters have no site: set site on all servers"));
+        }
+        let (name, count) = (largest.site.as_ref()?, largest.voters);
+        let advice = match self.0.len() {
+            1 => "no automatic failover is possible: add servers in two further sites",
+            2 => TWO_SITES,
+            _ => "add a server in another site",
+        };
+        (count > voters_per_site_max(all))
+            .then(|| format!("site {name} has {count} of {all} voters; {advice}"))
+    }
+
+    /// Returns how many voters are available without a site, and whether they are a majority. Voters
+    /// without the setting do not count, because they may stand in any site.
+    pub fn remaining_without(&self, lost: &Site) -> (usize, bool) {
+        let others = self.0.iter().filter(|it| it.site.as_ref().is_some_and(|site| site != lost));
+        let remaining: usize = others.map(|site| site.available).sum();
+        (remaining, remaining * 2 > self.voters())
+    }
+}
+
+impl From<EncodedSite> for SiteVoters {
+    fn from((site, voters, available, has_leader): EncodedSite) -> Self {
+        // Sums of numbers from other servers must not overflow.
+        let voters = voters.min(usize::from(u16::MAX));
+        Self { site, voters, available: available.min(voters), has_leader }
+    }
+}
+
+impl From<SiteVoters> for EncodedSite {
+    fn from(SiteVoters { site, voters, available, has_leader }: SiteVoters) -> Self {
+        (site, voters, available, has_leader)
+    }
+}
+
+impl MemberProfile {
+    pub fn site(&self) -> Option<Site> {
+        Site::new(self.tags.get(SITE_TAG)?).ok()
+    }
+
+    pub fn is_witness(&self) -> bool {
+        self.tags.contains_key(WITNESS_TAG)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One letter for the site of each voter; upper case if it has failed, and `-` for no site.
+    fn layout(voters: &str) -> VoterLayout {
+        let site = |it: char| Site::new(it.to_string()).ok().filter(|_| it != '-');
+        let sites: Vec<_> = voters.chars().map(|it| (site(it), !it.is_uppercase())).collect();
+        VoterLayout::new(sites.iter().map(|(site, is_available)| Voter {
+            site: site.as_ref(),
+            is_available: *is_available,
+            is_leader: false,
+        }))
+    }
+
+    #[test]
+    fn the_rule_is_met_if_every_site_has_fewer_than_half_of_the_voters() {
+        for voters in ["abc", "aabbc", "abcd", "aabbcc", "AAbbc", "---", ""] {
+            assert_eq!(layout(voters).violation(), None, "{voters}");
+        }
+        for (voters, reason) in [
+            ("aabc", "site a has 2 of 4 voters; add a server in another site"),
+            ("aab", "site a has 2 of 3 voters; with only two sites no automatic failover"),
+            ("aaa", "site a has 3 of 3 voters; no automatic failover"),
+            ("ab-", "1 of 3 voters have no site"),
+        ] {
+            assert!(layout(voters).violation().unwrap().starts_with(reason), "{voters}");
+        }
+    }
+
+    #[test]
+    fn only_available_voters_of_other_sites_remain() {
+        let without_a = |voters| layout(voters).remaining_without(&Site::new("a").unwrap());
+        assert_eq!(without_a("aabbc"), (3, true));
+        assert_eq!(without_a("AAbbc"), (3, true));
+        assert_eq!(without_a("aabBc"), (2, false));
+        assert_eq!(without_a("ab-"), (1, false));
+    }
+}

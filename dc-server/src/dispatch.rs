@@ -36,6 +36,7 @@ use std::{path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use api::{
     catalog::Text,
+    ordered_watch::OrderedReceiver,
     rpc::{
         Answer, Requirement, RpcError, RpcRequest,
         acl::Confidential,
@@ -43,7 +44,7 @@ use api::{
     },
 };
 use parking_lot::Mutex;
-use raft::{RaftLeader, coordinates::CoordinateWriter};
+use raft::{LeadershipStatus, RaftLeader, coordinates::CoordinateWriter};
 use tokio::time::{Instant, timeout_at};
 use topology::{Datacenter, NodeRole, Primary};
 use tracing::{Instrument, debug};
@@ -258,16 +259,10 @@ impl Dispatcher {
                 }
                 Origin::Agent | Origin::Federation => {}
             }
-            let started = Instant::now();
             // The leader may have been missing before this was detected.
             leader_timeout = leader_timeout.min(self.leader_timeout());
-            let until = started + leader_timeout.min(RETRY_INTERVAL);
-            // The next iteration decides, whether or not leadership changed. A stopped Raft never
-            // reports changes again.
-            if let Ok(Err(_)) = timeout_at(until, leadership.changed()).await {
-                tokio::time::sleep_until(until).await;
-            }
-            leader_timeout = leader_timeout.saturating_sub(started.elapsed());
+            let waited = wait_for_change(&mut leadership, leader_timeout.min(RETRY_INTERVAL)).await;
+            leader_timeout = leader_timeout.saturating_sub(waited);
         }
     }
 
@@ -378,4 +373,17 @@ impl Dispatcher {
             }
         }
     }
+}
+
+/// Returns how long it has waited. The caller decides again, whether or not the leadership has changed.
+async fn wait_for_change(
+    leadership: &mut OrderedReceiver<LeadershipStatus>,
+    limit: Duration,
+) -> Duration {
+    let started = Instant::now();
+    // A stopped Raft never reports changes again.
+    if let Ok(Err(_)) = timeout_at(started + limit, leadership.changed()).await {
+        tokio::time::sleep_until(started + limit).await;
+    }
+    started.elapsed()
 }

@@ -109,9 +109,9 @@ has_failed_over() {
 has_synchronous_standby() { is replica 2 && is replica 3 && { is sync 2 || is sync 3; }; }
 
 for number in 1 2 3; do site "$number"; done
-export CONSUL_HTTP_ADDR=$net.12:8500
+agent=-http-addr=$net.12:8500
 echo 'Kind = "service-resolver", Name = "postgres", Failover { "*" { Datacenters = ["dc1", "dc2", "dc3"] } }' >"$work/resolver.hcl"
-await "global accepts configuration entries" "$binary" config write "$work/resolver.hcl"
+await "global accepts configuration entries" "$binary" config write "$agent" "$work/resolver.hcl"
 member 1
 await "member 1 is the primary" is primary 1
 member 2
@@ -132,7 +132,7 @@ lost_at=$SECONDS
 ip link set port-1 down
 await "applications write to a new primary" has_failed_over
 echo "patroni: applications find the new primary by DNS and write $((SECONDS - lost_at)) s after the loss of a site"
-"$binary" config write "$work/resolver.hcl" >/dev/null
+"$binary" config write "$agent" "$work/resolver.hcl" >/dev/null
 ip link set port-1 up
 await "the former primary follows" is replica 1
 

@@ -333,7 +333,7 @@ mod tests {
             ),
             (
                 "[[datacenter]]\nname = 'dc2'\nserver = 3\n",
-                "line 7: datacenter[2].server: unknown key, expected one of: name, servers, clients, gateways",
+                "line 7: datacenter[2].server: unknown key, expected one of: name, servers, clients, gateways, sites, witness",
             ),
             (
                 "[[datacenter]]\nname = 7\nservers = 3\n",

@@ -7,18 +7,24 @@ use api::{
     rpc::{Answer, Operation as Op, RpcError, RpcRequest, import::ImportRequest},
 };
 use futures::{TryFutureExt, future::BoxFuture};
-use topology::Primary;
-use tracing::debug;
+use topology::{Datacenter, Primary};
 
 use self::Handler::{Read, Ready, Write};
 use super::{Dispatcher, state_read::StateRead};
 use crate::{
     acl::requests::{AclChange, AclQuery},
     cluster::status,
-    context::{Context, primary::PrimaryChange, retry::RetryReason},
+    context::{
+        Context,
+        primary::PrimaryChange::{self, Promote},
+        retry::RetryReason,
+    },
     federation::{
         coordinates,
-        requests::{FederationRead, datacenters, fallback_servers},
+        requests::{
+            FederationRead::{Status, Timeline},
+            datacenters, fallback_servers,
+        },
     },
 };
 
@@ -46,7 +52,9 @@ impl Dispatcher {
         role: AnswerRole,
     ) -> Result<Answer, RetryReason> {
         let authorizer = self.context.authorize(request, &self.context.home)?;
-        match self.handler(request, &authorizer, role)? {
+        // Before its first contact with a leader, a server only answers what needs no replicated state.
+        let has_no_state = role == AnswerRole::AnyServer && !self.context.raft.ever_contacted();
+        match self.handler(request, &authorizer, has_no_state)? {
             Ready(answer) => Ok(answer),
             Read(wanted) => self.read(request, wanted, &authorizer, role).await,
             Write => Box::pin(self.write_state(request, &authorizer)).await,
@@ -58,11 +66,11 @@ impl Dispatcher {
         &'a self,
         request: &'a RpcRequest,
         token: &'a Arc<Authorizer>,
-        role: AnswerRole,
+        has_no_state: bool,
     ) -> Result<Handler<'a>, RpcError> {
         let Self { acl, cluster, failover, federation, mesh, sessions, snapshots, .. } = self;
         let Context { home, raft, pool, federation: wan, .. } = &*self.context;
-        let read_federation = |wanted| run(federation.read(request, token, wanted));
+        let gather = |wanted| run(federation.read(request, token, wanted));
         let change_primary = |change| run(federation.change_primary(request, change));
         let change_acl = |change| run(acl.write(request, change));
         Ok(match &request.operation {
@@ -72,27 +80,23 @@ impl Dispatcher {
             Op::Datacenters => Ready(datacenters(home, wan.as_ref())),
             Op::FallbackServers => Ready(fallback_servers(wan.as_ref())),
             Op::CoordinateDatacenters => Ready(coordinates::answer(home, wan.as_ref())),
-            Op::FederationStatus => read_federation(FederationRead::Status),
-            Op::FederationTimeline { about, scope } => {
-                read_federation(FederationRead::Timeline(about.as_ref(), *scope))
-            }
+            Op::FederationStatus => gather(Status),
+            Op::FederationTimeline { about, scope } => gather(Timeline(about.as_ref(), *scope)),
             Op::FederationRemove { dc, mode } => run(federation.remove_datacenter(dc, *mode)),
             Op::RemoteUsage { scope } => run(failover.answer_usage(request, *scope)),
             Op::DrainStatus => run(failover.drain_status(request, token)),
             Op::Union(union) => run(self.answer_union(request, union)),
             Op::EventFire(event) => run(cluster.fire(event)),
             Op::SignLeaf(leaf) => Ready(mesh.sign_leaf(request, leaf)?),
-            operation if role == AnswerRole::AnyServer && !raft.ever_contacted() => {
-                debug!(?operation, "stale read rejected: no contact with a leader yet");
-                return Err(RpcError::NoLeader);
-            }
+            _ if has_no_state => return Err(RpcError::NoLeader),
             Op::KvGet { .. } | Op::KvList { .. } | Op::KvKeys { .. } => Read(StateRead::Records),
             Op::KvPut { .. } | Op::KvDelete { .. } | Op::KvDeleteTree { .. } => Write,
             Op::Txn { ops } if request.operation.is_read_only() => Read(StateRead::Txn(ops)),
             Op::Txn { .. } | Op::KvLock(_) | Op::Register(_) | Op::Deregister(_) => Write,
             Op::Lookup(lookup) => Read(StateRead::Lookup(lookup)),
             Op::SessionRead(_) | Op::CoordinateRead(_) => Read(StateRead::Records),
-            Op::SessionCreate(_) | Op::SessionDestroy { .. } => Write,
+            Op::Import(ImportRequest::Authorship) => run(snapshots.authorship()),
+            Op::SessionCreate(_) | Op::SessionDestroy { .. } | Op::Import(_) => Write,
             Op::SessionRenew { id } => run(sessions.renew_session(id, token)),
             Op::ConfigRead { .. } | Op::MeshRead(_) | Op::AclReplicate => Read(StateRead::Records),
             Op::ConfigSet { .. } | Op::ConfigDelete { .. } | Op::ConfigRecover { .. } => Write,
@@ -114,15 +118,9 @@ impl Dispatcher {
             Op::CoordinateUpdate(update) => run(cluster.coordinates.write(update.clone())),
             Op::Keyring(keyring) => run(self.keyring.answer(request, keyring)),
             Op::Snapshot(snapshot) => run(snapshots.answer(request, snapshot)),
-            Op::Import(ImportRequest::Authorship) => run(snapshots.authorship()),
-            Op::Import(_) => Write,
             Op::Feed(feed) => Read(StateRead::Feed(feed)),
-            Op::FederationPromote { force } => {
-                change_primary(PrimaryChange::Promote { force: *force })
-            }
-            Op::FederationStepDown { epoch, dc } => {
-                change_primary(PrimaryChange::StepDown(Primary { epoch: *epoch, dc: dc.clone() }))
-            }
+            Op::FederationPromote { force } => change_primary(Promote { force: *force }),
+            Op::FederationStepDown { epoch, dc } => change_primary(step_down(*epoch, dc)),
             Op::FailoverExplain(explain) => Read(StateRead::Explain(explain)),
             Op::FailoverReturn { service } => run(failover.permit_return(service)),
             Op::Readiness { dc } => run(failover.readiness(request, dc.as_ref(), token)),
@@ -140,4 +138,8 @@ fn run<'a, E: Into<RetryReason> + 'a>(
     answer: impl Future<Output = Result<Answer, E>> + Send + 'a,
 ) -> Handler<'a> {
     Handler::Feature(Box::pin(answer.err_into()))
+}
+
+fn step_down(epoch: u64, dc: &Datacenter) -> PrimaryChange {
+    PrimaryChange::StepDown(Primary { epoch, dc: dc.clone() })
 }

@@ -34,9 +34,6 @@ use certs::{
 use time::OffsetDateTime;
 use topology::Datacenter;
 
-/// Part of the life of a root or an intermediate after which it is replaced, in percent.
-const RENEWAL_PERCENT: u64 = 50;
-
 /// Maximum number of retired roots. Proxies receive them all.
 const RETIRED_MAX: usize = 32;
 
@@ -144,12 +141,12 @@ pub fn rotate_generated(ca: &MeshCa, cx: CaContext<'_>) -> Result<MeshCa, CaErro
 pub fn maintain(ca: &MeshCa, cx: CaContext<'_>) -> Result<MeshCa, CaError> {
     let mut ca = ca.clone();
     ca.bundle.primary = cx.dc.clone();
-    let (now, until) = (timestamp(cx.now), trusted_until(&ca.bundle, cx));
+    let (now, until) = (Timestamp::of(cx.now), trusted_until(&ca.bundle, cx));
     ca.bundle.retired.retain_mut(|retired| *retired.trusted_until.get_or_insert(until) > now);
     if ca.bundle.retired.is_empty() {
         ca.bundle.cross_signed.clear();
     }
-    if !ca.bundle.is_external && renewal_time(&ca.bundle.active.validity) <= now {
+    if !ca.bundle.is_external && ca.bundle.active.validity.renewal_time() <= now {
         return rotate_generated(&ca, cx);
     }
     if !is_intermediate_due(&ca, cx) {
@@ -219,19 +216,10 @@ pub fn sign_leaf(
     })
 }
 
-/// Returns when a root or an intermediate is replaced.
-pub fn renewal_time(validity: &Validity) -> Timestamp {
-    validity.after_percent(RENEWAL_PERCENT)
-}
-
-pub fn timestamp(time: OffsetDateTime) -> Timestamp {
-    Timestamp(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or_default())
-}
-
 /// An intermediate that expires with its root cannot be extended.
 fn is_intermediate_due(ca: &MeshCa, cx: CaContext<'_>) -> bool {
     let validity = &ca.intermediate.validity;
-    renewal_time(validity) <= timestamp(cx.now)
+    validity.renewal_time() <= Timestamp::of(cx.now)
         && validity.expires < ca.bundle.active.validity.expires
 }
 
@@ -279,7 +267,7 @@ fn keep_trusting(bundle: &mut TrustBundle, other: &TrustBundle, cx: CaContext<'_
     let active = RetiredRoot { root: other.active.clone(), trusted_until: until };
     for retired in [&active].into_iter().chain(&other.retired) {
         let is_over = bundle.revoked.contains(&retired.root.id)
-            || retired.trusted_until.is_some_and(|until| until <= timestamp(cx.now));
+            || retired.trusted_until.is_some_and(|until| until <= Timestamp::of(cx.now));
         if is_over || retired.root.id == bundle.active.id {
             continue;
         }
@@ -292,7 +280,7 @@ fn keep_trusting(bundle: &mut TrustBundle, other: &TrustBundle, cx: CaContext<'_
 
 /// Returns until when a root is trusted that is retired now: twice the life of a leaf, as in Consul.
 fn trusted_until(bundle: &TrustBundle, cx: CaContext<'_>) -> Timestamp {
-    timestamp(cx.now + bundle.lifetimes.leaf * 2)
+    Timestamp::of(cx.now + bundle.lifetimes.leaf * 2)
 }
 
 /// Returns the authority with its root, which is a new one if the key is in another datacenter.
@@ -367,8 +355,8 @@ fn describe_root(root: &MeshAuthority, cx: CaContext<'_>) -> Result<CaRoot, Cert
 }
 
 fn validity(certificate: &str, now: OffsetDateTime) -> Result<Validity, CertError> {
-    let expires = timestamp(CertificateDetails::from_pem(certificate)?.not_after);
-    Ok(Validity { issued: timestamp(now), expires })
+    let expires = Timestamp::of(CertificateDetails::from_pem(certificate)?.not_after);
+    Ok(Validity { issued: Timestamp::of(now), expires })
 }
 
 impl From<CaError> for RpcError {

@@ -1,5 +1,6 @@
 //! Requests about the service mesh that sign or change something. `query::mesh` has the reads.
 
+use api::acl_record::Timestamp;
 use std::sync::Arc;
 
 use api::{
@@ -210,7 +211,7 @@ impl MeshRequests {
         let entry = entries.get(SERVICE_INTENTIONS, &name);
         let current = entry.map(|it| ServiceIntentions::from_stored(&name, &it.definition.body));
         let cas = Some(entry.map_or(0, |entry| entry.modify_index));
-        let now = authority::timestamp(self.ca_context().now);
+        let now = Timestamp::of(self.ca_context().now);
         let (change, destination) = (change.clone(), name.clone());
         let apply = move || change.apply(&destination, current, now);
         Ok(match self.context.queries.run_apart(authorizer, apply).await? {

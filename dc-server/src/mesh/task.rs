@@ -5,6 +5,7 @@
 //! unreachable, they continue with what they have. Each round starts from the stored record, so a new
 //! leader needs no saved progress.
 
+use api::acl_record::Timestamp;
 use std::{sync::Arc, time::Duration};
 
 use api::{
@@ -26,7 +27,7 @@ use crate::{
     context::decode,
     mesh::{
         MeshActivation,
-        authority::{self, CaError, FollowStep, timestamp},
+        authority::{self, CaError, FollowStep},
     },
     metrics::MeshMetrics,
 };
@@ -184,8 +185,8 @@ impl CaRenewal {
         metrics.root_expires.set((root.expires.0 / 1000) as f64);
         metrics.intermediate_expires.set((intermediate.expires.0 / 1000) as f64);
         let now = self.mesh.ca_context().now;
-        if ca.bundle.is_external && root.expires < timestamp(now + EXTERNAL_ROOT_WARNING) {
-            let hours = root.expires.0.saturating_sub(timestamp(now).0) / 3_600_000;
+        if ca.bundle.is_external && root.expires < Timestamp::of(now + EXTERNAL_ROOT_WARNING) {
+            let hours = root.expires.0.saturating_sub(Timestamp::of(now).0) / 3_600_000;
             warn!(
                 hours,
                 "the external root of the mesh CA expires soon: replace it with `causeway connect ca set-config`"

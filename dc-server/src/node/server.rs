@@ -97,14 +97,8 @@ pub(super) async fn start(
     let bootstrap =
         leader_tasks::start(config, me, &environment, leading, peers, &link, &mut tasks);
     tasks.push(Box::pin(keys.clone().watch()));
-    let lan = pool.clone();
-    tasks.push(Box::pin(
-        RaftMetrics::resolve().run(raft.clone(), move |raft| voter_layout(raft, &lan)),
-    ));
     let port = config.addresses.link.advertise.port();
-    let loss_log =
-        leader_loss::run(raft.clone(), pool.clone(), server_status.clone(), bootstrap.1, port);
-    tasks.push(Box::pin(loss_log));
+    tasks.extend(observe_raft((&raft, &pool), &server_status, bootstrap.1, port));
     tasks.extend(
         federation.clone().map(|wan| -> BackgroundTask { Box::pin(wan::flood(wan, pool.clone())) }),
     );
@@ -126,6 +120,19 @@ pub(super) async fn start(
     let limiter = server.dispatch.limiter().clone();
     let core = NodeCore { link, limiter, server: Some(server), joiner, tasks };
     finish(config, &environment, base, pool, rpc_client, core)
+}
+
+/// Returns the tasks that report the state of Raft in metrics and in the log.
+fn observe_raft(
+    (raft, pool): (&Raft, &LanPool),
+    status: &OrderedReceiver<ServerStatus>,
+    expect: Option<usize>,
+    port: u16,
+) -> [BackgroundTask; 2] {
+    let lan = pool.clone();
+    let metrics = RaftMetrics::resolve().run(raft.clone(), move |raft| voter_layout(raft, &lan));
+    let loss_log = leader_loss::run(raft.clone(), pool.clone(), status.clone(), expect, port);
+    [Box::pin(metrics), Box::pin(loss_log)]
 }
 
 /// Creates the dispatcher, and starts the tasks that use it or maintain replicated records.

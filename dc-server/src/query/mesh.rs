@@ -1,6 +1,7 @@
 //! Reads of the service mesh: its certificate authority, intentions and discovery chains as JSON. No
 //! answer contains a key.
 
+use api::acl_record::Timestamp;
 use api::{
     acl::{Access, Authorizer, DefaultPolicy, Permission, Resource},
     catalog::Text,
@@ -24,7 +25,6 @@ use state::{
 use topology::{Datacenter, duration};
 
 use super::visibility::Visibility;
-use crate::mesh::authority::{CaError, renewal_time, timestamp};
 
 /// The data that an answer is made from.
 enum MeshSource<'a> {
@@ -215,10 +215,11 @@ fn read_permission(intention: &Intention) -> Permission<'_> {
     Permission::exact(Resource::Intention, Access::Read, &intention.destination_name)
 }
 
-fn roots(ca: &MeshCa, index: u64) -> Result<Value, CaError> {
+fn roots(ca: &MeshCa, index: u64) -> Result<Value, RpcError> {
     let bundle = &ca.bundle;
-    let encode = |root: &CaRoot| -> Result<Value, CaError> {
-        let details = CertificateDetails::from_pem(&root.certificate)?;
+    let encode = |root: &CaRoot| -> Result<Value, RpcError> {
+        let details = CertificateDetails::from_pem(&root.certificate)
+            .map_err(|error| RpcError::Failed(error.to_string()))?;
         let is_active = root.id == bundle.active.id;
         let chain = bundle.cross_signed.iter().chain([&ca.intermediate.certificate]);
         let serial = details.serial.split(':').filter_map(|byte| u8::from_str_radix(byte, 16).ok());
@@ -229,7 +230,7 @@ fn roots(ca: &MeshCa, index: u64) -> Result<Value, CaError> {
             "SerialNumber": serial.fold(0_u32, |number, byte| number << 8 | u32::from(byte)),
             "SigningKeyID": details.key_id,
             "ExternalTrustDomain": bundle.trust_domain.trim_end_matches(".consul"),
-            "NotBefore": timestamp(details.not_before),
+            "NotBefore": Timestamp::of(details.not_before),
             "NotAfter": root.validity.expires,
             "RootCert": root.certificate,
             "IntermediateCerts": is_active.then(|| chain.collect::<Vec<_>>()),
@@ -266,16 +267,17 @@ fn configuration(ca: &MeshCa, index: u64) -> Value {
     })
 }
 
-fn status(ca: &MeshCa, home: &Datacenter) -> Result<Value, CaError> {
+fn status(ca: &MeshCa, home: &Datacenter) -> Result<Value, RpcError> {
     let MeshCa { bundle, root_key, intermediate } = ca;
-    let encode = |root: &CaRoot| -> Result<Value, CaError> {
-        let details = CertificateDetails::from_pem(&root.certificate)?;
+    let encode = |root: &CaRoot| -> Result<Value, RpcError> {
+        let details = CertificateDetails::from_pem(&root.certificate)
+            .map_err(|error| RpcError::Failed(error.to_string()))?;
         let retired = bundle.retired.iter().find(|retired| retired.root.id == root.id);
         Ok(json!({
             "ID": root.id,
             "Name": details.common_name,
             "Active": retired.is_none(),
-            "NotBefore": timestamp(details.not_before),
+            "NotBefore": Timestamp::of(details.not_before),
             "NotAfter": root.validity.expires,
             "TrustedUntil": retired.and_then(|retired| retired.trusted_until),
         }))
@@ -291,7 +293,7 @@ fn status(ca: &MeshCa, home: &Datacenter) -> Result<Value, CaError> {
             "RootID": bundle.active.id,
             "NotBefore": intermediate.validity.issued,
             "NotAfter": intermediate.validity.expires,
-            "RenewAt": renewal_time(&intermediate.validity),
+            "RenewAt": intermediate.validity.renewal_time(),
         },
     }))
 }

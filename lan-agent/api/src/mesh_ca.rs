@@ -153,7 +153,15 @@ impl TrustBundle {
     }
 }
 
+/// Part of the life of a root or an intermediate after which it is replaced, in percent.
+const RENEWAL_PERCENT: u64 = 50;
+
 impl Validity {
+    /// Returns when a root or an intermediate is replaced.
+    pub fn renewal_time(&self) -> Timestamp {
+        self.after_percent(RENEWAL_PERCENT)
+    }
+
     /// Returns when a percentage of the certificate's life is over.
     pub fn after_percent(&self, percent: u64) -> Timestamp {
         Timestamp(self.issued.0 + self.expires.0.saturating_sub(self.issued.0) / 100 * percent)

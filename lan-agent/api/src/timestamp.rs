@@ -8,6 +8,10 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
+    pub fn of(time: OffsetDateTime) -> Self {
+        Self(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or_default())
+    }
+
     /// Parses a date and time. `None` if it is invalid or before 1970.
     pub fn parse(text: &str) -> Option<Self> {
         let nanos = OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp_nanos();

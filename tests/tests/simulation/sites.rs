@@ -108,9 +108,12 @@ fn write(cluster: &mut SimulatedCluster, node: usize) -> Result<(), RpcError> {
 }
 
 /// Acquires a lock of dc1 from another datacenter, and holds it like Consul's Go library: it renews the session,
-/// and watches the key with long blocking queries. Returns the errors that it sees from then on.
-fn hold_lock(cluster: &mut SimulatedCluster, node: usize) -> Arc<Mutex<Vec<String>>> {
-    const WAIT: Duration = Duration::from_secs(30);
+/// and watches the key with blocking queries. Returns the errors that it sees from then on.
+fn hold_lock(
+    cluster: &mut SimulatedCluster,
+    node: usize,
+    wait: Duration,
+) -> Arc<Mutex<Vec<String>>> {
     let (client, clock) = (cluster.client(node).unwrap(), cluster.clock(node).unwrap());
     let id = node as u64 + cluster.now().as_secs() * 100;
     let store = Arc::new(
@@ -141,15 +144,15 @@ fn hold_lock(cluster: &mut SimulatedCluster, node: usize) -> Arc<Mutex<Vec<Strin
         }
     });
     let read = cluster.enter(node, || {
-        in_dc1(cluster, id, WAIT, Operation::KvGet { key: key.into(), raw: false })
+        in_dc1(cluster, id, wait, Operation::KvGet { key: key.into(), raw: false })
     });
     let seen = errors.clone();
     cluster.spawn(node, async move {
         let mut blocking = None;
         loop {
-            let deadline = tokio::time::Instant::now() + WAIT + WAIT / 16 + Duration::from_secs(10);
+            let deadline = tokio::time::Instant::now() + wait + wait / 16 + Duration::from_secs(10);
             match client.call(RpcRequest { blocking, deadline, ..read.clone() }).await {
-                Ok(answer) => blocking = Some(Blocking { index: answer.meta.index, wait: WAIT }),
+                Ok(answer) => blocking = Some(Blocking { index: answer.meta.index, wait }),
                 Err(error) => return seen.lock().push(format!("watch: {error}")),
             }
         }
@@ -168,8 +171,11 @@ fn holders_in_other_sites_see_no_error_when_the_site_of_the_leader_is_lost() {
         let lost = cluster.place(leader(&cluster)).clone();
         let others: Vec<usize> =
             beside.into_iter().filter(|it| *cluster.place(*it) != lost).collect();
-        let holders: Vec<_> = others.iter().map(|node| hold_lock(&mut cluster, *node)).collect();
-        // The blocking queries have used most of their time.
+        let waits = [30, 1].map(Duration::from_secs);
+        let holders =
+            others.iter().zip(waits).map(|(node, wait)| hold_lock(&mut cluster, *node, wait));
+        let holders: Vec<_> = holders.collect();
+        // The long blocking query has used most of its time.
         cluster.run(Duration::from_millis(rng.random_range(15_000..25_000)));
 
         let since = cluster.now();
@@ -182,7 +188,7 @@ fn holders_in_other_sites_see_no_error_when_the_site_of_the_leader_is_lost() {
         );
         cluster.run(Duration::from_secs(35));
         cluster.apply_faults(&ActiveFaults::default());
-        cluster.run(Duration::from_secs(10));
+        cluster.run(Duration::from_secs(15));
         for errors in holders {
             assert_eq!(*errors.lock(), Vec::<String>::new(), "{loss:?} at {rtt_ms} ms");
         }

@@ -45,6 +45,8 @@ pub fn generate(plan: &TopologyPlan, seed: u64, time: Duration) -> String {
             // The last three need a second datacenter.
             let count = if names.len() > 1 { FAULT_STEPS.len() } else { FAULT_STEPS.len() - 3 };
             let fault = FAULT_STEPS[rng.random_range(0..count)].replace("{dc}", names[dc]);
+            let has_clients = plan.datacenters[dc].clients > 0;
+            let fault = if has_clients { fault } else { fault.replace("client-*", "follower") };
             let seconds = rng.random_range(FAULT_SECONDS);
             duration += Duration::from_secs(seconds);
             let _ = write!(out, "\n[[step]]\n{}\n", fault.replace("{other}", other));

@@ -63,23 +63,7 @@ pub fn render(
         config["primary_datacenter"] = json!(primary.as_str());
     }
     if node.role == NodeRole::Server {
-        config["bootstrap_expect"] = json!(layout.servers_of(&node.dc).count());
-        config["performance"] = json!({ "raft_multiplier": 1 });
-        config["retry_join_wan"] = json!(wan_seeds(node, layout));
-        config["retry_interval_wan"] = json!("1s");
-        let gateways: Vec<String> =
-            layout.gateways_of(&node.dc).map(|it| it.wan.to_string()).collect();
-        if !gateways.is_empty() {
-            config["federation"] = json!({ "gateways": gateways });
-        }
-        if let Some(site) = &node.site {
-            config["site"] = json!(site);
-            config["witness"] = json!(node.is_witness);
-        }
-        if let Some(entries) = layout.snapshot_threshold {
-            config["raft_snapshot_threshold"] = json!(entries);
-        }
-        services::set_mesh(&mut config, node, layout);
+        set_server(&mut config, node, layout);
     }
     if layout.proxies_of(node).any(|proxy| proxy.admin_addr().is_some()) {
         config["ports"] = json!({ "grpc": GRPC_PORT });
@@ -102,6 +86,25 @@ pub fn render(
         None => config["disable_update_check"] = json!(true),
     }
     config
+}
+
+fn set_server(config: &mut Value, node: &NodeLayout, layout: &FederationLayout) {
+    config["bootstrap_expect"] = json!(layout.servers_of(&node.dc).count());
+    config["performance"] = json!({ "raft_multiplier": 1 });
+    config["retry_join_wan"] = json!(wan_seeds(node, layout));
+    config["retry_interval_wan"] = json!("1s");
+    let gateways: Vec<String> = layout.gateways_of(&node.dc).map(|it| it.wan.to_string()).collect();
+    if !gateways.is_empty() {
+        config["federation"] = json!({ "gateways": gateways });
+    }
+    if let Some(site) = &node.site {
+        config["site"] = json!(site);
+        config["witness"] = json!(node.is_witness);
+    }
+    if let Some(entries) = layout.snapshot_threshold {
+        config["raft_snapshot_threshold"] = json!(entries);
+    }
+    services::set_mesh(config, node, layout);
 }
 
 /// Returns the configuration of a gateway. It reaches the servers of its datacenter directly.

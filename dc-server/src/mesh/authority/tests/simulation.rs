@@ -136,7 +136,8 @@ impl Simulation {
         }
         let trusted = proxy.roots.roots().map(|root| RootId { id: root.id.clone() }).collect();
         let roots = RootIds { active: proxy.roots.active.id.clone(), trusted };
-        let is_renewed = proxy.schedule.begin_attempt(Some(&roots), timestamp(now)) && has_servers;
+        let is_renewed =
+            proxy.schedule.begin_attempt(Some(&roots), Timestamp::of(now)) && has_servers;
         if is_renewed {
             proxy.leaf = leaf(ca, now);
             let random = self.random.random();
@@ -162,7 +163,10 @@ impl Simulation {
             let changed = (0..DATACENTERS).filter(|site| self.run_agent(*site)).count();
             for Site { dc, proxy, .. } in &self.sites {
                 let expires = proxy.leaf.validity.expires;
-                assert!(expires > timestamp(self.now), "step {step}: the leaf in {dc} has expired");
+                assert!(
+                    expires > Timestamp::of(self.now),
+                    "step {step}: the leaf in {dc} has expired"
+                );
             }
             let pairs = self.pairs();
             for &(a, b) in pairs.iter().filter(|_| changed > 0 || pairs != before || step % 48 == 0)

@@ -99,17 +99,18 @@ impl InboundMessages {
         let received = Instant::now();
         let append: AppendMessage = self.read(APPEND, body)?;
         let committed = (!append.unsure).then(|| append.committed());
-        let (leader, sent_us) = (append.leader(), append.sent_us);
+        let (leader, sent_us, lacks_quorum) =
+            (append.leader(), append.sent_us, append.lacks_quorum);
         let sent = self.freshness.estimate_sent(leader, sent_us, received);
         let answer: Response<TypeConfig> =
             self.raft.append_entries(append.into_request()).await.map_err(|fatal| {
                 // This server does not participate, but can still forward requests to the leader.
-                self.leader_contact.record(leader.1, received);
+                self.leader_contact.record(leader.1, received, lacks_quorum);
                 stopped(fatal)
             })?;
         match answer {
             Response::Success | Response::PartialSuccess(_) | Response::Conflict => {
-                self.leader_contact.record(leader.1, received);
+                self.leader_contact.record(leader.1, received, lacks_quorum);
                 self.pace.resume();
                 if let Some(committed) = committed {
                     self.freshness.record(sent, committed);

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -16,16 +16,23 @@ pub(super) struct LeaderContact {
     start: Instant,
     nanos: Arc<AtomicU64>,
     leader: Arc<AtomicU64>,
+    lacks_quorum: Arc<AtomicBool>,
 }
 
 impl LeaderContact {
     pub(super) fn new() -> Self {
-        Self { start: Instant::now(), nanos: Arc::default(), leader: Arc::default() }
+        Self {
+            start: Instant::now(),
+            nanos: Arc::default(),
+            leader: Arc::default(),
+            lacks_quorum: Arc::default(),
+        }
     }
 
-    pub(super) fn record(&self, leader: u64, now: Instant) {
+    pub(super) fn record(&self, leader: u64, now: Instant, lacks_quorum: bool) {
         let nanos = (now - self.start).as_nanos() as u64;
         self.leader.store(leader, Ordering::Relaxed);
+        self.lacks_quorum.store(lacks_quorum, Ordering::Relaxed);
         self.nanos.fetch_max(nanos.max(1), Ordering::Relaxed);
     }
 
@@ -38,6 +45,13 @@ impl LeaderContact {
     /// Returns whether there was any contact with a leader.
     pub(super) fn has_occurred(&self) -> bool {
         self.nanos.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns whether a leader with a quorum has sent a message within the timeout.
+    pub(super) fn is_led(&self, timeout: Duration) -> bool {
+        self.has_occurred()
+            && self.elapsed() <= timeout
+            && !self.lacks_quorum.load(Ordering::Relaxed)
     }
 
     /// Returns the ID of that leader.

@@ -42,6 +42,7 @@ use super::{
         receive::{ChunkResponse, SnapshotChunk},
     },
     status::is_confirmed_leader,
+    timing::RaftTiming,
 };
 
 /// Message kind: new log entries.
@@ -118,6 +119,7 @@ pub(super) type RaftMetricsCell = Arc<OnceLock<OrderedReceiver<RaftMetrics<TypeC
 #[derive(Clone, Default)]
 pub(super) struct LocalLeader {
     lease: Duration,
+    timeout: Duration,
     metrics: RaftMetricsCell,
     freshness: StateFreshness,
     start: Option<Instant>,
@@ -125,11 +127,12 @@ pub(super) struct LocalLeader {
 
 impl LocalLeader {
     pub(super) fn new(
-        lease: Duration,
+        timing: &RaftTiming,
         metrics: RaftMetricsCell,
         freshness: StateFreshness,
     ) -> Self {
-        Self { lease, metrics, freshness, start: Some(Instant::now()) }
+        let (lease, timeout) = (timing.leader_lease(), timing.leader_timeout());
+        Self { lease, timeout, metrics, freshness, start: Some(Instant::now()) }
     }
 
     /// Returns the send time for a message: microseconds of a clock of this server, always more
@@ -156,6 +159,16 @@ impl LocalLeader {
             self.freshness.record(Instant::now() - acked.elapsed(), applied.index);
         }
         !is_sure || leader_commit < metrics.last_applied
+    }
+
+    /// Returns whether no quorum has responded for so long that this server no longer calls itself the
+    /// leader. openraft goes on sending messages then.
+    fn lacks_quorum(&self) -> bool {
+        self.metrics.get().is_some_and(|metrics| {
+            let metrics = metrics.borrow_watched();
+            metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() >= self.timeout)
+                && !is_confirmed_leader(&metrics, self.lease)
+        })
     }
 }
 
@@ -187,6 +200,9 @@ pub(super) struct AppendMessage {
     /// Whether another leader may have committed more, as far as the sender knows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) unsure: bool,
+    /// Whether the sender has lost its quorum, so that the receiver must not name it as the leader.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) lacks_quorum: bool,
     /// When the message was sent, by a clock of the leader. If it took longer than others, the
     /// state is older by the difference. 0: unknown.
     #[serde(default)]
@@ -194,9 +210,14 @@ pub(super) struct AppendMessage {
 }
 
 impl AppendMessage {
-    fn new(rpc: AppendEntriesRequest<TypeConfig>, sent_us: u64, unsure: bool) -> Self {
+    fn new(
+        rpc: AppendEntriesRequest<TypeConfig>,
+        sent_us: u64,
+        unsure: bool,
+        lacks_quorum: bool,
+    ) -> Self {
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = rpc;
-        Self { vote, prev_log_id, entries, leader_commit, unsure, sent_us }
+        Self { vote, prev_log_id, entries, leader_commit, unsure, lacks_quorum, sent_us }
     }
 
     /// Returns the term and the ID of the leader.
@@ -212,8 +233,7 @@ impl AppendMessage {
 
     /// Returns openraft's part of the message.
     pub(super) fn into_request(self) -> AppendEntriesRequest<TypeConfig> {
-        let AppendMessage { vote, prev_log_id, entries, leader_commit, unsure: _, sent_us: _ } =
-            self;
+        let AppendMessage { vote, prev_log_id, entries, leader_commit, .. } = self;
         AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }
     }
 }
@@ -297,7 +317,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         // Taken before the check below, so that the state is at least as fresh as this time.
         let sent_us = self.network.local_leader.time_us();
         let unsure = self.network.local_leader.is_uncertain(rpc.leader_commit);
-        let message = AppendMessage::new(rpc, sent_us, unsure);
+        let message =
+            AppendMessage::new(rpc, sent_us, unsure, self.network.local_leader.lacks_quorum());
         let answer = self.call(APPEND, &message, timeout).await?;
         Ok(match answer {
             AppendEntriesResponse::Success if sent_len < full_len => {

@@ -82,8 +82,7 @@ impl RaftRun {
             StateMachine::new(view.clone(), store.clone(), health.clone(), restored, meter);
         let machine_stopped = state_machine.stopped();
         let metrics = network::RaftMetricsCell::default();
-        let local_leader =
-            LocalLeader::new(timing.leader_lease(), metrics.clone(), freshness.clone());
+        let local_leader = LocalLeader::new(timing, metrics.clone(), freshness.clone());
         let (transport, pace) = (transport.clone(), ElectionPace::new(config.seed));
         log.pace = Some(pace.clone());
         let network =

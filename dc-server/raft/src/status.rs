@@ -257,10 +257,7 @@ impl Raft {
         };
         let is_leading = match id == self.id {
             true => self.is_leader(),
-            false => {
-                self.leader_contact.has_occurred()
-                    && self.leader_contact.elapsed() <= self.timing.leader_timeout()
-            }
+            false => self.leader_contact.is_led(self.timing.leader_timeout()),
         };
         let RaftNode { name, addr, .. } = self.transport.locate(id, &peer);
         is_leading.then_some(RaftLeader { id, name, addr })

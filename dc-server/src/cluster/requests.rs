@@ -106,7 +106,7 @@ impl ClusterRequests {
     }
 
     /// Returns the voters that replace the present ones, or how they would violate the rule for sites. `None`
-    /// if the rule is not at stake: the server does not vote, or there are too few sites already.
+    /// if the rule is not at stake: the server does not vote, or see [`sites::is_guarded`].
     fn voters_without(&self, server: &RaftServer) -> Option<Result<BTreeSet<u64>, String>> {
         let Context { raft, pool, .. } = &*self.context;
         let (members, heartbeat) = (pool.members(), raft.timing().heartbeat);
@@ -126,7 +126,7 @@ impl ClusterRequests {
         let leader = CurrentLeader { id: raft.id(), since: Duration::ZERO };
         let candidates =
             sites::candidates(&settings, leader, &RaftMembership::new(&health), &servers);
-        (server.voter && sites::is_stretched(&candidates))
+        (server.voter && sites::is_guarded(&candidates, server.id))
             .then(|| sites::without(&candidates, server.id))
     }
 

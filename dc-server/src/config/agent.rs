@@ -348,6 +348,12 @@ impl ConfigBuilder<'_> {
                 "'witness = true' requires 'server = true' and a site, and no read_replica",
             );
         }
+        if self.bool("witness") && (self.bool("bootstrap") || self.integer("bootstrap_expect") == 1)
+        {
+            self.add_rule_violation(
+                "a witness cannot be the only server: set bootstrap_expect to 3 or 5",
+            );
+        }
         if site.is_some() && !is_server {
             self.warnings.push("site is ignored: only servers have one".to_owned());
         }

@@ -3,7 +3,7 @@
 //! The datacenter that answers a request checks it, on the server that answers: from its state, as
 //! the leader, or from the mirror of another datacenter. Servers that only forward a request do not.
 //! Answers are filtered while they are encoded ([`crate::query`]), and requests whose permission
-//! depends on stored records are checked against these ([`crate::dispatch::record_access`]).
+//! depends on stored records are checked against these (`dispatch::record_access`).
 
 pub mod engine;
 

@@ -200,8 +200,9 @@ impl ReadinessFacts<'_> {
 }
 
 fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
-    let beside =
-        facts.stretched.iter().filter(|it| it.name != *facts.dc && it.sites.contains(facts.dc));
+    let names = || facts.others.iter().map(|other| &other.name).chain([facts.dc]);
+    let beside = (facts.stretched.iter())
+        .filter(|it| it.name != *facts.dc && names().any(|name| it.sites.contains(name)));
     let mut findings: Vec<Finding> =
         beside.map(|it| majority::without_site(it, facts.dc)).collect();
     for service in facts.failover.services.iter().filter(|it| !is_internal_service(&it.service)) {

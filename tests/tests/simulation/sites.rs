@@ -143,9 +143,8 @@ fn hold_lock(
             seen.lock().extend((renewed != Ok(true)).then(|| format!("renewal: {renewed:?}")));
         }
     });
-    let read = cluster.enter(node, || {
-        in_dc1(cluster, id, wait, Operation::KvGet { key: key.into(), raw: false })
-    });
+    let read =
+        cluster.enter(node, || in_dc1(cluster, id, wait, Operation::KvGet { key, raw: false }));
     let seen = errors.clone();
     cluster.spawn(node, async move {
         let mut blocking = None;
@@ -193,6 +192,20 @@ fn holders_in_other_sites_see_no_error_when_the_site_of_the_leader_is_lost() {
             assert_eq!(*errors.lock(), Vec::<String>::new(), "{loss:?} at {rtt_ms} ms");
         }
     }
+}
+
+#[test]
+fn a_server_beside_a_leader_without_a_majority_knows_no_leader() {
+    let (mut cluster, _) = federation(&[2, 2, 3, 3, 4], None, 20, 1);
+    let old = leader(&cluster);
+    let beside = usize::from(old == 0);
+    let down = (0..5).filter(|it| ![old, beside].contains(it)).collect();
+    cluster.apply_faults(&ActiveFaults { down, ..ActiveFaults::default() });
+    cluster.run(WRITES_RESUME_MAX);
+    assert_eq!(cluster.with_raft(beside, |raft| raft.leader().is_some()), Some(false));
+    cluster.apply_faults(&ActiveFaults::default());
+    cluster.run(SETTLE);
+    assert_eq!(cluster.with_raft(beside, |raft| raft.leader().is_some()), Some(true));
 }
 
 #[test]

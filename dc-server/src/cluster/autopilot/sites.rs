@@ -83,6 +83,17 @@ pub fn is_stretched(candidates: &[Candidate]) -> bool {
     BTreeSet::from_iter(candidates.iter().map(|it| &it.site)).len() >= SITES_MIN
 }
 
+/// Returns whether the removal of a voter has to be checked: if the rule can be met, and otherwise if
+/// writes would be stored in fewer sites.
+pub fn is_guarded(candidates: &[Candidate], removed: u64) -> bool {
+    let sites = |except: Option<u64>| {
+        let voters = candidates.iter().filter(|it| it.votes() && Some(it.id) != except);
+        BTreeSet::from_iter(voters.map(|it| &it.site))
+    };
+    let (before, after) = (sites(None), sites(Some(removed)));
+    is_stretched(candidates) || (!before.contains(&None) && !after.is_empty() && after != before)
+}
+
 /// Returns other voters if they are better than the present ones.
 pub fn plan(candidates: &[Candidate]) -> Option<BTreeSet<u64>> {
     let present: BTreeSet<u64> =

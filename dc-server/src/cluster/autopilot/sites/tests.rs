@@ -78,6 +78,13 @@ fn a_removal_needs_a_spare_unless_the_others_meet_the_rule() {
 }
 
 #[test]
+fn the_last_voter_of_a_site_is_guarded_with_two_sites_too() {
+    let guarded = |text, id| is_guarded(&servers(text), id);
+    assert!(guarded("aabbc", 0) && guarded("ab", 1) && guarded("aab", 2));
+    assert!(!guarded("aab", 0) && !guarded("a--", 0) && !guarded("---", 0) && !guarded("aa", 0));
+}
+
+#[test]
 fn witnesses_and_drained_sites_hand_the_leadership_over() {
     let node = |(id, site): (u64, &str)| {
         let node = RaftNode::new(site.parse().unwrap(), "10.0.0.1:8300".parse().unwrap());

@@ -6,10 +6,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use api::rpc::{
-    span::SpanContext,
-    wire::{decode_request, sender_span},
-};
+use api::rpc::{span::SpanContext, wire::sender_span};
 use bytes::Bytes;
 use certs::{
     identity::Identity,
@@ -23,10 +20,10 @@ use lan_agent::{
     },
 };
 use raft::{Raft, RaftMessageError};
-use tokio::time::Instant;
 use topology::{NodeRole, gossip::PeerCredentials};
 use wan_federation::{Federation, protocol::OBSERVATIONS};
 
+use super::remote::decode_with_deadline;
 use crate::{
     cluster::bootstrap::agreement::{BOOTSTRAP, BootstrapAgreement},
     dispatch::{Dispatcher, route::Origin},
@@ -103,9 +100,8 @@ impl LinkService {
         let (dispatch, replies) = (self.dispatch.clone(), self.replies.clone());
         let sender = sender_span(&request.body);
         let answer = async move {
-            let result = match decode_request(&request.body, Instant::now()) {
-                Ok(mut rpc) => {
-                    rpc.deadline = rpc.deadline.min(request.deadline);
+            let result = match decode_with_deadline(&request.body, request.deadline) {
+                Ok(rpc) => {
                     match from_server {
                         // Servers answer their own requests locally. A request from a server means
                         // that it considers this one the leader.

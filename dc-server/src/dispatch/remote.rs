@@ -61,8 +61,9 @@ impl Dispatcher {
         &self,
         caller: &Datacenter,
         payload: &[u8],
+        deadline: Instant,
     ) -> Result<Answer, RpcError> {
-        let request = decode_request(payload, Instant::now())?;
+        let request = decode_with_deadline(payload, deadline)?;
         let home = &self.context.home;
         if self.context.acl.authorizer(&request.token, home).is_none() {
             // It may be a local token of the other datacenter. With this error, the client answers
@@ -125,10 +126,25 @@ impl Dispatcher {
     }
 
     /// Answers a request that arrived over the WAN.
-    pub async fn answer_remote(&self, payload: &[u8], origin: Origin) -> Result<Answer, RpcError> {
-        let request = decode_request(payload, Instant::now())?;
+    pub async fn answer_remote(
+        &self,
+        payload: &[u8],
+        deadline: Instant,
+        origin: Origin,
+    ) -> Result<Answer, RpcError> {
+        let request = decode_with_deadline(payload, deadline)?;
         SpanContext::scope(sender_span(payload), self.call(request, origin)).await
     }
+}
+
+/// Decodes a request that arrived with a deadline. The one in the payload is too late if the request was
+/// repeated or relayed, because the payload is only encoded once.
+pub(super) fn decode_with_deadline(
+    payload: &[u8],
+    deadline: Instant,
+) -> Result<RpcRequest, RpcError> {
+    let request = decode_request(payload, Instant::now())?;
+    Ok(RpcRequest { deadline: request.deadline.min(deadline), ..request })
 }
 
 #[cfg(test)]

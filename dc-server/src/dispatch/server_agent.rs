@@ -221,7 +221,7 @@ impl FederationHandler for FederationService {
         let (dispatch, replies) = (self.server.dispatch.clone(), self.replies.clone());
         let origin = if envelope.returns_to_origin() { Origin::Detour } else { Origin::Federation };
         Box::pin(async move {
-            match dispatch.answer_remote(&envelope.payload, origin).await {
+            match dispatch.answer_remote(&envelope.payload, envelope.deadline, origin).await {
                 // The relay tries the next server, and the original sender decides on a retry.
                 Err(error @ RpcError::NoLeader) if origin == Origin::Detour => {
                     Err(ServiceRejection::new(REFUSED_UNAVAILABLE, error))
@@ -251,7 +251,8 @@ impl FederationHandler for FederationService {
         }
         let (dispatch, replies) = (self.server.dispatch.clone(), self.replies.clone());
         Box::pin(async move {
-            let answering = dispatch.answer_fallback_client(&from.dc, &request.body);
+            let answering =
+                dispatch.answer_fallback_client(&from.dc, &request.body, request.deadline);
             let late = |_| Err(RpcError::Deadline("no answer before the deadline".to_owned()));
             let answered = timeout_at(request.deadline, answering).await.unwrap_or_else(late);
             Ok(replies.encode(answered).await)

@@ -266,6 +266,18 @@ impl Route {
     }
 }
 
+/// Stands for all instances in a server name that would otherwise be that of a subset: the service `v1.api` and the subset
+/// `v1` of `api`. No subset can have this name.
+pub const WHOLE_SERVICE: &str = "_";
+
+impl ChainTarget {
+    /// Returns the subset in its server name.
+    pub fn gateway_subset(&self) -> &str {
+        let is_marked = self.server_name.starts_with(&format!("{WHOLE_SERVICE}.{}.", self.service));
+        if is_marked { WHOLE_SERVICE } else { &self.service_subset }
+    }
+}
+
 /// Returns the name by which mesh gateways select instances. `subset` may be empty.
 pub fn server_name(subset: &str, service: &str, dc: &str, trust_domain: &str) -> String {
     let dot = if subset.is_empty() { "" } else { "." };

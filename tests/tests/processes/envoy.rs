@@ -237,3 +237,41 @@ async fn failover_and_weights_become_priorities_and_localities_behind_one_gatewa
     expect_shares(&client, &[("dc3", 100)]).await;
     web.assert_nothing_rejected().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gateways_tell_a_service_with_a_dot_from_a_subset() {
+    let Some(envoy) = Envoy::find("newest") else { return };
+    let mut cluster = plan(&["dc1", "dc2"]);
+    cluster.launch().await;
+    let [dc1, dc2] = &cluster.agents[..] else { unreachable!() };
+    let global = json!({ "MeshGateway": { "Mode": "remote" } });
+    set_entry(dc1, "proxy-defaults", "global", global).await;
+    let resolver = json!({ "Subsets": { "v1": {} }, "DefaultSubset": "v1" });
+    set_entry(dc1, "service-resolver", "api", resolver).await;
+    let mut web = with_sidecar(dc1, "web", "web", 7010, &[("api", 9191), ("v1.api", 9192)]);
+    let (mut services, mut sidecars) = (Vec::new(), Vec::new());
+    for (index, (name, port)) in [("api", 7000), ("v1.api", 7002)].into_iter().enumerate() {
+        web["Connect"]["SidecarService"]["Proxy"]["Upstreams"][index]["Datacenter"] = "dc2".into();
+        services.push(http_service(at(dc2, port), name).await);
+        add_service(dc2, name, name, port, &[]).await;
+        sidecars.push(ProxyProcess::start(dc2, &format!("proxy -sidecar-for={name}")).await);
+    }
+    let check = json!({ "TTL": "1h", "Status": "passing" });
+    let gateway = json!({ "Kind": "mesh-gateway", "Name": "gateway", "Address": dc2.host, "Port": 8443, "Check": check });
+    register(dc2, gateway).await;
+    register(dc1, web).await;
+    for is_envoy_the_gateway in [true, false] {
+        let _proxies = match is_envoy_the_gateway {
+            true => [
+                envoy.start(dc2, 19000, "-gateway=mesh").await.process,
+                ProxyProcess::start(dc1, "proxy -sidecar-for=web").await,
+            ],
+            false => [
+                ProxyProcess::start(dc2, "gateway -proxy-id=gateway").await,
+                envoy.start(dc1, 19000, "-sidecar-for=web").await.process,
+            ],
+        };
+        expect(&Client::new(at(dc1, 9191)), "GET /", "200 api").await;
+        expect(&Client::new(at(dc1, 9192)), "GET /", "200 v1.api").await;
+    }
+}

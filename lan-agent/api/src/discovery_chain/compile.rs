@@ -13,7 +13,7 @@ use topology::{Datacenter, duration};
 
 use super::{
     ChainEdge, ChainFailover, ChainNode, ChainRequest, ChainSplit, ChainTarget, DiscoveryChain,
-    MeshGatewaySetting, Protocol, ResolverNode, SubsetSelection, server_name,
+    MeshGatewaySetting, Protocol, ResolverNode, SubsetSelection, WHOLE_SERVICE, server_name,
 };
 use crate::{
     catalog::Text,
@@ -335,7 +335,9 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
         // Otherwise the service `v1.api` would have the ID of the subset `v1` of `api`.
         let escaped = service.replace('%', "%25").replace('.', "%2E");
         let id: Text = format!("{subset}{dot}{escaped}.{DEFAULT}.{DEFAULT}.{dc}").into();
-        let name: Text = server_name(&subset, service, dc.as_str(), self.trust_domain).into();
+        let label =
+            if subset.is_empty() && self.is_subset_name(service) { WHOLE_SERVICE } else { &subset };
+        let name: Text = server_name(label, service, dc.as_str(), self.trust_domain).into();
         let entries = [self.body(SERVICE_DEFAULTS, service), self.body(PROXY_DEFAULTS, GLOBAL)];
         let modes = entries.map(|entry| GatewayMode::of(&entry));
         let selection = defined.map(|(_, subset)| SubsetSelection {
@@ -385,6 +387,14 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
     fn body(&self, kind: &'static str, name: &str) -> Rc<Value> {
         let parse = || Rc::new(body(self.entries, kind, name));
         self.bodies.borrow_mut().entry((kind, name.into())).or_insert_with(parse).clone()
+    }
+
+    /// Tells whether the name of a service is also `SUBSET.SERVICE` of a resolver.
+    fn is_subset_name(&self, name: &str) -> bool {
+        let Some((label, service)) = name.split_once('.') else { return false };
+        let resolver = self.entries.resolver(service);
+        resolver
+            .is_some_and(|it| it.subsets.keys().any(|subset| subset.eq_ignore_ascii_case(label)))
     }
 
     fn traffic_entry(&mut self, kind: &str, service: &Text) -> Option<TrafficEntry> {

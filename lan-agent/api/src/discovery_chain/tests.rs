@@ -176,3 +176,14 @@ proptest! {
         prop_assert_eq!(routes.len(), 1);
     }
 }
+
+#[test]
+fn a_service_with_a_dot_does_not_share_the_server_name_of_a_subset() {
+    let splits = [(40.0, "v1.api", ""), (30.0, "api", "v1"), (30.0, "v3.api", "")];
+    let chain = chain(vec![http(), versions("api"), splitter("web", &splits)]);
+    let names = chain
+        .targets
+        .values()
+        .map(|it| (it.gateway_subset(), it.server_name.split(".default").next().unwrap()));
+    assert_eq!(Vec::from_iter(names), [("_", "_.v1.api"), ("v1", "v1.api"), ("", "v3.api")]);
+}

@@ -89,9 +89,9 @@ impl ChainQuery {
 
 /// Returns the subsets that mesh gateways have to select for a split.
 pub fn subset_names(split: &Split) -> SubsetNames {
-    let mut names = SubsetNames::new(&split.target.service, &split.target.service_subset);
+    let mut names = SubsetNames::new(&split.target.service, split.target.gateway_subset());
     for target in [&split.target].into_iter().chain(&split.failover) {
-        names.add(&target.service, target.datacenter.as_str(), &target.service_subset);
+        names.add(&target.service, target.datacenter.as_str(), target.gateway_subset());
     }
     names
 }

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use api::{config_entry::SERVICE_RESOLVER, discovery_chain::SubsetSelection};
+use api::{
+    config_entry::SERVICE_RESOLVER,
+    discovery_chain::{SubsetSelection, WHOLE_SERVICE},
+};
 use serde::Deserialize;
 
 use crate::{instance::Subset, query::AgentApi, source::Read, watch::Watched};
@@ -40,7 +43,8 @@ impl Subsets {
     /// Splits `SUBSET.SERVICE`. Any other name is that of a service.
     pub fn split<'a>(&self, name: &'a str) -> (&'a str, Option<Subset>) {
         let found = name.split_once('.').and_then(|(label, service)| {
-            Some((service, Some(self.of(service).iter().find(|it| it.name == label)?.clone())))
+            let subset = self.of(service).iter().find(|it| it.name == label);
+            (subset.is_some() || label == WHOLE_SERVICE).then(|| (service, subset.cloned()))
         });
         found.unwrap_or((name, None))
     }

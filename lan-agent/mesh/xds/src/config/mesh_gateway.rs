@@ -1,7 +1,7 @@
 //! A mesh gateway: forwards TLS connections by their server name, to a service of its datacenter or to
 //! the gateways of another one. It has no keys.
 
-use api::discovery_chain::server_name;
+use api::discovery_chain::{WHOLE_SERVICE, server_name};
 use discovery::{
     instance::{InstanceQuery, Scope, Subject},
     records::milliseconds,
@@ -42,9 +42,11 @@ impl Builder<'_> {
         let (services, subsets) =
             (self.require(|it| it.services()), self.require(|it| it.subsets()));
         for service in services.iter().flat_map(|services| services.iter()) {
+            let is_ambiguous = subsets.as_ref().is_some_and(|it| it.split(service).1.is_some());
+            let whole = if is_ambiguous { WHOLE_SERVICE } else { "" };
             let subsets = subsets.iter().flat_map(|subsets| subsets.of(service));
             for subset in [None].into_iter().chain(subsets.cloned().map(Some)) {
-                let label = subset.as_ref().map_or("", |subset| &subset.name);
+                let label = subset.as_ref().map_or(whole, |subset| &subset.name);
                 let name = server_name(label, service, self.dc, self.trust_domain);
                 // The source has chosen this datacenter, and only accepts its identities.
                 let query = InstanceQuery {

@@ -27,12 +27,13 @@ use crate::{cluster::sessions, context::access::check_key_list, query::query_per
 /// Checks the permission for a write whose requirement depends on its content or on records.
 pub(super) fn check_write(
     authorizer: &Authorizer,
+    settings: &AclSettings,
     state: &ReplicatedState,
     op: &WriteOp,
 ) -> Result<(), RpcError> {
     match op {
         WriteOp::Register(registration) => {
-            check_registration(authorizer, state.catalog(), registration)
+            check_registration(authorizer, settings, state.catalog(), registration)
         }
         WriteOp::Deregister(what) => check_deregistration(authorizer, state.catalog(), what),
         WriteOp::ConfigSet { definition, .. } => {
@@ -152,7 +153,7 @@ fn check_txn_op(
             match verb {
                 CatalogVerb::Get | CatalogVerb::GetOrEmpty => Ok(()),
                 CatalogVerb::Set | CatalogVerb::Cas => {
-                    check_registration(authorizer, catalog, &registration(record))
+                    check_registration(authorizer, settings, catalog, &registration(record))
                 }
                 CatalogVerb::Delete | CatalogVerb::DeleteCas => {
                     check_deregistration(authorizer, catalog, &deregistration(catalog, record))
@@ -230,6 +231,7 @@ fn deregistration(catalog: &Catalog, record: &CatalogRecord) -> Deregistration {
 
 fn check_registration(
     authorizer: &Authorizer,
+    settings: &AclSettings,
     catalog: &Catalog,
     registration: &Registration,
 ) -> Result<(), RpcError> {
@@ -241,9 +243,10 @@ fn check_registration(
         renamed.map_or(Ok(()), |host| require_node(authorizer, &host.node().value.name))?;
     }
     if let Some(service) = service {
-        authorizer.require_registration(service)?;
+        authorizer.require_registration(service, settings)?;
         let replaced = host.and_then(|host| host.instance(&service.id));
-        replaced.map_or(Ok(()), |it| authorizer.require_registration(&it.service().value))?;
+        replaced
+            .map_or(Ok(()), |it| authorizer.require_registration(&it.service().value, settings))?;
     }
     checks.iter().try_for_each(|check| {
         let replaced = host.and_then(|host| host.check(&check.id));

@@ -63,12 +63,12 @@ impl Dispatcher {
         // A new leader may not have all records yet.
         self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
         let state = self.context.raft.view().load();
+        let settings = self.context.acl.settings();
         if let WriteOp::Txn { ops } = &op {
-            let settings = self.context.acl.settings();
             let checked = record_access::check_txn(authorizer, settings, state.catalog(), ops);
             return Ok(checked.map(|ops| WriteOp::Txn { ops }));
         }
-        record_access::check_write(authorizer, &state, &op)?;
+        record_access::check_write(authorizer, settings, &state, &op)?;
         Ok(Ok(op))
     }
 

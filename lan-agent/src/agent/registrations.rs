@@ -130,14 +130,15 @@ impl Agent {
     /// the checks with its IDs.
     async fn require_register(&self, definition: &ServiceDefinition) -> Result<(), RpcError> {
         let authorizer = self.client_authorizer(&definition.token).await?;
-        authorizer.require_registration(&definition.service)?;
+        authorizer.require_registration(&definition.service, &self.config.acl)?;
         definition
             .checks
             .iter()
             .try_for_each(|check| self.require_check_write(&authorizer, &check.id))?;
         self.local.read(|state| {
             let replaced = state.service(&definition.service.id);
-            replaced.map_or(Ok(()), |it| authorizer.require_registration(&it.service))
+            replaced
+                .map_or(Ok(()), |it| authorizer.require_registration(&it.service, &self.config.acl))
         })
     }
 

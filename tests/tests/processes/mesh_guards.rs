@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use hyper::Method;
 use serde_json::{Value, json};
 use tests::harness::{
     agent::AgentProcess,
@@ -10,8 +11,9 @@ use tests::harness::{
 };
 use tokio::net::TcpStream;
 
-use crate::mesh_proxies::fixture::{
-    EchoClient, EchoService, ProxyProcess, at, register, set_intention,
+use crate::{
+    envoy::fixture::{Envoy, with_sidecar},
+    mesh_proxies::fixture::{EchoClient, EchoService, ProxyProcess, at, register, set_intention},
 };
 
 /// Starts datacenters with one server each. Requests without a token may do everything.
@@ -20,9 +22,14 @@ async fn start(datacenters: &[&'static str], has_acls: bool) -> Cluster {
     let mut cluster = Cluster::plan(&Vec::from_iter(datacenters.iter().map(spec)));
     let root = uuid::Uuid::new_v4().to_string();
     let tokens = json!({ "initial_management": root, "default": root, "replication": root });
-    let acl = json!({ "enabled": has_acls, "enable_token_replication": true, "tokens": tokens });
+    let acl = json!({
+        "enabled": has_acls, "default_policy": "deny", "enable_token_replication": true,
+        "enable_mesh_gateway_policy": true, "tokens": tokens,
+    });
     for agent in &mut cluster.agents {
-        agent.configure(json!({ "primary_datacenter": "dc1", "acl": acl }));
+        agent.configure(json!({
+            "primary_datacenter": "dc1", "acl": acl, "default_intention_policy": "allow", "ports": { "grpc": 8502 },
+        }));
     }
     cluster.launch().await;
     cluster
@@ -36,6 +43,44 @@ async fn create(agent: &AgentProcess, kind: &str, record: Value) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sidecar_without_a_valid_token_closes_its_port_until_its_file_has_another_one() {
+    replace_token_of_sidecar(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn envoy_without_a_valid_token_closes_its_port_until_its_file_has_another_one() {
+    let Some(envoy) = Envoy::find("newest") else { return };
+    replace_token_of_sidecar(Some(envoy)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mesh_gateways_need_a_permission_of_their_own_at_agents_and_servers() {
+    let cluster = start(&["dc1"], true).await;
+    let agent = &cluster.agents[0];
+    let rules = r#"mesh = "write""#;
+    create(agent, "policy", json!({ "Name": "mesh", "Rules": rules })).await;
+    let service = json!({ "Kind": "mesh-gateway", "Name": "web", "Port": 1 });
+    let in_catalog = json!({ "Node": agent.name, "SkipNodeUpdate": true, "Address": agent.host,
+        "Service": { "Kind": "mesh-gateway", "Service": "web", "ID": "other", "Port": 2 } });
+    for (policies, expected) in [(json!([]), 403), (json!([{ "Name": "mesh" }]), 200)] {
+        let token =
+            json!({ "ServiceIdentities": [{ "ServiceName": "web" }], "Policies": policies });
+        let token = create(agent, "token", token).await;
+        let headers = [("x-consul-token", token["SecretID"].as_str().unwrap())];
+        for (path, body) in
+            [("/v1/agent/service/register", &service), ("/v1/catalog/register", &in_catalog)]
+        {
+            let answer = agent
+                .client()
+                .send_with(Method::PUT, path, &headers, body.to_string())
+                .await
+                .unwrap();
+            assert_eq!(answer.status, expected, "{path}: {}", answer.text());
+        }
+    }
+}
+
+/// Without Envoy, the sidecar is the built-in one.
+async fn replace_token_of_sidecar(envoy: Option<Envoy>) {
     let cluster = start(&["dc1"], true).await;
     let agent = &cluster.agents[0];
     let file = agent.dir.join("token");
@@ -47,15 +92,23 @@ async fn sidecar_without_a_valid_token_closes_its_port_until_its_file_has_anothe
     };
     let accessor = new_token().await;
     let _db = EchoService::start(at(agent, 7000), "db").await;
-    register(agent, crate::envoy::fixture::with_sidecar(agent, "db", "db", 7000, &[])).await;
+    register(agent, with_sidecar(agent, "db", "db", 7000, &[])).await;
     let proxy = json!({ "DestinationServiceName": "web", "DestinationServiceID": "db" });
     register(
         agent,
         json!({ "Kind": "connect-proxy", "Name": "impostor", "Port": 7005, "Proxy": proxy }),
     )
     .await;
-    let sidecar = format!("proxy -sidecar-for=db -token-file={}", file.display());
-    let _sidecar = ProxyProcess::start(agent, &sidecar).await;
+    let flags = format!("-sidecar-for=db -token-file={}", file.display());
+    let _sidecar = match envoy {
+        Some(envoy) => {
+            envoy
+                .start(agent, 19000, &format!("{flags} -grpc-addr={}", at(agent, 8502)))
+                .await
+                .process
+        }
+        None => ProxyProcess::start(agent, &format!("proxy {flags}")).await,
+    };
     let db = at(agent, 9191);
     let _web = ProxyProcess::start(agent, &format!("proxy -service=web -upstream=db:{db}")).await;
     let open = EchoClient::reach(db, "db").await;

@@ -30,7 +30,7 @@ pub fn read(
 }
 
 /// Returns the path of the file with the token, if it comes from one.
-pub(super) fn file(args: &ParsedArgs, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+pub fn file(args: &ParsedArgs, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     let of_variable =
         || variable("CONSUL_HTTP_TOKEN_FILE").filter(|_| args.value("token").is_none());
     args.text("token-file").map(str::to_owned).or_else(of_variable).filter(|path| !path.is_empty())

@@ -1,10 +1,12 @@
-//! `causeway connect envoy`: writes Envoy's bootstrap file, and replaces itself by Envoy.
+//! `causeway connect envoy`: writes Envoy's bootstrap file, and replaces itself by Envoy. With a token file, a
+//! [`supervisor`] does that in a child process.
 //!
 //! The flags are those of Consul, so that Nomad and existing scripts can call it.
 
 mod gateway;
 mod grpc_address;
 mod launch;
+mod supervisor;
 
 use std::{
     io::Write,
@@ -117,6 +119,12 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
     let gateway = GatewayFlags::parse(args)?;
     let admin = admin_address(args.text("admin-bind").unwrap_or("localhost:19000"))?;
+    let token_file = token::file(args, |name| env.get(name).cloned());
+    if let Some(path) =
+        token_file.filter(|_| !args.is_set("bootstrap") && !supervisor::is_child(env))
+    {
+        return supervisor::run(call, &path);
+    }
     let envoy = (!args.is_set("bootstrap")).then(|| launch::prepare(args, env)).transpose()?;
     let attempts_left = if envoy.is_some() { START_ATTEMPTS } else { 1 };
     let mut agent = AgentReader { client: call.client()?, call, attempts_left };

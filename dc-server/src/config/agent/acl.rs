@@ -32,6 +32,7 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("acl.role_ttl", Time).default_time(TTL),
     used("acl.token_ttl", Time).default_time(TTL),
     used("acl.enable_key_list_policy", Bool),
+    used("acl.enable_mesh_gateway_policy", Bool),
     used("acl.enable_token_persistence", Bool),
     used("acl.enable_token_replication", Bool).default_true(),
     ignored("acl.msp_disable_bootstrap", Bool, ENTERPRISE),
@@ -100,6 +101,7 @@ impl Serialize for AclOptions {
             "down_policy": settings.down_policy.as_str(),
             "token_ttl": duration::format(settings.token_ttl),
             "enable_key_list_policy": settings.enable_key_list_policy,
+            "enable_mesh_gateway_policy": settings.enable_mesh_gateway_policy,
             "enable_token_persistence": token_persistence,
             "tokens": tokens,
         });
@@ -140,6 +142,7 @@ impl ConfigBuilder<'_> {
                 down_policy: self.one_of("acl.down_policy", DOWN_POLICIES, DownPolicy::as_str),
                 token_ttl: ttls.map(|path| self.duration(path)).into_iter().min().unwrap_or(TTL),
                 enable_key_list_policy: self.bool("acl.enable_key_list_policy"),
+                enable_mesh_gateway_policy: self.bool("acl.enable_mesh_gateway_policy"),
             },
             initial_management: self.secret("acl.tokens.initial_management"),
             tokens: TokenValues {

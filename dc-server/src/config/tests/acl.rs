@@ -26,6 +26,7 @@ fn every_acl_key_has_an_effect() {
         down_policy = "async-cache"
         token_ttl = "7s"
         enable_key_list_policy = true
+        enable_mesh_gateway_policy = true
         enable_token_persistence = true
         enable_token_replication = true
         tokens {
@@ -53,6 +54,7 @@ fn every_acl_key_has_an_effect() {
         down_policy: DownPolicy::AsyncCache,
         token_ttl: Duration::from_secs(7),
         enable_key_list_policy: true,
+        enable_mesh_gateway_policy: true,
     };
     let initial_management = Secret::new("m");
     let expected = AclOptions { settings, initial_management, tokens, token_persistence: true };

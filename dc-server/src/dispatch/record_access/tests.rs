@@ -58,11 +58,11 @@ fn token(permissions: &str) -> Authorizer {
 #[track_caller]
 fn requires(op: &WriteOp, permissions: &str) {
     let state = state();
-    check_write(&token(permissions), &state, op).unwrap();
+    check_write(&token(permissions), &AclSettings::default(), &state, op).unwrap();
     for left_out in permissions.split_whitespace() {
         let others = permissions.split_whitespace().filter(|permission| *permission != left_out);
         let others = others.collect::<Vec<_>>().join(" ");
-        let denied = check_write(&token(&others), &state, op).unwrap_err();
+        let denied = check_write(&token(&others), &AclSettings::default(), &state, op).unwrap_err();
         assert!(matches!(denied, RpcError::Denied(_)), "without {left_out}: {denied}");
     }
 }
@@ -150,10 +150,11 @@ fn destroying_a_session_requires_its_node() {
     let create = WriteOp::SessionCreate { id: "s1".into(), definition };
     state.apply(9, &LogCommand::new(None, &create), &mut ChangeSet::default()).unwrap();
     let destroy = |id: &str| WriteOp::SessionDestroy { ids: vec![id.into()] };
-    let denied = check_write(&token("session:n2 node:n1"), &state, &destroy("s1"));
+    let denied =
+        check_write(&token("session:n2 node:n1"), &AclSettings::default(), &state, &destroy("s1"));
     assert!(matches!(denied, Err(RpcError::Denied(_))), "{denied:?}");
-    check_write(&token("session:n1"), &state, &destroy("s1")).unwrap();
-    check_write(&token(""), &state, &destroy("unknown")).unwrap();
+    check_write(&token("session:n1"), &AclSettings::default(), &state, &destroy("s1")).unwrap();
+    check_write(&token(""), &AclSettings::default(), &state, &destroy("unknown")).unwrap();
 }
 
 #[test]

@@ -6,10 +6,13 @@ use std::{
 };
 
 use super::{
-    Access, DefaultPolicy, Name, Permission, Resource, Rule, RuleName, RuleSet, TokenInfo,
-    name_rules::NameRules,
+    Access, AclSettings, DefaultPolicy, Name, Permission, Resource, Rule, RuleName, RuleSet,
+    TokenInfo, name_rules::NameRules,
 };
-use crate::{catalog::CatalogService, error::RpcError};
+use crate::{
+    catalog::{CatalogService, MESH_GATEWAY},
+    error::RpcError,
+};
 
 /// The combined rules of a token's policies and the default policy.
 #[derive(Debug, Clone)]
@@ -86,8 +89,15 @@ impl Authorizer {
     }
 
     /// Requires the permission to register or replace a service. A proxy also requires permission for
-    /// its destination, whose identity it gets.
-    pub fn require_registration(&self, service: &CatalogService) -> Result<(), RpcError> {
+    /// its destination, whose identity it gets. A mesh gateway gets the connections of all services.
+    pub fn require_registration(
+        &self,
+        service: &CatalogService,
+        settings: &AclSettings,
+    ) -> Result<(), RpcError> {
+        if settings.enable_mesh_gateway_policy && *service.kind == *MESH_GATEWAY {
+            self.require(&Permission::new(Resource::Mesh, Access::Write))?;
+        }
         let mut names = [Some(&*service.name), service.connect_service()].into_iter().flatten();
         names.try_for_each(|it| {
             self.require(&Permission::exact(Resource::Service, Access::Write, it))

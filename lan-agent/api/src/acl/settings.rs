@@ -40,6 +40,8 @@ pub struct AclSettings {
     pub token_ttl: Duration,
     /// Listing keys requires a `list` rule for the prefix.
     pub enable_key_list_policy: bool,
+    /// Registering a mesh gateway requires `mesh:write`.
+    pub enable_mesh_gateway_policy: bool,
 }
 
 impl Default for AclSettings {
@@ -50,6 +52,7 @@ impl Default for AclSettings {
             down_policy: DownPolicy::default(),
             token_ttl: Duration::from_secs(30),
             enable_key_list_policy: false,
+            enable_mesh_gateway_policy: false,
         }
     }
 }

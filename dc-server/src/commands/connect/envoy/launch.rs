@@ -33,8 +33,8 @@ pub(super) fn prepare(
     args: &ParsedArgs,
     env: &BTreeMap<String, String>,
 ) -> anyhow::Result<Command> {
-    if env.get(PARENT_PIPE).is_some_and(|value| value == "1") {
-        // Envoy does not watch its standard input, so it could outlive a drill that is killed.
+    if env.get(PARENT_PIPE).is_some_and(|value| value == "1") || super::supervisor::is_child(env) {
+        // Envoy does not watch its standard input, so it could outlive a drill or a supervisor that is killed.
         set_parent_process_death_signal(Some(Signal::KILL))?;
     }
     let program = args.text("envoy-binary").unwrap_or("envoy");

@@ -27,9 +27,7 @@ use std::{
 
 use api::{
     ordered_watch::OrderedReceiver,
-    rpc::{
-        Answer, AnswerMeta, AnswerOutcome, Blocking, Consistency, Operation, RpcError, RpcRequest,
-    },
+    rpc::{Answer, AnswerMeta, AnswerOutcome, Consistency, Operation, RpcError, RpcRequest},
 };
 use bytes::Bytes;
 use certs::link::LinkEndpoint;
@@ -131,10 +129,10 @@ impl Context {
         self.federation.as_ref().ok_or_else(disabled)
     }
 
-    /// Returns the index that the client has seen, and the end of the wait.
-    pub(crate) fn wait_deadline(&self, blocking: Blocking) -> (u64, Instant) {
-        let blocking = self.timeouts.waits.clamp(blocking);
-        (blocking.index, Instant::now() + blocking.wait)
+    /// Returns the index that the client of a blocking query has seen, and the end of the wait.
+    pub(crate) fn wait_deadline(&self, request: &RpcRequest) -> Option<(u64, Instant)> {
+        let blocking = self.timeouts.waits.apply(request)?;
+        Some((blocking.index, Instant::now() + blocking.wait))
     }
 
     pub(crate) fn federation_answer(

@@ -10,21 +10,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-if [ "${1:-}" != isolated ]; then
-  # All processes in these namespaces end with this script.
-  exec unshare --net --mount --pid --fork --kill-child --mount-proc tests/clients/patroni.sh isolated "$@"
-fi
-# The first process of a namespace only receives the signals that it handles.
-trap 'exit 1' INT TERM
-
-binary=$(realpath "${2:-target/debug/causeway}")
-here=$PWD/tests/clients
-programs="curl ip patroni pg_ctlcluster setpriv"
-# shellcheck source=tests/clients/common.sh
-source "$here/common.sh"
-await_max=90
-/usr/bin/python3 -c "import consul, psycopg2"
-bin_dir=$(find /usr/lib/postgresql -name bin | sort -V | tail -1)
+# shellcheck source=tests/clients/patroni_members.sh
+source tests/clients/patroni_members.sh
 
 mkdir "$work/tls"
 (
@@ -45,14 +32,7 @@ for kind in server client; do
 END
 done
 
-# The servers have the addresses 1, 2 and 3. The machine of member N has the address 10+N.
-net=10.77.0
-chmod 755 "$work"
-mkdir -p /run/netns
-mount -t tmpfs none /run/netns
-ip link set lo up
-ip link add switch type bridge
-ip link set switch up
+# The servers have the addresses 1, 2 and 3.
 join=(-retry-join "$net.1" -retry-join "$net.2" -retry-join "$net.3")
 server() { # NUMBER
   start "server-$1" "$net.$1" dc1 -config-file "$work/server.json" -server -bootstrap-expect 3 "${join[@]}"
@@ -64,49 +44,12 @@ done
 
 machine() { # NUMBER
   local machine=machine-$1 address=$net.1$1
-  ip netns add "$machine"
-  ip link add "port-$1" type veth peer name eth0 netns "$machine"
-  ip link set "port-$1" master switch up
-  ip -n "$machine" link set lo up
-  ip -n "$machine" address add "$address/24" dev eth0
-  ip -n "$machine" link set eth0 up
+  add_machine "$1" "host: \"$address:8500\""
   ip netns exec "$machine" "$binary" agent -node "$machine" -bind "$address" -client "$address" \
     -data-dir "$work/$machine" -config-file "$work/client.json" "${join[@]}" >"$work/$machine.log" 2>&1 &
   pids+=($!)
-  mkdir "$work/member-$1"
-  chown postgres: "$work/member-$1"
-  cat >"$work/member-$1.yml" <<END
-scope: test
-name: member-$1
-restapi: { listen: "$address:8008", connect_address: "$address:8008" }
-consul: { host: "$address:8500" }
-bootstrap:
-  dcs: { synchronous_mode: true, postgresql: { use_pg_rewind: true } }
-  initdb: [ { encoding: UTF8 }, { auth: trust } ]
-postgresql:
-  bin_dir: $bin_dir
-  data_dir: $work/member-$1/data
-  pgpass: $work/member-$1/pgpass
-  listen: "$address:5432"
-  connect_address: "$address:5432"
-  parameters: { unix_socket_directories: "$work/member-$1", log_min_messages: log }
-  pg_hba: [ "local all all trust", "host all all $net.0/24 trust", "host replication all $net.0/24 trust" ]
-  authentication:
-    superuser: { username: postgres, password: test }
-    replication: { username: replicator, password: test }
-END
-}
-member() { # NUMBER
-  ip netns exec "machine-$1" setpriv --reuid postgres --regid postgres --clear-groups \
-    patroni "$work/member-$1.yml" >>"$work/member-$1.log" 2>&1 &
-  pids+=($!)
-  pid_of[member-$1]=$!
 }
 
-# Patroni's health checks: primary, sync (a synchronous standby) or replica.
-is() { # ROLE NUMBER
-  curl -fsS -m 2 "http://$net.1$2:8008/$1"
-}
 is_replicated() { # PRIMARY
   local number synchronous=
   for number in 1 2 3; do

@@ -9,20 +9,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-if [ "${1:-}" != isolated ]; then
-  # All processes in these namespaces end with this script.
-  exec unshare --net --mount --pid --fork --kill-child --mount-proc tests/clients/patroni_sites.sh isolated "$@"
-fi
-# The first process of a namespace only receives the signals that it handles.
-trap 'exit 1' INT TERM
-
-binary=$(realpath "${2:-target/debug/causeway}")
-here=$PWD/tests/clients
-programs="curl dig ip patroni pg_ctlcluster setpriv"
-# shellcheck source=tests/clients/common.sh
-source "$here/common.sh"
-await_max=90
-bin_dir=$(find /usr/lib/postgresql -name bin | sort -V | tail -1)
+# shellcheck source=tests/clients/patroni_members.sh
+source tests/clients/patroni_members.sh
 
 mkdir "$work/tls"
 (
@@ -32,20 +20,12 @@ mkdir "$work/tls"
 ) >"$work/tls.log"
 
 # In site N, the datacenter and the member have the address 1N, and the server of global has 2N.
-net=10.77.0
-chmod 755 "$work"
-mkdir -p /run/netns
-mount -t tmpfs none /run/netns
-ip link set lo up
-ip link add switch type bridge
-ip link set switch up
 ip address add "$net.1/24" dev switch
 
 server() { # SITE DC ADDRESS FLAGS...
   local site=$1 dc=$2 address=$3
   shift 3
-  ip -n "site-$site" address add "$address/24" dev eth0
-  ip netns exec "site-$site" "$binary" agent -server -node "$dc-$site" -datacenter "$dc" -bind "$address" -client "$address" \
+  ip netns exec "machine-$site" "$binary" agent -server -node "$dc-$site" -datacenter "$dc" -bind "$address" -client "$address" \
     -data-dir "$work/$dc-$site" -retry-join-wan "$net.21" -retry-interval 1s -retry-interval-wan 1s \
     -hcl "primary_datacenter = \"global\", ca_file = \"$work/tls/consul-agent-ca.pem\"" \
     -hcl "cert_file = \"$work/tls/$dc-server-consul-0.pem\", key_file = \"$work/tls/$dc-server-consul-0-key.pem\"" \
@@ -55,50 +35,17 @@ server() { # SITE DC ADDRESS FLAGS...
 
 site() { # NUMBER
   local address=$net.1$1
-  ip netns add "site-$1"
-  ip link add "port-$1" type veth peer name eth0 netns "site-$1"
-  ip link set "port-$1" master switch up
-  ip -n "site-$1" link set lo up
-  ip -n "site-$1" link set eth0 up
+  # One member stands for clients that cannot name a datacenter.
+  local consul="host: \"$address:8500\", dc: global"
+  if [ "$1" = 3 ]; then consul="host: \"$address:8510\""; fi
+  add_machine "$1" "$consul"
+  ip -n "machine-$1" address add "$net.2$1/24" dev eth0
   server "$1" global "$net.2$1" -site "dc$1" -bootstrap-expect 3 -retry-join "$net.21"
   server "$1" "dc$1" "$address" -bootstrap-expect 1 \
     -hcl 'ports { remote_http = 8510 }, http_config { remote_datacenter = "global" }' \
     -hcl "service { name = \"postgres\", port = 5432, check { http = \"http://$address:8008/primary\", interval = \"1s\" } }"
-  # One member stands for clients that cannot name a datacenter.
-  local consul="host: \"$address:8500\", dc: global"
-  if [ "$1" = 3 ]; then consul="host: \"$address:8510\""; fi
-  mkdir "$work/member-$1"
-  chown postgres: "$work/member-$1"
-  cat >"$work/member-$1.yml" <<END
-scope: test
-name: member-$1
-restapi: { listen: "$address:8008", connect_address: "$address:8008" }
-consul: { $consul }
-bootstrap:
-  dcs: { synchronous_mode: true, postgresql: { use_pg_rewind: true } }
-  initdb: [ { encoding: UTF8 }, { auth: trust } ]
-postgresql:
-  bin_dir: $bin_dir
-  data_dir: $work/member-$1/data
-  pgpass: $work/member-$1/pgpass
-  listen: "$address:5432"
-  connect_address: "$address:5432"
-  parameters: { unix_socket_directories: "$work/member-$1" }
-  pg_hba: [ "local all all trust", "host all all $net.0/24 trust", "host replication all $net.0/24 trust" ]
-  authentication:
-    superuser: { username: postgres, password: test }
-    replication: { username: replicator, password: test }
-END
 }
 
-member() { # NUMBER
-  ip netns exec "site-$1" setpriv --reuid postgres --regid postgres --clear-groups \
-    patroni "$work/member-$1.yml" >>"$work/member-$1.log" 2>&1 &
-  pids+=($!)
-}
-is() { # ROLE NUMBER
-  curl -fsS -m 2 "http://$net.1$2:8008/$1"
-}
 # Whether applications in both remaining sites find the same new primary, and can write to it.
 has_failed_over() {
   local found

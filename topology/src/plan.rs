@@ -39,7 +39,7 @@ use crate::{
     document::{self, DocumentError, DocumentSection},
     gateway,
     name::{Datacenter, NodeName},
-    site::{SITES_MIN, TWO_SITES},
+    site::{SITES_MIN, TOO_FEW_SITES},
 };
 
 pub use self::{
@@ -188,7 +188,7 @@ impl PlannedDatacenter {
         let sites = sites.map_err(|error| section.error("sites", error.to_string()))?;
         let occupied = BTreeSet::from_iter(sites.iter().take(servers.into()));
         if section.has("sites") && occupied.len() < SITES_MIN {
-            let reason = format!("the servers stand in {} sites; {TWO_SITES}", occupied.len());
+            let reason = format!("the servers stand in {} sites; {TOO_FEW_SITES}", occupied.len());
             return Err(section.error("sites", reason));
         }
         if section.has("sites") && gateways > 0 {

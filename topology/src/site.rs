@@ -4,7 +4,7 @@
 //! sites, and a majority remains after the loss of any one. Autopilot chooses the voters by it; status,
 //! readiness and metrics report it from the same [`VoterLayout`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,15 @@ pub const WITNESS_TAG: &str = "witness";
 pub const SITES_MIN: usize = 3;
 
 /// What operators need to know about fewer than [`SITES_MIN`] sites.
-pub const TWO_SITES: &str = "with only two sites no automatic failover is possible: add a server or a witness in a third site";
+pub const TOO_FEW_SITES: &str = "with fewer than three sites no automatic failover is possible: the third one only needs a witness";
+
+/// Returns why servers in these sites cannot meet the rule. `None` without sites, and with enough of them.
+pub fn too_few(sites: &BTreeSet<Site>) -> Option<String> {
+    let names = Vec::from_iter(sites.iter().map(Site::as_str)).join(" and ");
+    (1..SITES_MIN)
+        .contains(&sites.len())
+        .then(|| format!("the servers only stand in {names}; {TOO_FEW_SITES}"))
+}
 
 /// Returns how many of the voters one site may have.
 pub fn voters_per_site_max(voters: usize) -> usize {
@@ -96,8 +104,7 @@ impl VoterLayout {
         }
         let (name, count) = (largest.site.as_ref()?, largest.voters);
         let advice = match self.0.len() {
-            1 => "no automatic failover is possible: add servers in two further sites",
-            2 => TWO_SITES,
+            1 | 2 => TOO_FEW_SITES,
             _ => "add a server in another site",
         };
         (count > voters_per_site_max(all))
@@ -159,8 +166,8 @@ mod tests {
         }
         for (voters, reason) in [
             ("aabc", "site a has 2 of 4 voters; add a server in another site"),
-            ("aab", "site a has 2 of 3 voters; with only two sites no automatic failover"),
-            ("aaa", "site a has 3 of 3 voters; no automatic failover"),
+            ("aab", "site a has 2 of 3 voters; with fewer than three sites no automatic failover"),
+            ("aaa", "site a has 3 of 3 voters; with fewer than three sites"),
             ("ab-", "1 of 3 voters have no site"),
         ] {
             assert!(layout(voters).violation().unwrap().starts_with(reason), "{voters}");

@@ -76,7 +76,7 @@ pub(super) const LEAVE: CliCommand = CliCommand {
     help: "Makes the agent leave the cluster gracefully and stop. A server with a site refuses if\n\
            the datacenter would then not survive the loss of every site.",
     flags: flags! {
-        "force" => "Leave even if a site then has half of the voters or more.",
+        "force" => "Leave even if a site then has no voter, or half of them or more.",
     },
     ..CliCommand::for_agent(leave)
 };

@@ -30,7 +30,7 @@ pub(super) const RAFT_REMOVE_PEER: CliCommand = CliCommand {
     flags: flags! {
         "address=IP:PORT" => "Address of the server, as shown by list-peers.",
         "id=ID" => "ID of the server, as shown by list-peers.",
-        "force" => "Remove it even if a site then has half of the voters or more.",
+        "force" => "Remove it even if a site then has no voter, or half of them or more.",
     },
     ..CliCommand::for_datacenter(remove_peer)
 };

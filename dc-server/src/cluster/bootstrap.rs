@@ -17,8 +17,8 @@ pub mod existing_cluster;
 use std::collections::{BTreeMap, BTreeSet};
 
 use topology::{
-    MemberStatus, Site,
-    site::{SITES_MIN, TWO_SITES},
+    MemberStatus,
+    site::{self, SITES_MIN},
 };
 
 use super::autopilot::{
@@ -89,9 +89,8 @@ fn voters_in_sites(servers: &[&LanServer], expect: usize) -> Result<BTreeSet<u64
         responds: true,
     };
     sites::at_most(&Vec::from_iter(servers.iter().map(spare)), expect).ok_or_else(|| {
-        let sites = servers.iter().filter_map(|server| server.node.site.as_ref());
-        let names = Vec::from_iter(BTreeSet::from_iter(sites.map(Site::as_str))).join(" and ");
-        format!("the servers only stand in {names}, and wait for three sites; {TWO_SITES}")
+        let sites = servers.iter().filter_map(|server| server.node.site.clone());
+        site::too_few(&sites.collect()).unwrap_or_default()
     })
 }
 
@@ -159,7 +158,7 @@ mod tests {
         let step = |expect, sites: &str| {
             let mut all = pool(&Vec::from_iter(1..=sites.len() as u64));
             for (server, site) in all.values_mut().zip(sites.chars()) {
-                server.node.site = Site::new(site.to_string()).ok();
+                server.node.site = topology::Site::new(site.to_string()).ok();
             }
             plan(1, expect, &all)
         };

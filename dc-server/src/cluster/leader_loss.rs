@@ -3,7 +3,7 @@
 //! An election takes about a second, and a new cluster waits for its servers. Therefore only a longer
 //! time without a leader is reported. [`raft`] logs each change of the leader.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use api::ordered_watch::OrderedReceiver;
 use lan_agent::{
@@ -12,7 +12,7 @@ use lan_agent::{
 };
 use raft::Raft;
 use tokio::time::{Instant, timeout_at};
-use topology::{NodeName, NodeRole, PoolMember};
+use topology::{NodeName, NodeRole, PoolMember, site};
 use tracing::{info, warn};
 
 /// Replaces [`REPORTED_AFTER`] while this server has not known a leader yet: the others may be
@@ -28,7 +28,7 @@ pub(crate) async fn run(
     expect: Option<usize>,
     port: u16,
 ) {
-    let (mut had_leader, mut is_reported) = (false, false);
+    let (me, mut had_leader, mut is_reported) = (raft.id(), false, false);
     loop {
         let ServerStatus { reachability, since } = status.borrow_and_update().clone();
         let has_leader = reachability == Reachability::Connected;
@@ -46,8 +46,8 @@ pub(crate) async fn run(
                 Err(_) => {
                     is_reported = true;
                     let voters = raft.servers().into_iter().filter(|server| server.voter);
-                    let voters = voters.map(|server| server.name).collect();
-                    let reason = reason(&voters, &pool.members(), expect, port);
+                    let voters = voters.map(|server| (server.id, server.name)).collect();
+                    let reason = reason(me, &voters, &pool.members(), expect, port);
                     let elapsed = Instant::now().saturating_duration_since(since).as_secs();
                     warn!(
                         reason,
@@ -66,7 +66,8 @@ pub(crate) async fn run(
 
 /// Returns the probable reason why there is no leader, and what to do.
 fn reason(
-    voters: &BTreeSet<NodeName>,
+    me: u64,
+    voters: &BTreeMap<u64, NodeName>,
     members: &[PoolMember],
     expect: Option<usize>,
     port: u16,
@@ -75,18 +76,28 @@ fn reason(
         members.iter().any(|member| member.is_alive() && member.profile.name == **name)
     };
     let down: Vec<&str> =
-        voters.iter().filter(|name| !is_alive(name)).map(NodeName::as_str).collect();
+        voters.values().filter(|name| !is_alive(name)).map(NodeName::as_str).collect();
     let servers = members.iter().filter(|it| it.is_alive() && it.profile.role == NodeRole::Server);
     match (voters.len(), down.len()) {
         (0, _) => match expect {
-            Some(expect) => format!(
-                "{} of {expect} servers (bootstrap_expect) have joined the LAN pool",
-                servers.count()
-            ),
+            Some(expect) => {
+                let sites = servers.clone().filter_map(|it| it.profile.site()).collect();
+                let joined = servers.count();
+                site::too_few(&sites).filter(|_| joined >= expect).unwrap_or_else(|| {
+                    format!(
+                        "{joined} of {expect} servers (bootstrap_expect) have joined the LAN pool"
+                    )
+                })
+            }
             None => "this server waits until the leader of an existing cluster adds it".to_owned(),
         },
         (all, failed) if 2 * failed >= all => {
             format!("no quorum, {failed} of {all} servers have failed: start {}", down.join(", "))
+        }
+        _ if !voters.contains_key(&me) => {
+            format!(
+                "this server is no voter, and no leader contacts it: it was removed, or UDP port {port} is closed"
+            )
         }
         (all, _) => format!("the {all} servers have not elected a leader: check UDP port {port}"),
     }
@@ -94,8 +105,6 @@ fn reason(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use topology::{MemberProfile, MemberStatus, NodeId};
     use uuid::Uuid;
 
@@ -120,14 +129,27 @@ mod tests {
     #[test]
     fn the_reason_names_the_failed_servers() {
         use MemberStatus::{Alive, Failed};
-        let voters = ["s1", "s2", "s3"].map(|name| name.parse().unwrap()).into();
+        let voters = [1, 2, 3].map(|id| (id, format!("s{id}").parse().unwrap())).into();
         let found = |second, third| {
             let members = [server(1, Alive), server(2, second), server(3, third)];
-            reason(&voters, &members, Some(3), 7300)
+            reason(1, &voters, &members, Some(3), 7300)
         };
         assert!(found(Failed, Failed).ends_with("2 of 3 servers have failed: start s2, s3"));
         assert!(found(Alive, Failed).ends_with("have not elected a leader: check UDP port 7300"));
-        let waiting = reason(&BTreeSet::new(), &[server(1, Alive)], Some(3), 7300);
+        let waiting = reason(1, &BTreeMap::new(), &[server(1, Alive)], Some(3), 7300);
         assert!(waiting.starts_with("1 of 3 servers (bootstrap_expect)"), "{waiting}");
+        let removed = reason(4, &voters, &[1, 2, 3].map(|id| server(id, Alive)), None, 7300);
+        assert!(removed.contains("it was removed"), "{removed}");
+    }
+
+    #[test]
+    fn the_reason_names_the_sites_of_servers_that_wait_for_a_third_one() {
+        let members = [(1, "a"), (2, "a"), (3, "b")].map(|(number, site)| {
+            let mut member = server(number, MemberStatus::Alive);
+            member.profile.tags.insert(site::SITE_TAG.to_owned(), site.to_owned());
+            member
+        });
+        let waiting = reason(1, &BTreeMap::new(), &members, Some(3), 7300);
+        assert!(waiting.starts_with("the servers only stand in a and b"), "{waiting}");
     }
 }

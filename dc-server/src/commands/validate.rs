@@ -7,7 +7,7 @@ use cli::{
     flags::{ArgumentCount, Flag},
     table::{self, Column},
 };
-use topology::site::TWO_SITES;
+use topology::site::TOO_FEW_SITES;
 
 use crate::{
     config::{
@@ -79,10 +79,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         for warning in loaded.warnings.into_iter().chain(insecure) {
             call.print(warning)?;
         }
-        if let Some(site) = &loaded.agent.site {
+        if loaded.agent.site.is_some() {
             call.print(format!(
-                "Note: besides {site}, the servers of {} need two further sites; {TWO_SITES}",
-                loaded.agent.datacenter
+                "Note: this configuration does not show the other sites; {TOO_FEW_SITES}"
             ))?;
         }
         call.print(match missing {

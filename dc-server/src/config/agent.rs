@@ -31,7 +31,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 use topology::{
     Datacenter, NodeId, NodeName, NodeRole, Site, duration, name::DNS_LABEL_LEN_MAX,
-    site::TWO_SITES,
+    site::TOO_FEW_SITES,
 };
 use uuid::Uuid;
 
@@ -358,7 +358,7 @@ impl ConfigBuilder<'_> {
             self.warnings.push("site is ignored: only servers have one".to_owned());
         }
         if site.is_some() && is_server && self.integer("bootstrap_expect") == 2 {
-            self.warnings.push(format!("bootstrap_expect = 2: {TWO_SITES}"));
+            self.warnings.push(format!("bootstrap_expect = 2: {TOO_FEW_SITES}"));
         }
         site.filter(|_| is_server)
     }

@@ -45,15 +45,22 @@ pub(super) fn has_sites(federation: &Federation, dc: &Datacenter) -> bool {
 }
 
 impl Context {
-    /// Includes the local datacenter.
-    pub(crate) async fn stretched_datacenters(&self) -> Vec<StretchedDatacenter> {
-        let Some(federation) = &self.federation else { return Vec::new() };
+    /// Returns the sites in which the servers of each datacenter stand, if they have any.
+    pub(crate) fn sites(&self) -> BTreeMap<Datacenter, BTreeSet<Site>> {
+        let members = self.federation.as_ref().map(Federation::members).unwrap_or_default();
         let mut sites: BTreeMap<Datacenter, BTreeSet<Site>> = BTreeMap::new();
-        for member in federation.members().iter().filter(|it| it.status != MemberStatus::Left) {
+        for member in members.iter().filter(|it| it.status != MemberStatus::Left) {
             if let Some(site) = member.profile.site() {
                 sites.entry(member.profile.dc.clone()).or_default().insert(site);
             }
         }
+        sites
+    }
+
+    /// Includes the local datacenter.
+    pub(crate) async fn stretched_datacenters(&self) -> Vec<StretchedDatacenter> {
+        let Some(federation) = &self.federation else { return Vec::new() };
+        let sites = self.sites();
         if sites.is_empty() {
             return Vec::new();
         }

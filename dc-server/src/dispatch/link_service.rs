@@ -6,7 +6,10 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use api::rpc::{span::SpanContext, wire::sender_span};
+use api::rpc::{
+    span::SpanContext,
+    wire::{decode_request_until, sender_span},
+};
 use bytes::Bytes;
 use certs::{
     identity::Identity,
@@ -23,7 +26,6 @@ use raft::{Raft, RaftMessageError};
 use topology::{NodeRole, gossip::PeerCredentials};
 use wan_federation::{Federation, protocol::OBSERVATIONS};
 
-use super::remote::decode_with_deadline;
 use crate::{
     cluster::bootstrap::agreement::{BOOTSTRAP, BootstrapAgreement},
     dispatch::{Dispatcher, route::Origin},
@@ -100,7 +102,7 @@ impl LinkService {
         let (dispatch, replies) = (self.dispatch.clone(), self.replies.clone());
         let sender = sender_span(&request.body);
         let answer = async move {
-            let result = match decode_with_deadline(&request.body, request.deadline) {
+            let result = match decode_request_until(&request.body, request.deadline) {
                 Ok(rpc) => {
                     match from_server {
                         // Servers answer their own requests locally. A request from a server means

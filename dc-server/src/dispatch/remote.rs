@@ -8,7 +8,7 @@ use api::{
     rpc::{
         Answer, AnswerMeta, Operation, RpcError, RpcRequest,
         span::SpanContext,
-        wire::{decode_request, sender_span},
+        wire::{decode_request_until, sender_span},
     },
 };
 use lan_agent::servers::fallback::FallbackServers;
@@ -63,7 +63,7 @@ impl Dispatcher {
         payload: &[u8],
         deadline: Instant,
     ) -> Result<Answer, RpcError> {
-        let request = decode_with_deadline(payload, deadline)?;
+        let request = decode_request_until(payload, deadline)?;
         let home = &self.context.home;
         if self.context.acl.authorizer(&request.token, home).is_none() {
             // It may be a local token of the other datacenter. With this error, the client answers
@@ -112,8 +112,7 @@ impl Dispatcher {
         };
         let (home, authorizer) =
             (&self.context.home, self.context.authorize(request, &self.context.home)?);
-        let waiting =
-            read(&authorizer, request.blocking.map(|it| self.context.timeouts.waits.clamp(it)));
+        let waiting = read(&authorizer, self.context.timeouts.waits.apply(request));
         let answer = match self.context.while_permitted(request, home, &authorizer, waiting).await?
         {
             PermittedAnswer::Current(answer) => answer,
@@ -132,19 +131,9 @@ impl Dispatcher {
         deadline: Instant,
         origin: Origin,
     ) -> Result<Answer, RpcError> {
-        let request = decode_with_deadline(payload, deadline)?;
+        let request = decode_request_until(payload, deadline)?;
         SpanContext::scope(sender_span(payload), self.call(request, origin)).await
     }
-}
-
-/// Decodes a request that arrived with a deadline. The one in the payload is too late if the request was
-/// repeated or relayed, because the payload is only encoded once.
-pub(super) fn decode_with_deadline(
-    payload: &[u8],
-    deadline: Instant,
-) -> Result<RpcRequest, RpcError> {
-    let request = decode_request(payload, Instant::now())?;
-    Ok(RpcRequest { deadline: request.deadline.min(deadline), ..request })
 }
 
 #[cfg(test)]

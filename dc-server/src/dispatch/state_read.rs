@@ -85,8 +85,7 @@ impl Dispatcher {
         let Context { raft, pool, acl, queries, timeouts, .. } = &*self.context;
         let (view, operation) = (raft.view(), &request.operation);
         let contact = || raft.last_contact();
-        let blocking = request.blocking.map(|blocking| timeouts.waits.clamp(blocking));
-        let blocking = blocking.map(|it| blocking::before_deadline(it, request.deadline));
+        let blocking = timeouts.waits.apply(request);
         let seed = self.context.next_seed();
         Ok(match wanted {
             StateRead::RaftConfiguration => {

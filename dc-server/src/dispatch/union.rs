@@ -52,17 +52,16 @@ impl Dispatcher {
         let mut changes = self.context.federation.as_ref().map(Federation::changes);
         let parts = self.ask_parts(request, union).await;
         let (queries, client) = (&self.context.queries, self.client(request));
-        let Some(blocking) = request.blocking else {
+        let Some((index, until)) = self.context.wait_deadline(request) else {
             return parts.merge(queries, &client, union, request).await;
         };
         let has_changed = match union.seen.is_empty() {
-            true => index_sum(&parts.all()) != blocking.index,
+            true => index_sum(&parts.all()) != index,
             false => parts.indexes() != union.seen,
         };
         if has_changed {
             return parts.merge(queries, &client, union, request).await;
         }
-        let until = Instant::now() + self.context.timeouts.waits.clamp(blocking).wait;
         let health = parts.health_by_datacenter();
         let mut changed = pin!(self.wait_for_change(request, union, &parts, until));
         loop {

@@ -188,6 +188,13 @@ impl FailoverRequests {
             .chain(self.absent_drained_datacenters())
             .collect();
         let Some(unknown) = lost.iter().find(|dc| !known.contains(*dc)) else { return Ok(()) };
+        if let Some((dc, _)) =
+            self.context.sites().iter().find(|(_, sites)| sites.contains(unknown))
+        {
+            return Err(RpcError::Bad(format!(
+                "{unknown} is a site without a datacenter: `causeway federation ready {dc}` tells whether it can be lost"
+            )));
+        }
         let known: Vec<&str> = known.iter().map(Datacenter::as_str).collect();
         let known = known.join(", ");
         Err(RpcError::Bad(format!("unknown datacenter {unknown}; known datacenters: {known}")))

@@ -166,7 +166,7 @@ impl Mirror {
         if let Operation::Feed(feed) = &request.operation {
             return self.answer_peer(feed, request).await;
         }
-        let blocking = request.blocking.map(|blocking| limits.clamp(blocking));
+        let blocking = limits.apply(request);
         let (view, operation) = (&self.view, &request.operation);
         let age = || self.age().unwrap_or(Duration::MAX);
         let answer =

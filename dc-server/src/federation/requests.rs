@@ -120,8 +120,7 @@ impl FederationRequests {
     /// the given one.
     async fn federation_status(&self, request: &RpcRequest) -> Result<Answer, RpcError> {
         let federation = self.context.require_federation()?;
-        if let Some(blocking) = request.blocking {
-            let (index, until) = self.context.wait_deadline(blocking);
+        if let Some((index, until)) = self.context.wait_deadline(request) {
             let mut changes = federation.changes();
             let changed = changes.wait_for(|now| *now != index);
             // After the timeout, the current state is returned.
@@ -143,6 +142,7 @@ impl FederationRequests {
                 false => vec![HIDDEN.into(); state.primary().restored().len()],
             },
             voters: voter_layout(&self.context.raft, &self.context.pool),
+            sites: self.context.sites(),
             in_drain: state
                 .drains()
                 .all()
@@ -165,7 +165,7 @@ impl FederationRequests {
         scope: FederationScope,
     ) -> Result<Answer, RpcError> {
         let federation = self.context.require_federation()?;
-        let waits = request.blocking.map(|blocking| self.context.wait_deadline(blocking));
+        let waits = self.context.wait_deadline(request);
         loop {
             let timeline =
                 MergedTimeline::merge(self.gather(federation, request, scope).await?, about);

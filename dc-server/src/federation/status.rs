@@ -1,13 +1,16 @@
 //! `/v1/federation/status`: the state of all datacenters as seen by one server.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use api::catalog::Text;
 use serde::Serialize;
 use topology::{
     Datacenter, MemberProfile, MemberStatus, NodeName, Primary, Site,
     gossip::{ClusterConflict, DatacenterRemoval},
-    site::{SiteVoters, VoterLayout},
+    site::{self, SiteVoters, VoterLayout},
 };
 use wan_federation::{
     FederationReport, Matrix,
@@ -33,6 +36,8 @@ pub struct LocalServerInfo {
     /// The datacenters whose drain has not ended.
     pub in_drain: Vec<Datacenter>,
     pub voters: VoterLayout,
+    /// The sites of the servers of all datacenters.
+    pub sites: BTreeMap<Datacenter, BTreeSet<Site>>,
 }
 
 /// Health of a datacenter that rejects this one, for example because this one was removed from the
@@ -223,12 +228,24 @@ pub fn overview(
         },
         datacenters: std::iter::once(local_datacenter(&me.dc, home, report))
             .chain(others)
+            .map(|summary| with_missing_sites(summary, home))
             .collect(),
         matrix: rows(report),
         removed: removed(report),
         refused: report.refused_servers.iter().map(refused).collect(),
         in_drain: home.in_drain.clone(),
     }
+}
+
+/// Says why a new datacenter has no leader, if its servers wait for further sites.
+fn with_missing_sites(mut summary: DatacenterSummary, home: &LocalServerInfo) -> DatacenterSummary {
+    let has_no_voters = summary.health == "leaderless" && summary.sites.is_none();
+    if let Some(reason) =
+        home.sites.get(&summary.name).filter(|_| has_no_voters).and_then(site::too_few)
+    {
+        summary.evidence = format!("{}: {reason}", summary.evidence);
+    }
+    summary
 }
 
 fn local_datacenter(

@@ -17,7 +17,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use api::{
     acl::Authorizer,
-    rpc::{Answer, AnswerOutcome, Blocking, Operation, RpcError, mesh::MeshRead},
+    rpc::{Answer, AnswerOutcome, Blocking, Operation, RpcError, RpcRequest, mesh::MeshRead},
 };
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use state::view::{CurrentState, StateView};
@@ -45,19 +45,16 @@ pub struct WaitLimits {
 }
 
 impl WaitLimits {
-    /// Applies the default and the limit to a request that another agent sent.
-    pub fn clamp(&self, blocking: Blocking) -> Blocking {
+    /// Returns how a request waits: with the default and the limit, and not beyond its deadline. A query that is
+    /// repeated after an election has used a part of its time, and its client expects an answer rather than an error.
+    pub fn apply(&self, request: &RpcRequest) -> Option<Blocking> {
+        let blocking = request.blocking?;
         let wait = if blocking.wait.is_zero() { self.default } else { blocking.wait };
-        Blocking { wait: wait.min(self.max), ..blocking }
+        let left = request.deadline.saturating_duration_since(Instant::now());
+        let usable = left - (left / 4).min(ANSWER_TIME);
+        let without_jitter = usable - usable / (JITTER_FRACTION + 1);
+        Some(Blocking { wait: wait.min(self.max).min(without_jitter), ..blocking })
     }
-}
-
-/// Shortens a wait that would end after the deadline. A query that is repeated after an election has used a
-/// part of its time, and its client expects an answer rather than an error.
-pub fn before_deadline(blocking: Blocking, deadline: Instant) -> Blocking {
-    let left = deadline.saturating_duration_since(Instant::now());
-    let usable = left - (left / 4).min(ANSWER_TIME);
-    Blocking { wait: blocking.wait.min(usable - usable / (JITTER_FRACTION + 1)), ..blocking }
 }
 
 /// Adds a random jitter to a wait time.

@@ -6,7 +6,7 @@ use serde_json::json;
 use tests::harness::{
     client::Client,
     cluster::{Cluster, DatacenterSpec},
-    timeouts,
+    timeouts, until,
 };
 
 /// The server of dc1. Those of `global` come first.
@@ -39,6 +39,8 @@ async fn the_second_listener_serves_keys_and_sessions_of_global_and_a_site_keeps
     assert_eq!(local.json("/v1/kv/lock?dc=global").await.unwrap()[0]["Session"], session);
     assert_eq!(remote.json("/v1/catalog/nodes").await.unwrap()[0]["Datacenter"], "dc1");
 
+    let (_, _, error) = cluster.agents[LOCAL].run(&["federation", "ready", "office"]);
+    assert!(error.contains("`causeway federation ready global` tells"), "{error}");
     let (code, _, error) = cluster.agents[2].run(&["leave"]);
     assert!(code == Some(1) && error.contains("no automatic failover is possible"), "{error}");
     let (_, peers, _) = cluster.agents[2].run(&["operator", "raft", "list-peers"]);
@@ -50,4 +52,18 @@ async fn the_second_listener_serves_keys_and_sessions_of_global_and_a_site_keeps
     let leader = cluster.leader("global", Some(2)).await;
     let (_, status, _) = cluster.agents[leader].run(&["federation", "status"]);
     assert!(status.contains("has 1 of 2 voters"), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_says_why_servers_in_two_sites_wait() {
+    let mut cluster = Cluster::plan(&[DatacenterSpec { dc: "global", servers: 3, clients: 0 }]);
+    for (index, site) in ["a", "a", "b"].into_iter().enumerate() {
+        cluster.agents[index].configure(json!({ "site": site }));
+        cluster.run(index).await;
+    }
+    until(timeouts::CHANGE, "the status names the sites", async || {
+        let (_, status, error) = cluster.agents[0].run(&["federation", "status"]);
+        status.contains("only stand in a and b").then_some(()).ok_or(status + &error)
+    })
+    .await;
 }

@@ -2,7 +2,7 @@
 
 use topology::{
     Site,
-    site::{SITES_MIN, TWO_SITES},
+    site::{SITES_MIN, TOO_FEW_SITES},
 };
 
 use super::{Finding, Readiness, ReadinessRule};
@@ -16,7 +16,7 @@ pub(super) fn without_site(dc: &StretchedDatacenter, site: &Site) -> Finding {
             (Readiness::Yes, format!("has no server with the site {site}, only with {sites}"))
         }
         None if dc.sites.len() < SITES_MIN => {
-            (Readiness::Unknown, format!("none of its servers reports its voters; {TWO_SITES}"))
+            (Readiness::Unknown, format!("none of its servers reports its voters; {TOO_FEW_SITES}"))
         }
         None => (Readiness::Unknown, "none of its servers reports its voters".to_owned()),
         Some(layout) => {
@@ -51,6 +51,6 @@ mod tests {
         let sites = ["dc-1", "dc2"].map(name).into();
         let global = StretchedDatacenter { name: name("global"), sites, layout: None };
         assert!(without_site(&global, &name("dc1")).text.ends_with("only with dc-1, dc2"));
-        assert!(without_site(&global, &name("dc2")).text.ends_with(TWO_SITES));
+        assert!(without_site(&global, &name("dc2")).text.ends_with(TOO_FEW_SITES));
     }
 }

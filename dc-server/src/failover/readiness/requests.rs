@@ -75,7 +75,7 @@ impl FailoverRequests {
         authorizer: &Arc<Authorizer>,
     ) -> Result<Answer, RpcError> {
         let access = self.context.request_access(request, authorizer);
-        let waits = request.blocking.map(|blocking| self.context.wait_deadline(blocking));
+        let waits = self.context.wait_deadline(request);
         loop {
             let mut reports = match dc {
                 Some(dc) => {

@@ -94,6 +94,7 @@ fn local_server(leader: Option<NodeName>) -> LocalServerInfo {
     let primary = Primary { epoch: 2, dc: "dc2".parse().unwrap() };
     let restored = vec!["service-resolver/web".into()];
     LocalServerInfo {
+        sites: BTreeMap::new(),
         voters: Default::default(),
         me: "a1".parse().unwrap(),
         leader,

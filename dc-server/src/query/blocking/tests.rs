@@ -179,15 +179,20 @@ async fn one_write_wakes_ten_thousand_queries() {
     }
 }
 
-#[test]
-fn wait_times_have_a_default_and_a_limit() {
+#[tokio::test(start_paused = true)]
+async fn wait_times_have_a_default_and_a_limit_and_end_before_the_deadline() {
     let [default, max] = [20, 90].map(Duration::from_secs);
-    for (requested, expected) in [(0, 20), (1, 1), (90, 90), (10_000, 90)] {
-        let [requested, expected] = [requested, expected].map(Duration::from_secs);
-        let expected = Blocking { index: 7, wait: expected };
+    for (requested, left, expected) in
+        [(0, 100, 20), (1, 100, 1), (90, 100, 90), (10_000, 100, 90), (90, 18, 16)]
+    {
+        let [requested, left, expected] = [requested, left, expected].map(Duration::from_secs);
+        let request = RpcRequest {
+            blocking: Some(Blocking { index: 7, wait: requested }),
+            ..RpcRequest::new(get("a"), uuid::Uuid::nil(), Instant::now() + left)
+        };
         assert_eq!(
-            WaitLimits { default, max }.clamp(Blocking { index: 7, wait: requested }),
-            expected
+            WaitLimits { default, max }.apply(&request),
+            Some(Blocking { index: 7, wait: expected })
         );
     }
 }

@@ -95,6 +95,13 @@ pub fn encode_request(request: &RpcRequest, now: Instant) -> Bytes {
     out.freeze()
 }
 
+/// Decodes a request that has just arrived with a deadline. The one in the bytes is too late if the request was
+/// repeated or relayed, because it is only encoded once.
+pub fn decode_request_until(bytes: &[u8], deadline: Instant) -> Result<RpcRequest, RpcError> {
+    let request = decode_request(bytes, Instant::now())?;
+    Ok(RpcRequest { deadline: request.deadline.min(deadline), ..request })
+}
+
 /// Decodes a request received at `now`.
 ///
 /// Returns [`RpcError::Bad`] for invalid bytes and unknown operations.

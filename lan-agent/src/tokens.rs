@@ -34,7 +34,7 @@ pub const TOKENS_FILE: &str = "acl-tokens.json";
 /// Maximum size of the file. Tokens are UUIDs.
 const FILE_LEN_MAX: u64 = 64 * 1024;
 
-api::named_enum! {
+topology::named_enum! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum TokenName {
         /// For requests without a token, and for what has no token of its own.

@@ -16,6 +16,7 @@ pub mod link;
 pub mod map;
 pub mod member;
 pub mod name;
+mod named_enum;
 pub mod plan;
 pub mod primary;
 pub mod site;

@@ -25,52 +25,34 @@ const SEGMENT_TAG: &str = "segment";
 /// Name of the default LAN segment in messages and tables, as in Consul.
 pub const DEFAULT_SEGMENT: &str = "<default>";
 
-/// Role of a node in its datacenter.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-#[derive(derive_more::Display)]
-#[serde(rename_all = "snake_case")]
-#[display("{}", self.as_str())]
-pub enum NodeRole {
-    /// Takes part in Raft and in the WAN pool.
-    Server,
-    Client,
-}
-
-impl NodeRole {
-    /// Returns the role as written in certificates, logs and tables.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            NodeRole::Server => "server",
-            NodeRole::Client => "client",
-        }
+crate::named_enum! {
+    /// Role of a node in its datacenter.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+    #[derive(derive_more::Display)]
+    #[serde(rename_all = "snake_case")]
+    #[display("{}", self.as_str())]
+    pub enum NodeRole {
+        /// Takes part in Raft and in the WAN pool.
+        Server = "server",
+        Client = "client",
     }
 }
 
-/// Status of a member as seen by another one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-#[derive(derive_more::Display)]
-#[serde(rename_all = "snake_case")]
-#[display("{}", self.as_str())]
-pub enum MemberStatus {
-    /// Responds, or is not yet known to have failed.
-    Alive,
-    /// Has announced that it is leaving.
-    Leaving,
-    /// Has left and is not expected to return.
-    Left,
-    /// Stopped responding without leaving.
-    Failed,
-}
-
-impl MemberStatus {
-    /// Returns the status as written in Consul's tables.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            MemberStatus::Alive => "alive",
-            MemberStatus::Leaving => "leaving",
-            MemberStatus::Left => "left",
-            MemberStatus::Failed => "failed",
-        }
+crate::named_enum! {
+    /// Status of a member as seen by another one.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+    #[derive(derive_more::Display)]
+    #[serde(rename_all = "snake_case")]
+    #[display("{}", self.as_str())]
+    pub enum MemberStatus {
+        /// Responds, or is not yet known to have failed.
+        Alive = "alive",
+        /// Has announced that it is leaving.
+        Leaving = "leaving",
+        /// Has left and is not expected to return.
+        Left = "left",
+        /// Stopped responding without leaving.
+        Failed = "failed",
     }
 }
 

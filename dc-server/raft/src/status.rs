@@ -24,27 +24,17 @@ pub struct RaftLeader {
     pub addr: SocketAddr,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RaftRole {
-    Leader,
-    Candidate,
-    /// Follows and votes.
-    Follower,
-    /// Follows, but does not vote.
-    Learner,
-    Stopped,
-}
-
-impl RaftRole {
-    /// Returns the role as shown by Consul's `info`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            RaftRole::Leader => "Leader",
-            RaftRole::Candidate => "Candidate",
-            RaftRole::Follower => "Follower",
-            RaftRole::Learner => "Learner",
-            RaftRole::Stopped => "Shutdown",
-        }
+topology::named_enum! {
+    /// The names are those of Consul's `info`.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum RaftRole {
+        Leader = "Leader",
+        Candidate = "Candidate",
+        /// Follows and votes.
+        Follower = "Follower",
+        /// Follows, but does not vote.
+        Learner = "Learner",
+        Stopped = "Shutdown",
     }
 }
 

@@ -61,7 +61,7 @@ const DEPENDENCIES: [(UseKind, &str, &str, &str); 5] = [
 /// A certificate that expires earlier is reported.
 const CERTIFICATE_LIFE_MIN: Duration = Duration::from_secs(3 * 24 * 60 * 60);
 
-api::named_enum! {
+topology::named_enum! {
     /// What is checked. Operators name these rules to override them.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
     #[serde(rename_all = "lowercase")]

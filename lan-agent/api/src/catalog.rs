@@ -50,7 +50,7 @@ pub const MESH_GATEWAY: &str = "mesh-gateway";
 /// The tagged address used from other datacenters.
 pub const WAN_ADDRESS_TAG: &str = "wan";
 
-crate::named_enum! {
+topology::named_enum! {
     /// From best to worst.
     #[derive(
         Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,

@@ -11,7 +11,7 @@ use crate::go_json;
 /// Default hold-down time. Longer than the restart of a service or a short failure of a check.
 pub const HOLD_DOWN: Duration = Duration::from_secs(30);
 
-crate::named_enum! {
+topology::named_enum! {
     /// When lookups return to a target that has enough healthy instances again.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
     #[serde(rename_all = "lowercase")]

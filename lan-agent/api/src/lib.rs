@@ -32,7 +32,6 @@ pub mod intention_change;
 pub mod json_record;
 pub mod limits;
 pub mod mesh_ca;
-mod named_enum;
 pub mod ordered_watch;
 pub mod prepared_query;
 pub mod re2;

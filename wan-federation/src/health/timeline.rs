@@ -31,42 +31,27 @@ pub const OBSERVATIONS_MAX: usize = EVENTS_MAX / 2;
 /// servers.
 pub const TEXT_LEN_MAX: usize = 1024;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TimelineEventKind {
-    /// A server became reachable or unreachable, or there is a new leader.
-    Observation,
-    /// The health of the datacenter changed.
-    Verdict,
-    /// The routing of requests changed.
-    Effect,
-    /// The datacenter is healthy again.
-    Recovery,
-    /// A server joined, left or failed, according to gossip.
-    Member,
-    /// A datacenter was removed from the federation or readmitted.
-    Removal,
-    /// A server is rejected because of its cluster or datacenter, or no longer rejected.
-    Refusal,
-    /// Another datacenter became the primary, or changes that it lacked were restored.
-    Primary,
-    /// Lookups of a datacenter move to others, or return.
-    Drain,
-}
-
-impl TimelineEventKind {
-    /// Returns the name in API responses and tables.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            TimelineEventKind::Observation => "observation",
-            TimelineEventKind::Verdict => "verdict",
-            TimelineEventKind::Effect => "effect",
-            TimelineEventKind::Recovery => "recovery",
-            TimelineEventKind::Member => "member",
-            TimelineEventKind::Removal => "removal",
-            TimelineEventKind::Refusal => "refusal",
-            TimelineEventKind::Primary => "primary",
-            TimelineEventKind::Drain => "drain",
-        }
+topology::named_enum! {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum TimelineEventKind {
+        /// A server became reachable or unreachable, or there is a new leader.
+        Observation = "observation",
+        /// The health of the datacenter changed.
+        Verdict = "verdict",
+        /// The routing of requests changed.
+        Effect = "effect",
+        /// The datacenter is healthy again.
+        Recovery = "recovery",
+        /// A server joined, left or failed, according to gossip.
+        Member = "member",
+        /// A datacenter was removed from the federation or readmitted.
+        Removal = "removal",
+        /// A server is rejected because of its cluster or datacenter, or no longer rejected.
+        Refusal = "refusal",
+        /// Another datacenter became the primary, or changes that it lacked were restored.
+        Primary = "primary",
+        /// Lookups of a datacenter move to others, or return.
+        Drain = "drain",
     }
 }
 

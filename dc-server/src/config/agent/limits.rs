@@ -100,26 +100,17 @@ pub struct RequestRates {
     pub rpc_max_burst: u32,
 }
 
-/// What a server does with requests that exceed a rate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum RateLimitMode {
-    #[default]
-    Disabled,
-    /// Counts and logs them.
-    Permissive,
-    /// Also rejects them.
-    Enforcing,
-}
-
-impl RateLimitMode {
-    /// Returns the name in the configuration.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            RateLimitMode::Disabled => "disabled",
-            RateLimitMode::Permissive => "permissive",
-            RateLimitMode::Enforcing => "enforcing",
-        }
+topology::named_enum! {
+    /// What a server does with requests that exceed a rate.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum RateLimitMode {
+        #[default]
+        Disabled = "disabled",
+        /// Counts and logs them.
+        Permissive = "permissive",
+        /// Also rejects them.
+        Enforcing = "enforcing",
     }
 }
 

@@ -4,7 +4,7 @@ use std::{borrow::Cow, fmt};
 
 use serde::{Deserialize, Serialize};
 
-crate::named_enum! {
+topology::named_enum! {
     /// What a rule is about, with the names of Consul's rules.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
@@ -62,7 +62,7 @@ impl Resource {
     }
 }
 
-crate::named_enum! {
+topology::named_enum! {
     /// Each level includes the lower ones.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum Access {

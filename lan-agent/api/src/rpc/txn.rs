@@ -57,7 +57,7 @@ pub enum CatalogRecord {
     Check(Text, HealthCheck),
 }
 
-crate::named_enum! {
+topology::named_enum! {
     /// The verbs of KV operations, with Consul's names.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "kebab-case")]
@@ -81,7 +81,7 @@ crate::named_enum! {
     }
 }
 
-crate::named_enum! {
+topology::named_enum! {
     /// The verbs of catalog operations, with Consul's names.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "kebab-case")]

@@ -515,7 +515,11 @@ def migrate(work, binary, consul, vault):
     shell.run("Copy the data")
     datacenter.change_mesh(management)
     before = until("checks still pass", healthy)
+    idle = Api(CLIENTS[0], management)
+    session = idle.put("session/create", {"TTL": "600s"})["ID"]
+    idle.put(f"kv/idle?acquire={session}", "held")
     switch("Switch", "Consul to Causeway", 9500)
+    check("holder of a lock", Api(CLIENTS[0], management).get("kv/idle")[0].get("Session"), session)
     shell.run("Verify")
     switch("Go back", "Causeway to Consul", 8500)
     shell.run("Try again")

@@ -219,7 +219,9 @@ impl SessionTable {
             let status = host.check(check).map(|check| check.value.status);
             if status.is_none_or(|status| status == CheckStatus::Critical) {
                 let dependents = from(check.clone()).take_while(|found| found.check == *check);
-                ids.extend(dependents.map(|found| found.session.clone()));
+                // The copy of a session of Consul keeps its checks only for the way back.
+                let is_local = |id: &Text| self.get(id).is_some_and(|it| !it.definition.remote);
+                ids.extend(dependents.map(|found| found.session.clone()).filter(is_local));
             }
             next = from(format!("{check}\0").into()).next();
         }

@@ -108,3 +108,36 @@ async fn locks_are_copied_until_their_sessions_end() {
     has_field("Value", "c2Vjb25k".into()).await;
     assert!(target.kv_put(&acquire, "own").await.unwrap());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exchanged_names_and_replaced_secrets_are_copied() {
+    let [root, accessor, old, new] = [(); 4].map(|()| uuid::Uuid::new_v4().to_string());
+    let mut clusters = [Cluster::plan(&SINGLE), Cluster::plan(&SINGLE)];
+    for cluster in &mut clusters {
+        let tokens = json!({ "initial_management": root, "default": root });
+        cluster.agents[0].configure(json!({ "acl": { "enabled": true, "tokens": tokens } }));
+        cluster.launch().await;
+    }
+    let [from, to] = &clusters;
+    let source = from.agents[0].client();
+    let put = async |path: &str, body: Value| {
+        let answer = source.put(&format!("/v1/acl/{path}"), body.to_string()).await.unwrap();
+        answer.ok().unwrap();
+        serde_json::from_slice::<Value>(&answer.body).unwrap()
+    };
+    let a = put("policy", json!({ "Name": "a" })).await;
+    let b = put("policy", json!({ "Name": "b" })).await;
+    put("token", json!({ "AccessorID": accessor, "SecretID": old })).await;
+    assert_import(import(from, to, &[]), 0, &["write policy a"]).await;
+
+    for (policy, name) in [(&a, "c"), (&b, "a"), (&a, "b")] {
+        put(&format!("policy/{}", policy["ID"].as_str().unwrap()), json!({ "Name": name })).await;
+    }
+    let token = format!("/v1/acl/token/{accessor}");
+    source.send_with(Method::DELETE, &token, &[], "").await.unwrap().ok().unwrap();
+    put("token", json!({ "AccessorID": accessor, "SecretID": new })).await;
+    assert_import(import(from, to, &[]), 0, &["All changes are copied"]).await;
+    let target = to.agents[0].client();
+    assert_eq!(target.json("/v1/acl/policy/name/a").await.unwrap()["ID"], b["ID"]);
+    assert_eq!(target.json(&token).await.unwrap()["SecretID"], new);
+}

@@ -1,6 +1,6 @@
 //! The changes that make the records of Causeway equal to those of Consul.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     authors::Authors,
@@ -13,6 +13,9 @@ use super::{
 pub(super) struct Plan<'a> {
     /// In an order in which Causeway accepts them.
     pub(super) changes: Vec<Change<'a>>,
+    /// Come before the changes, which would otherwise be rejected: a token cannot get another secret, and two
+    /// records cannot exchange their names.
+    pub(super) obstacles: Vec<(ChangeVerb, Record)>,
     /// Keys that another session holds, or none.
     pub(super) locks: Vec<&'a Record>,
     pub(super) kept: Vec<(Difference, String)>,
@@ -50,6 +53,19 @@ impl<'a> Plan<'a> {
                 Decision::Nothing => plan.kept.push((Difference::Locked, record.name().into())),
             }
         }
+        let wanted_names: BTreeSet<_> =
+            plan.changes.iter().filter_map(|it| it.record.unique_name(kind)).collect();
+        for Change { record, .. } in &plan.changes {
+            let Some(old) = causeway.get(&record.id) else { continue };
+            let old_name = old
+                .unique_name(kind)
+                .filter(|name| Some(name) != record.unique_name(kind).as_ref());
+            if kind == RecordKind::Token && old.json()["SecretID"] != record.json()["SecretID"] {
+                plan.obstacles.push((ChangeVerb::Delete, old.clone()));
+            } else if old_name.is_some_and(|name| wanted_names.contains(&name)) {
+                plan.obstacles.push((ChangeVerb::Write, old.named_by_id()));
+            }
+        }
         // The services and checks of a node before the node.
         plan.changes.extend(deletions.into_iter().rev());
         plan
@@ -80,7 +96,7 @@ mod tests {
         let causeway = keys("a=1 b=1 c=1 d=3 free=1@s own=1 taken=1@t");
         let by_users = ["d", "own", "taken"].map(|key| ("key".to_owned(), key.to_owned()));
         let authors = Authors(Some(by_users.into()));
-        let Plan { changes, locks, kept } =
+        let Plan { changes, locks, kept, .. } =
             Plan::new(RecordKind::Key, [&consul, &causeway], &authors, ConflictPolicy::Keep);
         let changes: Vec<_> = changes.iter().map(|it| (it.verb, it.record.name())).collect();
         let (write, delete) = (ChangeVerb::Write, ChangeVerb::Delete);

@@ -160,6 +160,22 @@ impl Record {
         }
     }
 
+    /// Returns the name in lower case, if no other record of its kind may have it.
+    pub(super) fn unique_name(&self, kind: RecordKind) -> Option<String> {
+        let is_unique = matches!(kind, RecordKind::Policy | RecordKind::Role | RecordKind::Query);
+        self.json()["Name"]
+            .as_str()
+            .filter(|name| is_unique && !name.is_empty())
+            .map(str::to_lowercase)
+    }
+
+    /// Returns the record with a name that no other one has.
+    pub(super) fn named_by_id(&self) -> Self {
+        let mut content = self.json().clone();
+        content["Name"] = format!("import-{}", self.id).into();
+        Self::new(&self.id, &self.name, content)
+    }
+
     /// Returns the session that holds a key; empty for all other records.
     pub(super) fn holder(&self) -> &str {
         match &self.content {

@@ -14,7 +14,7 @@ use super::{
     plan::Plan,
     preflight::{self, Preflight},
     record::{Fingerprint, Record, RecordKind, Unsupported},
-    writer::{self, ChangeVerb},
+    writer::{self, Change, ChangeVerb},
 };
 
 /// Comparisons until an import concludes that Consul is still in use.
@@ -143,7 +143,7 @@ impl Transfer {
         // After the records: it knows the author of all that were read.
         let authors = Authors::read(&mut self.causeway).await?;
         let (source, target) = (&*consul.records, &*causeway.records);
-        let Plan { changes, locks, kept } =
+        let Plan { changes, obstacles, locks, kept } =
             Plan::new(kind, [source, target], &authors, self.conflicts);
         let mut report = KindReport {
             counts: [source, target].map(BTreeMap::len),
@@ -160,6 +160,11 @@ impl Transfer {
             report.checksums = Some([checksum(source.values()), checksum(copies)]);
             vec![Ok(()); changes.len()]
         } else {
+            let overwrites = self.conflicts == ConflictPolicy::Overwrite;
+            let first =
+                obstacles.iter().map(|(verb, record)| Change { verb: *verb, record, overwrites });
+            // If one of them is rejected, so is the change that needs it.
+            writer::apply(&mut self.causeway, kind, &Vec::from_iter(first)).await?;
             writer::apply(&mut self.causeway, kind, &changes).await?
         };
         for (change, outcome) in changes.iter().zip(outcomes) {

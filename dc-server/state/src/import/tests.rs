@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use api::catalog::{CatalogNode, CheckStatus, HealthCheck, Registration};
 use api::rpc::{
     RequestId,
     import::{ImportedLocks, ImportedSession},
@@ -98,6 +99,26 @@ fn the_lock_of_a_session_that_has_ended_in_consul_is_delayed() {
     assert!(state.sessions().get("theirs").is_none() && state.sessions().get("own").is_some());
     let results = [(); 3].map(|()| matches!(acquire(&mut state), ApplyResult::Locked(_)));
     assert_eq!(results, [false, false, true]);
+}
+
+#[test]
+fn a_failed_check_does_not_end_the_copy_of_a_session() {
+    let mut state = locked_state();
+    let node = CatalogNode { name: "n1".into(), ..Default::default() };
+    let (node_checks, keys) = (vec!["serfHealth".into()], vec!["lock".into()]);
+    let definition =
+        SessionDefinition { node: node.name.clone(), node_checks, ..Default::default() };
+    let sessions = vec![ImportedSession { id: "theirs".into(), definition, keys }];
+    write(
+        &mut state,
+        Author::Import,
+        &WriteOp::ImportLocks(Arc::new(ImportedLocks { sessions, delays: Vec::new() })),
+    );
+    let status = CheckStatus::Critical;
+    let checks = vec![HealthCheck { id: "serfHealth".into(), status, ..Default::default() }];
+    let registration = Registration { node, checks, ..Default::default() };
+    write(&mut state, Author::Import, &WriteOp::Register(Arc::new(registration)));
+    assert!(state.sessions().get("theirs").is_some());
 }
 
 #[test]

@@ -26,7 +26,7 @@ use crate::{
     http_route::{HeaderChanges, ServiceRoute, ServiceSplit},
 };
 
-crate::named_enum! {
+topology::named_enum! {
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
     #[serde(rename_all = "lowercase")]
     pub enum Protocol {

@@ -8,7 +8,10 @@ use std::{
 
 use api::{
     acl::{Access, Authorizer, Permission, Resource, Secret},
-    catalog::{CatalogService, CheckStatus, Field, FieldValue, Text, to_json},
+    catalog::{
+        CatalogService, CheckStatus, Field, FieldValue, NODE_MAINTENANCE, SERF_HEALTH,
+        SERVICE_MAINTENANCE, Text, to_json,
+    },
     definition::{self, CheckDefinition, Probe, ServiceDefinition},
     rpc::RpcError,
 };
@@ -154,15 +157,24 @@ impl Agent {
         })
     }
 
-    /// Checks whether a token permits to change a registered check.
+    /// Checks whether a token permits to change a registered check, or to use an ID that has a meaning.
     pub(crate) fn require_check_write(
         &self,
         authorizer: &Authorizer,
         id: &str,
     ) -> Result<(), RpcError> {
+        let of_node =
+            Permission::exact(Resource::Node, Access::Write, self.config.me.name.as_str());
         self.local.read(|state| match state.check(id) {
             Some(check) => authorizer.require(&check_permission(state, check, Access::Write)),
-            None => Ok(()),
+            None if id == NODE_MAINTENANCE || id == SERF_HEALTH => authorizer.require(&of_node),
+            None => match id.strip_prefix(SERVICE_MAINTENANCE).map(|id| state.service(id)) {
+                Some(Some(it)) => {
+                    authorizer.require(&service_permission(&it.service.name, Access::Write))
+                }
+                Some(None) => authorizer.require(&of_node),
+                None => Ok(()),
+            },
         })
     }
 

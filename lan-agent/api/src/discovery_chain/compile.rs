@@ -94,6 +94,9 @@ pub fn dependencies(entries: &impl ConfigEntries, service: &Text) -> Vec<(&'stat
     );
     while let Some(service) = pending.pop() {
         if seen.insert(service.to_lowercase()) {
+            // One of its subsets may have the name of this service.
+            found
+                .extend(service.split_once('.').map(|(_, other)| (SERVICE_RESOLVER, other.into())));
             for kind in [SERVICE_DEFAULTS, SERVICE_RESOLVER, SERVICE_SPLITTER] {
                 pending.extend(
                     entries.entry(kind, &service).into_iter().flat_map(|it| it.target_services()),

@@ -186,4 +186,7 @@ fn a_service_with_a_dot_does_not_share_the_server_name_of_a_subset() {
         .values()
         .map(|it| (it.gateway_subset(), it.server_name.split(".default").next().unwrap()));
     assert_eq!(Vec::from_iter(names), [("_", "_.v1.api"), ("v1", "v1.api"), ("", "v3.api")]);
+    assert!(
+        dependencies(&Vec::new(), &"v1.api".into()).contains(&("service-resolver", "api".into()))
+    );
 }

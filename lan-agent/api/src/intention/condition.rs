@@ -8,7 +8,7 @@
 //! | path with `//`, `;`, `%2F`, `%5C` or `%00` | every condition for the path |
 //! | path with the percent-encoding of a character | a regular expression that treats this character specially |
 //! | missing header | an inverted comparison |
-//! | header with several values | a comparison that would exclude one of them |
+//! | header with several values | a comparison that excludes requests, if it matches one of them |
 //!
 //! Exact paths and prefixes match all their percent-encodings.
 

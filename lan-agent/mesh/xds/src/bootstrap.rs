@@ -76,10 +76,12 @@ impl Bootstrap<'_> {
             },
             "admin": { "address": address(self.admin), "access_log": Vec::from_iter(access_log) },
             "bootstrap_extensions": [extension("bootstrap.internal_listener.v3.InternalListener", json!({}))],
-            // By default, Envoy rejects all but short regular expressions.
-            "layered_runtime": { "layers": [
-                { "name": "base", "static_layer": { "re2.max_program_size.error_level": 1 << 20 } },
-            ] },
+            "layered_runtime": { "layers": [{ "name": "base", "static_layer": {
+                // By default, Envoy rejects all but short regular expressions.
+                "re2.max_program_size.error_level": 1 << 20,
+                // Otherwise, one value of a repeated header would satisfy an allow for all of them.
+                "envoy.reloadable_features.rbac_match_headers_individually": false,
+            } }] },
             "static_resources": { "clusters": clusters, "listeners": self.listeners()? },
             "dynamic_resources": {
                 "ads_config": self.agent_api("DELTA_GRPC"),

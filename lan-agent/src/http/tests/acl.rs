@@ -112,6 +112,11 @@ async fn services_and_checks_of_others_cannot_be_replaced() {
         "the check is that of another service"
     );
     assert_eq!(register("db", &check("d", "db")).await, 200);
+    for id in
+        ["_node_maintenance", "serfHealth", "_service_maintenance:a", "_service_maintenance:new"]
+    {
+        assert_eq!(register("db", &check(id, "db")).await, 403, "{id}");
+    }
     let sidecar = r#"{"Name": "db", "Port": 1, "Connect": {"SidecarService": {}}}"#;
     assert_eq!(register("db", sidecar).await, 403, "the sidecar is another service");
 }

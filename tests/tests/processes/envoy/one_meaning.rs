@@ -67,8 +67,17 @@ async fn is_allowed(agent: &Client, query: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn check_and_envoy_decide_alike_about_requests() {
-    let Some(envoy) = Envoy::find("oldest") else { return };
+async fn check_and_the_oldest_envoy_decide_alike_about_requests() {
+    compare_requests("oldest").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_and_the_newest_envoy_decide_alike_about_requests() {
+    compare_requests("newest").await;
+}
+
+async fn compare_requests(version: &str) {
+    let Some(envoy) = Envoy::find(version) else { return };
     let mut cluster = plan(&["dc1"]);
     cluster.launch().await;
     let agent = &cluster.agents[0];

@@ -191,7 +191,7 @@ advisories:
 
 optimized:
 	RUSTFLAGS='-C force-frame-pointers=yes' \
-		$(CARGO) build --locked --profile optimized -p dc-server -p lan-agent --bin causeway --example smallest_server
+		$(CARGO) build --locked --profile optimized -p dc-server -p lan-agent --bin causeway --examples
 
 bench:
 	@tests/bench/run.py --only "$(ONLY)" --check-names

@@ -120,7 +120,13 @@ DNS_READS = Table(
             f"<candidate:dns_reads.{name}.q64.cpu_us>",
             f"<candidate:dns_reads.{name}.q64.rps / candidate:dns_reads.dnsmasq.q64.rps>",
         )
-        for name, label in (("dnsmasq", "dnsmasq"), ("follower", "follower"), ("client", "client agent"))
+        for name, label in (
+            ("dnsmasq", "dnsmasq"),
+            ("smallest_hickory", "smallest server with the UDP loop of hickory-server"),
+            ("smallest_agent", "smallest server with the UDP loop of the agent"),
+            ("follower", "follower"),
+            ("client", "client agent"),
+        )
     ],
 )
 
@@ -309,7 +315,7 @@ COMPARISONS = (
         programs=["dnsmasq", "dnsperf", "nginx", "wrk"],
         steps=[scenarios("reads.py", "candidate", "reads dns_reads")],
         tables=[HTTP_READS, DNS_READS],
-        examples={"SMALLEST": "smallest_server"},
+        examples={"SMALLEST": "smallest_server", "SMALLEST_DNS": "smallest_dns_server"},
     ),
     Comparison(
         name="snapshots",

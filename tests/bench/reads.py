@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Compares reads of a key with the smallest server that uses the same HTTP library and with nginx, and DNS with dnsmasq.
 
-    SMALLEST=target/release/examples/smallest_server tests/bench/reads.py --system candidate \\
-        --only reads --only dns_reads
+    SMALLEST=target/release/examples/smallest_server SMALLEST_DNS=target/release/examples/smallest_dns_server \\
+        tests/bench/reads.py --system candidate --only reads --only dns_reads
 
 The HTTP servers return the same headers and body, the DNS servers three addresses. Takes the options of the harness.
 """
@@ -83,20 +83,26 @@ def dnsmasq(root, addr):
 
 
 def dns_reads(f):
-    """Looks up a service with 64 queries in flight at dnsmasq, a follower and the client agent."""
+    """Looks up a service with 64 queries in flight at dnsmasq, the smallest servers, a follower and the client agent."""
     f.need_instances("dc1", "web", 10)
     addr = (f"{f.net}.4.2", 8600)
     agents = {"follower": f.cluster.follower("dc1").dns, "client": f.cluster.client("dc1").dns}
-    process = dnsmasq(f.root, addr)
+    references = {"dnsmasq": (addr, dnsmasq(f.root, addr))}
     try:
-        for server in (addr, *agents.values()):
+        for i, loop in enumerate(("hickory", "agent")):
+            addr = (f"{f.net}.4.{i + 5}", 8600)
+            argv = [os.environ["SMALLEST_DNS"], f"{addr[0]}:{addr[1]}", loop]
+            references[f"smallest_{loop}"] = addr, spawn(argv, f.root / f"{loop}.log")
+        for server in (*(addr for addr, _ in references.values()), *agents.values()):
             until(lambda: dns(server, NAME, timeout=1)[1] == 3, 10, what=f"three addresses from {server[0]}")
-        f.meter.load([process.pid], "dns_reads.dnsmasq.q64", dnsperf, addr, NAME, "A")
+        for name, (addr, process) in references.items():
+            f.meter.load([process.pid], f"dns_reads.{name}.q64", dnsperf, addr, NAME, "A")
         for role, agent in agents.items():
             f.load(f"dns_reads.{role}.q64", dnsperf, agent, NAME, "A")
     finally:
-        process.terminate()
-        process.wait()
+        for _, process in references.values():
+            process.terminate()
+            process.wait()
 
 
 for scenario in (reads, dns_reads):

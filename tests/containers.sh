@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Runs the federation that `causeway topology render` writes in containers: sends requests between datacenters, kills
-# one datacenter and starts it again. Then calls services of the plan `mesh` through the built-in proxies and through
-# Envoy, runs drills in containers and keeps their reports. Needs Docker, docker-compose and tests/get_envoy.sh, removes
-# everything except the reports, and takes five minutes.
+# one datacenter and starts it again. Then kills a site of the plan `global`, calls services of the plan `mesh` through
+# the built-in proxies and through Envoy, runs drills in containers and keeps their reports. Needs Docker, docker-compose
+# and tests/get_envoy.sh, removes everything except the reports, and takes five minutes.
 #
 #   tests/containers.sh BINARY REPORTS       BINARY must be static, REPORTS is a directory
 set -euo pipefail
@@ -86,12 +86,23 @@ await "dc2 is healthy again" health dc2 healthy
 await "dc2 still has its data" reads 3 'kv/greeting?raw&dc=dc2' hello
 echo "a killed datacenter was marked as lost and recovered with its data"
 
-check_mesh() { # FLAGS...
+replace_federation() { # FLAGS... PLAN
   compose down -v --rmi all >"$work/down.log" 2>&1 || cat "$work/down.log"
   cd "$work" && rm -rf federation
-  "$binary" topology render -dir="$work/federation" "$@" mesh >/dev/null
+  "$binary" topology render -dir="$work/federation" "$@" >/dev/null
   cd "$work/federation"
   compose up -d --build >"$work/up.log" 2>&1 || { cat "$work/up.log"; exit 1; }
+}
+
+replace_federation global
+await "global accepts writes" put 1 'kv/greeting?dc=global' before
+compose kill dc1-server-1 dc1-client-1 global-server-1 global-server-4 >/dev/null 2>&1
+await "global keeps its keys without the site dc1" reads 2 'kv/greeting?raw&dc=global' before
+await "global accepts writes without the site dc1" put 3 'kv/greeting?dc=global' after
+echo "the datacenter global survives the loss of a site"
+
+check_mesh() { # FLAGS...
+  replace_federation "$@" mesh
   await "web in dc1 calls api in dc2" calls 10001 dc2
   await "web may not call db" is_denied 10002
   compose kill dc2-server-1 dc2-client-1 dc2-mesh-gateway-1 >/dev/null 2>&1

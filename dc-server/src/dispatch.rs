@@ -201,7 +201,9 @@ impl Dispatcher {
         let mut leadership = self.context.raft.leadership();
         let mut leader_timeout = self.leader_timeout();
         let mut attempts = Attempts::new(request.operation.is_read_only());
+        let start = request.blocking.map(|_| Instant::now());
         loop {
+            let request = &*request.retried_after(start.map_or(Duration::ZERO, |it| it.elapsed()));
             leadership.mark_unchanged();
             let leader = self.context.raft.leader();
             let context = self.route_context(request, &leader);

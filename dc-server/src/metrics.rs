@@ -16,7 +16,6 @@ use tokio::{
 use topology::{
     MemberProfile, series,
     series::{Counter, Gauge},
-    site::VoterLayout,
 };
 use tracing::debug;
 
@@ -193,7 +192,7 @@ impl From<AclReplicationMetrics> for ReplicationMetrics {
 }
 
 impl RaftMetrics {
-    fn update(&self, raft: &Raft, voters: &VoterLayout) {
+    fn update(&self, raft: &Raft, violates_site_rule: bool) {
         // Indexes stay far below 2^53, up to which floats are exact.
         let number = |number: u64| number as f64;
         let status = raft.status();
@@ -208,15 +207,15 @@ impl RaftMetrics {
         let votes = usize::from(status.role != RaftRole::Learner);
         self.voters.set((status.peers + votes) as f64);
         self.voters_silent.set(status.unresponsive as f64);
-        self.site_rule_violated.set(bool_value(voters.violation().is_some()));
+        self.site_rule_violated.set(bool_value(violates_site_rule));
     }
 
     /// Updates the metrics until it is dropped.
-    pub async fn run(self, raft: Raft, voters: impl Fn(&Raft) -> VoterLayout) {
+    pub async fn run(self, raft: Raft, site_violation: fn(&Raft) -> Option<String>) {
         let mut tick = sample_ticks();
         loop {
             tick.tick().await;
-            self.update(&raft, &voters(&raft));
+            self.update(&raft, site_violation(&raft).is_some());
         }
     }
 }

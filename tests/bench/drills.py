@@ -18,7 +18,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 TABLE = ROOT / "docs/drills-results.md"
-PLANS = ["two-dc", "three-dc", "five-dc-gateways", "mesh", "mesh-envoy"]
+PLANS = ["two-dc", "three-dc", "five-dc-gateways", "mesh", "mesh-envoy", "global"]
 # The flags for the plans with proxies. tests/get_envoy.sh fetches Envoy.
 MESHES = {"mesh": ["-plan=mesh"], "mesh-envoy": ["-plan=mesh", "-proxy=envoy"]}
 ENVOY = ROOT / "target/envoy/newest"
@@ -89,7 +89,7 @@ def main():
         for nth in range(1, args.runs + 1)
         for drill in args.drill or drills
         for plan in args.plan or PLANS
-        if not drill.endswith("-site")
+        if drill.endswith("-site") == (plan == "global")
         if (plan not in MESHES or drill in (args.drill or MESH_DRILLS)) and not report(args.reports, plan, drill, nth).exists()
     ]
     with ThreadPoolExecutor(args.at_once) as pool:
@@ -129,7 +129,7 @@ def table(reports, drills):
             results = [json.loads(path.read_text()) for path in reports.glob(f"{plan}/*/{drill}/report.json")]
             if results:
                 rows.append(row(drill, results, *kinds))
-            if results and plan not in MESHES:
+            if results and plan not in (*MESHES, "global"):
                 counts.add(len(results))
         if rows:
             columns = ["drill", *(name for name, _ in kinds[0]), *kinds[1], "passed"]

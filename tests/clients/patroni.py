@@ -76,7 +76,11 @@ def find_overlaps(writers):
 def find_lost(directories, acknowledged):
     """Returns the acknowledged rows that the primary does not have."""
     for directory in directories:
-        with connect(directory).cursor() as cursor:
+        try:
+            connection = connect(directory)
+        except psycopg2.OperationalError:
+            continue  # a former primary restarts when it is rewound
+        with connection.cursor() as cursor:
             cursor.execute("SELECT pg_is_in_recovery()")
             if not cursor.fetchone()[0]:
                 cursor.execute("SELECT * FROM written")

@@ -4,7 +4,10 @@
 //! sites, and a majority remains after the loss of any one. Autopilot chooses the voters by it; status,
 //! readiness and metrics report it from the same [`VoterLayout`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    slice::from_ref,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -52,6 +55,8 @@ pub struct SiteVoters {
     /// How many of them are running and reachable.
     pub available: usize,
     pub has_leader: bool,
+    /// The most voters that any server of another site reaches without this site, if their reports are known.
+    connected_without: Option<usize>,
 }
 
 /// Without the names of the fields, because it is part of each heartbeat.
@@ -111,11 +116,24 @@ impl VoterLayout {
             .then(|| format!("site {name} has {count} of {all} voters; {advice}"))
     }
 
-    /// Returns how many voters are available without a site, and whether they are a majority. Voters
+    /// Adds what the servers of each site report. Two sites that both reach a third one may not reach each other.
+    pub fn with_reports(mut self, reports: &[(&Site, &VoterLayout)]) -> Self {
+        for voters in &mut self.0 {
+            let Some(lost) = &voters.site else { continue };
+            let others = reports.iter().filter(|(site, _)| *site != lost);
+            voters.connected_without =
+                others.map(|(_, it)| it.remaining_without(from_ref(lost)).0).max();
+        }
+        self
+    }
+
+    /// Returns how many voters are available without some sites, and whether they are a majority. Voters
     /// without the setting do not count, because they may stand in any site.
-    pub fn remaining_without(&self, lost: &Site) -> (usize, bool) {
-        let others = self.0.iter().filter(|it| it.site.as_ref().is_some_and(|site| site != lost));
-        let remaining: usize = others.map(|site| site.available).sum();
+    pub fn remaining_without(&self, lost: &[Site]) -> (usize, bool) {
+        let is_lost = |it: &&SiteVoters| it.site.as_ref().is_none_or(|site| lost.contains(site));
+        let available = self.0.iter().filter(|it| !is_lost(it)).map(|it| it.available).sum();
+        let connected = self.0.iter().filter(is_lost).filter_map(|it| it.connected_without);
+        let remaining = connected.fold(available, usize::min);
         (remaining, remaining * 2 > self.voters())
     }
 }
@@ -124,12 +142,12 @@ impl From<EncodedSite> for SiteVoters {
     fn from((site, voters, available, has_leader): EncodedSite) -> Self {
         // Sums of numbers from other servers must not overflow.
         let voters = voters.min(usize::from(u16::MAX));
-        Self { site, voters, available: available.min(voters), has_leader }
+        Self { site, voters, available: available.min(voters), has_leader, connected_without: None }
     }
 }
 
 impl From<SiteVoters> for EncodedSite {
-    fn from(SiteVoters { site, voters, available, has_leader }: SiteVoters) -> Self {
+    fn from(SiteVoters { site, voters, available, has_leader, .. }: SiteVoters) -> Self {
         (site, voters, available, has_leader)
     }
 }
@@ -176,7 +194,7 @@ mod tests {
 
     #[test]
     fn only_available_voters_of_other_sites_remain() {
-        let without_a = |voters| layout(voters).remaining_without(&Site::new("a").unwrap());
+        let without_a = |voters| layout(voters).remaining_without(&[Site::new("a").unwrap()]);
         assert_eq!(without_a("aabbc"), (3, true));
         assert_eq!(without_a("AAbbc"), (3, true));
         assert_eq!(without_a("aabBc"), (2, false));

@@ -144,6 +144,12 @@ fn print_gaps(call: &mut Invocation<'_>, client: &ApiClient, report: &Value) -> 
         let (dc, reason) = (text(unknown, "Datacenter"), text(unknown, "Reason"));
         writeln!(call.io.err, "No response from {dc}, lookups there are unknown: {reason}")?;
     }
+    for dc in list(report, "NoMajority").iter().filter_map(Value::as_str) {
+        writeln!(
+            call.io.err,
+            "The servers of {dc} have no majority then: its writes and locks stop"
+        )?;
+    }
     if client.is_filtered() {
         writeln!(call.io.err, "Some services are not shown, because the token does not permit it")?;
     }

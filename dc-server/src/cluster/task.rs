@@ -39,7 +39,7 @@ use super::{
     reconcile,
     wan_pool::{self, WanPoolRemoval},
 };
-use crate::context::stretched::voter_layout;
+use crate::context::stretched::site_violation;
 
 /// Interval of checks without a change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -302,7 +302,7 @@ impl LeaderTasks {
             let _retry_later = attempt("membership", self.change(change)).await;
             return;
         }
-        let violation = voter_layout(&self.raft, &self.pool).violation();
+        let violation = site_violation(&self.raft);
         match &violation {
             _ if violation == self.violation => {}
             Some(reason) => warn!(reason, "the datacenter does not survive the loss of every site"),

@@ -78,10 +78,11 @@ impl Context {
         let Some(federation) = &self.federation else {
             return Err(unknown_datacenter(dc, std::slice::from_ref(&self.home)));
         };
+        let start = Instant::now();
         // Boxed: it has some KiB, and each caller copies this future.
         let forwarded = match Box::pin(federation.forward(envelope(request, dc.clone()))).await {
             Err(error) if is_transient(&error) && stretched::has_sites(federation, &dc) => {
-                return Box::pin(self.hold(federation, request, dc, error)).await;
+                return Box::pin(self.hold(federation, (request, start), dc, error)).await;
             }
             forwarded => forwarded,
         };
@@ -93,7 +94,7 @@ impl Context {
     async fn hold(
         &self,
         federation: &Federation,
-        request: &RpcRequest,
+        (request, start): (&RpcRequest, Instant),
         dc: Datacenter,
         mut error: ForwardError,
     ) -> Result<Answer, RpcError> {
@@ -109,7 +110,10 @@ impl Context {
                 attempts.record(RetryReason::OutcomeUnknown)?;
             }
             sleep_until(retry_at).await;
-            match federation.forward(envelope(request, dc.clone())).await {
+            match federation
+                .forward(envelope(&request.retried_after(start.elapsed()), dc.clone()))
+                .await
+            {
                 Err(next) if is_transient(&next) => error = next,
                 forwarded => break forwarded,
             }

@@ -2,10 +2,12 @@
 //!
 //! The WAN pool tells the sites of their servers. Which of them vote is part of their heartbeats.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
-use lan_agent::pool::LanPool;
-use raft::Raft;
+use raft::{Raft, RaftServer};
 use topology::{
     Datacenter, MemberStatus, Site,
     site::{SITE_TAG, Voter, VoterLayout},
@@ -24,19 +26,23 @@ pub struct StretchedDatacenter {
 }
 
 /// Returns the voters by their sites; during a joint change, the new ones. The leader knows which of them
-/// respond to it, other servers rely on gossip.
-pub(crate) fn voter_layout(raft: &Raft, pool: &LanPool) -> VoterLayout {
+/// respond to it. Other servers ask `is_reachable`.
+fn voter_layout(raft: &Raft, is_reachable: impl Fn(&RaftServer) -> bool) -> VoterLayout {
     let (servers, voters) = (raft.servers(), raft.voter_sets().pop().unwrap_or_default());
     if servers.iter().all(|server| server.logged.site.is_none()) {
         return VoterLayout::default();
     }
-    let (members, leads) = (pool.members(), raft.is_leader());
-    let is_alive = |id| members.iter().any(|it| it.is_alive() && it.profile.id.raft_id() == id);
+    let leads = raft.is_leader();
     VoterLayout::new(servers.iter().filter(|it| voters.contains(&it.id)).map(|it| Voter {
         site: it.logged.site.as_ref(),
-        is_available: if leads { it.leader || it.responsive } else { is_alive(it.id) },
+        is_available: if leads { it.leader || it.responsive } else { is_reachable(it) },
         is_leader: it.leader,
     }))
+}
+
+/// Returns how the voters violate the rule for sites.
+pub(crate) fn site_violation(raft: &Raft) -> Option<String> {
+    voter_layout(raft, |_| true).violation()
 }
 
 pub(super) fn has_sites(federation: &Federation, dc: &Datacenter) -> bool {
@@ -45,6 +51,19 @@ pub(super) fn has_sites(federation: &Federation, dc: &Datacenter) -> bool {
 }
 
 impl Context {
+    pub(crate) fn voter_layout(&self) -> VoterLayout {
+        // Most datacenters have no sites, and never need these.
+        let (members, paths) =
+            (LazyCell::new(|| self.pool.members()), LazyCell::new(|| self.link.paths()));
+        voter_layout(&self.raft, |server| {
+            // Gossip also reaches a server through others, but Raft does not.
+            let is_disconnected = paths.iter().any(|it| it.addr == server.addr && !it.is_up());
+            let is_alive =
+                members.iter().any(|it| it.is_alive() && it.profile.id.raft_id() == server.id);
+            server.id == self.raft.id() || is_alive && !is_disconnected
+        })
+    }
+
     /// Returns the sites in which the servers of each datacenter stand, if they have any.
     pub(crate) fn sites(&self) -> BTreeMap<Datacenter, BTreeSet<Site>> {
         let members = self.federation.as_ref().map(Federation::members).unwrap_or_default();
@@ -67,9 +86,8 @@ impl Context {
         let report = federation.report().await.ok();
         let stretched = |(name, sites): (Datacenter, _)| {
             let layout = match name == self.home {
-                true => Some(voter_layout(&self.raft, &self.pool)),
-                false => (report.as_ref())
-                    .and_then(|it| it.datacenters.get(&name)?.voter_layout().cloned()),
+                true => Some(self.voter_layout()),
+                false => (report.as_ref()).and_then(|it| it.datacenters.get(&name)?.voter_layout()),
             };
             StretchedDatacenter { name, sites, layout: layout.filter(|it| !it.is_empty()) }
         };

@@ -36,7 +36,7 @@ use wan_federation::{
 
 use crate::{
     cluster::status,
-    context::{Context, stretched::voter_layout},
+    context::Context,
     dispatch::{Dispatcher, route::Origin},
     query::link_replies::LinkReplies,
 };
@@ -133,7 +133,7 @@ impl ServerControl for ServerAgent {
     fn resign(&self, force: bool) -> SendFuture<Result<(), RpcError>> {
         let server = self.clone();
         Box::pin(async move {
-            if voter_layout(&server.raft, &server.pool).is_empty() {
+            if server.dispatch.context.voter_layout().is_empty() {
                 return Ok(());
             }
             let change = RaftChange::Leave { id: server.raft.id(), force };
@@ -268,7 +268,7 @@ impl FederationHandler for FederationService {
             applied: server.raft.applied(),
             load: server.dispatch.load(),
             primary: server.raft.view().load().primary().promoted().cloned(),
-            sites: voter_layout(&server.raft, &server.pool),
+            sites: server.dispatch.context.voter_layout(),
             ..Heartbeat::default()
         }
     }

@@ -45,7 +45,13 @@ impl FailoverRequests {
             let (local, filtered) = self.local_forecast(request, explain, &access).await?;
             return self.explain_answer(&local, filtered);
         }
-        let (report, mut filtered) = self.failover_report(request, explain, &access).await?;
+        let (mut report, mut filtered) = self.failover_report(request, explain, &access).await?;
+        for dc in self.context.stretched_datacenters().await {
+            let has_no_majority = dc.layout.is_some_and(|it| !it.remaining_without(&report.lost).1);
+            if has_no_majority && !report.lost.contains(&dc.name) {
+                report.no_majority.push(dc.name);
+            }
+        }
         filtered &= !authorizer.token().is_anonymous();
         self.explain_answer(&report, filtered)
     }

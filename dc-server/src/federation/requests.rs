@@ -39,7 +39,6 @@ use crate::context::{
     json,
     primary::PrimaryChange,
     retry::RetryReason,
-    stretched::voter_layout,
 };
 
 /// How often a blocking query checks for new results.
@@ -141,7 +140,7 @@ impl FederationRequests {
                 true => state.primary().restored().to_vec(),
                 false => vec![HIDDEN.into(); state.primary().restored().len()],
             },
-            voters: voter_layout(&self.context.raft, &self.context.pool),
+            voters: self.context.voter_layout(),
             sites: self.context.sites(),
             in_drain: state
                 .drains()

@@ -305,7 +305,7 @@ fn remote_datacenter(dc: &Datacenter, report: &DatacenterReport) -> DatacenterSu
         mirror_age_seconds: None,
         servers: report.servers.iter().map(|(name, server)| server_summary(name, server)).collect(),
         requests: Some(routes(report)),
-        sites: report.voter_layout().map(sites_summary),
+        sites: report.voter_layout().as_ref().map(sites_summary),
     }
 }
 
@@ -315,7 +315,10 @@ fn sites_summary(layout: &VoterLayout) -> SitesSummary {
         voters: it.voters,
         available: it.available,
         leader: it.has_leader,
-        can_be_lost: it.site.as_ref().is_some_and(|site| layout.remaining_without(site).1),
+        can_be_lost: it
+            .site
+            .as_ref()
+            .is_some_and(|site| layout.remaining_without(std::slice::from_ref(site)).1),
     };
     SitesSummary {
         sites: layout.sites().iter().map(site).collect(),

@@ -27,7 +27,7 @@ use crate::{
     },
     config::AgentConfig,
     context::{
-        Context, access::engine::AclEngine, primary::PrimaryHandle, stretched::voter_layout,
+        Context, access::engine::AclEngine, primary::PrimaryHandle, stretched::site_violation,
     },
     data_dir::DataDir,
     dispatch::{
@@ -129,8 +129,7 @@ fn observe_raft(
     expect: Option<usize>,
     port: u16,
 ) -> [BackgroundTask; 2] {
-    let lan = pool.clone();
-    let metrics = RaftMetrics::resolve().run(raft.clone(), move |raft| voter_layout(raft, &lan));
+    let metrics = RaftMetrics::resolve().run(raft.clone(), site_violation);
     let loss_log = leader_loss::run(raft.clone(), pool.clone(), status.clone(), expect, port);
     [Box::pin(metrics), Box::pin(loss_log)]
 }

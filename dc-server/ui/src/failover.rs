@@ -12,6 +12,8 @@ pub(crate) struct FailoverReport {
     /// Datacenters that did not answer.
     #[serde(default)]
     pub(crate) unknown: Vec<MissingDatacenter>,
+    #[serde(default)]
+    pub(crate) no_majority: Vec<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]

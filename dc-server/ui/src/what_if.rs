@@ -62,6 +62,9 @@ fn effects(
         @for missing in &report.unknown {
             p.notice.problem { "No answer from " b { (missing.datacenter) } ": " (missing.reason) }
         }
+        @for dc in &report.no_majority {
+            p.notice.problem { "The servers of " b { (dc) } " have no majority then: its writes and locks stop." }
+        }
         (diagram(report, datacenters, lost, lost_now))
         @if notable.is_empty() {
             p { @if is_forecast { "All services would be answered as before." } @else { "Every datacenter answers its own clients." } }

@@ -26,7 +26,7 @@ pub mod txn;
 pub mod union;
 pub mod wire;
 
-use std::{ops::Not, time::Duration};
+use std::{borrow::Cow, ops::Not, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -124,6 +124,18 @@ impl RpcRequest {
             deadline,
             operation,
         }
+    }
+
+    /// Returns the request for another attempt. A blocking query only waits for the rest of its time, because
+    /// clients derive their timeouts from it.
+    pub fn retried_after(&self, elapsed: Duration) -> Cow<'_, Self> {
+        let Some(blocking) = self.blocking.filter(|it| !it.wait.is_zero() && !elapsed.is_zero())
+        else {
+            return Cow::Borrowed(self);
+        };
+        // Zero would select the default.
+        let wait = blocking.wait.saturating_sub(elapsed).max(Duration::from_millis(1));
+        Cow::Owned(Self { blocking: Some(Blocking { wait, ..blocking }), ..self.clone() })
     }
 
     /// Returns whether only the leader can answer.

@@ -41,6 +41,8 @@ async fn the_second_listener_serves_keys_and_sessions_of_global_and_a_site_keeps
 
     let (_, _, error) = cluster.agents[LOCAL].run(&["federation", "ready", "office"]);
     assert!(error.contains("`causeway federation ready global` tells"), "{error}");
+    let (_, _, error) = cluster.agents[LOCAL].run(&["failover", "explain", "-lose=dc1"]);
+    assert!(!error.contains("no majority"), "{error}");
     let (code, _, error) = cluster.agents[2].run(&["leave"]);
     assert!(code == Some(1) && error.contains("no automatic failover is possible"), "{error}");
     let (_, peers, _) = cluster.agents[2].run(&["operator", "raft", "list-peers"]);
@@ -52,6 +54,8 @@ async fn the_second_listener_serves_keys_and_sessions_of_global_and_a_site_keeps
     let leader = cluster.leader("global", Some(2)).await;
     let (_, status, _) = cluster.agents[leader].run(&["federation", "status"]);
     assert!(status.contains("has 1 of 2 voters"), "{status}");
+    let (_, _, error) = cluster.agents[leader].run(&["failover", "explain", "-lose=dc1"]);
+    assert!(error.contains("The servers of global have no majority then"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

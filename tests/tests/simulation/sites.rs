@@ -249,6 +249,52 @@ fn the_readiness_tells_whether_writes_survive_the_loss_of_a_site() {
 }
 
 #[test]
+fn a_site_cannot_be_lost_while_the_other_two_do_not_reach_each_other() {
+    for (one, other, third) in [(2, 3, 4), (3, 4, 2), (4, 2, 3)] {
+        let (mut cluster, beside) = federation(&[2, 3, 4], None, 20, 1);
+        let mut faults = lose(&cluster, &site(one), Loss::Cut);
+        faults
+            .cut_links
+            .retain(|(from, to)| [from, to].iter().any(|it| *cluster.place(**it) == site(other)));
+        cluster.apply_faults(&faults);
+        cluster.run(SETTLE);
+        for node in beside {
+            let answer =
+                cluster.request(node, Operation::Readiness { dc: Some(site(third)) }).unwrap();
+            let report = String::from_utf8_lossy(&answer.body);
+            assert!(report.contains("loses its majority without the site"), "{report}");
+        }
+    }
+}
+
+#[test]
+fn a_blocking_query_ends_after_its_wait_time_although_the_leader_is_lost() {
+    let (mut cluster, beside) = federation(&[2, 3, 4], None, 20, 1);
+    let (lost, wait) = (leader(&cluster), Duration::from_secs(20));
+    let askers = [(lost + 1) % 3, beside[(lost + 1) % 3]];
+    let times = Arc::new(Mutex::new(Vec::new()));
+    for node in askers {
+        let get = Operation::KvGet { key: "a".into(), raw: false };
+        let read = cluster.enter(node, || in_dc1(&cluster, node as u64, 2 * wait, get));
+        let (client, times) = (cluster.client(node).unwrap(), times.clone());
+        cluster.spawn(node, async move {
+            let index = client.call(read.clone()).await.unwrap().meta.index;
+            let (blocking, start) = (Some(Blocking { index, wait }), tokio::time::Instant::now());
+            client.call(RpcRequest { blocking, ..read }).await.unwrap();
+            times.lock().push(start.elapsed());
+        });
+    }
+    cluster.run(wait / 2);
+    cluster.apply_faults(&lose(&cluster, &cluster.place(lost).clone(), Loss::Crash));
+    cluster.run(2 * wait);
+    let times = times.lock();
+    assert!(
+        times.len() == 2 && times.iter().all(|it| (wait..wait + wait / 8).contains(it)),
+        "{times:?}"
+    );
+}
+
+#[test]
 fn a_voter_is_only_removed_with_a_spare_or_with_force() {
     let idle = Arc::new(|_, _, _, _| Box::pin(std::future::pending()) as _);
     let mut cluster = SimulatedCluster::stretched(super::credentials(), &[2, 3, 4, 4], 1, idle);

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use topology::{
     Datacenter, MemberStatus, NodeName,
     gossip::{ClusterConflict, DatacenterRemoval},
-    site::VoterLayout,
+    site::{Site, VoterLayout},
 };
 
 use super::matrix::Matrix;
@@ -58,6 +58,7 @@ pub struct ServerReport {
     pub addr: SocketAddr,
     /// The status according to gossip.
     pub status: MemberStatus,
+    pub site: Option<Site>,
     /// Measured by this server or by a local peer.
     pub rtt: Option<Duration>,
     /// The latest heartbeat payload.
@@ -76,11 +77,15 @@ pub struct RouteStatus {
 impl DatacenterReport {
     /// Returns its voters by their sites, according to the server that knows best. `None` if they have no
     /// sites, or no server is reachable.
-    pub fn voter_layout(&self) -> Option<&VoterLayout> {
+    pub fn voter_layout(&self) -> Option<VoterLayout> {
         let heartbeats = self.servers.values().filter_map(|server| server.heartbeat.as_ref());
         let best =
             heartbeats.max_by_key(|it| (it.is_leader, it.leader_known, it.term, it.applied))?;
-        Some(&best.sites).filter(|sites| !sites.is_empty())
+        let servers = self.servers.values();
+        let reports =
+            servers.filter_map(|it| Some((it.site.as_ref()?, &it.heartbeat.as_ref()?.sites)));
+        let reports: Vec<_> = reports.filter(|(_, layout)| !layout.is_empty()).collect();
+        (!best.sites.is_empty()).then(|| best.sites.clone().with_reports(&reports))
     }
 }
 

@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use topology::{Datacenter, NodeName, duration, primary::Primary};
+use topology::{Datacenter, NodeName, duration, primary::Primary, site::VoterLayout};
 
 use super::assignment::ServerKey;
 use crate::{
@@ -133,9 +133,14 @@ impl Observations {
 
 /// Returns whether an observation changed in a way that affects decisions.
 fn is_significant(before: &Observation, now: &Observation) -> bool {
-    fn reported(seen: &Observation) -> Option<(bool, bool, Option<&Primary>)> {
+    fn reported(seen: &Observation) -> Option<(bool, bool, Option<&Primary>, &VoterLayout)> {
         let heartbeat = seen.heartbeat.as_ref()?;
-        Some((heartbeat.leader_known, heartbeat.is_leader, heartbeat.primary.as_ref()))
+        Some((
+            heartbeat.leader_known,
+            heartbeat.is_leader,
+            heartbeat.primary.as_ref(),
+            &heartbeat.sites,
+        ))
     }
     before.path != now.path
         || before.inbound_attempt != now.inbound_attempt

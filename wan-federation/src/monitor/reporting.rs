@@ -27,6 +27,7 @@ impl DatacenterMonitor {
                 let server = ServerReport {
                     addr: tracked.addr,
                     status: member.status,
+                    site: member.profile.site(),
                     rtt: tracked.rtt,
                     heartbeat: tracked.heartbeat.clone(),
                     observations: self.observations_of(now, &key, &own),

@@ -23,6 +23,9 @@ pub struct FailoverReport {
     pub overloaded: Vec<Text>,
     /// Datacenters whose forecast is missing.
     pub unknown: Vec<UnreachableDatacenter>,
+    /// Datacenters whose servers have no majority without the sites of the lost ones.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub no_majority: Vec<Datacenter>,
     /// Datacenters that are assumed to be lost and have not answered, although they are not lost.
     #[serde(skip)]
     pub silent: Vec<Datacenter>,
@@ -119,6 +122,7 @@ pub fn report(
         overloaded: with(LookupOutcome::Overloaded),
         services,
         unknown,
+        no_majority: Vec::new(),
         silent: Vec::new(),
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn without_site(dc: &StretchedDatacenter, site: &Site) -> Finding {
         }
         None => (Readiness::Unknown, "none of its servers reports its voters".to_owned()),
         Some(layout) => {
-            let (remaining, is_majority) = layout.remaining_without(site);
+            let (remaining, is_majority) = layout.remaining_without(std::slice::from_ref(site));
             let (answer, verb) =
                 if is_majority { (Readiness::Yes, "keeps") } else { (Readiness::No, "loses") };
             let all = layout.voters();

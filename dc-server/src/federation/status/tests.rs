@@ -51,6 +51,7 @@ fn report() -> FederationReport {
     let server = ServerReport {
         addr: "10.0.1.1:8302".parse().unwrap(),
         status: MemberStatus::Failed,
+        site: None,
         rtt: Some(Duration::from_micros(50_250)),
         heartbeat: Some(heartbeat),
         observations: BTreeMap::from([("a1".parse().unwrap(), observation)]),

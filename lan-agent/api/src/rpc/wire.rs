@@ -99,7 +99,9 @@ pub fn encode_request(request: &RpcRequest, now: Instant) -> Bytes {
 /// repeated or relayed, because it is only encoded once.
 pub fn decode_request_until(bytes: &[u8], deadline: Instant) -> Result<RpcRequest, RpcError> {
     let request = decode_request(bytes, Instant::now())?;
-    Ok(RpcRequest { deadline: request.deadline.min(deadline), ..request })
+    let blocking =
+        request.retried_after(request.deadline.saturating_duration_since(deadline)).blocking;
+    Ok(RpcRequest { blocking, deadline: request.deadline.min(deadline), ..request })
 }
 
 /// Decodes a request received at `now`.

@@ -70,11 +70,13 @@ impl LinkRpcClientInner {
         }
         let mut disconnected = pin!(self.wait_disconnected());
         let mut attempts = RequestAttempts::new(request);
-        let mut calls = Vec::new();
+        let (mut calls, start) = (Vec::new(), Instant::now());
         let mut next = self.first_server(request, &mut attempts);
         loop {
             let unresponsive = self.wait_unresponsive(next.as_ref());
-            calls.extend(next.clone().map(|next| Box::pin(self.attempt(next.server, request))));
+            calls.extend(
+                next.clone().map(|next| Box::pin(self.attempt(next.server, request, start))),
+            );
             let ended = tokio::select! {
                 biased;
                 ended = next_completed(&mut calls) => ended,
@@ -145,10 +147,15 @@ impl LinkRpcClientInner {
         server.map(|server| SelectedServer { server, as_leader: false })
     }
 
-    async fn attempt(&self, server: LocalServer, request: &RpcRequest) -> CompletedAttempt {
+    async fn attempt(
+        &self,
+        server: LocalServer,
+        request: &RpcRequest,
+        start: Instant,
+    ) -> CompletedAttempt {
         debug!(server = %server.name, addr = %server.link, "asking a server");
         let began = Instant::now();
-        let body = wire::encode_request(request, began);
+        let body = wire::encode_request(&request.retried_after(began - start), began);
         let link_request = LinkRequest { kind: RPC, deadline: request.deadline, body };
         let outcome = match self.endpoint.call(&target(&self.dc, &server), link_request).await {
             Ok(reply) => match wire::decode_reply(reply.body) {

@@ -250,9 +250,15 @@ impl HttpMatch {
         check_each("Methods", &self.methods, |method| check_token(method))
     }
 
+    /// Returns the expressions as they are evaluated.
     pub(crate) fn patterns(&self) -> impl Iterator<Item = &Pattern> {
         let values = self.header.iter().chain(&self.query_param);
-        self.path_regex.iter().chain(values.filter_map(|it| it.regex.as_ref()))
+        let values = values.map(|it| (&it.regex, it.ignore_case));
+        [(&self.path_regex, self.case_insensitive)].into_iter().chain(values).filter_map(
+            |(pattern, ignores_case)| {
+                pattern.as_ref().map(|it| if ignores_case { it.ignoring_case() } else { it })
+            },
+        )
     }
 
     fn path_tests(&self) -> impl Iterator<Item = TextTest<'_>> {

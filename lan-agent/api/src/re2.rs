@@ -8,22 +8,34 @@
 //! | `{` without a count, `\<` | text |
 //! | in a class: `[`, `&&`, `--`, `~~`, `-` next to `\w` | text |
 
+mod case_folding;
+
 use std::{fmt::Write, str::Chars};
 
 use regex::{Regex, RegexBuilder};
+use regex_syntax::hir::Hir;
 
 /// Largest size of a compiled expression. It can use as much again while it runs.
 pub const COMPILED_LEN_MAX: usize = 1024 * 1024;
 
 /// Compiles an expression within `len_max` bytes. The error has one line.
 pub fn compile(pattern: &str, len_max: usize) -> Result<Regex, String> {
-    let mut builder = RegexBuilder::new(&translate(pattern));
+    let translated = translate(pattern);
+    case_folding::check(&translated, len_max)?;
+    let mut builder = RegexBuilder::new(&translated);
     builder.size_limit(len_max).dfa_size_limit(len_max).build().map_err(|error| {
         let text = error.to_string();
         // The lines before show the position in the pattern.
         let reason = text.lines().last().unwrap_or_default();
         reason.strip_prefix("error: ").unwrap_or(reason).to_owned()
     })
+}
+
+/// Returns the structure of an expression; `None` if it is invalid or too expensive.
+pub(crate) fn parse(pattern: &str) -> Option<Hir> {
+    let translated = translate(pattern);
+    case_folding::check(&translated, COMPILED_LEN_MAX).ok()?;
+    regex_syntax::parse(&translated).ok()
 }
 
 /// Returns an expression for the crate `regex`. What is invalid stays so.

@@ -90,7 +90,7 @@ impl Condition {
 }
 
 /// Returns a path as Envoy checks and forwards it (RFC 3986, section 6.2.2): without query, dot segments,
-/// backslashes and encoded unreserved characters.
+/// backslashes and encoded unreserved characters, and with characters encoded that URLs do not permit.
 pub fn normalize_path(target: &str) -> String {
     let path = target.split(['?', '#']).next().unwrap_or_default().replace('\\', "/");
     let (mut decoded, mut rest) = (String::new(), path.as_bytes());
@@ -103,7 +103,9 @@ pub fn normalize_path(target: &str) -> String {
                 decoded.push(byte.into());
                 rest = &after[2..];
             }
-            None if first.is_ascii_graphic() => decoded.push(char::from(*first)),
+            None if first.is_ascii_graphic() && !b"\"<>^`{|}".contains(first) => {
+                decoded.push(char::from(*first))
+            }
             None => _ = write!(decoded, "%{first:02X}"),
         }
     }
@@ -136,7 +138,7 @@ fn spellings(path: &str) -> Option<String> {
 
 /// Returns alternatives for the percent-encodings that could hide a character from an expression.
 fn escapes_of(pattern: &Pattern) -> String {
-    let parsed = regex_syntax::parse(&re2::translate(pattern.as_str())).ok();
+    let parsed = re2::parse(pattern.as_str());
     let special = parsed.and_then(|hir| hir::visit(&hir, SpecialCharacters::default()).ok());
     let Some(special) = special.filter(|it| !it.ascii.contains(&b'%')) else {
         return "|%".to_owned();

@@ -8,10 +8,11 @@ use super::fixture::{Envoy, add_service, call, expect, http_service, plan, set_e
 use crate::mesh_proxies::fixture::{EchoClient, EchoService, ProxyProcess, at};
 
 const RULE_PATHS: [&str; 6] = ["/a", "/a/", "/a/b", "/B", "/a:b", "/a%20b"];
-const PATH_PATTERNS: [&str; 5] = ["/a/[^/]+", r"/\w+", "/a.*", r"/a\Q:\Eb", "(?i)/b(/.*)?"];
-const SEGMENTS: [&str; 16] = [
+const PATH_PATTERNS: [&str; 6] =
+    [r"/a\|b.*", "/a/[^/]+", r"/\w+", "/a.*", r"/a\Q:\Eb", "(?i)/b(/.*)?"];
+const SEGMENTS: [&str; 17] = [
     "a", "a", "b", "B", "A", "", ".", "..", "%2e%2e", "%61", "a%2Fb", "a;x", "..;", "a:b", "a%3Ab",
-    "a%20b",
+    "a%20b", "a|b",
 ];
 const VALUES: [&str; 5] = ["x", "X", "xy", "y", ""];
 const SOURCES: [&str; 4] = ["web", "Web2", "web.v2", "web-v2"];
@@ -52,7 +53,7 @@ fn request(rng: &mut SmallRng) -> (String, String) {
     let method = pick(rng, &["GET", "PUT"]);
     let path: String =
         (0..rng.random_range(1..4)).flat_map(|_| ["/", pick(rng, &SEGMENTS)]).collect();
-    let encoded = path.replace('%', "%25").replace(';', "%3B");
+    let encoded = path.replace('%', "%25").replace(';', "%3B").replace('|', "%7C");
     let mut texts = (format!("{method} {path}"), format!("method={method}&path={encoded}"));
     for _ in 0..rng.random_range(0..3) {
         let value = pick(rng, &VALUES);

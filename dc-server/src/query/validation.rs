@@ -1,15 +1,20 @@
 //! Rejects requests that are invalid, or that exceed the limits of the state.
 
+use std::collections::BTreeMap;
+
 use api::{
-    catalog::{CatalogLookup, HealthCheck},
+    catalog::{CatalogLookup, CatalogService, HealthCheck, Text},
     config_entry,
     rpc::{
-        CatalogRecord, Operation, RpcError, TxnOp,
+        CatalogRecord, CatalogVerb, Operation, RpcError, TxnOp,
         session::{LockVerb, SessionDefinition, TTL_MAX, TTL_MIN},
     },
 };
 use serde::de::IgnoredAny;
-use state::{ReplicatedState, WriteOp};
+use state::{
+    ReplicatedState, WriteOp,
+    catalog::{Catalog, fold},
+};
 
 use super::{lookup, size};
 use raft::coordinates;
@@ -53,9 +58,59 @@ pub fn check_room(state: &ReplicatedState, op: &WriteOp) -> Result<(), RpcError>
         }
         WriteOp::AclReplicate(changes) => state.acl().global().check_capacity_for(changes),
         WriteOp::SessionCreate { definition, .. } => state.sessions().check_capacity(definition),
-        WriteOp::Txn { ops } => size::check_tree_size(state, ops),
+        WriteOp::Register(new) => {
+            let node = &new.node.name;
+            let services = new.service.iter().map(|it| (node, it));
+            check_instances(state.catalog(), services, new.checks.iter().map(|it| (node, it)))
+        }
+        WriteOp::Txn { ops } => {
+            let (mut services, mut checks) = (Vec::new(), Vec::new());
+            for op in ops {
+                let TxnOp::Catalog(op) = op else { continue };
+                match &op.record {
+                    _ if !matches!(op.verb, CatalogVerb::Set | CatalogVerb::Cas) => {}
+                    CatalogRecord::Service(node, service) => services.push((node, service)),
+                    CatalogRecord::Check(node, check) => checks.push((node, check)),
+                    CatalogRecord::Node(_) => {}
+                }
+            }
+            check_instances(state.catalog(), services, checks)?;
+            size::check_tree_size(state, ops)
+        }
         _ => Ok(()),
     }
+}
+
+/// Rejects services and checks, each with its node, if an instance has no room for its checks then. One that is
+/// stored already can still change, as long as it does not grow.
+fn check_instances<'a>(
+    catalog: &Catalog,
+    services: impl IntoIterator<Item = (&'a Text, &'a CatalogService)>,
+    checks: impl IntoIterator<Item = (&'a Text, &'a HealthCheck)>,
+) -> Result<(), RpcError> {
+    let mut changed = BTreeMap::<_, (Vec<&CatalogService>, usize)>::new();
+    for (node, service) in services {
+        changed.entry((fold(node), fold(&service.id))).or_default().0.push(service);
+    }
+    for (node, check) in checks.into_iter().filter(|(_, it)| !it.service_id.is_empty()) {
+        let stored = catalog.host(node).and_then(|host| host.check(&check.id));
+        if stored.is_none_or(|it| it.value.service_id != check.service_id) {
+            changed.entry((fold(node), fold(&check.service_id))).or_default().1 += 1;
+        }
+    }
+    for ((node, id), (new, added)) in changed {
+        let stored = catalog.host(&node).and_then(|host| {
+            let instance = host.instance(&id)?;
+            Some((&instance.service().value, host.checks_of(instance).count()))
+        });
+        let (len, count) = stored.map_or((0, 0), |(it, count)| (it.repeated_len(count), count));
+        let service =
+            new.into_iter().max_by_key(|it| it.repeated_len(1)).or(stored.map(|(it, _)| it));
+        if let Some(service) = service.filter(|it| it.repeated_len(count + added) > len) {
+            service.check_room_for(count + added).map_err(RpcError::Bad)?;
+        }
+    }
+    Ok(())
 }
 
 /// Check definitions are inserted into answers unchanged, so they must be valid JSON.
@@ -98,6 +153,44 @@ mod tests {
 
     fn rejection(definition: SessionDefinition) -> Option<String> {
         check(&Operation::SessionCreate(definition)).err().map(|error| error.to_string())
+    }
+
+    #[test]
+    fn checks_cannot_repeat_more_than_the_limit_of_their_instance() {
+        let register = |tag_len: Option<usize>, checks: std::ops::Range<usize>| {
+            let service = |len| CatalogService {
+                id: "a".into(),
+                name: "a".into(),
+                tags: vec!["t".repeat(len).into()],
+                ..Default::default()
+            };
+            let check = |id: usize| HealthCheck {
+                id: id.to_string().into(),
+                service_id: "a".into(),
+                ..Default::default()
+            };
+            WriteOp::Register(std::sync::Arc::new(api::catalog::Registration {
+                node: api::catalog::CatalogNode { name: "n1".into(), ..Default::default() },
+                service: tag_len.map(service),
+                checks: checks.map(check).collect(),
+                skip_node_update: false,
+            }))
+        };
+        let mut state = ReplicatedState::default();
+        assert!(check_room(&state, &register(Some(60_000), 0..69)).is_ok());
+        let error = check_room(&state, &register(Some(60_000), 0..70)).unwrap_err().to_string();
+        assert!(error.contains("use fewer checks or shorter tags"), "{error}");
+
+        let stored = state::LogCommand::new(None, &register(Some(60_000), 0..80));
+        state.apply(1, &stored, &mut Default::default()).unwrap();
+        for (op, is_accepted) in [
+            (register(Some(60_000), 0..80), true),
+            (register(Some(10), 0..1000), true),
+            (register(None, 80..81), false),
+            (register(Some(60_001), 0..0), false),
+        ] {
+            assert_eq!(check_room(&state, &op).is_ok(), is_accepted);
+        }
     }
 
     #[test]

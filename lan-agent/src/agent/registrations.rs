@@ -2,6 +2,7 @@
 //! An empty token stands for the default one of the agent.
 
 use std::{
+    collections::BTreeSet,
     hash::{DefaultHasher, Hash, Hasher},
     sync::Arc,
 };
@@ -91,9 +92,9 @@ impl Agent {
             definition::service(definition).map_err(|error| RpcError::Bad(error.to_string()))?;
         definition.all_checks().try_for_each(|check| self.check_scripts_allowed(check))?;
         definition.set_token(token);
-        self.require_register(&definition).await?;
-        if let Some(sidecar) = &definition.sidecar {
-            self.require_register(sidecar).await?;
+        for part in [&definition].into_iter().chain(definition.sidecar.as_deref()) {
+            self.require_register(part).await?;
+            self.check_room(&part.service, &part.checks, replace)?;
         }
         self.apply_change(move |local| local.register(definition, DefinitionSource::Api, replace))
             .await
@@ -176,6 +177,24 @@ impl Agent {
                 None => Ok(()),
             },
         })
+    }
+
+    /// Rejects checks for which a service has no room, as the servers would.
+    pub(crate) fn check_room(
+        &self,
+        service: &CatalogService,
+        added: &[CheckDefinition],
+        replace: bool,
+    ) -> Result<(), RpcError> {
+        let mut ids: BTreeSet<Text> = added.iter().map(|it| it.id.clone()).collect();
+        if !replace {
+            self.local.read(|state| {
+                let own =
+                    state.checks_for(&service.id).filter(|it| it.check.service_id == service.id);
+                ids.extend(own.map(|it| it.check.id.clone()));
+            });
+        }
+        service.check_room_for(ids.len()).map_err(RpcError::Bad)
     }
 
     /// Rejects checks that run programs unless they are enabled for API clients.

@@ -66,6 +66,9 @@ pub(super) async fn register(mut cx: RequestContext) -> ApiResult {
     });
     allowed.map_err(|unknown: UnknownId| RequestError::internal(unknown.to_string()))??;
     cx.agent.require_check_write(&authorizer, &check.id)?;
+    let service =
+        cx.agent.local.read(|state| Some(state.service(&check.service_id)?.service.clone()));
+    service.map_or(Ok(()), |it| cx.agent.check_room(&it, std::slice::from_ref(&check), false))?;
     cx.agent.apply_change(move |local| local.register_check(check, DefinitionSource::Api)).await?;
     Ok(ApiReply::empty())
 }

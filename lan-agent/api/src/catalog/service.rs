@@ -9,6 +9,9 @@ use super::{
     texts_len,
 };
 
+/// Most bytes of one instance that its checks may repeat in answers.
+const REPEATED_LEN_MAX: usize = 4 * 1024 * 1024;
+
 /// An instance of a service on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CatalogService {
@@ -129,6 +132,26 @@ impl CatalogService {
             + texts_len(meta)
             + tagged.chain(ports).sum::<usize>()
             + self.proxy.text_len()
+    }
+
+    /// Returns how many of its bytes this number of checks repeats in answers.
+    pub fn repeated_len(&self, checks: usize) -> usize {
+        let quotes = r#""","#.len() * self.tags.len();
+        (sum([&self.id, &self.name]) + sum(&self.tags) + quotes).saturating_mul(checks)
+    }
+
+    /// Rejects a number of checks that would make answers huge.
+    pub fn check_room_for(&self, checks: usize) -> Result<(), String> {
+        if self.repeated_len(checks) <= REPEATED_LEN_MAX {
+            return Ok(());
+        }
+        Err(format!(
+            "service {}: its ID, name and tags have {} bytes, and each of its {checks} checks repeats them. \
+             That is more than {} MiB: use fewer checks or shorter tags",
+            self.name,
+            self.repeated_len(1),
+            REPEATED_LEN_MAX >> 20
+        ))
     }
 
     /// Returns the service whose mesh connections this instance accepts: for a proxy its

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::{DefinitionError, service};
 use crate::{
     acl::Secret,
-    catalog::{CheckStatus, HealthCheck, NODE_MAINTENANCE, SERVICE_MAINTENANCE, Text},
+    catalog::{
+        CatalogService, CheckStatus, HealthCheck, NODE_MAINTENANCE, SERVICE_MAINTENANCE, Text,
+    },
     json_record::RecordFields,
 };
 
@@ -271,6 +273,10 @@ pub(super) fn read_for_service(
 ) -> Result<Vec<CheckDefinition>, DefinitionError> {
     let read: Result<Vec<_>, _> = list.into_iter().map(read).collect();
     let mut checks: Vec<CheckDefinition> = read?.into_iter().flatten().collect();
+    // Their default IDs contain that of the service.
+    let service =
+        CatalogService { id: owner.id.clone(), name: owner.name.clone(), ..Default::default() };
+    service.check_room_for(checks.len()).map_err(DefinitionError::invalid)?;
     let several = checks.len() > 1;
     for (position, check) in checks.iter_mut().enumerate() {
         check.service_id = owner.id.clone();

@@ -115,6 +115,12 @@ fn report_consul(call: &mut Invocation<'_>, request: &ConfigSources) -> anyhow::
         }
         call.print(format!("  {}", correction.line))?;
     }
+    for (at, warning) in report.warnings.iter().enumerate() {
+        if at == 0 {
+            call.print("\nWarnings:")?;
+        }
+        call.print(format!("  {warning}"))?;
+    }
     let errors = report.errors.iter().map(ToString::to_string).chain(report.unsupported.clone());
     for (at, error) in errors.enumerate() {
         if at == 0 {

@@ -28,7 +28,14 @@ pub(super) fn agent(
         Some(agent) if build.errors.is_empty() => Ok(agent),
         _ => Err(ConfigErrors(build.errors)),
     };
-    (agent, build.warnings)
+    (agent, [build.warnings, build.disabled].concat())
+}
+
+/// Returns the warnings about features that are configured, but will not work.
+pub(super) fn disabled_features(settings: &MergedSettings, host: &HostInfo) -> Vec<String> {
+    let mut build = ConfigBuilder::new(settings, host, false);
+    build.agent();
+    build.disabled
 }
 
 /// Reads settings that were valid before they were combined. `None` if required ones are invalid.
@@ -45,6 +52,8 @@ pub(super) struct ConfigBuilder<'a> {
     pub(super) dev: bool,
     pub(super) role: NodeRole,
     pub(super) warnings: Vec<String>,
+    /// Warnings about features that will not work.
+    pub(super) disabled: Vec<String>,
     errors: Vec<ConfigError>,
     settings: &'a MergedSettings,
     #[cfg(test)]
@@ -58,6 +67,7 @@ impl<'a> ConfigBuilder<'a> {
             dev,
             role: NodeRole::Client,
             warnings: Vec::new(),
+            disabled: Vec::new(),
             errors: Vec::new(),
             settings,
             #[cfg(test)]

@@ -9,9 +9,12 @@ use std::path::{Path, PathBuf};
 
 use api::{
     catalog::{CatalogService, to_json},
+    config_entry::ConfigEntryDefinition,
     definition::ServiceDefinition,
 };
 use cli::config_text::{ConfigTextError, SourceText};
+use discovery::defaults::Defaults;
+use serde_json::json;
 use topology::NodeRole;
 
 use super::{
@@ -30,8 +33,10 @@ pub struct ConsulReport {
     pub corrections: Vec<Correction>,
     /// Errors that need a decision of the operator.
     pub errors: Vec<ConfigError>,
-    /// Settings of proxies that the agent accepts, but that do not work.
+    /// Settings that the agent accepts, but that do not work.
     pub unsupported: Vec<String>,
+    /// Values that the agent adjusts, or that have no effect with the other settings.
+    pub warnings: Vec<String>,
 }
 
 /// A setting as it is written in a file.
@@ -85,10 +90,16 @@ impl ConsulReport {
         report.correct_data_dir(&mut settings);
         report.correct_joins(&mut settings);
         report.correct_certificates(&mut settings, host);
-        let (agent, _) = build::agent(&settings, host, false);
-        let services =
-            build::agent_despite_errors(&settings, host, false).map(|it| it.definitions.services);
-        report.unsupported = services.iter().flatten().flat_map(unsupported_settings).collect();
+        let (agent, warnings) = build::agent(&settings, host, false);
+        report.unsupported = build::disabled_features(&settings, host);
+        report.warnings =
+            warnings.into_iter().filter(|it| !report.unsupported.contains(it)).collect();
+        if let Some(agent) = build::agent_despite_errors(&settings, host, false) {
+            report
+                .unsupported
+                .extend(agent.definitions.services.iter().flat_map(unsupported_settings));
+            report.unsupported.extend(agent.config_entries.iter().flat_map(unsupported_defaults));
+        }
         report.errors.extend(agent.err().into_iter().flat_map(|ConfigErrors(errors)| errors));
         Ok(report)
     }
@@ -190,6 +201,19 @@ fn unsupported_settings(definition: &ServiceDefinition) -> Vec<String> {
     definition.services().flat_map(of_service).collect()
 }
 
+/// Returns what the proxies that follow an entry cannot do.
+fn unsupported_defaults(entry: &ConfigEntryDefinition) -> Vec<String> {
+    let body = serde_json::from_str(&entry.body).unwrap_or_default();
+    let defaults = match &*entry.kind {
+        "proxy-defaults" => Defaults { global: body, ..Defaults::default() },
+        "service-defaults" => Defaults { service: body, ..Defaults::default() },
+        _ => return Vec::new(),
+    };
+    let sidecar = json!({ "Proxy": { "DestinationServiceName": &*entry.name } });
+    let settings = xds::unsupported::settings(&sidecar, &defaults).into_iter();
+    settings.map(|setting| format!("entry {}/{}: {setting}", entry.kind, entry.name)).collect()
+}
+
 /// Replaces a setting.
 fn set(settings: &mut MergedSettings, path: &'static str, value: SettingValue) {
     if let Some(key) = keys::find(path) {
@@ -238,6 +262,38 @@ mod tests {
         ];
         assert_eq!(found, expected);
         assert!(!report.needs_changes(), "{report:?}");
+    }
+
+    #[test]
+    fn features_that_will_not_work_need_a_change() {
+        let entry = |fields: &str| format!("config_entries {{ bootstrap = [{{ {fields} }}] }}");
+        for (body, expected) in [
+            ("connect { ca_provider = \"vault\" }".to_owned(), "the service mesh is disabled"),
+            (
+                "connect { ca_config { leaf_cert_ttl = \"1m\" } }".to_owned(),
+                "the service mesh is disabled",
+            ),
+            (entry("kind = \"http-route\" name = \"a\""), "http-route is ignored"),
+            (
+                entry("kind = \"proxy-defaults\" name = \"global\" mode = \"transparent\""),
+                "transparent proxy",
+            ),
+            (
+                entry(
+                    "kind = \"proxy-defaults\" name = \"global\" config { envoy_tracing_json = \"{}\" }",
+                ),
+                "raw Envoy",
+            ),
+            (
+                entry("kind = \"service-defaults\" name = \"a\" mode = \"transparent\""),
+                "transparent proxy",
+            ),
+        ] {
+            let found = report(&format!("bind_addr = \"127.0.0.1\" {body}"));
+            assert!(matches!(&found.unsupported[..], [it] if it.contains(expected)), "{found:?}");
+        }
+        let adjusted = report("bind_addr = \"127.0.0.1\" acl { default_policy = \"deny\" }");
+        assert!(adjusted.warnings[0].contains("has no effect") && !adjusted.needs_changes());
     }
 
     #[test]

@@ -161,7 +161,7 @@ impl MeshRequests {
         match self.config.activation {
             MeshActivation::Never => Err(RpcError::Failed(format!(
                 "Connect must be enabled in order to use this endpoint: the servers of {} have \
-                 connect.enabled = false",
+                 connect.enabled = false, or their log names a setting of the CA that they cannot use",
                 &self.context.home
             ))),
             MeshActivation::AtFirstUse | MeshActivation::AtStart => Ok(()),

@@ -85,7 +85,7 @@ impl ConfigBuilder<'_> {
             // Released versions ignore these settings, so the agent must still start. It must not
             // use another authority than the configured one.
             Err(reason) => {
-                self.warnings.push(format!("{reason}; the service mesh is disabled"));
+                self.disabled.push(format!("{reason}; the service mesh is disabled"));
                 (MeshActivation::Never, CaConfiguration::default())
             }
         };

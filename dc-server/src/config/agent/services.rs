@@ -144,7 +144,7 @@ impl<'a> ConfigBuilder<'a> {
         for entry in entries {
             match entry {
                 Ok(entry) => supported.push(entry),
-                Err(kind) => self.warnings.push(format!(
+                Err(kind) => self.disabled.push(format!(
                     "config_entries.bootstrap: an entry of kind {kind} is ignored: {NOT_IMPLEMENTED}"
                 )),
             }

@@ -151,7 +151,10 @@ impl Raft {
     async fn change(&self, change: ChangeMembers<u64, RaftNode>) -> Result<(), RaftError> {
         const RETAIN_AS_LEARNER: bool = true;
         if self.has_unlogged_membership() {
-            self.write(LogCommand::new(None, &WriteOp::FenceLocks {})).await?;
+            // A recovery begins with the start of the servers.
+            let written_ms = Some(self.stamps.lock().boot_ms());
+            self.write(LogCommand { written_ms, ..LogCommand::new(None, &WriteOp::FenceLocks {}) })
+                .await?;
         }
         let run = self.current_run();
         match run.raft.change_membership(change, RETAIN_AS_LEARNER).await {

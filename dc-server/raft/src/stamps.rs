@@ -31,6 +31,11 @@ impl Stamps {
         Self { first_ms, term_clock: None }
     }
 
+    /// Returns when this server was started, in milliseconds since 1970.
+    pub(super) fn boot_ms(&self) -> u64 {
+        self.first_ms
+    }
+
     /// Returns the stamp of a command in a term that this server has led `since`. `last_ms` is the
     /// last stamp that was applied here; 0 before the first.
     pub(super) fn next(&mut self, term: u64, since: Instant, last_ms: u64, now: Instant) -> u64 {

@@ -41,6 +41,8 @@ pub struct ImportState {
     /// The node IDs of Consul's servers; empty after a restore.
     source: Vec<Text>,
     by_users: OrdSet<RecordName>,
+    /// Those of them that were copies before. If Consul lacks one, it was deleted there.
+    changed_copies: OrdSet<RecordName>,
     bytes: usize,
     /// Whether `by_users` was dropped.
     is_incomplete: bool,
@@ -57,6 +59,8 @@ struct StoredImport {
     is_incomplete: bool,
     sessions: Vec<Text>,
     active_ms: u64,
+    #[serde(default)]
+    changed_copies: Vec<RecordName>,
 }
 
 impl ImportState {
@@ -80,10 +84,12 @@ impl ImportState {
         self.bytes += if self.by_users.insert(name).is_none() { len } else { 0 };
         if self.bytes > BYTES_MAX {
             (self.by_users, self.bytes, self.is_incomplete) = (OrdSet::new(), 0, true);
+            self.changed_copies.clear();
         }
     }
 
     fn remove(&mut self, name: &RecordName) {
+        self.changed_copies.remove(name);
         self.bytes -= self.by_users.remove(name).map_or(0, |name| ITEM_LEN + name.1.len());
     }
 }
@@ -103,7 +109,23 @@ impl ReplicatedState {
     pub fn authorship(&self) -> Authorship {
         let import = self.import.clone().unwrap_or_else(|| self.first_import());
         let names = import.by_users.iter().cloned();
-        Authorship { written_by_users: (!import.is_incomplete).then(|| names.collect()) }
+        Authorship {
+            written_by_users: (!import.is_incomplete).then(|| names.collect()),
+            changed_copies: import.changed_copies.into_iter().collect(),
+        }
+    }
+
+    /// A node does not count: it may have services of both the users and Consul.
+    fn has_record(&self, (kind, name): &RecordName) -> bool {
+        match &**kind {
+            KEY => self.kv.get(name).is_some(),
+            QUERY => self.queries.get(name).is_some(),
+            _ => {
+                let mut acl = [self.acl.global(), self.acl.local()].into_iter();
+                self.config_entries.get(kind, name).is_some()
+                    || acl.any(|it| it.get(kind, name).is_some())
+            }
+        }
     }
 
     pub(super) fn import_from(&mut self, source: Vec<Text>, force: bool) -> bool {
@@ -156,7 +178,7 @@ impl ReplicatedState {
         if !is_recorded || is_about_locks {
             return self.execute(index, command.change_time(), op, touched);
         }
-        let before = (command.author == Author::Import).then(|| self.clone());
+        let before = self.clone();
         let (mut names, mut changes) = (named_records(&op), ChangeSet::default());
         let result = self.execute(index, command.change_time(), op, &mut changes)?;
         if changes.catalog_parts.is_empty() && !changes.queries {
@@ -166,13 +188,20 @@ impl ReplicatedState {
         names.extend(changes.config_entries.iter().chain(&changes.acl).cloned().map(Into::into));
         if let Some(import) = &mut self.import {
             let conflict = names.iter().find(|name| import.is_by_users(name));
-            if let Some((before, (kind, name))) = before.zip(conflict) {
+            if let Some((kind, name)) = conflict.filter(|_| command.author == Author::Import) {
                 *self = before;
                 let reason = format!("{kind} {name} was written in Causeway: use -overwrite");
                 return Ok(ApplyResult::Refused(WriteRejection::conflict(reason)));
             }
             match command.author {
-                Author::User => names.into_iter().for_each(|name| import.add(name)),
+                Author::User => {
+                    for name in names {
+                        if !import.is_by_users(&name) && before.has_record(&name) {
+                            import.changed_copies.insert(name.clone());
+                        }
+                        import.add(name);
+                    }
+                }
                 Author::Import | Author::OverwritingImport => {
                     // A node may still have services of the users.
                     let taken = names.iter().filter(|(kind, _)| &**kind != NODE);
@@ -214,15 +243,19 @@ impl From<ImportState> for StoredImport {
         let ImportState { source, is_incomplete, active_ms, .. } = import;
         let by_users = import.by_users.into_iter().collect();
         let sessions = import.sessions.into_iter().collect();
-        Self { source, by_users, is_incomplete, sessions, active_ms }
+        let changed_copies = import.changed_copies.into_iter().collect();
+        Self { source, by_users, is_incomplete, sessions, active_ms, changed_copies }
     }
 }
 
 impl From<StoredImport> for ImportState {
     fn from(stored: StoredImport) -> Self {
-        let StoredImport { source, by_users, is_incomplete, sessions, active_ms } = stored;
+        let StoredImport { source, by_users, is_incomplete, sessions, active_ms, changed_copies } =
+            stored;
+        let changed_copies = changed_copies.into_iter().collect();
         let sessions = sessions.into_iter().collect();
-        let mut import = Self { source, is_incomplete, sessions, active_ms, ..Self::default() };
+        let mut import =
+            Self { source, is_incomplete, sessions, active_ms, changed_copies, ..Self::default() };
         by_users.into_iter().for_each(|name| import.add(name));
         import
     }

@@ -16,6 +16,7 @@ use super::{
     catalog::WriteRejection,
     kv::{FENCE_GAP, KvKey},
     lock_delays::ALL_KEYS,
+    record_table::changes::ChangeTime,
     sessions::{Session, SessionTable},
 };
 
@@ -86,8 +87,15 @@ impl ReplicatedState {
 
     /// Assumes that any key may have a holder that this state does not know: all fencing numbers are
     /// higher than its own from now on, and it gets the longest lock delay to stop.
-    pub(super) fn fence_locks(&mut self, index: u64, touched: &mut ChangeSet) {
-        self.kv.skip_fences(index, FENCE_GAP, touched);
+    pub(super) fn fence_locks(&mut self, index: u64, time: ChangeTime, touched: &mut ChangeSet) {
+        // An earlier recovery may have started from the same data, so the gap grows faster than a cluster writes.
+        const WRITES_PER_MS: u64 = 64;
+        let age_ms = time.ms().saturating_sub(self.clock.created_ms());
+        self.kv.skip_fences(
+            index,
+            FENCE_GAP.saturating_add(age_ms.saturating_mul(WRITES_PER_MS)),
+            touched,
+        );
         let end_ms = self.clock.now_ms() + LOCK_DELAY_MAX.as_millis() as u64;
         self.lock_delays.insert(ALL_KEYS.into(), end_ms);
     }

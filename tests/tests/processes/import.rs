@@ -140,4 +140,16 @@ async fn exchanged_names_and_replaced_secrets_are_copied() {
     let target = to.agents[0].client();
     assert_eq!(target.json("/v1/acl/policy/name/a").await.unwrap()["ID"], b["ID"]);
     assert_eq!(target.json(&token).await.unwrap()["SecretID"], new);
+
+    // A change in Causeway must not hide that Consul has revoked the token.
+    target
+        .put(&token, json!({ "Description": "changed" }).to_string())
+        .await
+        .unwrap()
+        .ok()
+        .unwrap();
+    source.send_with(Method::DELETE, &token, &[], "").await.unwrap().ok().unwrap();
+    assert_import(import(from, to, &[]), 2, &["deleted in Consul, but changed in Causeway"]).await;
+    assert_import(import(from, to, &["-overwrite"]), 0, &["delete token"]).await;
+    assert!(target.json(&token).await.is_err());
 }

@@ -1,6 +1,6 @@
 //! Asks the servers of Causeway which records their own users have written.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use anyhow::Context;
 use api::{
@@ -18,7 +18,7 @@ pub(super) const PATH: &str = "/v1/operator/import";
 
 /// Kinds and names. `None` if there are too many, so that any record may be one of the users.
 #[derive(Debug, Default)]
-pub(super) struct Authors(pub(super) Option<BTreeSet<(String, String)>>);
+pub(super) struct Authors(pub(super) Option<BTreeMap<(String, String), Author>>);
 
 impl Authors {
     pub(super) async fn read(causeway: &mut Cluster) -> anyhow::Result<Self> {
@@ -26,7 +26,10 @@ impl Authors {
             "Causeway does not tell what its users have written: all agents need the version of this command",
         )?;
         let names = found.written_by_users.map(|names| {
-            names.iter().map(|(kind, name)| (kind.to_string(), name.to_string())).collect()
+            let changed = found.changed_copies.iter().map(|name| (name, Author::Both));
+            let all = names.iter().map(|name| (name, Author::Users)).chain(changed);
+            all.map(|((kind, name), author)| ((kind.to_string(), name.to_string()), author))
+                .collect()
         });
         Ok(Self(names))
     }
@@ -48,8 +51,8 @@ impl Authors {
         };
         let name = if kind == KEY { name.to_owned() } else { name.to_lowercase() };
         match &self.0 {
-            Some(names) if !names.contains(&(kind.to_owned(), name)) => Author::Import,
-            _ => Author::Users,
+            Some(names) => names.get(&(kind.to_owned(), name)).copied().unwrap_or(Author::Import),
+            None => Author::Users,
         }
     }
 }

@@ -7,6 +7,7 @@
 //! -         b           import        delete
 //! a         b or -      users         keep: they have made, changed or deleted it
 //! -         b           users         keep, same
+//! -         b           both          keep: they have changed it, and it was deleted in Consul
 //! ```
 
 use super::record::Fingerprint;
@@ -27,6 +28,8 @@ pub(super) enum Difference {
     /// Its content is not that of Consul.
     Changed,
     Missing,
+    /// Users have changed the copy of a record that Consul no longer has.
+    DeletedInConsul,
     /// A key has the same value, but not the same holder.
     Locked,
 }
@@ -37,13 +40,15 @@ pub(super) enum Author {
     /// Also for a record that never existed.
     Import,
     Users,
+    /// Users have changed a copy.
+    Both,
 }
 
 /// What to do with records that differ because users of Causeway have changed them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConflictPolicy {
     Keep,
-    /// Replaces them. Records that exist only in Causeway stay.
+    /// Replaces or deletes them. Records that users have created and Consul lacks stay.
     Overwrite,
 }
 
@@ -58,9 +63,11 @@ pub(super) fn decide(
         (Some(_), _, Author::Import) => Decision::Write,
         (None, _, Author::Import) => Decision::Delete,
         (None, _, Author::Users) => Decision::Keep(Difference::OnlyHere),
-        (Some(_), _, Author::Users) if conflicts == ConflictPolicy::Overwrite => Decision::Write,
-        (Some(_), Some(_), Author::Users) => Decision::Keep(Difference::Changed),
-        (Some(_), None, Author::Users) => Decision::Keep(Difference::Missing),
+        (None, _, Author::Both) if conflicts == ConflictPolicy::Overwrite => Decision::Delete,
+        (None, _, Author::Both) => Decision::Keep(Difference::DeletedInConsul),
+        (Some(_), _, _) if conflicts == ConflictPolicy::Overwrite => Decision::Write,
+        (Some(_), Some(_), _) => Decision::Keep(Difference::Changed),
+        (Some(_), None, _) => Decision::Keep(Difference::Missing),
     }
 }
 
@@ -82,6 +89,8 @@ mod tests {
             ("a", "b", Users, Keep(Changed), Write),
             ("a", "", Users, Keep(Missing), Write),
             ("", "b", Users, Keep(OnlyHere), Keep(OnlyHere)),
+            ("a", "b", Both, Keep(Changed), Write),
+            ("", "b", Both, Keep(DeletedInConsul), Delete),
         ] {
             let decided = |policy| decide(content(consul), content(causeway), author, policy);
             let found = (decided(ConflictPolicy::Keep), decided(ConflictPolicy::Overwrite));

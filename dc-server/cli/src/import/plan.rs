@@ -94,7 +94,8 @@ mod tests {
     fn everything_that_users_have_not_written_follows_consul() {
         let consul = keys("a=1 b=2 d=2 e=1 free=1 taken=1@s");
         let causeway = keys("a=1 b=1 c=1 d=3 free=1@s own=1 taken=1@t");
-        let by_users = ["d", "own", "taken"].map(|key| ("key".to_owned(), key.to_owned()));
+        let by_users =
+            ["d", "own", "taken"].map(|key| (("key".to_owned(), key.to_owned()), Author::Users));
         let authors = Authors(Some(by_users.into()));
         let Plan { changes, locks, kept, .. } =
             Plan::new(RecordKind::Key, [&consul, &causeway], &authors, ConflictPolicy::Keep);

@@ -135,6 +135,7 @@ fn conflicts(kind: RecordKind, report: &KindReport) -> Vec<String> {
             Difference::OnlyHere => return None,
             Difference::Changed => "different in Causeway",
             Difference::Missing => "missing in Causeway",
+            Difference::DeletedInConsul => "deleted in Consul, but changed in Causeway",
             Difference::Locked => "its lock has another holder in Causeway",
         };
         Some(format!("{} {}: {description}", kind.names().0, escape(name)))

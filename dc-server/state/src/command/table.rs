@@ -276,7 +276,7 @@ commands! {
         /// Protects the locks that were granted by servers that are lost for good. All servers of a
         /// recovery must know it; earlier versions stop at it.
         40 => FenceLocks {} => {
-            state.fence_locks(index, touched);
+            state.fence_locks(index, time, touched);
             Nothing
         },
     }

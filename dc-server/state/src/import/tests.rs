@@ -133,6 +133,20 @@ fn after_a_recovery_all_locks_are_delayed_and_their_numbers_rise() {
     assert_eq!(attempts, 58);
 }
 
+#[test]
+fn a_later_recovery_from_the_same_data_has_higher_numbers() {
+    let fence_at = |written_ms| {
+        let mut state = locked_state();
+        let command = LogCommand {
+            written_ms: Some(written_ms),
+            ..LogCommand::new(None, &WriteOp::FenceLocks {})
+        };
+        state.apply(state.applied() + 1, &command, &mut ChangeSet::default()).unwrap();
+        state.kv().get("lock").unwrap().fence().unwrap()
+    };
+    assert!(fence_at(160_000) > fence_at(100_000) + 3_000_000);
+}
+
 proptest! {
     #[test]
     fn an_import_only_changes_what_users_have_not_written(

@@ -66,6 +66,10 @@ impl ChangeTime {
         Self(ms).max(Self::UNKNOWN)
     }
 
+    pub(crate) fn ms(self) -> u64 {
+        self.0
+    }
+
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }

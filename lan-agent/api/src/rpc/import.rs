@@ -45,6 +45,9 @@ pub struct Authorship {
     /// Kinds and names; all but keys in lower case. `None` if there are too many: then any record may be
     /// one of them.
     pub written_by_users: Option<Vec<(Text, Text)>>,
+    /// Those of them that had been copied from Consul before.
+    #[serde(default)]
+    pub changed_copies: Vec<(Text, Text)>,
 }
 
 /// The sessions of Consul, and what they hold.

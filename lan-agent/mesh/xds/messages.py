@@ -52,6 +52,7 @@ envoy.config.core.v3
   HeaderAppendAction=HeaderValueOption.HeaderAppendAction: APPEND_IF_EXISTS_OR_ADD OVERWRITE_IF_EXISTS_OR_ADD
   HeaderValue: key value
   HeaderValueOption: header append_action keep_empty_value
+  CommonHttpOptions=HttpProtocolOptions: idle_timeout
   Http2ProtocolOptions:
   Locality: region zone
   Metadata: filter_metadata
@@ -118,7 +119,7 @@ envoy.{NETWORK}
   ClientCertDetails=http_connection_manager.v3.HttpConnectionManager.SetCurrentClientCertDetails: subject uri
   ConnectionLimit=connection_limit.v3.ConnectionLimit: stat_prefix max_connections
   ForwardClientCertDetails=http_connection_manager.v3.HttpConnectionManager.ForwardClientCertDetails: SANITIZE SANITIZE_SET
-  HttpConnectionManager=http_connection_manager.v3.HttpConnectionManager: stat_prefix rds http_filters use_remote_address forward_client_cert_details set_current_client_cert_details upgrade_configs normalize_path
+  HttpConnectionManager=http_connection_manager.v3.HttpConnectionManager: stat_prefix rds http_filters common_http_protocol_options request_headers_timeout use_remote_address forward_client_cert_details set_current_client_cert_details upgrade_configs normalize_path
   HttpFilter=http_connection_manager.v3.HttpFilter: name typed_config
   Rds=http_connection_manager.v3.Rds: config_source route_config_name
   SniCluster=sni_cluster.v3.SniCluster:

@@ -1,6 +1,7 @@
 //! Which ports an ingress gateway listens on, and which service a host name stands for.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use api::{http_route::HeaderChanges, intention::WILDCARD};
 use serde::Deserialize;
@@ -9,6 +10,10 @@ use topology::Datacenter;
 use tracing::warn;
 
 use crate::records::{list, port, text};
+
+/// Time for the head of a request, also between requests. Longer than the minute for which load
+/// balancers usually keep their connections.
+pub const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Longest name in DNS.
 const HOST_LEN_MAX: usize = 253;

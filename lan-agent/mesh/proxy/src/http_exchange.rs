@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     dialer::Upstream,
     error::ConnectionError,
+    http_body::TimedBody,
     member::{Lease, Member},
 };
 
@@ -49,7 +50,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often unused connections are closed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) type RequestBody = Either<Incoming, Empty<Bytes>>;
+pub(crate) type RequestBody = Either<TimedBody<Incoming>, Empty<Bytes>>;
 
 pub(crate) struct HttpUpstream {
     pub(crate) upstream: Upstream,

@@ -26,9 +26,12 @@ use hyper::{
 };
 
 use crate::{
-    chain_upstream::ChainUpstream, error::ConnectionError, http_exchange::HttpUpstream,
-    http_headers as headers, member::Lease,
+    chain_upstream::ChainUpstream, error::ConnectionError, http_body::TimedBody,
+    http_exchange::HttpUpstream, http_headers as headers, member::Lease,
 };
+
+/// Longest pause in the body of a request at an ingress gateway, as in Envoy.
+const BODY_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// What a listener knows about a request, in addition to its content.
 pub(crate) struct RequestOrigin<'a> {
@@ -49,6 +52,10 @@ pub(crate) async fn send(
     origin: RequestOrigin<'_>,
 ) -> Result<(Response<Incoming>, Lease), ConnectionError> {
     let (mut head, body) = request.into_parts();
+    // Streams of gRPC may be silent.
+    let is_timed =
+        origin.outsider.is_some() && !(head.version == Version::HTTP_2 && is_grpc(&head.headers));
+    let body = TimedBody::new(body, is_timed.then_some(BODY_TIMEOUT));
     let targets = upstream.targets().await;
     let matches = |it: &&Route| it.definition.matcher.http.matches(&Head(&head, origin.authority));
     let route = targets.chain.routes.iter().find(matches).or(targets.chain.routes.last());
@@ -84,7 +91,7 @@ async fn send_with_retries(
     target: &Arc<HttpUpstream>,
     route: &Route,
     head: request::Parts,
-    body: Incoming,
+    body: TimedBody<Incoming>,
     connect_timeout: Duration,
 ) -> Result<(Response<Incoming>, Lease), ConnectionError> {
     let destination = &route.definition.destination;

@@ -10,10 +10,11 @@
 //! | 503 | no healthy instance |
 //! | 504 | no instance accepted a connection, or responded, in time |
 
-use std::{convert::Infallible, net::IpAddr, pin::pin, sync::Arc, time::Duration};
+use std::{convert::Infallible, net::IpAddr, pin::pin, sync::Arc};
 
 use api::http_route::HeaderChanges;
 use bytes::Bytes;
+use discovery::ingress_ports::HEAD_TIMEOUT;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full, combinators::BoxBody};
 use hyper::{
@@ -42,10 +43,6 @@ use crate::{
     pool_cache::CachedPool,
     socket::Socket,
 };
-
-/// Time for the head of a request, also between requests. Longer than the minute for which load
-/// balancers usually keep their connections.
-pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Longest head of a request.
 const HEAD_LEN_MAX: u32 = 64 << 10;

@@ -27,6 +27,7 @@ mod credentials;
 mod dialer;
 mod error;
 mod frontend;
+mod http_body;
 mod http_exchange;
 mod http_headers;
 mod http_router;

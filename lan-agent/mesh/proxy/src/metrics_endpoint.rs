@@ -3,6 +3,7 @@
 use std::{convert::Infallible, net::IpAddr, sync::Arc};
 
 use bytes::Bytes;
+use discovery::ingress_ports::HEAD_TIMEOUT;
 use http_body_util::Full;
 use hyper::{
     Request, Response, StatusCode,
@@ -15,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use lan_agent::{http::activity::ConnectionActivity, telemetry::MetricsRegistry};
 use tracing::debug;
 
-use crate::{http_session::HEAD_TIMEOUT, socket::Socket};
+use crate::socket::Socket;
 
 pub(crate) async fn serve(registry: Arc<MetricsRegistry>, socket: Socket, client: IpAddr) {
     let activity = ConnectionActivity::new();

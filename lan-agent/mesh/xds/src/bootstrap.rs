@@ -254,8 +254,11 @@ fn static_cluster(name: &str, address: Value) -> Value {
 }
 
 fn page_listener(name: &str, addr: SocketAddr, route: Value) -> Value {
+    let timeout = format!("{}s", discovery::ingress_ports::HEAD_TIMEOUT.as_secs());
     let http = json!({
         "stat_prefix": format!("envoy_{name}"),
+        "common_http_protocol_options": { "idle_timeout": timeout },
+        "request_headers_timeout": timeout,
         "route_config": { "virtual_hosts": [{ "name": name, "domains": ["*"], "routes": [route] }] },
         "http_filters": [extension("filters.http.router.v3.Router", json!({}))],
     });

@@ -123,6 +123,9 @@ message! { HeaderValueOption "envoy.config.core.v3.HeaderValueOption" {
     #[prost(enumeration = "HeaderAppendAction", tag = "3")] pub append_action: i32,
     #[prost(bool, tag = "4")] pub keep_empty_value: bool,
 } }
+message! { CommonHttpOptions "envoy.config.core.v3.HttpProtocolOptions" {
+    #[prost(message, optional, tag = "1")] pub idle_timeout: Option<ProtoDuration>,
+} }
 message! { Http2ProtocolOptions "envoy.config.core.v3.Http2ProtocolOptions" {} }
 message! { Locality "envoy.config.core.v3.Locality" {
     #[prost(string, tag = "1")] pub region: String,
@@ -403,6 +406,8 @@ message! { HttpConnectionManager "envoy.extensions.filters.network.http_connecti
     #[prost(string, tag = "2")] pub stat_prefix: String,
     #[prost(message, optional, tag = "3")] pub rds: Option<Rds>,
     #[prost(message, repeated, tag = "5")] pub http_filters: Vec<HttpFilter>,
+    #[prost(message, optional, tag = "35")] pub common_http_protocol_options: Option<CommonHttpOptions>,
+    #[prost(message, optional, tag = "41")] pub request_headers_timeout: Option<ProtoDuration>,
     #[prost(message, optional, tag = "14")] pub use_remote_address: Option<bool>,
     #[prost(enumeration = "ForwardClientCertDetails", tag = "16")] pub forward_client_cert_details: i32,
     #[prost(message, optional, tag = "17")] pub set_current_client_cert_details: Option<ClientCertDetails>,

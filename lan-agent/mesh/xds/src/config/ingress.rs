@@ -77,7 +77,7 @@ impl Builder<'_> {
         self.config.snapshot.add(name, &route::configuration(name, hosts), is_provisional);
         listener::filter(&HttpConnectionManager {
             use_remote_address: Some(true),
-            ..listener::http(name, name)
+            ..listener::public_http(name, name)
         })
     }
 

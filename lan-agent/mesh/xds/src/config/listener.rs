@@ -9,15 +9,18 @@ use std::{
     time::Duration,
 };
 
-use discovery::records::{field, port, registered_addr, text};
+use discovery::{
+    ingress_ports::HEAD_TIMEOUT,
+    records::{field, port, registered_addr, text},
+};
 use serde_json::Value;
 
 use crate::{
     encoding::{duration, from_stream, pack, socket_address},
     messages::{
-        Address, BackoffStrategy, ConnectionBalanceConfig, ExactBalance, Filter, FilterChain,
-        FilterChainMatch, HttpConnectionManager, HttpFilter, Listener, ListenerFilter, Named, Rds,
-        Router, TcpProxy, TlsInspector, TrafficDirection, UpgradeConfig,
+        Address, BackoffStrategy, CommonHttpOptions, ConnectionBalanceConfig, ExactBalance, Filter,
+        FilterChain, FilterChainMatch, HttpConnectionManager, HttpFilter, Listener, ListenerFilter,
+        Named, Rds, Router, TcpProxy, TlsInspector, TrafficDirection, UpgradeConfig,
     },
 };
 
@@ -144,6 +147,16 @@ pub(super) fn http(stat_prefix: &str, routes: &str) -> HttpConnectionManager {
         }],
         upgrade_configs: vec![UpgradeConfig { upgrade_type: "websocket".to_owned() }],
         ..HttpConnectionManager::default()
+    }
+}
+
+/// Like [`http`], for clients outside of the mesh: closes connections that send no request.
+pub(super) fn public_http(stat_prefix: &str, routes: &str) -> HttpConnectionManager {
+    let timeout = Some(duration(HEAD_TIMEOUT));
+    HttpConnectionManager {
+        common_http_protocol_options: Some(CommonHttpOptions { idle_timeout: timeout.clone() }),
+        request_headers_timeout: timeout,
+        ..http(stat_prefix, routes)
     }
 }
 

@@ -165,7 +165,7 @@ impl Builder<'_> {
         self.config.snapshot.add(&name, &routes, false);
         let http = HttpConnectionManager {
             upgrade_configs: Vec::new(),
-            ..listener::http("exposed_path", &name)
+            ..listener::public_http("exposed_path", &name)
         };
         let chains = vec![listener::chain(vec![listener::filter(&http)])];
         let exposed = listener::listener(

@@ -149,7 +149,8 @@ async fn exchanged_names_and_replaced_secrets_are_copied() {
         .ok()
         .unwrap();
     source.send_with(Method::DELETE, &token, &[], "").await.unwrap().ok().unwrap();
-    assert_import(import(from, to, &[]), 2, &["deleted in Consul, but changed in Causeway"]).await;
+    let kept = format!("token {accessor}: deleted in Consul, but changed in Causeway");
+    assert_import(import(from, to, &[]), 2, &[&kept]).await;
     assert_import(import(from, to, &["-overwrite"]), 0, &["delete token"]).await;
     assert!(target.json(&token).await.is_err());
 }

@@ -141,6 +141,15 @@ async fn exchanged_names_and_replaced_secrets_are_copied() {
     assert_eq!(target.json("/v1/acl/policy/name/a").await.unwrap()["ID"], b["ID"]);
     assert_eq!(target.json(&token).await.unwrap()["SecretID"], new);
 
+    // The same secret with another accessor is another token.
+    let other = put("token", json!({})).await;
+    assert_import(import(from, to, &[]), 0, &["All changes are copied"]).await;
+    let path = |token: &Value| format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap());
+    source.send_with(Method::DELETE, &path(&other), &[], "").await.unwrap().ok().unwrap();
+    let again = put("token", json!({ "SecretID": other["SecretID"] })).await;
+    assert_import(import(from, to, &[]), 0, &["All changes are copied"]).await;
+    assert_eq!(target.json(&path(&again)).await.unwrap()["SecretID"], other["SecretID"]);
+
     // A change in Causeway must not hide that Consul has revoked the token.
     target
         .put(&token, json!({ "Description": "changed" }).to_string())
@@ -153,4 +162,26 @@ async fn exchanged_names_and_replaced_secrets_are_copied() {
     assert_import(import(from, to, &[]), 2, &[&kept]).await;
     assert_import(import(from, to, &["-overwrite"]), 0, &["delete token"]).await;
     assert!(target.json(&token).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_that_its_session_has_deleted_keeps_the_lock_delay() {
+    let mut clusters = [Cluster::plan(&SINGLE), Cluster::plan(&SINGLE)];
+    for cluster in &mut clusters {
+        cluster.launch().await;
+    }
+    let [from, to] = &clusters;
+    let [source, target] = [from, to].map(|it| it.agents[0].client());
+    let acquire = async |client: &Client| {
+        let definition = json!({ "Behavior": "delete", "LockDelay": "60s", "TTL": "1h" });
+        let created = client.put("/v1/session/create", definition.to_string()).await.unwrap();
+        let created: Value = serde_json::from_slice(&created.body).unwrap();
+        let id = created["ID"].as_str().unwrap().to_owned();
+        (client.kv_put(&format!("lock?acquire={id}"), "held").await.unwrap(), id)
+    };
+    let (_, session) = acquire(&source).await;
+    assert_import(import(from, to, &[]), 0, &["write key lock"]).await;
+    source.put(&format!("/v1/session/destroy/{session}"), "").await.unwrap().ok().unwrap();
+    assert_import(import(from, to, &[]), 0, &["delete key lock"]).await;
+    assert!(!acquire(&target).await.0);
 }

@@ -44,9 +44,18 @@ pub(super) struct Locks {
     counts: BTreeMap<String, u64>,
     /// The longest lock delay that any session has had.
     delay_ms: u64,
+    /// Keys that had been locked, and that the import has deleted since the last copy.
+    deleted: Vec<Text>,
 }
 
 impl Locks {
+    /// The end of a session may have deleted this key in Consul, where its lock delay then applies.
+    pub(super) fn record_deletion(&mut self, key: &Record) {
+        if let RecordContent::Key { lock_count: 1.., .. } = key.content {
+            self.deleted.push(key.id.as_str().into());
+        }
+    }
+
     /// `keys` are those of Consul, which Causeway has already. Returns the sessions that are new or have ended.
     pub(super) async fn copy(
         &mut self,
@@ -54,7 +63,14 @@ impl Locks {
         causeway: &mut Cluster,
         keys: &BTreeMap<String, Record>,
     ) -> anyhow::Result<SessionChanges> {
-        let before = session_ids(causeway).await?;
+        let mut before = BTreeSet::new();
+        for session in
+            causeway.get(SESSIONS).await?.json::<Option<Vec<SessionRecord>>>()?.unwrap_or_default()
+        {
+            self.delay_ms =
+                session.definition().map_or(0, |it| it.lock_delay_ms).max(self.delay_ms);
+            before.insert(session.id.to_string());
+        }
         let listed: Option<Vec<SessionRecord>> = consul.get(SESSIONS).await?.json()?;
         let mut sessions = Vec::new();
         for session in listed.unwrap_or_default() {
@@ -68,6 +84,7 @@ impl Locks {
             causeway.request(&ImportRequest::Locks(Arc::new(locks))).await?;
         }
         self.counts = counts;
+        self.deleted.clear();
         let after = session_ids(causeway).await?;
         let copied = sessions.iter().map(|session| session.id.to_string());
         let ended = before.difference(&after).cloned().collect();
@@ -85,7 +102,9 @@ impl Locks {
         self.delay_ms = delays.fold(self.delay_ms.max(DEFAULT_DELAY_MS), u64::max);
         let mut sessions: BTreeMap<Text, _> =
             sessions.into_iter().map(|session| (session.id.clone(), session)).collect();
-        let (mut delays, mut counts) = (Vec::new(), BTreeMap::new());
+        let mut delays: Vec<_> =
+            self.deleted.iter().map(|key| (key.clone(), self.delay_ms)).collect();
+        let mut counts = BTreeMap::new();
         for (key, record) in keys {
             let RecordContent::Key { session, lock_count: count @ 1.., .. } = &record.content
             else {

@@ -13,7 +13,7 @@ use super::{
 pub(super) struct Plan<'a> {
     /// In an order in which Causeway accepts them.
     pub(super) changes: Vec<Change<'a>>,
-    /// Come before the changes, which would otherwise be rejected: a token cannot get another secret, and two
+    /// Come before the changes, which would otherwise be rejected: a token cannot get another secret, scope or end, and two
     /// records cannot exchange their names.
     pub(super) obstacles: Vec<(ChangeVerb, Record)>,
     /// Keys that another session holds, or none.
@@ -60,12 +60,21 @@ impl<'a> Plan<'a> {
             let old_name = old
                 .unique_name(kind)
                 .filter(|name| Some(name) != record.unique_name(kind).as_ref());
-            if kind == RecordKind::Token && old.json()["SecretID"] != record.json()["SecretID"] {
+            let differs = |field: &&str| old.json()[field] != record.json()[field];
+            if kind == RecordKind::Token
+                && ["SecretID", "Local", "ExpirationTime"].iter().any(differs)
+            {
                 plan.obstacles.push((ChangeVerb::Delete, old.clone()));
             } else if old_name.is_some_and(|name| wanted_names.contains(&name)) {
                 plan.obstacles.push((ChangeVerb::Write, old.named_by_id()));
             }
         }
+        // A new record may have the name of a deleted one.
+        let is_wanted = |it: &&Change<'_>| {
+            it.record.unique_name(kind).is_some_and(|name| wanted_names.contains(&name))
+        };
+        let in_the_way = deletions.iter().filter(is_wanted);
+        plan.obstacles.extend(in_the_way.map(|it| (ChangeVerb::Write, it.record.named_by_id())));
         // The services and checks of a node before the node.
         plan.changes.extend(deletions.into_iter().rev());
         plan

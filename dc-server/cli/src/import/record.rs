@@ -203,15 +203,16 @@ impl Record {
             || (kind == Token && self.json()["Local"] != true)
     }
 
-    /// Returns whether another token has the same secret and permissions. The management token in the configuration of
-    /// the servers gets another accessor ID in each cluster.
+    /// Returns whether `other` is the management token in the configuration of the servers, and has the same secret and
+    /// permissions. It gets another accessor ID in each cluster.
     pub(super) fn is_same_token(&self, other: &Self) -> bool {
         let permissions = |record: &Self| {
             let mut fields = record.json().as_object().cloned().unwrap_or_default();
             fields.retain(|name, _| name != "AccessorID" && name != "Description");
             fields
         };
-        permissions(self) == permissions(other)
+        text(other.json(), "Description") == "Initial Management Token"
+            && permissions(self) == permissions(other)
     }
 
     /// Converts a record from an answer of the API. Returns `None` for those that every cluster has, and for expired

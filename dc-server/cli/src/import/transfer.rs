@@ -172,7 +172,10 @@ impl Transfer {
             match (outcome, change.verb) {
                 (Err(reason), _) => report.failed.push(Unsupported { name, reason }),
                 (Ok(()), ChangeVerb::Write) => report.written.push(name),
-                (Ok(()), ChangeVerb::Delete) => report.deleted.push(name),
+                (Ok(()), ChangeVerb::Delete) => {
+                    self.locks.record_deletion(change.record);
+                    report.deleted.push(name);
+                }
             }
         }
         if kind == RecordKind::Key && self.mode == TransferMode::Write {

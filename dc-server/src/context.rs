@@ -83,7 +83,8 @@ impl Context {
         self.seeds.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns a request that this server sends on its own.
+    /// Returns a request that this server sends on its own. Each has another ID: a write with the ID of an
+    /// earlier one would only get its result.
     pub(crate) fn internal_request(&self, operation: Operation) -> RpcRequest {
         let seed = self.next_seed();
         let id = Uuid::from_u64_pair(seed, self.unix_time_ms());

@@ -206,6 +206,6 @@ pub(super) fn tasks(
         tasks.push(Box::pin(PromotionTask { context, client, federation, requests }.run()));
     }
     let ((context, client), bootstrap) = (parts(), config.config_entries.clone());
-    tasks.push(Box::pin(RecordReplicator { context, client, bootstrap, status, seed }.run()));
+    tasks.push(Box::pin(RecordReplicator { context, client, bootstrap, status }.run()));
     tasks
 }

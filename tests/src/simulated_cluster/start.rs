@@ -248,9 +248,7 @@ impl NodeStart {
             MirrorPuller { mirrors, context, client, federation: federation.clone(), seed }.run(),
         );
         let ((context, client), status) = (parts(), ReplicationStatus::new(false));
-        tokio::spawn(
-            RecordReplicator { context, client, bootstrap: Vec::new(), status, seed }.run(),
-        );
+        tokio::spawn(RecordReplicator { context, client, bootstrap: Vec::new(), status }.run());
         let (context, client) = parts();
         tokio::spawn(PromotionTask { context, client, federation, requests }.run());
     }

@@ -145,6 +145,33 @@ async fn rebuilt_datacenter_does_not_claim_that_there_are_no_intentions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rebuilt_primary_gets_back_its_intentions_and_its_policies_together() {
+    let mut cluster = start(&["dc1", "dc2"], true).await;
+    set_intention(&cluster.agents[0], "web", "db", "deny").await;
+    create(&cluster.agents[0], "policy", json!({ "Name": "kept" })).await;
+    let has_both = async |agent: &AgentProcess| {
+        for path in ["/v1/config/service-intentions/db", "/v1/acl/policy/name/kept"] {
+            agent.client().json(path).await.map_err(|error| format!("{path}: {error:#}"))?;
+        }
+        Ok(())
+    };
+    until(timeouts::RECOVERY, "dc2 has both", async || has_both(&cluster.agents[1]).await).await;
+    cluster.agents.iter_mut().for_each(AgentProcess::kill);
+    fs::remove_dir_all(cluster.agents[0].data_dir().join("raft")).unwrap();
+    cluster.run(0).await;
+    cluster.leader("dc1", None).await;
+    cluster.run(1).await;
+    until(timeouts::CHANGE, "dc1 has both", async || has_both(&cluster.agents[0]).await).await;
+    let log = fs::read_to_string(cluster.agents[0].log_path()).unwrap();
+    for table in ["ACL records", "config entries"] {
+        assert!(
+            log.matches(&format!("lost {table} restored")).count() <= 1,
+            "{table} needed two attempts"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timeline_and_drains_name_only_services_that_the_token_may_read() {
     let cluster = start(&["dc1", "dc2"], true).await;
     let (agent, client) = (&cluster.agents[0], cluster.agents[0].client());

@@ -53,15 +53,12 @@ pub struct RecordReplicator {
     pub bootstrap: Vec<ConfigEntryDefinition>,
     /// Also determines whether the records of access control are replicated.
     pub status: ReplicationStatus,
-    /// Seed for request IDs and jitter.
-    pub seed: u64,
 }
 
 impl RecordReplicator {
     /// Runs until it is dropped.
     pub async fn run(self) {
         let mut leadership = self.context.raft.leadership();
-        let mut terms = 0_u64;
         loop {
             // Only the leader reports failures.
             for metrics in self.tables().map(ReplicatedTable::metrics) {
@@ -70,11 +67,10 @@ impl RecordReplicator {
             }
             self.status.stop();
             if leadership.borrow_and_update().role == RaftRole::Leader {
-                terms += 1;
                 tokio::select! {
                     biased;
                     Ok(()) = leadership.changed() => {}
-                    () = self.run_as_leader(terms) => {}
+                    () = self.run_as_leader() => {}
                 }
                 continue;
             }
@@ -90,7 +86,7 @@ impl RecordReplicator {
     }
 
     /// Returns when another datacenter becomes the primary.
-    async fn run_as_leader(&self, term: u64) {
+    async fn run_as_leader(&self) {
         let Context { home, primary: view, .. } = &*self.context;
         let primary = &view.current();
         let context = ReplicationContext {
@@ -104,9 +100,7 @@ impl RecordReplicator {
                 self.write_bootstrap_entries().await;
                 return std::future::pending().await;
             }
-            let follow = self.tables().map(|table| {
-                PrimaryFollower::new(context, table, self.seed.wrapping_add(term)).run()
-            });
+            let follow = self.tables().map(|table| PrimaryFollower::new(context, table).run());
             join_all(follow).await;
         };
         tokio::select! {
@@ -137,19 +131,17 @@ impl RecordReplicator {
     }
 }
 
-/// Copies the changes that were not replicated yet from the primary datacenter. `seed` determines
-/// the request IDs.
+/// Copies the changes that were not replicated yet from the primary datacenter.
 pub async fn copy_once(
     server: &Context,
     client: &dyn RpcClient,
     primary: &Primary,
-    seed: u64,
 ) -> Result<(), RpcError> {
     let status = &ReplicationStatus::new(false);
     let context = ReplicationContext { server, client, primary, status };
     // The other datacenter sends nothing if it has no records of access control.
     for table in [ReplicatedTable::ConfigEntries, ReplicatedTable::Acl] {
-        let copied = PrimaryFollower::new(context, table, seed).copy().await;
+        let copied = PrimaryFollower::new(context, table).copy().await;
         copied.map_err(|error| RpcError::Failed(error.to_string()))?;
     }
     Ok(())

@@ -127,8 +127,7 @@ impl PromotionTask {
         request: Option<RequestId>,
     ) -> Result<bool, RaftError> {
         let current = self.context.primary.current();
-        let seed = request.map_or(next.epoch, |id| id.0.as_u64_pair().0);
-        let copy = replication::copy_once(&self.context, &*self.client, &current, seed);
+        let copy = replication::copy_once(&self.context, &*self.client, &current);
         let failure = match timeout(HAND_OVER_TIMEOUT, copy).await {
             Ok(copied) => copied.err().map(|error| error.to_string()),
             Err(_) => Some("no answer in time".to_owned()),

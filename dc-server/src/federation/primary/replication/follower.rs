@@ -16,7 +16,6 @@ use tokio::{
 };
 use topology::Primary;
 use tracing::{debug, info, warn};
-use uuid::{Builder, Uuid};
 
 use super::{
     plan::{ChangeBatches, InvalidResponse, SyncPlan},
@@ -101,13 +100,12 @@ struct Response {
 }
 
 impl<'a> PrimaryFollower<'a> {
-    /// `seed` determines request IDs and jitter.
-    pub(super) fn new(context: ReplicationContext<'a>, table: ReplicatedTable, seed: u64) -> Self {
+    pub(super) fn new(context: ReplicationContext<'a>, table: ReplicatedTable) -> Self {
         Self {
             context,
             table,
             metrics: table.metrics(),
-            random: SmallRng::seed_from_u64(seed),
+            random: SmallRng::seed_from_u64(context.server.next_seed()),
             index: 0,
             last_success: Instant::now(),
             is_recorded: false,
@@ -221,19 +219,15 @@ impl<'a> PrimaryFollower<'a> {
         Ok(())
     }
 
-    fn request(&mut self, operation: Operation, blocking: Option<Blocking>) -> RpcRequest {
-        let mut id = || -> Uuid { Builder::from_random_bytes(self.random.random()).into_uuid() };
+    fn request(&self, operation: Operation, blocking: Option<Blocking>) -> RpcRequest {
         let wait = blocking.map_or(Duration::ZERO, |blocking| blocking.wait);
         RpcRequest {
             dc: Some(self.context.primary.dc.clone()),
             // A stale answer could revert changes that were already replicated.
             consistency: Consistency::Default,
             blocking,
-            ..RpcRequest::new(
-                operation,
-                id(),
-                Instant::now() + wait + self.table.transfer_timeout(),
-            )
+            deadline: Instant::now() + wait + self.table.transfer_timeout(),
+            ..self.context.server.internal_request(operation)
         }
     }
 

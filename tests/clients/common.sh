@@ -18,9 +18,10 @@ work=$(mktemp -d)
 pids=()
 finish() {
   status=$?
+  # Before the programs log their end.
+  if [ $status -ne 0 ]; then tail -n 40 "$work"/*.log; fi
   kill "${pids[@]}" 2>/dev/null || true
   wait 2>/dev/null || true
-  if [ $status -ne 0 ]; then tail -n 20 "$work"/*.log; fi
   rm -rf "$work"
   exit $status
 }

@@ -51,12 +51,13 @@ machine() { # NUMBER
 }
 
 is_replicated() { # PRIMARY
-  local number synchronous=
+  local number
   for number in 1 2 3; do
     if [ "$number" = "$1" ]; then is primary "$number"; else is replica "$number"; fi || return 1
-    is sync "$number" && synchronous=$number
   done
-  [ "$synchronous" ]
+  # Only the standby in this key may take over. A primary that has promoted itself again clears it, and the members
+  # notice that a loop later.
+  curl -fsS "http://$net.1$1:8500/v1/kv/service/test/sync?raw" | grep -q '"sync_standby":"member-'
 }
 # The session that locks the key of the primary. It is another one after a failover.
 session() {

@@ -17,7 +17,7 @@ class Vault(threading.Thread):
         self.nodes = [f"http://127.0.0.1:{8200 + 2 * number}" for number in range(len(agents))]
         self.processes, self.root, self.key = [], "", None
         self.version, self.revoked, self.wrong = 0, [], []
-        self.lock, self.longest, self.errors = threading.Lock(), 0.0, 0
+        self.lock, self.longest = threading.Lock(), 0.0
 
     def start_nodes(self):
         for number, (node, agent) in enumerate(zip(self.nodes, self.agents, strict=True)):
@@ -50,7 +50,6 @@ class Vault(threading.Thread):
                         return json.loads(answer.read() or "{}")
                 except urllib.error.HTTPError as error:
                     reason = f"{error.code} {error.read()}"
-                    self.errors += error.code == 500
                     # A node that is starting has no routes yet.
                     if error.code in absent and "route entry" not in reason:
                         return None
@@ -62,19 +61,6 @@ class Vault(threading.Thread):
         self.wrong.append(f"no answer to {path}: {reason}")
         raise SystemExit(f"migration.py: Vault: {self.wrong}")
 
-    def is_valid(self, token):
-        return self.repeat("PUT", "auth/token/lookup", {"token": token}, absent=(403,))
-
-    def revoke(self, token):
-        """Returns the token, or None if Vault has not revoked it. After an error of its storage, Vault takes the
-        revocation for one in progress, and acknowledges each repetition without writing anything."""
-        errors = self.errors
-        self.repeat("POST", "auth/token/revoke", {"token": token})
-        if self.errors > errors and self.is_valid(token):
-            print("Vault acknowledged the repetition of a failed revocation without effect")
-            return None
-        return token
-
     def compare(self, numbers):
         found = self.repeat("GET", "secret/counter")
         if (found["data"]["version"] if found else 0) != self.version:
@@ -82,7 +68,7 @@ class Vault(threading.Thread):
         for number in numbers:
             if self.repeat("GET", f"secret/deleted{number}"):
                 self.wrong.append(f"deleted secret {number} is back")
-            if self.revoked[number] and self.is_valid(self.revoked[number]):
+            if self.repeat("PUT", "auth/token/lookup", {"token": self.revoked[number]}, absent=(403,)):
                 self.wrong.append(f"revoked token {number} is valid")
 
     def restart_and_compare(self):
@@ -110,5 +96,6 @@ class Vault(threading.Thread):
                 if len(tokens) > 10:
                     token = tokens.pop(0)["client_token"]
                     self.repeat("DELETE", f"secret/deleted{len(self.revoked)}")
-                    self.revoked.append(self.revoke(token))
+                    self.repeat("POST", "auth/token/revoke", {"token": token})
+                    self.revoked.append(token)
             time.sleep(0.3)

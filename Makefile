@@ -1,8 +1,8 @@
 # make demo              run a drill that loses one of three local datacenters, and write a report
 # make release           build the static binary target/static/x86_64-unknown-linux-gnu/release/causeway
-# make dist              build packages and a container image from it in target/dist (docs/INSTALL.md)
+# make dist              build packages and a container image from it in target/dist (docs/start/installation.md)
 #
-# The three levels of checks (docs/CONTRIBUTING.md):
+# The three levels of checks (docs/internals/contributing.md):
 # make check             after each step: format, lints, unit tests, short simulations
 # make test              unit tests, all simulations, real processes; CI runs it after `make verify`
 # make release-check     before a release: all that CI leaves out; needs root and Docker, and can be resumed
@@ -15,9 +15,9 @@
 #
 # The parts of release-check. BINARY is the program to test; default: the one that `make test` builds.
 # make clients           test with third-party clients: py-consul, python-consul, Consul's command line, dig, HAProxy,
-#                        Traefik, Patroni with PostgreSQL, the DNS servers of docs/DNS_FORWARDING.md, and the commands
-#                        of docs/SETUP.md with Prometheus
-# make migration-test    move a datacenter from Consul to Causeway and back, with the commands of docs/MIGRATION.md
+#                        Traefik, Patroni with PostgreSQL, the DNS servers of docs/use/dns.md, and the commands
+#                        of docs/start/three-datacenters.md with Prometheus
+# make migration-test    move a datacenter from Consul to Causeway and back, with the commands of docs/start/migration.md
 # make upgrade-test      upgrade from each release under load, and open its data
 # make alerts            trigger every alert of docs/examples
 # make containers        run a federation, both kinds of proxy, and drills in containers
@@ -26,9 +26,9 @@
 # make advisories        check the dependencies for known vulnerabilities
 #
 # make optimized         build target/optimized/causeway, for benchmarks and CPU profiles
-# make bench             run the comparisons in ONLY, and write their tables to docs/benchmarks.md; ONLY=list lists them
+# make bench             run the comparisons in ONLY, and write their tables to docs/reference/measurements.md; ONLY=list lists them
 # make bench-NAME        the same as ONLY=NAME
-# make drills            run every drill five times on three plans for docs/drills-results.md; an hour, can be resumed
+# make drills            run every drill five times on three plans for docs/reference/drill-results.md; an hour, can be resumed
 # make screenshots       take the screenshots of the web UI in docs/images; needs Chromium
 
 CARGO ?= cargo

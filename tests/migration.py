@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Moves a datacenter of Consul to Causeway and back, with the commands of docs/MIGRATION.md and while applications use it.
+"""Moves a datacenter of Consul to Causeway and back, with the commands of docs/start/migration.md and while applications use it.
 
     tests/migration.py BINARY
 
@@ -222,7 +222,7 @@ class Shell:
     """Runs the commands of the page in one shell, section by section."""
 
     def __init__(self, directory, environment):
-        text = (ROOT / "docs/MIGRATION.md").read_text()
+        text = (ROOT / "docs/start/migration.md").read_text()
         sections = re.split(r"^## (.*)$", text, flags=re.M)
         blocks = lambda language, body: re.findall(rf"^```{language}\n(.*?)^```$", body, flags=re.M | re.S)
         self.sections = {

@@ -69,7 +69,7 @@ pub enum DataDirError {
     #[error(
         "data_dir {} contains the state of a Consul server ({log}). Use another data_dir, and copy the state \
          with 'causeway import' while Consul runs, or with 'causeway snapshot restore' from a snapshot of \
-         Consul: see docs/MIGRATION.md. Nothing was changed: Consul can still start with this directory",
+         Consul: see docs/start/migration.md. Nothing was changed: Consul can still start with this directory",
         path.display()
     )]
     WrittenByConsul { path: PathBuf, log: &'static str },

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs every drill several times on several plans and writes the results to docs/drills-results.md.
+"""Runs every drill several times on several plans and writes the results to docs/reference/drill-results.md.
 
     tests/bench/drills.py BINARY [--runs N] [--at-once N] [--plan NAME]... [--drill NAME]... [--reports DIR]
 
@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-TABLE = ROOT / "docs/drills-results.md"
+TABLE = ROOT / "docs/reference/drill-results.md"
 PLANS = ["two-dc", "three-dc", "five-dc-gateways", "mesh", "mesh-envoy", "global"]
 # The flags for the plans with proxies. tests/get_envoy.sh fetches Envoy.
 MESHES = {"mesh": ["-plan=mesh"], "mesh-envoy": ["-plan=mesh", "-proxy=envoy"]}
@@ -66,7 +66,7 @@ in seconds:
 The other columns count failed requests, of about 250 per second, at agents that were not a target of the fault:
 writes, reads from the leader, stale reads, service lookups over HTTP and DNS, and calls to a resolved instance.
 All of them were sent to the affected datacenter or to its services; other failures exceed a limit.
-[DRILLS.md](DRILLS.md#drills) describes each drill.
+[drills](../failover/drills.md#drills) describes each drill.
 """
 
 

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Runs comparisons, and writes their tables to docs/benchmarks.md. `make bench` calls it.
+"""Runs comparisons, and writes their tables to docs/reference/measurements.md. `make bench` calls it.
 
     tests/bench/run.py --only list
     tests/bench/run.py --binary target/optimized/causeway --only kv,locks -- --runs 3
 
 Options after `--` go to the scripts that use the harness (tests/bench/kv.py --help). The raw results are saved in
-target/bench. Only a complete run with an optimised binary and the standard settings changes docs/benchmarks.md.
+target/bench. Only a complete run with an optimised binary and the standard settings changes docs/reference/measurements.md.
 """
 
 import argparse
@@ -29,7 +29,7 @@ from page import BlockError, replace_blocks, write_blocks
 from tables import Measurements, MissingResultError
 
 SCRIPTS = ROOT / "tests/bench"
-PAGE = ROOT / "docs/benchmarks.md"
+PAGE = ROOT / "docs/reference/measurements.md"
 RESULTS = ROOT / "target/bench"
 
 # Cargo puts a binary into a directory with the name of its profile.
@@ -62,7 +62,7 @@ class Config:
         return self.flags if any(step.takes_flags for step in comparison.steps) else []
 
     def deviations(self, comparison: Comparison) -> list[str]:
-        """Returns the reasons why the figures of this run do not belong in docs/benchmarks.md."""
+        """Returns the reasons why the figures of this run do not belong in docs/reference/measurements.md."""
         reasons = [f"{name} is set" for name in self.changed_settings(comparison)]
         if self.quick:
             reasons = ["--quick shortens the run"]

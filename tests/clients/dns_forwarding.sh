@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the configurations in docs/DNS_FORWARDING.md with the real resolvers. They run in a network namespace without
+# Tests the configurations in docs/use/dns.md with the real resolvers. They run in a network namespace without
 # access to any network, so that the agent can use port 8600 and no query leaves this machine. Takes ten seconds.
 #
 #   tests/clients/dns_forwarding.sh [BINARY]       default: target/debug/causeway
@@ -26,7 +26,7 @@ source tests/clients/common.sh
 ip link set lo up
 
 example() { # PATH, as in the first line of the example
-  awk -v path="# $1" '$0 == "```" { found = 0 } found { print } $0 == path { found = 1 }' docs/DNS_FORWARDING.md | grep .
+  awk -v path="# $1" '$0 == "```" { found = 0 } found { print } $0 == path { found = 1 }' docs/use/dns.md | grep .
 }
 run() { # NAME COMMAND...
   local name=$1

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests docs/GLOBAL.md with Patroni and synchronous PostgreSQL. Each of three sites has a datacenter, a server of the datacenter
+# Tests docs/failover/global.md with Patroni and synchronous PostgreSQL. Each of three sites has a datacenter, a server of the datacenter
 # global, and a member. The site of the primary loses its network. Another member takes over, applications find it by DNS, there are
 # never two members that accept writes, and no acknowledged row is lost. Prints the time of the failover. Takes two minutes.
 #

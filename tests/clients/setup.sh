@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows docs/SETUP.md as it is written: saves its files and runs its commands. Then it replaces a server, and loses and
+# Follows docs/start/three-datacenters.md as it is written: saves its files and runs its commands. Then it replaces a server, and loses and
 # rebuilds a datacenter. The machines are network namespaces that are connected to nothing else; ssh, scp and systemctl
 # are replaced. Runs as root, needs Debian's prometheus, and takes two minutes.
 #
@@ -95,7 +95,7 @@ awk -v work="$work" '
   /^```(sh|hcl)$/ { out = sprintf("%s/block-%02d", work, ++count); file = $0 == "```hcl"; first = 1; next }
   out && file && first { print "cat >" $2 " <<\"END_OF_FILE\"" >out }
   out { print >out; first = 0 }
-' docs/SETUP.md
+' docs/start/three-datacenters.md
 
 mkdir "$work/home"
 cd "$work/home"

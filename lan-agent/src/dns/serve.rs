@@ -11,7 +11,7 @@
 //! lower limits than those here, so there is always capacity for local names.
 //!
 //! hickory-server reads and writes the messages of a connection, and ends idle ones. Its loops for
-//! accepting connections and for UDP are not used: docs/ARCHITECTURE.md says why.
+//! accepting connections and for UDP are not used: docs/internals/architecture.md says why.
 
 use std::{
     io,

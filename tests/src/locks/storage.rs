@@ -1,4 +1,4 @@
-//! A storage system that verifies fencing numbers, as docs/LOCKS.md recommends.
+//! A storage system that verifies fencing numbers, as docs/use/locks.md recommends.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Checks the rules of docs/ARCHITECTURE.md that can be verified by reading the repository:
+//! Checks the rules of docs/internals/architecture.md that can be verified by reading the repository:
 //! dependencies, file names, and the length of files and functions.
 //!
 //! A failure lists all violations and how to fix them.
@@ -368,7 +368,7 @@ fn top_level_contains_only_known_files() {
         };
         if !known {
             violations.push(format!(
-                "{name}: not allowed in the top-level directory: move it to a crate, docs/ or a dotfile, or add it to tests/tests/tidy/main.rs and docs/ARCHITECTURE.md"
+                "{name}: not allowed in the top-level directory: move it to a crate, docs/ or a dotfile, or add it to tests/tests/tidy/main.rs and docs/internals/architecture.md"
             ));
         }
     }
@@ -538,12 +538,14 @@ fn no_package_registry_is_named() {
 
 #[test]
 fn architecture_document_lists_every_crate() {
-    let path = root().join("docs/ARCHITECTURE.md");
+    let path = root().join("docs/internals/architecture.md");
     let text = fs::read_to_string(&path).unwrap_or_default();
     let missing = CRATES.iter().filter(|(name, _)| !text.contains(&format!("| `{name}` |")));
     assert_none(
         missing
-            .map(|(name, _)| format!("docs/ARCHITECTURE.md: add `{name}` to the table of crates"))
+            .map(|(name, _)| {
+                format!("docs/internals/architecture.md: add `{name}` to the table of crates")
+            })
             .collect(),
     );
 }

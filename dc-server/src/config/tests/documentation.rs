@@ -1,11 +1,11 @@
-//! The configuration files and entries in the documentation are valid, and those in docs/SETUP.md are secure.
+//! The configuration files and entries in the documentation are valid, and those in docs/start/three-datacenters.md are secure.
 
 use super::*;
 
-const SETUP: &str = include_str!("../../../../docs/SETUP.md");
-const CONFIG_ENTRIES: &str = include_str!("../../../../docs/CONFIG_ENTRIES.md");
-const MESH: &str = include_str!("../../../../docs/MESH.md");
-const FAILOVER: &str = include_str!("../../../../docs/FAILOVER.md");
+const SETUP: &str = include_str!("../../../../docs/start/three-datacenters.md");
+const CONFIG_ENTRIES: &str = include_str!("../../../../docs/reference/entries.md");
+const MESH: &str = include_str!("../../../../docs/mesh/introduction.md");
+const FAILOVER: &str = include_str!("../../../../docs/failover/policies.md");
 
 /// The file that the commands of the page create for each datacenter.
 const DATACENTER: &str = r#"

@@ -38,13 +38,14 @@ class Vault(threading.Thread):
         for node in self.nodes:
             self.repeat("PUT", "sys/unseal", {"key": self.key}, [node])
 
-    def repeat(self, method, path, body=None, nodes=None, absent=(404,)):
+    def repeat(self, method, path, body=None, nodes=None, absent=(404,), token=None):
         """Asks one node after the other until one answers. Returns None if there is nothing."""
         started, reason = time.monotonic(), None
         while time.monotonic() < started + 120:
             for node in nodes or self.nodes:
                 data = body and json.dumps(body).encode()
-                request = urllib.request.Request(f"{node}/v1/{path}", data, {"X-Vault-Token": self.root}, method=method)
+                headers = {"X-Vault-Token": token or self.root}
+                request = urllib.request.Request(f"{node}/v1/{path}", data, headers, method=method)
                 try:
                     with urllib.request.urlopen(request, timeout=20) as answer:
                         return json.loads(answer.read() or "{}")
@@ -61,6 +62,11 @@ class Vault(threading.Thread):
         self.wrong.append(f"no answer to {path}: {reason}")
         raise SystemExit(f"migration.py: Vault: {self.wrong}")
 
+    def accepts(self, token):
+        """Uses the token. A lookup by another one also finds a token that Vault has revoked, but not deleted because
+        its storage failed between the two writes."""
+        return self.repeat("GET", "auth/token/lookup-self", absent=(403,), token=token)
+
     def compare(self, numbers):
         found = self.repeat("GET", "secret/counter")
         if (found["data"]["version"] if found else 0) != self.version:
@@ -68,7 +74,7 @@ class Vault(threading.Thread):
         for number in numbers:
             if self.repeat("GET", f"secret/deleted{number}"):
                 self.wrong.append(f"deleted secret {number} is back")
-            if self.repeat("PUT", "auth/token/lookup", {"token": self.revoked[number]}, absent=(403,)):
+            if self.accepts(self.revoked[number]):
                 self.wrong.append(f"revoked token {number} is valid")
 
     def restart_and_compare(self):
@@ -95,6 +101,8 @@ class Vault(threading.Thread):
                 # Old enough to be in the snapshot, or to have been copied.
                 if len(tokens) > 10:
                     token = tokens.pop(0)["client_token"]
+                    if not self.accepts(token):
+                        self.wrong.append(f"token {len(self.revoked)} is lost before its revocation")
                     self.repeat("DELETE", f"secret/deleted{len(self.revoked)}")
                     self.repeat("POST", "auth/token/revoke", {"token": token})
                     self.revoked.append(token)

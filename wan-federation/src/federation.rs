@@ -61,7 +61,7 @@ use crate::{
         seeds::Seeds,
     },
     protocol::{FULL_STATE, envelope::Envelope},
-    routing::{detour::Detours, state::FederationState},
+    routing::{detour::Detours, ranking::ServerReachability, state::FederationState},
 };
 
 /// Timeout for joining through one address.
@@ -351,6 +351,18 @@ impl Federation {
     /// report. `None`: they know of no promotion.
     pub fn primary(&self) -> Option<Primary> {
         self.0.state.table.load().primary().cloned()
+    }
+
+    /// Returns the reachable datacenter with the latest copy of this one's intentions, and the time of that copy.
+    pub fn latest_copy(&self) -> Option<(Datacenter, u64)> {
+        let table = self.0.state.table.load();
+        let reachable = table.remotes.values().filter(|it| it.verdict.health.accepts_requests());
+        let copies = reachable.flat_map(|remote| &remote.servers).filter_map(|server| {
+            let (primary, time) = server.heartbeat.as_ref()?.copied.as_ref()?;
+            let is_up = server.reachability() != ServerReachability::Down;
+            (is_up && *primary == self.0.me.dc).then(|| (server.dc.clone(), *time))
+        });
+        copies.max_by_key(|(_, time)| *time)
     }
 
     /// Returns the latest drain of each datacenter, as the other datacenters report them.

@@ -5,8 +5,11 @@
 
 use std::time::Duration;
 
-use api::rpc::{Answer, Operation, RpcError, RpcRequest};
-use state::view::StateView;
+use api::{
+    config_entry::SERVICE_INTENTIONS,
+    rpc::{Answer, Operation, RpcError, RpcRequest},
+};
+use state::{primary::ReplicatedRecords, record_table::changes::ChangeTime, view::StateView};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, timeout},
@@ -93,6 +96,32 @@ impl PrimaryHandle {
 }
 
 impl Context {
+    /// Returns the primary datacenter, and the time of the latest change of intentions that this one has copied.
+    pub(crate) fn copied_intentions(&self) -> Option<(Datacenter, u64)> {
+        let primary = Some(self.primary.current().dc).filter(|dc| *dc != self.home)?;
+        let state = self.raft.view().load();
+        let latest = state.config_entries().change_times(SERVICE_INTENTIONS).max()?;
+        (latest > ChangeTime::CONFIGURED).then(|| (primary, latest.ms()))
+    }
+
+    /// Fails while this datacenter lacks intentions: it has not replicated them yet, or it is the primary and has
+    /// lost changes that another one is about to restore.
+    pub(crate) fn require_intentions(&self) -> Result<(), RpcError> {
+        self.require_replicated(ReplicatedRecords::ConfigEntries)?;
+        let Some((dc, time)) = self.federation.as_ref().and_then(|wan| wan.latest_copy()) else {
+            return Ok(());
+        };
+        let (state, copied) = (self.raft.view().load(), ChangeTime::at(time));
+        let entries = state.config_entries();
+        let is_current = entries.may_have_forgotten(copied)
+            || entries.change_times(SERVICE_INTENTIONS).any(|it| it >= copied || it.is_unknown());
+        if is_current {
+            return Ok(());
+        }
+        let reason = format!("{dc} has newer intentions, and has not restored them here yet");
+        Err(RpcError::NoServer { dc: self.home.clone(), reason })
+    }
+
     /// Returns the epoch in which a write applies; `None` if it does not belong in the primary
     /// datacenter. Fails if that is no longer this one.
     pub(crate) fn write_epoch(&self, operation: &Operation) -> Result<Option<u64>, RetryReason> {

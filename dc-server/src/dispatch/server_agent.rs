@@ -269,6 +269,7 @@ impl FederationHandler for FederationService {
             load: server.dispatch.load(),
             primary: server.raft.view().load().primary().promoted().cloned(),
             sites: server.dispatch.context.voter_layout(),
+            copied: server.dispatch.context.copied_intentions(),
             ..Heartbeat::default()
         }
     }

@@ -11,7 +11,6 @@ use api::{
     },
 };
 use raft::ReadConsistency;
-use state::primary::ReplicatedRecords;
 
 use super::{Dispatcher, handlers::AnswerRole, record_access};
 use crate::{
@@ -55,7 +54,7 @@ impl Dispatcher {
         };
         confirm_leadership().await?;
         if matches!(&request.operation, Operation::MeshRead(read) if read.is_about_intentions()) {
-            self.context.require_replicated(ReplicatedRecords::ConfigEntries)?;
+            self.context.require_intentions()?;
         }
         // Pinned, because it is passed on several times.
         let read = pin!(self.read_state(request, wanted, authorizer));

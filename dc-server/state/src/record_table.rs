@@ -205,6 +205,12 @@ impl<D: RecordDefinition> RecordTable<D> {
         self.deletions.iter()
     }
 
+    /// Returns the times of the known changes of a kind, with the deletions.
+    pub fn change_times(&self, kind: &str) -> impl Iterator<Item = ChangeTime> {
+        let deleted = self.deletions().filter(move |(key, _)| &*key.kind == kind);
+        self.of_kind(kind).map(|record| record.modified).chain(deleted.map(|(_, time)| *time))
+    }
+
     /// Returns whether a record that was last changed at `time` may have been deleted without a
     /// record here.
     pub fn may_have_forgotten(&self, time: ChangeTime) -> bool {

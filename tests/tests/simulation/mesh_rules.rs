@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use api::rpc::{Operation, mesh::MeshRead};
 use bytes::Bytes;
 use client::{AgentConnection, ApiRequest};
 use hyper::Method;
@@ -79,5 +80,38 @@ fn intentions_of_a_proxy_never_go_backwards() {
         }
         let seen = seen.lock();
         assert_eq!(seen.windows(2).find(|pair| pair[1] < pair[0]), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn rebuilt_primary_does_not_answer_before_its_intentions_are_restored() {
+    for seed in seeds::of(0..2) {
+        let no_workload = Arc::new(|_, _, _: Arc<dyn RpcClient>, _| Box::pin(async {}) as _);
+        let policy = Default::default();
+        let mut cluster =
+            SimulatedCluster::federated(super::credentials(), 2, policy, seed, no_workload);
+        (0..2).for_each(|number| cluster.start(number));
+        cluster.run(TIMEOUT);
+        let source = json!({ "Name": "web", "Action": "deny" });
+        let entry = json!({ "Kind": "service-intentions", "Name": "db", "Sources": [source] });
+        cluster
+            .request(0, Operation::ConfigSet { entry: entry.to_string().into(), cas: None })
+            .unwrap();
+        cluster.run_until(TIMEOUT, "dc2 has the deny", |it| {
+            !it.state(1).unwrap().config_entries().is_empty()
+        });
+        cluster.rebuild(0);
+        // The replication then retries at its longest interval.
+        cluster.run(Duration::from_secs(30));
+        cluster.start(0);
+        let end = cluster.now() + 8 * TIMEOUT;
+        let first = loop {
+            cluster.run(Duration::from_millis(100));
+            match cluster.request(0, Operation::MeshRead(MeshRead::Intentions)) {
+                Ok(answer) => break serde_json::from_slice::<Value>(&answer.body).unwrap(),
+                Err(error) => assert!(cluster.now() < end, "seed {seed}: {error}"),
+            }
+        };
+        assert_eq!(first[0]["Action"], "deny", "seed {seed}");
     }
 }

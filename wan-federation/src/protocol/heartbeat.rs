@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use certs::link::HEARTBEAT_PAYLOAD_LEN_MAX;
 use serde::{Deserialize, Serialize};
-use topology::{primary::Primary, site::VoterLayout};
+use topology::{Datacenter, primary::Primary, site::VoterLayout};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Heartbeat {
@@ -34,12 +34,15 @@ pub struct Heartbeat {
     /// The voters of its datacenter, if they have sites.
     #[serde(default, skip_serializing_if = "VoterLayout::is_empty")]
     pub sites: VoterLayout,
+    /// The primary datacenter that it copies intentions from, and the time of their latest change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied: Option<(Datacenter, u64)>,
 }
 
 impl Heartbeat {
     /// Returns at most [`HEARTBEAT_PAYLOAD_LEN_MAX`] bytes.
     pub fn encode(&self) -> Bytes {
-        // Some named numbers and a datacenter take less than 200 bytes and can't fail to be encoded
+        // Some named numbers and two datacenters take less than 300 bytes and can't fail to be encoded
         // in memory. Otherwise, an empty payload would correctly mean "unknown".
         let bytes = rmp_serde::to_vec_named(self).unwrap_or_default();
         if bytes.len() > HEARTBEAT_PAYLOAD_LEN_MAX && !self.sites.is_empty() {
@@ -75,6 +78,7 @@ mod tests {
             load: 2,
             row: 9,
             primary: None,
+            copied: None,
         };
         let mut expect = vec![0x86];
         for (name, value) in [
@@ -111,7 +115,8 @@ mod tests {
         ) {
             let primary =
                 primary.map(|(epoch, dc)| Primary { epoch, dc: dc.parse().unwrap() });
-            let heartbeat = Heartbeat { leader_known, is_leader, term, applied, load, row, primary, ..Heartbeat::default() };
+            let copied = primary.clone().map(|it| (it.dc, it.epoch));
+            let heartbeat = Heartbeat { leader_known, is_leader, term, applied, load, row, primary, copied, ..Heartbeat::default() };
             let bytes = heartbeat.encode();
             prop_assert!(bytes.len() <= HEARTBEAT_PAYLOAD_LEN_MAX);
             prop_assert_eq!(Heartbeat::decode(&bytes), Some(heartbeat));

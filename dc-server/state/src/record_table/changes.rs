@@ -66,7 +66,7 @@ impl ChangeTime {
         Self(ms).max(Self::UNKNOWN)
     }
 
-    pub(crate) fn ms(self) -> u64 {
+    pub fn ms(self) -> u64 {
         self.0
     }
 

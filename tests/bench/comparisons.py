@@ -7,6 +7,24 @@ from tables import PrintedTable, Row, Table
 
 DEFAULT = ("kv", "acl", "locks")
 
+# The tables in docs/reference/measurements.md. The others are only printed and saved.
+PUBLISHED = (
+    "federation-losses",
+    "failover-times",
+    "failover-drains",
+    "services-unreachable",
+    "federation-reads",
+    "federation-latency",
+    "federation-traffic",
+    "growth-requests",
+    "kv-requests",
+    "kv-startup",
+    "services-requests",
+    "snapshots",
+    "mesh-traffic",
+    "mesh-memory",
+)
+
 
 @dataclass(frozen=True)
 class Step:

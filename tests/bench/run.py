@@ -5,7 +5,7 @@
     tests/bench/run.py --binary target/optimized/causeway --only kv,locks -- --runs 3
 
 Options after `--` go to the scripts that use the harness (tests/bench/kv.py --help). The raw results are saved in
-target/bench. Only a complete run with an optimised binary and the standard settings changes docs/reference/measurements.md.
+target/bench. Only a complete run with an optimised binary and the standard settings changes the page.
 """
 
 import argparse
@@ -22,14 +22,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from comparisons import COMPARISONS, DEFAULT, Comparison, SelectionError, select
+from comparisons import COMPARISONS, DEFAULT, PUBLISHED, Comparison, SelectionError, select
 from harness.machine import CORES
 from harness.settings import ROOT
 from page import BlockError, replace_blocks, write_blocks
+from plots import PAGE, write_plots
 from tables import Measurements, MissingResultError
 
 SCRIPTS = ROOT / "tests/bench"
-PAGE = ROOT / "docs/reference/measurements.md"
 RESULTS = ROOT / "target/bench"
 
 # Cargo puts a binary into a directory with the name of its profile.
@@ -102,6 +102,8 @@ def main() -> int:
         except (StepError, MissingResultError, BlockError) as error:
             outcomes.append(f"{comparison.name}: FAILED, page not changed: {error}")
             status = 1
+    if config.page == PAGE:
+        write_plots(PAGE)
     print("", *outcomes, sep="\n")
     return status
 
@@ -133,7 +135,7 @@ def check(chosen: Sequence[Comparison], config: Config) -> None:
     if not os.access(config.page.parent, os.W_OK):
         raise PermissionError(f"cannot write {config.page}: its directory is missing or not writable")
     page = (config.page if config.page.exists() else PAGE).read_text(encoding="utf-8")
-    replace_blocks(page, {table.block: "" for comparison in chosen for table in comparison.tables})
+    replace_blocks(page, dict.fromkeys(PUBLISHED, ""))
 
 
 def run(comparison: Comparison, config: Config) -> str:
@@ -211,7 +213,10 @@ def hardware() -> str:
 def publish(comparison: Comparison, config: Config, blocks: Mapping[str, str]) -> str:
     if config.page == PAGE and (reasons := config.deviations(comparison)):
         return f"page not changed ({'; '.join(reasons)})"
-    write_blocks(config.page, blocks, PAGE)
+    published = {name: text for name, text in blocks.items() if name in PUBLISHED}
+    if not published:
+        return "the page has none of its tables"
+    write_blocks(config.page, published, PAGE)
     return f"tables written to {os.path.relpath(config.page)}"
 
 

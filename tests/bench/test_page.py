@@ -5,9 +5,9 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from comparisons import COMPARISONS
+from comparisons import COMPARISONS, PUBLISHED
 from page import BlockError, replace_blocks, write_blocks
-from run import PAGE
+from plots import PAGE, PLOTS
 from tables import Measurements, MissingResultError, PrintedTable, Table
 
 TEXT = "before\n<!-- begin a -->\nold\n\n<!-- end a -->\nbetween\n<!-- begin b -->\nother\n\n<!-- end b -->\n"
@@ -35,11 +35,17 @@ class BlockTest(unittest.TestCase):
                 write_blocks(path, {"a": "new", "c": "new"}, path)
             self.assertEqual(path.read_text(), TEXT)
 
-    def test_page_has_exactly_the_blocks_of_the_comparisons(self) -> None:
+    def test_page_has_exactly_the_published_blocks_of_the_comparisons(self) -> None:
         page = PAGE.read_text(encoding="utf-8")
         blocks = [table.block for comparison in COMPARISONS for table in comparison.tables]
-        self.assertCountEqual(re.findall(r"<!-- begin (\S+) -->", page), blocks)
-        replace_blocks(page, dict.fromkeys(blocks, ""))
+        self.assertCountEqual(re.findall(r"<!-- begin (\S+) -->", page), PUBLISHED)
+        self.assertLessEqual(set(PUBLISHED), set(blocks))
+        replace_blocks(page, dict.fromkeys(PUBLISHED, ""))
+
+    def test_plots_show_the_tables_of_the_page(self) -> None:
+        for plot in PLOTS:
+            drawn = plot.draw(PAGE.read_text(encoding="utf-8"))
+            self.assertEqual(plot.path().read_text(encoding="utf-8"), drawn, "run tests/bench/plots.py")
 
 
 class TableTest(unittest.TestCase):

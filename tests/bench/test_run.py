@@ -11,8 +11,9 @@ from unittest import mock
 
 import run
 from comparisons import COMPARISONS, SelectionError, select
+from plots import PAGE
 
-STANDARD = run.Config(Path("target/optimized/causeway"), run.PAGE, quick=False, flags=[], environment={})
+STANDARD = run.Config(Path("target/optimized/causeway"), PAGE, quick=False, flags=[], environment={})
 (FAILOVER,) = select("failover")
 (ENVOY,) = select("envoy")
 OLD_PAGE = "<!-- begin envoy -->\nold\n\n<!-- end envoy -->\n"
@@ -66,7 +67,7 @@ class PublicationTest(unittest.TestCase):
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.page = self.directory / "page.md"
         self.page.write_text(OLD_PAGE)
-        self.enterContext(mock.patch.multiple(run, PAGE=self.page, RESULTS=self.directory))
+        self.enterContext(mock.patch.multiple(run, PAGE=self.page, RESULTS=self.directory, PUBLISHED=["envoy"]))
         self.enterContext(contextlib.redirect_stdout(io.StringIO()))
         self.config = replace(STANDARD, page=self.page)
 
@@ -82,6 +83,12 @@ class PublicationTest(unittest.TestCase):
         self.run_script(self.config)
         self.assertIn("`make bench ONLY=envoy`", self.page.read_text())
         self.assertIn(TABLE, self.page.read_text())
+
+    def test_table_that_is_not_published_is_only_saved(self) -> None:
+        with mock.patch.object(run, "PUBLISHED", []):
+            self.run_script(self.config)
+        self.assertEqual(self.page.read_text(), OLD_PAGE)
+        self.assertIn(TABLE, next(self.directory.glob("*/tables.md")).read_text())
 
     def test_failed_run_does_not_change_the_page(self) -> None:
         with self.assertRaises(run.StepError):

@@ -1,0 +1,102 @@
+#!/usr/bin/env python3
+"""Draws the plots of docs/reference/measurements.md from its tables. `make bench` calls it; it also runs alone."""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from html import escape
+from pathlib import Path
+
+from harness.settings import ROOT
+
+PAGE = ROOT / "docs/reference/measurements.md"
+IMAGES = ROOT / "docs/images"
+
+# Distinguishable with every kind of colour blindness (Okabe and Ito).
+COLOURS = ("#0072b2", "#e69f00", "#009e73")
+# In pixels.
+WIDTH, LEFT, TOP, BAR_LENGTH_MAX, BAR_HEIGHT, GAP = 760, 250, 64, 420, 14, 10
+
+
+@dataclass(frozen=True)
+class Plot:
+    """A group of bars for each row of a table. A bar shows the first number of its cell."""
+
+    block: str
+    title: str
+    # The label of a row; `{0}` is its first cell.
+    label: str
+    columns: Sequence[str]
+    # Only rows whose label matches.
+    rows: str = ""
+
+    def draw(self, page: str) -> str:
+        block = page.partition(f"<!-- begin {self.block} -->")[2].partition("<!-- end ")[0].replace("`", "")
+        header, _, *rows = ([cell.strip() for cell in row.split("|")] for row in re.findall(r"(?m)^\|(.*)\|$", block))
+        groups = {self.label.format(*row): [row[header.index(column)] for column in self.columns] for row in rows}
+        groups = {label: cells for label, cells in groups.items() if re.search(self.rows, label)}
+        scale = BAR_LENGTH_MAX / max(number(cell) for cells in groups.values() for cell in cells)
+
+        shapes = [text(12, 22, self.title, ' font-size="15" font-weight="bold"')]
+        for index, column in enumerate(self.columns):
+            left = LEFT + index * BAR_LENGTH_MAX / len(self.columns)
+            shapes += [bar(left, 36, BAR_HEIGHT, COLOURS[index]), text(left + 20, 47, column)]
+        top = TOP
+        for label, cells in groups.items():
+            shapes.append(text(LEFT - 8, top + len(cells) * BAR_HEIGHT / 2 + 4, label, ' text-anchor="end"'))
+            for index, cell in enumerate(cells):
+                length = number(cell) * scale
+                shapes += [bar(LEFT, top, length, COLOURS[index]), text(LEFT + length + 5, top + 11, cell)]
+                top += BAR_HEIGHT
+            top += GAP
+        size = f'width="{WIDTH}" height="{top}"'
+        start = f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="12">'
+        return "\n".join([start, f'<rect {size} fill="white"/>', *shapes, "</svg>\n"])
+
+    def path(self) -> Path:
+        return IMAGES / f"{self.block}.svg"
+
+
+PLOTS = (
+    Plot(
+        "federation-losses",
+        "Loss of a datacenter: seconds, median / worst",
+        "{0} datacenters, {1}",
+        ("marked as lost", "recovery"),
+    ),
+    Plot(
+        "federation-reads",
+        "Lookups in the local and in a remote datacenter, by round-trip time of the WAN",
+        "{1}, {0}",
+        ("local, requests/s", "dc2, requests/s"),
+        rows="client agent",
+    ),
+    Plot(
+        "growth-requests",
+        "CPU time of a request in µs, by number of nodes, services and keys",
+        "{0}",
+        ("1,000", "10,000", "100,000"),
+        rows="^(read a key|write a key|look up healthy.*|.* service with DNS|change a check|register .*)$",
+    ),
+)
+
+
+def write_plots(page: Path) -> None:
+    for plot in PLOTS:
+        plot.path().write_text(plot.draw(page.read_text(encoding="utf-8")), encoding="utf-8")
+
+
+def number(cell: str) -> float:
+    return float(cell.split()[0].replace(",", ""))
+
+
+def bar(x: float, y: float, length: float, colour: str) -> str:
+    return f'<rect x="{x:.0f}" y="{y:.0f}" width="{length:.0f}" height="{BAR_HEIGHT - 1}" fill="{colour}"/>'
+
+
+def text(x: float, y: float, content: str, attributes: str = "") -> str:
+    return f'<text x="{x:.0f}" y="{y:.0f}"{attributes}>{escape(content)}</text>'
+
+
+if __name__ == "__main__":
+    write_plots(PAGE)

@@ -45,7 +45,7 @@ use topology::Datacenter;
 
 pub use body_cache::StateVersion;
 pub(crate) use json::session::SessionJson;
-pub use lookup::{InstancePortion, InstanceSample, count, group_key, served};
+pub use lookup::{InstancePortion, InstanceSample, count, served, service_parts};
 pub use mesh::intention_by_id;
 pub use reads::{ResponseHead, head, hides_changes, topics, version};
 pub use stored_records::{acl_index, query_permission};
@@ -182,7 +182,7 @@ impl QueryEngine {
         let view = authorizer.view(resources(operation));
         let Some(subject) = AnswerSubject::of(operation).filter(|_| view != 0) else { return 0 };
         let index = match operation {
-            Operation::Lookup(_) => state.catalog().version(),
+            Operation::Lookup(_) => state.catalog().last_change(),
             _ => head(state, operation, authorizer).index,
         };
         let lineage = state.lineage();
@@ -285,7 +285,7 @@ impl QueryEngine {
                 false => {
                     let subject = AnswerSubject::Lookup(Box::new(lookup.clone()));
                     // The index of a hidden service or node would reveal that it exists.
-                    let index = state.catalog().version();
+                    let index = state.catalog().last_change();
                     self.changes.index(subject, &[visibility.view()], version, index, &body)
                 }
             };

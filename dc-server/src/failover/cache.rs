@@ -157,7 +157,7 @@ fn with_versions(
     rules: RulesVersion,
     before: Option<&CachedDecision>,
 ) -> CachedDecision {
-    let parts = decision.plan.catalog_parts(view.home(), decision.targets_read).into_iter();
+    let parts = decision.plan.catalog_parts(view, decision.targets_read).into_iter();
     let versions = parts.map(|(dc, part)| {
         let version = view.state(&dc).map(|state| query::version(state, &part));
         (dc, part, version)

@@ -86,7 +86,7 @@ impl Failover {
         let mut watcher = self.watch_rules(key.subject.topics());
         let view = self.view_for(&mut self.states(), key.remote_caller.as_ref())?;
         let plan = plan_subject(&view, &key.subject)?;
-        let parts = plan.map(|(plan, _)| plan.catalog_parts(view.home(), usize::MAX));
+        let parts = plan.map(|(plan, _)| plan.catalog_parts(&view, usize::MAX));
         for (dc, part) in parts.unwrap_or_default() {
             self.watch_catalog(&mut watcher, &dc, part);
         }

@@ -18,7 +18,7 @@ use api::{
     rpc::RpcError,
 };
 use state::{
-    catalog::{CatalogPart, fold, kind_group},
+    catalog::{Catalog, CatalogPart, fold, kind_group},
     config_entries::ConfigEntryTable,
 };
 use topology::Datacenter;
@@ -27,7 +27,7 @@ use super::{
     subject::{FailoverSubject, InstanceFilter, ServiceSubject},
     view::FederationView,
 };
-use crate::query::group_key;
+use crate::query::service_parts;
 
 /// Sorts by distance from the node that has the address of the client.
 pub const NEAR_CLIENT: &str = "_ip";
@@ -107,14 +107,17 @@ impl FailoverPlan {
     /// Returns the parts of the catalogs that the status of the first targets depends on.
     pub fn catalog_parts(
         &self,
-        home: &Datacenter,
+        view: &FederationView,
         targets: usize,
     ) -> Vec<(Datacenter, CatalogPart)> {
+        let (home, unknown) = (view.home(), Catalog::default());
         let mut parts = Vec::new();
         let gateways = || CatalogPart::Health(kind_group(MESH_GATEWAY));
         for FailoverTarget { dc, service, selection, .. } in self.targets.iter().take(targets) {
-            let instances = CatalogPart::Health(group_key(service, selection));
-            parts.push((dc.as_ref().unwrap_or(home).clone(), instances));
+            let place = dc.as_ref().unwrap_or(home);
+            let catalog = view.state(place).map_or(&unknown, |state| state.catalog());
+            let own = service_parts(catalog, service, selection, CatalogPart::Health);
+            parts.extend(own.into_iter().map(|part| (place.clone(), part)));
             if let Some(dc) = dc.as_ref().filter(|_| self.gateway != GatewayMode::None) {
                 parts.extend([(dc.clone(), gateways()), (home.clone(), gateways())]);
             }

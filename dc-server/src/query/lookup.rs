@@ -4,9 +4,13 @@
 //! As in Consul, records are sorted by node name and then by ID, ignoring case. With `near`, those
 //! of the given node come first, the others follow by distance.
 
+pub(super) mod gateways;
 pub mod served;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use api::{
     catalog::{
@@ -67,6 +71,13 @@ pub(super) fn parts(catalog: &Catalog, lookup: &CatalogLookup) -> Vec<CatalogPar
         LookupSubject::Node(name) | LookupSubject::NodeServices(name) => {
             return parts_of_node(catalog, name);
         }
+        LookupSubject::GatewayServices(name) if gateways::has_wildcard(catalog, name) => {
+            return vec![CatalogPart::Gateways, CatalogPart::Instances];
+        }
+        LookupSubject::GatewayServices(_) => return vec![CatalogPart::Gateways],
+        LookupSubject::Services if lookup.selection.connect => {
+            return vec![CatalogPart::Instances, CatalogPart::Nodes, CatalogPart::Gateways];
+        }
         LookupSubject::Services if is_filtered(&lookup.selection) => {
             // The fields of the nodes determine the selection.
             return vec![CatalogPart::Instances, CatalogPart::Nodes];
@@ -76,13 +87,13 @@ pub(super) fn parts(catalog: &Catalog, lookup: &CatalogLookup) -> Vec<CatalogPar
             return vec![CatalogPart::Instances, CatalogPart::Nodes, CatalogPart::Checks(None)];
         }
         LookupSubject::Service(name) => {
-            return vec![CatalogPart::Service(group_key(name, &lookup.selection))];
+            return service_parts(catalog, name, &lookup.selection, CatalogPart::Service);
         }
         LookupSubject::NodeChecks(name) => return vec![CatalogPart::NodeChecks(fold(name))],
         LookupSubject::ServiceChecks(name) => vec![CatalogPart::ServiceChecks(fold(name))],
         LookupSubject::State(status) => vec![CatalogPart::Checks(*status)],
         LookupSubject::Health { service, .. } => {
-            return vec![CatalogPart::Health(group_key(service, &lookup.selection))];
+            return service_parts(catalog, service, &lookup.selection, CatalogPart::Health);
         }
         LookupSubject::Address(_) => return vec![CatalogPart::Nodes, CatalogPart::Instances],
     };
@@ -93,14 +104,33 @@ pub(super) fn parts(catalog: &Catalog, lookup: &CatalogLookup) -> Vec<CatalogPar
     parts
 }
 
+/// Returns the parts that a lookup of a service depends on. `part` is what it shows of an instance.
+pub fn service_parts(
+    catalog: &Catalog,
+    service: &Text,
+    selection: &Selection,
+    part: fn(FoldedKey) -> CatalogPart,
+) -> Vec<CatalogPart> {
+    let mut parts = vec![part(group_key(service, selection))];
+    if let Some(kind) = gateways::kind(selection) {
+        parts.push(CatalogPart::Gateways);
+        parts.extend(
+            catalog.gateway_dependencies(kind, service).into_iter().map(CatalogPart::Health),
+        );
+    }
+    parts
+}
+
 /// Tells whether service names are selected by their instances.
 pub(super) fn is_filtered(selection: &Selection) -> bool {
     selection.connect || !(selection.node_meta.is_empty() && selection.filter.is_empty())
 }
 
 /// Returns the group of the instances that a lookup of a service is about.
-pub fn group_key(service: &Text, selection: &Selection) -> FoldedKey {
+pub(super) fn group_key(service: &Text, selection: &Selection) -> FoldedKey {
     match selection {
+        // Their entries select them, so the group is empty.
+        Selection { ingress: true, .. } => kind_group(""),
         Selection { by_kind: true, .. } => kind_group(service),
         Selection { connect: true, .. } => connect_group(service),
         _ => fold(service),
@@ -143,25 +173,24 @@ pub fn count(
     let everything = Visibility::unrestricted();
     let selector = RecordSelector::new(state, home, lookup, &everything)?;
     // Count unhealthy instances too.
-    let found = selector.instances(state.catalog(), service);
-    let found = found.filter(|found| selector.is_selected(found));
-    let is_healthy = |found: &PlacedInstance<'_>| match lookup.selection.worst_status {
-        Some(_) => selector.is_healthy(found),
-        None => is_passing(found),
-    };
     let mut count = InstanceCount::default();
-    for found in found {
+    for (found, behind) in selector.instances(state.catalog(), service) {
         let weights = found.1.service().value.weights;
+        let passes = is_passing(&found) && behind == CheckStatus::Passing;
+        let is_healthy = match lookup.selection.worst_status {
+            Some(worst) => selector.is_healthy(&found) && behind <= worst,
+            None => passes,
+        };
         count.total += 1;
-        if is_healthy(&found) {
+        if is_healthy {
             count.healthy += 1;
             count.healthy_weight += u64::from(weights.passing);
         }
-        if !is_critical(&found) {
+        if !is_critical(&found) && behind != CheckStatus::Critical {
             count.available += 1;
-            let weight = if is_passing(&found) { weights.passing } else { weights.warning };
+            let weight = if passes { weights.passing } else { weights.warning };
             count.available_weight += u64::from(weight);
-        } else if is_on_live_node(&found) {
+        } else if is_on_live_node(&found) && behind != CheckStatus::Critical {
             count.failing += 1;
         }
     }
@@ -246,21 +275,14 @@ pub(super) fn body(
             let nodes = nodes(catalog, &selector);
             if json { json::nodes(view, &nodes) } else { records::nodes(shown.wan, &nodes) }
         }
-        LookupSubject::Node(name) => {
-            let found = node_instances(catalog, name, &selector);
-            if json {
-                json::node_with_services(view, found)
-            } else {
-                records::inventory(shown, found)
-            }
+        LookupSubject::Node(name) if json => {
+            json::node_with_services(view, node_instances(catalog, name, &selector))
         }
-        LookupSubject::NodeServices(name) => {
-            let found = node_instances(catalog, name, &selector);
-            if json {
-                json::node_and_services(view, found)
-            } else {
-                records::inventory(shown, found)
-            }
+        LookupSubject::NodeServices(name) if json => {
+            json::node_and_services(view, node_instances(catalog, name, &selector))
+        }
+        LookupSubject::Node(name) | LookupSubject::NodeServices(name) => {
+            records::inventory(shown, node_instances(catalog, name, &selector))
         }
         LookupSubject::Services => {
             let names = names(catalog, &selector);
@@ -275,22 +297,23 @@ pub(super) fn body(
         LookupSubject::Service(name) => {
             let mut found = instances(catalog, name, &selector, |_| true);
             sample.apply(&mut found);
-            match json {
-                true => json::instances(view, &found),
-                false => records::instances(shown, remote, &found),
-            }
+            selector.with_destinations(catalog, name, &found, |found| match json {
+                true => json::instances(view, found),
+                false => records::instances(shown, remote, found),
+            })
         }
         LookupSubject::Health { service, passing } => {
             let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, sample.portion);
             let mut found = instances(catalog, service, &selector, is_shown);
             sample.apply(&mut found);
-            match json {
-                true => json::health(view, &found),
+            selector.with_destinations(catalog, service, &found, |found| match json {
+                true => json::health(view, found),
                 // The DNS interface omits instances with critical checks.
-                false if ignores_checks => records::instances(shown, remote, &found),
-                false => records::health(shown, remote, &found),
-            }
+                false if ignores_checks => records::instances(shown, remote, found),
+                false => records::health(shown, remote, found),
+            })
         }
+        LookupSubject::GatewayServices(name) => gateways::services(catalog, name, visibility),
         LookupSubject::Query(_) => {
             return Err(RpcError::Bad("prepared queries are executed, not looked up".to_owned()));
         }
@@ -377,6 +400,9 @@ fn names<'a>(catalog: &'a Catalog, selector: &RecordSelector<'_>) -> ServiceTags
             }
         }
     }
+    if selector.selection.connect {
+        selector.add_linked_names(catalog, &mut names);
+    }
     names
 }
 
@@ -387,13 +413,13 @@ fn instances<'a>(
     also: impl Fn(&PlacedInstance<'a>) -> bool,
 ) -> Vec<PlacedInstance<'a>> {
     // Proxies have other names than the service that they accept connections for.
-    if selector.selection.connect && !selector.visibility.shows_service(service) {
+    if gateways::kind(selector.selection).is_some() && !selector.visibility.shows_service(service) {
         return Vec::new();
     }
     let found = selector.instances(catalog, service);
-    let found = found.filter(|found| selector.visibility.shows_instance(found));
-    let found = found.filter(|found| selector.matches_instance(found));
-    let mut found: Vec<_> = found.filter(also).collect();
+    let found =
+        found.filter(|(it, behind)| *behind <= selector.worst_behind && selector.is_healthy(it));
+    let mut found: Vec<_> = found.map(|(it, _)| it).filter(also).collect();
     selector.nearest_first(&mut found, |(host, _)| host);
     found
 }
@@ -432,6 +458,8 @@ struct RecordSelector<'a> {
     visibility: &'a Visibility<'a>,
     selection: &'a Selection,
     filter: Filter,
+    /// Terminating gateways need an instance behind them that has at least this status.
+    worst_behind: CheckStatus,
     coordinates: &'a coordinates::CoordinateTable,
 }
 
@@ -443,16 +471,34 @@ impl<'a> RecordSelector<'a> {
         visibility: &'a Visibility<'a>,
     ) -> Result<Self, RpcError> {
         let (selection, filter) = (&lookup.selection, Filter::for_lookup(lookup)?);
-        Ok(Self { home, visibility, selection, filter, coordinates: state.coordinates() })
+        let worst_behind = match (&lookup.subject, selection.worst_status) {
+            (LookupSubject::Health { passing: true, .. }, _) | (_, Some(CheckStatus::Passing)) => {
+                CheckStatus::Passing
+            }
+            _ => CheckStatus::Warning,
+        };
+        let coordinates = state.coordinates();
+        Ok(Self { home, visibility, selection, filter, worst_behind, coordinates })
     }
 
-    /// Returns the instances of a service, or those that accept mesh connections for it.
+    /// Returns the visible and selected instances of a service, or its proxies and gateways. A
+    /// terminating gateway has the status of the instances behind it, all others `Passing`.
     fn instances<'c>(
         &self,
         catalog: &'c Catalog,
         service: &Text,
-    ) -> impl Iterator<Item = PlacedInstance<'c>> + use<'c> {
-        catalog.instances_in(&group_key(service, self.selection))
+    ) -> impl Iterator<Item = (PlacedInstance<'c>, CheckStatus)> {
+        let linked =
+            gateways::kind(self.selection).map(|it| gateways::linked(catalog, it, service));
+        let own = catalog.instances_in(&group_key(service, self.selection));
+        let all = own.chain(linked.unwrap_or_default());
+        let behind = LazyCell::new(move || self.status_behind_gateways(catalog, service));
+        all.filter(|it| self.visibility.shows_instance(it)).filter_map(move |found| {
+            if self.is_terminating(&found) {
+                return Some((found, (*behind)?));
+            }
+            self.is_selected(&found).then_some((found, CheckStatus::Passing))
+        })
     }
 
     /// Sorts by the distance from the `near` node, if there is one.

@@ -10,7 +10,7 @@ use state::{
     kv::{KvEntry, KvKey},
 };
 
-use super::lookup::{group_key, is_filtered};
+use super::lookup::{gateways::has_wildcard, group_key, is_filtered};
 
 /// Answers above this size count as large. Encoding them takes about a millisecond.
 const LARGE_LEN: usize = 512 * 1024;
@@ -80,7 +80,12 @@ pub(super) fn is_large_lookup(catalog: &Catalog, lookup: &CatalogLookup) -> bool
         LookupSubject::Services if !is_filtered(&lookup.selection) => {
             large(&mut catalog.names().iter().map(drop))
         }
-        LookupSubject::Services | LookupSubject::ServiceSummaries => {
+        LookupSubject::GatewayServices(name) if !has_wildcard(catalog, name) => {
+            large(&mut catalog.gateways().all().map(drop))
+        }
+        LookupSubject::Services
+        | LookupSubject::ServiceSummaries
+        | LookupSubject::GatewayServices(_) => {
             large(&mut catalog.hosts().flat_map(CatalogHost::instances).map(drop))
         }
         LookupSubject::State(Some(status)) if *status != CheckStatus::Passing => {
@@ -90,7 +95,11 @@ pub(super) fn is_large_lookup(catalog: &Catalog, lookup: &CatalogLookup) -> bool
             large(&mut catalog.hosts().flat_map(CatalogHost::checks).map(drop))
         }
         LookupSubject::Service(name) | LookupSubject::Health { service: name, .. } => {
-            large(&mut catalog.instances_in(&group_key(name, &lookup.selection)).map(drop))
+            let own = catalog.instances_in(&group_key(name, &lookup.selection));
+            // A filter also reads the instances behind terminating gateways.
+            let behind =
+                (lookup.selection.connect && !filter.is_empty()).then(|| catalog.instances(name));
+            large(&mut own.chain(behind.into_iter().flatten()).map(drop))
         }
         LookupSubject::ServiceChecks(name) => large(&mut catalog.instances(name).map(drop)),
         LookupSubject::Node(name)

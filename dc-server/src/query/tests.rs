@@ -5,6 +5,7 @@ mod config_entries;
 mod consul;
 mod coordinates;
 mod filters;
+mod gateways;
 mod large;
 mod lookups;
 mod sessions;

@@ -9,6 +9,7 @@
 //!                 accept mesh connections for it
 //! addresses       address ─▶ the nodes and instances that have it
 //! names           service name, as registered ─▶ number of instances, and their tags
+//! gateways        service ─▶ the ingress and terminating gateways whose entries name it
 //! failing_checks  warning, critical ─▶ the checks with this status
 //! ```
 //!
@@ -25,6 +26,7 @@
 mod addresses;
 mod change;
 mod difference;
+mod gateways;
 mod names;
 mod part;
 mod register;
@@ -33,13 +35,15 @@ mod rows;
 use std::{ops::Bound, sync::Arc};
 
 use api::catalog::{
-    CatalogNode, CatalogService, CheckStatus, HealthCheck, MESH_GATEWAY, SERF_HEALTH, Text,
+    CONNECT_PROXY, CatalogNode, CatalogService, CheckStatus, HealthCheck, MESH_GATEWAY,
+    SERF_HEALTH, Text,
 };
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use addresses::AddressTable;
 pub use difference::{CatalogDiff, HostDiff};
+pub use gateways::{GatewayLink, GatewayLinks};
 pub use names::{ServiceNameTable, ServiceNameUsage};
 pub use part::{CatalogIndexes, CatalogPart};
 pub use rows::{NodeRow, OrphanRecord, RecordPosition, RecordRow, ServiceGroupRow};
@@ -56,6 +60,7 @@ pub struct Catalog {
     names: ServiceNameTable,
     /// The checks that do not pass. Passing checks are found by scanning all checks.
     failing_checks: OrdSet<(CheckStatus, RecordKey)>,
+    gateways: GatewayLinks,
     indexes: CatalogIndexes,
 }
 
@@ -254,6 +259,14 @@ impl CatalogInstance {
     pub fn service(&self) -> &IndexedRecord<CatalogService> {
         &self.record
     }
+
+    /// Returns a terminating gateway as it is shown among the proxies of a service.
+    pub fn with_destination(&self, service: &str) -> Self {
+        let mut record = IndexedRecord::clone(&self.record);
+        record.value.kind = CONNECT_PROXY.into();
+        record.value.proxy = record.value.proxy.with("DestinationServiceName", service.into());
+        Self { record: Arc::new(record), checks: self.checks.clone() }
+    }
 }
 
 /// Returns the group of the instances that accept mesh connections for a service. No service name
@@ -267,16 +280,22 @@ pub fn kind_group(kind: &str) -> FoldedKey {
     format!("{kind}\0kind").into()
 }
 
+/// Returns the group of the terminating gateways that name a service in their registration.
+fn linked_group(service: &str) -> FoldedKey {
+    fold(&format!("{service}\0linked").into())
+}
+
 fn is_mesh_group(group: &FoldedKey) -> bool {
     group.contains('\0')
 }
 
-/// Returns the groups that an instance belongs to: that of its service, that of the service that it
+/// Returns the groups that an instance belongs to: that of its service, those of the services that it
 /// accepts mesh connections for, and that of the mesh gateways.
 fn groups_of(service: &CatalogService) -> impl Iterator<Item = FoldedKey> + use<> {
     let of_kind = (*service.kind == *MESH_GATEWAY).then(|| kind_group(MESH_GATEWAY));
     let of_mesh = service.connect_service().map(connect_group).or(of_kind);
-    [Some(fold(&service.name)), of_mesh].into_iter().flatten()
+    let linked = service.linked_services().flat_map(|it| [connect_group(it), linked_group(it)]);
+    [Some(fold(&service.name)), of_mesh].into_iter().flatten().chain(Vec::from_iter(linked))
 }
 
 /// Returns the case-folded form of a name or ID, which the tables use.

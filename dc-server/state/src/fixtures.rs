@@ -10,6 +10,7 @@ use api::{
     acl::Secret,
     acl_record::{AclDefinition, Token},
     catalog::{CatalogNode, CatalogService, CheckStatus, HealthCheck, Registration},
+    config_entry::ConfigEntryDefinition,
     prepared_query::PreparedQueryDefinition,
     rpc::{
         KvOp, KvVerb, RequestId, TxnOp,
@@ -43,6 +44,11 @@ pub fn check(id: &str, status: CheckStatus) -> HealthCheck {
 
 pub fn register(registration: Registration) -> WriteOp {
     WriteOp::Register(registration.into())
+}
+
+/// Returns the command that sets a configuration entry.
+pub fn set_entry(json: &str) -> WriteOp {
+    WriteOp::ConfigSet { definition: ConfigEntryDefinition::parse(json).unwrap(), cas: None }
 }
 
 /// Returns the command that creates a token.

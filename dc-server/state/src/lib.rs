@@ -279,6 +279,7 @@ impl ReplicatedState {
         }
         let first_change = touched.catalog_parts.len();
         let applied = self.execute_with_author(index, command, op, touched)?;
+        self.catalog.link_gateways(&self.config_entries, touched);
         self.end_invalid_sessions(index, first_change, touched);
         let removed = self.coordinates.remove_deregistered(
             index,

@@ -258,6 +258,8 @@ pub enum LookupSubject {
     /// The result of a prepared query; [`crate::rpc::AnswerOutcome::Absent`] if the query does not
     /// exist.
     Query(PreparedQueryRun),
+    /// The services that the entry of a gateway links to it. Only as JSON.
+    GatewayServices(Text),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -373,12 +375,15 @@ pub struct Selection {
     #[serde(rename = "ic", default, skip_serializing_if = "Vec::is_empty")]
     pub ignored_checks: Vec<Text>,
     /// Whether to return the instances that accept mesh connections for the service: its proxies,
-    /// and native instances.
+    /// terminating gateways and native instances.
     #[serde(rename = "cn", default, skip_serializing_if = "std::ops::Not::not")]
     pub connect: bool,
     /// Whether the name in the lookup is that of a kind of gateways, not of a service.
     #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
     pub by_kind: bool,
+    /// See [`Selection::for_ingress`].
+    #[serde(rename = "in", default, skip_serializing_if = "std::ops::Not::not")]
+    pub ingress: bool,
     /// Whether to ignore resolvers, failover policies and drains.
     #[serde(rename = "nf", default, skip_serializing_if = "std::ops::Not::not")]
     pub no_failover: bool,
@@ -390,6 +395,14 @@ pub struct Selection {
     /// Whether to return WAN addresses.
     #[serde(rename = "wan", default, skip_serializing_if = "std::ops::Not::not")]
     pub wan: bool,
+}
+
+impl Selection {
+    /// Selects the ingress gateways of the service. They do not fail over with it: their own upstreams do.
+    pub fn for_ingress(self) -> Self {
+        // With `by_kind`, earlier versions find nothing, rather than the instances of the service.
+        Self { ingress: true, by_kind: true, no_failover: true, ..self }
+    }
 }
 
 /// Where the resolution of a service starts, for the targets of a discovery chain. Only lookups with

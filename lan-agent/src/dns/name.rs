@@ -7,6 +7,7 @@
 //! PORT.port.SERVICE.service[.DC].ZONE    instances with a port of this name; also written
 //!                                        SERVICE.service.PORT.port[.DC].ZONE
 //! SERVICE.connect[.DC].ZONE              instances that accept mesh connections for the service
+//! SERVICE.ingress[.DC].ZONE              ingress gateways of the service
 //! [TAG.]SERVICE.no-failover[.DC].ZONE    the same as `service`, without policies and drains
 //! QUERY.query[.DC].ZONE                  result of a prepared query; also written _QUERY._tcp.query
 //! HEX.addr[.DC].ZONE                     address that is encoded in the name
@@ -59,11 +60,19 @@ pub(super) struct ServiceQuestion {
     pub(super) tag: Option<Text>,
     /// Name of the port.
     pub(super) port: Option<Text>,
-    /// Whether to find the instances that accept mesh connections for the service.
-    pub(super) connect: bool,
-    pub(super) no_failover: bool,
+    pub(super) scope: ServiceScope,
     /// `None` for the local datacenter.
     pub(super) dc: Option<Datacenter>,
+}
+
+/// The instances that answer for a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ServiceScope {
+    Instances,
+    NoFailover,
+    /// Those that accept mesh connections for it.
+    Mesh,
+    Ingress,
 }
 
 /// Parses a name.
@@ -104,22 +113,21 @@ fn ends_with(labels: &[&[u8]], zone: &Name) -> bool {
 /// The label that defines the type of a name.
 enum NameKind {
     Node,
-    Service,
+    Service(ServiceScope),
     Address,
     Query,
-    Connect,
-    NoFailover,
     Virtual,
 }
 
 impl NameKind {
     fn of(label: &[u8]) -> Option<Self> {
-        let words: [(&[u8], NameKind); 7] = [
+        let words: [(&[u8], NameKind); 8] = [
             (b"node", NameKind::Node),
-            (b"service", NameKind::Service),
+            (b"service", NameKind::Service(ServiceScope::Instances)),
             (b"addr", NameKind::Address),
-            (b"connect", NameKind::Connect),
-            (b"no-failover", NameKind::NoFailover),
+            (b"connect", NameKind::Service(ServiceScope::Mesh)),
+            (b"ingress", NameKind::Service(ServiceScope::Ingress)),
+            (b"no-failover", NameKind::Service(ServiceScope::NoFailover)),
             (b"query", NameKind::Query),
             (b"virtual", NameKind::Virtual),
         ];
@@ -140,9 +148,11 @@ fn parse_in_zone(labels: &[&[u8]], kind: RecordType) -> Option<ZoneQuestion> {
         // `_web._tcp.consul`: RFC 2782 without `service`.
         None => (&labels[..=found], &labels[found + 1..]),
     };
-    let name_kind = name_kind.unwrap_or(NameKind::Service);
+    let name_kind = name_kind.unwrap_or(NameKind::Service(ServiceScope::Instances));
     let (port, after) = match (&name_kind, after) {
-        (NameKind::Service, [port, word, after @ ..]) if is_port(word) => (Some(*port), after),
+        (NameKind::Service(ServiceScope::Instances), [port, word, after @ ..]) if is_port(word) => {
+            (Some(*port), after)
+        }
         _ => (None, after),
     };
     let dc = datacenter(after)?;
@@ -151,15 +161,7 @@ fn parse_in_zone(labels: &[&[u8]], kind: RecordType) -> Option<ZoneQuestion> {
     }
     match name_kind {
         NameKind::Node => Some(ZoneQuestion::Node(join_labels(before)?, dc)),
-        NameKind::Service => service(before, port, dc).map(ZoneQuestion::Service),
-        NameKind::Connect => {
-            let service = service(before, None, dc)?;
-            Some(ZoneQuestion::Service(ServiceQuestion { connect: true, ..service }))
-        }
-        NameKind::NoFailover => {
-            let service = service(before, None, dc)?;
-            Some(ZoneQuestion::Service(ServiceQuestion { no_failover: true, ..service }))
-        }
+        NameKind::Service(scope) => service(before, port, scope, dc).map(ZoneQuestion::Service),
         NameKind::Virtual => Some(ZoneQuestion::Virtual(join_labels(before)?)),
         NameKind::Query => {
             let name = match before {
@@ -199,6 +201,7 @@ fn datacenter(labels: &[&[u8]]) -> Option<Option<Datacenter>> {
 fn service(
     labels: &[&[u8]],
     port: Option<&[u8]>,
+    scope: ServiceScope,
     dc: Option<Datacenter>,
 ) -> Option<ServiceQuestion> {
     if let [b"_", ..] | [_, b"_"] = labels {
@@ -216,14 +219,7 @@ fn service(
         _ => join_labels(labels).map(Some),
     };
     let port = joined(port.as_slice())?;
-    Some(ServiceQuestion {
-        name: join_labels(&[name])?,
-        tag: joined(&tag)?,
-        port,
-        connect: false,
-        no_failover: false,
-        dc,
-    })
+    Some(ServiceQuestion { name: join_labels(&[name])?, tag: joined(&tag)?, port, scope, dc })
 }
 
 /// Joins labels with dots; `None` if there are none or they are not UTF-8.
@@ -294,11 +290,16 @@ mod tests {
         match parse(&name, kind, &settings) {
             ParsedName::InZone(_, ZoneQuestion::Node(node, at)) => format!("node {node}{}", dc(at)),
             ParsedName::InZone(_, ZoneQuestion::Service(service)) => {
-                let ServiceQuestion { name, tag, port, connect, no_failover, dc: at } = service;
-                let failover = if no_failover { " without failover" } else { "" };
+                let ServiceQuestion { name, tag, port, scope, dc: at } = service;
+                let failover =
+                    if scope == ServiceScope::NoFailover { " without failover" } else { "" };
                 let tag = tag.map_or(String::new(), |tag| format!(" with {tag}"));
                 let port = port.map_or(String::new(), |port| format!(" port {port}"));
-                let kind = if connect { "mesh of" } else { "service" };
+                let kind = match scope {
+                    ServiceScope::Mesh => "mesh of",
+                    ServiceScope::Ingress => "ingress of",
+                    _ => "service",
+                };
                 format!("{kind} {name}{tag}{port}{failover}{}", dc(at))
             }
             ParsedName::InZone(_, ZoneQuestion::Query(name, at)) => {
@@ -356,6 +357,8 @@ mod tests {
             ("web.service.dc2.more.consul", "nothing"),
             ("web.service.b@d.consul", "nothing"),
             ("web.connect.consul", "mesh of web"),
+            ("web.ingress.dc2.consul", "ingress of web in dc2"),
+            ("ingress.service.consul", "service ingress"),
             ("web.virtual.consul", "virtual address of web"),
             ("web.connect.dc2.consul", "mesh of web in dc2"),
             ("web.query.consul", "query web"),

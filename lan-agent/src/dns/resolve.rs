@@ -33,7 +33,7 @@ use super::{
     aliases,
     answer::{AnswerContext, DnsReply},
     message::{self, Transport},
-    name::{self, ParsedName, ServiceQuestion, ZoneQuestion},
+    name::{self, ParsedName, ServiceQuestion, ServiceScope, ZoneQuestion},
     records::{LookupRecords, ServiceInstances},
     recursor::{RecursorClient, RecursorQuestion},
     request::DnsRequest,
@@ -241,7 +241,7 @@ impl DnsResolver {
             ZoneQuestion::Virtual(name) => {
                 let question = ServiceQuestion {
                     name: name.clone(),
-                    connect: true,
+                    scope: ServiceScope::Mesh,
                     ..self.server_question(None)
                 };
                 Ok(match instances(&*self.instances(context, &question).await?).all.is_empty() {
@@ -263,7 +263,7 @@ impl DnsResolver {
     /// Asks for the servers of a datacenter.
     fn server_question(&self, dc: Option<Datacenter>) -> ServiceQuestion {
         let name = self.servers.clone();
-        ServiceQuestion { name, tag: None, port: None, connect: false, no_failover: false, dc }
+        ServiceQuestion { name, tag: None, port: None, scope: ServiceScope::Instances, dc }
     }
 
     async fn instances(
@@ -271,14 +271,15 @@ impl DnsResolver {
         context: &AnswerContext<'_>,
         question: &ServiceQuestion,
     ) -> Result<Arc<LookupRecords>, RpcError> {
-        let ServiceQuestion { name, tag, connect, no_failover, dc, .. } = question;
+        let ServiceQuestion { name, tag, scope, dc, .. } = question;
         let passing = context.settings.only_passing;
         let tags = tag.iter().cloned().collect();
-        let selection = Selection {
-            tags,
-            connect: *connect,
-            no_failover: *no_failover,
-            ..Selection::default()
+        let tagged = Selection { tags, ..Selection::default() };
+        let selection = match scope {
+            ServiceScope::Instances => tagged,
+            ServiceScope::NoFailover => Selection { no_failover: true, ..tagged },
+            ServiceScope::Mesh => Selection { connect: true, ..tagged },
+            ServiceScope::Ingress => tagged.for_ingress(),
         };
         let lookup = lookup(LookupSubject::Health { service: name.clone(), passing }, selection);
         self.source.lookup(dc.as_ref(), lookup, context.settings).await

@@ -88,14 +88,7 @@ pub(super) async fn checks_in_state(cx: RequestContext) -> ApiResult {
 /// boolean values. With `connect`, `/v1/health/connect/:service`: the proxies of the service, and its
 /// native instances.
 pub(super) async fn service_health(cx: RequestContext, connect: bool) -> ApiResult {
-    let service = cx.name(MISSING_SERVICE)?;
-    let passing = match cx.query.get("passing") {
-        None => false,
-        Some("") => true,
-        Some(text) => boolean::parse(text)
-            .ok_or_else(|| RequestError::bad_request("Invalid value for ?passing"))?,
-    };
-    let (subject, selection) = (LookupSubject::Health { service, passing }, selection(&cx));
+    let (subject, selection) = (health_subject(&cx)?, selection(&cx));
     let no_failover = cx.query.has("no-failover");
     let target = TargetSelection {
         subset: cx.query.get("subset").filter(|name| !name.is_empty()).map(Text::from),
@@ -110,6 +103,23 @@ pub(super) async fn service_health(cx: RequestContext, connect: bool) -> ApiResu
     }
     let selection = Selection { connect, no_failover, target, ..selection };
     answer_selected(&cx, subject, selection, CachePolicy::IfRequested).await
+}
+
+/// `/v1/health/ingress/:service`: the ingress gateways that serve a service.
+pub(super) async fn ingress_health(cx: RequestContext) -> ApiResult {
+    let selection = selection(&cx).for_ingress();
+    answer_selected(&cx, health_subject(&cx)?, selection, CachePolicy::IfRequested).await
+}
+
+fn health_subject(cx: &RequestContext) -> Result<LookupSubject, RequestError> {
+    let service = cx.name(MISSING_SERVICE)?;
+    let passing = match cx.query.get("passing") {
+        None => false,
+        Some("") => true,
+        Some(text) => boolean::parse(text)
+            .ok_or_else(|| RequestError::bad_request("Invalid value for ?passing"))?,
+    };
+    Ok(LookupSubject::Health { service, passing })
 }
 
 /// `/v1/federation/serves/:service`, for health checks of load balancers: 200 if lookups in this

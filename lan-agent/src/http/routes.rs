@@ -138,6 +138,9 @@ fn catalog_endpoints() -> Router<Arc<HttpState>> {
             answer_named_lookup(cx, MISSING_SERVICE, LookupSubject::Service, IfRequested)
         };
         "/v1/catalog/connect/*" => GET ByOperation lookup::mesh_service;
+        "/v1/catalog/gateway-services/*" => GET ByOperation |cx| {
+            answer_named_lookup(cx, "Missing gateway name", LookupSubject::GatewayServices, IfRequested)
+        };
         "/v1/health/node/*" => GET ByOperation |cx| {
             answer_named_lookup(cx, MISSING_NODE, LookupSubject::NodeChecks, Never)
         };
@@ -147,6 +150,7 @@ fn catalog_endpoints() -> Router<Arc<HttpState>> {
         "/v1/health/state/*" => GET ByOperation lookup::checks_in_state;
         "/v1/health/service/*" => GET ByOperation |cx| lookup::service_health(cx, false);
         "/v1/health/connect/*" => GET ByOperation |cx| lookup::service_health(cx, true);
+        "/v1/health/ingress/*" => GET ByOperation lookup::ingress_health;
         "/v1/config" => PUT ByOperation config::put;
         "/v1/config/", "/v1/config/{*entry}" =>
             GET ByOperation config::get, DELETE ByOperation config::delete;

@@ -20,10 +20,8 @@ const LEGACY_ACL_ENDPOINTS: [&str; 7] = [
 ];
 
 /// Path prefixes and the features that they belong to.
-const FEATURES: [(&str, &str); 8] = [
-    ("/v1/catalog/gateway-services/", "lookups of the services of a gateway"),
+const FEATURES: [(&str, &str); 6] = [
     ("/v1/exported-services", "cluster peering"),
-    ("/v1/health/ingress/", "lookups of ingress gateways"),
     ("/v1/internal/", "this internal endpoint of Consul"),
     ("/v1/namespace", "namespaces"),
     ("/v1/operator/area", "network areas"),

@@ -260,6 +260,7 @@ impl Requests {
         fs::write(dir.join("method.json"), &auth_method).unwrap();
         fs::write(dir.join("entry.json"), entry.to_string()).unwrap();
         fs::write(dir.join("ca.json"), r#"{"Provider":"consul"}"#).unwrap();
+        link_gateway(&cluster.agents[SERVER].client()).await;
         let tokens = create_tokens(&cluster.agents[SERVER].client(), rows).await;
         Self { cluster, agent: CLIENT, tokens, id: String::new(), auth_method }
     }
@@ -331,6 +332,18 @@ impl Requests {
         let unfinished = Reply { succeeded: max == STREAM_TIME, text, marked: None };
         timeout(max, answer).await.unwrap_or(unfinished)
     }
+}
+
+/// Writes the entry of the ingress gateway `door`, and waits until dc2 knows it.
+async fn link_gateway(server: &Client) {
+    let listener = json!({ "Port": 80, "Services": [{ "Name": "billing" }] });
+    let entry = json!({ "Kind": "ingress-gateway", "Name": "door", "Listeners": [listener] });
+    acl::write(server, "/v1/config", entry.to_string()).await;
+    let path = format!("/v1/config/ingress-gateway/door?dc=dc2&token={}", acl::MANAGEMENT);
+    until(timeouts::CHANGE, "dc2 knows the entry", async || {
+        server.json(&path).await.map(drop).map_err(|error| format!("{error:#}"))
+    })
+    .await;
 }
 
 /// Creates the tokens for all rows, and waits until dc2 knows them.

@@ -59,6 +59,9 @@ pub struct ReplicationBatch {
     pub catalog: catalog::CatalogDiff,
     #[serde(rename = "k", default)]
     pub kv: kv::KvDiff,
+    /// All links of gateways, if they are newer than those of the mirror.
+    #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
+    pub gateways: Option<catalog::GatewayLinks>,
     /// Whether the responding server has an older state than the mirror. The batch is empty then.
     #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
     pub behind: bool,
@@ -87,6 +90,8 @@ impl ReplicationBatch {
             return Self { created_ms, behind: true, ..Self::default() };
         }
         let kv = state.kv().diff(&feed.prefixes, kv, len_aim);
+        let known = feed.gateways.map(|index| if same_datacenter { index } else { 0 });
+        let gateways = has_newer_links(newest, known).then(|| newest.gateways().clone());
         let batch = |since, version, after, catalog| Self {
             created_ms,
             since,
@@ -94,6 +99,7 @@ impl ReplicationBatch {
             after,
             catalog,
             kv,
+            gateways,
             ..Self::default()
         };
         let catalog_at = |version| match version {
@@ -170,7 +176,12 @@ impl ReplicationBatch {
 
 /// Returns when there are changes for a mirror.
 async fn changed(view: &StateView, feed: &FeedRequest) {
-    let tables = [CatalogPart::Nodes, CatalogPart::Instances, CatalogPart::Checks(None)];
+    let tables = [
+        CatalogPart::Nodes,
+        CatalogPart::Instances,
+        CatalogPart::Checks(None),
+        CatalogPart::Gateways,
+    ];
     let prefixes = feed.prefixes.iter().map(|prefix| WatchTopic::Prefix(prefix.as_str().into()));
     let topics = tables.into_iter().map(WatchTopic::Catalog).chain(prefixes).collect();
     let watch = view.watches().watch(topics);
@@ -186,5 +197,10 @@ async fn changed(view: &StateView, feed: &FeedRequest) {
 fn has_changes(state: &ReplicatedState, feed: &FeedRequest) -> bool {
     state.clock().created_ms() != feed.created_ms
         || state.catalog().version() > feed.catalog
+        || has_newer_links(state.catalog(), feed.gateways)
         || state.kv().changed_since(&feed.prefixes, feed.kv_index)
+}
+
+fn has_newer_links(catalog: &Catalog, known: Option<u64>) -> bool {
+    known.is_some_and(|index| catalog.gateways().index() > index)
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use api::rpc::{FeedRequest, feed::FeedPage};
 use state::{
     ChangeSet, ReplicatedState,
-    catalog::Catalog,
+    catalog::{Catalog, CatalogPart, GatewayLinks},
     clock::ReplicatedClock,
     kv::{self, KvTable},
 };
@@ -38,6 +38,7 @@ pub struct Replica {
 struct ReplicaState {
     created_ms: u64,
     catalog: Catalog,
+    gateways: GatewayLinks,
     kv: KvTable,
     progress: kv::KvProgress,
 }
@@ -113,7 +114,7 @@ impl Replica {
         let prefixes = self.prefixes.clone();
         let (state, since, page) = match &self.pending {
             None if self.needs_full_copy => {
-                return FeedRequest { prefixes, ..FeedRequest::default() };
+                return FeedRequest { prefixes, gateways: Some(0), ..FeedRequest::default() };
             }
             None => (&self.complete, self.complete.catalog.version(), None),
             Some(update) => (&update.state, update.base.version(), update.page.clone()),
@@ -125,6 +126,7 @@ impl Replica {
             prefixes,
             kv_index: state.progress.index,
             kv_reaped: state.progress.reaped,
+            gateways: Some(state.gateways.index()),
         }
     }
 
@@ -176,6 +178,7 @@ impl Replica {
             && batch.since == request.catalog
             && catalog_unchanged
             && kv_unchanged
+            && batch.gateways.is_none()
         {
             self.complete.progress = batch.kv.upto();
             return Ok(BatchOutcome::Unchanged { as_of });
@@ -196,6 +199,10 @@ impl Replica {
             WakeScope::Affected(changes) => changes,
             WakeScope::All | WakeScope::Replaced => &mut unused,
         };
+        if let Some(gateways) = batch.gateways {
+            update.state.gateways = gateways;
+            changes.catalog_parts.push(CatalogPart::Gateways);
+        }
         let last = batch.catalog.last().cloned();
         update.state.catalog.patch(batch.catalog, changes)?;
         update.state.progress = batch.kv.upto();
@@ -275,9 +282,9 @@ impl Replica {
 impl ReplicaState {
     /// Returns the state in the form that queries use.
     fn state(&self) -> ReplicatedState {
-        let applied = self.catalog.version().max(self.kv.index());
-        let (catalog, kv, clock) =
-            (self.catalog.clone(), self.kv.clone(), ReplicatedClock::created_at(self.created_ms));
+        let catalog = self.catalog.clone().with_gateways(self.gateways.clone());
+        let applied = catalog.last_change().max(self.kv.index());
+        let (kv, clock) = (self.kv.clone(), ReplicatedClock::created_at(self.created_ms));
         ReplicatedState::from_parts(applied, clock, kv, catalog, Default::default())
     }
 }

@@ -285,3 +285,19 @@ fn invalid_batches_are_rejected() {
     };
     assert!(ReplicationBatch::decode(&bomb).is_err());
 }
+
+#[test]
+fn a_mirror_follows_the_links_of_gateways() {
+    let (mut source, mut replica) = (SourceDatacenter::new(1_000_000), Replica::new(prefixes()));
+    for services in [r#"[{"Name":"db"}]"#, r#"[{"Name":"*"}]"#, "[]"] {
+        let entry = format!(r#"{{"Kind":"terminating-gateway","Name":"g","Services":{services}}}"#);
+        source.write(&state::fixtures::set_entry(&entry));
+        source.apply(0, 1);
+        let of_earlier_version = FeedRequest { gateways: None, ..replica.next_request() };
+        assert_eq!(source.batch_for(0, &of_earlier_version, PAGE_LEN).gateways, None);
+        let batch = source.batch_for(0, &replica.next_request(), PAGE_LEN);
+        replica.apply(batch, Default::default()).unwrap();
+        assert_eq!(replica.state().catalog(), source.servers[0].state.catalog());
+        assert_eq!(source.batch_for(0, &replica.next_request(), PAGE_LEN).gateways, None);
+    }
+}

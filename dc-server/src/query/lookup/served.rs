@@ -122,7 +122,10 @@ impl ServedPart {
 
 impl<'a> FoundPart<'a> {
     fn selected(&self) -> impl Iterator<Item = PlacedInstance<'a>> {
-        self.instances.iter().copied().filter(|it| self.selector.is_selected(it))
+        self.instances
+            .iter()
+            .copied()
+            .filter(|it| self.selector.is_terminating(it) || self.selector.is_selected(it))
     }
 
     fn instances_body(&self) -> Bytes {

@@ -293,7 +293,9 @@ fn filter(subject: &LookupSubject) -> &'static str {
     match subject {
         LookupSubject::Nodes => "Meta contains x or Node == b",
         LookupSubject::Node(_) | LookupSubject::NodeServices(_) => "Port == 80 or Tags is empty",
-        LookupSubject::Address(_) | LookupSubject::Query(_) => "",
+        LookupSubject::Address(_) | LookupSubject::GatewayServices(_) | LookupSubject::Query(_) => {
+            ""
+        }
         LookupSubject::Services | LookupSubject::Service(_) => {
             "NodeMeta contains x or ServiceTags is empty"
         }
@@ -307,7 +309,11 @@ fn filter(subject: &LookupSubject) -> &'static str {
 }
 
 /// Tells whether a change would wake a blocking query.
-fn is_woken(state: &ReplicatedState, operation: &Operation, touched: &ChangeSet) -> bool {
+pub(super) fn is_woken(
+    state: &ReplicatedState,
+    operation: &Operation,
+    touched: &ChangeSet,
+) -> bool {
     let watches = WatchRegistry::default();
     let watch = watches.watch(topics(state, operation));
     let mut changed = watch.changed();

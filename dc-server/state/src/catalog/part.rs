@@ -32,6 +32,8 @@ pub enum CatalogPart {
     ServiceChecks(FoldedKey),
     /// The checks with this status, or all checks.
     Checks(Option<CheckStatus>),
+    /// The links between gateways and services.
+    Gateways,
 }
 
 /// The indexes of the parts that belong to no single node or service.
@@ -107,7 +109,7 @@ impl CatalogIndexes {
         match part {
             CatalogPart::Nodes => &mut self.nodes,
             CatalogPart::Names => &mut self.names,
-            CatalogPart::Instances => &mut self.instances,
+            CatalogPart::Gateways | CatalogPart::Instances => &mut self.instances,
             CatalogPart::Checks(None) => &mut self.checks,
             CatalogPart::Checks(Some(CheckStatus::Passing)) => &mut self.passing,
             CatalogPart::Checks(Some(CheckStatus::Warning)) => &mut self.warning,
@@ -148,6 +150,7 @@ impl Catalog {
             CatalogPart::Service(key) => self.groups.get(key).map(|group| group.index),
             CatalogPart::Health(key) => self.groups.get(key).map(|group| group.health_index),
             CatalogPart::ServiceChecks(key) => self.groups.get(key).map(|group| group.checks_index),
+            CatalogPart::Gateways => Some(self.gateways.index()),
             _ => None,
         };
         own_index.unwrap_or_else(|| self.indexes.get(part))

@@ -220,6 +220,7 @@ impl Catalog {
             hosts: hosts.collect(),
             groups: groups.collect(),
             indexes: CatalogIndexes::all_at(index),
+            gateways: Default::default(),
             ..self.clone()
         }
     }

@@ -64,6 +64,7 @@ fn part_lines(catalog: &Catalog, part: &CatalogPart) -> Vec<String> {
         CatalogPart::NodeChecks(name) => {
             catalog.host(name).map_or_else(Vec::new, |host| checks(host, host.checks().collect()))
         }
+        CatalogPart::Gateways => Vec::new(),
         CatalogPart::Names => {
             let tags = |tags: Vec<_>| tags.into_iter().cloned().collect::<Vec<_>>().join(",");
             let names = catalog.names().iter();

@@ -72,6 +72,7 @@ impl<M: DeserializeOwned> SnapshotDecoder<M> {
         state.kv.restore_indexes(header.kv_index, header.kv_reaped);
         state.catalog.restore_indexes(header.catalog);
         state.config_entries.restore_indexes(header.config_entries);
+        state.catalog.link_gateways(&state.config_entries, &mut Default::default());
         state.queries.restore_index(header.queries_index);
         state.coordinates.restore_index(header.coordinates_index);
         state.sessions.restore_index(header.sessions_index.map_or(0, NonZeroU64::get));

@@ -33,6 +33,13 @@ impl ServiceProxy {
         self.value(pointer).and_then(Value::as_str).unwrap_or_default()
     }
 
+    /// Returns a copy in which a field has this value.
+    pub fn with(&self, name: &str, value: Value) -> Self {
+        let mut fields = self.value("").and_then(Value::as_object).cloned().unwrap_or_default();
+        fields.insert(name.to_owned(), value);
+        Self::new(fields.into())
+    }
+
     /// Returns the size of all texts in bytes.
     pub(super) fn text_len(&self) -> usize {
         self.0.as_deref().map_or(0, texts_len)

@@ -8,6 +8,7 @@ use super::{
     CONNECT_PROXY, Field, FieldValue, ServiceProxy, StrMap, Text, WAN_ADDRESS_TAG, is_empty, sum,
     texts_len,
 };
+use crate::config_entry::TERMINATING_GATEWAY;
 
 /// Most bytes of one instance that its checks may repeat in answers.
 const REPEATED_LEN_MAX: usize = 4 * 1024 * 1024;
@@ -161,6 +162,13 @@ impl CatalogService {
             CONNECT_PROXY => Some(self.proxy.text("/DestinationServiceName")),
             _ => self.connect_native.then_some(&*self.name),
         }
+    }
+
+    /// Returns the services that a terminating gateway names in its registration, instead of an entry.
+    pub fn linked_services(&self) -> impl Iterator<Item = &str> {
+        let is_gateway = *self.kind == *TERMINATING_GATEWAY;
+        let names = is_gateway.then(|| self.proxy.value("/LinkedServices")?.as_array()).flatten();
+        names.into_iter().flatten().filter_map(|name| name.as_str())
     }
 
     /// Returns the service as it is shown. It keeps its address if it has no WAN address.

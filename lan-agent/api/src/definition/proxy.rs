@@ -9,9 +9,12 @@ use serde_json::Value;
 use super::DefinitionError;
 use crate::{
     catalog::{CONNECT_PROXY, CatalogService, ServiceProxy},
+    config_entry::TERMINATING_GATEWAY,
+    intention::WILDCARD,
     json_record::{
         FieldType::{
-            Any, FixedFlag, FixedObject, Flag, Name, ObjectList, SmallNumber, Text, TextOr,
+            Any, FixedFlag, FixedObject, Flag, Name, ObjectList, SmallNumber, Text, TextList,
+            TextOr,
         },
         ObjectSchema, RecordFields,
     },
@@ -34,6 +37,7 @@ pub(crate) const PROXY: ObjectSchema = &[
     ("Upstreams", ObjectList(UPSTREAM)),
     ("MeshGateway", FixedObject(MESH_GATEWAY)),
     ("Expose", FixedObject(EXPOSE)),
+    ("LinkedServices", TextList),
 ];
 
 const UPSTREAM: ObjectSchema = &[
@@ -80,6 +84,12 @@ pub(super) fn read(
 pub(super) fn validate(service: &CatalogService) -> Result<(), DefinitionError> {
     let invalid = |message: &str| Err(DefinitionError::invalid(message));
     let kind = &*service.kind;
+    if service.proxy.value("/LinkedServices").is_some() && kind != TERMINATING_GATEWAY {
+        return invalid("Proxy.LinkedServices is only valid for a terminating-gateway");
+    }
+    if service.linked_services().any(|name| name.is_empty() || name == WILDCARD) {
+        return invalid("Proxy.LinkedServices must name services: use an entry for the wildcard");
+    }
     match kind {
         CONNECT_PROXY => {
             if service.proxy.text("/DestinationServiceName").trim().is_empty() {

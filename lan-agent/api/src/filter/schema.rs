@@ -113,7 +113,9 @@ impl FilterSchema {
         Some(match subject {
             LookupSubject::Nodes => FilterSchema::Nodes,
             LookupSubject::Node(_) | LookupSubject::NodeServices(_) => FilterSchema::Services,
-            LookupSubject::Address(_) | LookupSubject::Query(_) => return None,
+            LookupSubject::Address(_)
+            | LookupSubject::GatewayServices(_)
+            | LookupSubject::Query(_) => return None,
             LookupSubject::Services | LookupSubject::Service(_) => FilterSchema::ServiceNodes,
             LookupSubject::NodeChecks(_)
             | LookupSubject::ServiceChecks(_)

@@ -32,6 +32,9 @@ pub struct FeedRequest {
     /// Index up to which tombstones had been reaped at the last answer that contained deletions.
     #[serde(rename = "r", default)]
     pub kv_reaped: u64,
+    /// Index of the mirrored links of gateways; `None` from versions that do not mirror them.
+    #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
+    pub gateways: Option<u64>,
 }
 
 /// A page of the changes up to a version of the catalog.

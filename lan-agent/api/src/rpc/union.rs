@@ -64,6 +64,7 @@ impl UnionLookup {
             | LookupSubject::Node(_)
             | LookupSubject::NodeServices(_)
             | LookupSubject::Address(_)
+            | LookupSubject::GatewayServices(_)
             | LookupSubject::Query(_) => false,
         }
     }

@@ -190,6 +190,7 @@ impl CatalogModel {
                     .collect()
             }
             CatalogPart::NodeChecks(name) => self.checks_on(name, |_| true),
+            CatalogPart::Gateways => Vec::new(),
             CatalogPart::Names => self.names(),
             CatalogPart::Instances => nodes
                 .iter()

@@ -176,7 +176,15 @@ fn deregistration_encoding_is_stable() {
 fn feed_encoding_is_stable() {
     let page = Some(FeedPage { version: 9, after: "n1".into() });
     let prefixes = vec!["config/".to_owned()];
-    let feed = FeedRequest { created_ms: 5, catalog: 7, page, prefixes, kv_index: 8, kv_reaped: 3 };
+    let feed = FeedRequest {
+        created_ms: 5,
+        catalog: 7,
+        page,
+        prefixes,
+        kv_index: 8,
+        kv_reaped: 3,
+        gateways: None,
+    };
     let feed =
         RpcRequest { max_stale: Some(Duration::from_secs(2)), ..request(Operation::Feed(feed)) };
     expect![[r#"
@@ -680,6 +688,7 @@ fn operations() -> impl Strategy<Value = Operation> {
         any::<(u64, u64, Vec<String>)>().prop_map(|(born_ms, catalog, prefixes)| {
             let prefixes = prefixes.into_iter().take(PREFIXES_MAX).collect();
             Operation::Feed(FeedRequest {
+                gateways: None,
                 created_ms: born_ms,
                 catalog,
                 prefixes,

@@ -264,7 +264,9 @@ impl CatalogInstance {
     pub fn with_destination(&self, service: &str) -> Self {
         let mut record = IndexedRecord::clone(&self.record);
         record.value.kind = CONNECT_PROXY.into();
-        record.value.proxy = record.value.proxy.with("DestinationServiceName", service.into());
+        let proxy = record.value.proxy.with("DestinationServiceName", service.into());
+        // Callers distinguish it from a sidecar by this.
+        record.value.proxy = proxy.with("LinkedServices", vec![service].into());
         Self { record: Arc::new(record), checks: self.checks.clone() }
     }
 }

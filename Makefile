@@ -11,12 +11,14 @@
 # make fix               format the code and apply the fixes that clippy suggests
 # make soak              run all simulations with fresh seeds for MINUTES (30)
 # make seed              repeat the simulation TEST with SEED
+# make reference         write the generated pages in docs/reference
 # make add-release       record the stored data and the interface of the release COMMIT
 #
 # The parts of release-check. BINARY is the program to test; default: the one that `make test` builds.
 # make clients           test with third-party clients: py-consul, python-consul, Consul's command line, dig, HAProxy,
-#                        Traefik, Patroni with PostgreSQL, the DNS servers of docs/use/dns.md, and the commands
+#                        Traefik, Nomad, Patroni with PostgreSQL, the DNS servers of docs/use/dns.md, and the commands
 #                        of docs/start/three-datacenters.md with Prometheus
+# make guides            run the commands of the guides
 # make migration-test    move a datacenter from Consul to Causeway and back, with the commands of docs/start/migration.md
 # make upgrade-test      upgrade from each release under load, and open its data
 # make alerts            trigger every alert of docs/examples
@@ -42,7 +44,7 @@ export PYTHONDONTWRITEBYTECODE := 1
 
 .PHONY: demo release dist build envoy nextest check test release-check verify fmt clippy doc python generated shellcheck \
 	deny fix soak seed add-release tested static clients migration-test upgrade-test alerts containers dist-test fuzz \
-	advisories optimized bench drills screenshots
+	advisories optimized bench drills screenshots guides reference
 
 # Without incremental state and assertions, so that the first build is short.
 demo: export CARGO_INCREMENTAL = 0
@@ -138,6 +140,9 @@ seed: nextest
 	$(if $(and $(TEST),$(SEED)),,$(error name the test and the seed: make seed TEST=... SEED=...))
 	SEED=$(SEED) $(CARGO) nextest run --locked --workspace --lib --test simulation --profile soak --no-capture $(TEST)
 
+reference: build nextest
+	UPDATE=1 $(CARGO) nextest run --locked --workspace --test processes reference::
+
 add-release: nextest
 	@tests/add_release.sh $(COMMIT)
 
@@ -151,11 +156,15 @@ ifeq ($(BINARY),)
 endif
 
 # CONSUL is the path of Consul's program. Default: fetch it.
-clients: tested
+clients: tested envoy
 	@tests/install.sh clients
 	$(if $(CONSUL),,tests/bench/get_peers.sh consul)
-	set -e; for script in run failover traefik dns_forwarding setup acl locks exec mesh consul_snapshot patroni patroni_sites; do \
+	set -e; for script in run failover traefik dns_forwarding setup acl locks exec mesh consul_snapshot patroni patroni_sites nomad; do \
 		echo "tests/clients/$$script.sh"; tests/clients/$$script.sh $(TESTED); done
+
+guides: tested
+	@tests/install.sh clients
+	tests/guides.py $(TESTED)
 
 migration-test: tested
 	@tests/install.sh migration

@@ -47,6 +47,12 @@ conda_forge() { # PROGRAM VERSION
   mkdir -p "$tools/bin" && ln -sf "../$1/bin/$1" "$tools/bin/$1"
 }
 
+required() { # PROGRAM VERSION
+  conda_forge "$@" && return
+  echo "$0: $1 is missing: put it into PATH, or install micromamba, which gets it from conda-forge" >&2
+  exit 1
+}
+
 python() {
   [ "$(cat "$tools/python/packages" 2>/dev/null)" != "${python_packages[*]}" ] || return 0
   python3 -c 'import ensurepip' 2>/dev/null || debian python3-venv
@@ -67,17 +73,13 @@ for group; do
     clients)
       debian curl:curl dig:bind9-dnsutils dnsmasq:dnsmasq-base haproxy:haproxy ip:iproute2 jq:jq named:bind9 \
         openssl:openssl patroni:patroni prometheus:prometheus unbound:unbound postgresql python3-consul python3-venv
-      conda_forge traefik 3.7 || {
-        echo "$0: traefik is missing: put it into PATH, or install micromamba, which gets it from conda-forge" >&2
-        exit 1
-      }
+      debian containernetworking-plugins iptables:iptables
+      required traefik 3.7
+      required nomad 1.11
       ;;
     migration)
       debian curl:curl ip:iproute2 nft:nftables openssl:openssl
-      conda_forge vault 2.0 || {
-        echo "$0: vault is missing: put it into PATH, or install micromamba, which gets it from conda-forge" >&2
-        exit 1
-      }
+      required vault 2.0
       ;;
     alerts) debian prometheus:prometheus ;;
     containers) docker compose version >/dev/null 2>&1 || debian docker:docker.io docker-compose:docker-compose ;;

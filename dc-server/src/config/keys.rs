@@ -142,7 +142,7 @@ impl ConfigKey {
     }
 
     /// Returns the flag of `causeway agent` that sets the key.
-    pub(super) fn command_line_flag(&self) -> Option<Flag> {
+    pub fn command_line_flag(&self) -> Option<Flag> {
         let (usage, about) = self.flag?;
         Some(match usage.split_once('=') {
             Some((name, takes)) => Flag::value(name, takes, about),
@@ -185,6 +185,9 @@ pub(super) const OBSOLETE: &str = "current versions of Consul ignore it as well"
 pub(super) const NO_CLOUD: &str = "Causeway does not support HashiCorp Cloud Platform";
 pub(super) const CONSUL_INTERNAL: &str = "it configures an internal component of Consul";
 pub(super) const ALWAYS_TLS: &str = "connections between agents always use mutual TLS";
+pub(super) const WAN_GATEWAYS: &str = "Causeway has its own gateways between datacenters. Run 'causeway gateway -datacenter=DC \
+    -server=NAME=ADDRESS' in each one, and set federation { gateways = [\"OWN_GATEWAY:8302\"] } and \
+    retry_join_wan = [\"PRIMARY_GATEWAY:8302\"] on the servers";
 /// Help of flags for settings without effect.
 pub(super) const IGNORED_FLAG: &str = "Accepted and ignored.";
 

@@ -4,7 +4,7 @@ use super::keys::{
     CONSUL_INTERNAL, ConfigKey, ENTERPRISE, IGNORED_FLAG, NO_CLOUD, NO_ENVOY, NOT_IMPLEMENTED,
     OBSOLETE,
     ValueKind::{Block, Bool, Float, Integer, Raw, Secret, Text, TextList, Time},
-    ignored,
+    WAN_GATEWAYS, ignored,
 };
 
 pub(super) const KEYS: &[ConfigKey] = &[
@@ -100,9 +100,9 @@ pub(super) const KEYS: &[ConfigKey] = &[
     ignored("xds", Block, NO_ENVOY),
     ignored("xds.update_max_per_second", Float, NO_ENVOY),
     ignored("enable_xds_load_balancing", Bool, NO_ENVOY),
-    ignored("primary_gateways", TextList, NOT_IMPLEMENTED)
+    ignored("primary_gateways", TextList, WAN_GATEWAYS)
         .flag("primary-gateway=address", IGNORED_FLAG),
-    ignored("primary_gateways_interval", Time, NOT_IMPLEMENTED),
+    ignored("primary_gateways_interval", Time, "use retry_interval_wan"),
     ignored(
         "enable_central_service_config",
         Bool,

@@ -1,4 +1,4 @@
-# Alerts for a federation. docs/operate/servers.md explains each alert and what to do; `make alerts` tests them.
+# Alerts for a federation. docs/reference/alerts.md explains each alert and what to do; `make alerts` tests them.
 #
 # The label `datacenter` is the datacenter that reports a metric, `dc` the datacenter that the metric describes.
 # `or` adds former names of metrics, for agents of earlier versions.

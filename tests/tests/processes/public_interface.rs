@@ -3,6 +3,8 @@
 //! `tests/interface/RELEASE` describes them; `tests/add_release.sh` records it. New ones may be added at
 //! any time. Each release is compared on its own cluster, with the requests that it has answered.
 
+mod reference;
+
 use std::{
     collections::BTreeSet,
     env, fs,

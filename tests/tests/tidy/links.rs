@@ -1,6 +1,12 @@
-//! Every link between the pages of the documentation leads to an existing file and heading.
+//! Every link to a page of the documentation leads to an existing file and heading: in pages, messages, help and comments.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{fs, path::Path};
+
+use crate::{assert_none, files, root};
+
+/// The folders of the guides, and how many words they may have together.
+const GUIDES: [&str; 5] = ["start", "failover", "use", "mesh", "operate"];
+const GUIDE_WORDS_MAX: usize = 35_000;
 
 /// Returns the anchor that GitHub gives a heading.
 fn anchor(heading: &str) -> String {
@@ -26,32 +32,72 @@ fn links(page: &str) -> impl Iterator<Item = &str> {
     page.split("](").skip(1).filter_map(|rest| rest.split(')').next())
 }
 
+fn read(path: &str) -> String {
+    String::from_utf8_lossy(&fs::read(root().join(path)).unwrap()).into_owned()
+}
+
+fn pages() -> impl Iterator<Item = String> {
+    files().into_iter().filter(|path| path.ends_with(".md"))
+}
+
+/// Tells whether the target of a link in the page `from` exists.
+fn exists(from: &Path, link: &str) -> bool {
+    let (file, heading) = link.split_once('#').unwrap_or((link, ""));
+    let target = if file.is_empty() { from.to_owned() } else { from.with_file_name(file) };
+    if heading.is_empty() {
+        return target.exists();
+    }
+    fs::read_to_string(target)
+        .is_ok_and(|page| anchors(&prose(&page)).iter().any(|it| it == heading))
+}
+
 #[test]
 fn links_in_the_documentation_lead_to_existing_headings() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let mut paths = vec![root.join("README.md"), root.join("CHANGELOG.md")];
-    let docs = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
-    paths.extend(docs.filter(|path| path.extension().is_some_and(|it| it == "md")));
-    let read = |path: &Path| prose(&fs::read_to_string(path).unwrap());
-    let pages: BTreeMap<_, _> =
-        paths.iter().map(|path| (path.canonicalize().unwrap(), read(path))).collect();
     let mut broken = Vec::new();
-    for (path, text) in &pages {
-        for link in links(text).filter(|link| !link.contains("://")) {
-            let (file, heading) = link.split_once('#').unwrap_or((link, ""));
-            let target = match file {
-                "" => Ok(path.clone()),
-                file => path.parent().unwrap().join(file).canonicalize(),
-            };
-            let is_valid = target.is_ok_and(|target| {
-                let page = pages.get(&target);
-                heading.is_empty()
-                    || page.is_some_and(|page| anchors(page).iter().any(|it| it == heading))
-            });
-            if !is_valid {
-                broken.push(format!("{}: {link}", path.file_name().unwrap().display()));
+    for path in pages() {
+        for link in links(&prose(&read(&path))).filter(|link| !link.contains("://")) {
+            if !exists(&root().join(&path), link) {
+                broken.push(format!("{path}: no such file or heading: {link}"));
             }
         }
     }
-    assert!(broken.is_empty(), "links to missing files or headings:\n  {}", broken.join("\n  "));
+    assert_none(broken);
+}
+
+#[test]
+fn pages_that_other_files_name_exist() {
+    let mut broken = Vec::new();
+    for path in files().iter().filter(|path| !path.starts_with("tests/corpus/")) {
+        let text = read(path);
+        for (start, _) in text.match_indices("docs/") {
+            let mut words =
+                text[start..].split(|c: char| !c.is_alphanumeric() && !"/.#-_".contains(c));
+            let link = words.next().unwrap().trim_end_matches('.');
+            if link.contains(".md") && !exists(&root().join("README.md"), link) {
+                broken.push(format!("{path}: no such file or heading: {link}"));
+            }
+        }
+    }
+    assert_none(broken);
+}
+
+#[test]
+fn contents_list_every_page() {
+    let contents = read("docs/README.md");
+    let listed: Vec<&str> = links(&contents).chain(["README.md"]).collect();
+    let missing =
+        pages().filter(|it| it.strip_prefix("docs/").is_some_and(|it| !listed.contains(&it)));
+    assert_none(missing.map(|path| format!("docs/README.md: add a link to {path}")).collect());
+}
+
+#[test]
+fn guides_are_short() {
+    let guides =
+        pages().filter(|path| path.split('/').nth(1).is_some_and(|it| GUIDES.contains(&it)));
+    let text: String = guides.map(|path| read(&path)).collect();
+    let words = text.split_whitespace().filter(|word| word.contains(char::is_alphanumeric)).count();
+    assert!(
+        words <= GUIDE_WORDS_MAX,
+        "the guides have {words} words: move details to docs/reference"
+    );
 }

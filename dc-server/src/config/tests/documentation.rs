@@ -1,11 +1,13 @@
 //! The configuration files and entries in the documentation are valid, and those in docs/start/three-datacenters.md are secure.
 
+use std::fs;
+
 use super::*;
 
-const SETUP: &str = include_str!("../../../../docs/start/three-datacenters.md");
-const CONFIG_ENTRIES: &str = include_str!("../../../../docs/reference/entries.md");
-const MESH: &str = include_str!("../../../../docs/mesh/introduction.md");
-const FAILOVER: &str = include_str!("../../../../docs/failover/policies.md");
+const SETUP: &str = "docs/start/three-datacenters.md";
+const CONFIG_ENTRIES: &str = "docs/reference/entries.md";
+const MESH: &str = "docs/mesh/introduction.md";
+const FAILOVER: &str = "docs/failover/policies.md";
 
 /// The file that the commands of the page create for each datacenter.
 const DATACENTER: &str = r#"
@@ -15,9 +17,10 @@ const DATACENTER: &str = r#"
 "#;
 
 /// Returns the example in a page that begins with this text.
-fn example(page: &'static str, beginning: &str) -> &'static str {
+fn example(path: &str, beginning: &str) -> String {
+    let page = fs::read_to_string(format!("{}/../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
     let start = page.find(&format!("```hcl\n{beginning}\n")).unwrap() + "```hcl\n".len();
-    page[start..].split("```").next().unwrap()
+    page[start..].split("```").next().unwrap().to_owned()
 }
 
 #[test]
@@ -25,7 +28,11 @@ fn configurations_in_the_documentation_are_valid_and_secure() {
     let [agent, server, service] =
         ["# agent.hcl", "# server.hcl", "# web.hcl"].map(|name| example(SETUP, name));
     for last in [server, service] {
-        let files = [("agent.hcl", agent), ("datacenter.hcl", DATACENTER), ("last.hcl", last)];
+        let files = [
+            ("agent.hcl", agent.as_str()),
+            ("datacenter.hcl", DATACENTER),
+            ("last.hcl", last.as_str()),
+        ];
         let loaded = built(&[], &files).unwrap();
         assert_eq!(loaded.warnings, Vec::<String>::new(), "{last}");
         assert_eq!(loaded.agent.insecure_settings(), Vec::<String>::new(), "{last}");
@@ -34,7 +41,7 @@ fn configurations_in_the_documentation_are_valid_and_secure() {
 
 #[test]
 fn the_first_example_of_the_mesh_has_two_sidecars() {
-    let loaded = built(&["-dev"], &[("services.hcl", example(MESH, "# services.hcl"))]).unwrap();
+    let loaded = built(&["-dev"], &[("services.hcl", &example(MESH, "# services.hcl"))]).unwrap();
     let sidecars = loaded.agent.definitions.services.iter().filter(|it| it.sidecar.is_some());
     assert_eq!((loaded.warnings, sidecars.count()), (Vec::new(), 2));
 }

@@ -1,0 +1,60 @@
+//! The page of metrics, from their declarations with `topology::series!`.
+//!
+//! It reads the source, because a running agent only shows the series that it has used.
+
+use std::{collections::BTreeMap, fs};
+
+use super::{check_generated, code, header, root, row, sources};
+
+const CRATES: [&str; 4] = ["certs", "dc-server", "lan-agent", "wan-federation"];
+
+#[test]
+fn page_has_every_metric() {
+    let mut rows = BTreeMap::new();
+    for path in CRATES.iter().flat_map(|dir| sources(&root().join(dir))) {
+        let source = fs::read_to_string(path).unwrap();
+        for rest in source.split("series! {\n").skip(1) {
+            rows.extend(declarations(rest.split("\n}").next().unwrap()));
+        }
+    }
+    let (mut text, mut section) = (String::new(), "");
+    for (name, row) in &rows {
+        let topic = name.split('.').nth(1).unwrap();
+        if topic != section {
+            text += &format!("\n## {topic}\n{}", header(&["metric", "type", "labels", "meaning"]));
+            section = topic;
+        }
+        text += row;
+    }
+    check_generated("docs/reference/metrics.md", &text);
+}
+
+/// Returns the name and the row of each metric in a call of the macro.
+fn declarations(block: &str) -> Vec<(String, String)> {
+    let (mut found, mut help) = (Vec::new(), Vec::new());
+    for line in block.lines().map(str::trim) {
+        if let Some(text) = line.strip_prefix("/// ") {
+            help.push(text);
+            continue;
+        }
+        if line.contains("\"causeway.") {
+            let (_, declaration) = line.split_once(": ").expect("a declaration has one line");
+            let (kind, names) = declaration.split_once(" = ").unwrap();
+            let (kind, labels) = kind.split_once(" by ").unwrap_or((kind, ""));
+            let mut names = names.split('"').skip(1).step_by(2);
+            let name = names.next().unwrap();
+            let mut meaning = help.join(" ");
+            if let Some(former) = names.next() {
+                meaning += &format!(" Also exported as {}.", prometheus_name(former));
+            }
+            let names = format!("{}<br>{}", prometheus_name(name), code(name));
+            found.push((name.to_owned(), row(&[&names, &kind.to_lowercase(), labels, &meaning])));
+        }
+        help.clear();
+    }
+    found
+}
+
+fn prometheus_name(name: &str) -> String {
+    code(&name.replace('.', "_"))
+}

@@ -98,10 +98,10 @@ def unknown_words(program: Path, page: Path) -> Iterator[str]:
     lines += re.findall(r"`causeway\s([^`|]*)", page.read_text(encoding="utf-8"))
     for line in lines:
         command: tuple[str, ...] = ()
-        for word in line.partition(" -- ")[0].split():
+        for word in re.sub(r"'[^']*'?| -- .*", "", line).split():
             usage = help_of(program, command)
             if option := re.match(r"-[a-z][\w-]*", word):
-                if word != "-help" and not re.search(rf"(?m)^  {option[0]}(=|$)", usage):
+                if command and word != "-help" and not re.search(rf"(?m)^  {option[0]}(=|$)", usage):
                     yield f"causeway {line}: no option {option[0]}"
             elif word.islower() and re.search(r"<(sub)?command>", usage):
                 if re.search(rf"(?m)^    {re.escape(word)} ", usage):

@@ -1,6 +1,6 @@
 //! Limits for resources that clients can use up: connections, pending requests, memory.
 //!
-//! Each limit is a constant next to the code that it protects. docs/operate/servers.md lists all of
+//! Each limit is a constant next to the code that it protects. docs/reference/limits.md lists all of
 //! them. Requests that exceed a limit fail immediately and are counted by the name of the
 //! limit ([`api::limits`]).
 //!

@@ -201,8 +201,14 @@ def render(comparison: Comparison, config: Config, measurements: Measurements) -
     for table in comparison.tables:
         rendered = table.render(measurements)
         noise = "" if rendered.noise is None else f", up to {rendered.noise * 100:.0f} % noise"
-        blocks[table.block] = f"`{command}` on {hardware()}, {build}{noise}:\n\n{rendered.markdown}"
+        conditions = f"{hardware()}, {build}, recorded at {commit()}{noise}"
+        blocks[table.block] = f"`{command}` on {conditions}:\n\n{rendered.markdown}"
     return blocks
+
+
+def commit() -> str:
+    result = subprocess.run("git rev-parse --short=8 HEAD", shell=True, cwd=ROOT, capture_output=True, text=True)
+    return result.stdout.strip() or "an unknown commit"
 
 
 def hardware() -> str:

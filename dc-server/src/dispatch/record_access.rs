@@ -60,6 +60,7 @@ pub(super) fn check_write(
         | WriteOp::ImportFrom { .. }
         | WriteOp::ImportLocks(_)
         | WriteOp::SessionCreate { .. }
+        | WriteOp::SessionCreateWithChecks { .. }
         | WriteOp::ConfigDelete { .. } => Ok(()),
         // Checked by `check_txn`.
         WriteOp::Txn { .. } => Ok(()),

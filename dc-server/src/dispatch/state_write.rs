@@ -85,7 +85,11 @@ impl Dispatcher {
         match &request.operation {
             Operation::SessionCreate(definition) => {
                 let id = self.sessions.new_session_id(request.request_id);
-                Ok(WriteOp::SessionCreate { id, definition: definition.clone() })
+                let (state, definition) = (self.context.raft.view().load(), definition.clone());
+                if state.checks_following(&definition).next().is_some() {
+                    return Ok(WriteOp::SessionCreateWithChecks { id, definition });
+                }
+                Ok(WriteOp::SessionCreate { id, definition })
             }
             // Their regular expressions are compiled.
             operation @ (Operation::ConfigSet { .. } | Operation::QuerySet { .. }) => {

@@ -57,7 +57,10 @@ pub fn check_room(state: &ReplicatedState, op: &WriteOp) -> Result<(), RpcError>
             state.queries().check_capacity(id, definition)
         }
         WriteOp::AclReplicate(changes) => state.acl().global().check_capacity_for(changes),
-        WriteOp::SessionCreate { definition, .. } => state.sessions().check_capacity(definition),
+        WriteOp::SessionCreate { definition, .. }
+        | WriteOp::SessionCreateWithChecks { definition, .. } => {
+            state.sessions().check_capacity(definition)
+        }
         WriteOp::Register(new) => {
             let node = &new.node.name;
             let services = new.service.iter().map(|it| (node, it));

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use api::{
-    catalog::Text,
+    catalog::{CheckStatus, HealthCheck, Text},
     rpc::session::{KvLock, LOCK_DELAY_MAX, LockVerb, SessionBehavior, SessionDefinition},
 };
 
@@ -40,29 +40,58 @@ impl ReplicatedState {
         Some(Duration::from_millis(end_ms.saturating_sub(self.clock.now_ms())))
     }
 
+    /// Returns the checks of the type `session` that name a session.
+    pub fn checks_following(
+        &self,
+        session: &SessionDefinition,
+    ) -> impl Iterator<Item = &HealthCheck> {
+        let host = self.catalog.host(&session.node).filter(|_| !session.remote);
+        let checks = host.into_iter().flat_map(|host| host.checks()).map(|check| &check.value);
+        checks.filter(|check| check.follows_session(&session.name))
+    }
+
     pub(super) fn create_session(
         &mut self,
-        index: u64,
-        id: Text,
-        definition: SessionDefinition,
+        session: Session,
         touched: &mut ChangeSet,
     ) -> ApplyResult {
         // The request was sent again after its result was forgotten.
-        if self.sessions.get(&id).is_some() {
-            return ApplyResult::Session(id);
+        if self.sessions.get(&session.id).is_some() {
+            return ApplyResult::Session(session.id);
         }
-        if let Err(rejection) = SessionTable::check(&definition, &self.catalog) {
+        if let Err(rejection) = SessionTable::check(&session, &self.catalog) {
             return ApplyResult::Refused(rejection);
         }
-        let session = Session { id: id.clone(), definition, create_index: index };
-        self.sessions.create(session, touched);
-        ApplyResult::Session(id)
+        self.sessions.create(session.clone(), touched);
+        self.update_session_checks(session.create_index, &session, touched);
+        ApplyResult::Session(session.id)
+    }
+
+    /// Sets the checks that follow a session which has begun or ended. Others may have its name.
+    fn update_session_checks(&mut self, index: u64, session: &Session, touched: &mut ChangeSet) {
+        if !session.sets_checks {
+            return;
+        }
+        let SessionDefinition { node, name, .. } = &session.definition;
+        let exists =
+            self.sessions.of_node(node).any(|it| it.sets_checks && it.definition.name == *name);
+        // The ID of a session permits to use its locks, so the output does not have it.
+        let (status, output) = if exists {
+            (CheckStatus::Passing, "The session exists.")
+        } else {
+            (CheckStatus::Critical, "The session has ended.")
+        };
+        let updated =
+            |check: &HealthCheck| HealthCheck { status, output: output.into(), ..check.clone() };
+        let checks = self.checks_following(&session.definition).map(updated).collect();
+        self.catalog.update_checks(index, node, checks, touched);
     }
 
     /// Ends sessions. The locks that they hold are released, or their keys are deleted.
     pub(super) fn end_sessions(&mut self, index: u64, ids: &[Text], touched: &mut ChangeSet) {
         for id in ids {
             let Some(session) = self.sessions.remove(index, id, touched) else { continue };
+            self.update_session_checks(index, &session, touched);
             self.queries.delete_with_session(index, id, touched);
             let keys: Vec<_> = self.kv.locked_by(id).cloned().collect();
             for key in keys {
@@ -105,12 +134,16 @@ impl ReplicatedState {
     pub(super) fn end_invalid_sessions(
         &mut self,
         index: u64,
-        first_change: usize,
+        mut first_change: usize,
         touched: &mut ChangeSet,
     ) {
-        let changed = &touched.catalog_parts[first_change..];
-        let invalidated = self.sessions.invalidated(&self.catalog, changed);
-        self.end_sessions(index, &invalidated, touched);
+        // The end of a session may fail checks that other sessions depend on.
+        while first_change < touched.catalog_parts.len() {
+            let changed = &touched.catalog_parts[first_change..];
+            first_change = touched.catalog_parts.len();
+            let invalidated = self.sessions.invalidated(&self.catalog, changed);
+            self.end_sessions(index, &invalidated, touched);
+        }
     }
 
     /// Acquires, releases or checks the lock of a key.

@@ -37,6 +37,9 @@ pub struct Session {
     pub definition: SessionDefinition,
     #[serde(rename = "c")]
     pub create_index: u64,
+    /// Whether checks of the type `session` follow it.
+    #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
+    pub sets_checks: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -65,6 +68,10 @@ pub enum SessionChange<'a> {
 }
 
 impl Session {
+    pub fn new(id: Text, definition: SessionDefinition, create_index: u64) -> Self {
+        Self { id, definition, create_index, sets_checks: false }
+    }
+
     fn check_ids(&self) -> impl Iterator<Item = &Text> {
         self.definition.node_checks.iter().chain(&self.definition.service_checks)
     }
@@ -135,7 +142,7 @@ impl SessionTable {
 
     /// Refuses a session whose node or checks are missing, or whose checks are critical.
     pub(super) fn check(
-        definition: &SessionDefinition,
+        Session { definition, sets_checks, .. }: &Session,
         catalog: &Catalog,
     ) -> Result<(), WriteRejection> {
         if definition.remote {
@@ -145,12 +152,16 @@ impl SessionTable {
             return Err(WriteRejection::conflict("Missing node registration"));
         };
         let mut checks = definition.node_checks.iter().chain(&definition.service_checks);
+        let is_own = |id: &str| {
+            *sets_checks
+                && host.check(id).is_some_and(|it| it.value.follows_session(&definition.name))
+        };
         checks.try_for_each(|id| match host.check(id).map(|check| check.value.status) {
             None => Err(WriteRejection::conflict(format!("Missing check '{id}' registration"))),
-            Some(CheckStatus::Critical) => {
+            Some(CheckStatus::Critical) if !is_own(id) => {
                 Err(WriteRejection::conflict(format!("Check '{id}' is in critical state")))
             }
-            Some(CheckStatus::Passing | CheckStatus::Warning) => Ok(()),
+            Some(_) => Ok(()),
         })
     }
 

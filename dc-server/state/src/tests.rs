@@ -109,6 +109,7 @@ impl KvModel {
             | WriteOp::AclReplicate(_)
             | WriteOp::AclBootstrap { .. }
             | WriteOp::SessionCreate { .. }
+            | WriteOp::SessionCreateWithChecks { .. }
             | WriteOp::SessionDestroy { .. }
             | WriteOp::KvLock(_)
             | WriteOp::EndLockDelays {}
@@ -368,6 +369,7 @@ fn registration() -> Registration {
         service_name: "web".into(),
         kind: "ttl".into(),
         definition: "{\"TTL\":1}".into(),
+        ..HealthCheck::default()
     };
     Registration { node, skip_node_update: true, service: Some(service), checks: vec![check] }
 }

@@ -47,6 +47,9 @@ pub const CONNECT_PROXY: &str = "connect-proxy";
 /// The kind of services that forward mesh connections between datacenters.
 pub const MESH_GATEWAY: &str = "mesh-gateway";
 
+/// The kind of services that accept mesh connections for services outside of the mesh.
+pub(crate) const TERMINATING_GATEWAY: &str = "terminating-gateway";
+
 /// The tagged address used from other datacenters.
 pub const WAN_ADDRESS_TAG: &str = "wan";
 
@@ -116,6 +119,11 @@ pub struct HealthCheck {
     /// The definition as JSON, if the check was registered directly in the catalog; empty for `{}`.
     #[serde(rename = "d", default, skip_serializing_if = "is_empty")]
     pub definition: Text,
+    /// Like the timeout a duration, such as `10s`; empty if the agent's definition has none.
+    #[serde(rename = "iv", default, skip_serializing_if = "is_empty")]
+    pub interval: Text,
+    #[serde(rename = "to", default, skip_serializing_if = "is_empty")]
+    pub timeout: Text,
 }
 
 /// Registers a node with an optional service and checks. Applied completely or not at all.
@@ -158,6 +166,13 @@ impl HealthCheck {
             id, name, notes, output, service_id, service_name, kind, definition, ..
         } = self;
         sum([id, name, notes, output, service_id, service_name, kind, definition])
+            + sum([&self.interval, &self.timeout])
+    }
+
+    /// Tells whether the check passes while its node has a session with this name.
+    pub fn follows_session(&self, name: &str) -> bool {
+        let definition = || serde_json::from_str::<serde_json::Value>(&self.definition);
+        &*self.kind == "session" && definition().is_ok_and(|it| it["SessionName"] == name)
     }
 }
 

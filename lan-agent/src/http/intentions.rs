@@ -8,12 +8,13 @@ use api::{
     intention::{self, DEFAULT_POLICY_HEADER, Intention, permission::HttpRequest},
     intention_change::{IntentionChange, IntentionKey, service_name},
     json_record::{RecordFields, RecordFormat},
-    rpc::{Answer, Operation, mesh::MeshRead, operation::CONFIG_ENTRY_LEN_MAX},
+    rpc::{Answer, AnswerOutcome, Operation, mesh::MeshRead, operation::CONFIG_ENTRY_LEN_MAX},
 };
 use axum::http::{HeaderName, HeaderValue};
 use certs::mesh::identity::ServiceIdentity;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use uuid::Uuid;
 
 use super::{
     context::RequestContext,
@@ -42,7 +43,15 @@ pub(super) async fn create(mut cx: RequestContext) -> ApiResult {
 
 /// `GET /v1/connect/intentions/:id` or `/exact`.
 pub(super) async fn get(cx: RequestContext) -> ApiResult {
-    let answer = cx.read(Operation::MeshRead(MeshRead::Intention(key(&cx)?))).await?;
+    let key = key(&cx)?;
+    let is_malformed = matches!(&key, IntentionKey::Id(id) if Uuid::try_parse(id).is_err());
+    let answer = cx.read(Operation::MeshRead(MeshRead::Intention(key))).await?;
+    // An entry may have any text as a `LegacyID`.
+    if is_malformed && answer.outcome == AnswerOutcome::Absent {
+        return Err(RequestError::bad_request(
+            "invalid intention ID: UUID must be 36 characters, in hexadecimal with dashes",
+        ));
+    }
     let reply = ApiReply::answer(answer, IndexHeader::Yes).or_missing("Intention not found");
     Ok(with_default_policy(reply, &cx))
 }

@@ -202,6 +202,8 @@ fn update(
         return Err(bad(format!("Cannot change expiration time of {id}")));
     }
     let changed = Token {
+        // Clients that do not know the name must not remove it.
+        name: if token.name.is_empty() { original.name.clone() } else { token.name },
         description: token.description,
         grants: token.grants,
         roles: token.roles,

@@ -401,3 +401,27 @@ fn addresses_are_found_in_any_notation() {
     assert_eq!(at("10.0.0.7"), (vec![], texts(&["v4"])));
     assert_eq!(at("10.0.0.9"), (vec![], vec![]));
 }
+
+#[test]
+fn fields_of_current_consul_are_returned_and_can_be_filtered() {
+    let definition = serde_json::json!({
+        "TLSServerName": "a", "DisableRedirects": true, "TCPUseTLS": true, "UDP": "a:1", "SessionName": "s",
+    });
+    let body = serde_json::json!({
+        "Node": "a", "Address": "a",
+        "Service": { "Service": "web", "Kind": "connect-proxy", "SocketPath": "/a", "Proxy": {
+            "DestinationServiceName": "db", "Mode": "direct", "LocalServicePorts": [{ "Port": 1 }],
+            "Upstreams": [{ "DestinationName": "b", "LocalBindPort": 1 }],
+        } },
+        "Check": { "Name": "c", "Interval": "10s", "Definition": definition },
+    });
+    let mut state = ReplicatedState::default();
+    put(&mut state, api::definition::registration(&body).unwrap().1);
+    let filter = r#"Service.Proxy.Mode == direct and Service.SocketPath == "/a" and Service.PeerName == ""
+        and Checks.Interval == "10s" and Service.Proxy.Upstreams.DestinationType == """#;
+    let selection = Selection { filter: filter.into(), ..Selection::default() };
+    let answer = ask(&state, CatalogLookup { selection, ..of(health(false)) }).unwrap();
+    let found: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
+    assert_eq!(found[0]["Checks"][0]["Definition"], definition);
+    assert_eq!(found[0]["Service"]["Proxy"]["LocalServicePorts"][0]["Port"], 1);
+}

@@ -5,7 +5,9 @@
 //! has no agent, or its agent has failed, another node can take the name, together with the
 //! services there.
 
-use api::catalog::{CatalogNode, Deregistration, DeregistrationTarget, Registration, Text};
+use api::catalog::{
+    CatalogNode, Deregistration, DeregistrationTarget, HealthCheck, Registration, Text,
+};
 
 use super::{Catalog, FoldedKey, RejectionCause, WriteRejection, fold, part::CatalogChanges};
 use crate::ChangeSet;
@@ -45,6 +47,19 @@ impl Catalog {
             DeregistrationTarget::Service(id) => self.remove_service(&mut changes, &key, &fold(id)),
             DeregistrationTarget::Check(id) => self.remove_check(&mut changes, &key, &fold(id)),
         }
+        self.commit_changes(changes, touched);
+    }
+
+    /// Replaces checks that a node has.
+    pub(crate) fn update_checks(
+        &mut self,
+        index: u64,
+        node: &Text,
+        checks: Vec<HealthCheck>,
+        touched: &mut ChangeSet,
+    ) {
+        let (key, mut changes) = (self.interned_key(fold(node)), CatalogChanges::at(index));
+        checks.into_iter().for_each(|check| self.put_check(&mut changes, &key, check));
         self.commit_changes(changes, touched);
     }
 

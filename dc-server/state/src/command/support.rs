@@ -18,12 +18,21 @@ pub enum CommandGroup {
     Mesh,
     /// Imports from Consul.
     Import,
+    /// Checks that follow a session.
+    SessionChecks,
 }
 
 impl CommandGroup {
     /// All groups that this version knows.
-    pub const ALL: [Self; 6] =
-        [Self::Acl, Self::Sessions, Self::Maintenance, Self::Failover, Self::Mesh, Self::Import];
+    pub const ALL: [Self; 7] = [
+        Self::Acl,
+        Self::Sessions,
+        Self::Maintenance,
+        Self::Failover,
+        Self::Mesh,
+        Self::Import,
+        Self::SessionChecks,
+    ];
 
     /// Returns the tag that servers have in the LAN pool if they know the group.
     pub fn tag(self) -> &'static str {
@@ -34,6 +43,7 @@ impl CommandGroup {
             CommandGroup::Failover => "failover_commands",
             CommandGroup::Mesh => "mesh_commands",
             CommandGroup::Import => "import_commands",
+            CommandGroup::SessionChecks => "session_checks",
         }
     }
 
@@ -52,6 +62,7 @@ impl CommandGroup {
             }
             CommandGroup::Mesh => state.mesh_ca().index() > 0,
             CommandGroup::Import => state.import().is_some(),
+            CommandGroup::SessionChecks => state.sessions().all().any(|it| it.sets_checks),
         }
     }
 
@@ -64,6 +75,7 @@ impl CommandGroup {
             CommandGroup::Failover => "datacenters cannot be drained yet",
             CommandGroup::Mesh => "the service mesh cannot be used yet",
             CommandGroup::Import => "nothing can be imported yet",
+            CommandGroup::SessionChecks => "checks of the type session cannot be used yet",
         }
     }
 }

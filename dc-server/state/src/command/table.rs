@@ -47,6 +47,7 @@ use crate::{
         changes::{ChangeTime, RecordChanges},
     },
     restore::RestoreScope,
+    sessions::Session,
     txn,
 };
 
@@ -332,7 +333,7 @@ commands! {
             id: Text,
             #[serde(rename = "d")]
             definition: SessionDefinition,
-        } => state.create_session(index, id, definition, touched),
+        } => state.create_session(Session::new(id, definition, index), touched),
 
         /// Ends sessions, and releases their locks.
         19 => SessionDestroy {
@@ -378,6 +379,18 @@ commands! {
             /// Only if this is the index of the last change; 0 if there was none.
             cas: u64,
         } => Done(state.mesh_ca.set(index, ca, cas, touched)),
+    }
+
+    Some(CommandGroup::SessionChecks) => {
+        /// Creates a session. The checks that name it pass until it ends.
+        43 => SessionCreateWithChecks {
+            id: Text,
+            #[serde(rename = "d")]
+            definition: SessionDefinition,
+        } => {
+            let session = Session { sets_checks: true, ..Session::new(id, definition, index) };
+            state.create_session(session, touched)
+        },
     }
 
     Some(CommandGroup::Import) => {

@@ -69,7 +69,7 @@ impl ReplicatedState {
             definition.ttl_text = duration::format(TTL_MIN).into();
         }
         self.sessions.remove(index, id, touched);
-        self.sessions.create(Session { id: id.clone(), definition, create_index: index }, touched);
+        self.sessions.create(Session::new(id.clone(), definition, index), touched);
         let held: BTreeSet<&Text> = keys.iter().collect();
         let is_released = |key: &&Text| !held.contains(key) && !is_users_key(import, key);
         let released: Vec<_> = self.kv.locked_by(id).filter(is_released).cloned().collect();

@@ -397,3 +397,26 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_session_check_passes_while_a_session_has_its_name() {
+    let mut test = TestState::default();
+    let mut check = fixtures::check("c1", CheckStatus::Critical);
+    (check.kind, check.definition) = ("session".into(), r#"{"SessionName":"esm"}"#.into());
+    test.apply(&register(Registration { checks: vec![check], ..node("n1") }));
+    let named = SessionDefinition { name: "esm".into(), ..definition() };
+    // Servers of earlier versions apply this command, too.
+    assert_eq!(
+        refusal(&test.apply(&create("s1", named.clone()))),
+        "Check 'c1' is in critical state"
+    );
+    for id in ["s1", "s2"] {
+        test.apply(&WriteOp::SessionCreateWithChecks { id: id.into(), definition: named.clone() });
+    }
+    test.apply(&create("dependent", definition()));
+    for (id, status, left) in [("s1", CheckStatus::Passing, 2), ("s2", CheckStatus::Critical, 0)] {
+        test.apply(&WriteOp::SessionDestroy { ids: vec![id.into()] });
+        assert_eq!(test.state.checks_following(&named).next().unwrap().status, status);
+        assert_eq!(test.state.sessions().len(), left);
+    }
+}

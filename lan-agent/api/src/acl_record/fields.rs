@@ -33,6 +33,7 @@ pub const TEMPLATE_VARIABLES: ObjectSchema = &[("Name", Name)];
 pub const TOKEN: ObjectSchema = &[
     ("AccessorID", Name),
     ("SecretID", Name),
+    ("Name", Text),
     ("Description", Text),
     ("Policies", ObjectList(LINK)),
     ("Roles", ObjectList(LINK)),

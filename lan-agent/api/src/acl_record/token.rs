@@ -13,6 +13,9 @@ pub struct Token {
     pub accessor_id: Text,
     #[serde(rename = "SecretID")]
     pub secret_id: Secret,
+    /// Only displayed, and not unique.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub name: Text,
     pub description: Text,
     #[serde(flatten)]
     pub grants: Grants,

@@ -55,6 +55,10 @@ pub struct CheckView<'a> {
 }
 
 impl<'a> Field<'a> {
+    /// For filters: no record is imported from a cluster peer.
+    pub(super) const NO_PEER: Self =
+        Self { name: "PeerName", value: FieldValue::Text(""), optional: true };
+
     pub fn new(name: &'static str, value: FieldValue<'a>) -> Self {
         Self { name, value, optional: false }
     }
@@ -66,7 +70,7 @@ impl<'a> Field<'a> {
 
 impl<'a> NodeView<'a> {
     /// Returns the fields in the order of answers.
-    pub fn fields(self) -> [Field<'a>; 6] {
+    pub fn fields(self) -> [Field<'a>; 7] {
         let CatalogNode { name, id, address, tagged_addresses, meta } = self.node;
         [
             Field::new("ID", FieldValue::Text(id)),
@@ -75,13 +79,14 @@ impl<'a> NodeView<'a> {
             Field::new("Datacenter", FieldValue::Text(self.datacenter)),
             Field::new("TaggedAddresses", FieldValue::Map(tagged_addresses)),
             Field::new("Meta", FieldValue::Map(meta)),
+            Field::NO_PEER,
         ]
     }
 }
 
 impl<'a> CheckView<'a> {
     /// Returns the fields in the order of answers.
-    pub fn fields(self) -> [Field<'a>; 11] {
+    pub fn fields(self) -> [Field<'a>; 14] {
         let check = self.check;
         [
             Field::new("Node", FieldValue::Text(self.node)),
@@ -94,6 +99,9 @@ impl<'a> CheckView<'a> {
             Field::new("ServiceName", FieldValue::Text(&check.service_name)),
             Field::new("ServiceTags", FieldValue::Texts(self.tags)),
             Field::new("Type", FieldValue::Text(&check.kind)),
+            Field::optional("Interval", FieldValue::Text(&check.interval)),
+            Field::optional("Timeout", FieldValue::Text(&check.timeout)),
+            Field::NO_PEER,
             Field::new("Definition", FieldValue::Json(&check.definition)),
         ]
     }

@@ -5,10 +5,9 @@ use std::{borrow::Cow, collections::BTreeMap};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CONNECT_PROXY, Field, FieldValue, ServiceProxy, StrMap, Text, WAN_ADDRESS_TAG, is_empty, sum,
-    texts_len,
+    CONNECT_PROXY, Field, FieldValue, ServiceProxy, StrMap, TERMINATING_GATEWAY, Text,
+    WAN_ADDRESS_TAG, is_empty, sum, texts_len,
 };
-use crate::config_entry::TERMINATING_GATEWAY;
 
 /// Most bytes of one instance that its checks may repeat in answers.
 const REPEATED_LEN_MAX: usize = 4 * 1024 * 1024;
@@ -103,7 +102,7 @@ impl Default for Weights {
 
 impl CatalogService {
     /// Returns the fields in the order of `health/service`.
-    pub fn fields(&self) -> [Field<'_>; 14] {
+    pub fn fields(&self) -> [Field<'_>; 15] {
         [
             Field::optional("Kind", FieldValue::Text(&self.kind)),
             Field::new("ID", FieldValue::Text(&self.id)),
@@ -120,6 +119,7 @@ impl CatalogService {
             Field::optional("Ports", FieldValue::Ports(&self.ports)),
             Field::new("Proxy", FieldValue::Proxy(&self.proxy)),
             Field::new("Connect", FieldValue::Native(self.connect_native)),
+            Field::NO_PEER,
         ]
     }
 

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
+use topology::duration;
 
 use super::{DefinitionError, service};
 use crate::{
@@ -238,6 +239,9 @@ impl CheckDefinition {
 
     /// Returns the check for the catalog, before its first result.
     pub fn check(&self) -> HealthCheck {
+        let shown = |time: Duration| {
+            if time.is_zero() { Text::default() } else { duration::format(time).into() }
+        };
         HealthCheck {
             id: self.id.clone(),
             name: self.name.clone(),
@@ -245,6 +249,8 @@ impl CheckDefinition {
             notes: self.notes.clone(),
             service_id: self.service_id.clone(),
             kind: self.probe.kind().into(),
+            interval: shown(self.interval),
+            timeout: shown(self.timeout),
             ..HealthCheck::default()
         }
     }

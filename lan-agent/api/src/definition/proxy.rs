@@ -8,28 +8,32 @@ use serde_json::Value;
 
 use super::DefinitionError;
 use crate::{
-    catalog::{CONNECT_PROXY, CatalogService, ServiceProxy},
-    config_entry::TERMINATING_GATEWAY,
+    catalog::{CONNECT_PROXY, CatalogService, ServiceProxy, TERMINATING_GATEWAY},
     intention::WILDCARD,
     json_record::{
         FieldType::{
             Any, FixedFlag, FixedObject, Flag, Name, ObjectList, SmallNumber, Text, TextList,
             TextOr,
         },
-        ObjectSchema, RecordFields,
+        ObjectSchema, RecordFields, RecordFormat,
     },
 };
 
 /// Address that upstreams without `LocalBindAddress` listen on.
 const BIND_ADDRESS: &str = "127.0.0.1";
 
+/// Each change of a check of the gateway changes the lookups of all these services.
+const LINKED_SERVICES_MAX: usize = 256;
+
 pub(crate) const PROXY: ObjectSchema = &[
     ("DestinationServiceName", Name),
     ("DestinationServiceID", Name),
     ("LocalServiceAddress", Text),
     ("LocalServicePort", SmallNumber),
+    ("LocalServicePorts", Any),
     ("LocalServiceSocketPath", Text),
     ("Mode", Text),
+    ("MutualTLSMode", Text),
     ("TransparentProxy", Any),
     ("Config", Any),
     ("EnvoyExtensions", Any),
@@ -41,7 +45,7 @@ pub(crate) const PROXY: ObjectSchema = &[
 ];
 
 const UPSTREAM: ObjectSchema = &[
-    ("DestinationType", TextOr("service")),
+    ("DestinationType", TextOr("")),
     ("DestinationPartition", Text),
     ("DestinationNamespace", Text),
     ("DestinationPeer", Text),
@@ -54,6 +58,7 @@ const UPSTREAM: ObjectSchema = &[
     ("LocalBindSocketMode", Text),
     ("Config", Any),
     ("MeshGateway", FixedObject(MESH_GATEWAY)),
+    ("CentrallyConfigured", Flag),
 ];
 
 const MESH_GATEWAY: ObjectSchema = &[("Mode", Text)];
@@ -73,7 +78,14 @@ pub(super) fn read(
     fields: &mut RecordFields<'_>,
     kind: &str,
 ) -> Result<ServiceProxy, DefinitionError> {
-    let config = fields.get::<RecordFields<'_>>("proxy")?.normalize(PROXY)?;
+    let mut config = fields.get::<RecordFields<'_>>("proxy")?.normalize(PROXY)?;
+    // As in Consul, only agents fill in the default.
+    if fields.format() != RecordFormat::Catalog {
+        let upstreams = config.get_mut("Upstreams").and_then(Value::as_array_mut);
+        for upstream in upstreams.into_iter().flatten().filter(|it| it["DestinationType"] == "") {
+            upstream["DestinationType"] = "service".into();
+        }
+    }
     Ok(match kind {
         "" => ServiceProxy::default(),
         _ => ServiceProxy::new(Value::Object(config)),
@@ -84,8 +96,20 @@ pub(super) fn read(
 pub(super) fn validate(service: &CatalogService) -> Result<(), DefinitionError> {
     let invalid = |message: &str| Err(DefinitionError::invalid(message));
     let kind = &*service.kind;
+    let extensions = service.proxy.value("/EnvoyExtensions").and_then(Value::as_array);
+    if extensions.into_iter().flatten().any(restricts_access) {
+        return invalid(
+            "Proxy.EnvoyExtensions: extensions are not applied, so one that is Required or \
+             authorizes requests is refused: use intentions",
+        );
+    }
     if service.proxy.value("/LinkedServices").is_some() && kind != TERMINATING_GATEWAY {
         return invalid("Proxy.LinkedServices is only valid for a terminating-gateway");
+    }
+    if service.linked_services().count() > LINKED_SERVICES_MAX {
+        return invalid(&format!(
+            "Proxy.LinkedServices has more than {LINKED_SERVICES_MAX} names: use an entry"
+        ));
     }
     if service.linked_services().any(|name| name.is_empty() || name == WILDCARD) {
         return invalid("Proxy.LinkedServices must name services: use an entry for the wildcard");
@@ -126,6 +150,13 @@ pub(super) fn validate(service: &CatalogService) -> Result<(), DefinitionError> 
         }
         _ => Ok(()),
     }
+}
+
+fn restricts_access(extension: &Value) -> bool {
+    extension.as_object().into_iter().flatten().any(|(field, value)| {
+        (field.eq_ignore_ascii_case("required") && *value == true)
+            || (field.eq_ignore_ascii_case("name") && *value == "builtin/ext-authz")
+    })
 }
 
 fn validate_upstreams(proxy: &ServiceProxy) -> Result<(), DefinitionError> {

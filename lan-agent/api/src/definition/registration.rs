@@ -28,11 +28,18 @@ const DEFINITION: ObjectSchema = &[
     ("Timeout", FieldType::Duration),
     ("DeregisterCriticalServiceAfter", FieldType::Duration),
     ("HTTP", FieldType::Text),
+    ("TLSServerName", FieldType::Text),
     ("TLSSkipVerify", FieldType::Flag),
     ("Header", FieldType::TextLists),
     ("Method", FieldType::Text),
     ("Body", FieldType::Text),
+    ("DisableRedirects", FieldType::Flag),
     ("TCP", FieldType::Text),
+    ("TCPUseTLS", FieldType::Flag),
+    ("UDP", FieldType::Text),
+    ("H2PING", FieldType::Text),
+    ("H2PingUseTLS", FieldType::Flag),
+    ("OSService", FieldType::Text),
     ("ScriptArgs", FieldType::TextList),
     ("DockerContainerID", FieldType::Text),
     ("Shell", FieldType::Text),
@@ -40,6 +47,7 @@ const DEFINITION: ObjectSchema = &[
     ("GRPCUseTLS", FieldType::Flag),
     ("AliasNode", FieldType::Text),
     ("AliasService", FieldType::Text),
+    ("SessionName", FieldType::Text),
     ("TTL", FieldType::Nanoseconds),
 ];
 
@@ -161,6 +169,9 @@ pub(super) fn check(fields: &mut RecordFields<'_>) -> Result<(Text, HealthCheck)
         service_name: Text::default(),
         kind: if given_type.is_empty() { kind.into() } else { given_type },
         definition,
+        // Only displayed, so other types than texts are no reason to refuse the check.
+        interval: fields.name("interval").unwrap_or_default(),
+        timeout: fields.name("timeout").unwrap_or_default(),
     };
     Ok((node, check))
 }
@@ -176,6 +187,9 @@ fn definition(fields: RecordFields<'_>) -> Result<(&'static str, Text), Definiti
         () if has("HTTP") && runs => "http",
         () if has("TTL") => "ttl",
         () if has("TCP") && runs => "tcp",
+        () if has("UDP") && runs => "udp",
+        () if has("H2PING") && runs => "h2ping",
+        () if has("OSService") && runs => "os_service",
         () if has("AliasNode") || has("AliasService") => "alias",
         () if has("DockerContainerID") && script && runs => "docker",
         () if script => "script",

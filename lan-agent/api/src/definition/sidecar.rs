@@ -113,6 +113,8 @@ fn with_destination(proxy: &ServiceProxy, parent: &CatalogService) -> ServicePro
     ];
     if parent.port > 0 {
         defaults.push(("LocalServicePort", json!(parent.port)));
+    } else if !parent.socket_path.is_empty() && proxy.value("/LocalServicePort").is_none() {
+        defaults.push(("LocalServiceSocketPath", json!(parent.socket_path)));
     }
     let mut config = Map::new();
     let configured = proxy.value("").and_then(Value::as_object);

@@ -447,3 +447,21 @@ fn check_type_is_derived_from_the_definition() {
         assert_eq!(&*registration.checks[0].kind, kind, "{value}");
     }
 }
+
+#[test]
+fn extensions_that_would_restrict_access_are_refused() {
+    let with = |extension| {
+        let sidecar = json!({ "Proxy": { "EnvoyExtensions": [extension] } });
+        super::service(&json!({ "Name": "web", "Connect": { "SidecarService": sidecar } }))
+    };
+    assert!(with(json!({ "Name": "builtin/lua" })).is_ok());
+    assert!(with(json!({ "Name": "builtin/lua", "Required": true })).is_err());
+    assert!(with(json!({ "name": "builtin/ext-authz" })).is_err());
+}
+
+#[test]
+fn a_sidecar_forwards_to_the_socket_of_its_service() {
+    let web = json!({ "Name": "web", "SocketPath": "/a", "Connect": { "SidecarService": {} } });
+    let sidecar = super::service(&web).unwrap().sidecar.unwrap().service;
+    assert_eq!(sidecar.proxy.text("/LocalServiceSocketPath"), "/a");
+}

@@ -69,13 +69,15 @@ pub(super) struct KnownSelector {
 pub(super) const ANY_KEY: &str = "<key>";
 
 /// The fields of proxies, as in [`Subject::Proxy`].
-const PROXY: [(&str, &str, FilterFieldType); 20] = {
+const PROXY: [(&str, &str, FilterFieldType); 26] = {
     use FilterFieldType::{Flag, Number, Records, Text};
     [
         ("", "/DestinationServiceName", Text),
         ("", "/DestinationServiceID", Text),
         ("", "/LocalServiceAddress", Text),
         ("", "/LocalServicePort", Number),
+        ("", "/LocalServiceSocketPath", Text),
+        ("", "/Mode", Text),
         ("", "/MeshGateway/Mode", Text),
         ("", "/Expose/Checks", Flag),
         ("", "/Expose/Paths", Records),
@@ -87,10 +89,14 @@ const PROXY: [(&str, &str, FilterFieldType); 20] = {
         ("", "/Upstreams", Records),
         ("/Upstreams", "/DestinationType", Text),
         ("/Upstreams", "/DestinationNamespace", Text),
+        ("/Upstreams", "/DestinationPartition", Text),
+        ("/Upstreams", "/DestinationPeer", Text),
         ("/Upstreams", "/DestinationName", Text),
         ("/Upstreams", "/Datacenter", Text),
         ("/Upstreams", "/LocalBindAddress", Text),
         ("/Upstreams", "/LocalBindPort", Number),
+        ("/Upstreams", "/LocalBindSocketPath", Text),
+        ("/Upstreams", "/LocalBindSocketMode", Text),
         ("/Upstreams", "/MeshGateway/Mode", Text),
     ]
 };
@@ -180,8 +186,6 @@ fn selectors(
     fields.sort_by_key(|(_, field)| field.name != "Service");
     for (position, Field { name, value, .. }) in fields {
         let name = match *name {
-            // As in Consul 1.8.
-            "SocketPath" => continue,
             // In the same object as a node.
             "Service" if prefix == "Service" => "Name",
             name => name,

@@ -105,13 +105,13 @@ fn invalid_selectors_and_operators_are_explained() {
             FilterSchema::Nodes,
             "node == x",
             "Selector \"node\" is not valid: did you mean \"Node\"? use one of ID, Node, Address, \
-             Datacenter, TaggedAddresses, TaggedAddresses.<key>, Meta, Meta.<key>",
+             Datacenter, TaggedAddresses, TaggedAddresses.<key>, Meta, Meta.<key>, PeerName",
         ),
         (
             FilterSchema::Checks,
             "Definition.HTTP == x",
             "Selector \"Definition\" is not valid: use one of Node, CheckID, Name, Status, Notes, \
-             Output, ServiceID, ServiceName, ServiceTags, Type",
+             Output, ServiceID, ServiceName, ServiceTags, Type, Interval, Timeout, PeerName",
         ),
         (
             FilterSchema::Nodes,

@@ -23,6 +23,8 @@ pub struct MeshConfig {
     pub activation: MeshActivation,
     /// Applies when the authority is created.
     pub initial: CaConfiguration,
+    /// The DNS domains, for the certificates of ingress gateways.
+    pub domains: Vec<String>,
 }
 
 /// When the authority is created. Servers of earlier versions cannot open a state that has one.

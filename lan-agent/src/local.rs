@@ -24,8 +24,10 @@ pub mod store;
 pub mod sync;
 
 pub(crate) mod expiry;
+pub(crate) mod results;
 
 mod check_table;
+mod exposed;
 mod rejected;
 mod reload;
 mod service_watch;
@@ -43,9 +45,10 @@ use std::{
 use api::{
     acl::Secret,
     catalog::{CatalogNode, CatalogService, CheckStatus, ServiceAddress, StrMap, Text},
-    definition::{CheckDefinition, ServiceDefinition},
+    definition::{CheckDefinition, Probe, ServiceDefinition},
 };
 use parking_lot::Mutex;
+use results::LastResults;
 use serde::Serialize;
 use service_watch::ServiceWatchers;
 use state::{DefinitionSource, NodeState, OrphanedCheck, SidecarPortsExhausted, UnknownId};
@@ -57,6 +60,7 @@ use topology::NodeName;
 use tracing::{info, warn};
 
 use crate::tokens::TokenValues;
+pub use exposed::EXPOSE_PORTS;
 pub use service_watch::ServiceWatch;
 use store::{
     CHECKS, RecordKind, RegistrationStore, SERVICES, StoreError, StoredService, TTL_STATUSES,
@@ -68,7 +72,7 @@ pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_millis(7500);
 
 /// Starts and stops checks. Results are reported to [`LocalServices::report`].
 pub trait CheckControl: Send + Sync + 'static {
-    /// Starts a check. Replaces a running one with the same ID.
+    /// Starts a check. Replaces a running one with the same ID. Must not block: the state is locked.
     fn start(&self, check: &CheckDefinition);
 
     /// Stops a check and its current run.
@@ -89,6 +93,8 @@ pub struct Config {
     pub remote_scripts: bool,
     /// For sidecars without a port of their own.
     pub sidecar_ports: RangeInclusive<u16>,
+    /// For checks that run through a proxy.
+    pub expose_ports: RangeInclusive<u16>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -128,6 +134,9 @@ pub(crate) struct LocalInner {
     pub(crate) failures: AtomicU64,
     last_sync: Mutex<SyncTimes>,
     sidecar_ports: RangeInclusive<u16>,
+    expose_ports: RangeInclusive<u16>,
+    /// From before the restart.
+    last_results: Mutex<LastResults>,
 }
 
 /// Times of the last successful syncs.
@@ -159,6 +168,7 @@ impl LocalServices {
     ) -> Self {
         let remote_scripts = config.remote_scripts;
         let state = NodeState::new(config.node, config.output_delay);
+        let last_results = store.as_ref().map(|store| LastResults::read(&store.results_path()));
         let shared = LocalInner {
             state: Mutex::new(state),
             store,
@@ -173,6 +183,8 @@ impl LocalServices {
             discard_output: AtomicBool::new(config.discard_output),
             output_len_max: config.output_len_max,
             sidecar_ports: config.sidecar_ports,
+            expose_ports: config.expose_ports,
+            last_results: Mutex::new(last_results.unwrap_or_default()),
         };
         let local = Self(Arc::new(shared));
         local.restore(remote_scripts);
@@ -299,9 +311,14 @@ impl LocalServices {
         check: CheckDefinition,
         source: DefinitionSource,
     ) -> Result<(), LocalError> {
-        let last = self.0.store.as_ref().and_then(|store| store.get(&TTL_STATUSES, &check.id));
+        let last = match check.probe {
+            Probe::Ttl(_) => {
+                self.0.store.as_ref().and_then(|store| store.get(&TTL_STATUSES, &check.id))
+            }
+            _ => self.0.last_results.lock().get(&check),
+        };
         self.with(|state| state.register_check(check.clone(), source, last, Instant::now()))?;
-        self.0.check_control.start(&check);
+        self.with(|state| self.0.check_control.start(&state.exposed.route(&check)));
         Ok(())
     }
 
@@ -452,7 +469,11 @@ impl LocalServices {
     }
 
     fn notify_changed(&self) {
-        let changed = self.with(NodeState::take_changed);
+        let changed = self.with(|state| {
+            let rerouted = state.expose_checks(&self.0.expose_ports);
+            rerouted.iter().for_each(|check| self.0.check_control.start(check));
+            state.take_changed()
+        });
         self.0.watchers.wake(&changed);
         self.0.changes.send_modify(|count| *count += 1);
         self.0.sync_needed.notify_one();

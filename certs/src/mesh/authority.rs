@@ -4,6 +4,8 @@
 //! No certificate outlives its issuer. Intermediates have no limit for the path length, so that a
 //! datacenter can cross-sign a new root when the key of the old one is lost with the primary.
 
+pub mod constraints;
+
 use std::{sync::Arc, time::Duration};
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
@@ -103,18 +105,22 @@ impl MeshAuthority {
         }
         let constraints = certificate.basic_constraints().ok().flatten();
         let usage = certificate.key_usage().ok().flatten();
+        let purposes = certificate.extended_key_usage().ok().flatten();
         let reason = match constraints.map(|it| (it.value.ca, it.value.path_len_constraint)) {
             None | Some((false, _)) => "it is not the certificate of a CA (CA:TRUE)",
             Some((true, Some(0))) => "its path length of 0 permits no intermediates",
             _ if usage.is_some_and(|it| !it.value.key_cert_sign()) => {
                 "its key usage does not include keyCertSign"
             }
+            _ if purposes.is_some_and(|it| !(it.value.server_auth && it.value.client_auth)) => {
+                "its extended key usage does not include both serverAuth and clientAuth"
+            }
             _ => return Ok(()),
         };
         Err(CertError::UnsuitableRoot(reason))
     }
 
-    /// Issues the intermediate of a datacenter. Like the next two, returns the certificate as PEM.
+    /// Issues the intermediate of a datacenter. Like the next three, returns the certificate as PEM.
     pub fn sign_intermediate(
         &self,
         public_der: &[u8],
@@ -133,9 +139,24 @@ impl MeshAuthority {
         now: OffsetDateTime,
         ttl: Duration,
     ) -> Result<String, CertError> {
+        self.sign_leaf_for_hosts(public_der, identity, &[], now, ttl)
+    }
+
+    /// Issues a leaf that also has DNS names, for clients outside of the mesh.
+    pub fn sign_leaf_for_hosts(
+        &self,
+        public_der: &[u8],
+        identity: &ServiceIdentity,
+        host_names: &[String],
+        now: OffsetDateTime,
+        ttl: Duration,
+    ) -> Result<String, CertError> {
         let name: String = identity.service.chars().take(COMMON_NAME_LEN_MAX).collect();
         let mut params = params_until(&name, now, now + ttl)?;
         params.subject_alt_names = vec![SanType::URI(ia5_string(&identity.to_string())?)];
+        for name in host_names {
+            params.subject_alt_names.push(SanType::DnsName(ia5_string(name)?));
+        }
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =

@@ -31,7 +31,7 @@ use api::{
 use lan_agent::{
     files::{self, DATA_DIR_LOCK},
     local::{
-        state::TtlStatus,
+        state::SavedResult,
         store::{CHECKS, RegistrationStore, SERVICES, StoreError, StoredService, TTL_STATUSES},
     },
     tokens::TOKENS_FILE,
@@ -124,7 +124,7 @@ fn write(path: &Path, content: &[u8]) -> Result<(), DataDirError> {
 struct Registrations {
     services: Vec<StoredService>,
     checks: Vec<CheckDefinition>,
-    ttl_statuses: Vec<(Text, TtlStatus)>,
+    ttl_statuses: Vec<(Text, SavedResult)>,
 }
 
 impl Registrations {
@@ -209,12 +209,12 @@ impl ConsulService {
 
 impl ConsulTtlStatus {
     /// Consul does not record that a TTL has passed.
-    fn convert(self, now: i64) -> (Text, TtlStatus) {
+    fn convert(self, now: i64) -> (Text, SavedResult) {
         let status = match self.expires + SWITCH_TIME > now {
             true => self.status,
             false => CheckStatus::Critical,
         };
-        (self.check_id, TtlStatus { status, output: self.output })
+        (self.check_id, SavedResult { status, output: self.output })
     }
 }
 

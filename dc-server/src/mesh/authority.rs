@@ -27,12 +27,20 @@ use api::{
 use certs::{
     error::CertError,
     mesh::{
-        authority::{CertificateDetails, MeshAuthority, MeshKey, verify_leaf},
+        authority::{
+            CertificateDetails, MeshAuthority, MeshKey,
+            constraints::{check_path_len, check_trust_domain, permitted_host_names},
+            verify_leaf,
+        },
         identity::ServiceIdentity,
     },
 };
 use time::OffsetDateTime;
 use topology::Datacenter;
+use tracing::warn;
+
+/// Maximum number of DNS names in a leaf. TLS libraries limit a chain to 64 KiB.
+const HOST_NAMES_MAX: usize = 200;
 
 /// Maximum number of retired roots. Proxies receive them all.
 const RETIRED_MAX: usize = 32;
@@ -63,6 +71,8 @@ pub enum CaError {
         "{RETIRED_MAX} former roots are still trusted: retry when their certificates have expired"
     )]
     TooManyRoots,
+    #[error("ClusterID cannot be changed: the trust domain is {0}")]
+    OtherTrustDomain(Text),
 }
 
 /// The datacenter that changes its authority, and the time.
@@ -87,6 +97,7 @@ pub fn create(
     known: &[TrustBundle],
     cx: CaContext<'_>,
 ) -> Result<MeshCa, CaError> {
+    let new_trust_domain = config.trust_domain.as_deref().unwrap_or(new_trust_domain);
     let trust_domain = known.first().map_or(new_trust_domain, |it| &it.trust_domain);
     let lifetimes = known.first().map_or(config.lifetimes, |it| it.lifetimes);
     let root = new_root(config.external.as_ref(), trust_domain, lifetimes, cx)?;
@@ -99,6 +110,7 @@ pub fn create(
         revoked: Vec::new(),
         is_external: config.external.is_some(),
         lifetimes,
+        unused_settings: config.unused_settings.clone(),
     };
     known.iter().for_each(|known| keep_trusting(&mut bundle, known, cx));
     with_root(bundle, &root, cx)
@@ -111,8 +123,12 @@ pub fn configure(
     config: &CaConfiguration,
     cx: CaContext<'_>,
 ) -> Result<MeshCa, CaError> {
+    if config.trust_domain.as_ref().is_some_and(|it| *it != ca.bundle.trust_domain) {
+        return Err(CaError::OtherTrustDomain(ca.bundle.trust_domain.clone()));
+    }
     let mut ca = ca.clone();
     ca.bundle.lifetimes = config.lifetimes;
+    ca.bundle.unused_settings.clone_from(&config.unused_settings);
     match &config.external {
         None if !ca.bundle.is_external => Ok(ca),
         Some(external) if is_active(&ca, external)? => match external.key {
@@ -195,9 +211,11 @@ pub fn with_grant(own: Option<&MeshCa>, grant: IntermediateGrant, key: &MeshKey)
     }
 }
 
+/// `host_names` are those of an ingress gateway.
 pub fn sign_leaf(
     ca: &MeshCa,
     request: &LeafRequest,
+    host_names: Vec<String>,
     now: OffsetDateTime,
 ) -> Result<LeafGrant, CaError> {
     let MeshCa { bundle, intermediate, .. } = ca;
@@ -207,12 +225,29 @@ pub fn sign_leaf(
         service: request.service.to_string(),
     };
     let signer = MeshAuthority::load(&intermediate.certificate, &intermediate.key.0)?;
-    let leaf = signer.sign_leaf(&request.public_key, &identity, now, bundle.lifetimes.leaf)?;
+    // A single name that the root does not permit would make the leaf invalid for the mesh, too.
+    let mut names = permitted_host_names(&bundle.active.certificate, &host_names)?;
+    names.truncate(HOST_NAMES_MAX);
+    if names.len() < host_names.len() {
+        warn!(
+            gateway = %request.service,
+            missing = host_names.len() - names.len(),
+            "the leaf lacks host names: the root does not permit them, or there are more than {HOST_NAMES_MAX}"
+        );
+    }
+    let leaf = signer.sign_leaf_for_hosts(
+        &request.public_key,
+        &identity,
+        &names,
+        now,
+        bundle.lifetimes.leaf,
+    )?;
     Ok(LeafGrant {
         validity: validity(&leaf, now)?,
         chain: format!("{leaf}{}{}", intermediate.certificate, bundle.cross_signed.concat()).into(),
         uri: identity.to_string().into(),
         root_id: bundle.active.id.clone(),
+        host_names,
     })
 }
 
@@ -256,6 +291,8 @@ fn cross_sign(
     let signed = signer.cross_sign(root.certificate_pem(), &bundle.trust_domain, cx.now)?;
     let mut chain = vec![Text::from(signed)];
     chain.extend(root_key.is_none().then(|| certificate.clone()));
+    // The intermediate of the new root follows them.
+    check_path_len(&bundle.active.certificate, chain.len() + 1)?;
     chain.extend(bundle.cross_signed.iter().cloned());
     chain.truncate(CROSS_SIGNED_MAX);
     Ok(chain)
@@ -303,7 +340,7 @@ fn with_root(
     let ca = with_grant(None, grant(bundle, root, &key.public_der, cx)?, &key);
     let public_key = key.public_der.into();
     let request = LeafRequest { service: "test".into(), dc: cx.dc.clone(), public_key };
-    let leaf = sign_leaf(&ca, &request, cx.now)?;
+    let leaf = sign_leaf(&ca, &request, Vec::new(), cx.now)?;
     verify_leaf(&leaf.chain, root.certificate_pem(), cx.now).map_err(CaError::InvalidRoot)?;
     Ok(MeshCa { root_key: Some(Confidential(root.key_pem().into())), ..ca })
 }
@@ -327,7 +364,12 @@ fn new_root(
     cx: CaContext<'_>,
 ) -> Result<MeshAuthority, CaError> {
     match external {
-        Some(external) => load_external(external),
+        Some(external) => {
+            let root = load_external(external)?;
+            check_trust_domain(root.certificate_pem(), trust_domain)
+                .map_err(CaError::InvalidRoot)?;
+            Ok(root)
+        }
         None => Ok(MeshAuthority::create_root(trust_domain, cx.now, lifetimes.root)?),
     }
 }
@@ -365,6 +407,7 @@ impl From<CaError> for RpcError {
             CaError::InvalidRoot(_)
             | CaError::MissingKey
             | CaError::CrossSigning(_)
+            | CaError::OtherTrustDomain(_)
             | CaError::TooManyRoots => RpcError::Bad(error.to_string()),
             CaError::Certificate(_) | CaError::NoRootKey => RpcError::Failed(error.to_string()),
         }

@@ -1,17 +1,17 @@
 //! Requests about the service mesh that sign or change something. `query::mesh` has the reads.
 
 use api::acl_record::Timestamp;
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     acl::{Access, Authorizer, Permission, Resource},
     catalog::Text,
-    config_entry::SERVICE_INTENTIONS,
+    config_entry::{INGRESS_GATEWAY, SERVICE_INTENTIONS},
     go_json,
     intention::{WILDCARD, entry::ServiceIntentions},
     intention_change::IntentionChange,
     json_record::limits::NAME_LEN_MAX,
-    mesh_ca::{CaConfiguration, MeshCa, TrustBundle},
+    mesh_ca::{CaConfiguration, MeshCa, TrustBundle, ingress_host_names},
     rpc::{
         Answer, AnswerOutcome, Operation, RpcError, RpcRequest,
         mesh::{CaChange, LeafRequest, MeshRead, TrafficReport},
@@ -20,7 +20,7 @@ use api::{
 };
 use raft::ReadConsistency;
 use serde_json::json;
-use state::{ApplyResult, LogCommand, WriteOp, mesh_ca::MeshCaRecord};
+use state::{ApplyResult, LogCommand, WriteOp, catalog::Catalog, mesh_ca::MeshCaRecord};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -66,9 +66,24 @@ impl MeshRequests {
                 false => RpcError::NoLeader,
             });
         };
-        let grant = authority::sign_leaf(ca, leaf, self.ca_context().now)?;
+        let names = self.ingress_names(state.catalog(), leaf);
+        let grant = authority::sign_leaf(ca, leaf, names, self.ca_context().now)?;
         MeshMetrics::resolve().leaves.increment(1);
         Ok(Answer::plain(go_json::to_string(&grant)))
+    }
+
+    /// Returns the names by which clients reach an ingress gateway; none for other services.
+    fn ingress_names(&self, catalog: &Catalog, leaf: &LeafRequest) -> Vec<String> {
+        let of_kind = catalog.gateways().all().filter(|link| *link.kind == *INGRESS_GATEWAY);
+        // Permissions distinguish names that only differ in case.
+        let links: Vec<_> = of_kind.filter(|link| link.gateway == leaf.service).collect();
+        if links.is_empty() {
+            return Vec::new();
+        }
+        let in_domain =
+            |domain| [format!("*.ingress.{domain}"), format!("*.ingress.{}.{domain}", leaf.dc)];
+        let hosts = links.iter().flat_map(|link| ingress_host_names(&link.settings));
+        self.config.domains.iter().flat_map(in_domain).chain(BTreeSet::from_iter(hosts)).collect()
     }
 
     /// Changes the authority, as the leader of the primary datacenter. Creates it first if necessary.
@@ -122,7 +137,8 @@ impl MeshRequests {
         if let Some(TrustBundle { primary, .. }) = foreign.first() {
             warn!(%primary, "another datacenter has a mesh CA of its own, whose proxies reject those of this one: set the same primary_datacenter everywhere");
         }
-        let trust_domain = format!("{}.consul", uuid::Uuid::new_v4());
+        let random = || format!("{}.consul", uuid::Uuid::new_v4()).into();
+        let trust_domain = self.config.initial.trust_domain.clone().unwrap_or_else(random);
         let config = config.unwrap_or(&self.config.initial);
         Ok(authority::create(config, &trust_domain, &known, self.ca_context())?)
     }
@@ -161,7 +177,7 @@ impl MeshRequests {
         match self.config.activation {
             MeshActivation::Never => Err(RpcError::Failed(format!(
                 "Connect must be enabled in order to use this endpoint: the servers of {} have \
-                 connect.enabled = false, or their log names a setting of the CA that they cannot use",
+                 connect.enabled = false",
                 &self.context.home
             ))),
             MeshActivation::AtFirstUse | MeshActivation::AtStart => Ok(()),

@@ -26,6 +26,7 @@ pub(super) fn open(
         output_len_max: config.checks.output_len_max,
         remote_scripts: config.checks.remote_scripts,
         sidecar_ports: config.mesh.sidecar_ports.clone(),
+        expose_ports: config.mesh.expose_ports.clone(),
     };
     let store = data_dir.map(|dir| RegistrationStore::open(dir.path())).transpose()?;
     let local = LocalServices::new(settings, store, Arc::new(runner.clone()));

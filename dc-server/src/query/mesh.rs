@@ -254,6 +254,7 @@ fn configuration(ca: &MeshCa, index: u64) -> Value {
         "LeafCertTTL": duration::format(lifetimes.leaf),
         "RootCertTTL": duration::format(lifetimes.root),
     });
+    ca.bundle.unused_settings.iter().for_each(|(name, value)| config[name] = value.clone());
     if ca.bundle.is_external {
         config["RootCert"] = json!(ca.bundle.active.certificate);
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use topology::{Datacenter, duration};
+use uuid::Uuid;
 
 use crate::{
     catalog::Text,
@@ -52,11 +53,15 @@ const PROVIDER_CONFIG: ObjectSchema = &[
     ("PrivateKey", FieldType::Text),
     ("PrivateKeyType", FieldType::Text),
     ("PrivateKeyBits", Number),
-    ("CSRMaxPerSecond", Ignored),
-    ("CSRMaxConcurrent", Ignored),
-    ("RotationPeriod", Ignored),
+    ("ClusterID", FieldType::Name),
+    ("CSRMaxPerSecond", Any),
+    ("CSRMaxConcurrent", Any),
+    ("RotationPeriod", Any),
     ("SkipValidate", Ignored),
 ];
+
+/// Settings of Consul that are returned as they were written, and have no effect.
+const UNUSED_SETTINGS: [&str; 3] = ["CSRMaxPerSecond", "CSRMaxConcurrent", "RotationPeriod"];
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshCa {
@@ -84,6 +89,8 @@ pub struct TrustBundle {
     /// Whether an operator has provided the active root. Then it is not replaced automatically.
     pub is_external: bool,
     pub lifetimes: CaLifetimes,
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub unused_settings: Map<String, Value>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,6 +139,10 @@ pub struct CaConfiguration {
     pub external: Option<ExternalRoot>,
     /// Whether a new root may replace one that cannot cross-sign it.
     pub force: bool,
+    /// From `ClusterID`; `None` for a random one.
+    pub trust_domain: Option<Text>,
+    /// Returned as they were written, without effect.
+    pub unused_settings: Map<String, Value>,
 }
 
 /// A root of another origin, in PEM form.
@@ -226,8 +237,31 @@ impl CaConfiguration {
         if !(intermediate..=ROOT_TTL_MAX).contains(&root) {
             return invalid("RootCertTTL", "must be between IntermediateCertTTL and 876000h");
         }
-        Ok(Self { lifetimes: CaLifetimes { leaf, intermediate, root }, external, force: false })
+        let Ok(cluster) = text("ClusterID").map(|id| Uuid::try_parse(&id)).transpose() else {
+            return invalid("ClusterID", "must be a UUID: the trust domain without .consul");
+        };
+        let unused = |name: &str| Some((name.to_owned(), fields.get(name)?.clone()));
+        Ok(Self {
+            lifetimes: CaLifetimes { leaf, intermediate, root },
+            external,
+            force: false,
+            trust_domain: cluster.map(|id| format!("{id}.consul").into()),
+            unused_settings: UNUSED_SETTINGS.into_iter().filter_map(unused).collect(),
+        })
     }
+}
+
+/// Returns the names for the certificate of an ingress gateway among the `Hosts` of one of its services.
+pub fn ingress_host_names(link: &Map<String, Value>) -> impl Iterator<Item = String> {
+    let hosts = link.get("Hosts").and_then(Value::as_array).into_iter().flatten();
+    let names = hosts.filter_map(|host| host.as_str()?.split(':').next());
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+    };
+    let is_name =
+        move |name: &&str| name.strip_prefix("*.").unwrap_or(name).split('.').all(is_label);
+    names.filter(is_name).map(str::to_ascii_lowercase)
 }
 
 /// Rejects other providers than the built-in one.
@@ -250,7 +284,8 @@ mod tests {
         let body = r#"{"Provider":"consul","Config":{"IntermediateCertTTL":"8760h","LeafCertTTL":"2h",
             "RootCertTTL":"87600h0m0s","RotationPeriod":"2160h"},"State":null,"ForceWithoutCrossSigning":false,"CreateIndex":5}"#;
         let lifetimes = CaLifetimes { leaf: Duration::from_hours(2), ..CaLifetimes::default() };
-        let expected = CaConfiguration { lifetimes, ..CaConfiguration::default() };
+        let unused_settings = Map::from_iter([("RotationPeriod".to_owned(), "2160h".into())]);
+        let expected = CaConfiguration { lifetimes, unused_settings, ..CaConfiguration::default() };
         assert_eq!(CaConfiguration::parse(body), Ok(expected));
     }
 

@@ -31,7 +31,7 @@ use tracing::{debug, info, warn};
 use crate::{
     agent::Agent,
     local::{
-        LocalServices, expiry,
+        LocalServices, expiry, results,
         sync::{self, CatalogChange, SyncStage},
     },
 };
@@ -89,7 +89,11 @@ impl SyncSchedule {
 pub async fn run(agent: Arc<Agent>, seed: u64) {
     let local = &agent.local;
     // Separate tasks, so that unresponsive servers do not delay expiry.
-    tokio::join!(expiry::run(local, agent.stopping()), sync_loop(local, &agent, seed));
+    tokio::join!(
+        expiry::run(local, agent.stopping()),
+        results::run(local, agent.stopping()),
+        sync_loop(local, &agent, seed)
+    );
     local.0.attempted_changes.send_replace(None);
 }
 

@@ -78,6 +78,7 @@ pub(crate) fn agent(
         discard_output: false,
         output_len_max: OUTPUT_LEN_MAX,
         sidecar_ports: api::definition::SIDECAR_PORTS,
+        expose_ports: crate::local::EXPOSE_PORTS,
         remote_scripts: false,
     };
     let local = LocalServices::new(local_config, None, Arc::new(NoChecks));

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::lookup::LookupRequest;
 use crate::{
     agent::Agent,
-    cache::{CacheKey, rules::CacheControl},
+    cache::{CacheKey, CachedRead, rules::CacheControl},
 };
 
 /// How long to wait for the intermediate of this datacenter, after the authority was created.
@@ -32,7 +32,7 @@ impl Agent {
     /// Answers from the cache, which is kept up to date from now on.
     pub(crate) async fn read_mesh_cached(
         self: &Arc<Self>,
-        read: MeshRead,
+        read: impl Into<CachedRead>,
         token: Secret,
         blocking: Option<Blocking>,
     ) -> Result<Answer, RpcError> {

@@ -78,6 +78,7 @@ mod tests {
             output_len_max: definition::OUTPUT_LEN_MAX,
             remote_scripts: false,
             sidecar_ports: api::definition::SIDECAR_PORTS,
+            expose_ports: crate::local::EXPOSE_PORTS,
         };
         let local = LocalServices::new(config, None, Arc::new(CheckRunner::default()));
         let json = serde_json::json!({ "CheckID": "c", "Name": "c", "TTL": "1h" });

@@ -101,6 +101,7 @@ impl CheckFixture {
             output_len_max: OUTPUT_LEN_MAX,
             remote_scripts: false,
             sidecar_ports: api::definition::SIDECAR_PORTS,
+            expose_ports: crate::local::EXPOSE_PORTS,
         };
         let runner = CheckRunner::default();
         let local = LocalServices::new(config, None, Arc::new(runner.clone()));

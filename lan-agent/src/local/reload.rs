@@ -44,6 +44,8 @@ impl LocalServices {
             self.start_or_orphan(check, DefinitionSource::File)?;
         }
         self.notify_changed();
+        // All checks from before the restart are registered now.
+        *self.0.last_results.lock() = Default::default();
         self.warn_orphaned();
         Ok(())
     }

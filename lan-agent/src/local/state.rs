@@ -27,6 +27,7 @@ use tokio::time::Instant;
 
 use super::{
     check_table::{CheckTable, CriticalChecks},
+    exposed::ExposedChecks,
     rejected::{ChangeSubject, RejectedChanges},
 };
 
@@ -54,9 +55,9 @@ pub enum UnknownId {
 #[error("no free port for the sidecar service from {} to {}: set its port", .0.start(), .0.end())]
 pub struct SidecarPortsExhausted(RangeInclusive<u16>);
 
-/// The last result of a TTL check. Restored after a restart.
+/// The last result of a check. Restored after a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TtlStatus {
+pub struct SavedResult {
     pub status: CheckStatus,
     pub output: Text,
 }
@@ -66,7 +67,7 @@ pub struct ReportOutcome {
     /// Whether clients can see a difference.
     pub changed: bool,
     /// The result to save, if it is a new result of a TTL check.
-    pub to_save: Option<TtlStatus>,
+    pub to_save: Option<SavedResult>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -74,7 +75,7 @@ pub struct TickOutcome {
     /// Whether clients can see a difference.
     pub changed: bool,
     /// Expired TTL checks with the results to save.
-    pub expired: Vec<(Text, TtlStatus)>,
+    pub expired: Vec<(Text, SavedResult)>,
 }
 
 #[derive(Debug, Clone)]
@@ -128,8 +129,11 @@ pub struct NodeState {
     /// Whether the catalog matches the node itself.
     pub(super) node_in_sync: bool,
     /// The services whose watchers must be notified, with an empty ID for the checks of the node.
-    changed: BTreeSet<Text>,
+    pub(super) changed: BTreeSet<Text>,
     pub(crate) rejected: RejectedChanges,
+    /// Counts the registrations and removals of services and checks.
+    pub(super) definitions_version: u64,
+    pub(super) exposed: ExposedChecks,
 }
 
 impl NodeState {
@@ -240,6 +244,8 @@ impl NodeState {
         mut service: CatalogService,
         source: DefinitionSource,
     ) -> Vec<OrphanedCheck> {
+        self.definitions_version += 1;
+        self.exposed.add_service(&service);
         self.removed_services.remove(&service.id);
         let known = self.services.get(&service.id);
         let defined_tags = service.tags.clone();
@@ -336,7 +342,7 @@ impl NodeState {
         &mut self,
         definition: CheckDefinition,
         source: DefinitionSource,
-        last: Option<TtlStatus>,
+        last: Option<SavedResult>,
         now: Instant,
     ) -> Result<(), UnknownId> {
         let owner = self.service_of_check(&definition.service_id)?;
@@ -347,7 +353,6 @@ impl NodeState {
             _ => None,
         };
         let known = self.checks.get(&definition.id);
-        let last = last.filter(|_| expires.is_some());
         let has_reported = known.map_or(last.is_some(), |entry| entry.has_reported);
         if let Some(known) = known {
             (check.status, check.output) = (known.check.status, known.check.output.clone());
@@ -369,6 +374,7 @@ impl NodeState {
         self.orphaned.remove(&entry.check.id);
         self.rejected.forget(&ChangeSubject::Check(entry.check.id.clone()));
         self.changed.insert(entry.check.service_id.clone());
+        self.definitions_version += 1;
         self.checks.insert(entry);
         Ok(())
     }
@@ -376,6 +382,7 @@ impl NodeState {
     /// Removes a service with its checks. Returns the IDs of the checks.
     pub(super) fn deregister_service(&mut self, id: &Text) -> Result<Vec<Text>, UnknownId> {
         self.services.remove(id).ok_or_else(|| UnknownId::Service(id.clone()))?;
+        self.definitions_version += 1;
         self.unsynced_services.remove(id);
         self.removed_services.insert(id.clone());
         self.changed.insert(id.clone());
@@ -405,6 +412,7 @@ impl NodeState {
         }
         let removed = self.checks.remove(id).ok_or_else(|| UnknownId::Check(id.clone()))?;
         self.changed.insert(removed.check.service_id);
+        self.definitions_version += 1;
         self.removed_checks.insert(id.clone());
         Ok(())
     }
@@ -429,7 +437,7 @@ impl NodeState {
                 changed_services.insert(entry.check.service_id.clone());
             }
             let to_save = (changed && ttl.is_some())
-                .then(|| TtlStatus { status, output: entry.check.output.clone() });
+                .then(|| SavedResult { status, output: entry.check.output.clone() });
             ReportOutcome { changed, to_save }
         });
         reported.ok_or_else(|| UnknownId::Check(id.clone()))
@@ -482,7 +490,7 @@ impl LocalCheck {
                 false => format!("TTL expired (last output before timeout follows): {last}"),
             };
             outcome.changed |= self.update(CheckStatus::Critical, &output, Duration::ZERO, now);
-            let expired = TtlStatus { status: CheckStatus::Critical, output: last };
+            let expired = SavedResult { status: CheckStatus::Critical, output: last };
             outcome.expired.push((self.check.id.clone(), expired));
         }
     }

@@ -4,6 +4,7 @@
 //! services/<hash of the ID>.json     a service
 //! checks/<hash of the ID>.json       a check, or the maintenance mode of a service or of the node
 //! words/<hash of the ID>.json        the last result of a TTL check
+//! check-results.json                 the last results of all other checks
 //! ```
 //!
 //! File names are the SHA-256 of the ID, which may be any text. Unreadable files are logged and
@@ -23,7 +24,7 @@ use api::{
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::state::TtlStatus;
+use super::state::SavedResult;
 use crate::files;
 
 /// Maximum file size. Services with all their metadata are much smaller.
@@ -35,7 +36,7 @@ pub struct RecordKind<T>(&'static str, PhantomData<T>);
 pub const SERVICES: RecordKind<StoredService> = RecordKind("services", PhantomData);
 pub const CHECKS: RecordKind<CheckDefinition> = RecordKind("checks", PhantomData);
 /// By the ID of the check.
-pub const TTL_STATUSES: RecordKind<TtlStatus> = RecordKind("words", PhantomData);
+pub const TTL_STATUSES: RecordKind<SavedResult> = RecordKind("words", PhantomData);
 
 /// A registration could not be saved or removed.
 #[derive(Debug, thiserror::Error)]
@@ -83,6 +84,10 @@ impl RegistrationStore {
             files::create_dir(&path).map_err(|source| StoreError { path, source })?;
         }
         Ok(Self { dir: data_dir.to_owned() })
+    }
+
+    pub(super) fn results_path(&self) -> PathBuf {
+        self.dir.join("check-results.json")
     }
 
     fn path<T>(&self, kind: &RecordKind<T>, id: &Text) -> PathBuf {
@@ -183,7 +188,7 @@ mod tests {
     fn check_result_is_saved_separately() {
         let dir = tempfile::tempdir().unwrap();
         let store = RegistrationStore::open(dir.path()).unwrap();
-        let status = TtlStatus { status: CheckStatus::Warning, output: "hm".into() };
+        let status = SavedResult { status: CheckStatus::Warning, output: "hm".into() };
         assert_eq!(store.get(&TTL_STATUSES, &"c".into()), None);
         store.save(&TTL_STATUSES, &"c".into(), &status).unwrap();
         store.remove(&CHECKS, &"c".into()).unwrap();
@@ -253,7 +258,7 @@ mod tests {
         checks.sort_by(|a, b| a.id.cmp(&b.id));
         let checks: Vec<_> = checks.iter().map(|it| (&*it.id, it.probe.kind())).collect();
         assert_eq!(checks, [("script", "script"), ("service:web1:2", "http"), ("up", "ttl")]);
-        let status = TtlStatus { status: CheckStatus::Passing, output: "fine".into() };
+        let status = SavedResult { status: CheckStatus::Passing, output: "fine".into() };
         assert_eq!(store.get(&TTL_STATUSES, &"up".into()), Some(status));
     }
 }

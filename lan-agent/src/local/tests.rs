@@ -12,17 +12,17 @@ use super::*;
 
 /// Records which checks are running.
 #[derive(Default)]
-struct RunningChecks(Mutex<Vec<Text>>);
+struct RunningChecks(Mutex<Vec<CheckDefinition>>);
 
 impl CheckControl for RunningChecks {
     fn start(&self, check: &CheckDefinition) {
         let mut running = self.0.lock();
-        running.retain(|id| *id != check.id);
-        running.push(check.id.clone());
+        running.retain(|it| it.id != check.id);
+        running.push(check.clone());
     }
 
     fn stop(&self, id: &Text) {
-        self.0.lock().retain(|running| running != id);
+        self.0.lock().retain(|running| running.id != *id);
     }
 }
 
@@ -35,6 +35,7 @@ fn local(dir: Option<&std::path::Path>) -> (LocalServices, Arc<RunningChecks>) {
         output_len_max: OUTPUT_LEN_MAX,
         remote_scripts: false,
         sidecar_ports: api::definition::SIDECAR_PORTS,
+        expose_ports: EXPOSE_PORTS,
     };
     let running_checks = Arc::new(RunningChecks::default());
     (
@@ -52,7 +53,7 @@ fn web(checks: serde_json::Value) -> ServiceDefinition {
 }
 
 fn running(running_checks: &RunningChecks) -> Vec<Text> {
-    let mut running = running_checks.0.lock().clone();
+    let mut running = Vec::from_iter(running_checks.0.lock().iter().map(|it| it.id.clone()));
     running.sort();
     running
 }
@@ -457,4 +458,48 @@ fn a_change_wakes_only_the_watchers_of_its_service() {
     assert_eq!(woken(), [false, true, false]);
     drop(watches);
     assert!(local.0.watchers.is_empty());
+}
+
+#[tokio::test]
+async fn a_result_survives_a_restart_unless_the_probe_or_the_boot_differs() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = |target: &str| {
+        let (local, _) = local(Some(dir.path()));
+        local.reload(vec![web(json!([{ "TCP": target, "Interval": "1m" }]))], Vec::new()).unwrap();
+        local
+    };
+    let status = |target| start(target).read(|state| state.service_status("web"));
+    let (first, stop) = (start("a:1"), tokio_util::sync::CancellationToken::new());
+    first.report(&"service:web".into(), CheckStatus::Passing, "fine").unwrap();
+    stop.cancel();
+    results::run(&first, &stop).await;
+    assert_eq!([status("a:1"), status("a:2")], [CheckStatus::Passing, CheckStatus::Critical]);
+    let path = RegistrationStore::open(dir.path()).unwrap().results_path();
+    let mut saved: serde_json::Value = crate::files::read_json(&path, 4096).unwrap();
+    saved["boot"] = "earlier".into();
+    crate::files::replace_json(&path, &saved).unwrap();
+    assert_eq!(status("a:1"), CheckStatus::Critical);
+}
+
+#[tokio::test(start_paused = true)]
+async fn checks_run_through_the_proxy_of_their_service_while_it_exposes_them() {
+    let (local, running) = local(None);
+    let direct = "http://localhost:80/up?a";
+    local
+        .register(web(json!([{ "HTTP": direct, "Interval": "1s" }])), DefinitionSource::Api, false)
+        .unwrap();
+    let url = || json!(running.0.lock()[0].probe)["http"]["url"].clone();
+    let expose = |name: &str| {
+        let config = json!({ "DestinationServiceName": name, "DestinationServiceID": "web", "Expose": { "Checks": true } });
+        let proxy = json!({ "Name": "p", "Kind": "connect-proxy", "Address": "::1", "Port": 1, "Proxy": config });
+        local.register(definition::service(&proxy).unwrap(), DefinitionSource::Api, false).unwrap();
+        local.read(|state| state.service("p")?.service.proxy.value("/Expose/Paths/0").cloned())
+    };
+    assert_eq!((expose("other"), url()), (None, json!(direct)));
+    let path = expose("web").unwrap();
+    assert_eq!((&path["Path"], &path["LocalPathPort"]), (&json!("/up"), &json!(80)));
+    assert_eq!(url(), format!("http://[::1]:{}/up?a", path["ListenerPort"]));
+    assert_eq!(expose("web"), Some(path));
+    local.deregister(&"p".into()).unwrap();
+    assert_eq!(url(), direct);
 }

@@ -47,6 +47,7 @@ impl SimulatedCluster {
             output_len_max: OUTPUT_LEN_MAX,
             remote_scripts: false,
             sidecar_ports: SIDECAR_PORTS,
+            expose_ports: local::EXPOSE_PORTS,
         };
         let seed = self.rng.random();
         let config = agent::Config {

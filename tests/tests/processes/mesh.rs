@@ -157,6 +157,8 @@ async fn concurrent_intentions_of_one_destination_are_all_stored() {
         async move { set_intention(&client, &source, "db", "deny").await }
     });
     writes.collect::<JoinSet<_>>().join_all().await;
+    let malformed = client.get("/v1/connect/intentions/s1").await.unwrap();
+    assert_eq!(malformed.status, StatusCode::BAD_REQUEST);
     let entry = client.json("/v1/config/service-intentions/db").await.unwrap();
     assert_eq!(entry["Sources"].as_array().unwrap().len(), sources.len());
     for (source, is_allowed) in [("s7", false), ("other", true)] {
@@ -224,4 +226,42 @@ async fn lookups_of_proxies_fail_over_and_drains_know_their_connections() {
     client.put("/v1/federation/mesh/usage", usage).await.unwrap().ok().unwrap();
     let drains = wait_for(&client, "/v1/federation/drain", |it| it[0]["Rate"] == 1.5).await;
     assert_eq!(drains[0]["OpenConnections"], 3);
+}
+
+async fn put(client: &Client, path: &str, body: Value) {
+    client.put(path, body.to_string()).await.unwrap().ok().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failover_dns_and_leaves_follow_the_entries_of_gateways() {
+    let cluster = two_datacenters().await;
+    let (primary, client) = (cluster.agents[PRIMARY].client(), cluster.agents[CLIENT].client());
+    let register = "/v1/agent/service/register";
+    put(&primary, register, json!({ "Name": "db" })).await;
+    put(&primary, register, json!({ "Kind": "terminating-gateway", "Name": "out", "Port": 1 }))
+        .await;
+    put(&client, register, json!({ "Kind": "ingress-gateway", "Name": "in" })).await;
+    let before = leaf(&client, "in").await;
+    let listener = json!({ "Port": 80, "Services": [{ "Name": "db" }] });
+    for entry in [
+        json!({ "Kind": "service-resolver", "Name": "db", "Failover": { "*": { "Datacenters": ["dc1"] } } }),
+        json!({ "Kind": "ingress-gateway", "Name": "in", "Listeners": [listener] }),
+    ] {
+        put(&primary, "/v1/config", entry).await;
+    }
+    wait_for_nodes(&client, "/v1/health/ingress/db", &["dc2-c1"]).await;
+    let dns = DnsClient((cluster.agents[CLIENT].host, DNS).into());
+    assert_eq!(summarize(&dns.query("db.ingress.consul", RecordType::A).await.unwrap()).1.len(), 1);
+    wait_for(&client, "/v1/agent/connect/ca/leaf/in", |it| it["CertPEM"] != before["CertPEM"])
+        .await;
+
+    // The cache follows with a blocking query.
+    let proxies = "/v1/health/connect/db?cached";
+    wait_for_nodes(&client, proxies, &[]).await;
+    let entry =
+        json!({ "Kind": "terminating-gateway", "Name": "out", "Services": [{ "Name": "*" }] });
+    put(&primary, "/v1/config", entry).await;
+    wait_for_nodes(&client, proxies, &["dc1-s1"]).await;
+    put(&primary, "/v1/agent/service/maintenance/db?enable=true", Value::Null).await;
+    wait_for_nodes(&client, proxies, &[]).await;
 }

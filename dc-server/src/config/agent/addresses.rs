@@ -98,8 +98,6 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
         "grpc-tls-port=port",
         "Port for Envoy, with TLS. Requires certificates (tls.grpc or tls.defaults).",
     ),
-    ignored("ports.expose_min_port", Port, NO_ENVOY),
-    ignored("ports.expose_max_port", Port, NO_ENVOY),
     ignored("ports.proxy_min_port", Port, NO_ENVOY),
     ignored("ports.proxy_max_port", Port, NO_ENVOY),
     used("unix_sockets", Block),

@@ -7,9 +7,10 @@ use api::{
     definition::SIDECAR_PORTS,
     mesh_ca::{CaConfiguration, check_provider},
 };
+use lan_agent::local::EXPOSE_PORTS;
 use serde::{Serialize, Serializer};
 use serde_json::json;
-use topology::duration;
+use topology::{NodeRole, duration};
 
 use crate::{
     config::{
@@ -17,7 +18,7 @@ use crate::{
         keys::{
             CONSUL_INTERNAL, ConfigKey, NO_ENVOY, NOT_IMPLEMENTED,
             ValueKind::{Block, Bool, Port, Raw, Text, Time},
-            ignored, used,
+            WAN_GATEWAYS, ignored, used,
         },
     },
     mesh::{MeshActivation, MeshConfig, authority::load_external},
@@ -28,13 +29,15 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("connect.enabled", Bool),
     used("connect.ca_provider", Text),
     used("connect.ca_config", Raw),
-    ignored("connect.enable_mesh_gateway_wan_federation", Bool, NOT_IMPLEMENTED),
+    ignored("connect.enable_mesh_gateway_wan_federation", Bool, WAN_GATEWAYS),
     ignored("connect.enable_serverless_plugin", Bool, NO_ENVOY),
     ignored("connect.virtual_ip_cidr_v4", Text, NOT_IMPLEMENTED),
     ignored("connect.virtual_ip_cidr_v6", Text, NOT_IMPLEMENTED),
     ignored("connect.test_ca_leaf_root_change_spread", Time, CONSUL_INTERNAL),
     used("ports.sidecar_min_port", Port).default_integer(*SIDECAR_PORTS.start() as i64),
     used("ports.sidecar_max_port", Port).default_integer(*SIDECAR_PORTS.end() as i64),
+    used("ports.expose_min_port", Port).default_integer(*EXPOSE_PORTS.start() as i64),
+    used("ports.expose_max_port", Port).default_integer(*EXPOSE_PORTS.end() as i64),
     used("default_intention_policy", Text).flag(
         "default-intention-policy=policy",
         "Allow or deny connections that match no intention. The default is the default policy of ACLs.",
@@ -48,6 +51,8 @@ pub struct MeshOptions {
     pub default_intention: DefaultPolicy,
     /// For sidecars without a port of their own.
     pub sidecar_ports: RangeInclusive<u16>,
+    /// For checks that run through a proxy.
+    pub expose_ports: RangeInclusive<u16>,
 }
 
 /// Omits the key of an external root.
@@ -58,6 +63,8 @@ impl Serialize for MeshOptions {
             "activation": self.server.activation,
             "default_intention_policy": self.default_intention,
             "sidecar_ports": [self.sidecar_ports.start(), self.sidecar_ports.end()],
+            "expose_ports": [self.expose_ports.start(), self.expose_ports.end()],
+            "trust_domain": self.server.initial.trust_domain,
             "leaf_cert_ttl": duration::format(lifetimes.leaf),
             "intermediate_cert_ttl": duration::format(lifetimes.intermediate),
             "root_cert_ttl": duration::format(lifetimes.root),
@@ -75,24 +82,36 @@ impl ConfigBuilder<'_> {
             None if acl.enabled => acl.default_policy,
             None => DefaultPolicy::Allow,
         };
-        let configured = match self.optional_bool("connect.enabled") {
+        let activation = match self.optional_bool("connect.enabled") {
             Some(true) => MeshActivation::AtStart,
             Some(false) => MeshActivation::Never,
             None => MeshActivation::AtFirstUse,
         };
-        let (activation, initial) = match self.ca_configuration() {
-            Ok(initial) => (configured, initial),
-            // Released versions ignore these settings, so the agent must still start. It must not
-            // use another authority than the configured one.
-            Err(reason) => {
-                self.disabled.push(format!("{reason}; the service mesh is disabled"));
-                (MeshActivation::Never, CaConfiguration::default())
+        let initial = self.ca_configuration().unwrap_or_else(|reason| {
+            let text = format!(
+                "{reason}; servers only start with this if the service mesh is disabled (connect.enabled = false)"
+            );
+            if self.role == NodeRole::Server && activation != MeshActivation::Never {
+                self.add_rule_violation(text);
+            } else {
+                self.disabled.push(text);
             }
-        };
+            CaConfiguration::default()
+        });
+        for name in initial.unused_settings.keys() {
+            self.warnings.push(format!("connect.ca_config: {name} has no effect"));
+        }
+        let domains = [self.text("domain").or(Some("consul")), self.text("alt_domain")];
+        let domains = domains.into_iter().flatten().map(|it| it.trim_matches('.').to_lowercase());
+        let domains = domains.filter(|it| !it.is_empty()).collect();
         // As in Consul, 0 disables the choice of ports.
-        let first = self.port("ports.sidecar_min_port").unwrap_or(u16::MAX);
-        let sidecar_ports = first..=self.port("ports.sidecar_max_port").unwrap_or(0);
-        MeshOptions { server: MeshConfig { activation, initial }, default_intention, sidecar_ports }
+        let ports = |min, max| self.port(min).unwrap_or(u16::MAX)..=self.port(max).unwrap_or(0);
+        MeshOptions {
+            server: MeshConfig { activation, initial, domains },
+            default_intention,
+            sidecar_ports: ports("ports.sidecar_min_port", "ports.sidecar_max_port"),
+            expose_ports: ports("ports.expose_min_port", "ports.expose_max_port"),
+        }
     }
 
     fn ca_configuration(&self) -> Result<CaConfiguration, String> {

@@ -52,7 +52,8 @@ fn secondary_of(primary: &mut MeshCa) -> MeshCa {
 
 fn leaf(ca: &MeshCa, now: OffsetDateTime) -> LeafGrant {
     let public_key = MeshKey::generate().unwrap().public_der.into();
-    sign_leaf(ca, &LeafRequest { service: "web".into(), dc: dc(0), public_key }, now).unwrap()
+    sign_leaf(ca, &LeafRequest { service: "web".into(), dc: dc(0), public_key }, Vec::new(), now)
+        .unwrap()
 }
 
 fn accepts(bundle: &TrustBundle, leaf: &LeafGrant, now: OffsetDateTime) -> bool {
@@ -146,4 +147,12 @@ fn a_root_with_another_key_changes_nothing() {
         error,
         "invalid RootCert or PrivateKey: the private key does not match the certificate"
     );
+}
+
+#[test]
+fn the_cluster_id_sets_the_trust_domain_once() {
+    let config = CaConfiguration { trust_domain: Some("id.consul".into()), ..Default::default() };
+    assert!(leaf(&created(&config), start()).uri.starts_with("spiffe://id.consul/"));
+    let changed = configure(&created(&CaConfiguration::default()), &config, at(&dc(0), start()));
+    assert!(matches!(changed, Err(CaError::OtherTrustDomain(_))));
 }

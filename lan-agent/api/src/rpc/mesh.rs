@@ -91,6 +91,9 @@ pub struct LeafGrant {
     pub uri: Text,
     pub root_id: Text,
     pub validity: Validity,
+    /// The DNS names that the entry of an ingress gateway asks for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub host_names: Vec<String>,
 }
 
 /// What a proxy reports every few seconds.

@@ -28,4 +28,6 @@ pub(crate) struct Leaf {
     /// In Consul's JSON, with the key.
     pub(crate) body: Bytes,
     pub(crate) expires: Timestamp,
+    /// The DNS names that it was signed for; `None` unless the service is an ingress gateway.
+    pub(crate) host_names: Option<Vec<String>>,
 }

@@ -9,8 +9,10 @@ use std::{sync::Arc, time::Duration};
 use api::{
     acl::{Access, Permission, Resource, Secret},
     acl_record::Timestamp,
-    catalog::Text,
+    catalog::{AnswerFormat, CatalogLookup, LookupSubject, Text},
+    config_entry::INGRESS_GATEWAY,
     go_json,
+    mesh_ca::ingress_host_names,
     rpc::{
         Answer, AnswerMeta, Blocking, Consistency, Operation, RpcError, RpcRequest,
         mesh::{LeafGrant, LeafRequest},
@@ -18,8 +20,8 @@ use api::{
 };
 use bytes::Bytes;
 use certs::mesh::authority::{CertificateDetails, MeshKey};
-use serde_json::json;
-use tokio::time::{Instant, sleep_until};
+use serde_json::{Map, Value, json};
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
 
 use super::leaf_table::{
@@ -67,6 +69,7 @@ impl Agent {
         let roots = self.mesh_roots().await;
         let ids =
             roots.as_ref().ok().and_then(|it| serde_json::from_slice::<RootIds>(&it.body).ok());
+        self.follow_ingress_hosts(&key).await;
         let now = Timestamp(wall_clock_ms());
         let valid = {
             let mut leaves = self.leaves.leaves.lock();
@@ -83,6 +86,34 @@ impl Agent {
                 let renewed = self.renew_leaf(&key, self.config.request_timeout).await;
                 // Without roots, their error is the cause.
                 renewed.or_else(|error| roots.and(Err(error)))
+            }
+        }
+    }
+
+    /// Makes the leaf of an ingress gateway due if its entry has new hosts.
+    async fn follow_ingress_hosts(self: &Arc<Self>, key: &LeafKey) {
+        if self.leaves.leaves.lock().get(key).is_none_or(|(leaf, _)| leaf.host_names.is_none()) {
+            return;
+        }
+        let subject = LookupSubject::GatewayServices(key.0.clone());
+        let lookup =
+            CatalogLookup { subject, selection: Default::default(), format: AnswerFormat::Json };
+        let read = Box::pin(self.read_mesh_cached(lookup, key.1.clone(), None));
+        // Without servers, the leaf could not be renewed either.
+        let Ok(Ok(answer)) = timeout(RENEWAL_WAIT, read).await else { return };
+        let links: Vec<Map<String, Value>> =
+            serde_json::from_slice(&answer.body).unwrap_or_default();
+        let is_own = |link: &&Map<String, Value>| {
+            link.get("GatewayKind").is_some_and(|it| *it == INGRESS_GATEWAY)
+                && link.get("Gateway").is_some_and(|it| it["Name"] == *key.0)
+        };
+        if let Some((Leaf { host_names: Some(names), .. }, schedule)) =
+            self.leaves.leaves.lock().get_mut(key)
+        {
+            let is_missing =
+                |link| names.is_empty() || ingress_host_names(link).any(|it| !names.contains(&it));
+            if links.iter().filter(is_own).any(is_missing) {
+                schedule.set_outdated();
             }
         }
     }
@@ -123,6 +154,11 @@ impl Agent {
         signed: Result<(LeafGrant, MeshKey), RpcError>,
     ) -> Result<Leaf, RpcError> {
         let (service, now) = (key.0.clone(), wall_clock_ms());
+        let is_ingress = self.local.read(|state| {
+            state
+                .services()
+                .any(|it| *it.service.kind == *INGRESS_GATEWAY && it.service.name == service)
+        });
         let mut leaves = self.leaves.leaves.lock();
         let (grant, private) = signed.inspect_err(|error| {
             if let Some((leaf, _)) = leaves.get(&key) {
@@ -142,7 +178,8 @@ impl Agent {
         }
         let index = now.max(before.as_ref().map_or(0, |(leaf, _)| leaf.index + 1));
         let body = encode(&service, &grant, &private, index)?;
-        let leaf = Leaf { index, body, expires: grant.validity.expires };
+        let host_names = Some(grant.host_names.clone()).filter(|it| is_ingress || !it.is_empty());
+        let leaf = Leaf { index, body, expires: grant.validity.expires, host_names };
         let random = self.new_request_id().0.as_u64_pair().1;
         let schedule = RenewalSchedule::new(&grant, before.as_ref().map(|it| &it.1), random);
         leaves.insert(key, (leaf.clone(), schedule));

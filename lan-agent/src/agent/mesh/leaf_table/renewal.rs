@@ -64,6 +64,11 @@ impl RenewalSchedule {
         }
     }
 
+    /// Makes the leaf due. The delay between attempts still applies.
+    pub fn set_outdated(&mut self) {
+        self.due = Timestamp(0);
+    }
+
     /// Tells whether to request a new leaf now, and records that attempt. `roots` is `None` if they are
     /// unknown.
     pub fn begin_attempt(&mut self, roots: Option<&RootIds>, now: Timestamp) -> bool {
@@ -96,7 +101,13 @@ mod tests {
 
     fn schedule(before: Option<&RenewalSchedule>, random: u64) -> RenewalSchedule {
         let validity = Validity { issued: Timestamp(0), expires: Timestamp(LIFE_MS) };
-        let leaf = LeafGrant { chain: "".into(), uri: "".into(), root_id: "a".into(), validity };
+        let leaf = LeafGrant {
+            chain: "".into(),
+            uri: "".into(),
+            root_id: "a".into(),
+            validity,
+            host_names: Vec::new(),
+        };
         RenewalSchedule::new(&leaf, before, random)
     }
 

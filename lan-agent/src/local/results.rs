@@ -1,0 +1,112 @@
+//! The last results of the checks that the agent runs. After its restart, they apply until the checks have
+//! run again, so that callers keep the instances of its node.
+//!
+//! They share one file, which is written in the background: a slow disk must not delay checks. They do
+//! not apply after a restart of the machine, whose services may not run yet, or to a changed probe.
+
+use std::{collections::BTreeMap, path::Path, time::Duration};
+
+use api::{
+    catalog::Text,
+    definition::{CheckDefinition, Probe},
+};
+use serde::{Deserialize, Serialize};
+use tokio::{task::spawn_blocking, time::sleep};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::{
+    LocalServices,
+    state::{NodeState, SavedResult},
+};
+use crate::files;
+
+/// Minimum time between two writes.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Characters that are saved of an output. The file has those of thousands of checks.
+const OUTPUT_LEN_MAX: usize = 256;
+
+const FILE_LEN_MAX: u64 = 64 * 1024 * 1024;
+
+/// Linux chooses a new one at each start.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct LastResults {
+    boot: String,
+    /// By the ID of the check, with a hash of its probe.
+    checks: BTreeMap<Text, (u64, SavedResult)>,
+}
+
+impl LastResults {
+    pub(super) fn read(path: &Path) -> Self {
+        let saved = files::read_json::<Self>(path, FILE_LEN_MAX).inspect_err(|error| {
+            warn!(path = %path.display(), %error, "could not read the last results of checks");
+        });
+        saved.ok().filter(|saved| saved.boot == boot_id()).unwrap_or_default()
+    }
+
+    pub(super) fn get(&self, check: &CheckDefinition) -> Option<SavedResult> {
+        let (hash, result) = self.checks.get(&check.id)?;
+        (*hash == probe_hash(&check.probe)).then(|| result.clone())
+    }
+}
+
+/// Saves the results whenever a status has changed, and a last time after `stop`.
+pub(crate) async fn run(local: &LocalServices, stop: &CancellationToken) {
+    let Some(store) = &local.0.store else { return };
+    let (mut changes, mut saved, mut has_failed) = (local.changes(), Default::default(), false);
+    loop {
+        let is_last = stop.is_cancelled();
+        // Outputs may change with every run, and are no reason to write.
+        let changed = local.read(|state| {
+            let version = (state.definitions_version, state.reported_checks().clone());
+            (version != saved).then(|| (version, results(state)))
+        });
+        let is_needed =
+            |(_, checks): &(_, BTreeMap<_, _>)| !checks.is_empty() || store.results_path().exists();
+        if let Some((version, checks)) = changed.filter(is_needed) {
+            let path = store.results_path();
+            let save = move || files::replace_json(&path, &LastResults { boot: boot_id(), checks });
+            match spawn_blocking(save).await.unwrap_or_else(|error| Err(error.into())) {
+                Ok(()) => (saved, has_failed) = (version, false),
+                Err(_) if has_failed => {}
+                Err(error) => {
+                    warn!(%error, "could not save the results of checks; retrying");
+                    has_failed = true;
+                }
+            }
+        }
+        if is_last {
+            return;
+        }
+        stop.run_until_cancelled(sleep(SAVE_INTERVAL)).await;
+        if !has_failed {
+            stop.run_until_cancelled(changes.changed()).await;
+        }
+    }
+}
+
+/// Leaves out TTL checks, whose results are saved before they are acknowledged.
+fn results(state: &NodeState) -> BTreeMap<Text, (u64, SavedResult)> {
+    let run = state
+        .checks()
+        .filter(|it| it.has_reported && !matches!(it.definition.probe, Probe::Ttl(_)));
+    let results = run.map(|it| {
+        let output = String::from_iter(it.check.output.chars().take(OUTPUT_LEN_MAX)).into();
+        let result = SavedResult { status: it.check.status, output };
+        (it.check.id.clone(), (probe_hash(&it.definition.probe), result))
+    });
+    results.collect()
+}
+
+fn probe_hash(probe: &Probe) -> u64 {
+    topology::hash::hash(serde_json::to_vec(probe).unwrap_or_default())
+}
+
+/// Empty on systems without one.
+fn boot_id() -> String {
+    let content = files::read(Path::new(BOOT_ID), FILE_LEN_MAX).ok().flatten();
+    String::from_utf8_lossy(&content.unwrap_or_default()).into_owned()
+}

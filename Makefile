@@ -7,6 +7,7 @@
 # make test              unit tests, all simulations, real processes; CI runs it after `make verify`
 # make release-check     before a release: all that CI leaves out; needs root and Docker, and can be resumed
 #
+# make compose           test the image with docs/start/containers.md and with files for Consul's image; CI runs it
 # make verify            check formatting, lints, documentation, scripts and generated files; changes no file
 # make fix               format the code and apply the fixes that clippy suggests
 # make soak              run all simulations with fresh seeds for MINUTES (30)
@@ -21,6 +22,7 @@
 # make guides            run the commands of the guides
 # make migration-test    move a datacenter from Consul to Causeway and back, with the commands of docs/start/migration.md
 # make upgrade-test      upgrade from each release under load, and open its data
+# make aws-test          test auto-join and snapshots in S3 against moto
 # make alerts            trigger every alert of docs/examples
 # make containers        run a federation, both kinds of proxy, and drills in containers
 # make dist-test         boot a clean Debian system, and use the package there
@@ -44,7 +46,7 @@ export PYTHONDONTWRITEBYTECODE := 1
 
 .PHONY: demo release dist build envoy nextest check test release-check verify fmt clippy doc python generated shellcheck \
 	deny fix soak seed add-release tested static clients migration-test upgrade-test alerts containers dist-test fuzz \
-	advisories optimized bench drills screenshots guides reference
+	advisories optimized bench drills screenshots guides reference compose aws-test
 
 # Without incremental state and assertions, so that the first build is short.
 demo: export CARGO_INCREMENTAL = 0
@@ -177,6 +179,14 @@ upgrade-test: tested nextest
 alerts: tested
 	@tests/install.sh alerts
 	tests/alerts.py $(TESTED)
+
+compose: tested
+	@tests/install.sh containers compose
+	tests/compose.py $(TESTED) $(SCENARIOS)
+
+aws-test: tested
+	@tests/install.sh moto
+	$(TOOLS)/moto/bin/python tests/aws.py $(TESTED)
 
 containers: static
 	@tests/install.sh containers

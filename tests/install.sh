@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what a group of checks needs, unless it is there. Debian packages need root; the rest goes to target/tools.
 #
-#   tests/install.sh [nextest|deny|python|test|clients|migration|alerts|containers|dist]...
+#   tests/install.sh [nextest|deny|python|test|clients|migration|alerts|containers|compose|moto|dist]...
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=$PWD/target/tools
@@ -53,19 +53,21 @@ required() { # PROGRAM VERSION
   exit 1
 }
 
-python() {
-  [ "$(cat "$tools/python/packages" 2>/dev/null)" != "${python_packages[*]}" ] || return 0
+python() { # ENVIRONMENT PACKAGE...
+  local dir=$tools/$1
+  shift
+  [ "$(cat "$dir/packages" 2>/dev/null)" != "$*" ] || return 0
   python3 -c 'import ensurepip' 2>/dev/null || debian python3-venv
-  python3 -m venv --clear "$tools/python"
-  "$tools/python/bin/pip" install --quiet --disable-pip-version-check "${python_packages[@]}"
-  echo "${python_packages[*]}" >"$tools/python/packages"
+  python3 -m venv --clear "$dir"
+  "$dir/bin/pip" install --quiet --disable-pip-version-check "$@"
+  echo "$*" >"$dir/packages"
 }
 
 for group; do
   case $group in
     nextest) crate cargo-nextest 0.9.143 ;;
     deny) conda_forge cargo-deny 0.19 || crate cargo-deny 0.19.0 ;;
-    python) python ;;
+    python) python python "${python_packages[@]}" ;;
     test)
       debian ip:iproute2 chromium:chromium shellcheck:shellcheck
       python3 -m pip --version >/dev/null 2>&1 || debian python3-pip
@@ -83,6 +85,11 @@ for group; do
       ;;
     alerts) debian prometheus:prometheus ;;
     containers) docker compose version >/dev/null 2>&1 || debian docker:docker.io docker-compose:docker-compose ;;
+    compose)
+      debian curl:curl ca-certificates
+      required traefik 3.7
+      ;;
+    moto) python moto 'moto[ec2,s3]==5.2.7' flask==3.1.3 flask-cors==6.0.5 ;;
     dist) debian ip:iproute2 mmdebstrap:mmdebstrap rpmbuild:rpm ;;
     *)
       echo "$0: unknown group $group" >&2

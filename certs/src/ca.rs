@@ -16,7 +16,7 @@ use std::{
 
 use aws_lc_rs::{
     encoding::{AsDer, EcPrivateKeyRfc5915Der},
-    signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair},
+    signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, Ed25519KeyPair},
 };
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -208,6 +208,22 @@ impl Authority {
         ];
         let certificate_pem = params.self_signed(&key)?.pem();
         Ok(Self { certificate_pem, key, key_pem, algorithm, constraints })
+    }
+
+    /// Creates an authority that never expires. The same name and Ed25519 seed give the same certificate.
+    pub(crate) fn from_seed(name: &str, seed: &[u8; 32]) -> Result<Self, CertError> {
+        let der =
+            Ed25519KeyPair::from_seed_unchecked(seed).ok().and_then(|key| key.to_pkcs8v1().ok());
+        let key_pem = pem::encode_block(
+            "PRIVATE KEY",
+            der.ok_or(rcgen::Error::CouldNotParseKeyPair)?.as_ref(),
+        );
+        let mut params =
+            params_until(name, rcgen::date_time_ymd(2000, 1, 1), rcgen::date_time_ymd(9999, 1, 1))?;
+        params.serial_number = Some(SerialNumber::from(1));
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        Self::load(&params.self_signed(&pem::signing_key(&key_pem)?)?.pem(), &key_pem)
     }
 
     /// Loads an authority from its certificate and key in PEM form (PKCS #8 or SEC 1).

@@ -34,6 +34,8 @@ pub enum CertError {
     Unusable { what: &'static str, source: rustls::Error },
     #[error("no trusted authority: the configured authority files contain no certificate")]
     NoAuthority,
+    #[error("the shared secret {reason}: create one with 'causeway keygen'")]
+    SharedSecret { reason: String },
     #[error("the private key does not match the certificate")]
     KeyMismatch,
     #[error("the certificate contains no valid identity")]

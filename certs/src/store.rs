@@ -30,6 +30,7 @@ use crate::{
     identity::{Identity, IdentityDomains},
     metrics::CertMetrics,
     pem,
+    shared_secret::SecretKeys,
 };
 
 /// Interval at which the files are checked.
@@ -87,6 +88,8 @@ pub(crate) enum KeySource {
     /// A certificate that is renewed by [`crate::enroll`].
     #[display("{}", _0.certificate.display())]
     Enrolment(KeyFiles),
+    #[display("shared secret")]
+    Secret(Box<SecretKeys>),
 }
 
 /// Result of reloading keys.
@@ -167,6 +170,15 @@ impl KeyStore {
         clock: WallClock,
     ) -> Result<Self, CertError> {
         Self::open(files.read()?, KeySource::Files(files), domains, clock)
+    }
+
+    /// Uses keys from a shared secret, which [`KeyStore::reload`] and [`KeyStore::watch`] renew.
+    pub fn from_secret(
+        keys: SecretKeys,
+        domains: IdentityDomains,
+        clock: WallClock,
+    ) -> Result<Self, CertError> {
+        Self::open(keys.read(None, clock.now())?, KeySource::Secret(keys.into()), domains, clock)
     }
 
     /// Same as [`KeyStore::from_files`], for files that [`crate::enroll`] writes.

@@ -193,7 +193,7 @@ pub(crate) enum CertificateRejection {
     #[error("the certificate is not valid before {0}: check the clocks")]
     NotYetValid(OffsetDateTime),
     #[error(
-        "the certificate was issued by an unknown authority: configure the same ca_file on both sides"
+        "the certificate was issued by an unknown authority: configure the same ca_file or shared secret on both sides"
     )]
     UnknownAuthority,
     #[error("the certificate contains names that its authority is not permitted to certify")]

@@ -42,7 +42,7 @@ export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct || date 
 mkdir -p "$out"
 version=$("$files/usr/bin/causeway" version | sed -n 's/^Causeway v//p')
 machine=$(uname -m)
-architecture=$(sed 's/x86_64/amd64/; s/aarch64/arm64/' <<<"$machine") # as Debian and Docker call it
+architecture=$(sed 's/x86_64/amd64/; s/aarch64/arm64/' <<<"$machine") # as Debian calls it
 
 deb() {
   local work=$out/deb.tmp
@@ -83,27 +83,8 @@ rpm() {
     --define "use_source_date_epoch_as_buildtime 1" --define "clamp_mtime_to_source_date_epoch 1" causeway.spec
   rm -r "$work"
 }
-# An image for `docker load` and `podman load`: one layer that contains the binary.
 image() {
-  local work layer
-  work=$(mktemp -d)
-  archive() { tar --create --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" "$@"; }
-  archive --file "$work/layer.tar" --directory "$files/usr/bin" causeway
-  layer=$(sha256sum "$work/layer.tar" | cut -d ' ' -f 1)
-  cat >"$work/config.json" <<JSON
-{
-  "architecture": "$architecture",
-  "os": "linux",
-  "created": "$(date --utc --date="@$SOURCE_DATE_EPOCH" +%FT%TZ)",
-  "config": {"Entrypoint": ["/causeway"], "Cmd": ["agent", "-dev", "-client=0.0.0.0"]},
-  "rootfs": {"type": "layers", "diff_ids": ["sha256:$layer"]}
-}
-JSON
-  cat >"$work/manifest.json" <<JSON
-[{"Config": "config.json", "RepoTags": ["causeway:$version"], "Layers": ["layer.tar"]}]
-JSON
-  archive --directory "$work" config.json layer.tar manifest.json | gzip -9n >"$out/causeway-$version-$machine-image.tar.gz"
-  rm -r "$work"
+  ./image.sh "$binary" "causeway:$version" | gzip -9n >"$out/causeway-$version-$machine-image.tar.gz"
 }
 for kind in "$@"; do "$kind"; done
 cp "$files/usr/bin/causeway" "$out/causeway-$version-$machine"

@@ -6,6 +6,7 @@ mod demo_service;
 mod drill;
 mod gateway;
 mod gossip_key;
+mod health_check;
 mod plan_runner;
 mod snapshot;
 mod topology;
@@ -23,6 +24,7 @@ pub const COMMANDS: &[&CliCommand] = &[
     &demo_service::COMMAND,
     &drill::COMMAND,
     &gateway::COMMAND,
+    &health_check::COMMAND,
     &snapshot::decode::COMMAND,
     &snapshot::inspect::COMMAND,
     &topology::COMMAND,

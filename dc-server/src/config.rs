@@ -6,14 +6,15 @@
 //! ```
 //!
 //! Later layers override earlier ones: defaults (other ones with `-dev`), settings from the servers
-//! (`auto_config`), files in the given order, `-hcl` fragments, flags. Lists are concatenated
+//! (`auto_config`), files in the given order, `-hcl` fragments, the [`environment`], flags. Lists are concatenated
 //! instead, starting with those of the flags.
 //!
 //! The result is a valid [`AgentConfig`] with warnings, or a list of all errors: unknown keys,
-//! invalid values and conflicting settings. Only [`load`], [`config_text`] and [`host`] access the machine.
+//! invalid values and conflicting settings. Only [`load`], [`ConfigSources::read`] and [`host`] access the machine.
 
 pub mod agent;
 pub mod consul_report;
+pub mod environment;
 pub mod error;
 pub mod flags;
 pub mod host;
@@ -27,7 +28,9 @@ mod settings;
 mod sockaddr;
 mod unsupported;
 
-use cli::config_text::{self, SourceText};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use cli::config_text::SourceText;
 
 pub use agent::AgentConfig;
 pub use error::{ConfigError, ConfigErrors};
@@ -49,6 +52,15 @@ pub struct LoadedConfig {
     /// What the configuration was built from, for comparison when it is reloaded.
     pub settings: MergedSettings,
     pub host: HostInfo,
+    /// The [`digest`] of the files.
+    pub digest: u64,
+}
+
+/// Returns a number that changes with the content of files.
+pub fn digest(texts: &[SourceText]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    texts.iter().for_each(|text| text.body.hash(&mut hasher));
+    hasher.finish()
 }
 
 /// Evaluates the templates in an address, such as `{{ GetInterfaceIP "eth0" }}`.
@@ -58,7 +70,7 @@ pub fn expand_address(text: &str) -> Result<String, String> {
 
 /// Reads the configuration files and builds the configuration.
 pub fn load(sources: &ConfigSources, host: &HostInfo) -> Result<LoadedConfig, ConfigErrors> {
-    let texts = config_text::read(&sources.paths, sources.format)?;
+    let texts = sources.read()?;
     let mut loaded = build(sources, &texts, host)?;
     let LoadedConfig { agent, .. } = &mut loaded;
     agent.data_dir = agent.data_dir.take().map(|dir| agent_directory(dir, agent.role));
@@ -72,13 +84,19 @@ pub fn build(
     host: &HostInfo,
 ) -> Result<LoadedConfig, ConfigErrors> {
     let mut settings = MergedSettings::default();
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(sources.environment.warning.clone());
     let mut errors = Vec::new();
     let flags = sources.check_flags();
     let (lists, single): (Vec<_>, Vec<_>) =
         flags.settings.into_iter().partition(|s| matches!(s.value, SettingValue::TextList(_)));
     lists.into_iter().for_each(|setting| settings.merge(setting));
-    for text in sources.defaults.iter().chain(texts).chain(&sources.fragments) {
+    for text in sources
+        .defaults
+        .iter()
+        .chain(texts)
+        .chain(&sources.fragments)
+        .chain(&sources.environment.settings)
+    {
         match text.parse() {
             Err(error) => errors.push(error.into()),
             Ok(content) => {
@@ -98,7 +116,13 @@ pub fn build(
     }
     let (agent, adjusted) = build::agent(&settings, host, sources.dev);
     warnings.extend(adjusted);
-    Ok(LoadedConfig { agent: agent?, warnings, settings, host: host.clone() })
+    Ok(LoadedConfig {
+        agent: agent?,
+        warnings,
+        settings,
+        host: host.clone(),
+        digest: digest(texts),
+    })
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! node/         builds and runs a node; certificates of client agents; export of telemetry
 //! dispatch/     where a request is answered, its rate, and which feature handles it
 //! config/       settings from files and flags
+//! auto_join/    addresses to join from AWS or from a program
 //! data_dir/     what survives a restart
 //!
 //! failover/     which datacenters answer a lookup; explain, drain/, readiness/
@@ -21,6 +22,7 @@
 //! ```
 
 pub mod acl;
+pub mod auto_join;
 pub mod cluster;
 pub mod commands;
 pub mod config;

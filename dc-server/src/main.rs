@@ -3,22 +3,24 @@
 use std::{env, io, process::ExitCode};
 
 use cli::{Io, StartContext};
-use dc_server::commands::COMMANDS;
+use dc_server::{commands::COMMANDS, config::environment};
 
 /// Responses are built from many small allocations, which are cheaper with this allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let mut args = env::args_os().map(|arg| arg.to_string_lossy().into_owned());
+    let mut args = env::args_os().map(|arg| arg.to_string_lossy().into_owned()).peekable();
     let program = args.next().unwrap_or_default();
+    let variables = environment::variables();
+    args.next_if(|first| {
+        variables.contains_key(environment::IMAGE) && environment::is_consul(first)
+    });
     let name = program.rsplit('/').next().unwrap_or_default();
     let start = StartContext {
         program: name.to_owned(),
         args: args.collect(),
-        env: env::vars_os()
-            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-            .collect(),
+        env: variables,
         executable: env::current_exe().unwrap_or_default(),
         working_dir: env::current_dir().unwrap_or_default(),
         commands: COMMANDS,

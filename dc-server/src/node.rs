@@ -18,6 +18,7 @@
 pub mod auto_config;
 pub mod enrolment;
 pub mod gossip_keys;
+pub mod join;
 pub mod keys;
 pub mod preflight;
 pub mod reload;
@@ -26,7 +27,6 @@ pub mod telemetry;
 mod client;
 mod core;
 mod interface;
-mod join;
 mod lan_pool;
 mod leader_tasks;
 mod server;
@@ -78,7 +78,7 @@ use tracing::{error, info, warn};
 use uuid::Builder;
 use wan_federation::pool::gateway_directory;
 
-use self::join::PoolJoiner;
+use self::join::{JoinAddresses, PoolJoiner};
 use crate::{
     cluster::autopilot::{EXPECT_TAG, READ_REPLICA_TAG},
     config,
@@ -107,6 +107,7 @@ pub struct Environment {
     pub development_ca_dir: PathBuf,
     /// Address of the Docker engine for checks; `None` for the default.
     pub docker_host: Option<String>,
+    pub join: JoinAddresses,
 }
 
 impl Environment {

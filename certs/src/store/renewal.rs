@@ -14,7 +14,7 @@ use tracing::warn;
 use super::{
     KeyFiles, KeySource, PemBundle, PreparedKeys, ReloadOutcome, WATCH_INTERVAL, WallClock,
 };
-use crate::{ca::CertificateValidity, error::CertError, metrics};
+use crate::{ca::CertificateValidity, error::CertError, metrics, shared_secret::SecretKeys};
 
 /// Period before the expiry in which warnings are logged; at most the last third of the validity
 /// period.
@@ -117,19 +117,36 @@ impl<K: LoadedKeys> ReloadableKeys<K> {
     /// Reads the files again. If they are invalid, the current keys stay in use. Keys from memory stay
     /// unchanged.
     pub fn reload(&self) -> Result<ReloadOutcome, CertError> {
-        match &**self.0.source.load() {
-            KeySource::Memory => Ok(ReloadOutcome::Unchanged),
-            KeySource::Files(files) | KeySource::Enrolment(files) => self.replace(files.read()?),
-        }
+        Ok(self.activate(self.read(&self.0.source.load())?))
+    }
+
+    /// Reads and checks keys; `None` if they are the current ones.
+    fn read(&self, source: &KeySource) -> Result<Option<K>, CertError> {
+        self.check_new(match source {
+            KeySource::Memory => return Ok(None),
+            KeySource::Files(files) | KeySource::Enrolment(files) => files.read()?,
+            KeySource::Secret(keys) => {
+                keys.read(Some(self.current().bundle()), self.0.clock.now())?
+            }
+        })
     }
 
     /// Reads keys from other files. [`PreparedKeys::commit`] activates them and makes these files
     /// the source.
     pub fn prepare(&self, files: KeyFiles) -> Result<PreparedKeys, CertError> {
-        let new = self.check_new(files.read()?)?;
+        self.prepare_source(KeySource::Files(files))
+    }
+
+    /// Same for keys from a shared secret.
+    pub fn prepare_secret(&self, keys: SecretKeys) -> Result<PreparedKeys, CertError> {
+        self.prepare_source(KeySource::Secret(keys.into()))
+    }
+
+    fn prepare_source(&self, source: KeySource) -> Result<PreparedKeys, CertError> {
+        let new = self.read(&source)?;
         let keys = self.clone();
         Ok(PreparedKeys(Box::new(move || {
-            keys.0.source.store(Arc::new(KeySource::Files(files)));
+            keys.0.source.store(Arc::new(source));
             keys.activate(new)
         })))
     }
@@ -175,8 +192,9 @@ impl<K: LoadedKeys> ReloadableKeys<K> {
         }
         *warned = Some(Instant::now());
         let (owner, expires, from) = (K::OWNER, validity.not_after, self.0.source.load());
-        let remedy = match **from {
-            KeySource::Files(_) => "replace its files, no restart needed",
+        let remedy = match &**from {
+            KeySource::Secret(keys) if keys.files.is_none() => "check the file of the secret",
+            KeySource::Files(_) | KeySource::Secret(_) => "replace its files, no restart needed",
             KeySource::Enrolment(_) => "check why the servers do not renew it",
             KeySource::Memory => "restart the agent to get a new one",
         };

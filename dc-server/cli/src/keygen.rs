@@ -1,4 +1,4 @@
-//! `keygen`: generates a key for the LAN pool.
+//! `keygen`: generates a key for the LAN pool, or a shared secret.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rand::{TryRng, rngs::SysRng};
@@ -12,7 +12,8 @@ pub(super) const COMMAND: CliCommand = CliCommand {
     name: "keygen",
     about: "Generate a gossip encryption key",
     usage: "",
-    help: "Generates a random 32-byte key in base64 for the setting encrypt or the flag -encrypt.",
+    help: "Generates a random 32-byte key in base64 for the setting encrypt or the flag -encrypt.\n\
+           Another such key can be the shared secret of all agents (CAUSEWAY_SHARED_SECRET).",
     ..CliCommand::local(run)
 };
 

@@ -12,6 +12,7 @@
 pub mod flags;
 
 pub mod api_client;
+pub mod aws;
 pub mod config_text;
 pub mod interrupt;
 pub mod logging;

@@ -1,10 +1,11 @@
-//! Logging as text or JSON lines, to standard output or a file, and to clients of
+//! Logging as text or JSON lines, to standard output or a file, to syslog, and to clients of
 //! `/v1/agent/monitor`. Text from requests stays on its line ([`lines`]). Logging never blocks the caller. Ended spans of requests take the same way to
 //! the exporter of traces.
 
 mod lines;
 mod spans;
 mod streams;
+mod syslog;
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -19,6 +20,7 @@ use api::rpc::span::ENDED_SPANS;
 use lan_agent::telemetry::log::{
     file::LogFileConfig,
     output::{NonBlockingOutput, OutputTarget},
+    syslog::SyslogConfig,
 };
 use serde::{Serialize, Serializer};
 use tracing::{Level as Severity, level_filters::LevelFilter};
@@ -28,7 +30,7 @@ use tracing_subscriber::{
 
 pub use self::{spans::SpanExport, streams::LogStreams};
 
-use self::lines::EscapedLines;
+use self::{lines::EscapedLines, syslog::SyslogLines};
 
 /// Where and how to log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -83,6 +85,7 @@ pub struct Logging {
     log: NonBlockingOutput,
     stdout: NonBlockingOutput,
     stderr: NonBlockingOutput,
+    syslog: Option<NonBlockingOutput>,
 }
 
 impl Logging {
@@ -109,7 +112,7 @@ impl Logging {
 
 impl Drop for Logging {
     fn drop(&mut self) {
-        for output in [&self.log, &self.stdout, &self.stderr] {
+        for output in [&self.log, &self.stdout, &self.stderr].into_iter().chain(&self.syslog) {
             output.flush_within(FLUSH_TIMEOUT);
         }
     }
@@ -117,6 +120,14 @@ impl Drop for Logging {
 
 /// Starts logging. Can be called only once in a process.
 pub fn start(config: &LogOptions) -> anyhow::Result<Logging> {
+    start_with_syslog(config, None)
+}
+
+/// Same, with a copy of each line for syslog.
+pub fn start_with_syslog(
+    config: &LogOptions,
+    daemon: Option<&SyslogConfig>,
+) -> anyhow::Result<Logging> {
     let stdout = NonBlockingOutput::start(OutputTarget::Stdout)?;
     let stderr = NonBlockingOutput::start(OutputTarget::Stderr)?;
     let (log, colours) = match &config.file {
@@ -130,13 +141,25 @@ pub fn start(config: &LogOptions) -> anyhow::Result<Logging> {
     };
     let (filter, handle) = reload::Layer::new(filter_for(config.level));
     let writer = log.clone();
-    let layer = format_layer(config.json, colours, move || writer.clone());
+    let mut layer = format_layer(config.json, colours, move || writer.clone());
+    let syslog =
+        daemon.cloned().map(OutputTarget::Syslog).map(NonBlockingOutput::start).transpose()?;
+    if let Some((output, daemon)) = syslog.clone().zip(daemon) {
+        let lines = SyslogLines { output, facility: daemon.facility };
+        layer = Box::new(layer.and_then(format_layer(config.json, false, lines)));
+    }
     let (streams, mut layers) = LogStreams::new();
     let (spans, span_layer) = SpanExport::new();
     layers.extend([Box::new(layer.with_filter(filter)), span_layer]);
     tracing_subscriber::registry().with(layers).try_init()?;
     log_panics(stderr.clone());
-    Ok(Logging { level: LevelHandle(handle), streams, spans, log, stdout, stderr })
+    if let Some(daemon) = daemon
+        && let Err(error) = daemon.connect()
+    {
+        let socket = daemon.socket.display();
+        tracing::warn!(%socket, %error, "cannot reach syslog: start its daemon, or set syslog_socket");
+    }
+    Ok(Logging { level: LevelHandle(handle), streams, spans, log, stdout, stderr, syslog })
 }
 
 /// Logs panics, and writes them to standard error without blocking.

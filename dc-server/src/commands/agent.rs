@@ -1,5 +1,7 @@
 //! `causeway agent`: runs a server or a client agent until it is stopped.
 
+mod account;
+mod auto_reload;
 mod pid_file;
 pub(super) mod systemd;
 
@@ -30,7 +32,7 @@ use lan_agent::{
 use time::OffsetDateTime;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
-    sync::oneshot,
+    sync::{mpsc, oneshot},
     time::{Instant, sleep},
 };
 use tokio_util::task::AbortOnDropHandle;
@@ -39,13 +41,15 @@ use uuid::Uuid;
 
 use self::{pid_file::PidFile, systemd::ServiceManager};
 use crate::{
-    commands::gossip_key,
+    commands::{gossip_key, health_check},
     config::{
-        self, HostInfo, LoadedConfig, agent::addresses::AdvertisedEndpoint, flags::ConfigSources,
+        self, HostInfo, LoadedConfig, agent::addresses::AdvertisedEndpoint,
+        environment::EnvironmentSources, flags::ConfigSources,
     },
     data_dir::{self, consul_client, permissions},
     node::{
         self, Environment, LocalNode, auto_config,
+        join::JoinAddresses,
         reload::Reloader,
         telemetry::{self, environment::OtelEnvironment},
     },
@@ -102,14 +106,22 @@ pub(super) async fn run(args: &[String]) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let mut sources = ConfigSources::from_args(&args)?;
-    let intro_token = env::var_os("CONSUL_INTRO_TOKEN").and_then(|jwt| jwt.into_string().ok());
-    let intro_token = intro_token.filter(|jwt| !jwt.is_empty());
-    sources.fragments.extend(intro_token.as_deref().map(auto_config::intro_token));
+    sources.environment = EnvironmentSources::new(&config::environment::variables());
+    if env::args_os().take(2).any(config::environment::is_consul) {
+        // As in Consul's image, `consul agent` only reads the files that it names.
+        sources.environment.config_dir.take_if(|dir| !sources.paths.contains(dir));
+    }
     let variable = |name: &str| env::var_os(name)?.into_string().ok();
     let otel = OtelEnvironment::read(variable);
     sources.fragments.extend(otel.settings);
     let mut loaded = config::load(&sources, &HostInfo::detect())?;
     loaded.warnings.extend(otel.warnings);
+    if let Some(code) = account::trial(&loaded) {
+        return Ok(code);
+    }
+    if let Err(reason) = account::leave_root(&sources, &loaded.agent) {
+        loaded.warnings.push(format!("the agent runs as root: {reason:#}"));
+    }
     limits::ignore_file_size_signal()?;
     // Use the maximum that the system allows. Raft must be able to create log files even if
     // clients open many connections.
@@ -117,7 +129,7 @@ pub(super) async fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     let registry = MetricsRegistry::default();
     // Must precede logging, which counts dropped lines.
     let metrics = registry.install();
-    let logging = logging::start(&loaded.agent.log)?;
+    let logging = logging::start_with_syslog(&loaded.agent.log, loaded.agent.syslog.as_ref())?;
     if let Err(reason) = metrics {
         warn!(%reason, "could not start metrics");
     }
@@ -134,6 +146,8 @@ async fn serve(
 ) -> anyhow::Result<()> {
     // By default, this signal would end the agent while it starts.
     let hangup = signal(SignalKind::hangup())?;
+    let mut signals = StopSignals::new()?;
+    let health_check = health_check::bind();
     for warning in &loaded.warnings {
         warn!("{warning}");
     }
@@ -142,7 +156,8 @@ async fn serve(
         data_dir::check(dir, loaded.agent.role)?;
         consul_client::take_over(dir, OffsetDateTime::now_utc().unix_timestamp())?;
     }
-    let mut loaded = auto_config::load(&mut sources, loaded, Arc::new(KernelSockets)).await?;
+    let loading = auto_config::load(&mut sources, loaded, Arc::new(KernelSockets));
+    let Some(mut loaded) = signals.unless_stopped(loading).await? else { return Ok(()) };
     if !loaded.agent.disable_keyring_file {
         gossip_key::restore(&mut loaded.agent)?;
     }
@@ -153,11 +168,16 @@ async fn serve(
     let _exporters = telemetry::start(&config, &registry, &logging.spans)?;
     let (reloads, requests) = process::reload_channel();
     let process = ProcessHandles { registry, reloads, log: Arc::new(logging.streams.clone()) };
-    let node = node::start(&config, environment(process)).await?;
+    let starting = node::start(&config, environment(&config, process));
+    let Some(node) = signals.unless_stopped(starting).await? else { return Ok(()) };
+    let _health_check = AbortOnDropHandle::new(tokio::spawn(health_check));
     logging.print(&banner(&config, &node));
     let _pid_file = config.pid_file.as_deref().map(PidFile::write).transpose()?;
+    let changes = auto_reload::watch(&sources, &loaded);
     let reloader = Reloader::new(&node, sources, loaded, logging.level.clone());
-    let reason = run_until_stopped(&config, node, reloader, (hangup, requests), logging).await?;
+    let reason =
+        run_until_stopped(&config, node, reloader, (hangup, requests, changes), signals, logging)
+            .await?;
     info!(?reason, "stopped");
     Ok(())
 }
@@ -167,11 +187,10 @@ async fn run_until_stopped(
     config: &config::AgentConfig,
     node: LocalNode,
     mut reloader: Reloader,
-    (mut hangup, mut requests): (Signal, ReloadRequests),
+    (mut hangup, mut requests, mut changes): (Signal, ReloadRequests, mpsc::Receiver<()>),
+    mut signals: StopSignals,
     logging: &Logging,
 ) -> anyhow::Result<StopReason> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
     let agent = node.agent().clone();
     let mut running = tokio::spawn(node.run());
     let systemd = ServiceManager::connect();
@@ -185,11 +204,11 @@ async fn run_until_stopped(
                 result.context("the agent failed")??;
                 return Ok(StopReason::Stopped);
             }
-            _ = interrupt.recv() => break StopReason::Interrupt,
-            _ = terminate.recv() => break StopReason::Terminate,
+            reason = signals.next() => break reason,
             () = &mut parent_exited => break StopReason::ParentExited,
             // The result is logged.
             _ = hangup.recv() => drop(reload(&mut reloader, logging, &systemd).await),
+            Some(()) = changes.recv() => drop(reload(&mut reloader, logging, &systemd).await),
             request = requests.next() => {
                 let result = reload(&mut reloader, logging, &systemd).await;
                 // The client may have disconnected in the meantime.
@@ -214,7 +233,7 @@ async fn run_until_stopped(
     tokio::select! {
         biased;
         result = shutdown => result.context("the agent failed")??,
-        () = second_signal(&mut interrupt, &mut terminate) => {
+        _ = signals.next() => {
             warn!("second signal received, stopping immediately");
         }
         () = sleep(STOP_TIMEOUT) => {
@@ -237,12 +256,41 @@ async fn reload(
     result
 }
 
-/// Waits for a second signal, which aborts the graceful shutdown.
-async fn second_signal(interrupt: &mut Signal, terminate: &mut Signal) {
-    tokio::select! {
-        biased;
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
+/// The first process of a container ignores these signals unless it handles them.
+struct StopSignals {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl StopSignals {
+    fn new() -> io::Result<Self> {
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
+    }
+
+    async fn next(&mut self) -> StopReason {
+        tokio::select! {
+            biased;
+            _ = self.interrupt.recv() => StopReason::Interrupt,
+            _ = self.terminate.recv() => StopReason::Terminate,
+        }
+    }
+
+    /// Runs a step of the start, which can wait for servers. `None` after a signal.
+    async fn unless_stopped<T>(
+        &mut self,
+        step: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<Option<T>> {
+        tokio::select! {
+            biased;
+            result = step => result.map(Some),
+            reason = self.next() => {
+                info!(?reason, "stopped while starting");
+                Ok(None)
+            }
+        }
     }
 }
 
@@ -270,7 +318,7 @@ pub(super) async fn parent_exited() {
     let _closed = parent_closed.await;
 }
 
-fn environment(process: ProcessHandles) -> Environment {
+fn environment(config: &config::AgentConfig, process: ProcessHandles) -> Environment {
     let now = OffsetDateTime::now_utc();
     Environment {
         sockets: Arc::new(KernelSockets),
@@ -279,6 +327,7 @@ fn environment(process: ProcessHandles) -> Environment {
         boot: Instant::now(),
         boot_ms: u64::try_from(now.unix_timestamp_nanos() / 1_000_000).unwrap_or_default(),
         process,
+        join: JoinAddresses::new(config),
         development_ca_dir: development_ca_dir(),
         docker_host: env::var_os("DOCKER_HOST")
             .and_then(|host| host.into_string().ok())

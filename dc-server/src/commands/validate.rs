@@ -13,6 +13,7 @@ use crate::{
     config::{
         self, HostInfo,
         consul_report::{ConsulReport, ReportedSetting, SettingEffect},
+        environment::EnvironmentSources,
         flags::ConfigSources,
     },
     node::preflight,
@@ -49,8 +50,10 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
     let mut request = ConfigSources {
         paths: call.args.positional.iter().map(PathBuf::from).collect(),
+        environment: EnvironmentSources::new(call.env),
         ..ConfigSources::default()
     };
+    request.environment.config_dir.take_if(|dir| !request.paths.contains(dir));
     if let Some(name) = call.args.value("config-format") {
         request.format = Some(config::flags::parse_format(name)?);
     }

@@ -26,7 +26,7 @@ use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
 
 use api::{config_entry::ConfigEntryDefinition, failover_policy::FailoverPolicy};
 use cli::logging::LogOptions;
-use lan_agent::dns::settings::DnsSettings;
+use lan_agent::{dns::settings::DnsSettings, telemetry::log::syslog::SyslogConfig};
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 use topology::{
@@ -114,6 +114,8 @@ pub(super) const KEYS: &[ConfigKey] = &[
         .default_text("consul")
         .flag("domain=name", "DNS domain. The default is consul."),
     used("pid_file", Text).flag("pid-file=path", "File to write the process ID to."),
+    used("auto_reload_config", Bool)
+        .flag("auto-reload-config", "Reload the configuration when its files change."),
     used("disable_remote_exec", Bool).default_true(),
 ];
 
@@ -199,6 +201,9 @@ pub struct AgentConfig {
     /// Web UI; `None`: disabled.
     pub ui: Option<UiOptions>,
     pub log: LogOptions,
+    pub syslog: Option<SyslogConfig>,
+    /// Whether changed files cause a reload.
+    pub auto_reload: bool,
     /// DNS domain without trailing dot.
     pub domain: String,
     pub dns: DnsSettings,
@@ -251,11 +256,14 @@ impl AgentConfig {
 
     /// Returns why the agent does not start if it needs a certificate and has none.
     pub fn missing_certificate(&self) -> Option<String> {
-        let address = self.reachable_address().filter(|_| self.agent_certificate().is_none())?;
+        let has_keys = self.agent_certificate().is_some() || self.tls.shared_secret.is_some();
+        let address = self.reachable_address().filter(|_| !has_keys)?;
         Some(format!(
             "no certificates configured, but {address} is reachable from other machines: create them with 'causeway tls ca \
              create' and 'causeway tls cert create -{} -dc {}', and set them in tls {{ defaults {{ ca_file, cert_file, \
-             key_file }} }}. Client agents can also get them from the servers, with auto_encrypt",
+             key_file }} }}. Client agents can also get them from the servers, with auto_encrypt. To start without a CA, give \
+             all agents the same secret from 'causeway keygen': CAUSEWAY_SHARED_SECRET=SECRET in the environment, or \
+             tls {{ shared_secret = \"SECRET\" }}",
             self.role, self.datacenter,
         ))
     }
@@ -320,6 +328,8 @@ impl ConfigBuilder<'_> {
             http: self.http(),
             ui: self.ui(),
             log: self.log(),
+            syslog: self.syslog(),
+            auto_reload: self.bool("auto_reload_config"),
             domain: self.zone("domain").unwrap_or_default(),
             dns: self.dns(),
             pid_file: self.path("pid_file"),

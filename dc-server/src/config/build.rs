@@ -250,6 +250,9 @@ impl<'a> ConfigBuilder<'a> {
 
     /// Adds an error about conflicting or missing settings.
     pub(super) fn add_rule_violation(&mut self, rule: impl Into<String>) {
-        self.errors.push(ConfigError::Rule(rule.into()));
+        let error = ConfigError::Rule(rule.into());
+        if !self.errors.contains(&error) {
+            self.errors.push(error);
+        }
     }
 }

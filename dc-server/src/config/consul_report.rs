@@ -24,7 +24,10 @@ use super::{
     keys::{self, KeySupport},
     settings::{MergedSettings, Setting, SettingValue},
 };
-use crate::data_dir;
+use crate::{
+    auto_join::{self, exec_line},
+    data_dir,
+};
 
 #[derive(Debug, Default)]
 pub struct ConsulReport {
@@ -134,11 +137,12 @@ impl ConsulReport {
             else {
                 continue;
             };
-            if addresses.iter().any(|address| address.contains("provider=")) {
-                let reason =
-                    "Causeway does not ask cloud providers for addresses: list the servers";
-                let addresses = ["10.0.0.1", "10.0.0.2", "10.0.0.3"].map(str::to_owned).to_vec();
-                self.correct(settings, reason.to_owned(), key, SettingValue::TextList(addresses));
+            if addresses.iter().any(|entry| exec_line(entry).is_some()) {
+                let entries = addresses
+                    .iter()
+                    .map(|it| exec_line(it).unwrap_or_else(|| auto_join::without_secrets(it)));
+                let value = SettingValue::TextList(entries.collect());
+                self.correct(settings, auto_join::OTHER_PROVIDER.to_owned(), key, value);
             }
         }
     }
@@ -147,8 +151,9 @@ impl ConsulReport {
         let issues = ["auto_encrypt.allow_tls", "auto_config.authorization.enabled"];
         let is_true = |key: &&str| matches!(settings.get(key), Some(setting) if setting.value == SettingValue::Bool(true));
         let issues = issues.iter().find(|key| is_true(key));
+        let has_secret = settings.paths().any(|path| path.starts_with("tls.shared_secret"));
         let ca_key = "tls.defaults.ca_key_file";
-        if let Some(issues) = issues.filter(|_| settings.get(ca_key).is_none()) {
+        if let Some(issues) = issues.filter(|_| settings.get(ca_key).is_none() && !has_secret) {
             let reason = format!("{issues}: servers sign certificates with the key of the CA");
             let value = SettingValue::Text("/etc/causeway/ca-key.pem".to_owned());
             self.correct(settings, reason, ca_key, value);
@@ -303,13 +308,13 @@ mod tests {
         let data_dir = dir.path().to_str().unwrap();
         let body = format!(
             "server = true data_dir = {data_dir:?} advertise_addr = \"192.0.2.1\" \
-             retry_join = [\"provider=aws tag_key=x\"] auto_encrypt {{ allow_tls = true }}"
+             retry_join = [\"provider=gce tag_value=x\"] auto_encrypt {{ allow_tls = true }}"
         );
         let found = report(&body);
         let lines: Vec<&str> = found.corrections.iter().map(|it| &*it.line).collect();
         let expected = [
             &*format!("data_dir = \"{data_dir}-causeway\""),
-            "retry_join = [\"10.0.0.1\",\"10.0.0.2\",\"10.0.0.3\"]",
+            "retry_join = [\"exec=discover -q addrs provider=gce tag_value=x\"]",
             "tls { defaults { ca_key_file = \"/etc/causeway/ca-key.pem\" } }",
             "tls { defaults { ca_file = \"/etc/causeway/ca.pem\" } }",
             "tls { defaults { cert_file = \"/etc/causeway/agent.pem\" } }",

@@ -4,6 +4,8 @@ use std::fmt;
 
 use cli::config_text::ConfigTextError;
 
+use crate::auto_join::JoinSource;
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     #[error(transparent)]
@@ -17,7 +19,7 @@ pub enum ConfigError {
         /// Most similar known key.
         nearest: Option<&'static str>,
     },
-    #[error("{location}: {key}: expected {expected}, found {found}")]
+    #[error("{location}: {key}: expected {expected}, found {}", without_credentials(found))]
     BadValue {
         /// File with line and column if known, or flag.
         location: String,
@@ -29,6 +31,10 @@ pub enum ConfigError {
     /// Settings are missing or conflict.
     #[error("{0}")]
     Rule(String),
+}
+
+fn without_credentials(value: &str) -> &str {
+    if JoinSource::is_source(value) { "a text for auto-join" } else { value }
 }
 
 fn did_you_mean(nearest: &Option<&'static str>) -> String {

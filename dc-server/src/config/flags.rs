@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::{
     check::{self, CheckedKeys},
+    environment::EnvironmentSources,
     error::{ConfigError, ConfigErrors},
     keys::{self, ConfigKey, ValueKind},
 };
@@ -48,7 +49,7 @@ pub fn all() -> Vec<Flag> {
         .collect()
 }
 
-/// Configuration sources given on the command line.
+/// Configuration sources from the command line and the environment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConfigSources {
     pub dev: bool,
@@ -62,6 +63,7 @@ pub struct ConfigSources {
     pub defaults: Option<SourceText>,
     /// Name and value of the flags that set keys, in the given order.
     pub flags: Vec<(String, String)>,
+    pub environment: EnvironmentSources,
 }
 
 impl ConfigSources {

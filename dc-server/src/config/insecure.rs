@@ -24,6 +24,7 @@ impl AgentConfig {
             self.remote_exec(),
             self.unencrypted_gossip(),
             self.open_enrolment(),
+            self.shared_secret(),
         ];
         found.into_iter().flatten().collect()
     }
@@ -85,6 +86,14 @@ impl AgentConfig {
         (self.encrypt.is_none() && !is_local).then(|| {
             "gossip is not encrypted: others can read and forge it. Set encrypt to a key from \
              'causeway keygen'"
+                .to_owned()
+        })
+    }
+
+    fn shared_secret(&self) -> Option<String> {
+        self.tls.shared_secret.as_ref().map(|_| {
+            "agents trust a shared secret: every holder of it can act as any node, also as a server, \
+             whatever ACLs permit. For production, use certificates from 'causeway tls ca create'"
                 .to_owned()
         })
     }

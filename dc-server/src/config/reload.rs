@@ -28,9 +28,12 @@ pub fn plan(started: &LoadedConfig, last: &LoadedConfig, new: &LoadedConfig) -> 
     let current = &last.agent;
     let has_grpc_files =
         |it: &AgentConfig| it.tls.grpc.as_ref().is_some_and(|it| it.files.is_some());
+    let has_link_keys = |it: &AgentConfig| it.tls.link.is_some() || it.tls.shared_secret.is_some();
+    let serves_https = current.addresses.tls_http().next().is_some();
     // Switching between configured certificates and the development CA requires a restart.
-    let same_tls_source = current.tls.link.is_some() == new.agent.tls.link.is_some()
-        && current.tls.https.files.is_some() == new.agent.tls.https.files.is_some()
+    let same_tls_source = has_link_keys(current) == has_link_keys(&new.agent)
+        && (!serves_https
+            || current.tls.https.files.is_some() == new.agent.tls.https.files.is_some())
         && has_grpc_files(current) == has_grpc_files(&new.agent);
     let is_reloadable = |key: &ConfigKey| match key.effect {
         ChangeEffect::AfterRestart => false,

@@ -3,7 +3,7 @@
 //! A later layer overrides an earlier one. Lists are concatenated and objects of strings are
 //! merged by key, as in Consul.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
 use topology::duration;
@@ -11,9 +11,10 @@ use topology::duration;
 use super::{
     error::ConfigError,
     host::HostAddress,
-    keys::{ConfigKey, KeySupport},
+    keys::{ChangeEffect, ConfigKey, KeySupport, ValueKind},
     sockaddr,
 };
+use crate::auto_join::JoinSource;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum SettingValue {
@@ -99,6 +100,20 @@ impl MergedSettings {
         self.by_path.keys().copied()
     }
 
+    /// Returns the files and directories with certificates, keys and secrets.
+    pub fn certificate_paths(&self) -> Vec<PathBuf> {
+        let path = |setting: &Setting| match (setting.key.effect, setting.key.kind, &setting.value)
+        {
+            (
+                ChangeEffect::AfterReloadOfCertificates,
+                ValueKind::Text,
+                SettingValue::Text(path),
+            ) => Some(path.into()),
+            _ => None,
+        };
+        self.by_path.values().filter_map(path).collect()
+    }
+
     /// Returns where an old name was used, for old names that imply more than the new one.
     pub(super) fn alias_location(&self, alias: &str) -> Option<&str> {
         self.aliases.get(alias).map(String::as_str)
@@ -133,7 +148,7 @@ fn evaluate(value: &mut SettingValue, host: &[HostAddress]) -> Result<(), (Strin
         Ok(result) => Ok(result),
         Err(reason) => Err((text.clone(), reason)),
     };
-    let is_template = |text: &String| text.contains("{{");
+    let is_template = |text: &String| text.contains("{{") && !JoinSource::is_source(text);
     match value {
         SettingValue::Text(text) if is_template(text) => {
             let result = evaluate(text)?;

@@ -25,7 +25,6 @@ pub(super) const KEYS: &[ConfigKey] = &[
     ignored("disable_anonymous_signature", Bool, "Causeway does not check for updates"),
     ignored("disable_update_check", Bool, "Causeway does not check for updates"),
     ignored("reap", Bool, OBSOLETE),
-    ignored("auto_reload_config", Bool, NOT_IMPLEMENTED).flag("auto-reload-config", IGNORED_FLAG),
     ignored("license_path", Text, ENTERPRISE),
     ignored("reporting", Block, ENTERPRISE),
     ignored("reporting.snapshot_retention_time", Time, ENTERPRISE),

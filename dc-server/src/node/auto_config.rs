@@ -36,12 +36,3 @@ pub async fn load(
     });
     Ok(config::load(sources, &HostInfo::detect())?)
 }
-
-/// Returns a configuration with the JWT for `auto_config` from the environment.
-pub fn intro_token(jwt: &str) -> SourceText {
-    SourceText {
-        name: "CONSUL_INTRO_TOKEN".to_owned(),
-        format: ConfigFormat::Json,
-        body: serde_json::json!({ "auto_config": { "intro_token": jwt } }).to_string(),
-    }
-}

@@ -42,9 +42,9 @@ pub(super) fn start(
     );
     tasks.push(Box::pin(run));
     tasks.push(Box::pin(fallback_servers.run(rpc_client.clone())));
-    let gossip_keys = gossip_keys::task(config, me, (&link, &pool), None, environment.seed)?;
+    let gossip_keys = gossip_keys::task(config, me, (&link, &pool), None, &environment)?;
     tasks.push(Box::pin(gossip_keys));
-    let joiner = PoolJoiner::new((config.join.clone(), pool.clone()), None);
+    let joiner = PoolJoiner::new((config.join.clone(), pool.clone()), None, &environment.join);
     let limiter = RequestLimiter::new(NodeRole::Client);
     let rpc_client = LimitedRpcClient { client: rpc_client, limiter: limiter.clone() };
     let core = NodeCore { link, limiter, server: None, joiner, tasks };

@@ -22,12 +22,10 @@ use lan_agent::pool::{
 use raft::Raft;
 use topology::MemberProfile;
 
+use super::Environment;
 use crate::{
     cluster::keyring::RaftCluster,
-    config::{
-        AgentConfig,
-        agent::{cluster::GossipKey, enrolment::server_addresses},
-    },
+    config::{AgentConfig, agent::cluster::GossipKey},
     dispatch::Dispatcher,
 };
 
@@ -68,14 +66,10 @@ pub fn task(
     me: &MemberProfile,
     (link, pool): (&LinkEndpoint, &LanPool),
     server: Option<(&Raft, &Arc<Dispatcher>)>,
-    seed: u64,
+    environment: &Environment,
 ) -> anyhow::Result<impl Future<Output = ()> + Send + 'static + use<>> {
     let keys = initial(config);
     KeyRing::parse(&keys.keys)?;
-    let servers = match &config.enrolment {
-        Some(enrolment) => enrolment.servers.clone(),
-        None => server_addresses(&config.join.retry, config.addresses.server_port),
-    };
     let in_use = match server {
         Some((_, dispatch)) => dispatch.keyring.in_use().clone(),
         None => KeysInUse::default(),
@@ -87,11 +81,11 @@ pub fn task(
         pool: pool.clone(),
         cluster: server
             .map(|(raft, _)| Arc::new(RaftCluster(raft.clone())) as Arc<dyn ServerCluster>),
-        servers,
+        servers: environment.join.links.clone(),
         setting: configured(config),
         in_use,
         files: files(config),
-        seed,
+        seed: environment.seed,
     });
     let dispatch = server.map(|(_, dispatch)| Arc::clone(dispatch));
     let introduced = dispatch.zip(changed_setting(config));

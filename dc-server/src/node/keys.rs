@@ -1,6 +1,6 @@
 //! Selects the certificate for a node's links.
 //!
-//! This is the configured one. Without one, a node that is only reachable from this machine uses a
+//! This is the configured one, or one from the shared secret. Otherwise, a node that is only reachable from this machine uses a
 //! certificate of the user's development CA. A node that is reachable from other machines does not
 //! start without a certificate: all links use mutual authentication, which can't be disabled.
 
@@ -8,9 +8,10 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use certs::{
-    ca::CertificateValidity,
+    ca::{CertificateSubject, CertificateValidity},
     identity::{Identity, IdentityDomains},
     local,
+    shared_secret::SecretKeys,
     store::{KeyFiles, KeyStore, WallClock},
 };
 use time::OffsetDateTime;
@@ -24,8 +25,8 @@ pub fn for_links(
     me: &Identity,
     development: &Path,
 ) -> anyhow::Result<KeyStore> {
-    let keys = match &config.tls.link {
-        Some(pem) => configured(config, pem, me)?,
+    let keys = match configured(config, me)? {
+        Some(keys) => keys,
         None => {
             if let Some(reason) = config.missing_certificate() {
                 bail!(reason);
@@ -44,17 +45,31 @@ pub fn for_links(
     Ok(keys)
 }
 
-/// Reads the configured certificate, and checks whether this node can use it.
+/// Reads the configured certificate or secret, and checks whether this node can use it.
 pub(super) fn configured(
     config: &config::AgentConfig,
-    pem: &CertificateFiles,
     me: &Identity,
-) -> anyhow::Result<KeyStore> {
+) -> anyhow::Result<Option<KeyStore>> {
     let (domains, clock) = (IdentityDomains::new(Some(&config.domain)), WallClock::System);
-    let keys = KeyStore::from_files(files(pem), domains, clock)
-        .context("invalid certificate for links")?;
+    let keys = match (from_secret(config), &config.tls.link) {
+        (Some(secret), _) => KeyStore::from_secret(secret, domains, clock),
+        (None, Some(pem)) => KeyStore::from_files(files(pem), domains, clock),
+        (None, None) => return Ok(None),
+    };
+    let keys = keys.context("invalid certificate for links")?;
     check(&keys, me, clock.now())?;
-    Ok(keys)
+    Ok(Some(keys))
+}
+
+pub(super) fn from_secret(config: &config::AgentConfig) -> Option<SecretKeys> {
+    let secret = config.tls.shared_secret.clone()?;
+    let me = Identity::new(config.datacenter.clone(), config.role, Some(config.node_name.clone()));
+    Some(SecretKeys {
+        secrets: secret.source,
+        subject: CertificateSubject::new(me),
+        authorities: secret.ca,
+        files: config.tls.link.as_ref().map(files),
+    })
 }
 
 /// Checks the validity and the identity of a certificate at startup. Otherwise all peers would

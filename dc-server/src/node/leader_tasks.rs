@@ -62,8 +62,8 @@ pub(super) fn start(
         link: link.clone(),
         pool: peers.0.clone(),
         federation: peers.1.cloned(),
-        join: config.join.retry.clone(),
-        joins_wan: !config.join_wan.retry.is_empty(),
+        join: environment.join.lan.clone(),
+        joins_wan: !config.join_wan.is_empty(),
     });
     let config = leader_config(config, me, environment, autopilot);
     let (agreement, expect) = (BootstrapAgreement::new(search), config.expect);

@@ -29,7 +29,7 @@ pub fn problems(config: &AgentConfig) -> Vec<String> {
 
 fn certificates(config: &AgentConfig) -> Vec<String> {
     let me = Identity::new(config.datacenter.clone(), config.role, Some(config.node_name.clone()));
-    let of_links = config.tls.link.as_ref().map(|pem| keys::configured(config, pem, &me).map(drop));
+    let of_links = Some(keys::configured(config, &me).map(drop));
     let has_https =
         config.addresses.tls_http().next().is_none() || config.tls.https.files.is_some();
     // Without a configured certificate, this would create a development CA.

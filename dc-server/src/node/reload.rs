@@ -25,7 +25,11 @@ use lan_agent::{
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
-use super::{LocalNode, interface, keys::files, services};
+use super::{
+    LocalNode, interface,
+    keys::{files, from_secret},
+    services,
+};
 use crate::{
     config::{
         self, ConfigErrors, HostInfo, LoadedConfig,
@@ -145,8 +149,10 @@ impl ReloadTargets {
     /// Reads all certificates without activating them.
     fn prepare_certificates(&self, config: &AgentConfig) -> Result<Vec<PreparedKeys>, ReloadError> {
         let mut prepared = Vec::new();
-        if let Some(pem) = &config.tls.link {
-            let refused = |error| ReloadError::Certificate { of: "links", error };
+        let refused = |error| ReloadError::Certificate { of: "links", error };
+        if let Some(secret) = from_secret(config) {
+            prepared.push(self.keys.prepare_secret(secret).map_err(refused)?);
+        } else if let Some(pem) = &config.tls.link {
             prepared.push(self.keys.prepare(files(pem)).map_err(refused)?);
         }
         let of_grpc = config.tls.grpc.as_ref().and_then(|tls| tls.files.as_ref());

@@ -90,7 +90,7 @@ pub(super) async fn start(
         me,
         (&link, &pool),
         Some((&raft, &server.dispatch)),
-        environment.seed,
+        &environment,
     )?;
     tasks.push(Box::pin(gossip_keys));
     let (peers, leading) = ((&pool, federation.as_ref()), (&raft, &autopilot));
@@ -103,7 +103,7 @@ pub(super) async fn start(
         federation.clone().map(|wan| -> BackgroundTask { Box::pin(wan::flood(wan, pool.clone())) }),
     );
     let wan = federation.clone().map(|wan| (config.join_wan.clone(), wan));
-    let joiner = PoolJoiner::new((config.join.clone(), pool.clone()), wan);
+    let joiner = PoolJoiner::new((config.join.clone(), pool.clone()), wan, &environment.join);
     let mut listeners = vec![listener];
     for addr in segment_link_addresses(config) {
         listeners.push(bind_link(addr, &environment, me, keys)?.1);

@@ -38,7 +38,7 @@ use self::{
 };
 use crate::{
     pool::{LanPool, encryption::KeyRing},
-    sockets::address::resolve,
+    sockets::address::{AddressList, resolve},
 };
 
 /// Link request kind: the keys of the datacenter, as [`IndexedKeys`]. Has no body. Servers that do not
@@ -118,7 +118,7 @@ pub struct KeyUpdaterConfig {
     /// Only on servers.
     pub cluster: Option<Arc<dyn ServerCluster>>,
     /// Link addresses of servers to ask while none is a member: `host:port`.
-    pub servers: Vec<String>,
+    pub servers: AddressList,
     /// The setting `encrypt`.
     pub setting: Confidential<Option<Text>>,
     /// The keys that the pool started with.
@@ -326,7 +326,7 @@ impl KeyUpdater {
             targets.extend(known.cloned().map(target));
             let asked: BTreeSet<SocketAddr> = targets.iter().map(|target| target.addr).collect();
             let expect = ExpectedPeer { dc: Some(dc.clone()), role: NodeRole::Server, node: None };
-            let configured = resolve_servers(&self.config.servers).await.into_iter();
+            let configured = resolve_servers(&self.config.servers.current()).await.into_iter();
             let others = configured.filter(|it| !asked.contains(it) && it.ip() != addr.ip());
             targets.extend(others.map(|addr| LinkTarget { addr, expect: expect.clone() }));
         }

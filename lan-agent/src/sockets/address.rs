@@ -3,7 +3,46 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
+    sync::Arc,
 };
+
+use arc_swap::ArcSwapOption;
+
+/// Configured addresses, and those that auto-join has found last. Clones share the latter.
+#[derive(Debug, Clone)]
+pub struct AddressList {
+    configured: Vec<String>,
+    /// `None` until auto-join has a result.
+    discovered: Arc<ArcSwapOption<Vec<String>>>,
+}
+
+impl AddressList {
+    /// Returns a list that is not complete before [`Self::set_discovered`].
+    pub fn incomplete(configured: Vec<String>) -> Self {
+        Self { configured, discovered: Arc::default() }
+    }
+
+    pub fn set_discovered(&self, addresses: Vec<String>) {
+        self.discovered.store(Some(Arc::new(addresses)));
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.discovered.load().is_some()
+    }
+
+    pub fn current(&self) -> Vec<String> {
+        let discovered = self.discovered.load_full().unwrap_or_default();
+        self.configured.iter().chain(discovered.iter()).cloned().collect()
+    }
+}
+
+impl FromIterator<String> for AddressList {
+    fn from_iter<I: IntoIterator<Item = String>>(configured: I) -> Self {
+        let list = Self::incomplete(configured.into_iter().collect());
+        list.set_discovered(Vec::new());
+        list
+    }
+}
 
 /// Resolves `host`, `host:port`, `1.2.3.4`, `::1` or `[::1]:port`.
 ///

@@ -11,6 +11,7 @@
 pub mod escape;
 pub mod file;
 pub mod output;
+pub mod syslog;
 
 use std::sync::{
     Arc,

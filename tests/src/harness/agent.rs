@@ -17,6 +17,18 @@ use super::{binary, client::Client, namespaces::Namespace, timeouts, until};
 /// Bytes of an agent's log that a failing test prints.
 const LOG_TAIL: usize = 6_000;
 
+/// Keeps processes away from AWS and its metadata services, whatever the environment of the test is.
+const WITHOUT_AWS: [(&str, &str); 8] = [
+    ("AWS_EC2_METADATA_DISABLED", "true"),
+    ("AWS_ENDPOINT_URL_EC2", "disabled://ec2"),
+    ("AWS_ENDPOINT_URL_ECS", "disabled://ecs"),
+    ("AWS_ENDPOINT_URL_S3", "disabled://s3"),
+    ("AWS_ENDPOINT_URL_STS", "disabled://sts"),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", ""),
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", ""),
+    ("ECS_CONTAINER_METADATA_URI_V4", ""),
+];
+
 /// Resources used by a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
@@ -103,6 +115,7 @@ impl AgentProcess {
             .arg(format!("-config-file={}", file.display()))
             .env("CAUSEWAY_PARENT_PIPE", "1")
             .env("HOME", &self.dir)
+            .envs(WITHOUT_AWS)
             .stdin(Stdio::piped())
             .stdout(log.try_clone().expect("could not duplicate the file handle"))
             .stderr(log);
@@ -215,6 +228,14 @@ impl AgentProcess {
             .map_or_else(|_| String::new(), |bytes| String::from_utf8_lossy(&bytes).into_owned())
     }
 
+    /// Waits until the log contains a text.
+    pub async fn wait_for_log(&self, text: &str) {
+        until(timeouts::CHANGE, &format!("{} logs {text:?}", self.name), async || {
+            if self.full_log().contains(text) { Ok(()) } else { Err(self.log_tail()) }
+        })
+        .await;
+    }
+
     /// Returns the last part of the log.
     pub fn log_tail(&self) -> String {
         let log = self.full_log();
@@ -241,7 +262,7 @@ impl Drop for AgentProcess {
 /// Runs a command and returns exit code, standard output and standard error.
 pub fn run(dir: &Path, http: Option<SocketAddr>, args: &[&str]) -> (Option<i32>, String, String) {
     let mut command = Command::new(binary());
-    command.args(args).current_dir(dir).env("HOME", dir).stdin(Stdio::null());
+    command.args(args).current_dir(dir).env("HOME", dir).envs(WITHOUT_AWS).stdin(Stdio::null());
     if let Some(http) = http {
         command.env("CONSUL_HTTP_ADDR", http.to_string());
     }

@@ -102,12 +102,17 @@ async fn answer(
         .unwrap_or_default()
         .split('&')
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-        .map(|(name, value)| (name.to_owned(), value.replace("%2F", "/").replace("%3B", ";")))
+        .map(|(name, value)| (name.to_owned(), value.replace("%2F", "/")))
         .collect();
-    let signed = query.get("X-Amz-SignedHeaders").map_or("", String::as_str);
+    let authorization =
+        head.headers.get("authorization").and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let signed = authorization
+        .split(", ")
+        .find_map(|it| it.strip_prefix("SignedHeaders="))
+        .unwrap_or_default();
     let is_signed = |name: &str| signed.split(';').any(|signed| signed == name);
     let mut headers = head.headers.keys().map(|name| name.as_str());
-    if !query.contains_key("X-Amz-Signature")
+    if !authorization.contains(", Signature=")
         || !is_signed("host")
         || headers.any(|name| name.starts_with("x-amz-") && !is_signed(name))
     {

@@ -211,7 +211,7 @@ impl NodeStart {
             link: link.clone(),
             pool: pool.clone(),
             federation: federation.cloned(),
-            join: self.join.clone(),
+            join: self.join.iter().cloned().collect(),
             joins_wan: federation.is_some(),
         })
     }

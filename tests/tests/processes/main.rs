@@ -8,6 +8,7 @@
 mod acl;
 mod acl_federation;
 mod acl_permissions;
+mod auto_join;
 mod backups;
 mod blocking_queries;
 mod browser;
@@ -73,6 +74,7 @@ mod request_limits;
 mod second_clusters;
 mod services;
 mod sessions;
+mod shared_secret;
 mod sites;
 mod snapshots;
 mod startup;

@@ -1,6 +1,6 @@
 //! Reloading the configuration: changed, unchanged and invalid settings.
 
-use std::{fs, path::Path};
+use std::{fs, os::unix::fs::symlink, path::Path};
 
 use certs::{
     https::{ConnectorConfig, HttpsConnector, ServerVerification},
@@ -14,7 +14,7 @@ use tests::harness::{
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    net::TcpStream,
+    net::{TcpStream, UnixDatagram},
 };
 
 use crate::dc1;
@@ -45,6 +45,42 @@ async fn wait_for_json(
 
 fn web(port: u16, ttl: &str) -> Value {
     json!({ "name": "web", "port": port, "check": { "id": "up", "ttl": ttl } })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replaced_links_and_late_certificates_cause_a_reload() {
+    let cluster = start_with(json!({ "auto_reload_config": true })).await;
+    let agent = &cluster.agents[0];
+    let file = |name: &str| agent.dir.join(name);
+    let mut config = agent.config.clone();
+    config["services"] = json!([web(81, "1h")]);
+    config["tls"]["defaults"]["cert_file"] = json!(file("late.pem"));
+    fs::write(file("next.json"), config.to_string()).unwrap();
+    symlink("next.json", file("link")).unwrap();
+    fs::rename(file("link"), file("agent.json")).unwrap();
+    agent.wait_for_log("configuration reload failed").await;
+    symlink("cert.pem", file("late.pem")).unwrap();
+    wait_for_json(agent, "/v1/agent/services", |services| services["web"]["Port"] == 81).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn syslog_that_starts_late_gets_lines_with_their_severity() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("log");
+    let cluster = start_with(
+        json!({ "enable_syslog": true, "syslog_facility": "local3", "syslog_socket": path }),
+    )
+    .await;
+    cluster.agents[0].wait_for_log("cannot reach syslog").await;
+    let daemon = UnixDatagram::bind(path).unwrap();
+    cluster.agents[0].signal("HUP");
+    let mut line = String::new();
+    while !line.contains("configuration reloaded") {
+        let mut bytes = [0; 1024];
+        let len = tokio::time::timeout(timeouts::CHANGE, daemon.recv(&mut bytes)).await;
+        line = String::from_utf8_lossy(&bytes[..len.unwrap().unwrap()]).into_owned();
+    }
+    assert!(line.starts_with("<157>consul["), "{line}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,7 +17,10 @@ use certs::{
     link::{ExpectedPeer, LinkEndpoint, LinkReply, LinkRequest, LinkTarget},
 };
 use futures::future::join_all;
-use lan_agent::{pool::LanPool, sockets::address::resolve};
+use lan_agent::{
+    pool::LanPool,
+    sockets::address::{AddressList, resolve},
+};
 use parking_lot::Mutex;
 use raft::Raft;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -61,7 +64,7 @@ pub struct SearchConfig {
     /// `None` without a WAN.
     pub federation: Option<Federation>,
     /// `retry_join`, with the ports of the LAN pool.
-    pub join: Vec<String>,
+    pub join: AddressList,
     /// Whether `retry_join_wan` is set.
     pub joins_wan: bool,
 }
@@ -82,6 +85,9 @@ impl ClusterSearch {
     /// Fails with the reason why this server must not take part in a bootstrap now.
     pub async fn run(&self, expect: usize) -> Result<(), String> {
         self.check_known(expect)?;
+        if !self.config.join.is_complete() {
+            return Err("waiting for the addresses of auto-join".to_owned());
+        }
         let unanswered = self.ask(expect).await?;
         let is_searching = self.start.elapsed() < SEARCH_TIME;
         if is_searching && !unanswered.is_empty() {
@@ -151,7 +157,7 @@ impl ClusterSearch {
     /// and the names that could not be resolved.
     async fn servers_to_ask(&self) -> (Vec<LinkTarget>, Vec<String>) {
         let SearchConfig { me, pool, join, .. } = &*self.config;
-        let (configured, unresolved) = resolve_names(join, me.addr.port()).await;
+        let (configured, unresolved) = resolve_names(&join.current(), me.addr.port()).await;
         let members = pool.members();
         let live = || members.iter().filter(|it| it.is_alive() && it.profile.name != me.name);
         let without_cluster = live().filter(|member| member.profile.cluster().is_none());

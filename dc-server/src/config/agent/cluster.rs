@@ -13,12 +13,15 @@ use super::{
     addresses::{LAN_PORT, WAN_PORT},
     duration_string,
 };
-use crate::config::{
-    build::ConfigBuilder,
-    keys::{
-        CONSUL_INTERNAL, ConfigKey, ENTERPRISE, IGNORED_FLAG, NO_ENVOY, NOT_IMPLEMENTED,
-        ValueKind::{Block, Bool, Integer, Secret, Text, TextList, Time},
-        alias, ignored, used,
+use crate::{
+    auto_join::JoinSource,
+    config::{
+        build::ConfigBuilder,
+        keys::{
+            CONSUL_INTERNAL, ConfigKey, ENTERPRISE, IGNORED_FLAG, NO_ENVOY, NOT_IMPLEMENTED,
+            ValueKind::{Block, Bool, Integer, Secret, Text, TextList, Time},
+            alias, ignored, used,
+        },
     },
 };
 
@@ -29,7 +32,8 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     alias("retry_join_lan", TextList, "retry_join"),
     used("retry_join", TextList).templates().flag(
         "retry-join=address",
-        "Address of an agent to join. Retries until it succeeds. Can be repeated.",
+        "Address of an agent to join, \"provider=aws ...\" or \"exec=PROGRAM\". Retries until it \
+         succeeds. Can be repeated.",
     ),
     used("retry_join_wan", TextList).templates().flag(
         "retry-join-wan=address",
@@ -100,11 +104,19 @@ pub struct JoinOptions {
     pub start: [String; 0],
     /// Retried until one of them is joined.
     pub retry: Vec<String>,
+    /// Provide further addresses.
+    pub sources: Vec<JoinSource>,
     /// Time between attempts.
     #[serde(serialize_with = "duration_string")]
     pub interval: Duration,
     /// Number of retries before the agent exits; 0: unlimited.
     pub retries_max: u32,
+}
+
+impl JoinOptions {
+    pub fn is_empty(&self) -> bool {
+        self.retry.is_empty() && self.sources.is_empty()
+    }
 }
 
 /// Key of the LAN pool: 16, 24 or 32 bytes. Never printed.
@@ -170,9 +182,10 @@ impl ConfigBuilder<'_> {
     pub(super) fn join_wan(&mut self) -> JoinOptions {
         let port = self.port("ports.serf_wan").filter(|port| *port != WAN_PORT);
         let mut join = self.join(["retry_join_wan", "retry_interval_wan", "retry_max_wan"], port);
-        if self.role == NodeRole::Client && !join.retry.is_empty() {
+        if self.role == NodeRole::Client && !join.is_empty() {
             self.warnings.push("not joining the WAN pool: 'server' is not true".to_owned());
             join.retry.clear();
+            join.sources.clear();
         }
         join
     }
@@ -183,9 +196,11 @@ impl ConfigBuilder<'_> {
         [retry, interval, retries_max]: [&str; 3],
         port: Option<u16>,
     ) -> JoinOptions {
+        let (retry, sources) = self.join_entries(retry);
         let mut join = JoinOptions {
             start: [],
-            retry: self.texts(retry),
+            retry,
+            sources,
             interval: self.duration(interval),
             retries_max: self.count(retries_max),
         };
@@ -195,12 +210,21 @@ impl ConfigBuilder<'_> {
         if join.interval.is_zero() {
             self.add_bad_value(interval, "a positive duration", "0s");
         }
-        if join.retry.iter().any(|text| text.contains("provider=")) {
-            self.add_rule_violation(format!(
-                "{retry}: cloud auto-join is not supported: list addresses instead of provider=..."
-            ));
-        }
         join
+    }
+
+    /// Splits a list into addresses and sources of addresses.
+    pub(super) fn join_entries(&mut self, path: &str) -> (Vec<String>, Vec<JoinSource>) {
+        let (entries, addresses): (Vec<_>, _) =
+            self.texts(path).into_iter().partition(|it| JoinSource::is_source(it));
+        let mut sources = Vec::new();
+        for entry in entries {
+            match JoinSource::parse(&entry) {
+                Ok(source) => sources.push(source),
+                Err(error) => self.add_rule_violation(format!("{path}: {error}")),
+            }
+        }
+        (addresses, sources)
     }
 
     pub(super) fn encrypt(&mut self) -> Option<GossipKey> {
@@ -251,7 +275,7 @@ impl ConfigBuilder<'_> {
 }
 
 /// Adds a port to an address that has none.
-pub(super) fn with_port(address: &str, port: u16) -> String {
+pub(crate) fn with_port(address: &str, port: u16) -> String {
     match address.parse::<IpAddr>() {
         Ok(ip) => SocketAddr::new(ip, port).to_string(),
         Err(_) if address.ends_with(']') || !address.contains(':') => format!("{address}:{port}"),

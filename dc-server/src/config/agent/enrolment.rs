@@ -12,12 +12,15 @@ use serde_json::{Map, Value};
 use topology::NodeRole;
 
 use super::{addresses::SERVER_PORT, cluster::with_port};
-use crate::config::{
-    build::ConfigBuilder,
-    keys::{
-        ConfigKey, KeySupport,
-        ValueKind::{Block, Bool, Secret as SecretText, Text, TextList, TextMap, Time},
-        ignored, used,
+use crate::{
+    auto_join::JoinSource,
+    config::{
+        build::ConfigBuilder,
+        keys::{
+            ConfigKey, KeySupport,
+            ValueKind::{Block, Bool, Secret as SecretText, Text, TextList, TextMap, Time},
+            ignored, used,
+        },
     },
 };
 
@@ -74,6 +77,8 @@ pub struct ClientEnrolment {
     pub ca: Vec<PathBuf>,
     /// Servers to ask, as `host:port` with the port of the server link (see [`server_addresses`]).
     pub servers: Vec<String>,
+    /// Provide further servers.
+    pub sources: Vec<JoinSource>,
     /// Only for `auto_config`, which also returns settings.
     pub intro_token: Option<IntroToken>,
 }
@@ -126,23 +131,36 @@ impl ConfigBuilder<'_> {
     /// Returns how a client agent obtains its certificate; `None` if it is configured.
     pub(super) fn enrolment(&mut self) -> Option<ClientEnrolment> {
         let port = self.port("ports.server").unwrap_or(SERVER_PORT);
-        let addresses = self.texts("auto_config.server_addresses");
+        let (addresses, sources) = self.join_entries("auto_config.server_addresses");
         let intro_token = self.intro_token();
         match (self.bool("auto_encrypt.tls"), self.bool("auto_config.enabled")) {
             (false, false) => None,
+            (true, false) if self.has_shared_secret() => {
+                self.warnings.push(
+                    "auto_encrypt.tls has no effect: the agent has a shared secret".to_owned(),
+                );
+                None
+            }
+            (false, true) if self.has_shared_secret() => {
+                self.add_rule_violation(
+                    "auto_config.enabled and a shared secret are mutually exclusive",
+                );
+                None
+            }
             (true, false) => {
                 let ca = self.check_enrolment("auto_encrypt.tls")?;
-                let servers = server_addresses(&self.texts("retry_join"), port);
-                if servers.is_empty() {
+                let (join, sources) = self.join_entries("retry_join");
+                let servers = server_addresses(&join, port);
+                if servers.is_empty() && sources.is_empty() {
                     self.add_rule_violation(
                         "auto_encrypt.tls requires retry_join with the addresses of servers",
                     );
                 }
-                Some(ClientEnrolment { ca, servers, intro_token: None })
+                Some(ClientEnrolment { ca, servers, sources, intro_token: None })
             }
             (false, true) => {
                 let ca = self.check_enrolment("auto_config.enabled")?;
-                if addresses.is_empty() {
+                if addresses.is_empty() && sources.is_empty() {
                     self.add_rule_violation(
                         "auto_config.enabled requires auto_config.server_addresses",
                     );
@@ -154,7 +172,7 @@ impl ConfigBuilder<'_> {
                     );
                 }
                 let servers = addresses.iter().map(|address| with_port(address, port)).collect();
-                Some(ClientEnrolment { ca, servers, intro_token })
+                Some(ClientEnrolment { ca, servers, sources, intro_token })
             }
             (true, true) => {
                 self.add_rule_violation(
@@ -209,6 +227,12 @@ impl ConfigBuilder<'_> {
         };
         if self.role == NodeRole::Client {
             self.add_rule_violation(format!("{key} requires 'server = true'"));
+            return None;
+        }
+        if self.has_shared_secret() && ca_key_file.is_none() && authorization.is_none() {
+            self.warnings.push(format!(
+                "{key} has no effect without ca_key_file: give client agents the shared secret"
+            ));
             return None;
         }
         let Some(ca_key_file) = ca_key_file.filter(|_| !ca.is_empty()) else {

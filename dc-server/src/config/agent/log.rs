@@ -4,15 +4,16 @@ use cli::logging::LogOptions;
 use lan_agent::telemetry::log::{
     self,
     file::{LogFileConfig, LogRetention},
+    syslog::{Facility, SyslogConfig},
 };
 use tracing::Level;
 
 use crate::config::{
     build::ConfigBuilder,
     keys::{
-        ConfigKey, IGNORED_FLAG,
+        ConfigKey,
         ValueKind::{Bool, Integer, Text, Time},
-        ignored, used,
+        used,
     },
 };
 
@@ -31,11 +32,10 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
         "log-rotate-max-files=count",
         "Number of rotated log files to keep. The default is 0 (all); -1 keeps none.",
     ),
-    ignored("enable_syslog", Bool, NO_SYSLOG).flag("syslog", IGNORED_FLAG),
-    ignored("syslog_facility", Text, NO_SYSLOG),
+    used("enable_syslog", Bool).flag("syslog", "Also send the log to syslog."),
+    used("syslog_facility", Text).default_text("LOCAL0"),
+    used("syslog_socket", Text).default_text("/dev/log"),
 ];
-
-const NO_SYSLOG: &str = "Causeway logs to standard output or to log_file";
 
 impl ConfigBuilder<'_> {
     pub(super) fn log(&mut self) -> LogOptions {
@@ -46,6 +46,23 @@ impl ConfigBuilder<'_> {
             Level::INFO
         });
         LogOptions { level, json: self.bool("log_json"), file: self.log_file() }
+    }
+
+    pub(super) fn syslog(&mut self) -> Option<SyslogConfig> {
+        let socket = self.path("syslog_socket")?;
+        let name = self.text("syslog_facility")?;
+        if !self.bool("enable_syslog") {
+            return None;
+        }
+        let facility = Facility::from_name(name);
+        if facility.is_none() {
+            self.add_bad_value(
+                "syslog_facility",
+                "a facility such as DAEMON or LOCAL0",
+                format!("{name:?}"),
+            );
+        }
+        Some(SyslogConfig { socket, facility: facility? })
     }
 
     fn log_file(&mut self) -> Option<LogFileConfig> {

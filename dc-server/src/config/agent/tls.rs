@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
-use certs::https::TlsVersion;
+use certs::{
+    https::TlsVersion,
+    shared_secret::{SecretSource, SharedSecrets},
+};
 use serde::{Serialize, Serializer, ser::SerializeMap};
 
 use super::addresses::AgentAddresses;
@@ -10,13 +13,15 @@ use crate::config::{
     build::ConfigBuilder,
     keys::{
         ALWAYS_TLS, ConfigKey, NOT_IMPLEMENTED, OBSOLETE,
-        ValueKind::{Block, Bool, Text},
+        ValueKind::{Block, Bool, Secret, Text},
         alias, ignored, used,
     },
 };
 
 pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("tls", Block),
+    used("tls.shared_secret", Secret).certificate(),
+    used("tls.shared_secret_file", Text).certificate(),
     used("tls.defaults", Block),
     used("tls.defaults.ca_file", Text).certificate(),
     used("tls.defaults.ca_path", Text).certificate(),
@@ -81,12 +86,21 @@ const CIPHER_SUITES: &str = "Causeway always uses the default cipher suites of i
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct TlsOptions {
-    /// Connections between agents; `None`: development CA of the user.
+    /// Connections between agents; `None`: shared secret, or development CA of the user.
     pub link: Option<CertificateFiles>,
+    pub shared_secret: Option<SharedSecretOptions>,
     #[serde(flatten, serialize_with = "with_prefix")]
     pub https: InterfaceTls,
     /// `None` if `ports.grpc_tls` is not set.
     pub grpc: Option<InterfaceTls>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct SharedSecretOptions {
+    #[serde(skip)]
+    pub source: SecretSource,
+    /// CAs that are trusted as well: files, or directories of files.
+    pub ca: Vec<PathBuf>,
 }
 
 /// The settings of an interface for applications.
@@ -121,6 +135,7 @@ impl ConfigBuilder<'_> {
     pub(super) fn tls(&mut self, addresses: Option<&AgentAddresses>) -> TlsOptions {
         let tls = TlsOptions {
             link: self.certificate_files("tls.internal_rpc"),
+            shared_secret: self.shared_secret(),
             https: self.interface_tls("tls.https"),
             grpc: addresses
                 .filter(|it| !it.grpc_tls.is_empty())
@@ -130,7 +145,8 @@ impl ConfigBuilder<'_> {
         else {
             return tls;
         };
-        let has_issued = self.bool("auto_encrypt.tls") || self.bool("auto_config.enabled");
+        let has_issued = (self.bool("auto_encrypt.tls") || self.bool("auto_config.enabled"))
+            && !self.has_shared_secret();
         match &tls.https.files {
             None if !addresses.are_loopback_only() && !has_issued => self.add_rule_violation(
                 "ports.https requires tls.https.cert_file and key_file (or tls.defaults): the \
@@ -143,6 +159,28 @@ impl ConfigBuilder<'_> {
             _ => {}
         }
         tls
+    }
+
+    pub(super) fn has_shared_secret(&self) -> bool {
+        self.text("tls.shared_secret").or(self.text("tls.shared_secret_file")).is_some()
+    }
+
+    fn shared_secret(&mut self) -> Option<SharedSecretOptions> {
+        let source = match (self.text("tls.shared_secret"), self.path("tls.shared_secret_file")) {
+            (None, None) => return None,
+            (None, Some(file)) => Ok(SecretSource::File(file)),
+            (Some(text), None) => SharedSecrets::parse(text)
+                .map(SecretSource::Value)
+                .map_err(|error| error.to_string()),
+            (Some(_), Some(_)) => Err("set either the shared secret or its file".to_owned()),
+        };
+        let location = self.location("tls.shared_secret");
+        let source =
+            source.map_err(|reason| self.add_rule_violation(format!("{location}: {reason}")));
+        Some(SharedSecretOptions {
+            source: source.ok()?,
+            ca: self.trusted_authorities("tls.internal_rpc"),
+        })
     }
 
     fn interface_tls(&mut self, interface: &str) -> InterfaceTls {

@@ -36,6 +36,7 @@ fn auto_encrypt_asks_the_servers_to_join() {
     let expected = ClientEnrolment {
         ca: vec!["ca.pem".into()],
         servers: servers.map(str::to_owned).to_vec(),
+        sources: Vec::new(),
         intro_token: None,
     };
     assert_eq!(client(body), Ok(Some(expected)));

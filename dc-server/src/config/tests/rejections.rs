@@ -116,9 +116,7 @@ fn invalid_keys_ids_and_levels_are_rejected() {
     fails(
         &["-dev"],
         "retry_join = [\"provider=aws tag_key=x\"]",
-        expect![
-            "retry_join: cloud auto-join is not supported: list addresses instead of provider=..."
-        ],
+        expect!["retry_join: provider=aws requires tag_value"],
     );
     fails(
         &["-dev"],

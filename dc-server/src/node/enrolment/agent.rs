@@ -24,10 +24,11 @@ use tracing::warn;
 
 use super::Credentials;
 use crate::{
+    auto_join::{self, JoinSource},
     config::agent::{
         AgentConfig,
         cluster::GossipKey,
-        enrolment::{CERTIFICATE_FILE, ClientEnrolment, IntroToken},
+        enrolment::{CERTIFICATE_FILE, ClientEnrolment, IntroToken, server_addresses},
     },
     node::gossip_keys,
 };
@@ -129,6 +130,8 @@ pub(super) struct AgentSource {
     node: NodeName,
     /// As in [`ClientEnrolment`].
     servers: Vec<String>,
+    sources: Vec<JoinSource>,
+    server_port: u16,
     /// `None` while the agent starts.
     pool: Option<LanPool>,
     gossip_key: Option<GossipKey>,
@@ -142,6 +145,8 @@ impl AgentSource {
         Self {
             node: config.node_name.clone(),
             servers: enrolment.servers.clone(),
+            sources: enrolment.sources.clone(),
+            server_port: config.addresses.server_port,
             pool: None,
             gossip_key: gossip_keys::primary(config),
             tokens: AgentTokens::default(),
@@ -154,7 +159,9 @@ impl EnrolmentSource for AgentSource {
     async fn servers(&self) -> Vec<SocketAddr> {
         let members = self.pool.as_ref().map(LanPool::members).unwrap_or_default();
         let mut servers: Vec<_> = members.iter().filter_map(|it| it.profile.link).collect();
-        for name in &self.servers {
+        let discovered =
+            server_addresses(&auto_join::discover(&self.sources).await, self.server_port);
+        for name in self.servers.iter().chain(&discovered) {
             match resolve(name, SERVER_PORT).await {
                 Ok(found) => servers.extend(found),
                 Err(error) => warn!(name, %error, "cannot resolve a server"),

@@ -148,7 +148,8 @@ impl Scenario {
         let listener = listener.with_enrolment(issuer).unwrap();
         let serving = tokio::spawn(listener.serve(Arc::new(ClientLinkService)));
         let servers = vec![endpoint.local_addr().to_string()];
-        let enrolment = ClientEnrolment { ca: vec![ca], servers, intro_token: None };
+        let enrolment =
+            ClientEnrolment { ca: vec![ca], servers, sources: Vec::new(), intro_token: None };
         Self { home, enrolment, serving }
     }
 

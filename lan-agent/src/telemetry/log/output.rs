@@ -1,4 +1,4 @@
-//! Writes to standard output, standard error or a file without blocking the caller.
+//! Writes to standard output, standard error, a file or syslog without blocking the caller.
 //!
 //! ```text
 //! any thread ──▶ NonBlockingOutput ──▶ [ queue, QUEUE_LEN_MAX ] ──▶ writer thread ──▶ pipe, terminal, disk
@@ -20,7 +20,10 @@ use parking_lot::{Condvar, Mutex};
 use topology::{series, series::Counter};
 use tracing::error;
 
-use super::file::{LogFile, LogFileConfig};
+use super::{
+    file::{LogFile, LogFileConfig},
+    syslog::SyslogConfig,
+};
 
 /// Maximum bytes in the queue: a few seconds of logging at level `debug`.
 const QUEUE_LEN_MAX: usize = 4 << 20;
@@ -41,6 +44,7 @@ pub enum OutputTarget {
     Stdout,
     Stderr,
     File(LogFile),
+    Syslog(SyslogConfig),
 }
 
 /// Handle to a queue of text to write. Clones share the queue.
@@ -77,6 +81,7 @@ impl OutputTarget {
             OutputTarget::Stdout => "standard output".to_owned(),
             OutputTarget::Stderr => "standard error".to_owned(),
             OutputTarget::File(file) => file.path().display().to_string(),
+            OutputTarget::Syslog(_) => "syslog".to_owned(),
         }
     }
 
@@ -87,6 +92,7 @@ impl OutputTarget {
             }
             OutputTarget::Stderr => io::stderr().write_all(text),
             OutputTarget::File(file) => file.write(text),
+            OutputTarget::Syslog(syslog) => syslog.send(text),
         }
     }
 

@@ -3,35 +3,30 @@
 //! A snapshot is uploaded in parts, of which one at a time is in memory. The object appears only
 //! when the upload is completed. If that fails, the parts are deleted.
 
-mod http;
 mod list;
-mod xml;
 
 use std::{net::IpAddr, path::Path, time::Duration};
 
 use anyhow::{Context, anyhow, bail};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use hyper::{StatusCode, header::ETAG};
+use hyper::header::ETAG;
 use md5::{Digest, Md5};
-use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
-use tokio::{fs::File, io::AsyncReadExt, time::sleep};
+use rusty_s3::{Bucket, S3Action, UrlStyle};
+use tokio::{fs::File, io::AsyncReadExt};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use self::{
-    http::{S3Connector, S3Request, S3Response},
-    list::{ListPage, NextPage},
+use self::list::{ListPage, NextPage};
+use super::{names::StoredFile, settings::S3Settings};
+use crate::aws::{
+    AwsClient,
+    http::{self, AwsRequest, AwsResponse},
     xml::Element,
 };
-use super::{names::StoredFile, settings::S3Settings};
 
-/// Pauses between the attempts of a request.
-const RETRY_DELAYS: [Duration; 3] =
-    [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(5)];
-
-/// How long the signature of a request is valid. Also allows for clocks that differ.
-const SIGNATURE_VALIDITY: Duration = Duration::from_secs(15 * 60);
+/// Timeout of a request. Enough for a part of an upload at 30 KB/s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// Size of the parts of an upload. S3 requires at least 5 MiB.
 const PART_LEN: u64 = 8 << 20;
@@ -45,8 +40,7 @@ const LIST_PAGES_MAX: usize = 100;
 pub(super) struct S3Storage {
     settings: S3Settings,
     bucket: Bucket,
-    credentials: Credentials,
-    connector: S3Connector,
+    client: AwsClient,
 }
 
 /// Header of a request. It is part of the signature.
@@ -67,13 +61,13 @@ impl S3Storage {
         if !settings.path_style && can_be_in_host(&settings.bucket, host) {
             bucket = open(UrlStyle::VirtualHost)?;
         }
-        let (key, secret) = (settings.access_key_id.clone(), settings.secret_access_key.clone());
-        let credentials = match settings.session_token.clone() {
-            Some(token) => Credentials::new_with_token(key, secret, token),
-            None => Credentials::new(key, secret),
-        };
-        let connector = S3Connector::new(bucket.base_url().scheme(), settings.ca_file.as_deref())?;
-        Ok(Self { settings, bucket, credentials, connector })
+        let S3Settings { environment, region, credentials, .. } = settings.clone();
+        if bucket.base_url().scheme() == "https" {
+            // Reports an unusable CA bundle at the start.
+            http::connector(&environment)?;
+        }
+        let client = AwsClient::new(environment, "s3", region, credentials);
+        Ok(Self { settings, bucket, client })
     }
 
     pub(super) fn scratch_dir(&self) -> &Path {
@@ -106,7 +100,7 @@ impl S3Storage {
         stop: &CancellationToken,
     ) -> anyhow::Result<()> {
         let object = self.object(&stored.name);
-        let create = self.bucket.create_multipart_upload(Some(&self.credentials), &object);
+        let create = self.bucket.create_multipart_upload(None, &object);
         let created = self.send(create, self.encryption(), Bytes::new()).await;
         let created = created.with_context(|| format!("cannot upload {object}"))?;
         let created = Element::parse(&created.body);
@@ -118,8 +112,7 @@ impl S3Storage {
             uploaded = self.upload_parts(file, stored.len, &object, upload) => uploaded,
         };
         if uploaded.is_err() {
-            let abort =
-                self.bucket.abort_multipart_upload(Some(&self.credentials), &object, upload);
+            let abort = self.bucket.abort_multipart_upload(None, &object, upload);
             if let Err(error) = self.send(abort, Vec::new(), Bytes::new()).await {
                 let error = format!("{error:#}");
                 warn!(object, upload, error, "could not delete the parts of a failed upload");
@@ -144,15 +137,13 @@ impl S3Storage {
             file.read_exact(&mut part).await?;
             left -= part.len() as u64;
             let number = u16::try_from(tags.len() + 1)?;
-            let credentials = Some(&self.credentials);
-            let action = self.bucket.upload_part(credentials, object, number, upload);
+            let action = self.bucket.upload_part(None, object, number, upload);
             let response = self.send(action, Vec::new(), part.into()).await?;
             let tag = response.headers.get(ETAG).and_then(|tag| tag.to_str().ok());
             tags.push(tag.context("the storage returned no ETag for a part")?.to_owned());
         }
         let tags = || tags.iter().map(String::as_str);
-        let credentials = Some(&self.credentials);
-        let complete = self.bucket.complete_multipart_upload(credentials, object, upload, tags());
+        let complete = self.bucket.complete_multipart_upload(None, object, upload, tags());
         let body = complete.clone().body();
         let response = self.send(complete, Vec::new(), body.into()).await?;
         // The status is sent before the result is known.
@@ -180,7 +171,7 @@ impl S3Storage {
         let mut files = Vec::new();
         let mut next = None;
         for _ in 0..LIST_PAGES_MAX {
-            let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
+            let mut action = self.bucket.list_objects_v2(None);
             action.with_prefix(format!("{key_prefix}{prefix}"));
             match next.clone() {
                 Some(NextPage::Token(token)) => action.with_continuation_token(token),
@@ -211,51 +202,29 @@ impl S3Storage {
 
     pub(super) async fn delete(&self, name: &str) -> anyhow::Result<()> {
         let object = self.object(name);
-        let action = self.bucket.delete_object(Some(&self.credentials), &object);
+        let action = self.bucket.delete_object(None, &object);
         self.send(action, Vec::new(), Bytes::new()).await.map(drop)
     }
 
     /// Sends a request, and repeats it after temporary errors.
     async fn send<'a, A: S3Action<'a>>(
         &self,
-        mut action: A,
+        action: A,
         mut headers: Vec<SignedHeader>,
         body: Bytes,
-    ) -> anyhow::Result<S3Response> {
+    ) -> anyhow::Result<AwsResponse> {
         if !body.is_empty() {
             // Buckets with Object Lock require a checksum. All storage knows this one.
             headers.push(("content-md5", STANDARD.encode(Md5::digest(&body))));
         }
-        for (name, value) in &headers {
-            action.headers_mut().insert(*name, value.clone());
-        }
-        let mut delays = RETRY_DELAYS.into_iter();
-        loop {
-            let url = action.sign(SIGNATURE_VALIDITY);
-            let request = S3Request {
-                method: A::METHOD.to_str(),
-                host: url.host_str().context("the S3 endpoint has no host")?,
-                port: url.port(),
-                target: format!("{}?{}", url.path(), url.query().unwrap_or_default()),
-                headers: &headers,
-                body: body.clone(),
-            };
-            let failed = match self.connector.send(request).await {
-                Ok(response) if response.status.is_success() => return Ok(response),
-                failed => failed,
-            };
-            let is_temporary = failed.as_ref().is_ok_and(|response| {
-                let status = response.status;
-                status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
-            });
-            match delays.next().filter(|_| is_temporary || failed.is_err()) {
-                Some(delay) => sleep(delay).await,
-                None => {
-                    let response = failed?;
-                    bail!("status {}: {}", response.status.as_u16(), response.reason());
-                }
-            }
-        }
+        // An action without credentials only builds the URL.
+        let mut url = action.sign(Duration::ZERO);
+        url.set_query(Some(&http::encode_query(url.query_pairs())));
+        let mut request = AwsRequest::new(A::METHOD.to_str(), url.as_str())?;
+        request.headers.extend(headers);
+        request.body = body;
+        request.timeout = REQUEST_TIMEOUT;
+        self.client.send(request).await
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeMap, env, path::PathBuf, time::Duration};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use topology::duration;
 
 use crate::{
+    aws::{AwsEnvironment, credentials::Credentials},
     flags::{Flag, ParsedArgs},
     logging::LogOptions,
 };
@@ -17,7 +18,8 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const DEFAULT_REGION: &str = "us-east-1";
 
 pub(super) const FLAGS: fn() -> Vec<Flag> = flags! {
-    "aws-access-key-id=id" => "Access key for S3. Environment variable: AWS_ACCESS_KEY_ID.",
+    "aws-access-key-id=id" =>
+        "Access key for S3. The default is AWS_ACCESS_KEY_ID, or that of the profile or role.",
     "aws-s3-bucket=name" => "Save the snapshots in this S3 bucket.",
     "aws-s3-enable-kms" => "Let S3 encrypt the snapshots with a key of AWS KMS.",
     "aws-s3-endpoint=url" =>
@@ -89,11 +91,9 @@ pub(super) struct S3Settings {
     pub(super) server_side_encryption: bool,
     pub(super) enable_kms: bool,
     pub(super) kms_key: Option<String>,
-    pub(super) access_key_id: String,
-    pub(super) secret_access_key: String,
-    pub(super) session_token: Option<String>,
-    /// Trusted authorities for HTTPS; `None`: those of the system.
-    pub(super) ca_file: Option<PathBuf>,
+    /// `None`: those of a profile or a role.
+    pub(super) credentials: Option<Credentials>,
+    pub(super) environment: AwsEnvironment,
     pub(super) scratch_dir: PathBuf,
 }
 
@@ -160,26 +160,19 @@ fn s3(options: &Options<'_>, bucket: String) -> anyhow::Result<S3Settings> {
     let setting =
         |flag: &str, variable: &str| options.flag(flag).or_else(|| options.variable(variable));
     let endpoint = setting("aws-s3-endpoint", "AWS_S3_ENDPOINT");
-    let region = setting("aws-s3-region", "AWS_REGION")
-        .or_else(|| options.variable("AWS_DEFAULT_REGION"))
+    let environment = AwsEnvironment(options.env.clone());
+    let region = options
+        .flag("aws-s3-region")
+        .or_else(|| environment.region().map(str::to_owned))
         .or_else(|| endpoint.as_ref().map(|_| DEFAULT_REGION.to_owned()));
     let region = region.context("the region is missing: set -aws-s3-region")?;
-    let endpoint = match endpoint {
-        Some(url) if url.contains("://") => url,
-        Some(host) => format!("https://{host}"),
-        None if region.starts_with("cn-") => format!("https://s3.{region}.amazonaws.com.cn"),
-        None => format!("https://s3.{region}.amazonaws.com"),
-    };
-    let key = setting("aws-access-key-id", "AWS_ACCESS_KEY_ID");
-    let secret = setting("aws-secret-access-key", "AWS_SECRET_ACCESS_KEY");
-    let (Some(access_key_id), Some(secret_access_key)) = (key, secret) else {
-        bail!(
-            "no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the flags \
-             -aws-access-key-id and -aws-secret-access-key"
-        );
-    };
+    let endpoint = environment.endpoint(endpoint.as_deref(), "s3", &region);
+    let credentials = Credentials::from_parts([
+        setting("aws-access-key-id", "AWS_ACCESS_KEY_ID"),
+        setting("aws-secret-access-key", "AWS_SECRET_ACCESS_KEY"),
+        setting("aws-session-token", "AWS_SESSION_TOKEN"),
+    ])?;
     let key_prefix = options.flag("aws-s3-key-prefix").unwrap_or("consul-snapshot".to_owned());
-    let ca_file = options.variable("AWS_CA_BUNDLE").or_else(|| options.variable("SSL_CERT_FILE"));
     Ok(S3Settings {
         bucket,
         region,
@@ -190,10 +183,8 @@ fn s3(options: &Options<'_>, bucket: String) -> anyhow::Result<S3Settings> {
         server_side_encryption: options.args.is_set("aws-s3-server-side-encryption"),
         enable_kms: options.args.is_set("aws-s3-enable-kms"),
         kms_key: options.flag("aws-s3-kms-key"),
-        access_key_id,
-        secret_access_key,
-        session_token: setting("aws-session-token", "AWS_SESSION_TOKEN"),
-        ca_file: ca_file.map(PathBuf::from),
+        credentials,
+        environment,
         scratch_dir: options.flag("local-scratch-path").map_or_else(env::temp_dir, PathBuf::from),
     })
 }
@@ -257,7 +248,10 @@ mod tests {
             (&["-max-failures=0"], "-max-failures must be at least 1"),
             (&["-retain=-1"], "-retain: \"-1\" is not a valid number"),
             (&["-aws-s3-bucket=b"], "the region is missing: set -aws-s3-region"),
-            (&["-aws-s3-bucket=b", "-aws-s3-region=r"], "no credentials for S3: "),
+            (
+                &["-aws-s3-bucket=b", "-aws-s3-region=r", "-aws-access-key-id=a"],
+                "incomplete credentials: ",
+            ),
         ] {
             let error = settings(args, &[]).unwrap_err();
             assert!(error.starts_with(expected), "{args:?}: {error}");

@@ -5,7 +5,7 @@
 
 use percent_encoding::percent_decode_str;
 
-use super::{super::names::StoredFile, xml::Element};
+use crate::{aws::xml::Element, snapshot::agent::names::StoredFile};
 
 #[derive(Debug, PartialEq)]
 pub(super) struct ListPage {

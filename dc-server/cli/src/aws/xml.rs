@@ -1,24 +1,24 @@
-//! Reads the XML documents of S3.
+//! Reads the XML documents of AWS.
 //!
 //! Compatible storage uses other namespaces than Amazon, or none, sends further elements and leaves
 //! some out. So namespaces do not matter here, and the caller asks for the elements that it needs.
 
 use xmlparser::{ElementEnd, Token, Tokenizer};
 
-/// Maximum nesting of elements. Documents of S3 have three levels.
+/// Maximum nesting of elements. Documents of EC2 have eleven levels.
 const DEPTH_MAX: usize = 16;
 
 #[derive(Debug, Default)]
-pub(super) struct Element {
+pub(crate) struct Element {
     /// Without the prefix of a namespace.
-    pub(super) name: String,
+    pub(crate) name: String,
     text: String,
     children: Vec<Element>,
 }
 
 impl Element {
     /// Returns the root of a document; `None` if it is not complete XML.
-    pub(super) fn parse(document: &str) -> Option<Self> {
+    pub(crate) fn parse(document: &str) -> Option<Self> {
         // The first one contains the root.
         let mut open = vec![Self::default()];
         for token in Tokenizer::from(document) {
@@ -40,12 +40,20 @@ impl Element {
         document.children.into_iter().next()
     }
 
-    pub(super) fn children(&self, name: &str) -> impl Iterator<Item = &Self> {
+    pub(crate) fn children(&self, name: &str) -> impl Iterator<Item = &Self> {
         self.children.iter().filter(move |child| child.name == name)
     }
 
+    /// Returns all elements at a path below this one.
+    pub(super) fn find(&self, path: &[&str]) -> Vec<&Self> {
+        match path.split_first() {
+            Some((name, rest)) => self.children(name).flat_map(|child| child.find(rest)).collect(),
+            None => vec![self],
+        }
+    }
+
     /// Returns the text of a child; `None` if it is missing or empty.
-    pub(super) fn text(&self, name: &str) -> Option<&str> {
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
         self.children(name).map(|child| child.text.as_str()).find(|text| !text.is_empty())
     }
 }

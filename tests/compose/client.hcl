@@ -1,0 +1,7 @@
+node_name  = "client"
+retry_join = ["server"]
+
+service {
+  name = "db"
+  port = 5432
+}

@@ -122,11 +122,9 @@ def main(stack: ExitStack) -> None:
     print("auto-join: both pools with the role of the instance; a wrong key is rejected")
 
     save = ["snapshot", "agent", "-interval=0", "-aws-s3-bucket=backups", f"-aws-s3-region={REGION}"]
-    subprocess.run([binary, *save, "-retain=0"], check=True)
-    # moto decodes the slash in the query of a list before it verifies the signature.
-    verify_signatures(enabled=False)
-    for _ in range(2):
+    for _ in range(3):
         subprocess.run([binary, *save, "-retain=2"], check=True)
+    verify_signatures(enabled=False)
     assert client("s3").list_objects_v2(Bucket="backups")["KeyCount"] == 2
     print("snapshots: saved and rotated with the role of the instance")
 

@@ -196,7 +196,7 @@ def run_scenario(directory: Path) -> None:
     try:
         SCENARIOS[directory.name](project)
     except AssertionError as error:
-        print(project.attempt("docker-compose logs --tail 25").stdout, f"{directory.name} FAILED: {error}")
+        print(project.attempt("docker-compose logs --no-color --tail 15").stdout, f"{directory.name} FAILED: {error}")
         raise
     finally:
         project.attempt("docker-compose down -v -t 0")
@@ -207,10 +207,9 @@ def main() -> None:
     binary = Path(sys.argv[1]).resolve()
     work = Path(tempfile.mkdtemp())
     build = Project(work / "build")
-    traefik = f"""
-        program=$(command -v traefik) && mkdir root && cp "$program" root/traefik &&
-        {{ ldd "$program" | grep -o '/[^ ]*' || true; }} | xargs -r cp --parents --dereference -t root &&
-        tar -cC root . | docker import -c 'ENTRYPOINT ["/traefik"]' - {TRAEFIK}"""
+    # The build of conda-forge needs the dynamic loader, but no library.
+    traefik = f"""tar -chC "$(dirname "$(command -v traefik)")" traefik /lib*/ld-linux* |
+        docker import -c 'ENTRYPOINT ["/traefik"]' - {TRAEFIK}"""
     agent = f"strip -o causeway '{binary}' && '{ROOT}/dc-server/packaging/image.sh' causeway {IMAGE} | docker load"
     try:
         with ThreadPoolExecutor() as pool:

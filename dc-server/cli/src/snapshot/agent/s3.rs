@@ -219,7 +219,13 @@ impl S3Storage {
         }
         // An action without credentials only builds the URL.
         let mut url = action.sign(Duration::ZERO);
-        url.set_query(Some(&http::encode_query(url.query_pairs())));
+        // The library sends `uploads=1`, which not all storage understands.
+        let query = url.query_pairs().map(|(name, value)| {
+            let value = if name == "uploads" { "".into() } else { value };
+            (name, value)
+        });
+        let query = http::encode_query(query);
+        url.set_query(Some(&query));
         let mut request = AwsRequest::new(A::METHOD.to_str(), url.as_str())?;
         request.headers.extend(headers);
         request.body = body;

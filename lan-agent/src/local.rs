@@ -215,6 +215,10 @@ impl LocalServices {
     ) -> Result<(), LocalError> {
         let ServiceDefinition { service, checks, is_sidecar, token, .. } = definition;
         let id = service.id.clone();
+        let unused = service.proxy.value("").map(api::config_entry::effects::of_proxy);
+        if let Some(fields) = unused.filter(|fields| !fields.is_empty()) {
+            warn!(service = %id, ?fields, "proxy registered with fields that have no effect");
+        }
         // The rule is the same as for nodes.
         if !NodeName::new(&service.name).is_ok_and(|name| name.is_dns_label()) {
             warn!(

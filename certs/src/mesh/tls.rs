@@ -11,16 +11,17 @@ use std::{io, net::Ipv4Addr, sync::Arc};
 
 use rustls::{
     AlertDescription, CertificateError, CipherSuite, ClientConfig, ClientConnection, CommonState,
-    DEFAULT_VERSIONS, Error, OtherError, RootCertStore, ServerConfig,
+    DEFAULT_VERSIONS, Error, OtherError, RootCertStore, ServerConfig, SupportedProtocolVersion,
     client::Resumption,
     crypto::{CryptoProvider, aws_lc_rs},
     pki_types::ServerName,
     server::{Acceptor, NoServerSessionStorage, WebPkiClientVerifier},
     sign::SingleCertAndKey,
+    version::{TLS12, TLS13},
 };
 use time::OffsetDateTime;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::{LazyConfigAcceptor, TlsConnector, client, server};
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector, client, server};
 
 use super::identity::ServiceIdentity;
 use crate::{
@@ -55,6 +56,18 @@ pub struct Destination<'a> {
     /// Tells mesh gateways which instances to select; empty for all.
     pub subset: &'a str,
 }
+
+/// Restricts handshakes. The default permits TLS 1.2 and 1.3 with all suites.
+#[derive(Debug, Clone, Default)]
+pub struct TlsLimits {
+    pub excludes_tls12: bool,
+    pub excludes_tls13: bool,
+    /// Standard names of the suites for TLS 1.2; empty for all.
+    pub cipher_suites: Vec<&'static str>,
+}
+
+/// TLS of an ingress gateway, whose clients have no certificate.
+pub struct PublicTls(TlsAcceptor);
 
 /// A leaf certificate and the trusted roots. Replace the whole value if one of them changes.
 pub struct MeshTls {
@@ -106,9 +119,60 @@ impl<'a> Destination<'a> {
     }
 }
 
+impl TlsLimits {
+    fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
+        let all = [(&TLS13, self.excludes_tls13), (&TLS12, self.excludes_tls12)];
+        all.into_iter().filter(|(_, is_excluded)| !is_excluded).map(|(it, _)| it).collect()
+    }
+
+    fn provider(&self) -> Arc<CryptoProvider> {
+        let mut provider = Arc::unwrap_or_clone(provider());
+        provider.cipher_suites.retain(|it| {
+            let is_listed =
+                it.suite().as_str().is_some_and(|name| self.cipher_suites.contains(&name));
+            is_listed || self.cipher_suites.is_empty() || it.tls13().is_some()
+        });
+        Arc::new(provider)
+    }
+}
+
+impl PublicTls {
+    /// `protocols` are offered in ALPN.
+    pub fn new(
+        bundle: &PemBundle,
+        limits: &TlsLimits,
+        protocols: &[&str],
+    ) -> Result<Self, CertError> {
+        let certified = SingleCertAndKey::from(bundle.certified_key(&provider())?);
+        let mut server = ServerConfig::builder_with_provider(limits.provider())
+            .with_protocol_versions(&limits.versions())
+            .map_err(|source| CertError::Unusable { what: "the TLS settings", source })?
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(certified));
+        server.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+        Ok(Self(Arc::new(server).into()))
+    }
+
+    /// The caller sets the timeout.
+    pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+    ) -> io::Result<server::TlsStream<S>> {
+        self.0.accept(stream).await
+    }
+}
+
 impl MeshTls {
     /// `bundle` has the leaf certificate with its chain, its key, and the roots.
     pub fn new(bundle: &PemBundle) -> Result<Self, CertError> {
+        Self::with_limits(bundle, &TlsLimits::default(), &TlsLimits::default())
+    }
+
+    pub fn with_limits(
+        bundle: &PemBundle,
+        incoming: &TlsLimits,
+        outgoing: &TlsLimits,
+    ) -> Result<Self, CertError> {
         let unusable = |source| CertError::Unusable { what: "the leaf certificate", source };
         let provider = provider();
         let certified = bundle.certified_key(&provider)?;
@@ -118,17 +182,17 @@ impl MeshTls {
         let not_after = CertificateValidity::from_pem(&bundle.certificates)?.not_after;
         let certified = Arc::new(SingleCertAndKey::from(certified));
         let roots = Arc::new(root_store(&bundle.authorities)?);
-        let mut client = ClientConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(DEFAULT_VERSIONS)
+        let mut client = ClientConfig::builder_with_provider(outgoing.provider())
+            .with_protocol_versions(&outgoing.versions())
             .map_err(unusable)?
             .with_root_certificates(roots.clone())
             .with_client_cert_resolver(certified.clone());
         client.resumption = Resumption::disabled();
-        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider);
         // Without hints, clients send their certificate even if they do not know the newest root.
         let clients = clients.clear_root_hint_subjects().build();
-        let mut server = ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(DEFAULT_VERSIONS)
+        let mut server = ServerConfig::builder_with_provider(incoming.provider())
+            .with_protocol_versions(&incoming.versions())
             .map_err(unusable)?
             .with_client_cert_verifier(clients.map_err(|_| CertError::NoAuthority)?)
             .with_cert_resolver(certified);
@@ -161,7 +225,8 @@ impl MeshTls {
         let mut config = self.client.clone();
         config.dangerous().set_certificate_verifier(Arc::new(self.verifier(destination)));
         if offered == MeshProtocol::Confirmed {
-            config.alpn_protocols = vec![CONFIRMED.to_vec()];
+            config.alpn_protocols =
+                vec![CONFIRMED.to_vec(), source_hint(&self.identity.service).into()];
         }
         let name = destination.server_name(&self.identity.trust_domain);
         let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
@@ -202,6 +267,18 @@ impl MeshTls {
         });
         ServerVerifier { provider: self.client.crypto_provider().clone(), rule }
     }
+}
+
+/// Returns the name in ALPN by which Envoy keeps the connections of a source apart from others. It proves
+/// nothing, and is never selected. All versions must compute the same hash (FNV-1a).
+pub fn source_hint(service: &str) -> String {
+    let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    format!("causeway-source/{:08x}", service.to_lowercase().bytes().fold(0x811c_9dc5, step))
+}
+
+/// Tells whether a server name is valid in DNS. The built-in proxy rejects a handshake with another one.
+pub fn is_server_name(name: &str) -> bool {
+    ServerName::try_from(name).is_ok()
 }
 
 /// Explains an error of a handshake, or of the first read after it.

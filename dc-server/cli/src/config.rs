@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use std::io::Write;
+
 use anyhow::{anyhow, bail, ensure};
 use client::go_error_text;
 use serde_json::Value;
@@ -54,6 +56,11 @@ fn write(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         is_written,
         "Error! Config entry {kind}/{name} was not written: it has changed since -modify-index"
     );
+    for field in api::config_entry::effects::of_entry(&entry) {
+        writeln!(call.io.err, "Warning: {field} is stored, but has no effect in Causeway")?;
+    }
+    // The entry `mesh` needs no name.
+    let name = if name.is_empty() { &kind } else { &name };
     call.print(format!("Config entry written: {kind}/{name}"))
 }
 

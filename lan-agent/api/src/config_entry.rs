@@ -11,7 +11,10 @@
 //! contain the path of the invalid field. Entries read back from storage are not validated again
 //! ([`ConfigEntryDefinition::from_stored`]): a later version may have written them.
 
+pub mod access_logs;
+pub mod effects;
 mod kinds;
+pub mod mesh;
 mod resolution;
 mod resolver;
 mod rules;
@@ -59,8 +62,11 @@ pub const INGRESS_GATEWAY: &str = "ingress-gateway";
 /// Kind of the entries with the services behind a terminating gateway.
 pub const TERMINATING_GATEWAY: &str = "terminating-gateway";
 
+/// Kind and name of the entry with the TLS and HTTP settings of all proxies.
+pub const MESH: &str = "mesh";
+
 /// The kinds that have an effect, with their fields.
-pub(crate) const KINDS: [(&str, ObjectSchema); 8] = [
+pub const KINDS: [(&str, ObjectSchema); 9] = [
     (SERVICE_RESOLVER, kinds::SERVICE_RESOLVER),
     (SERVICE_ROUTER, kinds::SERVICE_ROUTER),
     (SERVICE_SPLITTER, kinds::SERVICE_SPLITTER),
@@ -69,11 +75,12 @@ pub(crate) const KINDS: [(&str, ObjectSchema); 8] = [
     (SERVICE_INTENTIONS, kinds::SERVICE_INTENTIONS),
     (INGRESS_GATEWAY, kinds::INGRESS_GATEWAY),
     (TERMINATING_GATEWAY, kinds::TERMINATING_GATEWAY),
+    (MESH, kinds::MESH),
 ];
 
 /// Kinds that this version does not use. Snapshots of Consul may contain them: they are stored, and can
 /// be read and deleted.
-pub const UNUSED_KINDS: [&str; 11] = [
+pub const UNUSED_KINDS: [&str; 10] = [
     "api-gateway",
     "bound-api-gateway",
     "control-plane-request-limit",
@@ -82,7 +89,6 @@ pub const UNUSED_KINDS: [&str; 11] = [
     "http-route",
     "inline-certificate",
     "jwt-provider",
-    "mesh",
     "sameness-group",
     "tcp-route",
 ];
@@ -144,7 +150,8 @@ impl ConfigEntryDefinition {
         }
         let fields = RecordFields::new(value, RecordFormat::Converted)?;
         let (kind, schema) = kind_schema(&fields.clone().text("kind")?)?;
-        let name = fields.clone().text("name").unwrap_or_default();
+        let given = fields.clone().text("name").unwrap_or_default();
+        let name = if kind == MESH && given.is_empty() { MESH.into() } else { given };
         let at = |error: FieldError| {
             let separator = if name.is_empty() { "" } else { "/" };
             FieldError::new(format!("{kind}{separator}{name}: {error}"))
@@ -156,7 +163,11 @@ impl ConfigEntryDefinition {
             SERVICE_INTENTIONS => intention::entry::complete(&name, &mut entry),
             SERVICE_ROUTER => traffic(&entry).and_then(|router| router.check_router()),
             SERVICE_SPLITTER => traffic(&entry).and_then(|splitter| splitter.check_splitter()),
-            INGRESS_GATEWAY => check_ingress_headers(&Value::Object(entry.clone())),
+            INGRESS_GATEWAY => check_ingress(&Value::Object(entry.clone())),
+            MESH => mesh::MeshSettings::parse(&Value::Object(entry.clone())).map(drop),
+            PROXY_DEFAULTS => entry
+                .get("AccessLogs")
+                .map_or(Ok(()), |logs| access_logs::AccessLogs::parse(logs).map(drop)),
             _ => Ok(()),
         };
         checked.map_err(at)?;
@@ -249,6 +260,7 @@ fn check_name(kind: &str, name: &str) -> Result<(), FieldError> {
         _ if kind == PROXY_DEFAULTS && name != GLOBAL => {
             format!("the name must be {GLOBAL:?}")
         }
+        _ if kind == MESH && name != MESH => format!("the name must be {MESH:?}"),
         _ if name.len() > NAME_LEN_MAX => format!("longer than {NAME_LEN_MAX} bytes"),
         _ if name.chars().any(char::is_control) => "contains control characters".to_owned(),
         _ => return Ok(()),
@@ -256,11 +268,12 @@ fn check_name(kind: &str, name: &str) -> Result<(), FieldError> {
     Err(FieldError::new(reason).in_field("Name"))
 }
 
-fn check_ingress_headers(entry: &Value) -> Result<(), FieldError> {
+fn check_ingress(entry: &Value) -> Result<(), FieldError> {
     fn list(value: &Value) -> &[Value] {
         value.as_array().map_or(&[], Vec::as_slice)
     }
     check_each("Listeners", list(&entry["Listeners"]), |listener| {
+        mesh::ListenerTls::parse(entry, listener).map_err(|error| error.in_field("TLS"))?;
         check_each("Services", list(&listener["Services"]), |service| {
             HeaderChanges::deserialize(service).map_err(FieldError::new)?.check()
         })

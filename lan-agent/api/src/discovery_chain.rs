@@ -24,6 +24,7 @@ use crate::{
     gateway_mode::GatewayMode,
     go_json::{duration_text, is_default},
     http_route::{HeaderChanges, ServiceRoute, ServiceSplit},
+    json_record::timeout,
 };
 
 topology::named_enum! {
@@ -111,7 +112,7 @@ pub struct ResolverNode {
     #[serde(with = "duration_text")]
     pub connect_timeout: Duration,
     /// Zero if it is not set.
-    #[serde(default, with = "duration_text", skip_serializing_if = "is_default")]
+    #[serde(default, with = "timeout", skip_serializing_if = "is_default")]
     pub request_timeout: Duration,
     pub target: Text,
     #[serde(default, skip_serializing_if = "is_default")]

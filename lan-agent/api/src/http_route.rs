@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 pub use self::pattern::Pattern;
 use crate::{
     catalog::{StrMap, Text},
-    go_json::{duration_text, is_default},
-    json_record::FieldError,
+    go_json::is_default,
+    json_record::{FieldError, timeout},
 };
 
 /// Longest value of a header in Envoy's configuration.
@@ -22,6 +22,9 @@ const HEADER_VALUE_LEN_MAX: usize = 16 * 1024;
 
 /// Most headers that Envoy changes in one place.
 const HEADERS_MAX: usize = 1000;
+
+/// Bytes that a proxy needs for a changed header, in addition to its text.
+const HEADER_OVERHEAD: usize = 256;
 
 /// The conditions of `RetryOn`, as Envoy names them.
 const RETRY_CONDITIONS: [&str; 12] = [
@@ -121,10 +124,10 @@ pub struct RouteDestination {
     /// Replaces the part of the path that has matched.
     #[serde(skip_serializing_if = "is_default")]
     pub prefix_rewrite: Text,
-    /// Zero if it is not set, like the next one.
-    #[serde(with = "duration_text", skip_serializing_if = "is_default")]
+    /// Zero if it is not set, or [`timeout::NO_TIMEOUT`], like the next one.
+    #[serde(with = "timeout", skip_serializing_if = "is_default")]
     pub request_timeout: Duration,
-    #[serde(with = "duration_text", skip_serializing_if = "is_default")]
+    #[serde(with = "timeout", skip_serializing_if = "is_default")]
     pub idle_timeout: Duration,
     #[serde(skip_serializing_if = "is_default")]
     pub num_retries: u16,
@@ -359,6 +362,17 @@ impl HeaderChanges {
     pub fn check(&self) -> Result<(), FieldError> {
         self.request_headers.check().map_err(|error| error.in_field("RequestHeaders"))?;
         self.response_headers.check().map_err(|error| error.in_field("ResponseHeaders"))
+    }
+
+    /// Returns roughly how many bytes a proxy needs for them.
+    pub(crate) fn size(&self) -> usize {
+        let size = |HeaderModifiers { add, set, remove }: &HeaderModifiers| {
+            let lens = add.iter().chain(set).map(|(name, value)| name.len() + value.len());
+            lens.chain(remove.iter().map(|name| name.len()))
+                .map(|len| len + HEADER_OVERHEAD)
+                .sum::<usize>()
+        };
+        size(&self.request_headers) + size(&self.response_headers)
     }
 
     /// Combines the changes of two splitters. If both name a header, the inner one wins.

@@ -14,6 +14,7 @@
 pub mod limits;
 
 mod schema;
+pub mod timeout;
 mod value;
 
 use std::{collections::BTreeMap, fmt};

@@ -17,6 +17,8 @@ MODULES = f"""config.cluster.v3.cluster config.listener.v3.listener service.disc
 {NETWORK}.sni_cluster.v3.sni_cluster {NETWORK}.tcp_proxy.v3.tcp_proxy
 extensions.filters.http.rbac.v3.rbac extensions.filters.http.router.v3.router
 extensions.filters.listener.tls_inspector.v3.tls_inspector extensions.retry.host.previous_hosts.v3.previous_hosts
+extensions.access_loggers.file.v3.file extensions.access_loggers.stream.v3.stream
+extensions.retry.priority.previous_priorities.v3.previous_priorities_config
 extensions.transport_sockets.tls.v3.tls extensions.upstreams.http.v3.http_protocol_options"""
 
 # A package, and below it its types: "[NAME IN RUST=]NAME: FIELD...". Enums list their values.
@@ -25,7 +27,8 @@ google.protobuf
   Any: type_url value
   ProtoDuration=Duration: seconds nanos
   Struct: fields
-  StructValue=Value: string_value
+  StructValue=Value: string_value number_value bool_value struct_value list_value
+  ListValue: values
 google.rpc
   ErrorDetail=Status: message
 envoy.type.v3
@@ -52,15 +55,22 @@ envoy.config.core.v3
   HeaderAppendAction=HeaderValueOption.HeaderAppendAction: APPEND_IF_EXISTS_OR_ADD OVERWRITE_IF_EXISTS_OR_ADD
   HeaderValue: key value
   HeaderValueOption: header append_action keep_empty_value
-  CommonHttpOptions=HttpProtocolOptions: idle_timeout
+  CommonHttpOptions=HttpProtocolOptions: idle_timeout headers_with_underscores_action
+  UnderscoresAction=HttpProtocolOptions.HeadersWithUnderscoresAction: ALLOW
+  Http1ProtocolOptions: accept_http_10 default_host_for_http_10
+  SubstitutionFormatString: json_format text_format_source
   Http2ProtocolOptions:
   Locality: region zone
   Metadata: filter_metadata
   Node: id metadata
   Pipe: path mode
-  SocketAddress: address port_value
+  SocketAddress: address port_value ipv4_compat
   TrafficDirection: UNSPECIFIED INBOUND OUTBOUND
   TransportSocket: name typed_config
+envoy.config.accesslog.v3
+  AccessLog: name filter typed_config
+  AccessLogFilter: response_flag_filter
+  ResponseFlagFilter: flags
 envoy.config.cluster.v3
   CircuitBreakers: thresholds
   Cluster: transport_socket_matches name type eds_cluster_config connect_timeout lb_policy load_assignment circuit_breakers typed_extension_protocol_options outlier_detection ring_hash_lb_config least_request_lb_config common_lb_config transport_socket
@@ -70,7 +80,7 @@ envoy.config.cluster.v3
   LbPolicy=Cluster.LbPolicy: ROUND_ROBIN LEAST_REQUEST RING_HASH RANDOM MAGLEV
   LeastRequestLbConfig=Cluster.LeastRequestLbConfig: choice_count
   LocalityWeightedLbConfig=Cluster.CommonLbConfig.LocalityWeightedLbConfig:
-  OutlierDetection: consecutive_5xx interval base_ejection_time max_ejection_percent enforcing_consecutive_5xx enforcing_success_rate split_external_local_origin_errors consecutive_local_origin_failure enforcing_local_origin_success_rate max_ejection_time
+  OutlierDetection: consecutive_5xx interval base_ejection_time max_ejection_percent enforcing_consecutive_5xx enforcing_success_rate split_external_local_origin_errors consecutive_local_origin_failure enforcing_local_origin_success_rate max_ejection_time consecutive_gateway_failure enforcing_consecutive_gateway_failure
   RingHashLbConfig=Cluster.RingHashLbConfig: minimum_ring_size maximum_ring_size
   Thresholds=CircuitBreakers.Thresholds: max_connections max_pending_requests max_requests max_retries
   TransportSocketMatch=Cluster.TransportSocketMatch: name match transport_socket
@@ -78,7 +88,7 @@ envoy.config.endpoint.v3
   AssignmentPolicy=ClusterLoadAssignment.Policy: overprovisioning_factor
   ClusterLoadAssignment: cluster_name endpoints policy
   ClusterStats: cluster_name upstream_locality_stats load_report_interval
-  HostEndpoint=Endpoint: address
+  HostEndpoint=Endpoint: address hostname
   LbEndpoint: endpoint metadata load_balancing_weight
   LocalityLbEndpoints: locality lb_endpoints load_balancing_weight priority
   UpstreamLocalityStats: locality total_requests_in_progress total_issued_requests
@@ -87,9 +97,9 @@ envoy.config.listener.v3
   ExactBalance=Listener.ConnectionBalanceConfig.ExactBalance:
   Filter: name typed_config
   FilterChain: filter_chain_match filters transport_socket transport_socket_connect_timeout
-  FilterChainMatch: server_names
+  FilterChainMatch: server_names application_protocols
   InternalListenerConfig=Listener.InternalListenerConfig:
-  Listener: name address filter_chains listener_filters traffic_direction connection_balance_config internal_listener
+  Listener: name address filter_chains listener_filters traffic_direction connection_balance_config internal_listener access_log
   ListenerFilter: name typed_config
 envoy.config.route.v3
   ClusterWeight=WeightedCluster.ClusterWeight: name weight request_headers_to_add request_headers_to_remove response_headers_to_add response_headers_to_remove
@@ -102,8 +112,9 @@ envoy.config.route.v3
   HttpRoute=Route: match route request_headers_to_add request_headers_to_remove response_headers_to_add response_headers_to_remove
   QueryParameterMatcher: name string_match present_match
   RetryHostPredicate=RetryPolicy.RetryHostPredicate: name typed_config
-  RetryPolicy: retry_on num_retries retry_host_predicate host_selection_retry_max_attempts retriable_status_codes
-  RouteAction: cluster weighted_clusters prefix_rewrite timeout idle_timeout retry_policy hash_policy
+  RetryPolicy: retry_on num_retries retry_host_predicate host_selection_retry_max_attempts retriable_status_codes retry_priority
+  RetryPriority=RetryPolicy.RetryPriority: name typed_config
+  RouteAction: cluster weighted_clusters prefix_rewrite timeout idle_timeout retry_policy hash_policy auto_host_rewrite
   RouteConfiguration: name virtual_hosts ignore_port_in_host_matching
   RouteMatch: prefix path safe_regex case_sensitive headers query_parameters
   VirtualHost: name domains routes request_headers_to_add request_headers_to_remove response_headers_to_add response_headers_to_remove typed_per_filter_config
@@ -116,14 +127,16 @@ envoy.config.rbac.v3
   RbacPolicy=Policy: permissions principals
   RbacRules=RBAC: policies
 envoy.{NETWORK}
-  ClientCertDetails=http_connection_manager.v3.HttpConnectionManager.SetCurrentClientCertDetails: subject uri
+  ClientCertDetails=http_connection_manager.v3.HttpConnectionManager.SetCurrentClientCertDetails: subject uri cert chain dns
   ConnectionLimit=connection_limit.v3.ConnectionLimit: stat_prefix max_connections
   ForwardClientCertDetails=http_connection_manager.v3.HttpConnectionManager.ForwardClientCertDetails: SANITIZE SANITIZE_SET
-  HttpConnectionManager=http_connection_manager.v3.HttpConnectionManager: stat_prefix rds http_filters common_http_protocol_options request_headers_timeout use_remote_address forward_client_cert_details set_current_client_cert_details upgrade_configs normalize_path
+  HttpConnectionManager=http_connection_manager.v3.HttpConnectionManager: stat_prefix rds http_filters common_http_protocol_options request_headers_timeout use_remote_address forward_client_cert_details set_current_client_cert_details upgrade_configs normalize_path merge_slashes path_with_escaped_slashes_action access_log tracing http_protocol_options max_request_headers_kb xff_num_trusted_hops
+  EscapedSlashesAction=http_connection_manager.v3.HttpConnectionManager.PathWithEscapedSlashesAction: IMPLEMENTATION_SPECIFIC_DEFAULT
+  HttpTracing=http_connection_manager.v3.HttpConnectionManager.Tracing: random_sampling
   HttpFilter=http_connection_manager.v3.HttpFilter: name typed_config
   Rds=http_connection_manager.v3.Rds: config_source route_config_name
   SniCluster=sni_cluster.v3.SniCluster:
-  TcpProxy=tcp_proxy.v3.TcpProxy: stat_prefix cluster idle_timeout max_connect_attempts backoff_options
+  TcpProxy=tcp_proxy.v3.TcpProxy: stat_prefix cluster idle_timeout max_connect_attempts backoff_options access_log
   UpgradeConfig=http_connection_manager.v3.HttpConnectionManager.UpgradeConfig: upgrade_type
 envoy.extensions
   ExplicitHttpConfig=upstreams.http.v3.HttpProtocolOptions.ExplicitHttpConfig: http2_protocol_options
@@ -131,6 +144,10 @@ envoy.extensions
   HttpRbac=filters.http.rbac.v3.RBAC: rules
   HttpRbacPerRoute=filters.http.rbac.v3.RBACPerRoute: rbac
   PreviousHostsPredicate=retry.host.previous_hosts.v3.PreviousHostsPredicate:
+  PreviousPriorities=retry.priority.previous_priorities.v3.PreviousPrioritiesConfig: update_frequency
+  FileAccessLog=access_loggers.file.v3.FileAccessLog: path log_format
+  StderrAccessLog=access_loggers.stream.v3.StderrAccessLog: log_format
+  StdoutAccessLog=access_loggers.stream.v3.StdoutAccessLog: log_format
   Router=filters.http.router.v3.Router:
   TlsInspector=filters.listener.tls_inspector.v3.TlsInspector:
 envoy.extensions.transport_sockets.tls.v3
@@ -143,7 +160,7 @@ envoy.extensions.transport_sockets.tls.v3
   Secret: name tls_certificate validation_context
   SubjectAltNameMatcher: san_type matcher
   TlsCertificate: certificate_chain private_key
-  TlsParameters: tls_maximum_protocol_version
+  TlsParameters: tls_minimum_protocol_version tls_maximum_protocol_version cipher_suites
   TlsProtocol=TlsParameters.TlsProtocol: TLS_AUTO TLSv1_3
   UpstreamTlsContext: common_tls_context sni
 """

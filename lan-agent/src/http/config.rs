@@ -2,7 +2,7 @@
 
 use api::{
     catalog::Text,
-    config_entry::is_kind,
+    config_entry::{effects, is_kind},
     rpc::{Answer, AnswerOutcome, Operation, operation::CONFIG_ENTRY_LEN_MAX},
 };
 use serde_json::Value;
@@ -21,7 +21,12 @@ pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
     let cas = cx.query.number("cas")?;
     let setting = "The limit for config entries is not configurable.";
     let entry = cx.receive_json(CONFIG_ENTRY_LEN_MAX, setting).await?;
-    cx.answer_call(Operation::ConfigSet { entry, cas }).await
+    let answer = cx.call(Operation::ConfigSet { entry: entry.clone(), cas }).await?;
+    let fields = effects::of_entry(&serde_json::from_str(&entry).unwrap_or_default());
+    if !fields.is_empty() {
+        tracing::warn!(?fields, "config entry written with fields that have no effect");
+    }
+    Ok(ApiReply::answer(answer, IndexHeader::No))
 }
 
 /// `GET`: one entry, or all entries of a kind or of all kinds, with `?filter` and `?cached`.

@@ -3,6 +3,7 @@
 mod command;
 pub(crate) mod fixture;
 mod one_meaning;
+mod pairs;
 
 use serde_json::{Value, json};
 use tests::harness::{agent::AgentProcess, client::Client, timeouts, until};
@@ -161,9 +162,9 @@ async fn traffic_continues_through_restarts_of_the_agent_and_renewals() {
     );
 }
 
-async fn expect_priorities(proxy: &EnvoyProcess, expected: &str) {
+async fn expect_priorities(proxy: &EnvoyProcess, service: &str, expected: &str) {
     until(timeouts::CHANGE, expected, async || {
-        let found = proxy.priorities("all.api").await;
+        let found = proxy.priorities(service).await;
         (found == expected).then_some(()).ok_or(found)
     })
     .await;
@@ -203,11 +204,11 @@ async fn failover_and_weights_become_priorities_and_localities_behind_one_gatewa
     register(dc1, with_sidecar(dc1, "web", "web", 7010, &[("api", 9191)])).await;
     let (web, client) =
         (envoy.start(dc1, 19000, "-sidecar-for=web").await, Client::new(at(dc1, 9191)));
-    expect_priorities(&web, "0 dc1, 1 dc2").await;
+    expect_priorities(&web, "all.api", "0 dc1, 1 dc2").await;
     expect_shares(&client, &[("dc1", 100)]).await;
 
     resolve(json!({ "dc1": 20, "dc2": 50, "dc3": 30 })).await;
-    expect_priorities(&web, "0 dc1, 0 dc2, 0 dc3").await;
+    expect_priorities(&web, "all.api", "0 dc1, 0 dc2, 0 dc3").await;
     expect_shares(&client, &[("dc1", 20), ("dc2", 50), ("dc3", 30)]).await;
     until(timeouts::CHANGE, "readiness knows the rate of requests", async || {
         for _ in 0..10 {
@@ -221,7 +222,7 @@ async fn failover_and_weights_become_priorities_and_localities_behind_one_gatewa
 
     resolve(json!({})).await;
     set_maintenance(dc1, "api", true).await;
-    expect_priorities(&web, "0 dc2, 1 dc3").await;
+    expect_priorities(&web, "all.api", "0 dc2, 1 dc3").await;
     expect_shares(&client, &[("dc2", 100)]).await;
     assert_eq!(
         Client::new(at(dc2, 19001))
@@ -273,5 +274,33 @@ async fn gateways_tell_a_service_with_a_dot_from_a_subset() {
         };
         expect(&Client::new(at(dc1, 9191)), "GET /", "200 api").await;
         expect(&Client::new(at(dc1, 9192)), "GET /", "200 v1.api").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frozen_mesh_gateway_is_left_out_until_it_runs_again() {
+    let Some(envoy) = Envoy::find("newest") else { return };
+    let mut cluster = plan(&["dc1", "dc2"]);
+    cluster.launch().await;
+    let [dc1, dc2] = &cluster.agents[..] else { unreachable!() };
+    set_entry(dc1, "proxy-defaults", "global", json!({ "MeshGateway": { "Mode": "remote" } }))
+        .await;
+    set_entry(dc1, "service-resolver", "api", json!({ "Redirect": { "Datacenter": "dc2" } })).await;
+    add_service(dc2, "api", "api", 7000, &[]).await;
+    add_service(dc1, "web", "web", 7010, &[("api", 9191)]).await;
+    register(
+        dc2,
+        json!({ "Kind": "mesh-gateway", "Name": "gateway", "Address": dc2.host, "Port": 8443 }),
+    )
+    .await;
+    let frozen = envoy.start(dc2, 19000, "-gateway=mesh").await.process;
+    let _other =
+        ProxyProcess::start(dc2, &format!("gateway -register -address={}", at(dc2, 8444))).await;
+    let web = envoy.start(dc1, 19000, "-sidecar-for=web").await;
+    for (signal, expected) in
+        [("CONT", "0 dc2, 0 dc2"), ("STOP", "0 dc2"), ("CONT", "0 dc2, 0 dc2")]
+    {
+        frozen.signal(signal);
+        expect_priorities(&web, "api", expected).await;
     }
 }

@@ -267,3 +267,56 @@ async fn ingress_needs_an_intention_and_does_not_bypass_proxies_that_its_token_h
     set_intention(agent, "ingress-gateway", "web", "allow").await;
     wait_for_response(at(agent, 8080), web, "200 web").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ingress_adds_http2_connections_and_closes_denied_plain_ones() {
+    let cluster = Cluster::start(&crate::dc1(1, 0)).await;
+    let (agent, ingress) = (&cluster.agents[0], at(&cluster.agents[0], 8080));
+    let _feed = serve(at(agent, 7000), async |stream| {
+        // The clients never send their bodies.
+        let endless =
+            async |it: Request<Incoming>| Ok::<_, Infallible>(Response::new(it.into_body()));
+        let mut builder = auto::Builder::new(TokioExecutor::new());
+        builder
+            .http2()
+            .max_concurrent_streams(2)
+            .serve_connection(TokioIo::new(stream), service_fn(endless))
+            .await
+    })
+    .await;
+    let _db = EchoService::start(at(agent, 7002), "db").await;
+    register(agent, json!({ "Name": "feed", "Port": 7000 })).await;
+    register(agent, json!({ "Name": "db", "Port": 7002 })).await;
+    put(
+        agent,
+        "/v1/config",
+        json!({ "Kind": "service-defaults", "Name": "feed", "Protocol": "http2" }),
+    )
+    .await;
+    let args = format!(
+        "ingress -listen={ingress} -route=*=feed -tcp=db:{} -drain-timeout=1h",
+        at(agent, 5432)
+    );
+    let _ingress = ProxyProcess::start(agent, &args).await;
+    let plain = EchoClient::reach(at(agent, 5432), "db").await;
+
+    let mut open = Vec::new();
+    for (header, expected) in [("Content-Length: 1", "200"); 5]
+        .into_iter()
+        .chain([("Transfer-Encoding: gzip, chunked", "501")])
+    {
+        let (mut stream, mut status) = (TcpStream::connect(ingress).await.unwrap(), [0; 12]);
+        stream
+            .write_all(format!("PUT / HTTP/1.1\r\nHost: a\r\n{header}\r\n\r\n").as_bytes())
+            .await
+            .unwrap();
+        tokio::time::timeout(timeouts::ANSWER, stream.read_exact(&mut status))
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(String::from_utf8_lossy(&status[9..]), expected);
+        open.push(stream);
+    }
+    set_intention(agent, "ingress-gateway", "db", "deny").await;
+    plain.assert_closed().await;
+}

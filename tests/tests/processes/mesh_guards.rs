@@ -100,6 +100,7 @@ async fn replace_token_of_sidecar(envoy: Option<Envoy>) {
     )
     .await;
     let flags = format!("-sidecar-for=db -token-file={}", file.display());
+    let is_envoy = envoy.is_some();
     let _sidecar = match envoy {
         Some(envoy) => {
             envoy
@@ -114,7 +115,10 @@ async fn replace_token_of_sidecar(envoy: Option<Envoy>) {
     let open = EchoClient::reach(db, "db").await;
 
     assert_eq!(agent.run(&["acl", "token", "delete", "-accessor-id", &accessor]).0, Some(0));
-    set_intention(agent, "other", "db", "deny").await;
+    // Otherwise, the token of an Envoy is only checked every ten seconds.
+    if is_envoy {
+        set_intention(agent, "other", "db", "deny").await;
+    }
     open.assert_closed().await;
     until(timeouts::CHANGE, "the port is closed", async || {
         TcpStream::connect(at(agent, 7001)).await.err().ok_or("open".to_owned())

@@ -143,8 +143,8 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let (address, tls) = grpc_address::find(args, env, &mut agent.client)?;
     let token = token::read(args, |name| env.get(name).cloned())?;
     let bootstrap = Bootstrap {
-        registration: &registration,
-        defaults: &defaults,
+        registration: &defaults.apply(&registration),
+        environment: env,
         agent: address,
         tls,
         token: token.map(|token| String::from_utf8_lossy(token.as_bytes()).into_owned()),

@@ -15,7 +15,7 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
     about: "Run a gateway for services without a proxy",
     help: "Runs a terminating gateway: it accepts connections from the mesh for services that\n\
            have no proxy, enforces their intentions, and forwards to their healthy instances.\n\
-           While it runs, it is registered as a proxy of each linked service.\n\n    \
+           While it runs, it is registered at the agent.\n\n    \
            $ % connect terminating -address=:8444 -link=billing -link=legacy-db\n\n\
            Without -link, it follows the terminating-gateway entry with its name.",
     flags: || [&FLAGS[..], &super::FLAGS].concat(),
@@ -30,7 +30,7 @@ const FLAGS: [Flag; 5] = [
     BIND_ADDRESS,
     Flag::new("link=service", "Service to represent. Can be repeated."),
     Flag::new("service=name", "Name of the gateway. The default is terminating-gateway."),
-    Flag::new("proxy-id=id", "Beginning of the registered IDs. The default is the name."),
+    Flag::new("proxy-id=id", "ID to register. The default is the name."),
 ];
 
 pub(super) fn role(args: &ParsedArgs) -> anyhow::Result<Role> {

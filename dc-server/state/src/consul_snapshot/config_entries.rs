@@ -137,7 +137,10 @@ impl Cleaner {
         match value {
             Value::Null => None,
             value if is_written => Some(value),
-            Value::Number(nanos) if matches!(outer, FieldType::Duration) => {
+            Value::Number(nanos) if matches!(outer, FieldType::Timeout) && !nanos.is_u64() => {
+                Some(nanos.into())
+            }
+            Value::Number(nanos) if matches!(outer, FieldType::Duration | FieldType::Timeout) => {
                 if nanos.as_i64().is_some_and(|nanos| nanos < 0) {
                     self.negative = Some(name.to_owned());
                 }

@@ -284,15 +284,14 @@ fn entries_of_current_versions_lack_fields_and_have_hidden_ones() {
     .unwrap();
     let mut records = Records::new()
         .with_entry(&json!({ "Kind": "proxy-defaults", "Name": "global", "Protocol": "http" }))
-        .with_entry(&json!({ "Kind": "service-resolver", "Name": "api", "RequestTimeout": -1 }));
+        .with_entry(&json!({ "Kind": "service-resolver", "Name": "api", "RequestTimeout": -1, "ConnectTimeout": -1 }));
     records.0.push(22);
     value::encode_bytes(&mut records.0, &mesh).unwrap();
     let ImportedSnapshot { state, report } = records.import();
     assert!(state.config_entries().get("mesh", "mesh").is_some());
-    let expected = [
-        "mesh mesh: stored, but Causeway does not use this kind",
-        "service-resolver api: RequestTimeout is negative, and is left out",
-    ];
+    let resolver = state.config_entries().get("service-resolver", "api").unwrap();
+    assert!(resolver.definition.body.contains(r#""RequestTimeout":"-1ns""#));
+    let expected = ["service-resolver api: ConnectTimeout is negative, and is left out"];
     assert!(report.notes.iter().eq(expected), "{report:?}");
 }
 

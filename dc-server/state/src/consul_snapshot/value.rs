@@ -63,7 +63,11 @@ pub(super) fn inner_type(outer: FieldType, name: Option<&str>) -> Option<FieldTy
 fn encode_value(out: &mut Vec<u8>, value: &Value, field_type: FieldType) -> std::io::Result<()> {
     let inner = |name| inner_type(field_type, name).unwrap_or(FieldType::Any);
     match (value, field_type) {
-        (Value::String(text), FieldType::Duration) => {
+        (Value::String(text), FieldType::Timeout) if text.starts_with('-') => {
+            let nanos = duration::parse(&text[1..]).unwrap_or_default().as_nanos();
+            encode::write_sint(out, -i64::try_from(nanos).unwrap_or(i64::MAX))?;
+        }
+        (Value::String(text), FieldType::Duration | FieldType::Timeout) => {
             let nanos = duration::parse(text).unwrap_or_default().as_nanos();
             encode::write_uint(out, u64::try_from(nanos).unwrap_or(u64::MAX))?;
         }

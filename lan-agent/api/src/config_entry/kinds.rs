@@ -4,7 +4,7 @@ use crate::json_record::{
     FieldType::{
         Any, Bool, Document, Duration, Flag, Ignored, Name, Number, Object, ObjectList, ObjectMap,
         OnlyDefault, Opaque, OpaqueWith, Percent, SmallNumber, SmallNumberList, Text, TextList,
-        TextMap, TextOr, Time, Unsupported,
+        TextMap, TextOr, Time, Timeout, Unsupported,
     },
     ObjectSchema,
 };
@@ -22,7 +22,7 @@ pub(super) const SERVICE_RESOLVER: ObjectSchema = &[
     ("Failover", ObjectMap(FAILOVER)),
     ("PrioritizeByLocality", Object(MODE)),
     ("ConnectTimeout", Duration),
-    ("RequestTimeout", Duration),
+    ("RequestTimeout", Timeout),
     ("LoadBalancer", Object(LOAD_BALANCER)),
     ("Meta", TextMap),
 ];
@@ -120,8 +120,8 @@ const ROUTE_DESTINATION: ObjectSchema = &[
     ("Service", Name),
     ("ServiceSubset", Name),
     ("PrefixRewrite", Text),
-    ("RequestTimeout", Duration),
-    ("IdleTimeout", Duration),
+    ("RequestTimeout", Timeout),
+    ("IdleTimeout", Timeout),
     ("NumRetries", SmallNumber),
     ("RetryOnConnectFailure", Flag),
     ("RetryOn", TextList),
@@ -165,6 +165,7 @@ pub(super) const SERVICE_DEFAULTS: ObjectSchema = &[
     ("MaxInboundConnections", Number),
     ("LocalConnectTimeoutMs", Number),
     ("LocalRequestTimeoutMs", Number),
+    ("MaxRequestHeadersKB", Number),
     ("MeshGateway", Object(MODE)),
     ("ExternalSNI", Text),
     ("Expose", Object(EXPOSE)),
@@ -195,6 +196,9 @@ const PASSIVE_HEALTH_CHECK: ObjectSchema = &[
     ("Interval", Duration),
     ("MaxFailures", Number),
     ("EnforcingConsecutive5xx", Number),
+    ("Consecutive5xx", Number),
+    ("ConsecutiveGatewayFailure", Number),
+    ("EnforcingConsecutiveGatewayFailure", Number),
     ("MaxEjectionPercent", Number),
     ("BaseEjectionTime", Duration),
 ];
@@ -321,9 +325,12 @@ pub(super) const INGRESS_GATEWAY: ObjectSchema = &[
     ("Meta", TextMap),
 ];
 
+/// The files are an extension of Causeway.
 const LISTENER_TLS: ObjectSchema = &[
     ("Enabled", Bool),
     ("SDS", Opaque),
+    ("CertFile", Text),
+    ("KeyFile", Text),
     ("TLSMinVersion", Text),
     ("TLSMaxVersion", Text),
     ("CipherSuites", TextList),
@@ -357,4 +364,32 @@ pub(super) const TERMINATING_GATEWAY: ObjectSchema = &[
         ]),
     ),
     ("Meta", TextMap),
+];
+
+pub(super) const MESH: ObjectSchema = &[
+    ("Kind", Text),
+    ("Name", TextOr(super::MESH)),
+    ("TransparentProxy", Object(&[("MeshDestinationsOnly", Bool)])),
+    ("AllowEnablingPermissiveMutualTLS", Flag),
+    ("ValidateClusters", Flag),
+    ("TLS", Object(&[("Incoming", Object(MESH_TLS)), ("Outgoing", Object(MESH_TLS))])),
+    (
+        "HTTP",
+        Object(&[
+            ("SanitizeXForwardedClientCert", Bool),
+            ("Incoming", Object(&[("RequestNormalization", Object(NORMALIZATION))])),
+        ]),
+    ),
+    ("Peering", Object(&[("PeerThroughMeshGateways", Flag)])),
+    ("Meta", TextMap),
+];
+
+const MESH_TLS: ObjectSchema =
+    &[("TLSMinVersion", Text), ("TLSMaxVersion", Text), ("CipherSuites", TextList)];
+
+const NORMALIZATION: ObjectSchema = &[
+    ("InsecureDisablePathNormalization", Flag),
+    ("MergeSlashes", Flag),
+    ("PathWithEscapedSlashesAction", Text),
+    ("HeadersWithUnderscoresAction", Text),
 ];

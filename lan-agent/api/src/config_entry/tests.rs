@@ -332,8 +332,8 @@ fn invalid_kinds_and_names_are_rejected() {
         (json!({ "Name": "x" }), "Kind: required"),
         (json!({ "kind": [] }), "kind: expected a string, found a list"),
         (
-            json!({ "Kind": "mesh", "Name": "x" }),
-            "unsupported config entry kind \"mesh\": use one of service-resolver, service-router, service-splitter, service-defaults, proxy-defaults, service-intentions, ingress-gateway, terminating-gateway",
+            json!({ "Kind": "tcp-route", "Name": "x" }),
+            "unsupported config entry kind \"tcp-route\": use one of service-resolver, service-router, service-splitter, service-defaults, proxy-defaults, service-intentions, ingress-gateway, terminating-gateway, mesh",
         ),
         (json!({ "Kind": "service-defaults" }), "service-defaults: Name: required"),
         (

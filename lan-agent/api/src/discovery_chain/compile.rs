@@ -25,7 +25,7 @@ use crate::{
     gateway_mode::GatewayMode,
     http_route::{RouteDestination, ServiceRoute, ServiceSplit},
     intention::is_same_name,
-    json_record::FieldError,
+    json_record::{FieldError, timeout},
 };
 
 /// As in Consul.
@@ -36,6 +36,13 @@ const SPLITTERS_MAX: usize = 128;
 
 /// Splits and failover targets of one chain.
 const BRANCHES_MAX: usize = 16 * 1024;
+
+/// Estimated bytes of a chain in a proxy, where each route has a copy of its splits.
+const EXPANDED_MAX: usize = 32 << 20;
+
+/// Estimates for a target, and for each byte of a load balancer in JSON.
+const TARGET_SIZE: usize = 512;
+const JSON_BYTE_SIZE: usize = 16;
 
 /// Problems that a chain lists.
 const PROBLEMS_MAX: usize = 1024;
@@ -51,6 +58,9 @@ struct Compiler<'a, E> {
     bodies: RefCell<BTreeMap<(&'static str, Text), Rc<Value>>>,
     splitters_read: usize,
     branches: usize,
+    /// The estimated size of a copy of each node, and of all copies so far.
+    sizes: BTreeMap<Text, usize>,
+    expanded: usize,
     chain: DiscoveryChain,
 }
 
@@ -80,7 +90,18 @@ pub fn compile(
         problems: Vec::new(),
     };
     let bodies = RefCell::default();
-    Compiler { entries, request, trust_domain, bodies, splitters_read: 0, branches: 0, chain }.run()
+    Compiler {
+        entries,
+        request,
+        trust_domain,
+        bodies,
+        splitters_read: 0,
+        branches: 0,
+        sizes: BTreeMap::new(),
+        expanded: 0,
+        chain,
+    }
+    .run()
 }
 
 /// Returns the kinds and names of all entries that the chain of a service may depend on, including missing
@@ -172,15 +193,19 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
         let destination = RouteDestination { service: service.clone(), ..Default::default() };
         let mut last = ServiceRoute { destination, ..Default::default() };
         last.matcher.http.path_prefix = "/".into();
+        // It is compiled first, so that other routes cannot use up the limits.
+        let last = ChainEdge { definition: last, next_node: self.splitter_or_resolver(service) };
         let mut routes = Vec::new();
-        for (at, definition) in entry.routes.into_iter().chain([last]).enumerate() {
-            match self.route_destination(service, &definition) {
+        for (at, definition) in entry.routes.into_iter().enumerate() {
+            let node = self.route_destination(service, &definition);
+            match node.and_then(|node| self.expand(self.sizes[&node]).map(|()| node)) {
                 Ok(next_node) => routes.push(ChainEdge { definition, next_node }),
                 Err(error) => {
                     self.report(SERVICE_ROUTER, service, error.in_item(at).in_field("Routes"));
                 }
             }
         }
+        routes.push(last);
         let name: Text = format!("{service}.{DEFAULT}.{DEFAULT}").into();
         Some(self.add_node(format!("router:{name}"), ChainNode::Router { name, routes }))
     }
@@ -248,6 +273,7 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
                 return Err(FieldError::new(format!("more than {SPLITTERS_MAX} splitters")));
             }
             if let Some(mut inner) = self.splits(service, outer) {
+                self.expand(inner.len() * headers.size())?;
                 for ChainSplit { edge, weight: share } in &mut inner {
                     *share = (*share * weight * 100.0).round() / 10_000.0;
                     edge.definition.headers = headers.followed_by(&edge.definition.headers);
@@ -256,6 +282,7 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
             }
         }
         let next_node = self.subset_resolver(service, service_subset)?;
+        self.expand(self.sizes[&next_node] + headers.size())?;
         Ok(vec![ChainSplit { edge: ChainEdge { definition, next_node }, weight }])
     }
 
@@ -304,12 +331,23 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
         let resolver = ResolverNode {
             default: resolver.is_none(),
             connect_timeout,
-            request_timeout: time(&entry["RequestTimeout"]).unwrap_or_default(),
+            request_timeout: timeout::parse(&entry["RequestTimeout"]).unwrap_or_default(),
             target: name.clone(),
             failover: ChainFailover { targets },
         };
         let load_balancer = entry["LoadBalancer"].clone();
         self.add_node(key, ChainNode::Resolver { name, resolver, load_balancer })
+    }
+
+    fn expand(&mut self, size: usize) -> Result<(), FieldError> {
+        if self.expanded + size > EXPANDED_MAX {
+            let mib = EXPANDED_MAX >> 20;
+            return Err(FieldError::new(format!(
+                "the chain would take more than {mib} MiB in a proxy: use fewer routes, splits or headers"
+            )));
+        }
+        self.expanded += size;
+        Ok(())
     }
 
     fn add_branch(&mut self) -> Result<(), FieldError> {
@@ -370,6 +408,17 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
 
     fn add_node(&mut self, key: String, node: ChainNode) -> Text {
         let key = Text::from(key);
+        let of_split =
+            |it: &ChainSplit| self.sizes[&it.edge.next_node] + it.edge.definition.headers.size();
+        let size = match &node {
+            ChainNode::Router { .. } => 0,
+            ChainNode::Splitter { splits, .. } => splits.iter().map(of_split).sum(),
+            ChainNode::Resolver { resolver, load_balancer, .. } => {
+                TARGET_SIZE * (1 + resolver.failover.targets.len())
+                    + JSON_BYTE_SIZE * load_balancer.to_string().len()
+            }
+        };
+        self.sizes.insert(key.clone(), size);
         self.chain.nodes.insert(key.clone(), node);
         key
     }

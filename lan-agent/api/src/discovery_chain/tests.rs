@@ -190,3 +190,15 @@ fn a_service_with_a_dot_does_not_share_the_server_name_of_a_subset() {
         dependencies(&Vec::new(), &"v1.api".into()).contains(&("service-resolver", "api".into()))
     );
 }
+
+#[test]
+fn routes_do_not_multiply_the_headers_of_a_splitter_without_limit() {
+    let headers: Value = (0..90).map(|at| (format!("h{at}"), "a")).collect();
+    let split = json!({ "Weight": 1, "RequestHeaders": { "Set": headers } });
+    let splitter = entry("service-splitter", "web", json!({ "Splits": vec![split; 100] }));
+    let router = entry("service-router", "web", json!({ "Routes": vec![json!({}); 1000] }));
+    let refusal = check_entry(&vec![http(), splitter.clone()], &router, &"dc1".parse().unwrap());
+    assert!(refusal.unwrap_err().contains("more than 32 MiB"));
+    let routes = chain(vec![http(), splitter, router]).routes();
+    assert!((2..20).contains(&routes.len()) && routes.iter().all(|it| it.splits.len() == 100));
+}

@@ -103,6 +103,7 @@ mod tests {
             | FieldType::SmallNumber
             | FieldType::Percent
             | FieldType::Duration
+            | FieldType::Timeout
             | FieldType::Nanoseconds
             | FieldType::Unsupported(_)
             | FieldType::OnlyDefault(_)

@@ -9,6 +9,7 @@ use topology::duration;
 
 use super::{
     FieldError, FromJson, JsonField, RecordFields, RecordFormat::Converted, limits, normalized,
+    timeout::negative_duration,
 };
 use crate::catalog::{StrMap, Text};
 
@@ -44,6 +45,8 @@ pub enum FieldType {
     Percent,
     /// Stored as text, such as `10s`.
     Duration,
+    /// Like [`FieldType::Duration`], but it may be negative, which turns the timeout off.
+    Timeout,
     /// A duration, stored as a number.
     Nanoseconds,
     /// Any value. It is not interpreted.
@@ -130,6 +133,10 @@ impl FieldType {
                 let time = Duration::from_json(value)?;
                 (!time.is_zero()).then(|| duration::format(time).into())
             }
+            FieldType::Timeout => match negative_duration(value.json) {
+                Some(time) => Some(format!("-{}", duration::format(time)).into()),
+                None => FieldType::Duration.normalize(value)?,
+            },
             FieldType::Nanoseconds => {
                 let nanos = Duration::from_json(value)?.as_nanos();
                 filled(u64::try_from(nanos).unwrap_or(u64::MAX))

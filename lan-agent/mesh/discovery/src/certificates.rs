@@ -1,8 +1,13 @@
 //! Follows the roots of the mesh, and the leaf certificates of services. The agent renews them.
 
 use serde::Deserialize;
+use tracing::warn;
 
-use crate::{query::AgentApi, source::Read, watch::Watched};
+use crate::{
+    query::AgentApi,
+    source::{Read, Refusal},
+    watch::Watched,
+};
 
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -42,7 +47,18 @@ impl Roots {
 }
 
 impl Leaf {
-    pub fn watch(agent: &AgentApi, service: &str) -> Watched<Self> {
-        Read::Leaf(service.to_owned()).watch(agent, |response| response.json())
+    /// The value is `None` while the token may not represent the service. The agent checks that every second.
+    pub fn watch(agent: &AgentApi, service: &str) -> Watched<Option<Self>> {
+        let (service, mut was_denied) = (service.to_owned(), false);
+        Read::Leaf(service.clone()).watch(agent, move |response| {
+            let Err(Refusal::Denied(reason)) = &response.body else {
+                was_denied = false;
+                return response.json();
+            };
+            if !std::mem::replace(&mut was_denied, true) {
+                warn!(service, reason, "cannot get a certificate; admitting no connections");
+            }
+            Ok(None)
+        })
     }
 }

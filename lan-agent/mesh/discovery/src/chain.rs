@@ -90,8 +90,18 @@ impl ChainQuery {
 /// Returns the subsets that mesh gateways have to select for a split.
 pub fn subset_names(split: &Split) -> SubsetNames {
     let mut names = SubsetNames::new(&split.target.service, split.target.gateway_subset());
-    for target in [&split.target].into_iter().chain(&split.failover) {
-        names.add(&target.service, target.datacenter.as_str(), target.gateway_subset());
+    let targets = || [&split.target].into_iter().chain(&split.failover);
+    for target in targets() {
+        let (service, dc) = (&target.service, &target.datacenter);
+        names.add(service, dc.as_str(), target.gateway_subset());
+        if targets().filter(|it| it.service == *service && it.datacenter == *dc).count() > 1 {
+            let subset = Subset {
+                name: target.gateway_subset().to_owned(),
+                selection: target.subset.clone(),
+            };
+            let all = InstanceQuery::new(Subject::Mesh, service, Scope::Datacenter(dc.to_string()));
+            names.alternatives.push(InstanceQuery { subset: Some(subset), ..all });
+        }
     }
     names
 }

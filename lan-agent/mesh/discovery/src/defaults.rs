@@ -4,18 +4,33 @@
 use std::time::Duration;
 
 use api::{
-    config_entry::{GLOBAL, PROXY_DEFAULTS, SERVICE_DEFAULTS},
+    catalog::CONNECT_PROXY,
+    config_entry::{GLOBAL, MESH, PROXY_DEFAULTS, SERVICE_DEFAULTS, mesh::MeshSettings},
     discovery_chain::Protocol,
     gateway_mode::GatewayMode,
     intention::is_same_name,
 };
-use serde_json::Value;
+use serde_json::{Map, Value};
+use tracing::error;
 
 use crate::{
     query::AgentApi,
     records::{field, list, milliseconds, text, watch_entry},
     watch::Watched,
 };
+
+/// The keys of `Config` that `service-defaults` have as fields. There, 0 is the same as a missing field.
+const SERVICE_KEYS: [&str; 6] = [
+    "balance_inbound_connections",
+    "local_connect_timeout_ms",
+    "local_request_timeout_ms",
+    "max_inbound_connections",
+    "max_request_headers_kb",
+    "protocol",
+];
+
+/// The keys of `proxy-defaults` that do not apply to gateways.
+const SIDECAR_KEYS: [&str; 2] = ["bind_address", "bind_port"];
 
 /// Entries that are missing are `null`.
 #[derive(Debug, Default, PartialEq)]
@@ -50,14 +65,37 @@ impl Defaults {
         })
     }
 
-    /// Returns a key of `Config`. `proxy` is the field `Proxy` of the registration.
-    pub fn config<'a>(&'a self, proxy: &'a Value, key: &str) -> &'a Value {
-        first_set([&proxy["Config"][key], &self.global["Config"][key]])
-    }
+    /// Returns a registration with the defaults for all that it does not set. Proxies only read this form.
+    pub fn apply(&self, registration: &Value) -> Value {
+        let own = &registration["Proxy"];
+        let mut config = config_of(&self.global);
+        config.retain(|key, _| {
+            registration["Kind"] == CONNECT_PROXY || !SIDECAR_KEYS.contains(&key.as_str())
+        });
+        for key in SERVICE_KEYS {
+            let value = field(&self.service, key);
+            if is_set(value) && *value != 0 {
+                config.insert(key.to_owned(), value.clone());
+            }
+        }
+        config.extend(config_of(own));
 
-    /// Returns a key of `Config` that `service-defaults` have as a field.
-    pub fn inbound<'a>(&'a self, proxy: &'a Value, key: &str) -> &'a Value {
-        first_set([&proxy["Config"][key], field(&self.service, key), &self.global["Config"][key]])
+        let layers = [own, &self.service, &self.global];
+        let mut merged = registration.clone();
+        let proxy = &mut merged["Proxy"];
+        proxy["Config"] = config.into();
+        proxy["Mode"] = first_set(layers.map(|it| &it["Mode"])).clone();
+        let mut logs = layers.into_iter().map(|it| &it["AccessLogs"]);
+        proxy["AccessLogs"] = logs.find(|it| *field(it, "enabled") == true).cloned().into();
+        // The paths that the agent has added for checks do not replace the defaults.
+        let mut paths = Vec::<Value>::new();
+        for layer in layers {
+            if paths.iter().all(|path| path["ParsedFromCheck"] == true) {
+                paths.extend_from_slice(list(&layer["Expose"]["Paths"]));
+            }
+        }
+        proxy["Expose"]["Paths"] = paths.into();
+        merged
     }
 
     /// `proxy` and `upstream` are objects of the registration, or `null`.
@@ -93,8 +131,28 @@ impl<'a> UpstreamSettings<'a> {
     }
 }
 
+/// Follows the entry `mesh`.
+pub fn watch_mesh(agent: &AgentApi) -> Watched<MeshSettings> {
+    watch_entry(agent, MESH, MESH).map(|entry| {
+        let settings = MeshSettings::parse(entry);
+        settings
+            .inspect_err(|error| error!(%error, "the entry mesh is ignored: write it again"))
+            .unwrap_or_default()
+    })
+}
+
+fn config_of(object: &Value) -> Map<String, Value> {
+    let mut config = object["Config"].as_object().cloned().unwrap_or_default();
+    config.retain(|_, value| is_set(value));
+    config
+}
+
+fn is_set(value: &Value) -> bool {
+    !value.is_null() && value != ""
+}
+
 fn first_set<const N: usize>(values: [&Value; N]) -> &Value {
-    values.into_iter().find(|value| !value.is_null() && *value != "").unwrap_or(&Value::Null)
+    values.into_iter().find(|value| is_set(value)).unwrap_or(&Value::Null)
 }
 
 #[cfg(test)]
@@ -129,11 +187,12 @@ mod tests {
     fn the_protocol_of_a_service_overrides_the_global_one() {
         let global = json!({ "Config": { "protocol": "grpc" } });
         let defaults = Defaults { service: json!({ "Protocol": "http" }), global };
-        assert_eq!(defaults.inbound(&Value::Null, "protocol"), "http");
-        assert_eq!(
-            defaults.inbound(&json!({ "Config": { "protocol": "tcp" } }), "protocol"),
-            "tcp"
-        );
-        assert_eq!(defaults.config(&Value::Null, "protocol"), "grpc");
+        let protocol = |defaults: &Defaults, own: &str| {
+            let registration = json!({ "Proxy": { "Config": { "protocol": own } } });
+            defaults.apply(&registration)["Proxy"]["Config"]["protocol"].clone()
+        };
+        assert_eq!(protocol(&defaults, ""), "http");
+        assert_eq!(protocol(&defaults, "tcp"), "tcp");
+        assert_eq!(protocol(&Defaults { service: Value::Null, ..defaults }, ""), "grpc");
     }
 }

@@ -7,15 +7,12 @@ use bytes::Bytes;
 use client::{AgentConnection, ApiRequest, response::ApiResponse};
 use futures::future::BoxFuture;
 use hyper::{Method, StatusCode};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::source::{Change, HealthRead, Read, Refusal, Reply, Source, WAIT};
+use crate::source::{HealthRead, Read, Refusal, Reply, Source, WAIT};
 
 /// [`WAIT`], the jitter that the agent adds, and time for the answer.
 const READ_TIMEOUT: Duration = Duration::from_secs(80);
-
-/// The agent answers when it has told the servers, or has given up on that.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Used by agents without [`DEFAULT_POLICY_HEADER`].
 const ACL_POLICY_HEADER: &str = "x-consul-default-acl-policy";
@@ -48,22 +45,6 @@ impl Source for AgentConnection {
             reply(read, self.send(request, READ_TIMEOUT).await?)
         })
     }
-
-    fn change(&mut self, change: Change) -> BoxFuture<'_, anyhow::Result<()>> {
-        let (path, body) = match change {
-            Change::Register(body) => ("/v1/agent/service/register".to_owned(), body.to_string()),
-            Change::Deregister(id) => (format!("/v1/agent/service/deregister/{id}"), String::new()),
-            Change::Report { check, status, output } => {
-                let result = json!({ "Status": status, "Output": output });
-                (format!("/v1/agent/check/update/{check}"), result.to_string())
-            }
-        };
-        Box::pin(async move {
-            let request =
-                ApiRequest { method: Method::PUT, path: &path, query: &[], body: body.into() };
-            self.send(request, CHANGE_TIMEOUT).await?.ok().map(drop)
-        })
-    }
 }
 
 /// Returns the path and the parameters of a read.
@@ -93,6 +74,7 @@ pub(crate) fn target(read: &Read) -> (String, Parameters) {
         Read::Gateways(dc) => {
             ("/v1/federation/mesh/gateways".to_owned(), vec![("dc", Some(dc.clone()))])
         }
+        Read::GatewayServices(name) => (format!("/v1/catalog/gateway-services/{name}"), Vec::new()),
         Read::MeshServices => ("/v1/federation/mesh/services".to_owned(), Vec::new()),
     };
     parameters.push(switch("cached", true));

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{http_route::HeaderChanges, intention::WILDCARD};
+use api::{config_entry::mesh::ListenerTls, http_route::HeaderChanges, intention::WILDCARD};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use topology::Datacenter;
 use tracing::warn;
 
-use crate::records::{list, port, text};
+use crate::records::{field, list, number, port, text};
 
 /// Time for the head of a request, also between requests. Longer than the minute for which load
 /// balancers usually keep their connections.
@@ -23,6 +23,14 @@ pub enum IngressPort {
     /// To this service.
     Tcp(String),
     Http(HostRoutes),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IngressListener {
+    pub served: IngressPort,
+    pub tls: Option<ListenerTls>,
+    /// The limits of each service in lower case, or of `*`, in the form of an upstream of a registration.
+    pub upstreams: BTreeMap<String, Value>,
 }
 
 /// The services of a port. All names are in lower case.
@@ -41,6 +49,16 @@ pub struct Target {
     pub service: String,
     /// `None` for the own one, with failover.
     pub dc: Option<Datacenter>,
+}
+
+impl IngressPort {
+    /// Returns what a port with TLS offers in ALPN.
+    pub fn protocols(&self) -> &'static [&'static str] {
+        match self {
+            Self::Tcp(_) => &[],
+            Self::Http(_) => &["h2", "http/1.1"],
+        }
+    }
 }
 
 impl HostRoutes {
@@ -83,18 +101,23 @@ fn parse_dns_name(host: &str, domain: &str) -> Option<Target> {
     labels.iter().all(is_valid).then(|| Target { service: labels[0].to_owned(), dc })
 }
 
-/// Reads an `ingress-gateway` entry. Listeners that ask for TLS are left out, rather than opened
-/// without it.
-pub fn from_entry(entry: &Value) -> BTreeMap<u16, IngressPort> {
-    let wants_tls = |it: &Value| it["TLS"]["Enabled"] == true || it["TLS"]["SDS"].is_object();
+/// Reads an `ingress-gateway` entry. Listeners whose TLS is not supported are left out, rather than
+/// opened without it.
+pub fn from_entry(entry: &Value) -> BTreeMap<u16, IngressListener> {
+    let wants_sds = |it: &Value| !field(&it["TLS"], "sds").is_null();
     let mut ports = BTreeMap::new();
     for listener in list(&entry["Listeners"]) {
         let Some(port) = port(&listener["Port"]) else { continue };
         let services = list(&listener["Services"]);
-        if wants_tls(entry) || wants_tls(listener) || services.iter().any(wants_tls) {
-            warn!(port, "listener not opened: TLS for clients of the ingress is not supported");
+        if wants_sds(entry) || wants_sds(listener) || services.iter().any(wants_sds) {
+            warn!(port, "listener not opened: TLS.SDS is not supported: use CertFile and KeyFile");
             continue;
         }
+        let parsed = ListenerTls::parse(entry, listener);
+        let Ok(tls) = parsed.inspect_err(|error| warn!(port, %error, "listener not opened")) else {
+            continue;
+        };
+        let upstreams = services.iter().filter_map(|it| upstream(it, &entry["Defaults"])).collect();
         let served = match text(&listener["Protocol"]).unwrap_or("tcp") {
             "tcp" => services
                 .first()
@@ -103,12 +126,23 @@ pub fn from_entry(entry: &Value) -> BTreeMap<u16, IngressPort> {
                 .map(IngressPort::Tcp),
             _ => Some(IngressPort::Http(host_routes(services))),
         };
-        ports.extend(served.map(|served| (port, served)));
+        ports.extend(served.map(|served| (port, IngressListener { served, tls, upstreams })));
     }
     if ports.is_empty() {
         warn!("no listeners: write an ingress-gateway entry with the name of the gateway");
     }
     ports
+}
+
+fn upstream(service: &Value, defaults: &Value) -> Option<(String, Value)> {
+    let layers = |name| [field(service, name), field(defaults, name)].into_iter();
+    let names = ["max_connections", "max_pending_requests", "max_concurrent_requests"];
+    let limits = names.into_iter().filter_map(|name| Some((name, layers(name).find_map(number)?)));
+    let config = json!({
+        "limits": Some(limits.collect::<Value>()).filter(|it| *it != json!({})),
+        "passive_health_check": layers("passive_health_check").find(|it| !it.is_null()),
+    });
+    Some((text(&service["Name"])?.to_lowercase(), json!({ "Config": config })))
 }
 
 fn host_routes(services: &[Value]) -> HostRoutes {
@@ -130,7 +164,6 @@ fn host_routes(services: &[Value]) -> HostRoutes {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
 
     use super::*;
 
@@ -178,9 +211,12 @@ mod tests {
             { "Port": 1, "Services": services },
             { "Port": 2, "Services": services, "TLS": { "Enabled": true } },
         ] });
-        let expected = [(1, IngressPort::Tcp("db".to_owned()))];
-        assert_eq!(from_entry(&entry), expected.into());
+        let has_tls =
+            |entry: &Value| Vec::from_iter(from_entry(entry).values().map(|it| it.tls.is_some()));
+        assert_eq!(has_tls(&entry), [false, true]);
         entry["TLS"] = json!({ "Enabled": true });
+        assert_eq!(has_tls(&entry), [true, true]);
+        entry["TLS"] = json!({ "SDS": { "ClusterName": "sds" } });
         assert_eq!(from_entry(&entry), BTreeMap::new());
     }
 }

@@ -37,7 +37,11 @@ pub struct Instance {
 pub enum InstanceKind {
     /// Gets the bytes as they are.
     Plain,
+    /// The same for the service of a sidecar, if its host is the path of a Unix socket.
+    Socket,
     Proxy,
+    /// A terminating gateway, which selects an instance by the server name.
+    Terminating,
     /// An application that speaks mutual TLS itself.
     Native,
 }
@@ -315,6 +319,7 @@ struct WeightFields {
 #[serde(rename_all = "PascalCase", default)]
 struct ProxyFields {
     destination_service_name: String,
+    linked_services: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -362,7 +367,9 @@ impl HealthEntry {
         let (kind, name) = match (subject, service.proxy) {
             (Subject::Plain, _) => (InstanceKind::Plain, service.service),
             (_, Some(proxy)) if service.kind == CONNECT_PROXY => {
-                (InstanceKind::Proxy, proxy.destination_service_name)
+                let is_sidecar = proxy.linked_services.is_empty();
+                let kind = if is_sidecar { InstanceKind::Proxy } else { InstanceKind::Terminating };
+                (kind, proxy.destination_service_name)
             }
             _ => (InstanceKind::Native, service.service),
         };

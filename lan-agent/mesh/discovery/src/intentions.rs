@@ -10,12 +10,13 @@ use api::{
 use tracing::{error, info};
 
 use crate::{
+    certificates::Leaf,
     query::AgentApi,
     source::{Read, Refusal, Reply},
     watch::Watched,
 };
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct Rules {
     pub destination: String,
     /// The highest precedence first.
@@ -47,6 +48,15 @@ impl Rules {
         })
     }
 
+    /// Like [`Self::watch`], for the proxy of the destination. The query for its certificate notices a
+    /// deleted token sooner than the one for intentions, which the agent answers from its cache.
+    pub fn watch_own(agent: &AgentApi, destination: &str) -> Watched<Self> {
+        let (rules, locked_out) =
+            (Self::watch(agent, destination), Watched::fixed(Self::locked_out(destination)));
+        Leaf::watch(agent, destination)
+            .switch(move |leaf| if leaf.is_some() { rules.clone() } else { locked_out.clone() })
+    }
+
     pub fn allows(&self, source: &str) -> bool {
         decide(&self.intentions, source, &self.destination, self.default).is_allowed
     }
@@ -67,12 +77,20 @@ impl Rules {
         (named.collect(), rest.first())
     }
 
-    fn parse(response: Reply, destination: &str) -> anyhow::Result<Self> {
-        let destination = destination.to_owned();
-        if matches!(response.body, Err(Refusal::Denied(_))) {
-            let (intentions, default) = (Vec::new(), DefaultPolicy::Deny);
-            return Ok(Self { destination, intentions, default, is_locked_out: true });
+    fn locked_out(destination: &str) -> Self {
+        Self {
+            destination: destination.to_owned(),
+            intentions: Vec::new(),
+            default: DefaultPolicy::Deny,
+            is_locked_out: true,
         }
+    }
+
+    fn parse(response: Reply, destination: &str) -> anyhow::Result<Self> {
+        if matches!(response.body, Err(Refusal::Denied(_))) {
+            return Ok(Self::locked_out(destination));
+        }
+        let destination = destination.to_owned();
         let default = response.default_intention;
         let intentions = response.json::<Option<Vec<Intention>>>()?.unwrap_or_default();
         Ok(Self { destination, intentions, default, is_locked_out: false })

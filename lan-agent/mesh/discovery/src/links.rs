@@ -1,15 +1,15 @@
 //! The services behind a terminating gateway.
 //!
-//! The gateway is registered as a proxy of each one, which is healthy as long as the service has a
-//! healthy instance. So lookups, failover and mesh gateways treat it like a sidecar.
+//! The gateway has one registration. The servers link it to the services of its entry, and expand the wildcard.
 
-use api::{catalog::CONNECT_PROXY, intention::WILDCARD};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tracing::{error, warn};
 
 use crate::{
+    query::AgentApi,
     records::{list, text},
-    registrar::OwnService,
+    source::Read,
+    watch::Watched,
 };
 
 /// A linked service.
@@ -20,27 +20,29 @@ pub struct Link {
     pub ca_file: Option<String>,
     pub client_certificate: Option<(String, String)>,
     pub server_name: Option<String>,
+    /// Otherwise, an instance with a host name gets that name in `Host`.
+    pub keeps_host: bool,
 }
 
 impl Link {
-    /// Returns the registration of a gateway as the proxy of the service.
-    pub fn proxy(&self, gateway: OwnService, is_healthy: bool) -> OwnService {
-        let proxy = gateway.with("Kind", CONNECT_PROXY.into());
-        let proxy = proxy.with("Proxy", json!({ "DestinationServiceName": self.service }));
-        let problem = (!is_healthy).then_some("The service has no healthy instance.");
-        OwnService { id: self.proxy_id(&proxy.id), problem, ..proxy }
-    }
-
-    pub fn proxy_id(&self, gateway_id: &str) -> String {
-        format!("{gateway_id}-{}", self.service)
+    /// Follows the services of the gateway with this name. `named` replace those of its entry.
+    pub fn watch_all(agent: &AgentApi, gateway: &str, named: &[String]) -> Watched<Vec<Self>> {
+        if named.is_empty() {
+            let rows =
+                Read::GatewayServices(gateway.to_owned()).watch(agent, |it| it.json::<Value>());
+            return rows.map(parse_links);
+        }
+        let link = |service: &String| Self { service: service.clone(), ..Self::default() };
+        Watched::fixed(named.iter().map(link).collect())
     }
 }
 
-/// Reads a `terminating-gateway` entry.
-pub fn parse_links(entry: &Value) -> Vec<Link> {
-    let links = list(&entry["Services"]).iter().filter_map(|service| {
+fn parse_links(rows: &Value) -> Vec<Link> {
+    let own =
+        list(rows).iter().filter(|row| row["GatewayKind"] != api::config_entry::INGRESS_GATEWAY);
+    let links = own.filter_map(|service| {
         let field = |name: &str| text(&service[name]).map(str::to_owned);
-        let name = field("Name")?;
+        let name = text(&service["Service"]["Name"])?.to_owned();
         let [ca, certificate, key, sni] =
             ["CAFile", "CertFile", "KeyFile", "SNI"].map(|it| field(it).is_some());
         if certificate != key || (!ca && (certificate || sni)) {
@@ -55,12 +57,10 @@ pub fn parse_links(entry: &Value) -> Vec<Link> {
             ca_file: field("CAFile"),
             client_certificate: field("CertFile").zip(field("KeyFile")),
             server_name: field("SNI"),
+            keeps_host: service["DisableAutoHostRewrite"] == true,
         })
     });
-    let (wildcards, links): (Vec<_>, Vec<_>) = links.partition(|link| link.service == WILDCARD);
-    if !wildcards.is_empty() {
-        warn!("the wildcard in the terminating-gateway entry is ignored: name each service");
-    }
+    let links: Vec<_> = links.collect();
     if links.is_empty() {
         warn!(
             "no service is linked: write a terminating-gateway entry with the name of the gateway"
@@ -75,13 +75,12 @@ mod tests {
 
     #[test]
     fn services_with_incomplete_tls_settings_are_not_linked_without_tls() {
-        let links = parse_links(&json!({ "Services": [
-            { "Name": "*" },
-            { "Name": "plain" },
-            { "Name": "secure", "CAFile": "ca", "CertFile": "c", "KeyFile": "k" },
-            { "Name": "no-ca", "SNI": "a.example" },
-            { "Name": "no-key", "CAFile": "ca", "CertFile": "c" },
-        ] }));
+        let links = parse_links(&serde_json::json!([
+            { "Service": { "Name": "plain" } },
+            { "Service": { "Name": "secure" }, "CAFile": "ca", "CertFile": "c", "KeyFile": "k" },
+            { "Service": { "Name": "no-ca" }, "SNI": "a.example" },
+            { "Service": { "Name": "no-key" }, "CAFile": "ca", "CertFile": "c" },
+        ]));
         let links: Vec<_> = links.iter().map(|it| (&*it.service, it.ca_file.is_some())).collect();
         assert_eq!(links, [("plain", false), ("secure", true)]);
     }

@@ -2,15 +2,16 @@
 
 use std::{
     collections::BTreeMap,
-    net::{Ipv4Addr, SocketAddr, UdpSocket},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     time::Duration,
 };
 
-use api::catalog::CONNECT_PROXY;
+use api::{catalog::CONNECT_PROXY, json_record::timeout::NO_TIMEOUT};
 use serde_json::Value;
 use topology::Datacenter;
 
 use crate::{
+    instance::HostPort,
     query::AgentApi,
     source::{Read, Refusal},
     watch::Watched,
@@ -27,6 +28,32 @@ pub struct UpstreamName {
     pub is_query: bool,
     /// `None` for the own datacenter, with failover.
     pub dc: Option<Datacenter>,
+}
+
+/// Where a sidecar finds its service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LocalTarget {
+    Tcp(HostPort),
+    Socket(String),
+    /// It only calls others. Its sidecar still listens, for its health check.
+    None,
+}
+
+/// A path of a service that is served without TLS and intentions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExposedPath {
+    pub path: String,
+    pub target: HostPort,
+    pub is_http2: bool,
+}
+
+impl LocalTarget {
+    pub fn of(proxy: &Value) -> Self {
+        match text(&proxy["LocalServiceSocketPath"]) {
+            Some(path) => Self::Socket(path.to_owned()),
+            None => local_addr(proxy, &proxy["LocalServicePort"]).map_or(Self::None, Self::Tcp),
+        }
+    }
 }
 
 impl UpstreamName {
@@ -106,11 +133,51 @@ pub fn registered_addr(registration: &Value) -> Option<SocketAddr> {
     Some(addr(&config["bind_address"]).or_else(registered).unwrap_or(any))
 }
 
+/// Like [`registered_addr`], for a port with mutual TLS. A proxy without an IP address has that of its
+/// node, so it listens for both IPv4 and IPv6.
+pub fn mesh_addr(registration: &Value) -> Option<SocketAddr> {
+    let addr = registered_addr(registration)?;
+    let given = [&registration["Proxy"]["Config"]["bind_address"], &registration["Address"]];
+    let is_ipv4 = given.into_iter().filter_map(text).any(|ip| ip.parse::<Ipv4Addr>().is_ok());
+    let any = Ipv6Addr::UNSPECIFIED;
+    let is_dual = addr.ip().is_unspecified() && !is_ipv4 && UdpSocket::bind((any, 0)).is_ok();
+    Some(if is_dual { (any, addr.port()).into() } else { addr })
+}
+
+/// Returns the exposed paths of a sidecar, by the address of their listener.
+pub fn exposed_paths(registration: &Value) -> BTreeMap<SocketAddr, Vec<ExposedPath>> {
+    let proxy = &registration["Proxy"];
+    let read = |path: &Value| {
+        let addr =
+            SocketAddr::new(registered_addr(registration)?.ip(), port(&path["ListenerPort"])?);
+        let exposed = ExposedPath {
+            path: text(&path["Path"]).unwrap_or("/").to_owned(),
+            target: local_addr(proxy, &path["LocalPathPort"])?,
+            is_http2: path["Protocol"] == "http2",
+        };
+        Some((addr, exposed))
+    };
+    let mut listeners = BTreeMap::<_, Vec<_>>::new();
+    for (addr, path) in list(&proxy["Expose"]["Paths"]).iter().filter_map(read) {
+        listeners.entry(addr).or_default().push(path);
+    }
+    listeners
+}
+
+fn local_addr(proxy: &Value, local_port: &Value) -> Option<HostPort> {
+    let host = text(&proxy["LocalServiceAddress"]).unwrap_or("127.0.0.1").to_owned();
+    Some(HostPort { host, port: port(local_port)? })
+}
+
 /// Returns where to listen for a registered address: there if it is an address of this machine, or
 /// else on all addresses, as for a container behind a forwarded port.
 pub fn own_or_any(addr: SocketAddr) -> SocketAddr {
     let is_own = UdpSocket::bind((addr.ip(), 0)).is_ok();
-    if is_own { addr } else { (Ipv4Addr::UNSPECIFIED, addr.port()).into() }
+    match addr {
+        _ if is_own => addr,
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, addr.port()).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, addr.port()).into(),
+    }
 }
 
 /// Returns a field of an object in any spelling, such as `max_failures` or `MaxFailures`. In settings
@@ -126,6 +193,12 @@ pub fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
 /// Returns a time that is not 0.
 pub fn milliseconds(value: &Value) -> Option<Duration> {
     Some(Duration::from_millis(number(value)?).min(TIMEOUT_MAX))
+}
+
+/// Like [`milliseconds`], for a timeout that 0 or less turns off.
+pub fn optional_timeout(value: &Value) -> Option<Duration> {
+    let number = value.as_f64().or_else(|| value.as_str()?.parse().ok())?;
+    if number > 0.0 { milliseconds(value) } else { Some(NO_TIMEOUT) }
 }
 
 /// Returns a text that is not empty.
@@ -151,6 +224,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_proxy_with_the_address_of_its_node_also_listens_for_ipv6() {
+        let has_ipv6 = UdpSocket::bind("[::]:0").is_ok();
+        assert_eq!(mesh_addr(&json!({ "Port": 1 })).unwrap().is_ipv6(), has_ipv6);
+        let bound = json!({ "Port": 1, "Proxy": { "Config": { "bind_address": "0.0.0.0" } } });
+        assert!(mesh_addr(&bound).unwrap().is_ipv4());
+    }
 
     #[test]
     fn a_proxy_without_a_local_address_listens_on_all_addresses() {

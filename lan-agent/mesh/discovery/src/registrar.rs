@@ -6,6 +6,8 @@
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use api::catalog::CheckStatus;
+use client::{AgentConnection, ApiRequest};
+use hyper::Method;
 use serde_json::{Value, json};
 use tokio::{
     sync::watch,
@@ -14,10 +16,8 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use crate::{
-    query::AgentApi,
-    source::{Change, Source},
-};
+/// The agent answers when it has told the servers, or has given up on that.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const TTL: &str = "15s";
 
@@ -47,7 +47,7 @@ pub struct Registrar {
 }
 
 struct Synchronizer {
-    agent: Box<dyn Source>,
+    agent: AgentConnection,
     /// What the agent may have, with the definition if that is certain.
     registered: BTreeMap<String, Option<Value>>,
 }
@@ -68,9 +68,9 @@ impl OwnService {
 }
 
 impl Registrar {
-    pub fn start(agent: &AgentApi) -> Self {
+    pub fn start(agent: &AgentConnection) -> Self {
         let (wanted, changes) = watch::channel(Vec::new());
-        let synchronizer = Synchronizer { agent: agent.connect(), registered: BTreeMap::new() };
+        let synchronizer = Synchronizer { agent: agent.another(), registered: BTreeMap::new() };
         Self { wanted, task: AbortOnDropHandle::new(tokio::spawn(synchronizer.run(changes))) }
     }
 
@@ -119,13 +119,19 @@ impl Synchronizer {
         let is_obsolete = |id: &&String| wanted.iter().all(|service| service.id != **id);
         let obsolete: Vec<String> = self.registered.keys().filter(is_obsolete).cloned().collect();
         for id in obsolete {
-            let removed = self.agent.change(Change::Deregister(id.clone())).await;
+            let removed =
+                self.put(&format!("/v1/agent/service/deregister/{id}"), String::new()).await;
             if removed.is_ok() {
                 self.registered.remove(&id);
             }
             outcome = outcome.and(removed);
         }
         outcome
+    }
+
+    async fn put(&mut self, path: &str, body: String) -> anyhow::Result<()> {
+        let request = ApiRequest { method: Method::PUT, path, query: &[], body: body.into() };
+        self.agent.send(request, CHANGE_TIMEOUT).await?.ok().map(drop)
     }
 
     async fn report(&mut self, service: &OwnService) -> anyhow::Result<()> {
@@ -139,11 +145,11 @@ impl Synchronizer {
                 "CheckID": check, "Name": "Proxy running", "TTL": TTL, "Status": status,
                 "DeregisterCriticalServiceAfter": REMOVAL_DELAY,
             });
-            self.agent.change(Change::Register(body)).await?;
+            self.put("/v1/agent/service/register", body.to_string()).await?;
             info!(id, "service registered");
         }
-        let output = problem.unwrap_or_default().to_owned();
-        self.agent.change(Change::Report { check, status, output }).await?;
+        let result = json!({ "Status": status, "Output": problem.unwrap_or_default() });
+        self.put(&format!("/v1/agent/check/update/{check}"), result.to_string()).await?;
         self.registered.insert(id.clone(), Some(definition.clone()));
         Ok(())
     }

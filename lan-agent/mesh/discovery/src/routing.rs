@@ -15,7 +15,7 @@ use api::gateway_mode::GatewayMode;
 use tokio::time::timeout;
 
 use crate::{
-    instance::{self, HostPort, Instance, InstanceKind, Instances},
+    instance::{self, HostPort, Instance, InstanceKind, InstanceQuery, Instances},
     query::AgentApi,
     watch::{Watched, any_changed},
 };
@@ -36,7 +36,11 @@ pub struct Routing {
 
 /// The subset that instances belong to, by their service and datacenter. Lookups do not tell it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SubsetNames(BTreeMap<(String, Option<String>), String>);
+pub struct SubsetNames {
+    names: BTreeMap<(String, Option<String>), String>,
+    /// The lookups of subsets that fail over to each other within a datacenter, in their order.
+    pub(crate) alternatives: Vec<InstanceQuery>,
+}
 
 /// An address, and what is behind it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +51,7 @@ pub struct Endpoint {
     pub kind: InstanceKind,
     /// Whether the address is that of a mesh gateway, which selects the instance.
     pub is_gateway: bool,
-    /// The subset that the gateway selects from; empty for all instances, and without a gateway.
+    /// The subset that a mesh or terminating gateway selects from; empty for all instances.
     pub subset: String,
 }
 
@@ -60,21 +64,19 @@ pub type Gateways<'a> = BTreeMap<&'a str, Arc<Vec<Instance>>>;
 impl SubsetNames {
     /// `subset` applies to the service in all datacenters that are not added.
     pub fn new(service: &str, subset: &str) -> Self {
-        Self(BTreeMap::from([((service.to_lowercase(), None), subset.to_owned())]))
+        let names = BTreeMap::from([((service.to_lowercase(), None), subset.to_owned())]);
+        Self { names, alternatives: Vec::new() }
     }
 
-    /// If a datacenter is added with several subsets, its gateways select from all instances.
+    /// The first subset of a datacenter applies, until [`Routing::with_healthy_subsets`] selects another one.
     pub fn add(&mut self, service: &str, dc: &str, subset: &str) {
-        let known = self.0.entry((service.to_lowercase(), Some(dc.to_owned())));
-        let known = known.or_insert_with(|| subset.to_owned());
-        if known != subset {
-            known.clear();
-        }
+        let known = self.names.entry((service.to_lowercase(), Some(dc.to_owned())));
+        known.or_insert_with(|| subset.to_owned());
     }
 
-    fn of(&self, instance: &Instance) -> String {
-        let get = |dc| self.0.get(&(instance.service.to_lowercase(), dc));
-        get(Some(instance.dc.clone())).or_else(|| get(None)).cloned().unwrap_or_default()
+    fn of(&self, service: &str, dc: &str) -> String {
+        let get = |dc| self.names.get(&(service.to_lowercase(), dc));
+        get(Some(dc.to_owned())).or_else(|| get(None)).cloned().unwrap_or_default()
     }
 }
 
@@ -112,6 +114,7 @@ impl Routing {
         Watched::computed(|publisher| async move {
             // Those of all datacenters that have been needed so far.
             let mut known = BTreeMap::<String, Instances>::new();
+            let mut subsets = BTreeMap::<InstanceQuery, Instances>::new();
             loop {
                 let current = instances.latest().await;
                 let mut needed = BTreeMap::new();
@@ -124,13 +127,36 @@ impl Routing {
                 let loading = futures::future::join_all(needed.values().map(Watched::get));
                 let _ = timeout(GATEWAYS_TIMEOUT, loading).await;
                 let loaded = needed.iter_mut().filter_map(|(dc, it)| Some((*dc, it.observe()?)));
-                publisher.set_if_different(self.endpoints(&current, &loaded.collect()));
+                let routing = self.with_healthy_subsets(|query| {
+                    subsets.entry(query.clone()).or_insert_with(|| query.watch(&agent)).observe()
+                });
+                publisher.set_if_different(routing.endpoints(&current, &loaded.collect()));
                 tokio::select! {
                     () = instances.changed() => {}
-                    () = any_changed(needed.values_mut().collect()) => {}
+                    () = any_changed(needed.values_mut().chain(subsets.values_mut()).collect()) => {}
                 }
             }
         })
+    }
+
+    /// Of several subsets in a datacenter, selects the first one that has a healthy instance.
+    pub fn with_healthy_subsets(
+        &self,
+        mut look_up: impl FnMut(&InstanceQuery) -> Option<Arc<Vec<Instance>>>,
+    ) -> Self {
+        let mut routing = self.clone();
+        for query in self.subsets.alternatives.iter().rev() {
+            // One that is not known yet is not skipped.
+            let is_healthy =
+                look_up(query).is_none_or(|found| found.iter().any(|it| it.weight > 0));
+            if let (true, instance::Scope::Datacenter(dc), Some(subset)) =
+                (is_healthy, &query.scope, &query.subset)
+            {
+                let key = (query.name.to_lowercase(), Some(dc.clone()));
+                routing.subsets.names.insert(key, subset.name.clone());
+            }
+        }
+        routing
     }
 
     /// Returns the datacenter whose gateways lead to an instance; `None` if it is called directly.
@@ -149,14 +175,20 @@ impl Routing {
     /// Divides the weight of each instance among its gateways, so that datacenters keep their shares.
     pub fn endpoints(&self, instances: &[Instance], gateways: &Gateways<'_>) -> Endpoints {
         let near = instances.iter().filter(|instance| self.gateway_dc(instance).is_none());
-        let mut endpoints = direct(near, |instance| &instance.addr);
+        let mut endpoints = Endpoints::new();
+        for (mut endpoint, weight) in direct(near, |instance| &instance.addr) {
+            if endpoint.kind == InstanceKind::Terminating {
+                endpoint.subset = self.subsets.of(&endpoint.service, &endpoint.dc);
+            }
+            endpoints.insert(endpoint, weight);
+        }
         for instance in instances.iter().filter(|instance| instance.weight > 0) {
             let Some(dc) = self.gateway_dc(instance) else { continue };
             let Some(gateways) = gateways.get(dc) else { continue };
             let total: u64 = gateways.iter().map(|gateway| u64::from(gateway.weight)).sum();
             for gateway in gateways.iter().filter(|gateway| gateway.weight > 0) {
                 let addr = if dc == self.own_dc { &gateway.addr } else { &gateway.wan_addr };
-                let subset = self.subsets.of(instance);
+                let subset = self.subsets.of(&instance.service, &instance.dc);
                 let endpoint =
                     Endpoint { is_gateway: true, subset, ..Endpoint::new(instance, addr) };
                 let share = (WEIGHT_SCALE * u64::from(gateway.weight) / total).max(1);
@@ -207,15 +239,12 @@ mod tests {
     }
 
     #[test]
-    fn gateways_select_a_subset_only_if_it_is_certain() {
+    fn gateways_select_the_first_subset_of_their_datacenter() {
         let mut names = SubsetNames::new("DB", "v1");
         for (dc, subset) in [("dc2", "v2"), ("dc3", "v1"), ("dc3", "v2")] {
             names.add("db", dc, subset);
         }
-        assert_eq!(
-            ["dc2", "dc3", "dc4"].map(|dc| names.of(&instance(dc, "a", 1))),
-            ["v2", "", "v1"]
-        );
+        assert_eq!(["dc2", "dc3", "dc4"].map(|dc| names.of("db", dc)), ["v2", "v1", "v1"]);
     }
 
     #[test]

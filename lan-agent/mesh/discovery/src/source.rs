@@ -4,14 +4,10 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use api::{
-    acl::DefaultPolicy, catalog::CheckStatus, discovery_chain::ChainRequest,
-    gateway_mode::GatewayMode,
-};
+use api::{acl::DefaultPolicy, discovery_chain::ChainRequest, gateway_mode::GatewayMode};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 /// How long the agent may hold a read.
 pub const WAIT: Duration = Duration::from_secs(60);
@@ -27,8 +23,6 @@ pub trait Source: Send + Sync {
         read: &'a Read,
         known: Option<u64>,
     ) -> BoxFuture<'a, anyhow::Result<Reply>>;
-
-    fn change(&mut self, change: Change) -> BoxFuture<'_, anyhow::Result<()>>;
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +50,8 @@ pub enum Read {
     Gateways(String),
     /// The names of the services that have proxies or native instances.
     MeshServices,
+    /// The services of the gateway with this name.
+    GatewayServices(String),
     Datacenters,
 }
 
@@ -72,19 +68,6 @@ pub struct HealthRead {
     pub subset: Option<String>,
     pub standby: bool,
     pub gateway: GatewayMode,
-}
-
-/// A change of the services of the agent.
-#[derive(Debug, Clone)]
-pub enum Change {
-    Register(Value),
-    Deregister(String),
-    /// The result of a TTL check.
-    Report {
-        check: String,
-        status: CheckStatus,
-        output: String,
-    },
 }
 
 #[derive(Debug, Clone)]

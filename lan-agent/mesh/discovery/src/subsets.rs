@@ -1,4 +1,4 @@
-//! The subsets of all resolvers. Mesh gateways find one in the server name of a connection.
+//! The subsets of all resolvers. Gateways find one in the server name of a connection.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,12 @@ use api::{
 };
 use serde::Deserialize;
 
-use crate::{instance::Subset, query::AgentApi, source::Read, watch::Watched};
+use crate::{
+    instance::{InstanceQuery, Scope, Subject, Subset},
+    query::AgentApi,
+    source::Read,
+    watch::Watched,
+};
 
 /// By the name of the service. All names are in lower case, like server names.
 #[derive(Debug, Default, PartialEq)]
@@ -36,7 +41,19 @@ impl Subsets {
         })
     }
 
-    pub fn of(&self, service: &str) -> &[Subset] {
+    /// Returns the lookups of a gateway for a service and its subsets, each with its label in server names.
+    /// The source has chosen this datacenter, and only accepts its identities.
+    pub fn lookups(&self, subject: Subject, service: &str) -> Vec<(String, InstanceQuery)> {
+        let (name, all) =
+            (service.to_lowercase(), InstanceQuery::new(subject, service, Scope::Local));
+        let whole = if self.split(&name).1.is_some() { WHOLE_SERVICE } else { "" };
+        let part = |it: &Subset| {
+            (it.name.clone(), InstanceQuery { subset: Some(it.clone()), ..all.clone() })
+        };
+        self.of(&name).iter().map(part).chain([(whole.to_owned(), all.clone())]).collect()
+    }
+
+    fn of(&self, service: &str) -> &[Subset] {
         self.0.get(service).map_or(&[], Vec::as_slice)
     }
 

@@ -95,6 +95,11 @@ impl<T: Send + Sync + 'static> Watched<T> {
         })
     }
 
+    /// Tells whether there is a clone.
+    pub fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.origin) > 1
+    }
+
     pub fn current(&self) -> Option<Arc<T>> {
         self.receiver.borrow().clone()
     }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::{error::ConnectionError, metrics::ProxyMetrics, usage::Usage};
+use crate::{access_log::AccessLog, error::ConnectionError, metrics::ProxyMetrics, usage::Usage};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
@@ -36,6 +36,7 @@ pub(crate) struct Context {
     pub(crate) stopping: CancellationToken,
     pub(crate) metrics: ProxyMetrics,
     pub(crate) usage: Usage,
+    pub(crate) access_log: AccessLog,
     pub(crate) resolver: HostResolver,
     warnings: Mutex<WarningLimiter>,
 }
@@ -52,6 +53,7 @@ impl Context {
         Self {
             agent: AgentApi::new(agent.another()),
             connection: agent,
+            access_log: AccessLog::default(),
             limits,
             seed,
             stopping,

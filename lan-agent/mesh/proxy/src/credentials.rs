@@ -4,14 +4,19 @@
 
 use std::sync::Arc;
 
-use certs::{mesh::tls::MeshTls, store::PemBundle};
+use api::config_entry::mesh::{MeshSettings, TLS_1_2, TLS_1_3, TlsPolicy};
+use certs::{
+    mesh::tls::{MeshTls, TlsLimits},
+    store::PemBundle,
+};
 use discovery::{
     certificates::{Leaf, Roots},
+    defaults::watch_mesh,
     watch::Watched,
 };
 use tracing::{error, info};
 
-use crate::context::Context;
+use crate::{context::Context, source::DEFAULTS_TIMEOUT};
 
 pub(crate) type Credentials = Watched<MeshTls>;
 
@@ -19,13 +24,24 @@ pub(crate) fn watch(context: &Arc<Context>, service: &str) -> Credentials {
     let (mut roots, mut leaves) =
         (Roots::watch(&context.agent), Leaf::watch(&context.agent, service));
     let (expiry, service) = (context.metrics.leaf_expiry.with([service]), service.to_owned());
+    let mut mesh = watch_mesh(&context.agent).or_after(DEFAULTS_TIMEOUT, MeshSettings::default());
     Watched::computed(|publisher| async move {
         loop {
-            let leaf = leaves.latest().await;
+            let latest = leaves.latest().await;
+            let Some(leaf) = &*latest else {
+                leaves.changed().await;
+                continue;
+            };
+            let settings = mesh.latest().await;
             let authorities = roots.latest().await.certificates();
             let (certificates, key) = (leaf.certificates.clone(), leaf.key.clone());
             let root_count = authorities.len();
-            match MeshTls::new(&PemBundle { certificates, key, authorities }) {
+            let bundle = PemBundle { certificates, key, authorities };
+            match MeshTls::with_limits(
+                &bundle,
+                &limits(&settings.incoming),
+                &limits(&settings.outgoing),
+            ) {
                 Ok(tls) => {
                     info!(service, expires = %tls.not_after(), roots = root_count, "certificates loaded");
                     expiry.set(tls.not_after().unix_timestamp() as f64);
@@ -38,7 +54,16 @@ pub(crate) fn watch(context: &Arc<Context>, service: &str) -> Credentials {
             tokio::select! {
                 () = leaves.changed() => {}
                 () = roots.changed() => {}
+                () = mesh.changed() => {}
             }
         }
     })
+}
+
+pub(crate) fn limits(policy: &TlsPolicy) -> TlsLimits {
+    TlsLimits {
+        excludes_tls12: policy.version_min > TLS_1_2,
+        excludes_tls13: policy.version_max < TLS_1_3,
+        cipher_suites: policy.cipher_suites.clone(),
+    }
 }

@@ -19,7 +19,12 @@ use discovery::{instance::InstanceKind, routing::Endpoint};
 use tokio::io::AsyncReadExt;
 
 use crate::{
-    context::Context, credentials::Credentials, error::ConnectionError, member::Member, pool::Pool,
+    access_log::{FAILURE, INSTANCE, SERVICE},
+    context::Context,
+    credentials::Credentials,
+    error::ConnectionError,
+    member::Member,
+    pool::Pool,
     socket::Socket,
 };
 
@@ -46,9 +51,16 @@ impl Upstream {
     pub(crate) async fn serve(&self, socket: Socket, client: IpAddr, connect_timeout: Duration) {
         // Boxed, so that open connections do not keep the memory of their handshakes.
         let dialing = self.pool.dial(connect_timeout, |member| self.connect(member));
+        socket.record.set(SERVICE, &self.name);
         match Box::pin(dialing).await {
-            Ok((server, member)) => member.lease().forward(socket, server).await,
-            Err(error) => self.context.record_failure(&self.name, client, &error),
+            Ok((server, member)) => {
+                socket.record.set(INSTANCE, &member.endpoint.addr);
+                member.lease().forward(socket, server).await;
+            }
+            Err(error) => {
+                socket.record.set(FAILURE, error.reason());
+                self.context.record_failure(&self.name, client, &error);
+            }
         }
     }
 
@@ -60,8 +72,8 @@ impl Upstream {
         let Endpoint { service, dc, subset, kind, .. } = &member.endpoint;
         let socket = member.connect().await?;
         let offered = match kind {
-            InstanceKind::Plain => return Ok(Box::new(socket)),
-            InstanceKind::Proxy => MeshProtocol::Confirmed,
+            InstanceKind::Plain | InstanceKind::Socket => return Ok(Box::new(socket)),
+            InstanceKind::Proxy | InstanceKind::Terminating => MeshProtocol::Confirmed,
             InstanceKind::Native => MeshProtocol::Bare,
         };
         let tls = self.credentials.get().await;

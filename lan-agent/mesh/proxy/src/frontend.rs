@@ -21,7 +21,7 @@ pub(crate) struct Frontend {
 impl Frontend {
     pub(crate) fn new(context: &Arc<Context>, ready: CancellationToken) -> Self {
         let (public, local) = (Listeners::new(context.clone()), Listeners::new(context.clone()));
-        Self { public, local, registrar: Registrar::start(&context.agent), ready }
+        Self { public, local, registrar: Registrar::start(&context.connection), ready }
     }
 
     pub(crate) fn announce_ready(&self) {

@@ -8,7 +8,8 @@
 
 use std::{
     collections::BTreeMap,
-    future::pending,
+    future::{pending, poll_fn},
+    pin::Pin,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -57,6 +58,15 @@ pub(crate) struct HttpUpstream {
     idle: Mutex<BTreeMap<(Endpoint, Version), Vec<IdleConnection>>>,
 }
 
+/// A request in progress.
+pub(crate) struct RequestLease {
+    pub(crate) member: Lease,
+    _stream: Option<StreamLimit>,
+}
+
+/// Returns how many streams the server of a connection permits. Each stream holds a clone.
+type StreamLimit = Arc<dyn Fn() -> usize + Send + Sync>;
+
 struct IdleConnection {
     sender: Sender,
     member: Arc<Member>,
@@ -66,7 +76,7 @@ struct IdleConnection {
 enum Sender {
     Http1(http1::SendRequest<RequestBody>),
     /// Stays among the idle connections while it is used.
-    Http2(http2::SendRequest<RequestBody>),
+    Http2(http2::SendRequest<RequestBody>, Option<StreamLimit>),
 }
 
 /// Runs the tasks of a connection until its instance has been drained.
@@ -86,7 +96,7 @@ impl HttpUpstream {
         self: &Arc<Self>,
         request: Request<RequestBody>,
         connect_timeout: Duration,
-    ) -> Result<(Response<Incoming>, Lease), ConnectionError> {
+    ) -> Result<(Response<Incoming>, RequestLease), ConnectionError> {
         let (head, body) = request.into_parts();
         let spare_head =
             (body.is_end_stream() && head.method.is_idempotent()).then(|| head.clone());
@@ -97,7 +107,11 @@ impl HttpUpstream {
             let dialing =
                 self.upstream.pool.dial(connect_timeout, |member| self.sender(member, version));
             let (mut sender, member) = dialing.await?;
-            let lease = member.lease();
+            let stream = match &mut sender {
+                Sender::Http1(_) => None,
+                Sender::Http2(_, limit) => limit.take(),
+            };
+            let lease = RequestLease { member: member.lease(), _stream: stream };
             let may_repeat = spare_head.is_some() && sends < SENDS_MAX;
             let (unsent, reason) = tokio::select! {
                 biased;
@@ -142,11 +156,17 @@ impl HttpUpstream {
         let executor = UntilClosed(member.closed.clone());
         if version == Version::HTTP_2 {
             let mut builder = http2::Builder::new(executor.clone());
-            let (sender, connection) =
-                builder.adaptive_window(true).handshake(stream).await.map_err(failed)?;
-            executor.execute(connection);
-            self.keep(Sender::Http2(sender.clone()), member, version);
-            Ok(Sender::Http2(sender))
+            // Until the server has told its limit, a second request could wait for the end of the first one.
+            builder.adaptive_window(true).initial_max_send_streams(1);
+            let (sender, connection) = builder.handshake(stream).await.map_err(failed)?;
+            let connection = Arc::new(Mutex::new(connection));
+            let running = Arc::downgrade(&connection);
+            let limit: StreamLimit = Arc::new(move || {
+                running.upgrade().map_or(0, |it| it.lock().current_max_send_streams())
+            });
+            executor.execute(poll_fn(move |cx| Pin::new(&mut *connection.lock()).poll(cx)));
+            self.keep(Sender::Http2(sender.clone(), Some(limit.clone())), member, version);
+            Ok(Sender::Http2(sender, Some(limit)))
         } else {
             let (sender, connection) = http1::handshake(stream).await.map_err(failed)?;
             executor.execute(connection.with_upgrades());
@@ -157,10 +177,10 @@ impl HttpUpstream {
     fn take_idle(&self, member: &Member, version: Version) -> Option<Sender> {
         let mut idle = self.idle.lock();
         let connections = idle.get_mut(&(member.endpoint.clone(), version))?;
-        let mut newest_first = std::iter::from_fn(|| connections.pop());
-        let connection = newest_first.find(|it| !it.sender.is_closed())?;
-        if let Sender::Http2(sender) = &connection.sender {
-            let sender = Sender::Http2(sender.clone());
+        let connection =
+            connections.remove(connections.iter().rposition(|it| it.sender.has_room())?);
+        if let Sender::Http2(sender, limit) = &connection.sender {
+            let sender = Sender::Http2(sender.clone(), limit.clone());
             connections.push(IdleConnection { since: Instant::now(), ..connection });
             return Some(sender);
         }
@@ -181,6 +201,9 @@ impl HttpUpstream {
     fn keep(&self, sender: Sender, member: Arc<Member>, version: Version) {
         let mut idle = self.idle.lock();
         let connections = idle.entry((member.endpoint.clone(), version)).or_default();
+        if connections.len() >= IDLE_MAX {
+            connections.retain(|it| it.sender.has_room());
+        }
         if connections.len() < IDLE_MAX {
             connections.push(IdleConnection { sender, member, since: Instant::now() });
         }
@@ -194,10 +217,13 @@ impl<F: Future<Output: Send> + Send + 'static> Executor<F> for UntilClosed {
 }
 
 impl Sender {
-    fn is_closed(&self) -> bool {
+    fn has_room(&self) -> bool {
         match self {
-            Self::Http1(sender) => sender.is_closed(),
-            Self::Http2(sender) => sender.is_closed(),
+            Self::Http1(sender) => !sender.is_closed(),
+            Self::Http2(sender, limit) => {
+                !sender.is_closed()
+                    && limit.as_ref().is_some_and(|it| Arc::strong_count(it) <= it())
+            }
         }
     }
 
@@ -207,7 +233,7 @@ impl Sender {
     ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
         match self {
             Self::Http1(sender) => sender.try_send_request(request).await,
-            Self::Http2(sender) => sender.try_send_request(request).await,
+            Self::Http2(sender, _) => sender.try_send_request(request).await,
         }
     }
 }

@@ -36,6 +36,7 @@ pub(crate) fn authority(head: &request::Parts) -> Option<Authority> {
     let authority = match (head.uri.authority(), hosts.next(), hosts.next()) {
         (Some(authority), ..) => authority.clone(),
         (None, Some(host), None) => Authority::try_from(host.as_bytes()).ok()?,
+        (None, None, _) if head.version == Version::HTTP_10 => Authority::from_static("localhost"),
         _ => return None,
     };
     (!authority.as_str().contains('@')).then_some(authority)
@@ -122,6 +123,11 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     for name in listed.iter().map(String::as_str).chain(HOP_BY_HOP) {
         headers.remove(name);
     }
+}
+
+/// Tells whether a body has a transfer coding that the next hop would not learn of. Envoy rejects them, too.
+pub(crate) fn has_other_coding(headers: &HeaderMap) -> bool {
+    tokens(headers, &TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case("chunked"))
 }
 
 pub(crate) fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {

@@ -26,12 +26,13 @@ use hyper::{
 };
 
 use crate::{
-    chain_upstream::ChainUpstream, error::ConnectionError, http_body::TimedBody,
-    http_exchange::HttpUpstream, http_headers as headers, member::Lease,
+    access_log::AccessRecord,
+    chain_upstream::ChainUpstream,
+    error::ConnectionError,
+    http_body::{StreamTimer, TimedBody},
+    http_exchange::{HttpUpstream, RequestLease},
+    http_headers as headers,
 };
-
-/// Longest pause in the body of a request at an ingress gateway, as in Envoy.
-const BODY_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// What a listener knows about a request, in addition to its content.
 pub(crate) struct RequestOrigin<'a> {
@@ -41,6 +42,7 @@ pub(crate) struct RequestOrigin<'a> {
     /// The protocol that the client wants to switch to.
     pub(crate) upgrade: Option<&'a HeaderValue>,
     pub(crate) headers: &'a HeaderChanges,
+    pub(crate) record: &'a AccessRecord,
 }
 
 struct Head<'a>(&'a request::Parts, &'a Authority);
@@ -50,12 +52,8 @@ pub(crate) async fn send(
     upstream: &ChainUpstream,
     request: Request<Incoming>,
     origin: RequestOrigin<'_>,
-) -> Result<(Response<Incoming>, Lease), ConnectionError> {
+) -> Result<(Response<Incoming>, RequestLease, Arc<StreamTimer>), ConnectionError> {
     let (mut head, body) = request.into_parts();
-    // Streams of gRPC may be silent.
-    let is_timed =
-        origin.outsider.is_some() && !(head.version == Version::HTTP_2 && is_grpc(&head.headers));
-    let body = TimedBody::new(body, is_timed.then_some(BODY_TIMEOUT));
     let targets = upstream.targets().await;
     let matches = |it: &&Route| it.definition.matcher.http.matches(&Head(&head, origin.authority));
     let route = targets.chain.routes.iter().find(matches).or(targets.chain.routes.last());
@@ -73,16 +71,21 @@ pub(crate) async fn send(
     if let Some(protocol) = origin.upgrade {
         headers::set_upgrade(&mut head.headers, protocol.clone());
     }
-    let sending = send_with_retries(target, route, head, body, upstream.connect_timeout(split));
-    let (mut response, lease) = match route.request_timeout() {
-        Some(timeout) => {
-            let outcome = tokio::time::timeout(timeout, sending).await;
-            outcome.map_err(|_| ConnectionError::Timeout(timeout))??
-        }
-        None => sending.await?,
-    };
+    let timer = StreamTimer::new(
+        route.definition.destination.idle_timeout,
+        route.request_timeout(),
+        origin.record.clone(),
+    );
+    let sending = send_with_retries(
+        target,
+        route,
+        head,
+        timer.request(body),
+        upstream.connect_timeout(split),
+    );
+    let (mut response, lease) = timer.limit(sending).await?;
     changes.iter().for_each(|it| headers::modify(response.headers_mut(), &it.response_headers));
-    Ok((response, lease))
+    Ok((response, lease, timer))
 }
 
 /// Repeats a request without a body while the status of its response is a reason for that. Failed
@@ -93,7 +96,7 @@ async fn send_with_retries(
     head: request::Parts,
     body: TimedBody<Incoming>,
     connect_timeout: Duration,
-) -> Result<(Response<Incoming>, Lease), ConnectionError> {
+) -> Result<(Response<Incoming>, RequestLease), ConnectionError> {
     let destination = &route.definition.destination;
     if body.is_end_stream() {
         for _ in 0..destination.retries() {

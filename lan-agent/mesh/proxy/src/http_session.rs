@@ -6,6 +6,7 @@
 //! | 400, 405 | no valid host; `CONNECT` |
 //! | 403 | an intention denies the proxy |
 //! | 404 | no route for the host |
+//! | 501 | a transfer coding other than `chunked` |
 //! | 502 | the instances failed |
 //! | 503 | no healthy instance |
 //! | 504 | no instance accepted a connection, or responded, in time |
@@ -15,7 +16,7 @@ use std::{convert::Infallible, net::IpAddr, pin::pin, sync::Arc};
 use api::http_route::HeaderChanges;
 use bytes::Bytes;
 use discovery::ingress_ports::HEAD_TIMEOUT;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use http_body_util::{BodyExt, Full, combinators::BoxBody};
 use hyper::{
     Method, Request, Response, StatusCode, Version,
@@ -34,20 +35,24 @@ use parking_lot::Mutex;
 use tracing::debug;
 
 use crate::{
+    access_log::{AccessRecord, FAILURE, INSTANCE, SERVICE},
     chain_upstream::ChainUpstream,
     context::Context,
     error::ConnectionError,
+    http_body::StreamTimer,
+    http_exchange::RequestLease,
     http_headers as headers,
     http_router::{self, RequestOrigin},
-    member::Lease,
     pool_cache::CachedPool,
     socket::Socket,
 };
 
+const OTHER_CODING: &str = "Transfer-Encoding must be chunked: use Content-Encoding to compress";
+
 /// Longest head of a request.
 const HEAD_LEN_MAX: u32 = 64 << 10;
 
-type ResponseBody = BoxBody<Bytes, hyper::Error>;
+pub(crate) type ResponseBody = BoxBody<Bytes, ConnectionError>;
 
 /// An answer of the proxy itself.
 pub(crate) struct Rejection(pub(crate) StatusCode, pub(crate) String);
@@ -76,11 +81,35 @@ struct Session<P> {
 
 pub(crate) async fn serve(port: Arc<impl HttpPort>, socket: Socket, client: IpAddr) {
     let session = Arc::new(Session { port, client, tunnel: Mutex::default() });
+    let forward = |request, record| {
+        let session = session.clone();
+        async move { session.forward(request, &record).await }
+    };
+    if serve_requests(session.port.context(), socket, client, forward).await {
+        let tunnel = session.tunnel.lock().take();
+        OptionFuture::from(tunnel).await;
+    }
+}
+
+/// Answers and logs the requests of a connection. Returns whether it has ended without an error.
+pub(crate) async fn serve_requests<F>(
+    context: &Context,
+    socket: Socket,
+    client: IpAddr,
+    forward: impl Fn(Request<Incoming>, AccessRecord) -> F,
+) -> bool
+where
+    F: Future<Output = Result<Response<ResponseBody>, Rejection>> + Send + 'static,
+{
     let activity = ConnectionActivity::new();
     let service = service_fn(|request| {
-        let (session, active) = (session.clone(), activity.begin());
+        let (record, active) = (context.access_log.begin(client), activity.begin());
+        describe(&record, &request);
+        let forwarding = forward(request, record.clone());
         async move {
-            let response = session.forward(request).await.unwrap_or_else(Rejection::into_response);
+            let response = forwarding.await.unwrap_or_else(Rejection::into_response);
+            record.add("RESPONSE_CODE", response.status().as_u16().into());
+            record.set_headers("RESP", response.headers());
             Ok::<_, Infallible>(active.until_end_of(response))
         }
     });
@@ -89,7 +118,7 @@ pub(crate) async fn serve(port: Arc<impl HttpPort>, socket: Socket, client: IpAd
     builder.http2().max_header_list_size(HEAD_LEN_MAX);
     let mut connection =
         pin!(builder.serve_connection_with_upgrades(TokioIo::new(socket), service));
-    let stopping = &session.port.context().stopping;
+    let stopping = &context.stopping;
     let serving = async {
         if let Some(outcome) = stopping.run_until_cancelled(connection.as_mut()).await {
             return outcome;
@@ -97,13 +126,18 @@ pub(crate) async fn serve(port: Arc<impl HttpPort>, socket: Socket, client: IpAd
         connection.as_mut().graceful_shutdown();
         connection.await
     };
-    let Some(outcome) = activity.unless_idle(HEAD_TIMEOUT, serving).await else { return };
-    let tunnel = session.tunnel.lock().take();
-    match (outcome, tunnel) {
-        (Ok(()), Some(tunnel)) => tunnel.await,
-        (Ok(()), None) => {}
-        (Err(error), _) => debug!(%client, %error, "HTTP connection failed"),
-    }
+    let outcome = activity.unless_idle(HEAD_TIMEOUT, serving).await;
+    outcome.is_some_and(|it| {
+        it.inspect_err(|error| debug!(%client, %error, "HTTP connection failed")).is_ok()
+    })
+}
+
+fn describe(record: &AccessRecord, request: &Request<Incoming>) {
+    record.set(SERVICE, "-");
+    record.set("PROTOCOL", format_args!("{:?}", request.version()));
+    record.set("REQ(:METHOD)", request.method());
+    record.set("REQ(:PATH)", request.uri().path_and_query().map_or("", |it| it.as_str()));
+    record.set_headers("REQ", request.headers());
 }
 
 /// The port of a sidecar for one upstream.
@@ -123,6 +157,7 @@ impl<P: HttpPort> Session<P> {
     async fn forward(
         &self,
         request: Request<Incoming>,
+        record: &AccessRecord,
     ) -> Result<Response<ResponseBody>, Rejection> {
         let (mut head, body) = request.into_parts();
         if head.method == Method::CONNECT {
@@ -131,20 +166,27 @@ impl<P: HttpPort> Session<P> {
                 "CONNECT is not supported".into(),
             ));
         }
+        if headers::has_other_coding(&head.headers) {
+            return Err(Rejection(StatusCode::NOT_IMPLEMENTED, OTHER_CODING.to_owned()));
+        }
         let invalid = |text: &str| Rejection(StatusCode::BAD_REQUEST, text.to_owned());
         let authority =
             headers::authority(&head).ok_or_else(|| invalid("expected one valid host"))?;
+        record.set("REQ(:AUTHORITY)", &authority);
         let (upstream, changes) = self.port.upstream(&authority)?;
+        record.set(SERVICE, &upstream.plan.chain.service);
         let upgrade = headers::requested_upgrade(&head).zip(head.extensions.remove::<OnUpgrade>());
         let origin = RequestOrigin {
             authority: &authority,
             outsider: P::IS_INGRESS.then_some(self.client),
             upgrade: upgrade.as_ref().map(|(protocol, _)| protocol),
             headers: &changes,
+            record,
         };
         match http_router::send(&upstream, Request::from_parts(head, body), origin).await {
-            Ok((response, lease)) => {
-                self.respond(response, lease, upgrade.map(|(_, client)| client))
+            Ok((response, lease, timer)) => {
+                record.set(INSTANCE, &lease.member.endpoint().addr);
+                self.respond(response, lease, timer, upgrade.map(|(_, client)| client))
             }
             Err(error) => {
                 let (context, service) = (self.port.context(), &upstream.plan.chain.service);
@@ -153,6 +195,7 @@ impl<P: HttpPort> Session<P> {
                 } else {
                     context.record_unknown_name(authority.host(), self.client);
                 }
+                record.set(FAILURE, error.reason());
                 Err(Rejection::of(service, &error))
             }
         }
@@ -161,34 +204,46 @@ impl<P: HttpPort> Session<P> {
     fn respond(
         &self,
         mut response: Response<Incoming>,
-        lease: Lease,
+        lease: RequestLease,
+        timer: Arc<StreamTimer>,
         client: Option<OnUpgrade>,
     ) -> Result<Response<ResponseBody>, Rejection> {
-        let protocol = response.headers().get(UPGRADE).cloned();
-        headers::remove_hop_by_hop(response.headers_mut());
-        *response.version_mut() = Version::HTTP_11;
+        prepare_response(&mut response)?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            // The closure keeps the lease as long as the body.
-            let keep_lease = move |error| (&lease, error).1;
-            return Ok(response.map(|body| body.map_err(keep_lease).boxed()));
+            return Ok(response.map(|body| timer.response(body, lease).boxed()));
         }
-        let Some((client, protocol)) = client.zip(protocol) else {
+        let Some(client) = client.filter(|_| response.headers().contains_key(UPGRADE)) else {
             return Err(Rejection(StatusCode::BAD_GATEWAY, "unexpected upgrade".to_owned()));
         };
-        headers::set_upgrade(response.headers_mut(), protocol);
         let server = upgrade::on(&mut response);
         *self.tunnel.lock() = Some(Box::pin(async move {
             if let Ok((client, server)) = tokio::try_join!(client, server) {
-                lease.forward(TokioIo::new(client), TokioIo::new(server)).await;
+                lease.member.forward(TokioIo::new(client), TokioIo::new(server)).await;
             }
         }));
-        Ok(response.map(BodyExt::boxed))
+        Ok(response.map(|body| timer.response(body, ()).boxed()))
     }
+}
+
+/// Rewrites the head of the response of an instance for the client.
+pub(crate) fn prepare_response(response: &mut Response<Incoming>) -> Result<(), Rejection> {
+    if headers::has_other_coding(response.headers()) {
+        return Err(Rejection(StatusCode::BAD_GATEWAY, OTHER_CODING.to_owned()));
+    }
+    let names_protocol = [StatusCode::SWITCHING_PROTOCOLS, StatusCode::UPGRADE_REQUIRED]
+        .contains(&response.status());
+    let protocol = response.headers().get(UPGRADE).filter(|_| names_protocol).cloned();
+    headers::remove_hop_by_hop(response.headers_mut());
+    *response.version_mut() = Version::HTTP_11;
+    if let Some(protocol) = protocol {
+        headers::set_upgrade(response.headers_mut(), protocol);
+    }
+    Ok(())
 }
 
 impl Rejection {
     /// Clients may be outside of the mesh: the details are only in the log.
-    fn of(service: &str, error: &ConnectionError) -> Self {
+    pub(crate) fn of(service: &str, error: &ConnectionError) -> Self {
         let (status, reason) = match error {
             ConnectionError::Denied | ConnectionError::SourceDenied(_) => {
                 (StatusCode::FORBIDDEN, "denied by an intention")

@@ -13,8 +13,14 @@ use tokio::{io::AsyncWriteExt, time::timeout};
 use tracing::{debug, info};
 
 use crate::{
-    context::Context, credentials::Credentials, dialer::Admission, error::ConnectionError,
-    member::Member, pool::Pool, socket::Socket,
+    access_log::{FAILURE, INSTANCE, SERVICE},
+    context::Context,
+    credentials::Credentials,
+    dialer::Admission,
+    error::ConnectionError,
+    member::Member,
+    pool::Pool,
+    socket::Socket,
 };
 
 /// Default time for a client to complete its handshake, as in Consul.
@@ -48,6 +54,7 @@ impl Inbound {
     }
 
     pub(crate) async fn serve(self: Arc<Self>, socket: Socket, addr: IpAddr) {
+        let record = socket.record.clone();
         // Boxed, so that open connections do not keep the memory of their handshakes.
         let Admitted { source, client, server, member } = match Box::pin(self.admit(socket)).await {
             Ok(admitted) => admitted,
@@ -55,8 +62,14 @@ impl Inbound {
             Err(error @ ConnectionError::Handshake(_)) => {
                 return debug!(client = %addr, %error, "connection ended during the handshake");
             }
-            Err(error) => return self.context.record_failure(&self.service, addr, &error),
+            Err(error) => {
+                record.set(SERVICE, &self.service);
+                record.set(FAILURE, error.reason());
+                return self.context.record_failure(&self.service, addr, &error);
+            }
         };
+        record.set(SERVICE, &self.service);
+        record.set(INSTANCE, &member.endpoint.addr);
         tokio::select! {
             biased;
             () = self.denied(&source) => {
@@ -70,6 +83,7 @@ impl Inbound {
     }
 
     async fn admit(&self, mut socket: Socket) -> Result<Admitted, ConnectionError> {
+        let record = socket.record.clone();
         let handshake = async {
             if !self.pool.has_available() {
                 // A mesh gateway can only turn to another instance before the handshake.
@@ -85,6 +99,7 @@ impl Inbound {
         let handshake = timeout(self.handshake_timeout, handshake).await;
         let ((mut client, source, protocol), rules) =
             handshake.map_err(|_| ConnectionError::Handshake("timeout".to_owned()))??;
+        record.set("DOWNSTREAM_PEER_URI_SAN", &source);
         let source = source.service;
         let outcome = if rules.allows(&source) {
             self.connect().await
@@ -131,5 +146,7 @@ impl Inbound {
 pub(crate) async fn requested_name(socket: &mut Socket, client: IpAddr) -> Option<String> {
     let name = timeout(HANDSHAKE_TIMEOUT, socket.peek_server_name()).await;
     let name = name.unwrap_or_else(|elapsed| Err(elapsed.into()));
-    name.inspect_err(|error| debug!(%client, %error, "connection ended before the handshake")).ok()
+    name.inspect(|name| socket.record.set("REQUESTED_SERVER_NAME", name))
+        .inspect_err(|error| debug!(%client, %error, "connection ended before the handshake"))
+        .ok()
 }

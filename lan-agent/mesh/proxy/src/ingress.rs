@@ -17,7 +17,7 @@ use api::{
 };
 use discovery::{
     chain::ChainQuery,
-    ingress_ports::{self, IngressPort, Target},
+    ingress_ports::{self, IngressListener, IngressPort, Target},
     records::watch_entry,
     registrar::OwnService,
     watch::Watched,
@@ -31,6 +31,7 @@ use crate::{
     error::ProxyError,
     frontend::Frontend,
     http_session::{self, HttpPort, Rejection},
+    ingress_tls,
     listener::handler,
     pool_cache::PoolCache,
     source::Source,
@@ -57,7 +58,7 @@ pub struct IngressConfig {
 
 struct Ingress {
     source: Arc<Source>,
-    ports: Watched<IngressPorts>,
+    ports: Watched<BTreeMap<SocketAddr, IngressListener>>,
     domain: String,
     gateway_mode: Option<GatewayMode>,
     http_upstreams: PoolCache<UpstreamPlan, ChainUpstream>,
@@ -77,7 +78,8 @@ pub(crate) async fn run(
             ports.map(|(port, served)| ((entry_ip, port).into(), served)).collect()
         })
     } else {
-        Watched::fixed(ports)
+        let plain = |served| IngressListener { served, tls: None, upstreams: BTreeMap::new() };
+        Watched::fixed(ports.into_iter().map(|(addr, served)| (addr, plain(served))).collect())
     };
     let proxy = register_as.clone().unwrap_or_else(|| context.unique_id(&service));
     let ingress = Arc::new(Ingress {
@@ -91,11 +93,10 @@ pub(crate) async fn run(
     loop {
         let (wanted, _) = (ports.latest().await, defaults.latest().await);
         let mut former = std::mem::take(&mut tcp_upstreams);
-        frontend.public.update(wanted.iter().map(|(addr, port)| match port {
-            IngressPort::Http(_) => (
-                *addr,
-                handler(Arc::new(IngressHttpPort(ingress.clone(), *addr)), http_session::serve),
-            ),
+        let mut serve = |addr, port: &IngressPort| match port {
+            IngressPort::Http(_) => {
+                handler(Arc::new(IngressHttpPort(ingress.clone(), addr)), http_session::serve)
+            }
             IngressPort::Tcp(service) => {
                 let plan = ingress
                     .plan(Target { service: service.clone(), dc: None }, Some(Protocol::Tcp));
@@ -104,8 +105,11 @@ pub(crate) async fn run(
                         .remove(plan)
                         .unwrap_or_else(|| ChainUpstream::new(&ingress.source, plan.clone()))
                 });
-                (*addr, handler(upstream.clone(), ChainUpstream::serve_tcp))
+                handler(upstream.clone(), ChainUpstream::serve_tcp)
             }
+        };
+        frontend.public.update(wanted.iter().map(|(addr, listener)| {
+            (*addr, ingress_tls::secure(&ingress.source, listener, serve(*addr, &listener.served)))
         }))?;
         drop(former);
         let own = register_as.as_ref().zip(wanted.keys().next());
@@ -145,7 +149,7 @@ impl HttpPort for IngressHttpPort {
     ) -> Result<(Arc<ChainUpstream>, HeaderChanges), Rejection> {
         let Self(ingress, addr) = &**self;
         let ports = ingress.ports.current().unwrap_or_default();
-        let found = match ports.get(addr) {
+        let found = match ports.get(addr).map(|listener| &listener.served) {
             Some(IngressPort::Http(routes)) => {
                 routes.resolve(host.host(), &ingress.domain).zip(Some(routes))
             }
@@ -155,7 +159,10 @@ impl HttpPort for IngressHttpPort {
             self.context().metrics.failures.with(["", "unknown_name"]).increment(1);
             return Err(Rejection(StatusCode::NOT_FOUND, format!("no route for the host {host}")));
         };
-        let changes = routes.headers_of(&target.service).cloned().unwrap_or_default();
+        let mut changes = routes.headers_of(&target.service).cloned().unwrap_or_default();
+        if ports.get(addr).is_some_and(|listener| listener.tls.is_some()) {
+            changes.request_headers.set.insert("x-forwarded-proto".into(), "https".into());
+        }
         let plan = ingress.plan(target, None);
         let upstream =
             ingress.http_upstreams.get(&plan, || ChainUpstream::new(&ingress.source, plan.clone()));

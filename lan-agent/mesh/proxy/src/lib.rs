@@ -19,6 +19,7 @@ pub mod mesh_gateway;
 pub mod sidecar;
 pub mod terminating;
 
+mod access_log;
 mod balancer;
 mod chain_upstream;
 mod context;
@@ -26,6 +27,7 @@ mod copy;
 mod credentials;
 mod dialer;
 mod error;
+mod exposed;
 mod frontend;
 mod http_body;
 mod http_exchange;
@@ -33,6 +35,7 @@ mod http_headers;
 mod http_router;
 mod http_session;
 mod inbound;
+mod ingress_tls;
 mod listener;
 mod member;
 mod metrics;
@@ -46,7 +49,9 @@ mod usage;
 
 use std::{net::SocketAddr, sync::Arc};
 
+use api::config_entry::{GLOBAL, PROXY_DEFAULTS};
 use client::AgentConnection;
+use discovery::records::watch_entry;
 use lan_agent::telemetry::MetricsRegistry;
 use tokio_util::sync::CancellationToken;
 
@@ -87,6 +92,8 @@ pub struct ProxyConfig {
 pub async fn run(config: ProxyConfig) -> Result<(), ProxyError> {
     let ProxyConfig { role, agent, limits, metrics, seed, ready, stopping } = config;
     let context = Arc::new(Context::new(agent, limits, seed, stopping));
+    // A registration replaces this.
+    context.access_log.follow(watch_entry(&context.agent, PROXY_DEFAULTS, GLOBAL));
     let mut monitoring = Listeners::new(context.clone());
     monitoring
         .update(metrics.map(|(addr, registry)| {

@@ -158,7 +158,8 @@ impl Acceptor {
     }
 
     fn serve(&self, tcp: TcpStream, client: IpAddr) -> impl Future<Output = ()> + use<> {
-        let (context, socket) = (self.context.clone(), Socket::new(tcp));
+        let (context, mut socket) = (self.context.clone(), Socket::new(tcp));
+        socket.record = context.access_log.begin(client);
         let activity = socket.activity();
         let serving = (self.handlers.borrow())(socket, client);
         async move {

@@ -7,6 +7,7 @@
 //! and is finishing them, and the kernel has already closed those of a killed one.
 
 use std::{
+    future::pending,
     io,
     sync::{
         Arc,
@@ -16,7 +17,7 @@ use std::{
 };
 
 use certs::mesh::tls::Destination;
-use discovery::routing::Endpoint;
+use discovery::{instance::InstanceKind, intentions::Rules, routing::Endpoint};
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -24,6 +25,7 @@ use futures::{
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
+    net::UnixStream,
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -52,6 +54,7 @@ pub(crate) struct Member {
     pub(crate) closed: CancellationToken,
     context: Arc<Context>,
     meter: Arc<Meter>,
+    flow: Flow,
     has_left: AtomicBool,
     leases: AtomicUsize,
     failed_at: Mutex<Option<Instant>>,
@@ -71,6 +74,7 @@ impl Member {
             meter: context.usage.meter(&context.metrics, flow, &endpoint.service, &endpoint.dc),
             endpoint,
             closed: CancellationToken::new(),
+            flow: flow.clone(),
             context,
             has_left: AtomicBool::new(false),
             leases: AtomicUsize::new(0),
@@ -79,9 +83,12 @@ impl Member {
         })
     }
 
-    /// Opens a TCP connection. The caller sets the timeout.
+    /// Opens a connection. The caller sets the timeout.
     pub(crate) async fn connect(&self) -> io::Result<Socket> {
         let addr = &self.endpoint.addr;
+        if self.endpoint.kind == InstanceKind::Socket {
+            return UnixStream::connect(&addr.host).await.map(Socket::wrap);
+        }
         Socket::connect(&self.context.resolver, &addr.host, addr.port).await
     }
 
@@ -130,9 +137,10 @@ impl Member {
                 sleep(PROBE_INTERVAL).await;
             }
         };
-        let reason = match timeout(self.context.limits.drain_timeout, unresponsive).await {
-            Ok(()) => "unresponsive",
-            Err(_) => "drained",
+        let reason = tokio::select! {
+            () = unresponsive => "unresponsive",
+            () = self.denied() => "denied",
+            () = sleep(self.context.limits.drain_timeout) => "drained",
         };
         let connections = self.leases.load(Relaxed);
         if connections > 0 {
@@ -141,6 +149,18 @@ impl Member {
             self.context.metrics.closed.with([reason]).increment(connections as u64);
         }
         self.closed.cancel();
+    }
+
+    /// Returns when an intention denies the plain connections of an ingress gateway. No proxy at their
+    /// other end would close them.
+    async fn denied(&self) {
+        let (Flow::Outbound(source), InstanceKind::Plain) = (&self.flow, self.endpoint.kind) else {
+            return pending().await;
+        };
+        let mut rules = Rules::watch(&self.context.agent, &self.endpoint.service);
+        while !rules.latest().await.restricts(&source.service) {
+            rules.changed().await;
+        }
     }
 
     /// Callers at about the same time share a probe.
@@ -173,6 +193,10 @@ async fn probe(context: Arc<Context>, endpoint: Endpoint) -> io::Result<()> {
 }
 
 impl Lease {
+    pub(crate) fn endpoint(&self) -> &Endpoint {
+        &self.0.endpoint
+    }
+
     /// Copies between a client and the member until they close, or the member has been drained.
     pub(crate) async fn forward(
         self,

@@ -18,7 +18,7 @@ use std::{
 use certs::mesh::tls::Destination;
 use discovery::{
     instance::{self, HostPort, InstanceQuery, Scope, Subject},
-    records::{own_or_any, registered_addr, text},
+    records::{mesh_addr, own_or_any, text},
     registrar::OwnService,
     routing,
     subsets::Subsets,
@@ -29,6 +29,7 @@ use tokio::io::AsyncWriteExt;
 use tracing::warn;
 
 use crate::{
+    access_log::{FAILURE, INSTANCE, SERVICE},
     context::Context,
     error::{ConnectionError, ProxyError},
     frontend::Frontend,
@@ -88,13 +89,13 @@ pub(crate) async fn run(
     // Only the registration tells the datacenter without further permissions.
     let starting = |own| OwnService { problem: Some("The gateway is starting."), ..own };
     frontend.registrar.set(own.clone().map(starting).into_iter().collect());
-    let mut registrations = registration::watch(&context.agent, &config.id, KIND).await?;
+    let mut registrations = registration::watch(context, &config.id, KIND).await?;
     let dc = text(&registrations.get().await["Datacenter"]).unwrap_or_default().to_owned();
     let subsets = Subsets::watch(&context.agent).or_after(SUBSETS_TIMEOUT, Subsets::default());
     let gateway =
         Arc::new(MeshGateway { context: context.clone(), dc, subsets, pools: PoolCache::new() });
     loop {
-        let addr = config.bind.or(own_addr).or(registered_addr(&*registrations.latest().await));
+        let addr = config.bind.or(own_addr).or(mesh_addr(&*registrations.latest().await));
         frontend
             .public
             .update(addr.map(|addr| (addr, handler(gateway.clone(), MeshGateway::serve))))?;
@@ -118,6 +119,7 @@ impl MeshGateway {
         let Some(Destination { service, dc, .. }) = Destination::from_server_name(&name) else {
             return self.context.record_unknown_name(&name, client);
         };
+        socket.record.set(SERVICE, service);
         let next = if dc.eq_ignore_ascii_case(&self.dc) {
             let (service, subset) = self.subsets.get().await.split(service);
             // The source has chosen this datacenter, and only accepts its identities.
@@ -136,9 +138,11 @@ impl MeshGateway {
         };
         let hello = socket.take_peeked();
         let dialing = Box::pin(pool.dial(CONNECT_TIMEOUT, |member| greet(member, &hello)));
-        match (dialing.await, &next) {
+        let dialed = dialing.await.inspect_err(|error| socket.record.set(FAILURE, error.reason()));
+        match (dialed, &next) {
             (Ok((server, member)), _) => {
                 drop(hello);
+                socket.record.set(INSTANCE, &member.endpoint.addr);
                 member.lease().forward(socket, server).await;
             }
             // Names that clients make up must not become labels of metrics.

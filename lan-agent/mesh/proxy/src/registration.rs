@@ -1,28 +1,40 @@
 //! Follows the registration of a proxy or a gateway.
 
-use discovery::{query::AgentApi, records::watch_registration, watch::Watched};
+use discovery::{
+    defaults::Defaults,
+    records::{represented_service, watch_registration},
+    watch::Watched,
+};
 use serde_json::Value;
 
-use crate::error::ProxyError;
+use crate::{context::Context, error::ProxyError};
 
-/// Waits until the agent has a service, and follows it. The last registration stays if the service is
-/// removed, or replaced by one of another kind.
+/// Waits until the agent has a service, and follows it with its defaults. The last registration stays if
+/// the service is removed, or replaced by one of another kind.
 pub(crate) async fn watch(
-    agent: &AgentApi,
+    context: &Context,
     id: &str,
     kind: &'static str,
 ) -> Result<Watched<Value>, ProxyError> {
-    let mut all = watch_registration(agent, id);
-    if all.get().await["Kind"] != kind {
+    let agent = context.agent.clone();
+    let mut all = watch_registration(&agent, id);
+    let mut registration = all.latest().await;
+    if registration["Kind"] != kind {
         return Err(ProxyError::OtherKind { id: id.to_owned(), expected: kind });
     }
-    Ok(Watched::computed(|publisher| async move {
+    let services = all.clone().map(|it| represented_service(it).to_owned());
+    let defaults = services.switch(move |service| Defaults::watch(&agent, service));
+    let mut defaults = defaults.or_after(crate::source::DEFAULTS_TIMEOUT, Defaults::default());
+    let merged = Watched::computed(|publisher| async move {
         loop {
-            let registration = all.latest().await;
-            if registration["Kind"] == kind {
-                publisher.set(Value::clone(&registration));
+            registration = all.observe().filter(|it| it["Kind"] == kind).unwrap_or(registration);
+            publisher.set_if_different(defaults.latest().await.apply(&registration));
+            tokio::select! {
+                () = all.changed() => {}
+                () = defaults.changed() => {}
             }
-            all.changed().await;
         }
-    }))
+    });
+    context.access_log.follow(merged.clone().map(|it| it["Proxy"].clone()));
+    Ok(merged)
 }

@@ -4,24 +4,24 @@
 //! other proxies ══▶ Inbound ──▶ service ──▶ Upstream ══▶ other proxies
 //! ```
 //!
-//! An upstream with a router or a splitter gets HTTP requests; all others get connections.
+//! An upstream with a router, a splitter or a `RequestTimeout` gets HTTP requests; all others get connections.
 //! The proxy follows its registration. Parts that have not changed keep their state.
 
 pub mod plan;
 
 use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
 
-use api::{catalog::CONNECT_PROXY, gateway_mode::GatewayMode};
+use api::{catalog::CONNECT_PROXY, gateway_mode::GatewayMode, json_record::timeout::NO_TIMEOUT};
 use bytes::Bytes;
 use client::ApiRequest;
 use discovery::{
     chain::ChainQuery,
     defaults::Defaults,
-    instance::{InstanceKind, InstanceQuery},
+    instance::InstanceQuery,
     intentions::Rules,
     records::{UpstreamName, sidecars_of},
     registrar::OwnService,
-    routing::{Endpoint, Endpoints, Routing, SubsetNames},
+    routing::{Routing, SubsetNames},
     watch::{Watched, any_changed},
 };
 use hyper::Method;
@@ -34,11 +34,12 @@ use crate::{
     chain_upstream::{ChainUpstream, UpstreamPlan},
     context::Context,
     error::ProxyError,
+    exposed::ExposedPort,
     frontend::Frontend,
     http_session,
     inbound::Inbound,
     listener::{Handler, handler},
-    pool::{CONNECT_TIMEOUT, Pool},
+    pool::CONNECT_TIMEOUT,
     registration,
     socket::Socket,
     source::Source,
@@ -107,9 +108,12 @@ pub(crate) async fn run(
         let is_locked_out =
             rules.as_mut().and_then(Watched::observe).is_some_and(|it| it.is_locked_out);
         let inbound = sidecar.inbound.clone().filter(|_| !is_locked_out);
-        frontend
-            .public
-            .update(inbound.map(|(it, inbound)| (it.addr, handler(inbound, Inbound::serve))))?;
+        let exposed = inbound.iter().flat_map(|(it, _)| &it.exposed).map(|(addr, paths)| {
+            (*addr, handler(ExposedPort::new(&sidecar.source, paths), ExposedPort::serve))
+        });
+        let public =
+            inbound.iter().map(|(it, inbound)| (it.addr, handler(inbound.clone(), Inbound::serve)));
+        frontend.public.update(public.chain(exposed))?;
         let problem = is_locked_out.then_some("The token may not read the intentions.");
         let own = own_services.iter().map(|own| OwnService { problem, ..own.clone() });
         frontend.registrar.set(own.collect());
@@ -159,22 +163,13 @@ impl Sidecar {
     async fn update_inbound(&mut self, wanted: Option<&PublicListener>) {
         self.inbound.take_if(|(listener, _)| Some(&*listener) != wanted);
         let (Some(listener), None) = (wanted, &self.inbound) else { return };
-        let Source { context, reporter, credentials, dc, .. } = &*self.source;
-        let endpoint = Endpoint {
-            addr: listener.service_addr.clone(),
-            service: reporter.service.clone(),
-            dc: dc.to_string(),
-            kind: InstanceKind::Plain,
-            is_gateway: false,
-            subset: String::new(),
-        };
-        let endpoints = Watched::fixed(Endpoints::from([(endpoint, 1)]));
+        let Source { context, reporter, credentials, .. } = &*self.source;
         let inbound = Inbound {
             context: context.clone(),
             service: reporter.service.clone(),
             credentials: credentials.clone(),
-            rules: Rules::watch(&context.agent, &reporter.service),
-            pool: Pool::new(context, Flow::Inbound(reporter.clone()), endpoints),
+            rules: Rules::watch_own(&context.agent, &reporter.service),
+            pool: self.source.local_pool(Flow::Inbound(reporter.clone()), listener.target.clone()),
             connector: None,
             handshake_timeout: listener.handshake_timeout,
             connect_timeout: listener.connect_timeout,
@@ -185,7 +180,10 @@ impl Sidecar {
 }
 
 async fn serve_upstream(upstream: Arc<ChainUpstream>, socket: Socket, client: IpAddr) {
-    if upstream.targets().await.chain.is_routed {
+    let chain = upstream.targets().await.chain.clone();
+    let is_timed =
+        chain.routes.iter().any(|it| it.request_timeout().is_some_and(|it| it != NO_TIMEOUT));
+    if chain.is_routed || (chain.protocol.is_http() && is_timed) {
         // Boxed, so that TCP connections do not have room for it.
         Box::pin(http_session::serve(upstream, socket, client)).await;
     } else {
@@ -213,7 +211,7 @@ async fn watch_plan(
     context: &Context,
     id: String,
 ) -> Result<(String, Watched<SidecarPlan>), ProxyError> {
-    let registration = registration::watch(&context.agent, &id, CONNECT_PROXY).await?;
+    let registration = registration::watch(context, &id, CONNECT_PROXY).await?;
     Ok((id, registration.map(SidecarPlan::from_registration)))
 }
 

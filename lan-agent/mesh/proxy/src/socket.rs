@@ -1,4 +1,4 @@
-//! TCP sockets of a proxy.
+//! The sockets of a proxy.
 //!
 //! TLS reads 4 KiB at a time, which would be four system calls for each record. A socket therefore
 //! can read ahead. Its buffer exists only while it holds data, so that idle connections stay small.
@@ -16,12 +16,16 @@ use std::{
 };
 
 use certs::{initial::server_name_in_records, resolver::HostResolver};
+use client::exchange::IoStream;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpSocket, TcpStream},
     time::sleep,
 };
+use tokio_util::either::Either;
+
+use crate::access_log::{AccessRecord, RECEIVED, SENT};
 
 /// Four TLS records. Larger buffers no longer fit into the cache of the processor.
 pub(crate) const BUFFER_LEN: usize = 64 << 10;
@@ -42,7 +46,9 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 const IDLE_CHECKS: u32 = 8;
 
 pub(crate) struct Socket {
-    tcp: TcpStream,
+    /// The second kind is a Unix socket, or TLS of an ingress gateway.
+    stream: Either<TcpStream, Box<dyn IoStream>>,
+    pub(crate) record: AccessRecord,
     /// Received bytes, of which the first `consumed` have been read.
     buffer: Vec<u8>,
     consumed: usize,
@@ -57,6 +63,9 @@ pub(crate) struct Activity(Arc<AtomicBool>);
 pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = open(addr)?;
     socket.set_reuseaddr(true)?;
+    if addr.is_ipv6() {
+        SockRef::from(&socket).set_only_v6(false)?;
+    }
     socket.bind(addr)?;
     socket.listen(BACKLOG)
 }
@@ -71,8 +80,16 @@ fn open(addr: SocketAddr) -> io::Result<TcpSocket> {
 
 impl Socket {
     pub(crate) fn new(tcp: TcpStream) -> Self {
-        let activity = Activity::default();
-        Self { tcp, buffer: Vec::new(), consumed: 0, reads_ahead: false, activity }
+        Self::of(Either::Left(tcp))
+    }
+
+    pub(crate) fn wrap(stream: impl IoStream) -> Self {
+        Self::of(Either::Right(Box::new(stream)))
+    }
+
+    fn of(stream: Either<TcpStream, Box<dyn IoStream>>) -> Self {
+        let (activity, record) = (Activity::default(), AccessRecord::default());
+        Self { stream, record, buffer: Vec::new(), consumed: 0, reads_ahead: false, activity }
     }
 
     /// Connects to the first address of a host that accepts. The caller sets the timeout.
@@ -102,9 +119,12 @@ impl Socket {
     /// Waits for more bytes, which the next read returns. Fails if the peer has closed.
     pub(crate) async fn peek(&mut self) -> io::Result<()> {
         self.buffer.reserve(HANDSHAKE_LEN);
-        match self.tcp.read_buf(&mut self.buffer).await? {
+        match self.stream.read_buf(&mut self.buffer).await? {
             0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer")),
-            _ => Ok(()),
+            len => {
+                self.record.add(RECEIVED, len);
+                Ok(())
+            }
         }
     }
 
@@ -148,14 +168,17 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { tcp, buffer, consumed, reads_ahead, activity } = self.get_mut();
+        let Self { stream, record, buffer, consumed, reads_ahead, activity } = self.get_mut();
         if buffer.is_empty() {
-            if !*reads_ahead {
-                return activity.record(Pin::new(tcp).poll_read(cx, out));
-            }
+            let (Either::Left(tcp), true) = (&mut *stream, *reads_ahead) else {
+                let before = out.filled().len();
+                let read = activity.record(Pin::new(stream).poll_read(cx, out));
+                return read.map_ok(|()| record.add(RECEIVED, out.filled().len() - before));
+            };
             ready!(tcp.poll_read_ready(cx))?;
             let mut received = Vec::with_capacity(BUFFER_LEN);
             ready!(activity.record(pin!(tcp.read_buf(&mut received)).poll(cx)))?;
+            record.add(RECEIVED, received.len());
             *buffer = received;
         }
         let len = out.remaining().min(buffer.len() - *consumed);
@@ -174,8 +197,9 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Self { tcp, activity, .. } = self.get_mut();
-        activity.record(Pin::new(tcp).poll_write(cx, bytes))
+        let Self { stream, record, activity, .. } = self.get_mut();
+        let written = activity.record(Pin::new(stream).poll_write(cx, bytes));
+        written.map(|it| it.inspect(|len| record.add(SENT, *len)))
     }
 
     fn poll_write_vectored(
@@ -183,20 +207,21 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let Self { tcp, activity, .. } = self.get_mut();
-        activity.record(Pin::new(tcp).poll_write_vectored(cx, parts))
+        let Self { stream, record, activity, .. } = self.get_mut();
+        let written = activity.record(Pin::new(stream).poll_write_vectored(cx, parts));
+        written.map(|it| it.inspect(|len| record.add(SENT, *len)))
     }
 
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().tcp).poll_shutdown(cx)
+        Pin::new(&mut self.get_mut().stream).poll_shutdown(cx)
     }
 }
 

@@ -2,7 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use discovery::{defaults::Defaults, routing::Endpoints, watch::Watched};
+use discovery::{
+    defaults::Defaults,
+    instance::{HostPort, InstanceKind},
+    records::LocalTarget,
+    routing::{Endpoint, Endpoints},
+    watch::Watched,
+};
 use topology::Datacenter;
 
 use crate::{
@@ -14,7 +20,7 @@ use crate::{
 };
 
 /// How long the start waits for the defaults. The servers may be away.
-const DEFAULTS_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const DEFAULTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Source {
     pub(crate) context: Arc<Context>,
@@ -32,6 +38,28 @@ impl Source {
         let dc = credentials.get().await.identity().dc.clone();
         let defaults = defaults.or_after(DEFAULTS_TIMEOUT, Defaults::default());
         Arc::new(Self { context: context.clone(), reporter, credentials, defaults, dc })
+    }
+
+    /// Returns a pool with the service of this sidecar.
+    pub(crate) fn local_pool(&self, flow: Flow, target: LocalTarget) -> Pool {
+        let found = match target {
+            LocalTarget::Tcp(addr) => Some((addr, InstanceKind::Plain)),
+            LocalTarget::Socket(host) => Some((HostPort { host, port: 0 }, InstanceKind::Socket)),
+            LocalTarget::None => None,
+        };
+        let endpoint = found.map(|(addr, kind)| Endpoint {
+            addr,
+            service: self.reporter.service.clone(),
+            dc: self.dc.to_string(),
+            kind,
+            is_gateway: false,
+            subset: String::new(),
+        });
+        Pool::new(
+            &self.context,
+            flow,
+            Watched::fixed(endpoint.map(|it| (it, 1)).into_iter().collect()),
+        )
     }
 
     pub(crate) fn upstream(&self, name: &str, endpoints: Watched<Endpoints>) -> Upstream {

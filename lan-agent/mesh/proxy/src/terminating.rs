@@ -18,14 +18,16 @@ use certs::{
     store::WallClock,
 };
 use discovery::{
-    instance::{InstanceQuery, Scope, Subject},
+    instance::{InstanceQuery, Subject},
     intentions::Rules,
-    links::{Link, parse_links},
-    records::{own_or_any, watch_entry},
+    links::Link,
+    records::own_or_any,
     registrar::OwnService,
     routing,
+    subsets::Subsets,
     watch::{Watched, any_changed},
 };
+use serde_json::json;
 use tracing::error;
 
 use crate::{
@@ -37,14 +39,15 @@ use crate::{
     listener::handler,
     pool::{CONNECT_TIMEOUT, Pool},
     socket::Socket,
+    source::DEFAULTS_TIMEOUT,
     usage::{Flow, Reporter},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TerminatingConfig {
-    /// The name of its registrations and of its configuration entry.
+    /// The name of its registration and of its configuration entry.
     pub service: String,
-    /// The beginning of the IDs of its registrations.
+    /// The ID of its registration.
     pub id: String,
     /// The registered address.
     pub addr: SocketAddr,
@@ -54,15 +57,9 @@ pub struct TerminatingConfig {
     pub links: Vec<String>,
 }
 
-struct Linked {
-    inbound: Arc<Inbound>,
-    /// Missing until certificates and intentions are there.
-    is_healthy: Watched<bool>,
-}
-
 struct TerminatingGateway {
     context: Arc<Context>,
-    /// By the name of the service in lower case.
+    /// By `[SUBSET.]SERVICE` in lower case.
     services: BTreeMap<String, Arc<Inbound>>,
 }
 
@@ -71,90 +68,78 @@ pub(crate) async fn run(
     config: TerminatingConfig,
     frontend: &mut Frontend,
 ) -> Result<Infallible, ProxyError> {
-    let mut links = if config.links.is_empty() {
-        watch_entry(&context.agent, TERMINATING_GATEWAY, &config.service).map(parse_links)
-    } else {
-        let link = |service: &String| Link { service: service.clone(), ..Link::default() };
-        Watched::fixed(config.links.iter().map(link).collect())
-    };
-    let gateway_service =
-        OwnService::new(TERMINATING_GATEWAY, &config.service, &config.id, config.addr);
+    let mut links = Link::watch_all(&context.agent, &config.service, &config.links);
+    let mut subsets = Subsets::watch(&context.agent).or_after(DEFAULTS_TIMEOUT, Subsets::default());
+    let own = OwnService::new(TERMINATING_GATEWAY, &config.service, &config.id, config.addr)
+        .with("Proxy", json!({ "LinkedServices": config.links }));
     let bind = config.bind.unwrap_or(own_or_any(config.addr));
-    let mut linked = BTreeMap::<Link, Linked>::new();
+    let mut linked = BTreeMap::<(Link, InstanceQuery), Arc<Inbound>>::new();
     loop {
-        let wanted = links.latest().await;
-        linked.retain(|link, _| wanted.contains(link));
+        let (wanted, known) = (links.latest().await, subsets.latest().await);
+        let (mut former, mut services) = (std::mem::take(&mut linked), BTreeMap::new());
         for link in wanted.iter() {
-            if !linked.contains_key(link) {
-                let started = Linked::start(context, &config, link).inspect_err(|error| {
-                    error!(service = link.service, %error, "cannot link the service");
-                });
-                linked.extend(started.map(|started| (link.clone(), started)));
+            for (label, query) in known.lookups(Subject::Plain, &link.service) {
+                let key = (link.clone(), query);
+                let Some(inbound) =
+                    former.remove(&key).or_else(|| start(context, &config.id, &key))
+                else {
+                    continue;
+                };
+                let dot = if label.is_empty() { "" } else { "." };
+                services.insert(
+                    format!("{label}{dot}{}", link.service.to_lowercase()),
+                    inbound.clone(),
+                );
+                linked.insert(key, inbound);
             }
         }
-        let services =
-            linked.iter().map(|(link, it)| (link.service.to_lowercase(), it.inbound.clone()));
-        let gateway = TerminatingGateway { context: context.clone(), services: services.collect() };
+        drop(former);
+        let gateway = TerminatingGateway { context: context.clone(), services };
         frontend.public.update([(bind, handler(Arc::new(gateway), TerminatingGateway::serve))])?;
-        let own = linked.iter_mut().filter_map(|(link, it)| {
-            Some(link.proxy(gateway_service.clone(), *it.is_healthy.observe()?))
-        });
-        frontend.registrar.set(own.collect());
+        let mut rules: Vec<_> = linked.values().map(|it| it.rules.clone()).collect();
+        let usable =
+            rules.iter_mut().filter_map(Watched::observe).filter(|it| !it.is_locked_out).count();
+        let problem = (usable == 0 && !wanted.is_empty())
+            .then_some("No service has its certificate and intentions.");
+        frontend.registrar.set(vec![OwnService { problem, ..own.clone() }]);
         frontend.announce_ready();
         tokio::select! {
             () = links.changed() => {}
-            () = any_changed(linked.values_mut().map(|it| &mut it.is_healthy).collect()) => {}
+            () = subsets.changed() => {}
+            () = any_changed(rules.iter_mut().collect()) => {}
         }
     }
 }
 
-impl Linked {
-    fn start(
-        context: &Arc<Context>,
-        config: &TerminatingConfig,
-        link: &Link,
-    ) -> Result<Self, CertError> {
-        let service = &link.service;
-        let mut endpoints = InstanceQuery::new(Subject::Plain, service, Scope::Local)
-            .watch(&context.agent)
-            .map(|instances| routing::direct(instances, |instance| &instance.addr));
-        let reporter = Reporter { proxy: link.proxy_id(&config.id), service: service.clone() };
-        let inbound = Arc::new(Inbound {
-            context: context.clone(),
-            service: service.clone(),
-            connector: connector(link)?,
-            credentials: credentials::watch(context, service),
-            rules: Rules::watch(&context.agent, service),
-            pool: Pool::new(context, Flow::Inbound(reporter), endpoints.clone()),
-            handshake_timeout: HANDSHAKE_TIMEOUT,
-            connect_timeout: CONNECT_TIMEOUT,
-        });
-        let loading = inbound.clone();
-        let is_healthy = Watched::computed(|publisher| async move {
-            loading.ready().await;
-            let mut rules = loading.rules.clone();
-            loop {
-                let has_instances = !endpoints.latest().await.is_empty();
-                publisher.set_if_different(has_instances && !rules.latest().await.is_locked_out);
-                tokio::select! {
-                    () = endpoints.changed() => {}
-                    () = rules.changed() => {}
-                }
-            }
-        });
-        Ok(Self { inbound, is_healthy })
-    }
+fn start(
+    context: &Arc<Context>,
+    gateway_id: &str,
+    (link, query): &(Link, InstanceQuery),
+) -> Option<Arc<Inbound>> {
+    let service = &link.service;
+    let connector = connector(link)
+        .inspect_err(|error| error!(service, %error, "cannot link the service"))
+        .ok()?;
+    let endpoints = query
+        .watch(&context.agent)
+        .map(|instances| routing::direct(instances, |instance| &instance.addr));
+    let reporter = Reporter { proxy: format!("{gateway_id}-{service}"), service: service.clone() };
+    Some(Arc::new(Inbound {
+        context: context.clone(),
+        service: service.clone(),
+        connector,
+        credentials: credentials::watch(context, service),
+        rules: Rules::watch_own(&context.agent, service),
+        pool: Pool::new(context, Flow::Inbound(reporter), endpoints),
+        handshake_timeout: HANDSHAKE_TIMEOUT,
+        connect_timeout: CONNECT_TIMEOUT,
+    }))
 }
 
 impl TerminatingGateway {
     async fn serve(self: Arc<Self>, mut socket: Socket, client: IpAddr) {
         let Some(name) = requested_name(&mut socket, client).await else { return };
-        let linked =
-            Destination::from_server_name(&name).and_then(|Destination { service, .. }| {
-                let without_subset = || self.services.get(service.split_once('.')?.1);
-                self.services.get(service).or_else(without_subset)
-            });
-        match linked {
+        match Destination::from_server_name(&name).and_then(|it| self.services.get(it.service)) {
             Some(inbound) => inbound.clone().serve(socket, client).await,
             None => self.context.record_unknown_name(&name, client),
         }

@@ -13,7 +13,7 @@ use api::{
         mesh::MeshRead,
     },
 };
-use discovery::source::{Change, HealthRead, Read, Refusal, Reply, Source, WAIT};
+use discovery::source::{HealthRead, Read, Refusal, Reply, Source, WAIT};
 use futures::future::BoxFuture;
 use lan_agent::{
     Agent,
@@ -54,21 +54,6 @@ impl Source for AgentSource {
             let version = Some(meta.index).filter(|index| *index > 0);
             let default_intention = self.agent.config.default_intention;
             Ok(Reply { body, version, is_filtered: meta.filtered, default_intention })
-        })
-    }
-
-    fn change(&mut self, change: Change) -> BoxFuture<'_, anyhow::Result<()>> {
-        let Self { agent, token } = self;
-        Box::pin(async move {
-            Ok(match change {
-                Change::Register(service) => {
-                    agent.register_service(&service, token.clone(), false).await
-                }
-                Change::Deregister(id) => agent.deregister_service(id.into(), token).await,
-                Change::Report { check, status, output } => {
-                    agent.report_check(check.into(), status, output, token).await
-                }
-            }?)
         })
     }
 }
@@ -114,6 +99,10 @@ impl AgentSource {
                     ),
                 )
             }
+            Read::GatewayServices(name) => (
+                None,
+                lookup(LookupSubject::GatewayServices(name.as_str().into()), Selection::default()),
+            ),
             Read::MeshServices => (
                 None,
                 lookup(LookupSubject::Services, Selection { connect: true, ..Default::default() }),

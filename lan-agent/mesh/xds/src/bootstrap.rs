@@ -2,13 +2,10 @@
 //!
 //! The tags of statistics have the names that dashboards for Consul use.
 
-use std::net::SocketAddr;
+use std::{collections::BTreeMap, net::SocketAddr};
 
 use anyhow::{Context, bail};
-use discovery::{
-    defaults::Defaults,
-    records::{list, represented_service, text},
-};
+use discovery::records::{list, represented_service, text};
 use serde_json::{Value, json};
 
 /// A key in the metadata of the node: this file enables internal listeners.
@@ -26,9 +23,10 @@ const CLUSTER_TAGS: [(&str, &str); 3] = [
 ];
 
 pub struct Bootstrap<'a> {
-    /// As in `/v1/agent/service/:id`.
+    /// As in `/v1/agent/service/:id`, with its defaults.
     pub registration: &'a Value,
-    pub defaults: &'a Defaults,
+    /// For variables in the URLs of statistics.
+    pub environment: &'a BTreeMap<String, String>,
     pub agent: AgentAddress,
     pub tls: Option<AgentTrust>,
     pub token: Option<String>,
@@ -64,7 +62,10 @@ impl Bootstrap<'_> {
         clusters.extend(self.scrape_backend.map(|port| {
             static_cluster(PROMETHEUS_CLUSTER, address(([127, 0, 0, 1], port).into()))
         }));
-        let from_stream = json!({ "ads": {}, "resource_api_version": "V3" });
+        clusters.extend(self.objects("envoy_extra_static_clusters_json")?);
+        // Without a timeout, Envoy is not ready before it has its configuration.
+        let from_stream =
+            json!({ "ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s" });
         let access_log = self
             .admin_access_log
             .map(|path| extension("access_loggers.file.v3.FileAccessLog", json!({ "path": path })));
@@ -97,11 +98,41 @@ impl Bootstrap<'_> {
                 topology::duration::parse(interval).context("envoy_stats_flush_interval")?;
             file["stats_flush_interval"] = format!("{}s", interval.as_secs_f64()).into();
         }
+        if let Some(tracing) = self.objects("envoy_tracing_json")?.pop() {
+            file["tracing"] = tracing;
+        }
         Ok(file)
     }
 
+    /// Reads a setting whose text is objects of JSON, separated by commas.
+    fn objects(&self, key: &str) -> anyhow::Result<Vec<Value>> {
+        let setting = self.setting(key);
+        anyhow::ensure!(
+            setting.is_null() || setting.is_string(),
+            "{key}: expected JSON in a string"
+        );
+        let objects = format!("[{}]", text(setting).unwrap_or_default());
+        serde_json::from_str(&objects).with_context(|| format!("{key}: invalid JSON"))
+    }
+
+    /// As in Consul, a URL may be `$VARIABLE`, or contain `${HOST_IP}`.
+    fn expand(&self, url: &str) -> anyhow::Result<String> {
+        let variable = |name: &str| {
+            self.environment
+                .get(name)
+                .with_context(|| format!("the environment variable {name} is not set"))
+        };
+        match url.strip_prefix('$') {
+            Some(name) => variable(name.trim_matches(['{', '}'])).cloned(),
+            None if url.contains("${HOST_IP}") => {
+                Ok(url.replace("${HOST_IP}", variable("HOST_IP")?))
+            }
+            None => Ok(url.to_owned()),
+        }
+    }
+
     fn setting(&self, key: &str) -> &Value {
-        self.defaults.config(&self.registration["Proxy"], key)
+        &self.registration["Proxy"]["Config"][key]
     }
 
     fn agent_cluster(&self) -> Value {
@@ -163,7 +194,10 @@ impl Bootstrap<'_> {
             });
             addr.transpose()
         };
-        let route = |condition: &str, path: &str, cluster: &str, rewritten: &str| json!({ "match": { condition: path }, "route": { "cluster": cluster, "prefix_rewrite": rewritten } });
+        // The admin interface only changes something for this method.
+        let no_change =
+            json!({ "name": ":method", "string_match": { "exact": "POST" }, "invert_match": true });
+        let route = |condition: &str, path: &str, cluster: &str, rewritten: &str| json!({ "match": { condition: path, "headers": [no_change] }, "route": { "cluster": cluster, "prefix_rewrite": rewritten } });
         let backend =
             if self.scrape_backend.is_some() { PROMETHEUS_CLUSTER } else { ADMIN_CLUSTER };
         let pages = [
@@ -180,7 +214,7 @@ impl Bootstrap<'_> {
             (
                 "metrics",
                 configured("envoy_stats_bind_addr")?,
-                route("path", "/stats", ADMIN_CLUSTER, "/stats"),
+                route("path_separated_prefix", "/stats", ADMIN_CLUSTER, "/stats"),
             ),
         ];
         Ok(pages
@@ -223,12 +257,15 @@ impl Bootstrap<'_> {
             ("envoy_dogstatsd_url", "dog_statsd", "DogStatsdSink"),
         ] {
             let Some(url) = text(self.setting(key)) else { continue };
-            let address =
-                match (url.strip_prefix("udp://").map(str::parse), url.strip_prefix("unix://")) {
-                    (Some(Ok(addr)), _) => address(addr),
-                    (_, Some(path)) => json!({ "pipe": { "path": path } }),
-                    _ => bail!("{key}: {url:?} is not of the form udp://IP:port or unix://path"),
-                };
+            let expanded = self.expand(url).context(key)?;
+            let address = match (
+                expanded.strip_prefix("udp://").map(str::parse),
+                expanded.strip_prefix("unix://"),
+            ) {
+                (Some(Ok(addr)), _) => address(addr),
+                (_, Some(path)) => json!({ "pipe": { "path": path } }),
+                _ => bail!("{key}: {url:?} is not of the form udp://IP:port or unix://path"),
+            };
             let config = json!({ "@type": format!("type.googleapis.com/envoy.config.metrics.v3.{message}"), "address": address });
             sinks.push(
                 json!({ "name": format!("envoy.stat_sinks.{name}"), "typed_config": config }),
@@ -259,6 +296,7 @@ fn page_listener(name: &str, addr: SocketAddr, route: Value) -> Value {
         "stat_prefix": format!("envoy_{name}"),
         "common_http_protocol_options": { "idle_timeout": timeout },
         "request_headers_timeout": timeout,
+        "normalize_path": true,
         "route_config": { "virtual_hosts": [{ "name": name, "domains": ["*"], "routes": [route] }] },
         "http_filters": [extension("filters.http.router.v3.Router", json!({}))],
     });

@@ -14,6 +14,7 @@ mod mesh_gateway;
 mod sidecar;
 mod terminating;
 
+mod access_log;
 mod allowed_sources;
 mod cluster;
 mod endpoints;
@@ -33,12 +34,13 @@ use std::{
 
 use api::{
     catalog::{CONNECT_PROXY, MESH_GATEWAY},
-    config_entry::{INGRESS_GATEWAY, TERMINATING_GATEWAY},
+    config_entry::{
+        INGRESS_GATEWAY, TERMINATING_GATEWAY, access_logs::AccessLogs, mesh::MeshSettings,
+    },
 };
 use discovery::{
     defaults::Defaults,
     records::{represented_service, text},
-    registrar::OwnService,
     watch::{Publisher, Watched},
 };
 use serde_json::Value;
@@ -62,8 +64,6 @@ pub(crate) struct ProxyConfig {
     pub(crate) snapshot: Snapshot,
     /// See [`unsupported`].
     pub(crate) unsupported: Vec<String>,
-    /// What the agent registers while Envoy is connected.
-    pub(crate) own_services: Vec<OwnService>,
 }
 
 /// The state of a proxy between builds.
@@ -82,8 +82,11 @@ struct Proxy {
 struct Builder<'a> {
     proxy: &'a mut Proxy,
     config: &'a mut ProxyConfig,
+    /// With its defaults.
     registration: &'a Value,
     defaults: &'a Defaults,
+    mesh: &'a MeshSettings,
+    access_logs: Option<AccessLogs>,
     /// The identity of the proxy.
     service: &'a str,
     dc: &'a str,
@@ -131,13 +134,19 @@ impl Proxy {
         let Some(registration) = registration else { return config };
         let service = represented_service(&registration);
         let defaults: Option<Arc<Defaults>> = self.inputs.defaults(service);
-        let (Some(roots), Some(defaults)) = (roots, defaults) else { return config };
+        let (Some(roots), Some(defaults), Some(mesh)) = (roots, defaults, self.inputs.mesh())
+        else {
+            return config;
+        };
+        let merged = defaults.apply(&registration);
         config.unsupported = unsupported::settings(&registration, &defaults);
         config.snapshot.add(tls::ROOTS, &tls::roots_secret(&roots), false);
         let builder = Builder {
             proxy: self,
             config: &mut config,
-            registration: &registration,
+            registration: &merged,
+            mesh: &mesh,
+            access_logs: AccessLogs::parse(&merged["Proxy"]["AccessLogs"]).unwrap_or_default(),
             defaults: &defaults,
             service,
             dc: text(&registration["Datacenter"]).unwrap_or_default(),
@@ -151,7 +160,7 @@ impl Proxy {
     }
 }
 
-impl Builder<'_> {
+impl<'a> Builder<'a> {
     fn run(mut self) {
         match text(&self.registration["Kind"]) {
             Some(CONNECT_PROXY) => self.sidecar(),
@@ -170,6 +179,11 @@ impl Builder<'_> {
         self.config.snapshot.is_complete = self.is_complete;
     }
 
+    /// Returns a key of `Proxy.Config`.
+    fn setting(&self, key: &str) -> &'a Value {
+        &self.registration["Proxy"]["Config"][key]
+    }
+
     /// Returns an input without which resources are left out.
     fn require<T>(&mut self, get: impl FnOnce(&mut Inputs) -> Option<T>) -> Option<T> {
         let value = get(&mut self.proxy.inputs);
@@ -179,9 +193,13 @@ impl Builder<'_> {
 
     /// Adds the certificate of a service. Returns `false` if it is missing.
     fn add_leaf(&mut self, service: &str) -> bool {
-        let Some(leaf) = self.require(|inputs| inputs.leaf(service)) else { return false };
-        let secret = tls::leaf_secret(service, &leaf);
+        let secret = self
+            .require(|inputs| Some(tls::leaf_secret(service, (*inputs.leaf(service)?).as_ref()?)));
+        let Some(secret) = secret else { return false };
         self.config.snapshot.add(&secret.name, &secret, false);
         true
     }
 }
+
+#[cfg(test)]
+mod tests;

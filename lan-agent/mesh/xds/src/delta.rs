@@ -11,7 +11,7 @@
 //!   are sent again. It acknowledges a cluster only when it has these endpoints and its secrets.
 //! - A resource is sent whenever Envoy subscribes to it, also after a reconnect.
 //! - The resources of a rejected response are sent again one by one. One that is rejected alone is not
-//!   sent until it changes.
+//!   sent until it changes, or until [`DeltaStream::retry_rejected`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,6 +90,14 @@ impl DeltaStream {
         Some(Rejection { kind, name, reason })
     }
 
+    /// Makes the rejected resources due again. The cause may be gone, such as a port that was in use.
+    pub(crate) fn retry_rejected(&mut self) {
+        for Subscription { rejected, awaited, suspected, .. } in self.kinds.values_mut() {
+            awaited.extend(rejected.iter().cloned());
+            suspected.extend(rejected.iter().cloned());
+        }
+    }
+
     /// Returns what can be sent now, in order.
     pub(crate) fn respond(&mut self, snapshot: &Snapshot) -> Vec<DeltaDiscoveryResponse> {
         let mut responses = Vec::new();
@@ -134,7 +142,7 @@ impl DeltaStream {
     }
 
     /// Tells whether Envoy has accepted all listeners and routes of a snapshot.
-    pub(crate) fn has_listeners_of(&self, snapshot: &Snapshot) -> bool {
+    fn has_listeners_of(&self, snapshot: &Snapshot) -> bool {
         [Listener, Routes].into_iter().all(|kind| {
             let wanted = snapshot.of(kind);
             self.kinds.get(&kind).map_or(wanted.is_empty() && kind == Routes, |it| {

@@ -11,16 +11,16 @@ use std::{
     time::Duration,
 };
 
-use api::config_entry::{INGRESS_GATEWAY, TERMINATING_GATEWAY};
+use api::config_entry::{INGRESS_GATEWAY, mesh::MeshSettings};
 use certs::resolver::HostResolver;
 use discovery::{
     certificates::{Leaf, Roots},
     chain::{Chain, ChainQuery},
-    defaults::Defaults,
-    ingress_ports::{self, IngressPort},
+    defaults::{Defaults, watch_mesh},
+    ingress_ports::{self, IngressListener},
     instance::{self, HostPort, Instance, InstanceQuery},
     intentions::Rules,
-    links::{Link, parse_links},
+    links::Link,
     query::AgentApi,
     records::{watch_entry, watch_registration},
     source::Read,
@@ -32,6 +32,8 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
+use crate::gateway_probes::GatewayProbes;
+
 /// How long a configuration is held back for a value that it needs. Usually takes milliseconds.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -41,6 +43,7 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Inputs {
     agent: AgentApi,
     resolver: HostResolver,
+    probes: GatewayProbes,
     followed: BTreeMap<InputKey, Input>,
     /// Counts the requests for values that were missing.
     misses: usize,
@@ -57,7 +60,9 @@ enum InputKey {
     Instances(InstanceQuery),
     Gateways(String),
     IngressPorts(String),
-    Links(String),
+    Links(String, Vec<String>),
+    Mesh,
+    Probe(SocketAddr),
     Services,
     Subsets,
     Datacenters,
@@ -105,8 +110,8 @@ impl Input {
 }
 
 impl Inputs {
-    pub(crate) fn new(agent: AgentApi, resolver: HostResolver) -> Self {
-        Self { agent, resolver, followed: BTreeMap::new(), misses: 0 }
+    pub(crate) fn new(agent: AgentApi, resolver: HostResolver, probes: GatewayProbes) -> Self {
+        Self { agent, resolver, probes, followed: BTreeMap::new(), misses: 0 }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -144,7 +149,7 @@ impl Inputs {
         self.get(InputKey::Roots, Roots::watch)
     }
 
-    pub(crate) fn leaf(&mut self, service: &str) -> Option<Arc<Leaf>> {
+    pub(crate) fn leaf(&mut self, service: &str) -> Option<Arc<Option<Leaf>>> {
         self.get(InputKey::Leaf(service.to_owned()), |agent| Leaf::watch(agent, service))
     }
 
@@ -164,16 +169,28 @@ impl Inputs {
         self.get(InputKey::Gateways(dc.to_owned()), |agent| instance::watch_gateways(agent, dc))
     }
 
-    pub(crate) fn ingress_ports(&mut self, name: &str) -> Option<Arc<BTreeMap<u16, IngressPort>>> {
+    pub(crate) fn ingress_ports(
+        &mut self,
+        name: &str,
+    ) -> Option<Arc<BTreeMap<u16, IngressListener>>> {
         self.get(InputKey::IngressPorts(name.to_owned()), |agent| {
             watch_entry(agent, INGRESS_GATEWAY, name).map(ingress_ports::from_entry)
         })
     }
 
-    pub(crate) fn links(&mut self, name: &str) -> Option<Arc<Vec<Link>>> {
-        self.get(InputKey::Links(name.to_owned()), |agent| {
-            watch_entry(agent, TERMINATING_GATEWAY, name).map(parse_links)
+    pub(crate) fn links(&mut self, gateway: &str, named: &[String]) -> Option<Arc<Vec<Link>>> {
+        self.get(InputKey::Links(gateway.to_owned(), named.to_vec()), |agent| {
+            Link::watch_all(agent, gateway, named)
         })
+    }
+
+    pub(crate) fn mesh(&mut self) -> Option<Arc<MeshSettings>> {
+        self.get(InputKey::Mesh, watch_mesh)
+    }
+
+    pub(crate) fn is_frozen(&mut self, gateway: SocketAddr) -> bool {
+        let probes = self.probes.clone();
+        self.get(InputKey::Probe(gateway), |_| probes.watch(gateway)).is_some_and(|it| *it)
     }
 
     /// Returns the services of the mesh in this datacenter, in lower case.

@@ -20,6 +20,7 @@ pub mod unsupported;
 mod config;
 mod delta;
 mod encoding;
+mod gateway_probes;
 mod inputs;
 mod load_reports;
 mod metrics;

@@ -41,6 +41,13 @@ message! { Struct "google.protobuf.Struct" {
 } }
 message! { StructValue "google.protobuf.Value" {
     #[prost(string, optional, tag = "3")] pub string_value: Option<String>,
+    #[prost(double, optional, tag = "2")] pub number_value: Option<f64>,
+    #[prost(bool, optional, tag = "4")] pub bool_value: Option<bool>,
+    #[prost(message, optional, tag = "5")] pub struct_value: Option<Struct>,
+    #[prost(message, optional, tag = "6")] pub list_value: Option<ListValue>,
+} }
+message! { ListValue "google.protobuf.ListValue" {
+    #[prost(message, repeated, tag = "1")] pub values: Vec<StructValue>,
 } }
 message! { ErrorDetail "google.rpc.Status" {
     #[prost(string, tag = "2")] pub message: String,
@@ -125,6 +132,16 @@ message! { HeaderValueOption "envoy.config.core.v3.HeaderValueOption" {
 } }
 message! { CommonHttpOptions "envoy.config.core.v3.HttpProtocolOptions" {
     #[prost(message, optional, tag = "1")] pub idle_timeout: Option<ProtoDuration>,
+    #[prost(enumeration = "UnderscoresAction", tag = "5")] pub headers_with_underscores_action: i32,
+} }
+enumeration! { UnderscoresAction { Allow = 0 } }
+message! { Http1ProtocolOptions "envoy.config.core.v3.Http1ProtocolOptions" {
+    #[prost(bool, tag = "2")] pub accept_http_10: bool,
+    #[prost(string, tag = "3")] pub default_host_for_http_10: String,
+} }
+message! { SubstitutionFormatString "envoy.config.core.v3.SubstitutionFormatString" {
+    #[prost(message, optional, tag = "2")] pub json_format: Option<Struct>,
+    #[prost(message, optional, tag = "5")] pub text_format_source: Option<DataSource>,
 } }
 message! { Http2ProtocolOptions "envoy.config.core.v3.Http2ProtocolOptions" {} }
 message! { Locality "envoy.config.core.v3.Locality" {
@@ -145,11 +162,23 @@ message! { Pipe "envoy.config.core.v3.Pipe" {
 message! { SocketAddress "envoy.config.core.v3.SocketAddress" {
     #[prost(string, tag = "2")] pub address: String,
     #[prost(uint32, optional, tag = "3")] pub port_value: Option<u32>,
+    #[prost(bool, tag = "6")] pub ipv4_compat: bool,
 } }
 enumeration! { TrafficDirection { Unspecified = 0, Inbound = 1, Outbound = 2 } }
 message! { TransportSocket "envoy.config.core.v3.TransportSocket" {
     #[prost(string, tag = "1")] pub name: String,
     #[prost(message, optional, tag = "3")] pub typed_config: Option<Any>,
+} }
+message! { AccessLog "envoy.config.accesslog.v3.AccessLog" {
+    #[prost(string, tag = "1")] pub name: String,
+    #[prost(message, optional, tag = "2")] pub filter: Option<AccessLogFilter>,
+    #[prost(message, optional, tag = "4")] pub typed_config: Option<Any>,
+} }
+message! { AccessLogFilter "envoy.config.accesslog.v3.AccessLogFilter" {
+    #[prost(message, optional, tag = "9")] pub response_flag_filter: Option<ResponseFlagFilter>,
+} }
+message! { ResponseFlagFilter "envoy.config.accesslog.v3.ResponseFlagFilter" {
+    #[prost(string, repeated, tag = "1")] pub flags: Vec<String>,
 } }
 message! { CircuitBreakers "envoy.config.cluster.v3.CircuitBreakers" {
     #[prost(message, repeated, tag = "1")] pub thresholds: Vec<Thresholds>,
@@ -194,6 +223,8 @@ message! { OutlierDetection "envoy.config.cluster.v3.OutlierDetection" {
     #[prost(message, optional, tag = "13")] pub consecutive_local_origin_failure: Option<u32>,
     #[prost(message, optional, tag = "15")] pub enforcing_local_origin_success_rate: Option<u32>,
     #[prost(message, optional, tag = "21")] pub max_ejection_time: Option<ProtoDuration>,
+    #[prost(message, optional, tag = "10")] pub consecutive_gateway_failure: Option<u32>,
+    #[prost(message, optional, tag = "11")] pub enforcing_consecutive_gateway_failure: Option<u32>,
 } }
 message! { RingHashLbConfig "envoy.config.cluster.v3.Cluster.RingHashLbConfig" {
     #[prost(message, optional, tag = "1")] pub minimum_ring_size: Option<u64>,
@@ -225,6 +256,7 @@ message! { ClusterStats "envoy.config.endpoint.v3.ClusterStats" {
 } }
 message! { HostEndpoint "envoy.config.endpoint.v3.Endpoint" {
     #[prost(message, optional, tag = "1")] pub address: Option<Address>,
+    #[prost(string, tag = "3")] pub hostname: String,
 } }
 message! { LbEndpoint "envoy.config.endpoint.v3.LbEndpoint" {
     #[prost(message, optional, tag = "1")] pub endpoint: Option<HostEndpoint>,
@@ -258,6 +290,7 @@ message! { FilterChain "envoy.config.listener.v3.FilterChain" {
 } }
 message! { FilterChainMatch "envoy.config.listener.v3.FilterChainMatch" {
     #[prost(string, repeated, tag = "11")] pub server_names: Vec<String>,
+    #[prost(string, repeated, tag = "10")] pub application_protocols: Vec<String>,
 } }
 message! { InternalListenerConfig "envoy.config.listener.v3.Listener.InternalListenerConfig" {} }
 message! { Listener "envoy.config.listener.v3.Listener" {
@@ -268,6 +301,7 @@ message! { Listener "envoy.config.listener.v3.Listener" {
     #[prost(enumeration = "TrafficDirection", tag = "16")] pub traffic_direction: i32,
     #[prost(message, optional, tag = "20")] pub connection_balance_config: Option<ConnectionBalanceConfig>,
     #[prost(message, optional, tag = "27")] pub internal_listener: Option<InternalListenerConfig>,
+    #[prost(message, repeated, tag = "22")] pub access_log: Vec<AccessLog>,
 } }
 message! { ListenerFilter "envoy.config.listener.v3.ListenerFilter" {
     #[prost(string, tag = "1")] pub name: String,
@@ -332,6 +366,11 @@ message! { RetryPolicy "envoy.config.route.v3.RetryPolicy" {
     #[prost(message, repeated, tag = "5")] pub retry_host_predicate: Vec<RetryHostPredicate>,
     #[prost(int64, tag = "6")] pub host_selection_retry_max_attempts: i64,
     #[prost(uint32, repeated, tag = "7")] pub retriable_status_codes: Vec<u32>,
+    #[prost(message, optional, tag = "4")] pub retry_priority: Option<RetryPriority>,
+} }
+message! { RetryPriority "envoy.config.route.v3.RetryPolicy.RetryPriority" {
+    #[prost(string, tag = "1")] pub name: String,
+    #[prost(message, optional, tag = "3")] pub typed_config: Option<Any>,
 } }
 message! { RouteAction "envoy.config.route.v3.RouteAction" {
     #[prost(string, optional, tag = "1")] pub cluster: Option<String>,
@@ -341,6 +380,7 @@ message! { RouteAction "envoy.config.route.v3.RouteAction" {
     #[prost(message, optional, tag = "24")] pub idle_timeout: Option<ProtoDuration>,
     #[prost(message, optional, tag = "9")] pub retry_policy: Option<RetryPolicy>,
     #[prost(message, repeated, tag = "15")] pub hash_policy: Vec<HashPolicy>,
+    #[prost(message, optional, tag = "7")] pub auto_host_rewrite: Option<bool>,
 } }
 message! { RouteConfiguration "envoy.config.route.v3.RouteConfiguration" {
     #[prost(string, tag = "1")] pub name: String,
@@ -396,6 +436,9 @@ message! { RbacRules "envoy.config.rbac.v3.RBAC" {
 message! { ClientCertDetails "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager.SetCurrentClientCertDetails" {
     #[prost(message, optional, tag = "1")] pub subject: Option<bool>,
     #[prost(bool, tag = "5")] pub uri: bool,
+    #[prost(bool, tag = "3")] pub cert: bool,
+    #[prost(bool, tag = "6")] pub chain: bool,
+    #[prost(bool, tag = "4")] pub dns: bool,
 } }
 message! { ConnectionLimit "envoy.extensions.filters.network.connection_limit.v3.ConnectionLimit" {
     #[prost(string, tag = "1")] pub stat_prefix: String,
@@ -413,6 +456,17 @@ message! { HttpConnectionManager "envoy.extensions.filters.network.http_connecti
     #[prost(message, optional, tag = "17")] pub set_current_client_cert_details: Option<ClientCertDetails>,
     #[prost(message, repeated, tag = "23")] pub upgrade_configs: Vec<UpgradeConfig>,
     #[prost(message, optional, tag = "30")] pub normalize_path: Option<bool>,
+    #[prost(bool, tag = "33")] pub merge_slashes: bool,
+    #[prost(enumeration = "EscapedSlashesAction", tag = "45")] pub path_with_escaped_slashes_action: i32,
+    #[prost(message, repeated, tag = "13")] pub access_log: Vec<AccessLog>,
+    #[prost(message, optional, tag = "7")] pub tracing: Option<HttpTracing>,
+    #[prost(message, optional, tag = "8")] pub http_protocol_options: Option<Http1ProtocolOptions>,
+    #[prost(message, optional, tag = "29")] pub max_request_headers_kb: Option<u32>,
+    #[prost(uint32, tag = "19")] pub xff_num_trusted_hops: u32,
+} }
+enumeration! { EscapedSlashesAction { ImplementationSpecificDefault = 0 } }
+message! { HttpTracing "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager.Tracing" {
+    #[prost(message, optional, tag = "4")] pub random_sampling: Option<Percent>,
 } }
 message! { HttpFilter "envoy.extensions.filters.network.http_connection_manager.v3.HttpFilter" {
     #[prost(string, tag = "1")] pub name: String,
@@ -429,6 +483,7 @@ message! { TcpProxy "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy" {
     #[prost(message, optional, tag = "8")] pub idle_timeout: Option<ProtoDuration>,
     #[prost(message, optional, tag = "7")] pub max_connect_attempts: Option<u32>,
     #[prost(message, optional, tag = "18")] pub backoff_options: Option<BackoffStrategy>,
+    #[prost(message, repeated, tag = "5")] pub access_log: Vec<AccessLog>,
 } }
 message! { UpgradeConfig "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager.UpgradeConfig" {
     #[prost(string, tag = "1")] pub upgrade_type: String,
@@ -446,6 +501,19 @@ message! { HttpRbacPerRoute "envoy.extensions.filters.http.rbac.v3.RBACPerRoute"
     #[prost(message, optional, tag = "2")] pub rbac: Option<HttpRbac>,
 } }
 message! { PreviousHostsPredicate "envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate" {} }
+message! { PreviousPriorities "envoy.extensions.retry.priority.previous_priorities.v3.PreviousPrioritiesConfig" {
+    #[prost(int32, tag = "1")] pub update_frequency: i32,
+} }
+message! { FileAccessLog "envoy.extensions.access_loggers.file.v3.FileAccessLog" {
+    #[prost(string, tag = "1")] pub path: String,
+    #[prost(message, optional, tag = "5")] pub log_format: Option<SubstitutionFormatString>,
+} }
+message! { StderrAccessLog "envoy.extensions.access_loggers.stream.v3.StderrAccessLog" {
+    #[prost(message, optional, tag = "1")] pub log_format: Option<SubstitutionFormatString>,
+} }
+message! { StdoutAccessLog "envoy.extensions.access_loggers.stream.v3.StdoutAccessLog" {
+    #[prost(message, optional, tag = "1")] pub log_format: Option<SubstitutionFormatString>,
+} }
 message! { Router "envoy.extensions.filters.http.router.v3.Router" {} }
 message! { TlsInspector "envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector" {} }
 message! { CertificateValidationContext "envoy.extensions.transport_sockets.tls.v3.CertificateValidationContext" {
@@ -487,7 +555,9 @@ message! { TlsCertificate "envoy.extensions.transport_sockets.tls.v3.TlsCertific
     #[prost(message, optional, tag = "2")] pub private_key: Option<DataSource>,
 } }
 message! { TlsParameters "envoy.extensions.transport_sockets.tls.v3.TlsParameters" {
+    #[prost(enumeration = "TlsProtocol", tag = "1")] pub tls_minimum_protocol_version: i32,
     #[prost(enumeration = "TlsProtocol", tag = "2")] pub tls_maximum_protocol_version: i32,
+    #[prost(string, repeated, tag = "3")] pub cipher_suites: Vec<String>,
 } }
 enumeration! { TlsProtocol { TlsAuto = 0, Tlsv13 = 4 } }
 message! { UpstreamTlsContext "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext" {

@@ -18,11 +18,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::{agent_source::AgentSource, metrics::XdsMetrics};
+use crate::{agent_source::AgentSource, gateway_probes::GatewayProbes, metrics::XdsMetrics};
 
 pub(crate) struct Proxies {
     pub(crate) agent: Arc<Agent>,
     pub(crate) resolver: HostResolver,
+    pub(crate) probes: GatewayProbes,
     pub(crate) metrics: XdsMetrics,
 
     /// Proxies with the same token share their queries.
@@ -49,6 +50,7 @@ impl Proxies {
         Self {
             agent,
             resolver: HostResolver::default(),
+            probes: GatewayProbes::default(),
             metrics: XdsMetrics::resolve(),
             by_token: Mutex::default(),
             warnings: Mutex::default(),

@@ -6,10 +6,9 @@
 use std::{sync::Arc, time::Duration};
 
 use api::acl::Secret;
-use discovery::{query::AgentApi, registrar::Registrar};
 use tokio::{
     sync::mpsc,
-    time::{sleep, timeout},
+    time::{interval, timeout},
 };
 use tonic::{Code, Status, Streaming};
 use tracing::{info, warn};
@@ -26,7 +25,7 @@ use crate::{
 /// Time for the first request of a stream.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often the token is checked while nothing is sent.
+/// How often the token is checked while nothing is sent, and rejected resources are sent again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long an Envoy without permission has to ask for its listeners, and to confirm their removal.
@@ -40,10 +39,7 @@ pub(crate) type Responses<T> = mpsc::Sender<Result<T, Status>>;
 struct Session<'a> {
     proxies: &'a Proxies,
     client: ProxyClient,
-    api: AgentApi,
     stream: &'a mut DeltaStream,
-    /// Exists as soon as there is something to register. Its services expire after the stream.
-    registrar: Option<Registrar>,
     /// The settings that have been logged as unsupported.
     logged: Vec<String>,
 }
@@ -91,9 +87,10 @@ async fn configure(
     proxies.authorize(&client).await?;
     let api = proxies.api(&client.token);
     let has_relays = metadata.is_some_and(|metadata| metadata.fields.contains_key(RELAYS_KEY));
-    let inputs = Inputs::new(api.clone(), proxies.resolver.clone());
+    let inputs = Inputs::new(api, proxies.resolver.clone(), proxies.probes.clone());
     let mut configs = config::watch(client.id.clone(), has_relays, inputs);
-    let mut session = Session { proxies, client, api, stream, registrar: None, logged: Vec::new() };
+    let mut session = Session { proxies, client, stream, logged: Vec::new() };
+    let mut checks = interval(CHECK_INTERVAL);
     proxies.metrics.streams.increment(1);
     info!(proxy = session.client.id, "Envoy connected");
     loop {
@@ -114,7 +111,7 @@ async fn configure(
                 None => return Ok(()),
             },
             () = configs.changed() => {}
-            () = sleep(CHECK_INTERVAL) => {}
+            _ = checks.tick() => session.stream.retry_rejected(),
         }
     }
 }
@@ -131,7 +128,9 @@ impl Session<'_> {
     fn handle(&mut self, request: DeltaDiscoveryRequest) -> Result<(), Status> {
         if let Some(Rejection { kind, name, reason }) = self.stream.handle(request) {
             self.proxies.metrics.rejected.increment(1);
-            warn!(proxy = self.client.id, ?kind, name, reason, "Envoy rejected a resource");
+            if self.proxies.should_warn(&format!("{} {name}", self.client.id)) {
+                warn!(proxy = self.client.id, ?kind, name, reason, "Envoy rejected a resource");
+            }
         }
         if self.stream.len() > NAMES_MAX {
             return Err(Status::resource_exhausted(format!("more than {NAMES_MAX} resources")));
@@ -140,7 +139,7 @@ impl Session<'_> {
     }
 
     fn update(&mut self, config: &ProxyConfig) -> Result<Vec<DeltaDiscoveryResponse>, Status> {
-        let ProxyConfig { snapshot, unsupported, own_services } = config;
+        let ProxyConfig { snapshot, unsupported } = config;
         if *unsupported != self.logged {
             // One that is serving must not lose its certificates and intentions because of a new entry.
             if !self.stream.has_configuration() {
@@ -153,12 +152,6 @@ impl Session<'_> {
                 );
             }
             self.logged.clone_from(unsupported);
-        }
-        let is_registering = self.registrar.is_some() || !own_services.is_empty();
-        if is_registering && self.stream.has_listeners_of(snapshot) {
-            self.registrar
-                .get_or_insert_with(|| Registrar::start(&self.api))
-                .set(own_services.clone());
         }
         Ok(self.stream.respond(snapshot))
     }

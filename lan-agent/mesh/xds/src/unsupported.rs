@@ -3,7 +3,10 @@
 //! Registrations and entries with them are stored as before. No Envoy is started with them, because it
 //! would not do what they say: an extension may be all that protects a service.
 
-use api::discovery_chain::Protocol;
+use api::{
+    config_entry::{access_logs::AccessLogs, effects::PROXY_KEYS},
+    discovery_chain::Protocol,
+};
 use discovery::{
     defaults::Defaults,
     records::{field, list, text},
@@ -26,9 +29,10 @@ pub fn settings(registration: &Value, defaults: &Defaults) -> Vec<String> {
         let reasons = reasons(object).into_iter().chain(reasons(&object["Config"]));
         found.extend(reasons.map(|(key, reason)| format!("{key} in {place}: {reason}")));
     }
-    let modes = [proxy, &defaults.service, &defaults.global].map(|it| text(&it["Mode"]));
+    let merged = &defaults.apply(registration)["Proxy"];
+    found.extend(AccessLogs::parse(&merged["AccessLogs"]).err().map(|error| error.to_string()));
     let is_sidecar = text(&proxy["DestinationServiceName"]).is_some();
-    if is_sidecar && modes.into_iter().flatten().next() == Some("transparent") {
+    if is_sidecar && merged["Mode"] == "transparent" {
         found.push(
             "Mode: transparent proxy is not supported: use \"direct\", and define upstreams"
                 .to_owned(),
@@ -54,6 +58,7 @@ fn reason(key: &str, value: &Value) -> Option<String> {
             let name = text(field(value, "name")).unwrap_or_default();
             Some(format!("extensions such as Lua and Wasm are not supported: remove {name}"))
         }
+        _ if PROXY_KEYS.contains(&key) => None,
         _ if key.starts_with("envoy") && (key.ends_with("json") || key.ends_with("json_tpl")) => {
             Some("raw Envoy configuration is not supported: remove it".to_owned())
         }
@@ -82,8 +87,8 @@ mod tests {
                 "protocol in the registration: UDP is not",
             ),
             (
-                json!({ "Config": { "envoy_tracing_json": "{}" } }),
-                "envoy_tracing_json in the registration: raw",
+                json!({ "Config": { "envoy_public_listener_json": "{}" } }),
+                "envoy_public_listener_json in the registration: raw",
             ),
             (
                 upstream(json!({ "Config": { "envoy_cluster_json": "{}" } })),

@@ -55,7 +55,7 @@ impl Envoy {
     ) -> EnvoyProcess {
         let (program, admin) = (self.0.display(), at(agent, admin_port));
         let args = format!(
-            "envoy {flags} -envoy-binary={program} -admin-bind={admin} -- --concurrency 1 --drain-time-s 2"
+            "envoy {flags} -envoy-binary={program} -admin-bind={admin} -- --concurrency 1 --drain-time-s 2 --file-flush-interval-msec 100"
         );
         let process = ProxyProcess::spawn(agent, &args);
         process.wait_for_log("starting workers", 1).await;
@@ -159,7 +159,8 @@ pub(crate) async fn http_service(addr: SocketAddr, name: &'static str) -> JoinSe
         if path == "/slow" {
             tokio::time::sleep(Duration::from_secs(60)).await;
         }
-        let note = request.headers().get("x-note").map(|it| format!(" {}", it.to_str().unwrap()));
+        let echoed = if path == "/proto" { "x-forwarded-proto" } else { "x-note" };
+        let note = request.headers().get(echoed).map(|it| format!(" {}", it.to_str().unwrap()));
         let status = if path == "/flaky" && name.ends_with('1') { 503 } else { 200 };
         let body = Full::new(Bytes::from(format!("{name} {path}{}", note.unwrap_or_default())));
         Ok::<_, Infallible>(Response::builder().status(status).body(body).unwrap())

@@ -1,11 +1,14 @@
 //! What a sidecar proxy listens on and connects to, from its registration or from flags.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use api::gateway_mode::GatewayMode;
 use discovery::{
     instance::HostPort,
-    records::{UpstreamName, list, milliseconds, port, registered_addr, text, upstream_addr},
+    records::{
+        ExposedPath, LocalTarget, UpstreamName, exposed_paths, list, mesh_addr, milliseconds, text,
+        upstream_addr,
+    },
 };
 use serde_json::Value;
 use tracing::warn;
@@ -29,7 +32,8 @@ pub struct SidecarPlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublicListener {
     pub(super) addr: SocketAddr,
-    pub(super) service_addr: HostPort,
+    pub(super) target: LocalTarget,
+    pub(super) exposed: BTreeMap<SocketAddr, Vec<ExposedPath>>,
     pub(super) handshake_timeout: Duration,
     pub(super) connect_timeout: Duration,
 }
@@ -47,21 +51,15 @@ impl SidecarPlan {
     pub(super) fn from_registration(registration: &Value) -> Self {
         let proxy = &registration["Proxy"];
         let config = &proxy["Config"];
-        let public = registered_addr(registration).zip(port(&proxy["LocalServicePort"]));
-        let public = public.map(|(addr, port)| {
-            let host = text(&proxy["LocalServiceAddress"]).unwrap_or("127.0.0.1").to_owned();
-            PublicListener {
-                addr,
-                service_addr: HostPort { host, port },
-                handshake_timeout: timeout(&config["handshake_timeout_ms"], HANDSHAKE_TIMEOUT),
-                connect_timeout: timeout(
-                    &config["local_connect_timeout_ms"],
-                    LOCAL_CONNECT_TIMEOUT,
-                ),
-            }
+        let public = mesh_addr(registration).map(|addr| PublicListener {
+            addr,
+            target: LocalTarget::of(proxy),
+            exposed: exposed_paths(registration),
+            handshake_timeout: timeout(&config["handshake_timeout_ms"], HANDSHAKE_TIMEOUT),
+            connect_timeout: timeout(&config["local_connect_timeout_ms"], LOCAL_CONNECT_TIMEOUT),
         });
         if public.is_none() {
-            warn!("not accepting inbound connections: the registration has no LocalServicePort");
+            warn!("not accepting inbound connections: the registration has no Port");
         }
         let upstreams = list(&proxy["Upstreams"]).iter().filter_map(|upstream| {
             let name = text(&upstream["DestinationName"])?;
@@ -80,7 +78,13 @@ impl SidecarPlan {
 impl PublicListener {
     pub fn new(addr: SocketAddr, service_addr: HostPort) -> Self {
         let (handshake_timeout, connect_timeout) = (HANDSHAKE_TIMEOUT, LOCAL_CONNECT_TIMEOUT);
-        Self { addr, service_addr, handshake_timeout, connect_timeout }
+        Self {
+            addr,
+            target: LocalTarget::Tcp(service_addr),
+            exposed: BTreeMap::new(),
+            handshake_timeout,
+            connect_timeout,
+        }
     }
 }
 

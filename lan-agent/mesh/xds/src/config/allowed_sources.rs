@@ -3,14 +3,14 @@
 //! Envoy's access control only decides when the client has sent its first byte. By then, it has connected
 //! to the service, and has forwarded the greeting of one that speaks first, such as MySQL.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
     acl::DefaultPolicy,
     intention::{Intention, IntentionAction},
     json_record::limits::NAME_LEN_MAX,
 };
-use certs::mesh::identity::ServiceIdentity;
+use certs::mesh::{identity::ServiceIdentity, tls::source_hint};
 use discovery::intentions::Rules;
 
 use super::tls;
@@ -21,6 +21,24 @@ const ANY_REST: &str = "[^/[:^ascii:]]*";
 
 /// Most names in one regular expression. Envoy's time to compile one grows with the square of its length.
 const NAMES_MAX: usize = 8;
+
+/// Most sources of a service with a filter chain of their own. Each one has a TLS context.
+const OWN_CHAINS_MAX: usize = 256;
+
+/// Returns the sources that an intention allows by name, by their [`source_hint`].
+pub(super) fn by_hint(rules: &Rules) -> BTreeMap<String, Vec<StringMatcher>> {
+    let is_allowed = |it: &&Intention| {
+        it.action == Some(IntentionAction::Allow) && it.source_name.len() <= NAME_LEN_MAX
+    };
+    let mut sources = BTreeMap::<_, Vec<_>>::new();
+    for Intention { source_name, .. } in
+        rules.by_source().0.into_iter().filter(is_allowed).take(OWN_CHAINS_MAX)
+    {
+        let identity = tls::identities(&tls::name_pattern(source_name), None);
+        sources.entry(source_hint(source_name)).or_default().push(identity);
+    }
+    sources
+}
 
 /// Returns at least one matcher: without any, Envoy would accept everyone.
 pub(super) fn matchers(rules: &Rules) -> Vec<StringMatcher> {

@@ -5,14 +5,16 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
+use api::discovery_chain::Protocol;
 use discovery::{
-    instance::{HostPort, InstanceQuery},
+    instance::{Instance, InstanceQuery},
     links::Link,
-    records::{field, number, text},
+    records::{LocalTarget, field, number, text},
     routing::{self, Gateways, Routing},
 };
 use serde_json::Value;
@@ -50,7 +52,7 @@ const RING_LEN_MIN: u64 = 1024;
 pub(super) struct ClusterPlan {
     pub(super) source: HostSource,
     pub(super) security: Security,
-    pub(super) is_http2: bool,
+    pub(super) protocol: Protocol,
     pub(super) connect_timeout: Duration,
     /// These three are objects of an upstream or a resolver, or `null`.
     pub(super) limits: Value,
@@ -64,8 +66,7 @@ pub(super) enum HostSource {
     /// The mesh gateways of another datacenter.
     Gateways(String),
     /// The service of a sidecar.
-    Local(HostPort),
-    LocalSocket(String),
+    Local(LocalTarget),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -76,15 +77,15 @@ pub(super) enum Security {
     External(Link),
 }
 
-/// The addresses of a priority with their weights.
-type Reachable = BTreeMap<(SocketAddr, Peer), u64>;
+/// The addresses of a priority with their weights, and the host names that they come from.
+type Reachable = BTreeMap<(SocketAddr, Peer), (u64, String)>;
 
 impl ClusterPlan {
     pub(super) fn new(source: HostSource, security: Security) -> Self {
         Self {
             source,
             security,
-            is_http2: false,
+            protocol: Protocol::Tcp,
             connect_timeout: CONNECT_TIMEOUT,
             limits: Value::Null,
             passive_health_check: Value::Null,
@@ -125,18 +126,38 @@ impl Builder<'_> {
                 queries.map(|query| self.look_up(&query, routing)).collect()
             }
             HostSource::Gateways(dc) => {
-                let gateways = self.proxy.inputs.gateways(dc).unwrap_or_default();
+                let gateways = self.gateways(dc).unwrap_or_default();
                 vec![self.resolve(routing::direct(gateways.iter(), |gateway| &gateway.wan_addr))]
             }
-            HostSource::Local(addr) => {
+            HostSource::Local(LocalTarget::None) => vec![Reachable::new()],
+            HostSource::Local(LocalTarget::Tcp(addr)) => {
                 let addrs = self.proxy.inputs.addresses(addr).into_iter();
-                vec![addrs.map(|addr| ((addr, own.clone()), 1)).collect()]
+                vec![addrs.map(|addr| ((addr, own.clone()), (1, String::new()))).collect()]
             }
-            HostSource::LocalSocket(path) => {
-                return vec![vec![Host { address: pipe_address(path, 0), peer: own, weight: 1 }]];
+            HostSource::Local(LocalTarget::Socket(path)) => {
+                return vec![vec![Host {
+                    address: pipe_address(path, 0),
+                    peer: own,
+                    weight: 1,
+                    name: String::new(),
+                }]];
             }
         };
         self.distinct_hosts(priorities)
+    }
+
+    /// Returns the mesh gateways of a datacenter without the frozen ones, unless no other one is healthy.
+    fn gateways(&mut self, dc: &str) -> Option<Arc<Vec<Instance>>> {
+        let inputs = &mut self.proxy.inputs;
+        let all = inputs.gateways(dc)?;
+        let mut usable: Vec<_> = all.iter().filter(|it| it.weight > 0).cloned().collect();
+        if usable.len() > 1 {
+            usable.retain(|gateway| {
+                let addr = if dc == self.dc { &gateway.addr } else { &gateway.wan_addr };
+                inputs.addresses(addr).into_iter().any(|addr| !inputs.is_frozen(addr))
+            });
+        }
+        Some(if usable.is_empty() { all } else { Arc::new(usable) })
     }
 
     fn look_up(&mut self, query: &InstanceQuery, routing: &Routing) -> Reachable {
@@ -144,7 +165,8 @@ impl Builder<'_> {
         let dcs: BTreeSet<&str> =
             instances.iter().filter_map(|it| routing.gateway_dc(it)).collect();
         let gateways: Gateways<'_> =
-            dcs.into_iter().filter_map(|dc| Some((dc, self.proxy.inputs.gateways(dc)?))).collect();
+            dcs.into_iter().filter_map(|dc| Some((dc, self.gateways(dc)?))).collect();
+        let routing = routing.with_healthy_subsets(|query| self.proxy.inputs.instances(query));
         self.resolve(routing.endpoints(&instances, &gateways))
     }
 
@@ -153,8 +175,11 @@ impl Builder<'_> {
         for (endpoint, weight) in endpoints.iter().filter(|(it, _)| it.addr.port != 0) {
             let addrs = self.proxy.inputs.addresses(&endpoint.addr);
             for addr in &addrs {
-                *reachable.entry((*addr, Peer::of(endpoint))).or_default() +=
-                    weight.div_ceil(addrs.len() as u64);
+                let (sum, name) = reachable.entry((*addr, Peer::of(endpoint))).or_default();
+                *sum += weight.div_ceil(addrs.len() as u64);
+                if endpoint.addr.host.parse::<IpAddr>().is_err() {
+                    name.clone_from(&endpoint.addr.host);
+                }
             }
         }
         reachable
@@ -163,7 +188,7 @@ impl Builder<'_> {
     /// Gives each peer at an address one host, at its best priority.
     fn distinct_hosts(&mut self, priorities: Vec<Reachable>) -> Vec<Vec<Host>> {
         let mut seen = BTreeMap::<SocketAddr, BTreeSet<Peer>>::new();
-        let mut host = |((addr, peer), weight): ((SocketAddr, Peer), u64)| {
+        let mut host = |((addr, peer), (weight, name)): ((SocketAddr, Peer), _)| {
             self.addresses.insert(addr);
             let peers = seen.entry(addr).or_default();
             let address = match (peers.insert(peer.clone()), peers.len()) {
@@ -174,7 +199,7 @@ impl Builder<'_> {
                 }
                 _ => return None,
             };
-            Some(Host { address, peer, weight })
+            Some(Host { address, peer, weight, name })
         };
         priorities.into_iter().map(|it| it.into_iter().filter_map(&mut host).collect()).collect()
     }
@@ -186,7 +211,7 @@ impl Builder<'_> {
             eds_cluster_config: Some(EdsClusterConfig { eds_config: from_stream() }),
             connect_timeout: Some(duration(plan.connect_timeout)),
             circuit_breakers: Some(circuit_breakers(&plan.limits)),
-            outlier_detection: Some(outlier_detection(&plan.passive_health_check)),
+            outlier_detection: Some(outlier_detection(&plan.passive_health_check, plan.protocol)),
             common_lb_config: Some(CommonLbConfig {
                 // With 0, Envoy would try no instance at all if it avoids all of them.
                 healthy_panic_threshold: Some(Percent { value: 1.0 }),
@@ -194,7 +219,7 @@ impl Builder<'_> {
             }),
             ..load_balancing(&plan.load_balancer)
         };
-        if plan.is_http2 {
+        if plan.protocol.is_http2() {
             let explicit =
                 ExplicitHttpConfig { http2_protocol_options: Some(Http2ProtocolOptions {}) };
             let options = pack(&HttpProtocolOptions { explicit_http_config: Some(explicit) });
@@ -205,8 +230,15 @@ impl Builder<'_> {
             Security::Plain => {}
             Security::External(link) => cluster.transport_socket = tls::external_client(link),
             Security::Mesh(usual) => {
-                let socket =
-                    |peer| tls::client(self.service, peer, self.trust_domain, plan.is_http2);
+                let socket = |peer| {
+                    tls::client(
+                        self.service,
+                        peer,
+                        self.trust_domain,
+                        plan.protocol,
+                        &self.mesh.outgoing,
+                    )
+                };
                 let peers = self.proxy.peers.entry(name.to_owned()).or_default();
                 peers.extend(
                     hosts.iter().flatten().map(|it| &it.peer).filter(|it| *it != usual).cloned(),
@@ -242,7 +274,7 @@ fn circuit_breakers(limits: &Value) -> CircuitBreakers {
 }
 
 /// Responses with errors only count if the upstream has a `passive_health_check`.
-fn outlier_detection(check: &Value) -> OutlierDetection {
+fn outlier_detection(check: &Value, protocol: Protocol) -> OutlierDetection {
     let time = |name, default| {
         let value = field(check, name);
         let time = number(value)
@@ -253,15 +285,18 @@ fn outlier_detection(check: &Value) -> OutlierDetection {
     let percent = |name| field(check, name).as_u64().map(|percent| percent.min(100) as u32);
     let enforcing = if check.is_null() { 0 } else { 100 };
     OutlierDetection {
-        consecutive_5xx: setting(check, "max_failures"),
+        consecutive_5xx: setting(check, "consecutive_5xx").or(setting(check, "max_failures")),
+        consecutive_gateway_failure: setting(check, "consecutive_gateway_failure"),
+        enforcing_consecutive_gateway_failure: percent("enforcing_consecutive_gateway_failure"),
         enforcing_consecutive_5xx: percent("enforcing_consecutive_5xx").or(Some(enforcing)),
         interval: time("interval", AVOID_CHECK_INTERVAL),
         base_ejection_time: time("base_ejection_time", AVOID_TIME),
         max_ejection_time: time("base_ejection_time", AVOID_TIME),
         max_ejection_percent: percent("max_ejection_percent").or(Some(100)),
         split_external_local_origin_errors: true,
-        // One failure may be a request that has timed out, or an idle connection that was closed.
-        consecutive_local_origin_failure: Some(2),
+        // Requests that time out count, too. For them, the number is the same as with Consul.
+        consecutive_local_origin_failure: setting(check, "max_failures")
+            .or(Some(if protocol.is_http() { 5 } else { 2 })),
         enforcing_success_rate: Some(0),
         enforcing_local_origin_success_rate: Some(0),
     }

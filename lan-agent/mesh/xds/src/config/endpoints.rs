@@ -41,6 +41,8 @@ pub(super) struct Host {
     pub(super) peer: Peer,
     /// Not 0.
     pub(super) weight: u64,
+    /// Empty if it is registered with an IP address.
+    pub(super) name: String,
 }
 
 /// Empty priorities are skipped.
@@ -65,8 +67,10 @@ pub(super) fn relayed(addr: SocketAddr, peer: &Peer) -> Address {
 pub(super) fn add_relay(snapshot: &mut Snapshot, addr: SocketAddr) {
     let name = relay_name(addr);
     // Without a locality, its traffic is not reported a second time.
-    let lb_endpoints =
-        vec![LbEndpoint { endpoint: host_endpoint(socket_address(addr)), ..Default::default() }];
+    let lb_endpoints = vec![LbEndpoint {
+        endpoint: host_endpoint(socket_address(addr), String::new()),
+        ..Default::default()
+    }];
     let endpoints = vec![LocalityLbEndpoints { lb_endpoints, ..Default::default() }];
     let unlimited = Some(u32::MAX);
     let thresholds = Thresholds {
@@ -108,11 +112,11 @@ fn localities(hosts: Vec<Host>, priority: u32) -> Vec<LocalityLbEndpoints> {
     let unit =
         weights().fold(0, common_divisor).max(weights().sum::<u64>().div_ceil(WEIGHT_SUM_MAX));
     let mut groups = BTreeMap::<_, Vec<LbEndpoint>>::new();
-    for Host { address, peer, weight } in hosts {
+    for Host { address, peer, weight, name } in hosts {
         let selector =
             ("envoy.transport_socket_match".to_owned(), struct_of(PEER_KEY, &peer.key()));
         groups.entry((peer.dc, peer.service)).or_default().push(LbEndpoint {
-            endpoint: host_endpoint(address),
+            endpoint: host_endpoint(address, name),
             metadata: Some(Metadata { filter_metadata: [selector].into() }),
             load_balancing_weight: u32::try_from((weight / unit).max(1)).ok(),
         });
@@ -126,8 +130,8 @@ fn localities(hosts: Vec<Host>, priority: u32) -> Vec<LocalityLbEndpoints> {
     groups.into_iter().map(locality).collect()
 }
 
-fn host_endpoint(address: Address) -> Option<HostEndpoint> {
-    Some(HostEndpoint { address: Some(address) })
+fn host_endpoint(address: Address, hostname: String) -> Option<HostEndpoint> {
+    Some(HostEndpoint { address: Some(address), hostname })
 }
 
 fn common_divisor(a: u64, b: u64) -> u64 {
@@ -144,6 +148,7 @@ mod tests {
             address: Address::default(),
             peer: Peer::new("db", dc, ""),
             weight: *weight,
+            name: String::new(),
         };
         let hosts = priorities.iter().map(|hosts| hosts.iter().map(host).collect()).collect();
         let localities = assignment("db", hosts).endpoints.into_iter();

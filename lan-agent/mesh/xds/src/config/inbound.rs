@@ -2,18 +2,23 @@
 //!
 //! For HTTP, the intentions are part of the routes, so that a change applies to the next request of
 //! each open connection. For TCP, they are part of the handshake.
+//!
+//! Envoy can only close all connections of a filter chain, and selects the chain before the handshake. So a
+//! source that is allowed by name has a chain of its own, which it selects in ALPN and which only accepts its
+//! identity. Other intentions do not change that chain. All other sources share the last chain.
 
 use std::time::Duration;
 
 use api::{discovery_chain::Protocol, http_route::HttpMatch};
+use discovery::records::{milliseconds, number, optional_timeout};
 
 use super::{Builder, allowed_sources, listener, rbac, route, tls};
 use crate::{
     encoding::{duration, pack},
     messages::{
-        ClientCertDetails, ConnectionLimit, Filter, FilterChain, ForwardClientCertDetails,
-        HttpConnectionManager, HttpFilter, HttpRbac, HttpRbacPerRoute, RbacRules, RouteAction,
-        TcpProxy,
+        ClientCertDetails, CommonHttpOptions, ConnectionLimit, Filter, FilterChain,
+        FilterChainMatch, ForwardClientCertDetails, HttpConnectionManager, HttpFilter, HttpRbac,
+        HttpRbacPerRoute, RbacRules, RouteAction,
     },
 };
 
@@ -22,53 +27,60 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const RBAC_FILTER: &str = "intentions";
 
-/// Settings that are `None` have the defaults of Envoy; a timeout of zero is none.
-#[derive(Default)]
 pub(super) struct Inbound<'a> {
     /// The name of its routes and of its statistics.
     pub(super) name: &'a str,
     pub(super) service: &'a str,
     pub(super) protocol: Protocol,
     pub(super) cluster: &'a str,
-    pub(super) handshake_timeout: Option<Duration>,
+    /// Empty for all.
+    pub(super) server_names: Vec<String>,
+    /// Replaces `local_request_timeout_ms`.
     pub(super) request_timeout: Option<Duration>,
-    pub(super) idle_timeout: Option<Duration>,
-    pub(super) connections_max: Option<u64>,
+    pub(super) rewrites_host: bool,
 }
 
 impl Builder<'_> {
     /// Returns `None` while the certificate or the intentions are missing.
-    pub(super) fn inbound_chain(&mut self, inbound: &Inbound<'_>) -> Option<FilterChain> {
+    pub(super) fn inbound_chains(&mut self, inbound: &Inbound<'_>) -> Option<Vec<FilterChain>> {
         let has_leaf = self.add_leaf(inbound.service);
         let rules = self.require(|inputs| inputs.rules(inbound.service)).filter(|_| has_leaf)?;
-        let mut filters = Vec::from_iter(inbound.connections_max.map(|max| {
-            listener::filter(&ConnectionLimit {
-                stat_prefix: inbound.name.to_owned(),
-                max_connections: Some(max),
-            })
-        }));
+        let mut filters =
+            Vec::from_iter(number(self.setting("max_inbound_connections")).map(|max| {
+                listener::filter(&ConnectionLimit {
+                    stat_prefix: inbound.name.to_owned(),
+                    max_connections: Some(max),
+                })
+            }));
         let sources = if inbound.protocol.is_http() {
-            filters.push(self.http_filter(inbound, rbac::rules(&rules)));
-            vec![tls::any_identity()]
+            filters.push(self.inbound_http(inbound, rbac::rules(&rules)));
+            vec![(Vec::new(), vec![tls::any_identity()])]
         } else {
-            let idle_timeout = inbound.idle_timeout.map(duration);
-            let proxy =
-                TcpProxy { idle_timeout, ..listener::tcp_proxy(inbound.name, inbound.cluster) };
-            filters.push(listener::filter(&proxy));
-            allowed_sources::matchers(&rules)
+            filters.push(self.tcp_filter(inbound.name, inbound.cluster));
+            let named =
+                allowed_sources::by_hint(&rules).into_iter().map(|(hint, it)| (vec![hint], it));
+            named.chain([(Vec::new(), allowed_sources::matchers(&rules))]).collect()
         };
-        let timeout = inbound.handshake_timeout.unwrap_or(HANDSHAKE_TIMEOUT);
-        Some(FilterChain {
-            transport_socket: tls::server(inbound.service, sources),
+        let timeout =
+            milliseconds(self.setting("handshake_timeout_ms")).unwrap_or(HANDSHAKE_TIMEOUT);
+        let chain = |(application_protocols, identities)| FilterChain {
+            filter_chain_match: Some(FilterChainMatch {
+                server_names: inbound.server_names.clone(),
+                application_protocols,
+            }),
+            filters: filters.clone(),
+            transport_socket: tls::server(inbound.service, identities, &self.mesh.incoming),
             transport_socket_connect_timeout: Some(duration(timeout)),
-            ..listener::chain(filters)
-        })
+        };
+        Some(sources.into_iter().map(chain).collect())
     }
 
-    fn http_filter(&mut self, inbound: &Inbound<'_>, rules: RbacRules) -> Filter {
+    fn inbound_http(&mut self, inbound: &Inbound<'_>, rules: RbacRules) -> Filter {
+        let timeout = |key| optional_timeout(self.setting(key));
         let action = RouteAction {
-            timeout: inbound.request_timeout.map(duration),
-            idle_timeout: inbound.idle_timeout.map(duration),
+            timeout: inbound.request_timeout.or(timeout("local_request_timeout_ms")).map(duration),
+            idle_timeout: timeout("local_idle_timeout_ms").map(duration),
+            auto_host_rewrite: inbound.rewrites_host.then_some(true),
             retry_policy: Some(route::retry_policy(&Default::default())),
             ..RouteAction::default()
         };
@@ -85,17 +97,28 @@ impl Builder<'_> {
         );
         let mut http = HttpConnectionManager {
             // Intentions must see `/admin` in `/public/../admin`.
-            normalize_path: Some(true),
-            forward_client_cert_details: ForwardClientCertDetails::SanitizeSet.into(),
-            set_current_client_cert_details: Some(ClientCertDetails {
-                subject: Some(true),
-                uri: true,
+            normalize_path: Some(!self.mesh.keeps_paths),
+            merge_slashes: self.mesh.merges_slashes,
+            path_with_escaped_slashes_action: self.mesh.escaped_slashes_action.into(),
+            common_http_protocol_options: Some(CommonHttpOptions {
+                idle_timeout: None,
+                headers_with_underscores_action: self.mesh.underscores_action.into(),
             }),
             ..listener::http(inbound.name, inbound.name)
         };
+        if !self.mesh.hides_client_certificate {
+            http.forward_client_cert_details = ForwardClientCertDetails::SanitizeSet.into();
+            http.set_current_client_cert_details = Some(ClientCertDetails {
+                subject: Some(true),
+                uri: true,
+                cert: true,
+                chain: true,
+                dns: true,
+            });
+        }
         let deny_all = pack(&HttpRbac { rules: Some(RbacRules::default()) });
         http.http_filters
             .insert(0, HttpFilter { name: RBAC_FILTER.to_owned(), typed_config: deny_all });
-        listener::filter(&http)
+        self.http_filter(http)
     }
 }

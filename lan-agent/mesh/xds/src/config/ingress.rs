@@ -5,36 +5,34 @@ use std::collections::BTreeMap;
 use api::{discovery_chain::Protocol, intention::WILDCARD};
 use discovery::{
     chain::ChainQuery,
-    ingress_ports::{HostRoutes, IngressPort},
+    ingress_ports::{HEAD_TIMEOUT, HostRoutes, IngressListener, IngressPort},
 };
 use serde_json::Value;
 
-use super::{Builder, listener, route, upstream::Forwarding};
+use super::{Builder, listener, route, tls, upstream::Forwarding};
 use crate::{
-    encoding::socket_address,
-    messages::{Filter, HttpConnectionManager, TrafficDirection},
+    encoding::{duration, socket_address},
+    messages::{Filter, FilterChain, HttpConnectionManager, TrafficDirection},
 };
 
 impl Builder<'_> {
     pub(super) fn ingress_gateway(&mut self) {
         let (name, has_leaf) = (self.service, self.add_leaf(self.service));
         let ports = self.require(|inputs| inputs.ingress_ports(name)).filter(|_| has_leaf);
-        for (port, served) in ports.iter().flat_map(|ports| ports.iter()) {
+        for (port, wanted) in ports.iter().flat_map(|ports| ports.iter()) {
             let stat_prefix = format!("ingress_upstream_{port}");
-            let filter = match served {
-                IngressPort::Http(routes) => self.ingress_routes(&stat_prefix, routes),
+            let filter = match &wanted.served {
+                IngressPort::Http(routes) => self.ingress_routes(&stat_prefix, routes, wanted),
                 IngressPort::Tcp(service) => {
-                    match self.ingress_upstream(service, Some(Protocol::Tcp)) {
-                        Some(Forwarding::Tcp(cluster)) => {
-                            listener::filter(&listener::tcp_proxy(&stat_prefix, &cluster))
-                        }
+                    match self.ingress_upstream(service, Some(Protocol::Tcp), wanted) {
+                        Some(Forwarding::Tcp(cluster)) => self.tcp_filter(&stat_prefix, &cluster),
                         Some(Forwarding::Http(_)) | None => continue,
                     }
                 }
             };
+            let chain = self.ingress_chain(filter, wanted);
             for addr in listener::gateway_addresses(self.registration, Some(*port)) {
-                let (name, chains) =
-                    (format!("ingress:{addr}"), vec![listener::chain(vec![filter.clone()])]);
+                let (name, chains) = (format!("ingress:{addr}"), vec![chain.clone()]);
                 let direction = TrafficDirection::Outbound;
                 let ingress = listener::listener(
                     &name,
@@ -43,12 +41,38 @@ impl Builder<'_> {
                     &Value::Null,
                     chains,
                 );
-                self.config.snapshot.add(&name, &ingress, false);
+                self.add_listener(ingress, false);
             }
         }
     }
 
-    fn ingress_routes(&mut self, name: &str, routes: &HostRoutes) -> Filter {
+    fn ingress_chain(&mut self, filter: Filter, wanted: &IngressListener) -> FilterChain {
+        let plain = listener::chain(vec![filter]);
+        let Some(settings) = &wanted.tls else { return plain };
+        let secret = match settings.files.as_ref().map(tls::file_secret) {
+            Some(secret) => {
+                self.config.snapshot.add(&secret.name, &secret, false);
+                secret.name
+            }
+            None => tls::leaf_name(self.service),
+        };
+        FilterChain {
+            transport_socket: tls::public_server(
+                secret,
+                &settings.policy,
+                wanted.served.protocols(),
+            ),
+            transport_socket_connect_timeout: Some(duration(HEAD_TIMEOUT)),
+            ..plain
+        }
+    }
+
+    fn ingress_routes(
+        &mut self,
+        name: &str,
+        routes: &HostRoutes,
+        wanted: &IngressListener,
+    ) -> Filter {
         let misses = self.proxy.inputs.misses();
         let mut domains = BTreeMap::<String, Vec<String>>::new();
         for (domain, service) in self.services_by_domain(routes) {
@@ -67,7 +91,8 @@ impl Builder<'_> {
                 Some(_) => continue,
                 None => None,
             };
-            let Some(Forwarding::Http(found)) = self.ingress_upstream(&service, protocol) else {
+            let Some(Forwarding::Http(found)) = self.ingress_upstream(&service, protocol, wanted)
+            else {
                 is_provisional = true;
                 continue;
             };
@@ -75,7 +100,9 @@ impl Builder<'_> {
             hosts.push(route::virtual_host(&service, domains, found, &changes));
         }
         self.config.snapshot.add(name, &route::configuration(name, hosts), is_provisional);
-        listener::filter(&HttpConnectionManager {
+        self.http_filter(HttpConnectionManager {
+            // Keeps `X-Forwarded-Proto` of a load balancer that has terminated TLS.
+            xff_num_trusted_hops: wanted.tls.is_none().into(),
             use_remote_address: Some(true),
             ..listener::public_http(name, name)
         })
@@ -98,9 +125,12 @@ impl Builder<'_> {
         &mut self,
         service: &str,
         protocol: Option<Protocol>,
+        wanted: &IngressListener,
     ) -> Option<Forwarding> {
         let defaults = self.defaults;
-        let settings = defaults.upstream(service, &self.registration["Proxy"], &Value::Null);
+        let own = wanted.upstreams.get(&service.to_lowercase()).or(wanted.upstreams.get(WILDCARD));
+        let settings =
+            defaults.upstream(service, &self.registration["Proxy"], own.unwrap_or(&Value::Null));
         self.service_upstream(
             &ChainQuery { service: service.to_owned(), dc: None, protocol },
             &settings,

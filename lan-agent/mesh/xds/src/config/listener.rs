@@ -11,16 +11,18 @@ use std::{
 
 use discovery::{
     ingress_ports::HEAD_TIMEOUT,
-    records::{field, port, registered_addr, text},
+    records::{field, mesh_addr, number, port, registered_addr, text},
 };
 use serde_json::Value;
 
+use super::{Builder, access_log};
 use crate::{
-    encoding::{duration, from_stream, pack, socket_address},
+    encoding::{dual_address, duration, from_stream, pack, socket_address},
     messages::{
         Address, BackoffStrategy, CommonHttpOptions, ConnectionBalanceConfig, ExactBalance, Filter,
-        FilterChain, FilterChainMatch, HttpConnectionManager, HttpFilter, Listener, ListenerFilter,
-        Named, Rds, Router, TcpProxy, TlsInspector, TrafficDirection, UpgradeConfig,
+        FilterChain, FilterChainMatch, Http1ProtocolOptions, HttpConnectionManager, HttpFilter,
+        HttpTracing, Listener, ListenerFilter, Named, Percent, Rds, Router, TcpProxy, TlsInspector,
+        TrafficDirection, UpgradeConfig,
     },
 };
 
@@ -30,6 +32,34 @@ const CONNECT_ATTEMPTS: u32 = 6;
 /// Gives Envoy the time to notice that it should avoid an instance.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
+/// Envoy's limit for `max_request_headers_kb`.
+const HEADERS_KIB_MAX: u64 = 8192;
+
+impl Builder<'_> {
+    pub(super) fn add_listener(&mut self, mut listener: Listener, is_provisional: bool) {
+        listener.access_log.extend(self.access_logs.as_ref().and_then(access_log::of_listener));
+        self.config.snapshot.add(&listener.name, &listener, is_provisional);
+    }
+
+    pub(super) fn tcp_filter(&self, stat_prefix: &str, cluster: &str) -> Filter {
+        let access_log = self.access_logs.iter().map(access_log::of_filter).collect();
+        filter(&TcpProxy { access_log, ..tcp_proxy(stat_prefix, cluster) })
+    }
+
+    /// Adds the settings that apply to all HTTP listeners of the proxy.
+    pub(super) fn http_filter(&self, http: HttpConnectionManager) -> Filter {
+        let headers_kib = number(self.setting("max_request_headers_kb"));
+        // As with Consul, applications decide which requests are traced.
+        let tracing = HttpTracing { random_sampling: Some(Percent { value: 0.0 }) };
+        filter(&HttpConnectionManager {
+            access_log: self.access_logs.iter().map(access_log::of_filter).collect(),
+            tracing: text(self.setting("envoy_tracing_json")).map(|_| tracing),
+            max_request_headers_kb: headers_kib.map(|it| it.min(HEADERS_KIB_MAX) as u32),
+            ..http
+        })
+    }
+}
+
 /// `balance` is a setting that may be `exact_balance`.
 pub(super) fn listener(
     name: &str,
@@ -38,7 +68,7 @@ pub(super) fn listener(
     balance: &Value,
     filter_chains: Vec<FilterChain>,
 ) -> Listener {
-    let needs_server_name = filter_chains.iter().any(|chain| chain.filter_chain_match.is_some());
+    let needs_hello = filter_chains.iter().any(|chain| chain.filter_chain_match.is_some());
     let inspector = || ListenerFilter {
         name: "tls_inspector".to_owned(),
         typed_config: pack(&TlsInspector {}),
@@ -48,10 +78,10 @@ pub(super) fn listener(
         name: name.to_owned(),
         address: Some(address),
         filter_chains,
-        listener_filters: needs_server_name.then(inspector).into_iter().collect(),
+        listener_filters: needs_hello.then(inspector).into_iter().collect(),
         traffic_direction: direction.into(),
         connection_balance_config: (balance == "exact_balance").then(exact),
-        internal_listener: None,
+        ..Listener::default()
     }
 }
 
@@ -64,17 +94,13 @@ pub(super) fn gateway_listeners(
     if chains.is_empty() {
         chains.push(chain(Vec::new()));
     }
+    let addrs = gateway_addresses(registration, None);
+    let address = if addrs.len() == 1 { dual_address } else { socket_address };
     let listen = |addr| {
         let direction = TrafficDirection::Inbound;
-        listener(
-            &format!("gateway:{addr}"),
-            socket_address(addr),
-            direction,
-            &Value::Null,
-            chains.clone(),
-        )
+        listener(&format!("gateway:{addr}"), address(addr), direction, &Value::Null, chains.clone())
     };
-    gateway_addresses(registration, None).into_iter().map(listen).collect()
+    addrs.into_iter().map(listen).collect()
 }
 
 /// Returns where a gateway listens. `fixed_port` replaces all ports.
@@ -101,7 +127,12 @@ pub(super) fn gateway_addresses(
     if !is_set("no_default_bind") {
         let mut registration = registration.clone();
         registration["Port"] = fixed_port.or(port(&registration["Port"])).into();
-        addrs.extend(registered_addr(&registration));
+        let is_only_mesh_port = addrs.is_empty() && fixed_port.is_none();
+        addrs.extend(if is_only_mesh_port {
+            mesh_addr(&registration)
+        } else {
+            registered_addr(&registration)
+        });
     }
     let all = addrs.clone();
     let is_covered = |addr: &SocketAddr| all.contains(&(Ipv4Addr::UNSPECIFIED, addr.port()).into());
@@ -115,7 +146,10 @@ pub(super) fn chain(filters: Vec<Filter>) -> FilterChain {
 
 /// Restricts a chain to server names, which may begin with `*.`.
 pub(super) fn for_names(server_names: Vec<String>, chain: FilterChain) -> FilterChain {
-    FilterChain { filter_chain_match: Some(FilterChainMatch { server_names }), ..chain }
+    FilterChain {
+        filter_chain_match: Some(FilterChainMatch { server_names, ..Default::default() }),
+        ..chain
+    }
 }
 
 pub(super) fn filter<M: Named>(config: &M) -> Filter {
@@ -128,6 +162,7 @@ pub(super) fn tcp_proxy(stat_prefix: &str, cluster: &str) -> TcpProxy {
         stat_prefix: stat_prefix.to_owned(),
         cluster: Some(cluster.to_owned()),
         idle_timeout: None,
+        access_log: Vec::new(),
         max_connect_attempts: Some(CONNECT_ATTEMPTS),
         backoff_options: Some(BackoffStrategy {
             base_interval: Some(duration(RETRY_DELAY)),
@@ -136,7 +171,7 @@ pub(super) fn tcp_proxy(stat_prefix: &str, cluster: &str) -> TcpProxy {
     }
 }
 
-/// Serves HTTP/1.1, HTTP/2 and WebSocket with the routes of this name.
+/// Serves HTTP/1, HTTP/2 and WebSocket with the routes of this name.
 pub(super) fn http(stat_prefix: &str, routes: &str) -> HttpConnectionManager {
     HttpConnectionManager {
         stat_prefix: stat_prefix.to_owned(),
@@ -145,6 +180,10 @@ pub(super) fn http(stat_prefix: &str, routes: &str) -> HttpConnectionManager {
             name: "router".to_owned(),
             typed_config: pack(&Router {}),
         }],
+        http_protocol_options: Some(Http1ProtocolOptions {
+            accept_http_10: true,
+            default_host_for_http_10: "localhost".to_owned(),
+        }),
         upgrade_configs: vec![UpgradeConfig { upgrade_type: "websocket".to_owned() }],
         ..HttpConnectionManager::default()
     }
@@ -154,7 +193,10 @@ pub(super) fn http(stat_prefix: &str, routes: &str) -> HttpConnectionManager {
 pub(super) fn public_http(stat_prefix: &str, routes: &str) -> HttpConnectionManager {
     let timeout = Some(duration(HEAD_TIMEOUT));
     HttpConnectionManager {
-        common_http_protocol_options: Some(CommonHttpOptions { idle_timeout: timeout.clone() }),
+        common_http_protocol_options: Some(CommonHttpOptions {
+            idle_timeout: timeout.clone(),
+            ..Default::default()
+        }),
         request_headers_timeout: timeout,
         ..http(stat_prefix, routes)
     }

@@ -15,8 +15,8 @@ use crate::{
     messages::{
         ClusterWeight, HashConnection, HashCookie, HashHeader, HashParameter, HashPolicy,
         HeaderAppendAction, HeaderValue, HeaderValueOption, HttpRoute, PreviousHostsPredicate,
-        RetryHostPredicate, RetryPolicy, RouteAction, RouteConfiguration, VirtualHost,
-        WeightedCluster,
+        PreviousPriorities, RetryHostPredicate, RetryPolicy, RetryPriority, RouteAction,
+        RouteConfiguration, VirtualHost, WeightedCluster,
     },
 };
 
@@ -93,6 +93,7 @@ pub(super) fn of_chain(route: &Route, splits: &[(&Split, &str)]) -> HttpRoute {
     let policies = policies.find(|policies| !policies.is_empty()).unwrap_or_default();
     let action = RouteAction {
         cluster: None,
+        auto_host_rewrite: None,
         weighted_clusters: Some(WeightedCluster { clusters: weighted.collect() }),
         prefix_rewrite: destination.prefix_rewrite.to_string(),
         timeout: route.request_timeout().map(duration),
@@ -113,7 +114,14 @@ pub(super) fn retry_policy(destination: &RouteDestination) -> RetryPolicy {
         name: "previous_hosts".to_owned(),
         typed_config: pack(&PreviousHostsPredicate {}),
     };
+    // After two failed connections, a request tries the instances that would take over.
+    let standby = RetryPriority {
+        name: "previous_priorities".to_owned(),
+        typed_config: pack(&PreviousPriorities { update_frequency: 2 }),
+    };
     RetryPolicy {
+        retry_priority: (retry_on.is_empty() && retry_on_status_codes.is_empty())
+            .then_some(standby),
         retry_on: conditions.join(","),
         num_retries: Some(match destination.retries() {
             0 => CONNECT_RETRIES,
@@ -179,7 +187,10 @@ fn escape(mut value: &str) -> String {
     let mut escaped = String::new();
     while let Some(at) = value.find('%') {
         let variable = VARIABLES.into_iter().find(|variable| value[at..].starts_with(variable));
-        escaped.extend([&value[..at], variable.unwrap_or("%%")]);
+        // Otherwise, a client could choose its address with `X-Forwarded-For`.
+        let direct =
+            variable.unwrap_or("%%").replace("DOWNSTREAM_REMOTE", "DOWNSTREAM_DIRECT_REMOTE");
+        escaped.extend([&value[..at], &direct]);
         value = &value[at + variable.map_or(1, str::len)..];
     }
     escaped + value

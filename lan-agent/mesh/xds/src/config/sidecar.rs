@@ -1,17 +1,14 @@
 //! A sidecar: a public listener in front of one service, a local one for each upstream, and one for each
 //! exposed path. Listeners are named by their address, so that Envoy replaces them without a gap.
 
-use std::{
-    net::{Ipv4Addr, SocketAddr},
-    time::Duration,
-};
+use std::net::SocketAddr;
 
 use api::{discovery_chain::Protocol, http_route::HttpMatch};
 use discovery::{
     chain::ChainQuery,
-    instance::HostPort,
     records::{
-        UpstreamName, list, milliseconds, number, port, registered_addr, text, upstream_addr,
+        ExposedPath, LocalTarget, UpstreamName, exposed_paths, list, mesh_addr, milliseconds,
+        number, text, upstream_addr,
     },
 };
 use serde_json::{Value, json};
@@ -24,7 +21,7 @@ use super::{
     upstream::Forwarding,
 };
 use crate::{
-    encoding::{pipe_address, socket_address},
+    encoding::{dual_address, pipe_address, socket_address},
     messages::{Address, HttpConnectionManager, RouteAction, TrafficDirection},
 };
 
@@ -37,33 +34,22 @@ impl Builder<'_> {
         if self.add_leaf(self.service) {
             list(&proxy["Upstreams"]).iter().for_each(|upstream| self.upstream_listener(upstream));
         }
-        let Some(addr) = registered_addr(self.registration) else { return };
+        let Some(addr) = mesh_addr(self.registration) else { return };
         self.public_listener(addr);
-        let exposed = [proxy, &self.defaults.service, &self.defaults.global]
-            .map(|it| list(&it["Expose"]["Paths"]));
-        let paths = exposed.into_iter().find(|paths| !paths.is_empty()).unwrap_or_default();
-        for paths in by_listener_port(paths) {
-            self.exposed_listener(addr, &paths);
+        for (addr, paths) in exposed_paths(self.registration) {
+            self.exposed_listener(addr, paths);
         }
     }
 
     fn public_listener(&mut self, addr: SocketAddr) {
-        let (proxy, defaults) = (&self.registration["Proxy"], self.defaults);
-        let setting = |key| defaults.inbound(proxy, key);
-        // In registrations, 0 disables a timeout. Entries cannot tell it from a missing one.
-        let timeout = |key| {
-            milliseconds(setting(key)).or((proxy["Config"][key] == 0).then_some(Duration::ZERO))
-        };
+        let proxy = &self.registration["Proxy"];
+        let setting = |key: &str| &proxy["Config"][key];
         let protocol =
             text(setting("protocol")).and_then(|it| Protocol::parse(it).ok()).unwrap_or_default();
-        let source = match text(&proxy["LocalServiceSocketPath"]) {
-            Some(path) => HostSource::LocalSocket(path.to_owned()),
-            // A client without a port still needs the listener for its health check.
-            None => self.local_port(port(&proxy["LocalServicePort"]).unwrap_or(1)),
-        };
+        let source = HostSource::Local(LocalTarget::of(proxy));
         let connections_max = number(setting("max_inbound_connections"));
         let plan = ClusterPlan {
-            is_http2: protocol.is_http2(),
+            protocol,
             connect_timeout: milliseconds(setting("local_connect_timeout_ms"))
                 .unwrap_or(CONNECT_TIMEOUT),
             limits: json!({ "max_connections": connections_max }),
@@ -74,22 +60,21 @@ impl Builder<'_> {
             service: self.service,
             protocol,
             cluster: &self.add_cluster(LOCAL_CLUSTER, plan).0,
-            handshake_timeout: milliseconds(setting("handshake_timeout_ms")),
-            request_timeout: timeout("local_request_timeout_ms"),
-            idle_timeout: timeout("local_idle_timeout_ms"),
-            connections_max,
+            server_names: Vec::new(),
+            request_timeout: None,
+            rewrites_host: false,
         };
-        let Some(chain) = self.inbound_chain(&inbound) else { return };
+        let Some(chains) = self.inbound_chains(&inbound) else { return };
         let (name, balance) =
             (format!("{PUBLIC_LISTENER}:{addr}"), setting("balance_inbound_connections"));
         let public = listener::listener(
             &name,
-            socket_address(addr),
+            dual_address(addr),
             TrafficDirection::Inbound,
             balance,
-            vec![chain],
+            chains,
         );
-        self.config.snapshot.add(&name, &public, false);
+        self.add_listener(public, false);
     }
 
     fn upstream_listener(&mut self, upstream: &Value) {
@@ -123,43 +108,32 @@ impl Builder<'_> {
         );
         let filter = match forwarding {
             None => return,
-            Some(Forwarding::Tcp(cluster)) => {
-                listener::filter(&listener::tcp_proxy(&stat_prefix, &cluster))
-            }
+            Some(Forwarding::Tcp(cluster)) => self.tcp_filter(&stat_prefix, &cluster),
             Some(Forwarding::Http(routes)) => {
                 let routes = route::configuration(&key, vec![route::only_host(&name.name, routes)]);
                 self.config.snapshot.add(&key, &routes, false);
-                listener::filter(&listener::http(&stat_prefix, &key))
+                self.http_filter(listener::http(&stat_prefix, &key))
             }
         };
         let (chains, balance) =
             (vec![listener::chain(vec![filter])], settings.get("balance_outbound_connections"));
         let local = listener::listener(&key, address, TrafficDirection::Outbound, balance, chains);
-        self.config.snapshot.add(&key, &local, false);
+        self.add_listener(local, false);
     }
 
     /// Serves some paths of the service without TLS and intentions, usually for health checks.
-    fn exposed_listener(
-        &mut self,
-        public: SocketAddr,
-        (listener_port, paths): &(u16, Vec<&Value>),
-    ) {
+    fn exposed_listener(&mut self, addr: SocketAddr, paths: Vec<ExposedPath>) {
         let mut routes = Vec::new();
-        for path in paths {
-            let http = HttpMatch {
-                path_exact: text(&path["Path"]).unwrap_or("/").into(),
-                ..HttpMatch::default()
-            };
-            let Some(port) = port(&path["LocalPathPort"]) else { continue };
-            let is_http2 = path["Protocol"] == "http2";
+        for ExposedPath { path, target, is_http2 } in paths {
+            let http = HttpMatch { path_exact: path.into(), ..HttpMatch::default() };
+            let port = target.port;
             let plan = ClusterPlan {
-                is_http2,
-                ..ClusterPlan::new(self.local_port(port), Security::Plain)
+                protocol: if is_http2 { Protocol::Http2 } else { Protocol::Http },
+                ..ClusterPlan::new(HostSource::Local(LocalTarget::Tcp(target)), Security::Plain)
             };
             let (cluster, _) = self.add_cluster(&format!("exposed_cluster_{port}"), plan);
             routes.push(route::direct(&http, &cluster, RouteAction::default()));
         }
-        let addr = SocketAddr::new(public.ip(), *listener_port);
         let name = format!("exposed_path:{addr}");
         let routes = route::configuration(&name, vec![route::only_host("exposed", routes)]);
         self.config.snapshot.add(&name, &routes, false);
@@ -167,7 +141,7 @@ impl Builder<'_> {
             upgrade_configs: Vec::new(),
             ..listener::public_http("exposed_path", &name)
         };
-        let chains = vec![listener::chain(vec![listener::filter(&http)])];
+        let chains = vec![listener::chain(vec![self.http_filter(http)])];
         let exposed = listener::listener(
             &name,
             socket_address(addr),
@@ -175,15 +149,7 @@ impl Builder<'_> {
             &Value::Null,
             chains,
         );
-        self.config.snapshot.add(&name, &exposed, false);
-    }
-
-    fn local_port(&self, port: u16) -> HostSource {
-        let host = text(&self.registration["Proxy"]["LocalServiceAddress"]);
-        HostSource::Local(HostPort {
-            host: host.map_or(Ipv4Addr::LOCALHOST.to_string(), str::to_owned),
-            port,
-        })
+        self.add_listener(exposed, false);
     }
 }
 
@@ -199,12 +165,4 @@ fn local_address(upstream: &Value) -> Result<(String, Address), &'static str> {
         .filter(|mode| *mode <= 0o777)
         .ok_or("its LocalBindSocketMode is no octal mode")?;
     Ok((path.to_owned(), pipe_address(path, mode)))
-}
-
-fn by_listener_port(paths: &[Value]) -> impl Iterator<Item = (u16, Vec<&Value>)> {
-    let mut ports = std::collections::BTreeMap::<u16, Vec<&Value>>::new();
-    for (port, path) in paths.iter().filter_map(|it| Some((port(&it["ListenerPort"])?, it))) {
-        ports.entry(port).or_default().push(path);
-    }
-    ports.into_iter()
 }

@@ -1,15 +1,14 @@
-//! A terminating gateway: the destination of connections to services that have no proxy. The agent
-//! registers it as a proxy of each one ([`discovery::links`]).
+//! A terminating gateway: the destination of connections to services that have no proxy. The server name
+//! selects the service and its subset.
 
-use api::config_entry::TERMINATING_GATEWAY;
+use api::discovery_chain::Protocol;
 use discovery::{
     chain::ChainQuery,
-    instance::{InstanceQuery, Scope, Subject},
+    instance::Subject,
     links::Link,
-    registrar::OwnService,
+    records::{list, milliseconds, text},
     routing::SubsetNames,
 };
-use serde_json::json;
 
 use super::{
     Builder,
@@ -23,43 +22,54 @@ use crate::messages::FilterChain;
 impl Builder<'_> {
     pub(super) fn terminating_gateway(&mut self) {
         let name = self.service;
-        let Some(links) = self.require(|inputs| inputs.links(name)) else { return };
+        let named = list(&self.registration["Proxy"]["LinkedServices"]).iter().filter_map(text);
+        let named: Vec<_> = named.map(str::to_owned).collect();
+        let Some(links) = self.require(|inputs| inputs.links(name, &named)) else { return };
         let mut distinct = links.to_vec();
         distinct.sort_by_key(|link| link.service.to_lowercase());
         distinct.dedup_by_key(|link| link.service.to_lowercase());
-        let chains = distinct.iter().filter_map(|link| self.linked_chain(link)).collect();
+        // A service that the token may not represent must not hold up the intentions of the others.
+        distinct.retain(|link| self.proxy.inputs.leaf(&link.service).is_none_or(|it| it.is_some()));
+        let chains =
+            distinct.iter().filter_map(|link| self.linked_chains(link)).flatten().collect();
         for gateway in listener::gateway_listeners(self.registration, chains) {
-            self.config.snapshot.add(&gateway.name, &gateway, !self.is_complete);
+            self.add_listener(gateway, !self.is_complete);
         }
     }
 
-    fn linked_chain(&mut self, link: &Link) -> Option<FilterChain> {
+    fn linked_chains(&mut self, link: &Link) -> Option<Vec<FilterChain>> {
         let service = &link.service;
-        let query = ChainQuery { service: service.clone(), dc: None, protocol: None };
-        let protocol = self.require(|inputs| inputs.chain(&query))?.protocol;
-        let instances = InstanceQuery::new(Subject::Plain, service, Scope::Local);
-        let source = HostSource::Lookup(instances, self.routing(None, SubsetNames::default()));
-        let plan = ClusterPlan {
-            is_http2: protocol.is_http2(),
-            ..ClusterPlan::new(source, Security::External(link.clone()))
-        };
-        let server_name = Peer::new(service, self.dc, "").server_name(self.trust_domain);
-        let (cluster, is_healthy) = self.add_cluster(&server_name, plan);
-        let name = &format!("terminating_gateway.{service}");
-        let chain = self.inbound_chain(&Inbound {
-            name,
-            service,
-            protocol,
-            cluster: &cluster,
-            ..Inbound::default()
-        })?;
-        let mut definition = json!({ "Kind": TERMINATING_GATEWAY, "Name": self.service });
-        for field in ["Address", "Port", "TaggedAddresses"] {
-            definition[field] = self.registration[field].clone();
+        // The chain for TCP only has the resolver.
+        let [whole, resolved] = [None, Some(Protocol::Tcp)].map(|protocol| {
+            let query = ChainQuery { service: service.clone(), dc: None, protocol };
+            self.require(|inputs| inputs.chain(&query))
+        });
+        let subsets = self.require(|inputs| inputs.subsets())?;
+        let (protocol, resolved) = (whole?.protocol, resolved?);
+        let route = resolved.routes.first()?;
+        let split = route.splits.first()?;
+        let mut chains = Vec::new();
+        for (label, query) in subsets.lookups(Subject::Plain, service) {
+            let source = HostSource::Lookup(query, self.routing(None, SubsetNames::default()));
+            let plan = ClusterPlan {
+                protocol,
+                connect_timeout: milliseconds(self.setting("connect_timeout_ms"))
+                    .unwrap_or(split.target.connect_timeout),
+                ..ClusterPlan::new(source, Security::External(link.clone()))
+            };
+            let server_name = Peer::new(service, self.dc, &label).server_name(self.trust_domain);
+            let name = format!("terminating_gateway.{service}/{label}");
+            let inbound = Inbound {
+                name: name.strip_suffix('/').unwrap_or(&name),
+                service,
+                protocol,
+                cluster: &self.add_cluster(&server_name, plan).0,
+                server_names: vec![server_name],
+                request_timeout: route.request_timeout(),
+                rewrites_host: !link.keeps_host,
+            };
+            chains.extend(self.inbound_chains(&inbound)?);
         }
-        let gateway = OwnService { id: self.proxy.id.clone(), definition, problem: None };
-        self.config.own_services.push(link.proxy(gateway, is_healthy));
-        // The second name has a subset.
-        Some(listener::for_names(vec![server_name.clone(), format!("*.{server_name}")], chain))
+        Some(chains)
     }
 }

@@ -3,10 +3,17 @@
 //! Certificates are secrets of their own, which clusters and listeners only name. A renewal changes
 //! neither, so it closes no connection. As in the built-in proxy, trust domains are not compared.
 
-use api::discovery_chain::server_name;
-use certs::mesh::identity::ServiceIdentity;
+use api::{
+    config_entry::mesh::TlsPolicy,
+    discovery_chain::{Protocol, server_name},
+};
+use certs::mesh::{
+    identity::ServiceIdentity,
+    tls::{is_server_name, source_hint},
+};
 use discovery::{
     certificates::{Leaf, Roots},
+    instance::InstanceKind,
     links::Link,
     routing::Endpoint,
 };
@@ -17,24 +24,22 @@ use crate::{
     messages::{
         CertificateValidationContext, CombinedValidationContext, CommonTlsContext, DataSource,
         DownstreamTlsContext, Named, SanType, SdsSecretConfig, Secret, StringMatcher,
-        SubjectAltNameMatcher, TlsCertificate, TlsParameters, TlsProtocol, TransportSocket,
-        UpstreamTlsContext,
+        SubjectAltNameMatcher, TlsCertificate, TlsParameters, TransportSocket, UpstreamTlsContext,
     },
 };
 
 /// The name of the secret with the roots.
 pub(super) const ROOTS: &str = "roots";
 
-/// Envoy's limit for a server name.
-const SERVER_NAME_LEN_MAX: usize = 255;
-
 /// What a proxy asks for and expects in a handshake. All names are in lower case.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Peer {
     pub(super) dc: String,
     pub(super) service: String,
-    /// For mesh gateways; may be empty.
+    /// For gateways; may be empty.
     pub(super) subset: String,
+    /// An application may reject names in ALPN that it does not know.
+    is_native: bool,
 }
 
 impl Peer {
@@ -43,11 +48,15 @@ impl Peer {
             dc: dc.to_lowercase(),
             service: service.to_lowercase(),
             subset: subset.to_lowercase(),
+            is_native: false,
         }
     }
 
     pub(super) fn of(endpoint: &Endpoint) -> Self {
-        Self::new(&endpoint.service, &endpoint.dc, &endpoint.subset)
+        Self {
+            is_native: endpoint.kind == InstanceKind::Native,
+            ..Self::new(&endpoint.service, &endpoint.dc, &endpoint.subset)
+        }
     }
 
     pub(super) fn server_name(&self, trust_domain: &str) -> String {
@@ -56,7 +65,8 @@ impl Peer {
 
     /// Returns a name that does not depend on the trust domain.
     pub(super) fn key(&self) -> String {
-        format!("{}/{}/{}", self.dc, self.service, self.subset)
+        let kind = if self.is_native { "/native" } else { "" };
+        format!("{}/{}/{}{kind}", self.dc, self.service, self.subset)
     }
 }
 
@@ -74,10 +84,45 @@ pub(super) fn leaf_secret(service: &str, leaf: &Leaf) -> Secret {
     Secret { name: leaf_name(service), tls_certificate: Some(certificate), ..Secret::default() }
 }
 
-/// Accepts the services of the mesh that have one of these identities.
-pub(super) fn server(service: &str, sources: Vec<StringMatcher>) -> Option<TransportSocket> {
+/// Envoy reads the files, and again when one is replaced by renaming.
+pub(super) fn file_secret((certificate, key): &(String, String)) -> Secret {
+    let files = TlsCertificate { certificate_chain: file(certificate), private_key: file(key) };
+    Secret {
+        name: format!("file:{certificate}"),
+        tls_certificate: Some(files),
+        ..Secret::default()
+    }
+}
+
+/// Accepts clients without a certificate.
+pub(super) fn public_server(
+    secret: String,
+    policy: &TlsPolicy,
+    protocols: &[&str],
+) -> Option<TransportSocket> {
+    let context = CommonTlsContext {
+        tls_params: parameters(policy),
+        tls_certificate_sds_secret_configs: vec![SdsSecretConfig {
+            name: secret,
+            sds_config: from_stream(),
+        }],
+        alpn_protocols: protocols.iter().map(|name| (*name).to_owned()).collect(),
+        ..CommonTlsContext::default()
+    };
     socket(&DownstreamTlsContext {
-        common_tls_context: Some(mesh_context(service, sources)),
+        common_tls_context: Some(context),
+        require_client_certificate: None,
+    })
+}
+
+/// Accepts the services of the mesh that have one of these identities.
+pub(super) fn server(
+    service: &str,
+    sources: Vec<StringMatcher>,
+    policy: &TlsPolicy,
+) -> Option<TransportSocket> {
+    socket(&DownstreamTlsContext {
+        common_tls_context: Some(mesh_context(service, sources, policy)),
         require_client_certificate: Some(true),
     })
 }
@@ -86,19 +131,24 @@ pub(super) fn client(
     source: &str,
     peer: &Peer,
     trust_domain: &str,
-    is_http2: bool,
+    protocol: Protocol,
+    policy: &TlsPolicy,
 ) -> Option<TransportSocket> {
-    let mut context =
-        mesh_context(source, vec![identities(&name_pattern(&peer.service), Some(&peer.dc))]);
-    context.alpn_protocols.extend(is_http2.then(|| "h2".to_owned()));
-    let sni = Some(peer.server_name(trust_domain)).filter(|it| it.len() <= SERVER_NAME_LEN_MAX);
+    let mut context = mesh_context(
+        source,
+        vec![identities(&name_pattern(&peer.service), Some(&peer.dc))],
+        policy,
+    );
+    context.alpn_protocols.extend(protocol.is_http2().then(|| "h2".to_owned()));
+    context
+        .alpn_protocols
+        .extend((!protocol.is_http() && !peer.is_native).then(|| source_hint(source)));
+    let sni = Some(peer.server_name(trust_domain)).filter(|it| is_server_name(it));
     socket(&UpstreamTlsContext { common_tls_context: Some(context), sni: sni.unwrap_or_default() })
 }
 
 /// Returns `None` for a service that gets plain connections. Envoy reads the files.
 pub(super) fn external_client(link: &Link) -> Option<TransportSocket> {
-    let file =
-        |path: &String| Some(DataSource { filename: Some(path.clone()), inline_string: None });
     let names = link.server_name.iter().map(|name| {
         alternative_name(
             SanType::Dns,
@@ -110,7 +160,7 @@ pub(super) fn external_client(link: &Link) -> Option<TransportSocket> {
         private_key: file(key),
     });
     let context = CommonTlsContext {
-        tls_params: up_to_tls_13(),
+        tls_params: parameters(&TlsPolicy::default()),
         tls_certificates: certificates.collect(),
         validation_context: Some(CertificateValidationContext {
             trusted_ca: file(link.ca_file.as_ref()?),
@@ -146,14 +196,14 @@ pub(super) fn any_identity() -> StringMatcher {
     identities("[^/[:^ascii:]]+", None)
 }
 
-fn mesh_context(service: &str, peers: Vec<StringMatcher>) -> CommonTlsContext {
+fn mesh_context(service: &str, peers: Vec<StringMatcher>, policy: &TlsPolicy) -> CommonTlsContext {
     let secret = |name| SdsSecretConfig { name, sds_config: from_stream() };
     let match_typed_subject_alt_names =
         peers.into_iter().map(|peer| alternative_name(SanType::Uri, peer)).collect();
     let validation =
         CertificateValidationContext { match_typed_subject_alt_names, trusted_ca: None };
     CommonTlsContext {
-        tls_params: up_to_tls_13(),
+        tls_params: parameters(policy),
         tls_certificate_sds_secret_configs: vec![secret(leaf_name(service))],
         combined_validation_context: Some(CombinedValidationContext {
             default_validation_context: Some(validation),
@@ -163,12 +213,19 @@ fn mesh_context(service: &str, peers: Vec<StringMatcher>) -> CommonTlsContext {
     }
 }
 
-/// As a client, Envoy would only offer TLS 1.2.
-fn up_to_tls_13() -> Option<TlsParameters> {
-    Some(TlsParameters { tls_maximum_protocol_version: TlsProtocol::Tlsv13.into() })
+fn parameters(policy: &TlsPolicy) -> Option<TlsParameters> {
+    Some(TlsParameters {
+        tls_minimum_protocol_version: policy.version_min.into(),
+        tls_maximum_protocol_version: policy.version_max.into(),
+        cipher_suites: policy.cipher_suites.iter().map(|name| (*name).to_owned()).collect(),
+    })
 }
 
-fn leaf_name(service: &str) -> String {
+fn file(path: &str) -> Option<DataSource> {
+    Some(DataSource { filename: Some(path.to_owned()), inline_string: None })
+}
+
+pub(super) fn leaf_name(service: &str) -> String {
     format!("leaf:{service}")
 }
 
@@ -176,7 +233,7 @@ fn alternative_name(kind: SanType, matcher: StringMatcher) -> SubjectAltNameMatc
     SubjectAltNameMatcher { san_type: kind.into(), matcher: Some(matcher) }
 }
 
-fn inline(text: String) -> Option<DataSource> {
+pub(super) fn inline(text: String) -> Option<DataSource> {
     Some(DataSource { inline_string: Some(text), filename: None })
 }
 

@@ -42,7 +42,8 @@ impl Builder<'_> {
         let mut clusters = BTreeMap::new();
         for split in chain.routes.iter().flat_map(|route| &route.splits) {
             let plan = self.target_plan(query, split, settings);
-            let plan = ClusterPlan { is_http2: chain.protocol.is_http() && plan.is_http2, ..plan };
+            let protocol = if chain.protocol.is_http() { plan.protocol } else { Protocol::Tcp };
+            let plan = ClusterPlan { protocol, ..plan };
             clusters.insert(&split.target.id, self.add_cluster(&split.target.name, plan));
         }
         if !chain.protocol.is_http() {
@@ -70,7 +71,7 @@ impl Builder<'_> {
         let dc = dc.as_ref().map_or(self.dc, |dc| dc.as_str());
         let protocol = settings.protocol().unwrap_or(Protocol::Tcp);
         let plan = ClusterPlan {
-            is_http2: protocol.is_http2(),
+            protocol,
             connect_timeout: settings.connect_timeout().unwrap_or(CONNECT_TIMEOUT),
             ..mesh_plan(source, Peer::new(name, dc, ""), settings)
         };
@@ -99,7 +100,7 @@ impl Builder<'_> {
             self.routing(settings.gateway_mode.or(target.mesh_gateway.mode), subset_names(split));
         let source = HostSource::Lookup(query.instances(split, &routing), routing);
         ClusterPlan {
-            is_http2: target.protocol.is_http2(),
+            protocol: target.protocol,
             connect_timeout: settings.connect_timeout().unwrap_or(target.connect_timeout),
             load_balancer: split.load_balancer.clone(),
             ..mesh_plan(

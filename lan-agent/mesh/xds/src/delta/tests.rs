@@ -217,6 +217,15 @@ fn an_invalid_resource_does_not_block_the_others_and_is_not_repeated() {
 }
 
 #[test]
+fn a_rejected_resource_is_sent_again_at_each_retry() {
+    let (mut envoy, invalid) = (Envoy::started(), format!("{START} Routes:l={INVALID}"));
+    for _ in 0..3 {
+        assert_eq!(envoy.settle(&invalid), "Routes l, rejected l");
+        envoy.stream.retry_rejected();
+    }
+}
+
+#[test]
 fn clusters_stay_while_envoy_uses_the_former_version_of_rejected_routes() {
     let next = format!("Secret:leaf=1 Cluster:b=1 Endpoints:b=1 Listener:l=1 Routes:l={INVALID}");
     assert_eq!(Envoy::started().settle(&next), "Cluster b, Endpoints b, Routes l, rejected l");

@@ -1,0 +1,48 @@
+//! `AccessLogs` in Envoy's form.
+
+use api::config_entry::access_logs::{AccessLogSink, AccessLogs};
+use serde_json::Value;
+
+use super::tls::inline;
+use crate::{
+    encoding::pack,
+    messages::{
+        AccessLog, AccessLogFilter, FileAccessLog, ListValue, ResponseFlagFilter, StderrAccessLog,
+        StdoutAccessLog, Struct, StructValue, SubstitutionFormatString,
+    },
+};
+
+/// Logs each connection or request of a filter.
+pub(super) fn of_filter(logs: &AccessLogs) -> AccessLog {
+    let log_format = Some(SubstitutionFormatString {
+        json_format: convert(&logs.format).struct_value,
+        text_format_source: logs.format.as_str().and_then(|text| inline(format!("{text}\n"))),
+    });
+    let typed_config = match &logs.sink {
+        AccessLogSink::Stdout => pack(&StdoutAccessLog { log_format }),
+        AccessLogSink::Stderr => pack(&StderrAccessLog { log_format }),
+        AccessLogSink::File(path) => pack(&FileAccessLog { path: path.clone(), log_format }),
+    };
+    AccessLog { name: "access_log".to_owned(), filter: None, typed_config }
+}
+
+/// Logs the connections that reach no filter.
+pub(super) fn of_listener(logs: &AccessLogs) -> Option<AccessLog> {
+    let no_route = ResponseFlagFilter { flags: vec!["NR".to_owned()] };
+    let filter = Some(AccessLogFilter { response_flag_filter: Some(no_route) });
+    logs.has_listener_logs.then(|| AccessLog { filter, ..of_filter(logs) })
+}
+
+fn convert(value: &Value) -> StructValue {
+    StructValue {
+        string_value: value.as_str().or(value.as_null().map(|()| "")).map(str::to_owned),
+        number_value: value.as_f64(),
+        bool_value: value.as_bool(),
+        struct_value: value.as_object().map(|fields| Struct {
+            fields: fields.iter().map(|(key, it)| (key.clone(), convert(it))).collect(),
+        }),
+        list_value: value
+            .as_array()
+            .map(|items| ListValue { values: items.iter().map(convert).collect() }),
+    }
+}

@@ -155,7 +155,8 @@ def new_address(project: Project) -> None:
     secret = {"CAUSEWAY_SHARED_SECRET": project.run(f"docker run --rm --network none {IMAGE} keygen")}
     client: dict[str, object] = {"command": "agent -retry-join=server", "environment": secret}
     server: dict[str, object] = {"command": "agent -server -bootstrap", "environment": secret}
-    services = {"server": server, "a": client, "b": client, "filler": {"command": "demo-service"}}
+    filler: dict[str, object] = {"command": "demo-service"}
+    services = {"server": server, "a": client, "b": client, "filler": filler}
     start_services(project, services, "server a b")
     for name in "ab":
         project.expect(f"consul {name} members | grep -c alive", "^3")

@@ -5,7 +5,7 @@
 //!   without closing connections.
 //! - [`link::LinkEndpoint`] connects nodes with QUIC and mutual TLS.
 //! - [`enroll`] issues certificates to agents that have none, and renews them.
-//! - [`shared_secret`] derives an authority from a secret of all agents.
+//! - [`store::shared_secret`] derives an authority from a secret of all agents.
 //! - [`https`] is standard HTTPS for the HTTP interface and its clients.
 //! - [`mesh`] has the certificates of the service mesh.
 //! - [`resolver::HostResolver`] resolves host names.
@@ -26,7 +26,6 @@ pub mod link;
 pub mod local;
 pub mod mesh;
 pub mod resolver;
-pub mod shared_secret;
 pub mod store;
 pub mod warning_limiter;
 

@@ -7,6 +7,7 @@
 //! configure both the old and the new one for a while; certificates of both are accepted.
 
 pub(crate) mod renewal;
+pub mod shared_secret;
 
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
@@ -23,14 +24,16 @@ use time::OffsetDateTime;
 use tokio::time::Instant;
 use tracing::info;
 
-use self::renewal::{LoadedKeys, ReloadableKeys};
+use self::{
+    renewal::{LoadedKeys, ReloadableKeys},
+    shared_secret::SecretKeys,
+};
 use crate::{
     ca::CertificateValidity,
     error::CertError,
     identity::{Identity, IdentityDomains},
     metrics::CertMetrics,
     pem,
-    shared_secret::SecretKeys,
 };
 
 /// Interval at which the files are checked.

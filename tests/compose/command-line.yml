@@ -6,7 +6,7 @@ services:
     volumes: ["./data:/consul/data"]
   second:
     image: hashicorp/consul
-    command: consul agent -server -bootstrap-expect 3 -data-dir /var/lib/consul -retry-join server
+    command: consul agent -server -data-dir /var/lib/consul -retry-join server
   third:
     image: hashicorp/consul
-    entrypoint: [consul, agent, -server, -bootstrap-expect=3, -data-dir=/tmp/consul, -join=server]
+    entrypoint: [consul, agent, -server, -data-dir=/tmp/consul, -join=server]

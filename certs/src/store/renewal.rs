@@ -13,8 +13,9 @@ use tracing::warn;
 
 use super::{
     KeyFiles, KeySource, PemBundle, PreparedKeys, ReloadOutcome, WATCH_INTERVAL, WallClock,
+    shared_secret::SecretKeys,
 };
-use crate::{ca::CertificateValidity, error::CertError, metrics, shared_secret::SecretKeys};
+use crate::{ca::CertificateValidity, error::CertError, metrics};
 
 /// Period before the expiry in which warnings are logged; at most the last third of the validity
 /// period.

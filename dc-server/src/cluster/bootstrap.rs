@@ -4,8 +4,8 @@
 //! ones with the lowest IDs become the initial voters. The one with the lowest ID proposes them to
 //! the others and writes the first log entry when all have accepted. The others receive it through
 //! Raft. A server accepts only one proposal at a time, and none once it has a log. Therefore two
-//! proposals with a common server can't both succeed. Read replicas and servers without
-//! `bootstrap_expect` do not count.
+//! proposals with a common server can't both succeed. Read replicas do not count. Servers without
+//! `bootstrap_expect` take the places that others leave, but never propose.
 //!
 //! Servers with a site wait for three sites, and the first log entry only names voters that meet the rule of
 //! [`topology::site`].
@@ -48,10 +48,12 @@ pub enum BootstrapStep {
 
 /// Returns the next step of the server `me`, which expects `expect` servers.
 pub fn plan(me: u64, expect: usize, pool: &BTreeMap<u64, LanServer>) -> BootstrapStep {
-    let takes_part = |server: &&LanServer| {
-        server.status == MemberStatus::Alive && server.has_expect && !server.read_replica
-    };
-    let candidates = || pool.values().filter(takes_part);
+    let takes_part =
+        |server: &&LanServer| server.status == MemberStatus::Alive && !server.read_replica;
+    let (proposers, passive): (Vec<_>, Vec<_>) =
+        pool.values().filter(takes_part).partition(|server| server.has_expect);
+    let places = expect.saturating_sub(proposers.len());
+    let candidates = || proposers.iter().chain(passive.iter().take(places)).copied();
     let missing = expect.saturating_sub(candidates().count());
     if missing > 0 {
         return BootstrapStep::Wait { missing };
@@ -67,10 +69,13 @@ pub fn plan(me: u64, expect: usize, pool: &BTreeMap<u64, LanServer>) -> Bootstra
     };
     let others = candidates().map(|server| server.id).filter(|id| !voters.contains(id));
     let servers = voters.iter().copied().chain(others).take(expect).collect();
-    match voters.first() {
+    match proposers.iter().map(|server| &server.id).find(|id| voters.contains(id)) {
         Some(first) if *first == me => BootstrapStep::Initiate { servers, voters },
         Some(first) => BootstrapStep::Follow { initiator: *first },
-        None => BootstrapStep::Wait { missing: expect },
+        None => BootstrapStep::WaitForSites {
+            reason: "none of the first voters has bootstrap_expect: set it on all servers"
+                .to_owned(),
+        },
     }
 }
 
@@ -106,15 +111,11 @@ pub fn check_proposal(
     if has_log {
         return Err(HAS_LOG.to_owned());
     }
-    match expect {
-        None => return Err("it was started without bootstrap_expect".to_owned()),
-        Some(expect) if expect != voters.len() => {
-            return Err(format!(
-                "it expects {expect} servers, not {}: give all servers the same bootstrap_expect",
-                voters.len()
-            ));
-        }
-        Some(_) => {}
+    if let Some(expect) = expect.filter(|expect| *expect != voters.len()) {
+        return Err(format!(
+            "it expects {expect} servers, not {}: give all servers the same bootstrap_expect",
+            voters.len()
+        ));
     }
     match agreed {
         Some(other) if other != voters => Err("it has accepted another proposal".to_owned()),
@@ -185,12 +186,14 @@ mod tests {
     }
 
     #[test]
-    fn servers_without_bootstrap_expect_do_not_count() {
+    fn servers_without_bootstrap_expect_count_but_do_not_propose() {
         let mut all = pool(&[1, 2, 3]);
         all.get_mut(&1).unwrap().has_expect = false;
         all.get_mut(&2).unwrap().has_expect = false;
         assert_eq!(plan(3, 1, &all), initiate(&[3], &[3]));
-        assert_eq!(plan(3, 3, &all), BootstrapStep::Wait { missing: 2 });
+        assert_eq!(plan(3, 3, &all), initiate(&[1, 2, 3], &[1, 2, 3]));
+        assert_eq!(plan(3, 5, &all), BootstrapStep::Wait { missing: 2 });
+        assert!(check_proposal(false, None, None, &BTreeSet::from([1, 2, 3])).is_ok());
     }
 
     #[test]

@@ -388,7 +388,7 @@ impl LeaderTasks {
             let known = self.agreement.search().check_known(expect);
             let delay = known.and_then(|()| match step {
                 BootstrapStep::Wait { missing } => Err(format!(
-                    "{missing} of {expect} servers with bootstrap_expect are missing in the LAN pool"
+                    "{missing} of {expect} servers (bootstrap_expect) are missing in the LAN pool"
                 )),
                 BootstrapStep::WaitForSites { reason } => Err(reason),
                 BootstrapStep::Follow { .. } | BootstrapStep::Initiate { .. } => Ok(()),

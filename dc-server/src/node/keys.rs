@@ -11,8 +11,7 @@ use certs::{
     ca::{CertificateSubject, CertificateValidity},
     identity::{Identity, IdentityDomains},
     local,
-    shared_secret::SecretKeys,
-    store::{KeyFiles, KeyStore, WallClock},
+    store::{KeyFiles, KeyStore, WallClock, shared_secret::SecretKeys},
 };
 use time::OffsetDateTime;
 use tracing::{info, warn};

@@ -1,9 +1,19 @@
 //! Replacing certificates and authorities without interrupting requests.
 
-use std::time::Duration;
+use std::{fs, time::Duration};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
 
 use super::nodes::{ECHO, LinkNode, authority, bundle, keys, network, server};
-use crate::{error::CertError, link::PeerPath, store::ReloadOutcome};
+use crate::{
+    ca::CertificateSubject,
+    error::CertError,
+    link::{PeerPath, dial::RENEWAL_DURATION_MAX},
+    store::{
+        KeyFiles, ReloadOutcome,
+        shared_secret::{SecretKeys, SecretSource, SharedSecrets},
+    },
+};
 
 #[tokio::test(start_paused = true)]
 async fn rotating_an_authority_loses_no_request() {
@@ -42,6 +52,52 @@ async fn rotating_an_authority_loses_no_request() {
     let late =
         LinkNode::start(&network, "10.0.0.3:0", &late, keys(bundle(&old, &late, &[&old])), 3);
     assert!(late.call(&two, ECHO, b"").await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn changing_the_secret_and_moving_to_an_authority_lose_no_request() {
+    let (network, ca, dir) = (network(), authority(), tempfile::tempdir().unwrap());
+    let ca_file = dir.path().join("ca");
+    fs::write(&ca_file, ca.certificate_pem()).unwrap();
+    let files = |name: &str| {
+        let (own, file) = (bundle(&ca, &server("dc1", name), &[]), dir.path().join(name));
+        fs::write(&file, own.certificates + &own.key).unwrap();
+        KeyFiles { certificate: file.clone(), key: file, authorities: vec![ca_file.clone()] }
+    };
+    let secret = |name: &str, bytes: &[u8]| {
+        let text: String = bytes.iter().map(|it| BASE64_STANDARD.encode([*it; 32]) + ",").collect();
+        SecretKeys {
+            secrets: SecretSource::Value(SharedSecrets::parse(&text).unwrap()),
+            subject: CertificateSubject::new(server("dc1", name)),
+            authorities: vec![ca_file.clone()],
+            files: None,
+        }
+    };
+    let [one, two, outdated] = [("a", 1), ("b", 2), ("c", 3)].map(|(name, number)| {
+        let me = server("dc1", name);
+        let keys = keys(bundle(&ca, &me, &[&ca]));
+        keys.prepare_secret(secret(name, &[1])).unwrap().commit();
+        LinkNode::start(&network, &format!("10.0.0.{number}:8300"), &me, keys, number)
+    });
+    for step in 0..5 {
+        for (name, node) in [("a", &one), ("b", &two)] {
+            let prepared = match step {
+                0 => node.keys.prepare_secret(secret(name, &[1, 2])),
+                1 => node.keys.prepare_secret(secret(name, &[2, 1])),
+                2 => node.keys.prepare_secret(secret(name, &[2])),
+                3 => node
+                    .keys
+                    .prepare_secret(SecretKeys { files: Some(files(name)), ..secret(name, &[2]) }),
+                _ => node.keys.prepare(files(name)),
+            };
+            assert_eq!(prepared.unwrap().commit(), ReloadOutcome::Changed);
+            for _ in 0..100 {
+                one.call(&two, ECHO, b"").await.unwrap();
+                tokio::time::sleep(RENEWAL_DURATION_MAX / 100).await;
+            }
+        }
+    }
+    assert!(outdated.call(&two, ECHO, b"").await.is_err());
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use certs::{
     https::TlsVersion,
-    shared_secret::{SecretSource, SharedSecrets},
+    store::shared_secret::{SecretSource, SharedSecrets},
 };
 use serde::{Serialize, Serializer, ser::SerializeMap};
 

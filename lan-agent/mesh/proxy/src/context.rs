@@ -15,6 +15,9 @@ use tracing::{debug, warn};
 
 use crate::{access_log::AccessLog, error::ConnectionError, metrics::ProxyMetrics, usage::Usage};
 
+/// How long the start waits for configuration entries. The servers may be away.
+pub(crate) const DEFAULTS_TIMEOUT: Duration = Duration::from_secs(2);
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// For each listener.

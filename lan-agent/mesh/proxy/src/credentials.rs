@@ -16,7 +16,7 @@ use discovery::{
 };
 use tracing::{error, info};
 
-use crate::{context::Context, source::DEFAULTS_TIMEOUT};
+use crate::context::{Context, DEFAULTS_TIMEOUT};
 
 pub(crate) type Credentials = Watched<MeshTls>;
 

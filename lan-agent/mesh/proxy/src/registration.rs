@@ -7,7 +7,10 @@ use discovery::{
 };
 use serde_json::Value;
 
-use crate::{context::Context, error::ProxyError};
+use crate::{
+    context::{Context, DEFAULTS_TIMEOUT},
+    error::ProxyError,
+};
 
 /// Waits until the agent has a service, and follows it with its defaults. The last registration stays if
 /// the service is removed, or replaced by one of another kind.
@@ -24,7 +27,7 @@ pub(crate) async fn watch(
     }
     let services = all.clone().map(|it| represented_service(it).to_owned());
     let defaults = services.switch(move |service| Defaults::watch(&agent, service));
-    let mut defaults = defaults.or_after(crate::source::DEFAULTS_TIMEOUT, Defaults::default());
+    let mut defaults = defaults.or_after(DEFAULTS_TIMEOUT, Defaults::default());
     let merged = Watched::computed(|publisher| async move {
         loop {
             registration = all.observe().filter(|it| it["Kind"] == kind).unwrap_or(registration);

@@ -1,6 +1,6 @@
 //! A service as the source of connections: its certificates, and its settings.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use discovery::{
     defaults::Defaults,
@@ -12,15 +12,12 @@ use discovery::{
 use topology::Datacenter;
 
 use crate::{
-    context::Context,
+    context::{Context, DEFAULTS_TIMEOUT},
     credentials::{self, Credentials},
     dialer::Upstream,
     pool::Pool,
     usage::{Flow, Reporter},
 };
-
-/// How long the start waits for the defaults. The servers may be away.
-pub(crate) const DEFAULTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Source {
     pub(crate) context: Arc<Context>,

@@ -31,7 +31,7 @@ use serde_json::json;
 use tracing::error;
 
 use crate::{
-    context::Context,
+    context::{Context, DEFAULTS_TIMEOUT},
     credentials,
     error::ProxyError,
     frontend::Frontend,
@@ -39,7 +39,6 @@ use crate::{
     listener::handler,
     pool::{CONNECT_TIMEOUT, Pool},
     socket::Socket,
-    source::DEFAULTS_TIMEOUT,
     usage::{Flow, Reporter},
 };
 

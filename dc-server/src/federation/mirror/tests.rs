@@ -238,7 +238,7 @@ fn a_mismatching_batch_is_rejected_and_causes_a_full_copy() {
     replica.apply(first.clone(), Default::default()).unwrap();
     let wrong = ReplicationBatch { since: 7, version: 9, ..first };
     assert!(replica.apply(wrong, Default::default()).is_err());
-    assert_eq!(replica.next_request(), FeedRequest::default());
+    assert_eq!(replica.next_request(), FeedRequest { gateways: Some(0), ..FeedRequest::default() });
     let outcome =
         replica.apply(source.batch_for(0, &replica.next_request(), PAGE_LEN), Default::default());
     assert!(

@@ -15,8 +15,8 @@ use state::{
     fixtures::{self, state_after},
 };
 
-use super::{access::authorizer, lookups::is_woken};
-use crate::query::{QueryEngine, count};
+use super::{access::authorizer, lookup_body, lookups::is_woken};
+use crate::query::{QueryEngine, count, head};
 
 /// Registers `db` on a node of its own.
 fn db(node: &str, status: CheckStatus) -> WriteOp {
@@ -172,12 +172,12 @@ proptest! {
         for (index, op) in (2..).zip(&ops) {
             let (before, mut touched) = (state.clone(), ChangeSet::default());
             state.apply(index, &LogCommand::new(None, op), &mut touched).unwrap();
-            for lookup in &lookups {
-                let (old, new) = (answer(&before, lookup, &token), answer(&state, lookup, &token));
-                prop_assert!(new.meta.index >= old.meta.index, "{:?}", lookup);
-                if old.body != new.body {
-                    prop_assert_eq!(new.meta.index, index);
-                    prop_assert!(is_woken(&before, &Operation::Lookup(lookup.clone()), &touched));
+            for read in lookups.iter().cloned().map(Operation::Lookup) {
+                let [old, new] = [&before, &state].map(|state| head(state, &read, &token).index);
+                prop_assert!(new >= old, "{:?}", read);
+                if lookup_body(&before, &read) != lookup_body(&state, &read) {
+                    prop_assert_eq!(new, index);
+                    prop_assert!(is_woken(&before, &read, &touched));
                 }
             }
         }

@@ -48,6 +48,7 @@ fn service() -> impl Strategy<Value = CatalogService> {
         kind,
         id,
         name: name.clone(),
+        socket_path: name.clone(),
         address: name,
         tags,
         tagged_addresses,
@@ -72,6 +73,7 @@ fn check() -> impl Strategy<Value = HealthCheck> {
         notes: name.clone(),
         output: name.clone(),
         kind: name.clone(),
+        interval: name.clone(),
         service_name: name.clone(),
         name,
         service_id,
@@ -97,12 +99,13 @@ fn shown(row: &FilterTestRow) -> Value {
             "Node": node.name, "CheckID": check.id, "Name": check.name, "Notes": check.notes,
             "Status": check.status.as_str(), "Output": check.output, "Type": check.kind,
             "ServiceID": check.service_id, "ServiceName": check.service_name, "ServiceTags": tags,
+            "Interval": check.interval, "Timeout": check.timeout, "PeerName": "",
         })
     });
     json!({
         "Node": {
             "ID": node.id, "Node": node.name, "Address": node.address, "Datacenter": "dc1",
-            "TaggedAddresses": node.tagged_addresses, "Meta": node.meta,
+            "TaggedAddresses": node.tagged_addresses, "Meta": node.meta, "PeerName": "",
         },
         "Service": {
             "Kind": service.kind, "ID": service.id, "Service": service.name, "Tags": service.tags,
@@ -111,6 +114,7 @@ fn shown(row: &FilterTestRow) -> Value {
             "Weights": { "Passing": service.weights.passing, "Warning": service.weights.warning },
             "EnableTagOverride": service.enable_tag_override,
             "Connect": { "Native": service.connect_native },
+            "SocketPath": service.socket_path, "PeerName": "",
         },
         "Checks": checks.collect::<Vec<_>>(),
     })

@@ -117,7 +117,7 @@ fn invalid_selectors_and_operators_are_explained() {
             FilterSchema::Nodes,
             "Meta.a.b == x",
             "Selector \"Meta.a.b\" is not valid: use one of ID, Node, Address, Datacenter, \
-             TaggedAddresses, TaggedAddresses.<key>, Meta, Meta.<key>",
+             TaggedAddresses, TaggedAddresses.<key>, Meta, Meta.<key>, PeerName",
         ),
         (
             FilterSchema::Services,

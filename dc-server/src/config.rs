@@ -83,6 +83,7 @@ pub fn build(
     texts: &[SourceText],
     host: &HostInfo,
 ) -> Result<LoadedConfig, ConfigErrors> {
+    sources.environment.check_interfaces(host)?;
     let mut settings = MergedSettings::default();
     let mut warnings = Vec::from_iter(sources.environment.warning.clone());
     let mut errors = Vec::new();

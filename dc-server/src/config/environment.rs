@@ -16,7 +16,7 @@ use std::{
 use cli::config_text::{self, ConfigFormat, ConfigTextError, SourceText};
 use serde_json::{Value, json};
 
-use super::flags::ConfigSources;
+use super::{error::ConfigError, flags::ConfigSources, host::HostInfo};
 
 /// Set by the container image.
 pub const IMAGE: &str = "CAUSEWAY_IMAGE";
@@ -37,6 +37,8 @@ pub struct EnvironmentSources {
     pub data_dir: Option<PathBuf>,
     local_config: Option<SourceText>,
     pub(super) settings: Vec<SourceText>,
+    /// Variables that name network interfaces, with their values.
+    interfaces: Vec<(&'static str, String)>,
     pub(super) warning: Option<String>,
 }
 
@@ -72,13 +74,26 @@ impl EnvironmentSources {
             data_dir: directory("CONSUL_DATA_DIR", "/consul/data"),
             local_config: get("CONSUL_LOCAL_CONFIG")
                 .map(|body| SourceText::new("CONSUL_LOCAL_CONFIG", body.to_owned())),
+interfaces: ["CONSUL_BIND_INTERFACE", "CONSUL_CLIENT_INTERFACE"].into_iter().filter_map(|name| Some((name, get(name)?.to_owned()))).collect(),
             settings: settings.into_iter().flatten().collect(),
             warning: (!unused.is_empty()).then(|| {
                 format!(
-                    "environment variables have no effect: {}. Use flags or CONSUL_LOCAL_CONFIG",
+                    "environment variables have no effect: {}. Remove them, or use flags or CONSUL_LOCAL_CONFIG",
                     unused.join(", ")
                 )
             }),
+        }
+    }
+
+    pub(super) fn check_interfaces(&self, host: &HostInfo) -> Result<(), ConfigError> {
+        let addresses = host.addresses.iter().filter(|address| address.ip().is_ipv4());
+        let known: Vec<_> = addresses.map(|address| address.interface.as_str()).collect();
+        match self.interfaces.iter().find(|(_, name)| !known.contains(&name.as_str())) {
+            Some((variable, name)) => Err(ConfigError::Rule(format!(
+                "{variable}: no interface {name} with an IPv4 address: use one of {}",
+                known.join(", ")
+            ))),
+            None => Ok(()),
         }
     }
 }
@@ -91,6 +106,25 @@ pub fn variables() -> BTreeMap<String, String> {
 }
 
 impl ConfigSources {
+    /// Rejects symbolic links without a target in the directories. A reload would remove what their files define.
+    pub fn check_links(&self) -> Result<(), ConfigError> {
+        let dirs = self.paths.iter().chain(&self.environment.config_dir);
+        for entry in dirs.flat_map(|dir| dir.read_dir()).flatten().flatten() {
+            let path = entry.path();
+            let is_config = self.format.is_some()
+                || path.extension().is_some_and(|it| it == "hcl" || it == "json");
+            // Editors use hidden links as locks.
+            let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
+            if is_config && !is_hidden && !path.exists() {
+                let path = path.display();
+                return Err(ConfigError::Rule(format!(
+                    "{path}: the link has no target: restore or remove it"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Reads all texts that precede the values of `-hcl`.
     pub fn read(&self) -> Result<Vec<SourceText>, ConfigTextError> {
         let EnvironmentSources { config_dir, data_dir, local_config, .. } = &self.environment;

@@ -55,7 +55,10 @@ pub(super) fn configured(
         (None, Some(pem)) => KeyStore::from_files(files(pem), domains, clock),
         (None, None) => return Ok(None),
     };
-    let keys = keys.context("invalid certificate for links")?;
+    let keys = keys.context(match config.tls.link {
+        Some(_) => "invalid certificate for links",
+        None => "cannot use the shared secret",
+    })?;
     check(&keys, me, clock.now())?;
     Ok(Some(keys))
 }
@@ -76,7 +79,7 @@ pub(super) fn from_secret(config: &config::AgentConfig) -> Option<SecretKeys> {
 fn check(keys: &KeyStore, me: &Identity, now: OffsetDateTime) -> anyhow::Result<()> {
     let CertificateValidity { not_before, not_after, .. } = keys.validity();
     if now > not_after {
-        bail!("the certificate for links expired on {not_after}: replace it");
+        bail!("the certificate for links expired on {not_after}: replace it (cert_file)");
     }
     if now < not_before {
         bail!(
@@ -86,7 +89,12 @@ fn check(keys: &KeyStore, me: &Identity, now: OffsetDateTime) -> anyhow::Result<
     let holder = keys.identity();
     let other_node = holder.node.is_some() && holder.node != me.node;
     if holder.dc != me.dc || holder.role != me.role || other_node {
-        bail!("the certificate for links belongs to {holder}, but this node is {me}");
+        bail!(
+            "the certificate for links belongs to {holder}, but this node is {me}: create one with \
+             'causeway tls cert create -{} -dc {}'",
+            me.role,
+            me.dc
+        );
     }
     Ok(())
 }

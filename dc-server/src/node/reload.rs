@@ -123,8 +123,10 @@ impl Reloader {
     async fn apply(&mut self) -> Result<ReloadReport, ReloadError> {
         let request = self.request.clone();
         // Reading files may block.
-        let reading =
-            tokio::task::spawn_blocking(move || config::load(&request, &HostInfo::detect()));
+        let reading = tokio::task::spawn_blocking(move || {
+            request.check_links()?;
+            config::load(&request, &HostInfo::detect())
+        });
         let mut new = reading.await??;
         let ReloadPlan { agent, changed, needs_restart: restart } =
             plan(&self.started, &self.last, &new);

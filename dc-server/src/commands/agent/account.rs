@@ -77,6 +77,10 @@ pub(super) fn leave_root(sources: &ConfigSources, config: &AgentConfig) -> anyho
         hand_over(dir, volume)
             .with_context(|| format!("cannot change the owner of {}", dir.display()))?;
     }
+    ensure!(
+        preflight::problems(config).is_empty(),
+        "'causeway validate' finds errors, also for root"
+    );
     let trial = as_account()?.env(TRIAL, "1").output().context("cannot change the user")?;
     ensure!(
         trial.status.success(),

@@ -54,7 +54,7 @@ impl FileDigests {
     }
 
     fn read_again(self, sources: &ConfigSources) -> Self {
-        let texts = sources.read().ok();
+        let texts = sources.read().ok().filter(|_| sources.check_links().is_ok());
         let configuration = texts.as_deref().map(config::digest);
         let changed = texts.filter(|_| configuration != self.configuration);
         let certificates = match changed

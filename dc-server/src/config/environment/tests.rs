@@ -45,11 +45,21 @@ fn image_reads_each_file_once_and_in_the_order_of_consul() {
 }
 
 #[test]
+fn link_without_target_prevents_a_reload() {
+    let dir = tempfile::tempdir().unwrap();
+    let sources = ConfigSources { paths: vec![dir.path().into()], ..Default::default() };
+    for (name, is_valid) in [(".#a.hcl", true), ("notes", true), ("a.hcl", false)] {
+        std::os::unix::fs::symlink("missing", dir.path().join(name)).unwrap();
+        assert_eq!(sources.check_links().is_ok(), is_valid, "{name}");
+    }
+}
+
+#[test]
 fn interface_selects_its_ipv4_address() {
     let loaded = local("", &[("CONSUL_BIND_INTERFACE", "eth1")]).unwrap();
     assert_eq!(loaded.agent.addresses.lan.bind.to_string(), "10.0.1.1:8301");
     let error = local("", &[("CONSUL_BIND_INTERFACE", "eth2")]).unwrap_err();
-    assert!(error.starts_with("CONSUL_BIND_INTERFACE: bind_addr"), "{error}");
+    assert!(error.starts_with("CONSUL_BIND_INTERFACE: no interface eth2"), "{error}");
 }
 
 #[test]

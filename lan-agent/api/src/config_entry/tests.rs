@@ -201,7 +201,7 @@ const MISTAKES: &[(&str, &str)] = &[
         "default_subset: set twice, in two spellings",
     ),
     (r#"{"ConnectTimeout":"5"}"#, "ConnectTimeout: time: missing unit in duration"),
-    (r#"{"RequestTimeout":-5}"#, "RequestTimeout: expected a duration such as \"10s\", found -5"),
+    (r#"{"ConnectTimeout":-5}"#, "ConnectTimeout: expected a duration such as \"10s\", found -5"),
     (r#"{"Redirect":{}}"#, "Redirect: empty"),
     (r#"{"Redirect":{"Service":""}}"#, "Redirect: empty"),
     (r#"{"Redirect":{"Service":"WEB"}}"#, "Redirect.Service: redirects to the service itself"),

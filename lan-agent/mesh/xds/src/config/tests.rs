@@ -272,6 +272,8 @@ async fn each_field_changes_the_result_or_is_reported_as_without_effect() {
             );
             assert!(effects::of_entry(example).is_empty());
             let before = outcome(example).await;
+            let described = variants(example, "Meta.a", &json!("b")).remove(0);
+            assert!(outcome(&described).await == before, "a description changes the result");
             'fields: for (path, field_type) in std::mem::take(&mut open) {
                 for changed in variants(example, &path, &sample(&path, field_type)) {
                     if !effects::of_entry(&changed).is_empty() || outcome(&changed).await != before

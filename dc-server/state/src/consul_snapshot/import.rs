@@ -295,7 +295,8 @@ impl Importer {
 /// Returns what tells a record from others, without its secrets.
 fn name_of(record: ConsulRecord<'_>) -> Option<String> {
     let json = (!record.kind.is_authority()).then(|| record.to_json())?;
-    let fields = ["/Kind", "/Name", "/Node", "/Service/ID", "/Check/CheckID", "/AccessorID"];
+    let fields =
+        ["/Kind", "/Name", "/Node", "/Service/ID", "/Check/CheckID", "/AccessorID", "/Description"];
     let names: Vec<_> = fields
         .iter()
         .filter_map(|it| json.pointer(it)?.as_str())

@@ -41,6 +41,7 @@ mod record;
 mod removal;
 mod segments;
 mod state;
+mod suspicion;
 mod swim;
 mod timers;
 
@@ -62,12 +63,13 @@ use self::{
     packet::{PacketBuilder, PacketKind, PoolHash},
     periodic::{ForcedLeave, PullSchedule},
     record::{LeaveState, MemberRecord, Stamp},
+    suspicion::Suspicions,
     swim::{Swim, SwimEffect, SwimTimer},
 };
 pub use self::{
     admission::{JoinRejection, NotJoined, PeerCredentials},
     cluster_conflict::ClusterConflict,
-    config::{GossipConfig, PoolScope},
+    config::{GossipConfig, PoolScope, SMALL_POOL_MAX},
     driver::{Actions, Driver},
     presence::MemberPresence,
     removal::{DatacenterRemoval, REMOVALS_MAX},
@@ -189,6 +191,10 @@ enum TimerCause {
         /// Incarnation in which it was suspected.
         incarnation: u16,
     },
+    /// Continues a suspicion that needs confirmations.
+    SuspicionCheck(SwimIdentity),
+    /// A member that others suspect had time to answer this node.
+    VerificationTimeout(SocketAddr),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -205,6 +211,7 @@ pub struct GossipEngine {
     phase: EnginePhase,
     now: Duration,
     swim: Swim,
+    suspicions: Suspicions,
     member_list: MemberList,
     broadcast_queue: BroadcastQueue,
     /// Whether a [`TimerCause::Broadcast`] timer is scheduled.
@@ -245,6 +252,7 @@ impl GossipEngine {
             phase: EnginePhase::Active,
             now: Duration::ZERO,
             swim,
+            suspicions: Suspicions::default(),
             member_list,
             broadcast_queue: BroadcastQueue::default(),
             broadcast_scheduled: false,
@@ -343,6 +351,8 @@ impl GossipEngine {
             TimerCause::SuspicionTimeout { suspect, incarnation } => {
                 self.end_suspicion(suspect, incarnation, out)
             }
+            TimerCause::SuspicionCheck(suspect) => self.check_suspicion(suspect, out),
+            TimerCause::VerificationTimeout(suspect) => self.end_verification(suspect, out),
             TimerCause::LeaveBroadcast { rounds } => self.announce_leave(rounds, out),
         }
     }
@@ -380,7 +390,16 @@ impl GossipEngine {
         while let Some(effect) = self.swim.next_effect() {
             match effect {
                 SwimEffect::Send(to, message) => self.send(to, kind, &message, out),
+                SwimEffect::Schedule(
+                    _,
+                    SwimTimer::ChangeSuspectToDown { member_id, incarnation, .. },
+                ) if self.is_large() => self.start_suspicion(member_id, incarnation, out),
                 SwimEffect::Schedule(after, timer) => {
+                    let is_probe = matches!(
+                        timer,
+                        SwimTimer::ProbeRandomMember(_) | SwimTimer::SendIndirectProbe { .. }
+                    );
+                    let after = if is_probe { after * self.probe_factor() } else { after };
                     schedule(after, TimerCause::Swim(self.swim_generation, timer), out)
                 }
                 SwimEffect::Notify(notification) => self.handle_notification(notification, out),
@@ -418,6 +437,7 @@ impl GossipEngine {
         if identity.addr == self.swim.me().addr {
             return;
         }
+        self.note_liveness_change(identity.addr);
         if let Some(key) = self.member_list.set_liveness(identity, active) {
             self.update_status(&key, out);
         }

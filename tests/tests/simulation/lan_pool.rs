@@ -104,14 +104,15 @@ fn nodes_join_despite_lost_packets() {
     }
 }
 
+/// The suspicion alone takes 9 s at this size.
 #[test]
-fn dead_node_is_detected_by_all_within_fifteen_seconds() {
+fn dead_node_is_detected_by_all_within_twenty_seconds() {
     for seed in seeds::of(1..2) {
         let mut pool = start_pool(seed, 200);
         pool.run_until(secs(30), "all members know each other", GossipSimulation::check_membership);
         pool.kill(150);
         let took = pool.run_until(
-            secs(15),
+            secs(20),
             "all members have detected the failure",
             GossipSimulation::check_membership,
         );

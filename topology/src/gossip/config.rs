@@ -14,6 +14,10 @@ use crate::member::{MemberProfile, NodeRole};
 
 use super::packet::HEADER_LEN_MAX;
 
+/// Up to this size, a LAN pool favours fast detection: suspicions have a fixed timeout, and agents
+/// ping their server all the time. A slow member is rare among so few, and the pings cost little.
+pub const SMALL_POOL_MAX: usize = 16;
+
 /// Lower limit for the packet size: a header and a few members.
 const PACKET_LEN_MIN: usize = 256;
 
@@ -71,7 +75,7 @@ pub struct GossipConfig {
     pub probe_rtt: Duration,
     /// Number of members that are asked to probe.
     pub probe_helpers: NonZeroUsize,
-    /// How long a suspected member can refute before it is marked as failed.
+    /// How long a suspected member can refute before it is marked as failed, in a small pool.
     pub suspicion_timeout: Duration,
     /// The same for a member whose connection closed.
     pub path_suspicion_timeout: Duration,
@@ -103,8 +107,7 @@ impl GossipConfig {
     ///
     /// The probability that a failed member is probed within a second is 1 - 1/e, and the remaining
     /// probability shrinks by e each second. The member is suspected 1 s later and marked as failed
-    /// after another 4 s; all members know 1 s later. Measured with 3 to 1,000 members at 2 %
-    /// packet loss: 5-7 s (median), 9 s (97 %).
+    /// after another 4 s, or 8 s among 100 members; all members know 1 s later.
     pub fn lan() -> Self {
         Self {
             scope: PoolScope::Lan,
@@ -173,6 +176,11 @@ impl GossipConfig {
             periodic_announce_to_down_members: None,
             periodic_gossip: periodic(self.gossip_interval, self.gossip_fanout),
         }
+    }
+
+    /// Returns the timeout of a confirmed suspicion. A refutation needs more rounds in a larger pool.
+    pub(crate) fn suspicion_timeout_min(&self, members: usize) -> Duration {
+        self.suspicion_timeout.mul_f64((members as f64).log10().max(1.0))
     }
 
     /// Returns the interval of full state pulls for this number of members.

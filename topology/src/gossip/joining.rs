@@ -97,6 +97,7 @@ impl GossipEngine {
             }
             PacketKind::Welcome(reached) => self.handle_welcome(reached, packet, out),
             PacketKind::Who => self.send_own_record(from, out),
+            PacketKind::Verify(_) | PacketKind::Silent(_) => {}
             PacketKind::Plain => {
                 if self.swim.is_outdated(packet.swim) {
                     // This node has restarted and may need the member list from the others.

@@ -40,7 +40,12 @@ pub(crate) enum PacketKind {
     Hello(SocketAddr),
     /// Response to `Hello` with the contacted address.
     Welcome(SocketAddr),
+    /// Request for the record of the receiver.
     Who,
+    /// Request to probe a suspected member.
+    Verify(SocketAddr),
+    /// Response to `Verify` if that member does not answer.
+    Silent(SocketAddr),
 }
 
 /// Hash of the pool name.

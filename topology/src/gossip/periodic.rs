@@ -10,7 +10,6 @@ use rand::{
 
 use super::{
     EnginePhase, GossipEngine, GossipEvent, GossipOutput, PoolScope, TimerCause,
-    identity::SwimIdentity,
     joining::JoinSeed,
     packet::{PacketBuilder, PacketKind},
     record::{LeaveState, MemberRecord},
@@ -20,7 +19,7 @@ use super::{
 use crate::member::{MemberProfile, MemberStatus};
 
 /// Interval of the periodic tasks; also the retry interval for joining.
-const TASK_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const TASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of addresses to join through.
 const SEEDS_MAX: usize = 64;
@@ -55,7 +54,7 @@ const LEAVE_ROUNDS: u8 = 4;
 const LEAVE_FANOUT: usize = 8;
 
 /// How long a forced leave is repeated if a record of the member replaces it. Failures are detected
-/// within 15 seconds.
+/// within 25 seconds.
 const FORCED_LEAVE_TIME: Duration = Duration::from_secs(30);
 
 /// Number of failed members that an isolated node contacts per second.
@@ -92,6 +91,7 @@ impl GossipEngine {
     }
 
     pub(super) fn run_periodic_tasks(&mut self, out: &mut Vec<GossipOutput>) {
+        self.check_local_health();
         self.contact_seeds(out);
         self.call_contacts(out);
         self.reconnect_failed(out);
@@ -276,6 +276,9 @@ impl GossipEngine {
         // Encoding an identity can't fail.
         let _applied = self.swim.apply([suspicion], true);
         self.apply_swim_effects(PacketKind::Plain, out);
+        if self.is_large() {
+            return self.start_suspicion(suspect, incarnation, out);
+        }
         schedule(
             self.config.path_suspicion_timeout,
             TimerCause::SuspicionTimeout { suspect, incarnation },
@@ -287,26 +290,6 @@ impl GossipEngine {
     pub(super) fn path_up(&mut self, addr: SocketAddr, out: &mut Vec<GossipOutput>) {
         if self.swim.member(addr).is_some_and(|known| known.state() == foca::State::Down) {
             self.announce(addr, out);
-        }
-    }
-
-    /// Marks a suspected member as failed if it has not refuted in time.
-    pub(super) fn end_suspicion(
-        &mut self,
-        suspect: SwimIdentity,
-        incarnation: u16,
-        out: &mut Vec<GossipOutput>,
-    ) {
-        let is_unrefuted = self.swim.member(suspect.addr).is_some_and(|known| {
-            *known.id() == suspect
-                && known.incarnation() == incarnation
-                && known.state() == foca::State::Suspect
-        });
-        if is_unrefuted {
-            let down = swim::new_member(suspect.addr, suspect.boot, incarnation, foca::State::Down);
-            // Encoding an identity can't fail.
-            let _applied = self.swim.apply([down], true);
-            self.apply_swim_effects(PacketKind::Plain, out);
         }
     }
 

@@ -43,6 +43,7 @@ impl GossipEngine {
             return self.handle_non_member(from, &packet, out);
         }
         let sender = swim::sender(packet.swim).map_or(from, |sender| sender.addr);
+        self.note_packet(sender);
         if !packet.swim.is_empty() {
             let reached = matches!(packet.kind, PacketKind::Hello(_));
             if self.swim.handle(packet.swim, reached).is_err() {
@@ -59,6 +60,8 @@ impl GossipEngine {
             PacketKind::Hello(reached) => self.send_welcome(from, reached, out),
             PacketKind::Welcome(reached) => self.handle_seed_answer(reached, out),
             PacketKind::Who => self.send_own_record(from, out),
+            PacketKind::Verify(suspect) => self.verify(from, suspect, out),
+            PacketKind::Silent(suspect) => self.confirm_suspicion(from, suspect),
         }
     }
 

@@ -74,6 +74,10 @@ impl Swim {
         self.foca.iter_membership_state().find(|member| member.id().addr == addr)
     }
 
+    pub(crate) fn suspects(&self) -> impl Iterator<Item = SocketAddr> {
+        self.foca.iter_members().filter(|it| it.state() == State::Suspect).map(|it| it.id().addr)
+    }
+
     /// Sends a join request to an address.
     pub(crate) fn announce(&mut self, to: SocketAddr) -> Result<(), foca::Error> {
         // Boot number 0 matches any process.

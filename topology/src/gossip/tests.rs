@@ -7,6 +7,7 @@ mod growth;
 mod network;
 mod removal;
 mod segments;
+mod suspicion;
 mod wire;
 
 use std::net::SocketAddr;

@@ -68,6 +68,10 @@ pub(super) struct GossipNetwork {
     pub(super) delay: Duration,
     /// Pairs that can't reach each other, smaller address first.
     pub(super) cut_links: BTreeSet<(SocketAddr, SocketAddr)>,
+    /// How long packets wait at a starved node, while its timers run.
+    pub(super) receive_delays: BTreeMap<SocketAddr, Duration>,
+    /// Until when a node handles nothing.
+    pub(super) pauses: BTreeMap<SocketAddr, Duration>,
     /// Whether pulls work; otherwise everything is spread by gossip.
     pub(super) pulls: bool,
     /// Nodes with a certificate of another authority: calls from and to them fail.
@@ -94,6 +98,8 @@ impl GossipNetwork {
             loss: 0.0,
             delay: Duration::from_micros(200),
             cut_links: BTreeSet::new(),
+            receive_delays: BTreeMap::new(),
+            pauses: BTreeMap::new(),
             pulls: true,
             untrusted: BTreeSet::new(),
             events: Vec::new(),
@@ -212,7 +218,8 @@ impl GossipNetwork {
                 let lost = self.rng.random_bool(self.loss);
                 let delay = self.delay + Duration::from_micros(self.rng.random_range(0..2_000));
                 if !lost && self.reaches(addr, to) {
-                    self.later(to, delay, GossipInput::Packet { from: addr, data });
+                    let waiting = self.receive_delays.get(&to).copied().unwrap_or_default();
+                    self.later(to, delay + waiting, GossipInput::Packet { from: addr, data });
                 }
             }
             GossipOutput::Schedule { after, timer } => {
@@ -251,7 +258,9 @@ impl GossipNetwork {
         while let Some(next) = self.pending.first_entry().filter(|next| next.key().0 <= until) {
             let ((when, _), PendingInput { at, run, input }) = next.remove_entry();
             self.now = when;
-            if self.nodes.get(&at).is_some_and(|node| node.run == run) {
+            if let Some(&end) = self.pauses.get(&at).filter(|end| **end > when) {
+                self.at(end, at, run, input);
+            } else if self.nodes.get(&at).is_some_and(|node| node.run == run) {
                 self.input(at, input);
             }
         }

@@ -1,0 +1,207 @@
+//! When a suspected member is marked as failed. Large LAN pools follow Lifeguard (Dadgar, Phillips,
+//! Currey 2018, section IV), so that a slow member makes no healthy one fail.
+//!
+//! ```text
+//! accuser ── Verify(suspect) ──▶ other member ── Who ──▶ suspect
+//!         ◀── Silent(suspect) ──              no answer
+//! ```
+//!
+//! A suspicion starts at six times its minimum, and shrinks with each member that confirms it. A
+//! member whose timers are late, or that receives nothing, probes more slowly and confirms nothing.
+//! The paper waits for other accusers. Here the accuser asks, because foca does not say who suspects.
+//!
+//! Versions before 0.3 do not confirm; their own suspicions have a fixed timeout, as in small pools.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::Duration,
+};
+
+use rand::seq::IteratorRandom;
+
+use super::{
+    GossipEngine, GossipOutput, PoolScope, TimerCause, config::SMALL_POOL_MAX,
+    identity::SwimIdentity, packet::PacketKind, periodic::TASK_INTERVAL, schedule, swim,
+};
+use crate::member::{MemberStatus, NodeRole};
+
+/// Multiples of the minimum timeout after 0, 1 and 2 confirmations: 6 - 5 log(n + 1) / log 3.
+const TIMEOUT_FACTORS: [f64; 3] = [6.0, 2.85, 1.0];
+
+const CONFIRMATIONS: usize = TIMEOUT_FACTORS.len() - 1;
+
+/// A slow member takes at most eight times as long for a probe.
+const SLOWNESS_MAX: u32 = 7;
+
+/// How long agents check their connections after a server has started or failed: several heartbeat timeouts.
+const SERVER_CHANGE_TIME: Duration = Duration::from_secs(10);
+
+/// The maps have at most one entry for each member.
+#[derive(Debug, Default)]
+pub(super) struct Suspicions {
+    own: BTreeMap<SwimIdentity, Suspicion>,
+    /// Suspects that this node probes for others, and their accusers.
+    verifying: BTreeMap<SocketAddr, BTreeSet<SocketAddr>>,
+    /// 0 while this node works in time.
+    slowness: u32,
+    last_check: Option<Duration>,
+    last_packet: Duration,
+    last_server_change: Duration,
+}
+
+#[derive(Debug)]
+struct Suspicion {
+    incarnation: u16,
+    /// Moved by the pauses of this node.
+    since: Duration,
+    confirmed_by: BTreeSet<SocketAddr>,
+}
+
+impl GossipEngine {
+    /// Tells whether this node can leave the monitoring of servers to gossip: the pool is large, this
+    /// node hears it, and no server is suspected or has just changed.
+    pub fn monitors_servers(&self) -> bool {
+        self.is_large()
+            && self.suspicions.slowness == 0
+            && self.now >= self.suspicions.last_server_change + SERVER_CHANGE_TIME
+            && !self.swim.suspects().any(|addr| self.is_server(addr))
+    }
+
+    pub(super) fn is_large(&self) -> bool {
+        self.config.scope == PoolScope::Lan && self.alive() > SMALL_POOL_MAX
+    }
+
+    /// Returns by how much the timers of probes are stretched.
+    pub(super) fn probe_factor(&self) -> u32 {
+        if self.is_large() { 1 + self.suspicions.slowness } else { 1 }
+    }
+
+    pub(super) fn note_packet(&mut self, sender: SocketAddr) {
+        self.suspicions.last_packet = self.now;
+        self.suspicions.verifying.remove(&sender);
+    }
+
+    pub(super) fn note_liveness_change(&mut self, addr: SocketAddr) {
+        if self.is_large() && self.is_server(addr) {
+            self.suspicions.last_server_change = self.now;
+        }
+    }
+
+    /// Rates this node itself. Must be called once in each [`TASK_INTERVAL`].
+    pub(super) fn check_local_health(&mut self) {
+        let (pause, factor) = (self.current_pause(), self.probe_factor());
+        let state = &mut self.suspicions;
+        let is_deaf = self.now > state.last_packet + self.config.probe_period * (1 + factor);
+        state.slowness = if pause.is_some() || is_deaf {
+            (state.slowness + 2).min(SLOWNESS_MAX)
+        } else {
+            state.slowness.saturating_sub(1)
+        };
+        state.last_check = Some(self.now);
+        for suspicion in state.own.values_mut() {
+            suspicion.since = (suspicion.since + pause.unwrap_or_default()).min(self.now);
+        }
+    }
+
+    /// Starts a suspicion that needs confirmations.
+    pub(super) fn start_suspicion(
+        &mut self,
+        suspect: SwimIdentity,
+        incarnation: u16,
+        out: &mut Vec<GossipOutput>,
+    ) {
+        if self.suspicions.own.get(&suspect).is_some_and(|it| it.incarnation >= incarnation) {
+            return;
+        }
+        let suspicion = Suspicion { incarnation, since: self.now, confirmed_by: BTreeSet::new() };
+        if self.suspicions.own.insert(suspect, suspicion).is_none() {
+            schedule(self.config.probe_period, TimerCause::SuspicionCheck(suspect), out);
+        }
+    }
+
+    /// Ends a suspicion that is refuted or has expired. Otherwise asks for the missing confirmations.
+    pub(super) fn check_suspicion(&mut self, suspect: SwimIdentity, out: &mut Vec<GossipOutput>) {
+        let Some(suspicion) = self.suspicions.own.get(&suspect) else { return };
+        let (incarnation, confirmations) = (suspicion.incarnation, suspicion.confirmed_by.len());
+        let minimum = self.config.suspicion_timeout_min(self.alive());
+        let timeout = minimum.mul_f64(TIMEOUT_FACTORS[confirmations]);
+        let end = suspicion.since + self.current_pause().unwrap_or_default() + timeout;
+        if self.now >= end || !self.is_unrefuted(suspect, incarnation) {
+            self.suspicions.own.remove(&suspect);
+            return self.end_suspicion(suspect, incarnation, out);
+        }
+        let alive = self.member_list.others(MemberStatus::Alive).map(|it| it.profile.addr);
+        let others = alive.filter(|addr| *addr != suspect.addr);
+        for to in others.sample(&mut self.rng, CONFIRMATIONS - confirmations) {
+            self.send(to, PacketKind::Verify(suspect.addr), &[], out);
+        }
+        let interval = self.config.probe_period * self.probe_factor();
+        schedule(interval.min(end - self.now), TimerCause::SuspicionCheck(suspect), out);
+    }
+
+    /// Probes a member that another one suspects.
+    pub(super) fn verify(
+        &mut self,
+        accuser: SocketAddr,
+        suspect: SocketAddr,
+        out: &mut Vec<GossipOutput>,
+    ) {
+        if self.member_list.peer(suspect).is_none() {
+            return;
+        }
+        let accusers = self.suspicions.verifying.entry(suspect).or_default();
+        if accusers.insert(accuser) && accusers.len() == 1 {
+            self.send(suspect, PacketKind::Who, &[], out);
+            schedule(self.config.probe_period, TimerCause::VerificationTimeout(suspect), out);
+        }
+    }
+
+    pub(super) fn end_verification(&mut self, suspect: SocketAddr, out: &mut Vec<GossipOutput>) {
+        let accusers = self.suspicions.verifying.remove(&suspect).unwrap_or_default();
+        if self.suspicions.slowness == 0 && self.current_pause().is_none() {
+            for accuser in accusers {
+                self.send(accuser, PacketKind::Silent(suspect), &[], out);
+            }
+        }
+    }
+
+    pub(super) fn confirm_suspicion(&mut self, by: SocketAddr, suspect: SocketAddr) {
+        for (identity, suspicion) in &mut self.suspicions.own {
+            if identity.addr == suspect && suspicion.confirmed_by.len() < CONFIRMATIONS {
+                suspicion.confirmed_by.insert(by);
+            }
+        }
+    }
+
+    /// Marks a suspected member as failed, unless it has refuted.
+    pub(super) fn end_suspicion(
+        &mut self,
+        suspect: SwimIdentity,
+        incarnation: u16,
+        out: &mut Vec<GossipOutput>,
+    ) {
+        if self.is_unrefuted(suspect, incarnation) {
+            let down = swim::new_member(suspect.addr, suspect.boot, incarnation, foca::State::Down);
+            // Encoding an identity can't fail.
+            let _applied = self.swim.apply([down], true);
+            self.apply_swim_effects(PacketKind::Plain, out);
+        }
+    }
+
+    fn is_unrefuted(&self, suspect: SwimIdentity, incarnation: u16) -> bool {
+        let suspected =
+            swim::new_member(suspect.addr, suspect.boot, incarnation, foca::State::Suspect);
+        self.swim.member(suspect.addr) == Some(&suspected)
+    }
+
+    fn is_server(&self, addr: SocketAddr) -> bool {
+        self.member_list.latest(addr).is_some_and(|it| it.profile.role == NodeRole::Server)
+    }
+
+    /// Returns by how much the periodic check is overdue, if that is enough to miss an answer.
+    fn current_pause(&self) -> Option<Duration> {
+        let late = self.now.checked_sub(self.suspicions.last_check? + TASK_INTERVAL)?;
+        (late > self.config.probe_rtt).then_some(late)
+    }
+}

@@ -1,0 +1,73 @@
+//! Slow and dead members of a large pool.
+
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
+
+use super::{
+    addr,
+    network::{GossipNetwork, profile, secs},
+    wait_until_converged,
+};
+use crate::{
+    gossip::{GossipEvent, GossipInput},
+    member::MemberStatus,
+};
+
+fn pool(seed: u64, members: u16) -> GossipNetwork {
+    let mut net = GossipNetwork::lan(seed, 3, members - 3);
+    wait_until_converged(&mut net, 60.0);
+    net.run(secs(15.0));
+    net
+}
+
+/// Returns the numbers of the members that any member has marked as failed.
+fn failed(net: &GossipNetwork) -> Vec<u16> {
+    let has_failed = |number: &u16| {
+        let mut events = net.events.iter();
+        events.any(|(_, _, event)| matches!(event, GossipEvent::Failed(it) if it.profile.addr == addr(*number)))
+    };
+    (0..100).filter(has_failed).collect()
+}
+
+#[test]
+fn starved_members_make_no_healthy_one_fail() {
+    let (mut net, mut rng) = (pool(1, 100), SmallRng::seed_from_u64(1));
+    for _ in 0..6 {
+        for starved in 95..100 {
+            net.receive_delays.insert(addr(starved), secs(rng.random_range(1.0..15.0)));
+            net.input(addr(starved), GossipInput::PathDown(addr(0)));
+            net.pauses.insert(addr(starved), net.now + secs(rng.random_range(0.0..8.0)));
+        }
+        net.run(secs(10.0));
+    }
+    assert!(failed(&net).iter().all(|number| *number >= 95), "{:?}", failed(&net));
+}
+
+#[test]
+fn among_100_members_a_pause_of_8_seconds_is_no_failure_and_a_crash_is() {
+    let mut net = pool(2, 100);
+    net.pauses.extend((50..55).map(|number| (addr(number), net.now + secs(8.0))));
+    net.run(secs(15.0));
+    assert_eq!(failed(&net), [0; 0]);
+    net.kill(addr(3));
+    net.wait_for(secs(10.0), |net| {
+        net.engines().any(|(_, it)| it.swim.suspects().next().is_some())
+    });
+    // The shortest suspicion of Consul at this size.
+    net.run(secs(8.0));
+    assert_eq!(failed(&net), [3]);
+    net.wait_for(secs(2.0), |net| net.all_see("c0", MemberStatus::Failed));
+}
+
+#[test]
+fn gossip_monitors_servers_until_one_restarts_or_the_node_hears_nothing() {
+    let mut net = pool(3, 20);
+    let monitors = |net: &GossipNetwork| net.engine(addr(9)).monitors_servers();
+    assert!(monitors(&net));
+    net.boot(profile("s1", "dc1", 1));
+    net.input(addr(1), GossipInput::Join(vec![addr(0)]));
+    net.wait_for(secs(3.0), |net| !monitors(net));
+    net.wait_for(secs(15.0), monitors);
+    net.partition([addr(9)]);
+    net.wait_for(secs(3.1), |net| !monitors(net));
+    net.wait_for(secs(300.0), |net| net.engine(addr(9)).alive() == 1);
+}

@@ -78,6 +78,9 @@ pub const REPLY_LEN_MAX: usize = 256 << 20;
 /// Longest heartbeat payload, so that a heartbeat fits into any packet.
 pub const HEARTBEAT_PAYLOAD_LEN_MAX: usize = 512;
 
+/// Half of the time after which firewalls forget a flow of UDP packets.
+pub const RARE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
+
 /// Longest deadline: slightly more than the longest blocking query (10 minutes plus jitter).
 pub const DEADLINE_MAX: Duration = Duration::from_secs(15 * 60);
 
@@ -105,12 +108,15 @@ pub enum NetworkProfile {
     Wan,
 }
 
-/// Heartbeat rate on a WAN connection ([`LinkEndpoint::monitor`]).
+/// Heartbeat rate of a connection ([`LinkEndpoint::monitor`]). In a LAN, all but `Rare` mean two per second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum HeartbeatRate {
     /// No heartbeats, except for responses. The connection closes after 30 s without traffic.
     #[default]
     Off,
+    /// One in each [`RARE_HEARTBEAT_INTERVAL`], for a peer that gossip monitors. In a LAN only if the peer
+    /// agrees; it then reports changes of its payload itself.
+    Rare,
     /// One per second: a failed peer is detected within 3 s.
     Normal,
     /// One every 300 ms, for peers with pending requests.

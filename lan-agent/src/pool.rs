@@ -32,7 +32,14 @@ mod rejected_senders;
 mod rtt;
 
 use std::{
-    collections::BTreeSet, future::Future, net::SocketAddr, path::PathBuf, sync::Arc,
+    collections::BTreeSet,
+    future::Future,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -182,6 +189,7 @@ struct PoolState {
     coordinate: Arc<ArcSwapOption<Coordinate>>,
     join_error: Arc<ArcSwapOption<JoinError>>,
     events: EventLog,
+    monitors_servers: Arc<AtomicBool>,
 }
 
 struct SegmentHandle {
@@ -264,6 +272,10 @@ impl PoolPublisher {
         self.state.coordinate.load().as_deref().copied()
     }
 
+    fn set_monitors_servers(&self, monitors: bool) {
+        self.state.monitors_servers.store(monitors, Relaxed);
+    }
+
     /// Publishes the network coordinate of this node.
     pub(crate) fn set_coordinate(&self, coordinate: Coordinate) {
         self.state.coordinate.store(Some(Arc::new(coordinate)));
@@ -310,6 +322,11 @@ impl LanPool {
     /// Returns all members including this node, sorted by name.
     pub fn members(&self) -> Arc<Vec<PoolMember>> {
         self.state.members.load().all.clone()
+    }
+
+    /// Tells whether a client agent can leave the monitoring of its servers to gossip.
+    pub(crate) fn monitors_servers(&self) -> bool {
+        self.state.monitors_servers.load(Relaxed)
     }
 
     /// Returns the members of a LAN segment with their addresses there; `None` if this node is not in

@@ -12,6 +12,7 @@ use std::{
     },
 };
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::{ConnectionError, VarInt};
 use tokio::{
@@ -77,6 +78,10 @@ pub(super) struct LinkConnection {
     pub(super) instance: SetOnce<u64>,
     pub(super) heartbeat: Mutex<HeartbeatMonitor>,
     pub(super) heartbeat_rate: watch::Sender<HeartbeatRate>,
+    /// Whether both sides have agreed to [`HeartbeatRate::Rare`]. Versions before 0.3 never do.
+    permits_rare_pings: AtomicBool,
+    /// Payload of the last heartbeat of this side.
+    sent_payload: Mutex<Bytes>,
     /// Limits the number of large bodies that are buffered.
     pub(super) large_bodies: Arc<Semaphore>,
     /// Keys of this node when the handshake started.
@@ -120,6 +125,8 @@ impl LinkConnection {
             instance: SetOnce::new(),
             heartbeat: Mutex::new(HeartbeatMonitor::new(Instant::now())),
             heartbeat_rate: watch::Sender::default(),
+            permits_rare_pings: AtomicBool::new(false),
+            sent_payload: Mutex::default(),
             large_bodies: Arc::new(Semaphore::new(shared.config.limits.large_bodies)),
             key_generation,
             peer_requests_renewal: AtomicBool::new(false),
@@ -176,6 +183,9 @@ impl LinkConnection {
     }
 
     fn send(&self, datagram: &Datagram) {
+        if let Datagram::Pong(heartbeat) | Datagram::Rare(heartbeat) = datagram {
+            self.sent_payload.lock().clone_from(&heartbeat.payload);
+        }
         // A heartbeat that can't be sent counts as lost.
         let _ = self.quic.send_datagram(datagram.encode());
     }
@@ -219,6 +229,13 @@ async fn receive_datagrams(shared: &Arc<EndpointState>, connection: &Arc<LinkCon
             (Some(Datagram::Pong(heartbeat)), _) => {
                 handle_heartbeat(shared, connection, &heartbeat, HeartbeatMonitor::receive_pong);
             }
+            (Some(Datagram::Rare(heartbeat)), initiator) => {
+                connection.permits_rare_pings.store(true, Ordering::Relaxed);
+                if initiator == Initiator::Remote {
+                    connection.send(&Datagram::Rare(own_heartbeat(shared, 0)));
+                }
+                handle_heartbeat(shared, connection, &heartbeat, HeartbeatMonitor::receive);
+            }
             (Some(Datagram::Renew), Initiator::Local) => {
                 connection.peer_requests_renewal.store(true, Ordering::Relaxed);
             }
@@ -257,7 +274,8 @@ async fn run_heartbeats(shared: &Arc<EndpointState>, connection: &Arc<LinkConnec
             _ = rates.changed() => {}
             () = sleep_until(next) => {}
         };
-        let actions = match check_heartbeat(shared, connection, *rates.borrow_and_update()) {
+        let rate = negotiate_rate(shared, connection, *rates.borrow_and_update());
+        let actions = match check_heartbeat(shared, connection, rate) {
             Ok(actions) => actions,
             Err(failure) => {
                 shared.note_gateway_failure(connection);
@@ -283,6 +301,30 @@ async fn run_heartbeats(shared: &Arc<EndpointState>, connection: &Arc<LinkConnec
         if let Some(seq) = actions.ping {
             connection.send(&Datagram::Ping(own_heartbeat(shared, seq)));
         }
+    }
+}
+
+/// Returns the rate that applies. Asks for rare pings, or reports a new payload to a peer that sends them.
+fn negotiate_rate(
+    shared: &EndpointState,
+    connection: &LinkConnection,
+    wanted: HeartbeatRate,
+) -> HeartbeatRate {
+    match (connection.initiator, connection.permits_rare_pings.load(Ordering::Relaxed)) {
+        (Initiator::Remote, true) => {
+            let heartbeat = own_heartbeat(shared, 0);
+            if heartbeat.payload != *connection.sent_payload.lock() {
+                connection.send(&Datagram::Rare(heartbeat));
+            }
+            HeartbeatRate::Rare
+        }
+        (initiator, false) if wanted == HeartbeatRate::Rare => {
+            if initiator == Initiator::Local {
+                connection.send(&Datagram::Rare(own_heartbeat(shared, 0)));
+            }
+            HeartbeatRate::Normal
+        }
+        (Initiator::Local, _) | (Initiator::Remote, false) => wanted,
     }
 }
 

@@ -198,7 +198,12 @@ impl LinkEndpoint {
     /// [`LinkEndpoint::stop_monitoring`] or [`LinkEndpoint::disconnect`].
     pub fn monitor(&self, to: &LinkTarget, rate: HeartbeatRate) {
         self.connect(to);
-        self.0.table.lock().set_heartbeat_rate(to.addr, rate);
+        self.set_heartbeat_rate(to.addr, rate);
+    }
+
+    /// Has no effect unless the connection is kept ([`LinkEndpoint::connect`]).
+    pub fn set_heartbeat_rate(&self, addr: SocketAddr, rate: HeartbeatRate) {
+        self.0.table.lock().set_heartbeat_rate(addr, rate);
     }
 
     /// Reverts [`LinkEndpoint::monitor`]. The connection stays open while it is used.

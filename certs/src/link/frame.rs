@@ -6,6 +6,7 @@
 //! datagram:  0 ping / 1 pong | instance u64 | seq u64 | payload ...
 //!            2 application   | data ...
 //!            3 renew: the sender has replaced the certificate that it showed
+//!            4 rare: like a ping; asks for or agrees to rare pings, or reports a new payload
 //! ```
 //!
 //! Numbers are big-endian. Unknown datagrams are ignored, so that later versions can add some.
@@ -31,6 +32,7 @@ const PING: u8 = 0;
 const PONG: u8 = 1;
 const APPLICATION: u8 = 2;
 const RENEW: u8 = 3;
+const RARE: u8 = 4;
 
 /// Length of the tag before an application datagram.
 pub(super) const DATAGRAM_TAG_LEN: usize = 1;
@@ -56,6 +58,7 @@ pub(super) enum Datagram {
     Pong(HeartbeatFrame),
     Application(Bytes),
     Renew,
+    Rare(HeartbeatFrame),
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -101,6 +104,7 @@ impl Datagram {
         match self {
             Datagram::Ping(heartbeat) => heartbeat.encode(PING),
             Datagram::Pong(heartbeat) => heartbeat.encode(PONG),
+            Datagram::Rare(heartbeat) => heartbeat.encode(RARE),
             Datagram::Application(data) => {
                 let mut buffer = BytesMut::with_capacity(DATAGRAM_TAG_LEN + data.len());
                 buffer.put_u8(APPLICATION);
@@ -116,6 +120,7 @@ impl Datagram {
         match data.try_get_u8().ok()? {
             PING => HeartbeatFrame::decode(data).map(Datagram::Ping),
             PONG => HeartbeatFrame::decode(data).map(Datagram::Pong),
+            RARE => HeartbeatFrame::decode(data).map(Datagram::Rare),
             APPLICATION => Some(Datagram::Application(data)),
             RENEW if data.is_empty() => Some(Datagram::Renew),
             _ => None,

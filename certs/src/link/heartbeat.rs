@@ -1,7 +1,7 @@
 //! Detects failed connections by heartbeats.
 //!
 //! The monitoring side sends pings, the other side responds with pongs. In a LAN, the dialling side
-//! always monitors. On the WAN, each side sets its own rate ([`HeartbeatRate`]): high while
+//! monitors, rarely if both agree. On the WAN, each side sets its own rate ([`HeartbeatRate`]): high while
 //! requests are pending, once per second to detect failures, and none for unused connections.
 //!
 //! ```text
@@ -26,7 +26,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use self::window::LossWindow;
-use crate::link::{HeartbeatRate, NetworkProfile, frame::HeartbeatFrame};
+use crate::link::{HeartbeatRate, NetworkProfile, RARE_HEARTBEAT_INTERVAL, frame::HeartbeatFrame};
 
 /// How long a ping can remain unanswered before the connection has failed.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1900);
@@ -118,8 +118,13 @@ impl HeartbeatSchedule {
         proven: bool,
     ) -> Self {
         match (profile, initiator) {
-            // A healthy LAN loses no packets, and answering pings is cheap for a server even with
-            // thousands of clients.
+            (NetworkProfile::Lan, Initiator::Local) if rate == HeartbeatRate::Rare => {
+                Self { ping_interval: rate.interval(), ..Self::default() }
+            }
+            // QUIC's idle timeout ends the connection of a failed peer.
+            (NetworkProfile::Lan, Initiator::Remote) if rate == HeartbeatRate::Rare => {
+                Self::default()
+            }
             (NetworkProfile::Lan, Initiator::Local) => {
                 Self { ping_interval: Some(Duration::from_millis(500)), ..Self::default() }
             }
@@ -144,6 +149,7 @@ impl HeartbeatRate {
     fn interval(self) -> Option<Duration> {
         match self {
             HeartbeatRate::Off => None,
+            HeartbeatRate::Rare => Some(RARE_HEARTBEAT_INTERVAL),
             HeartbeatRate::Normal => Some(Duration::from_secs(1)),
             HeartbeatRate::Fast => Some(Duration::from_millis(300)),
         }
@@ -232,7 +238,8 @@ impl HeartbeatMonitor {
         (own + peer, our_lost + their_lost)
     }
 
-    fn receive(&mut self, now: Instant, heartbeat: &HeartbeatFrame) -> bool {
+    /// Returns whether the payload has changed.
+    pub(super) fn receive(&mut self, now: Instant, heartbeat: &HeartbeatFrame) -> bool {
         self.last_heard = now;
         self.last_packet = now;
         if self.payload == heartbeat.payload {

@@ -22,7 +22,10 @@ use topology::gateway;
 
 use crate::{
     identity::Identity,
-    link::{ExpectedPeer, LinkConfig, NetworkProfile, connection_ids::ConnectionIds},
+    link::{
+        ExpectedPeer, LinkConfig, NetworkProfile, RARE_HEARTBEAT_INTERVAL,
+        connection_ids::ConnectionIds,
+    },
     store::{KeyStore, TlsClock},
     verify::{self, ClientVerifier, ENROLMENT_PROTOCOL},
 };
@@ -64,7 +67,7 @@ impl LinkTimeouts {
     pub(super) fn new(profile: NetworkProfile) -> Self {
         match profile {
             NetworkProfile::Lan => Self {
-                idle: Duration::from_secs(5),
+                idle: RARE_HEARTBEAT_INTERVAL * 2,
                 initial_rtt: Duration::from_millis(50),
                 handshake: Duration::from_secs(2),
                 header: Duration::from_secs(2),

@@ -38,7 +38,7 @@ use crate::{
         prune,
         rules::{self, CacheControl, CacheDecision, RefreshState},
     },
-    servers::server_status::Reachability,
+    servers::server_status::{Reachability, detection_delay},
 };
 
 pub use self::cache_tasks::maintain_cache;
@@ -444,8 +444,12 @@ impl Agent {
             Reachability::Leaderless => key.dc.is_none(),
             Reachability::Disconnected(_) => true,
         };
-        let for_ms = || duration::millis(status.since.elapsed());
+        let for_ms = || duration::millis(status.since.elapsed() + self.detection_delay());
         leaderless.then(|| self.now_ms().saturating_sub(for_ms()))
+    }
+
+    fn detection_delay(&self) -> Duration {
+        detection_delay(self.config.me.role, self.pool.members().len())
     }
 
     /// Stores an answer of the servers, and whether this datacenter knows the token.

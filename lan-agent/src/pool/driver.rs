@@ -291,6 +291,7 @@ impl LanPoolDriver {
         let now = self.started.elapsed();
         let actions = self.gossip.expire(now);
         self.apply_outputs(actions);
+        self.publisher.set_monitors_servers(self.gossip.engine().monitors_servers());
         for (to, packet) in self.events.expire(now, self.gossip.engine(), self.me.addr) {
             self.send(to, &packet);
         }

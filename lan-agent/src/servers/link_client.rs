@@ -6,6 +6,8 @@
 //! deadline. If a server is silent, the next one is called as well, and the first answer counts.
 //! Repeated writes are safe, because servers apply each request ID only once.
 //!
+//! In a large pool, an agent pings its server rarely, unless a request waits or gossip suspects a server.
+//!
 //! If no server is left, the request fails immediately with the reason for each server. Stale reads
 //! are first sent to a fallback server in another datacenter ([`crate::servers::fallback`]).
 
@@ -29,8 +31,8 @@ use certs::{
     coarse_timer::CoarseTimer,
     identity::Identity,
     link::{
-        LinkEndpoint, LinkRequest, LinkTarget, PathState, PeerPath, PeerService, ReplyFuture,
-        RequestKind, ServiceRejection,
+        HeartbeatRate, LinkEndpoint, LinkRequest, LinkTarget, PathState, PeerPath, PeerService,
+        ReplyFuture, RequestKind, ServiceRejection,
     },
 };
 use parking_lot::Mutex;
@@ -63,6 +65,9 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval for checking a silent connection until it recovers or is closed.
 const SILENT_PATH_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How long the servers are pinged often after a request has waited: the usual timeout of a request.
+const PROBING_TIME: Duration = Duration::from_secs(10);
+
 /// Refusal code of an agent that is not a server.
 const NOT_A_SERVER: u16 = ServiceRejection::SERVICE_MIN;
 
@@ -78,6 +83,7 @@ struct LinkRpcClientInner {
     /// Whether any server has ever been connected.
     was_connected: AtomicBool,
     servers: Mutex<ServerSelector>,
+    probing_until: Mutex<Instant>,
     server_status: watch::Sender<ServerStatus>,
     /// Notifies pending requests that no server is reachable. Wakes them in the order of their
     /// start, unlike a watch channel, which keeps simulations deterministic.
@@ -107,6 +113,7 @@ impl LinkRpcClient {
             timer: Arc::default(),
             was_connected,
             servers,
+            probing_until: Mutex::new(Instant::now()),
             server_status: status,
             disconnected: Notify::new(),
             leader_changed: Notify::new(),
@@ -221,6 +228,7 @@ impl LinkRpcClientInner {
             let next_check = self.update_status(&mut disconnected_since);
             let changes = self.servers.lock().update_connections(Instant::now());
             self.apply_changes(changes).await;
+            self.update_heartbeat_rate();
             let next_check = async move {
                 match next_check {
                     Some(at) => tokio::time::sleep_until(at).await,
@@ -257,8 +265,9 @@ impl LinkRpcClientInner {
         let now = Instant::now();
         let paths = self.endpoint.paths();
         let up: Vec<&PeerPath> = paths.iter().filter(|path| path.is_up()).collect();
-        let is_responding =
-            |path: &&&PeerPath| now < server_status::silent_at(path.last_heard.unwrap_or(now));
+        let is_responding = |path: &&&PeerPath| {
+            now < server_status::silent_at(server_status::silent_since(path, now))
+        };
         let payloads: Vec<&[u8]> =
             up.iter().filter(is_responding).map(|it| it.heartbeat_payload.as_ref()).collect();
         *disconnected_since = if up.is_empty() { disconnected_since.or(Some(now)) } else { None };
@@ -277,7 +286,7 @@ impl LinkRpcClientInner {
         if self.server_status.send_if_modified(|status| status.update(reachability, now)) {
             self.disconnected.notify_waiters();
         }
-        let last_heard = up.iter().filter_map(|path| path.last_heard).max()?;
+        let last_heard = up.iter().map(|path| server_status::silent_since(path, now)).max()?;
         let probe_at = server_status::probe_at(last_heard);
         if now < probe_at {
             return Some(probe_at);
@@ -289,6 +298,23 @@ impl LinkRpcClientInner {
         // The endpoint does not notify when a silent connection recovers.
         let silent_at = server_status::silent_at(last_heard);
         Some(if now < silent_at { silent_at } else { now + SILENT_PATH_INTERVAL })
+    }
+
+    fn update_heartbeat_rate(&self) {
+        let is_idle = self.pool.monitors_servers()
+            && self.server_status.borrow().is_connected()
+            && Instant::now() >= *self.probing_until.lock();
+        let rate = if is_idle { HeartbeatRate::Rare } else { HeartbeatRate::default() };
+        let servers = self.servers.lock().all();
+        for server in servers {
+            self.endpoint.set_heartbeat_rate(server.link, rate);
+        }
+    }
+
+    /// Pings the servers often for a while, because a request waits.
+    fn start_probing(&self) {
+        *self.probing_until.lock() = Instant::now() + PROBING_TIME;
+        self.update_heartbeat_rate();
     }
 
     fn update_members(&self) -> ConnectionChanges {

@@ -6,14 +6,19 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use certs::link::{PeerPath, RARE_HEARTBEAT_INTERVAL};
 use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
 };
+use topology::{NodeRole, gossip::SMALL_POOL_MAX};
 
 /// How long an agent without a connection looks for another server before it counts as
 /// disconnected: several round trips and handshakes of any LAN.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Interval of heartbeats, unless they are rare.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Silence after which an agent also connects to the other servers: two heartbeats.
 const PROBE_AFTER: Duration = Duration::from_millis(1200);
@@ -116,6 +121,18 @@ pub fn from_heartbeats(payloads: &[&[u8]]) -> Option<Reachability> {
         }
         _ => Some(Reachability::Connected),
     }
+}
+
+/// Returns how much later than [`DETECTION_TIME_MAX`] an agent may notice a failure in a pool of this size.
+pub(crate) fn detection_delay(role: NodeRole, members: usize) -> Duration {
+    let pings_rarely = role == NodeRole::Client && members > SMALL_POOL_MAX;
+    if pings_rarely { RARE_HEARTBEAT_INTERVAL } else { Duration::ZERO }
+}
+
+/// Returns since when a server is silent. The time in which it was not pinged does not count.
+pub(crate) fn silent_since(path: &PeerPath, now: Instant) -> Instant {
+    let expected = path.unanswered_since.unwrap_or(now).checked_sub(HEARTBEAT_INTERVAL);
+    path.last_heard.max(expected).unwrap_or(now)
 }
 
 /// Returns when to connect to the other servers if nothing more is received.

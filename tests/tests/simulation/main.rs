@@ -15,6 +15,7 @@ mod federation;
 mod forecasts;
 mod frozen_servers;
 mod gossip_keys;
+mod idle_agents;
 mod lan_pool;
 mod locks;
 mod mesh_rules;

@@ -67,8 +67,8 @@ async fn refresh_loop(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
                 return agent.cache.forget(&entry.key);
             }
             Err(error) => {
-                let confirmed_ms =
-                    agent.now_ms().saturating_sub(DETECTION_TIME_MAX.as_millis() as u64);
+                let unnoticed = DETECTION_TIME_MAX + agent.detection_delay();
+                let confirmed_ms = agent.now_ms().saturating_sub(unnoticed.as_millis() as u64);
                 entry.interrupt_refresh(confirmed_ms);
                 // Requests that no server has received are no reason to wait longer.
                 failures += u32::from(!matches!(error, RpcError::Disconnected(_)));

@@ -73,7 +73,7 @@ impl LinkRpcClientInner {
         let (mut calls, start) = (Vec::new(), Instant::now());
         let mut next = self.first_server(request, &mut attempts);
         loop {
-            let unresponsive = self.wait_unresponsive(next.as_ref());
+            let unresponsive = self.wait_unresponsive(request, next.as_ref());
             calls.extend(
                 next.clone().map(|next| Box::pin(self.attempt(next.server, request, start))),
             );
@@ -173,8 +173,8 @@ impl LinkRpcClientInner {
     }
 
     /// Completes when the next server should be called as well.
-    async fn wait_unresponsive(&self, selected: Option<&SelectedServer>) {
-        let silence = self.wait_silent(selected.map(|selected| &selected.server));
+    async fn wait_unresponsive(&self, request: &RpcRequest, selected: Option<&SelectedServer>) {
+        let silence = self.wait_silent(request, selected.map(|selected| &selected.server));
         match selected {
             Some(SelectedServer { server, as_leader: true }) => tokio::select! {
                 biased;
@@ -192,12 +192,16 @@ impl LinkRpcClientInner {
     }
 
     /// Completes when the server has sent nothing for [`SILENT_AFTER`].
-    async fn wait_silent(&self, server: Option<&LocalServer>) {
+    async fn wait_silent(&self, request: &RpcRequest, server: Option<&LocalServer>) {
         let packets =
             || server.and_then(|it| self.endpoint.packets_received(&target(&self.dc, it)));
         let before = packets();
         self.timer.sleep(SILENT_AFTER).await;
-        if packets() != before {
+        let responds = packets() != before;
+        if !responds || request.blocking.is_none() {
+            self.start_probing();
+        }
+        if responds {
             // The server responds. If it fails later, the connection reports that.
             std::future::pending::<()>().await;
         }

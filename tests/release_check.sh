@@ -7,38 +7,56 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 binary=$1
-checks=(dist advisories fuzz migration-test clients alerts containers dist-test upgrade-test)
+# These need the processors. The others mostly wait, so their groups run at the same time.
+first=(release dist advisories fuzz)
+groups=("clients" "migration-test alerts dist-test" "guides containers upgrade-test")
 
 if [ "$(id -u)" != 0 ]; then
   echo "$0: run this as root: the checks install packages, and create network namespaces" >&2
   exit 1
 fi
-tests/install.sh nextest clients alerts containers dist
+tests/install.sh nextest clients migration alerts containers dist
+[ -n "${CONSUL:-}" ] || tests/bench/get_peers.sh consul
+tests/get_envoy.sh
 
 # Identifies the contents of all files, whether they are committed or not.
 sources=$(git ls-files --cached --others --exclude-standard -z | sort -zu | { xargs -0 sha256sum 2>/dev/null || true; } | sha256sum)
 dir=target/release-check/${sources:0:12}
 mkdir -p "$dir"
+rm -f "$dir"/*.FAILED
+[ -x "$binary" ] || rm -f "$dir/release.passed"
+
+run() { # CHECK...: writes the seconds of each one to a file that is named after its result
+  local check began result
+  for check; do
+    [ ! -e "$dir/$check.passed" ] || continue
+    [ "$check" = release ] || [ -e "$dir/release.passed" ] || continue
+    echo "$(date +%T) make $check >$dir/$check.log"
+    began=$SECONDS result=passed
+    make "$check" BINARY="$binary" FUZZ_SECONDS=5 >"$dir/$check.log" 2>&1 || result=FAILED
+    echo $((SECONDS - began)) >"$dir/$check.$result"
+    [ $result = passed ] || tail -n 20 "$dir/$check.log"
+  done
+}
+
+run "${first[@]}"
+# The builds of earlier releases would disturb the other groups. upgrade-test reports their errors.
+for release in tests/data/*/; do tests/release_binary.sh "$(basename "$release")" >/dev/null 2>&1 || true; done
+# Unlike `&`, xargs lets the checks receive SIGINT.
+export -f run
+export dir binary
+# shellcheck disable=SC2016 # The inner shell expands it.
+printf '%s\n' "${groups[@]}" | xargs -L 1 -P 0 bash -c 'run "$@"' bash
 
 failed=0
-table=$(printf '%-16s %-8s %8s  %s' check result seconds log)
-for check in release "${checks[@]}"; do
-  log=$dir/$check.log
-  result=passed
-  [ -x "$binary" ] || rm -f "$dir/release.passed"
-  if [ -e "$dir/$check.passed" ]; then
-    seconds=$(cat "$dir/$check.passed")
-  elif [ "$check" != release ] && [ ! -e "$dir/release.passed" ]; then
-    result="not run" seconds=- log=-
-  else
-    echo "$(date +%T) make $check >$log"
-    began=$SECONDS
-    make "$check" BINARY="$binary" FUZZ_SECONDS=5 >"$log" 2>&1 || result=FAILED
-    seconds=$((SECONDS - began))
-    if [ $result = passed ]; then echo $seconds >"$dir/$check.passed"; else tail -n 20 "$log"; fi
-  fi
-  [ "$result" = passed ] || failed=1
-  table+=$(printf '\n%-16s %-8s %8s  %s' "$check" "$result" "$seconds" "$log")
+printf '\n%-16s %-8s %8s  %s\n' check result seconds log
+read -ra checks <<<"${first[*]} ${groups[*]}"
+for check in "${checks[@]}"; do
+  row=("not run" - -)
+  for result in passed FAILED; do
+    [ ! -e "$dir/$check.$result" ] || row=("$result" "$(cat "$dir/$check.$result")" "$dir/$check.log")
+  done
+  [ "${row[0]}" = passed ] || failed=1
+  printf '%-16s %-8s %8s  %s\n' "$check" "${row[@]}"
 done
-printf '\n%s\n' "$table"
 exit $failed

@@ -8,6 +8,7 @@
 //! - A promoted primary has no root key. When it needs one, it creates a root and cross-signs it with
 //!   its intermediate.
 //! - The primary keeps trusting the roots that other datacenters still use, also if it has lost them.
+//! - A primary that was started from old data replaces a root that other datacenters have seen replaced.
 
 use std::time::Duration;
 
@@ -129,15 +130,15 @@ pub fn configure(
     let mut ca = ca.clone();
     ca.bundle.lifetimes = config.lifetimes;
     ca.bundle.unused_settings.clone_from(&config.unused_settings);
-    match &config.external {
+    let configured = match &config.external {
         None if !ca.bundle.is_external => Ok(ca),
         Some(external) if is_active(&ca, external)? => match external.key {
             None => Ok(ca),
             Some(_) => with_root(ca.bundle, &load_external(external)?, cx),
         },
-        _ if config.force => Ok(without_former_roots(rotate(&ca, config, cx)?)),
         _ => rotate(&ca, config, cx),
-    }
+    };
+    if config.force { configured.map(without_former_roots) } else { configured }
 }
 
 fn without_former_roots(mut ca: MeshCa) -> MeshCa {
@@ -178,13 +179,31 @@ pub fn sign_intermediate(
     request: &IntermediateRequest,
     cx: CaContext<'_>,
 ) -> Result<(MeshCa, IntermediateGrant), CaError> {
-    let (mut ca, root) = with_root_key(ca, cx)?;
-    if let Some(known) = &request.bundle {
-        keep_trusting(&mut ca.bundle, known, cx);
-    }
+    let merged = request.bundle.as_ref().map(|known| merge(ca, known, cx)).transpose()?;
+    let (ca, root) = with_root_key(merged.as_ref().unwrap_or(ca), cx)?;
     let for_sender = CaContext { dc: &request.dc, ..cx };
     let grant = grant(ca.bundle.clone(), &root, &request.public_key, for_sender)?;
     Ok((ca, grant))
+}
+
+/// Adds what another datacenter knows: the roots that it trusts, and those that it has seen revoked.
+fn merge(ca: &MeshCa, known: &TrustBundle, cx: CaContext<'_>) -> Result<MeshCa, CaError> {
+    let own = &ca.bundle;
+    let missed = Vec::from_iter(missed_revocations(own, known));
+    let is_retired = known.trusts(&own.active.id) && !own.trusts(&known.active.id);
+    let is_replaced = missed.contains(&own.active.id) || (is_retired && !own.is_external);
+    let mut ca = if is_replaced { rotate_generated(ca, cx)? } else { ca.clone() };
+    ca.bundle.retired.retain(|retired| !missed.contains(&retired.root.id));
+    ca.bundle.revoked.extend(missed);
+    keep_trusting(&mut ca.bundle, known, cx);
+    Ok(ca)
+}
+
+/// Returns the roots that `bundle` trusts, because it does not know that they were revoked.
+fn missed_revocations(bundle: &TrustBundle, known: &TrustBundle) -> impl Iterator<Item = Text> {
+    // An operator can configure a revoked root again.
+    let revoked = known.revoked.iter().filter(|id| !known.trusts(id));
+    revoked.filter(|id| bundle.trusts(id) && !bundle.revoked.contains(id)).cloned()
 }
 
 /// Decides how to follow the bundle of the primary datacenter.
@@ -192,6 +211,9 @@ pub fn follow(own: Option<&MeshCa>, primary: &TrustBundle, cx: CaContext<'_>) ->
     let Some(own) = own.filter(|own| own.bundle.active.id == primary.active.id) else {
         return FollowStep::RequestIntermediate;
     };
+    if missed_revocations(primary, &own.bundle).next().is_some() {
+        return FollowStep::RequestIntermediate;
+    }
     if own.bundle != *primary {
         return FollowStep::Store(Box::new(MeshCa { bundle: primary.clone(), ..own.clone() }));
     }

@@ -88,6 +88,21 @@ fn proxies_that_have_missed_rotations_trust_each_other() {
 }
 
 #[test]
+fn a_primary_with_old_data_does_not_bring_a_revoked_root_back() {
+    let (home, stolen) = (dc(0), created(&CaConfiguration::default()));
+    let rotated = rotate_generated(&stolen, at(&home, start())).unwrap();
+    let force = CaConfiguration { force: true, ..CaConfiguration::default() };
+    let before = secondary_of(&mut configure(&rotated, &force, at(&home, start())).unwrap());
+    for mut primary in [stolen.clone(), rotated] {
+        let after = synchronize(Some(&before), &mut primary, (&dc(1), &home), start());
+        for ca in [&before, &after, &primary] {
+            assert!(!accepts(&ca.bundle, &leaf(&stolen, start()), start()));
+            assert!(accepts(&ca.bundle, &leaf(&before, start()), start()));
+        }
+    }
+}
+
+#[test]
 fn a_replaced_root_is_rejected_after_twice_the_life_of_a_leaf() {
     let (home, old) = (dc(0), created(&CaConfiguration::default()));
     let new = rotate_generated(&old, at(&home, start())).unwrap();

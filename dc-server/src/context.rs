@@ -113,6 +113,7 @@ impl Context {
         epoch: Option<u64>,
     ) -> Result<ApplyResult, RetryReason> {
         query::check_room(&self.raft.view().load(), op)?;
+        self.check_intention_write(op)?;
         let command = LogCommand::new(Some(request.request_id), op);
         let is_dated = epoch.is_some() || command.group() == Some(CommandGroup::Acl);
         let written_ms = is_dated.then(|| self.unix_time_ms());

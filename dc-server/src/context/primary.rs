@@ -9,7 +9,9 @@ use api::{
     config_entry::SERVICE_INTENTIONS,
     rpc::{Answer, Operation, RpcError, RpcRequest},
 };
-use state::{primary::ReplicatedRecords, record_table::changes::ChangeTime, view::StateView};
+use state::{
+    WriteOp, primary::ReplicatedRecords, record_table::changes::ChangeTime, view::StateView,
+};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, timeout},
@@ -118,8 +120,20 @@ impl Context {
         if is_current {
             return Ok(());
         }
-        let reason = format!("{dc} has newer intentions, and has not restored them here yet");
+        let reason = format!(
+            "{dc} has newer intentions, and has not restored them here yet: it needs a leader for that"
+        );
         Err(RpcError::NoServer { dc: self.home.clone(), reason })
+    }
+
+    /// A new change of intentions would hide that earlier ones are missing.
+    pub(super) fn check_intention_write(&self, op: &WriteOp) -> Result<(), RpcError> {
+        let kind = match op {
+            WriteOp::ConfigSet { definition, .. } => &definition.kind,
+            WriteOp::ConfigDelete { kind, .. } => kind,
+            _ => return Ok(()),
+        };
+        if **kind == *SERVICE_INTENTIONS { self.require_intentions() } else { Ok(()) }
     }
 
     /// Returns the epoch in which a write applies; `None` if it does not belong in the primary

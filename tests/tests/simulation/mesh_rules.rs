@@ -107,11 +107,13 @@ fn rebuilt_primary_does_not_answer_before_its_intentions_are_restored() {
         let end = cluster.now() + 8 * TIMEOUT;
         let first = loop {
             cluster.run(Duration::from_millis(100));
+            let other = entry.to_string().replace("db", "other").into();
+            drop(cluster.request(0, Operation::ConfigSet { entry: other, cas: None }));
             match cluster.request(0, Operation::MeshRead(MeshRead::Intentions)) {
                 Ok(answer) => break serde_json::from_slice::<Value>(&answer.body).unwrap(),
                 Err(error) => assert!(cluster.now() < end, "seed {seed}: {error}"),
             }
         };
-        assert_eq!(first[0]["Action"], "deny", "seed {seed}");
+        assert_eq!(first[0]["DestinationName"], "db", "seed {seed}");
     }
 }

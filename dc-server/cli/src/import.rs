@@ -15,6 +15,7 @@ mod decision;
 mod follow;
 mod intentions;
 mod key_tree;
+mod letter_case;
 mod locks;
 mod plan;
 mod preflight;

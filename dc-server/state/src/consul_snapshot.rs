@@ -21,6 +21,7 @@ mod archive;
 mod config_entries;
 mod export;
 mod import;
+mod later_fields;
 mod record;
 mod session;
 mod value;

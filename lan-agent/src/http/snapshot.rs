@@ -43,6 +43,12 @@ const CONVERSION_TIMEOUT: Duration = Duration::from_secs(300);
 /// Lists how many records a snapshot for Consul lacks, because Consul does not know them.
 const SKIPPED_RECORDS: HeaderName = HeaderName::from_static("x-causeway-skipped-records");
 
+/// Names these records, separated by tabs.
+const SKIPPED_NAMES: HeaderName = HeaderName::from_static("x-causeway-skipped-names");
+
+/// Reverse proxies often accept only 4 KiB of headers.
+const SKIPPED_NAMES_LEN_MAX: usize = 3000;
+
 /// Longest pause of a client that sends a snapshot.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -83,7 +89,8 @@ pub(super) async fn save(cx: RequestContext) -> ApiResult {
         }
     };
     let first = SnapshotPart::decode(&answer.body)?;
-    let skipped = first.conversion.as_ref().and_then(skipped_records);
+    let skipped =
+        first.conversion.as_ref().and_then(|it| skipped_records(it).zip(skipped_names(it)));
     let parts = stream::try_unfold((SaveStep::Send(first), 0), move |(step, number)| {
         let transfer = transfer.clone();
         async move { transfer.save_step(step, number).await }
@@ -94,7 +101,9 @@ pub(super) async fn save(cx: RequestContext) -> ApiResult {
         .with_stream(Body::from_stream(parts))
         .with_header(header::CONTENT_TYPE, content_type);
     Ok(match skipped {
-        Some(skipped) => reply.with_header(SKIPPED_RECORDS, skipped),
+        Some((counts, names)) => {
+            reply.with_header(SKIPPED_RECORDS, counts).with_header(SKIPPED_NAMES, names)
+        }
         None => reply,
     })
 }
@@ -104,6 +113,16 @@ fn skipped_records(report: &ConversionReport) -> Option<HeaderValue> {
     let counts = report.skipped.iter().map(|(kind, count)| format!("{kind}={count}"));
     let counts: Vec<String> = counts.collect();
     HeaderValue::try_from(counts.join(", ")).ok().filter(|_| !counts.is_empty())
+}
+
+fn skipped_names(report: &ConversionReport) -> Option<HeaderValue> {
+    let notes = report.notes.iter().map(|note| note.escape_default().to_string());
+    let mut text = Vec::from_iter(notes).join("\t");
+    if text.len() > SKIPPED_NAMES_LEN_MAX {
+        text.truncate(SKIPPED_NAMES_LEN_MAX);
+        text.push_str("...\tthe log of the server lists all");
+    }
+    HeaderValue::try_from(text).ok()
 }
 
 /// `PUT /v1/snapshot`. The answer for a snapshot of Consul is a [`ConversionReport`].

@@ -101,6 +101,7 @@ fn findings(result: &TransferResult, notes: &[String]) -> String {
     [
         section("Notes:", notes),
         section("Only in Causeway, written by its users:", &lines(result, only_here)),
+        section("Copied, but check them:", &lines(result, |kind, it| reasons(kind, &it.widened))),
         section("Not copied:", &lines(result, |kind, it| reasons(kind, &it.unsupported))),
         section(kept, &lines(result, conflicts)),
         section("Failed:", &lines(result, |kind, it| reasons(kind, &it.failed))),

@@ -9,6 +9,7 @@ use super::{
     authors::Authors,
     cluster::{Cluster, Inventory},
     decision::{ConflictPolicy, Difference},
+    letter_case,
     locks::{Locks, SessionChanges},
     now_ms,
     plan::Plan,
@@ -51,6 +52,8 @@ pub(super) struct KindReport {
     pub(super) kept: Vec<(Difference, String)>,
     pub(super) failed: Vec<Unsupported>,
     pub(super) unsupported: Vec<Unsupported>,
+    /// Records that are copied, but apply to more names than in Consul.
+    pub(super) widened: Vec<Unsupported>,
 }
 
 #[derive(Debug, Default)]
@@ -150,6 +153,10 @@ impl Transfer {
             locks: locks.iter().map(|key| key.name().to_owned()).collect(),
             kept,
             unsupported: consul.unsupported,
+            widened: source
+                .values()
+                .filter_map(|record| letter_case::check(kind, record))
+                .collect(),
             ..KindReport::default()
         };
         if changes.iter().any(|change| change.verb == ChangeVerb::Delete) {

@@ -53,6 +53,7 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
 
 /// Header that lists which records Consul does not know.
 const SKIPPED_RECORDS: &str = "x-causeway-skipped-records";
+const SKIPPED_NAMES: &str = "x-causeway-skipped-names";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SnapshotFormat {
@@ -114,6 +115,8 @@ pub(crate) struct SavedSnapshot {
     pub(crate) len: u64,
     /// The number of records that it lacks, by type.
     skipped: Option<String>,
+    /// Separated by tabs.
+    skipped_names: String,
 }
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
@@ -146,6 +149,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
     if let Some(skipped) = saved.skipped {
         writeln!(call.io.err, "Not in the snapshot, because Consul does not know it: {skipped}")?;
+        for name in saved.skipped_names.split_terminator('\t') {
+            writeln!(call.io.err, "  {name}")?;
+        }
         if skipped.contains(&RecordKind::CA_ROOT.to_string()) {
             let advice = "Consul creates its own certificate authority: restart all proxies after the restore.";
             writeln!(call.io.err, "{advice}")?;
@@ -202,7 +208,8 @@ pub(crate) async fn receive(
     }
     verifier.finish().map_err(invalid)?;
     let index = response.number("x-consul-index").unwrap_or_default();
-    Ok(SavedSnapshot { index, len, skipped: response.header(SKIPPED_RECORDS) })
+    let skipped_names = response.header(SKIPPED_NAMES).unwrap_or_default();
+    Ok(SavedSnapshot { index, len, skipped: response.header(SKIPPED_RECORDS), skipped_names })
 }
 
 fn failure(what: &str, path: &Path) -> String {

@@ -171,7 +171,7 @@ impl Snapshots {
         let report = source.report();
         info!(index, "saving a snapshot for Consul");
         if !report.skipped.is_empty() {
-            warn!(skipped = ?report.skipped, "the snapshot lacks records that Consul does not know");
+            warn!(skipped = ?report.skipped, names = ?report.notes, "the snapshot lacks records that Consul does not know");
         }
         let encode = move || -> io::Result<Chunks> {
             let mut out = BufWriter::with_capacity(CHUNK_LEN, Chunks::default());

@@ -10,7 +10,8 @@ use std::io::{self, Write};
 
 use api::{
     catalog::{CONSUL_SERVICE, CheckView, SERF_HEALTH, Text, to_json},
-    config_entry::SERVICE_INTENTIONS,
+    config_entry::{SERVICE_INTENTIONS, schema_of},
+    json_record::FieldType,
     rpc::{acl::AclKind, snapshot::ConversionReport},
 };
 use rmp::encode;
@@ -19,7 +20,7 @@ use topology::Datacenter;
 
 use super::{
     archive::{self, ArchiveMeta},
-    config_entries, intentions,
+    config_entries, intentions, later_fields,
     record::RecordKind,
     value::{self, encode_bytes},
 };
@@ -27,6 +28,7 @@ use crate::{
     ReplicatedState,
     catalog::CatalogHost,
     kv::{FENCE_GAP, KvEntry, KvKey},
+    lock_delays::ALL_KEYS,
     sessions::Session,
 };
 
@@ -69,12 +71,44 @@ impl ExportSource {
         let mut report = ConversionReport::default();
         let mut notes = Vec::new();
         for entry in self.state.config_entries.all() {
-            let kind = &*entry.definition.kind;
+            let (kind, name) = (&*entry.definition.kind, &entry.definition.name);
             if kind == SERVICE_INTENTIONS {
                 intentions::for_consul(&entry.definition, (0, 0), &mut notes);
             } else if !CONFIG_ENTRY_KINDS.contains(&kind) {
-                report.add_skipped(kind, "Consul 1.8 has no such configuration entries");
+                report.add_skipped(
+                    kind,
+                    &format!("{name}: Consul 1.8 has no such configuration entries"),
+                );
+            } else {
+                let fields = serde_json::from_str(&entry.definition.body).unwrap_or_default();
+                let fields = config_entries::without_defaults(kind, fields).into();
+                let schema = FieldType::Object(schema_of(kind).unwrap_or_default());
+                for field in later_fields::find("", &fields, schema) {
+                    report
+                        .add_skipped("field", &format!("{kind} {name}: Consul 1.8 drops {field}"));
+                }
             }
+        }
+        for (kind, record_kind) in ACL_KINDS {
+            for record in self.state.acl.all(kind) {
+                let fields: Value =
+                    serde_json::from_str(record.definition.body()).unwrap_or_default();
+                if !fields["TemplatedPolicies"][0].is_null() {
+                    let id = record.definition.id();
+                    report.add_skipped(
+                        "field",
+                        &format!("{record_kind} {id}: Consul 1.8 drops TemplatedPolicies"),
+                    );
+                }
+            }
+        }
+        for (key, end_ms) in self.state.lock_delays.after(None) {
+            let seconds = end_ms.saturating_sub(self.state.clock.now_ms()).div_ceil(1000);
+            let key = if *key == *ALL_KEYS { "all keys" } else { &key };
+            report.add_skipped(
+                "lock-delay",
+                &format!("{key}: wait {seconds} s before applications use Consul"),
+            );
         }
         for note in notes {
             report.add_skipped("intention-permissions", &note.to_string());

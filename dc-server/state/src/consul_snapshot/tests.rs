@@ -432,3 +432,23 @@ proptest! {
         let _read_or_not = read_state(&*changed);
     }
 }
+
+#[test]
+fn an_export_names_the_fields_and_lock_delays_that_consul_drops() {
+    let resolver = json!({
+        "Kind": "service-resolver", "Name": "db", "ConnectTimeout": 1_000_000, "RequestTimeout": 1_000_000,
+        "Failover": { "*": { "Targets": [{ "Datacenter": "dc2" }] } }, "Meta": { "a": "b" },
+    });
+    let mut state = Records::new().with_entry(&resolver).import().state;
+    state.lock_delays.insert("leader".into(), state.clock.now_ms() + 15_000);
+    let datacenter = topology::Datacenter::new("dc1").unwrap();
+    let expected = [
+        "field: service-resolver db: Consul 1.8 drops Failover.Targets",
+        "field: service-resolver db: Consul 1.8 drops RequestTimeout",
+        "lock-delay: leader: wait 15 s before applications use Consul",
+    ];
+    assert_eq!(
+        Vec::from_iter(ExportSource { state, datacenter, term: 3 }.report().notes),
+        expected
+    );
+}

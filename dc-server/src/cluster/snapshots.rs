@@ -15,6 +15,7 @@ use api::{
 use raft::{RaftLeader, RaftServer, ReadConsistency};
 use state::{
     ApplyResult, WriteOp,
+    command::support::CommandGroup,
     restore::{ABANDONED, RestoreScope},
     snapshot::SnapshotFormatError,
 };
@@ -175,7 +176,10 @@ impl Snapshots {
             None => return Err(RpcError::Failed(ABANDONED.to_owned()).into()),
         }
         drop(state);
-        let op = WriteOp::RestoreSnapshot { id, parts, scope };
+        // The field has come with this group of commands.
+        let is_supported = self.context.raft.check_support(CommandGroup::Import).is_ok();
+        let now_ms = is_supported.then(|| self.context.unix_time_ms());
+        let op = WriteOp::RestoreSnapshot { id, parts, scope, now_ms };
         let applied = self.context.write(request, &op, epoch).await?;
         let answer = self.restore_answer(&applied)?;
         warn!(?scope, "restored the state of this datacenter from a snapshot");

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 
 pub use difference::{KvDiff, KvProgress};
+pub(crate) use lock::fence_by_clock;
 pub use lock::{FENCE_GAP, KeyLock, LockHolder};
 pub use rows::{KeyRow, TombstoneRow};
 

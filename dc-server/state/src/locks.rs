@@ -14,7 +14,7 @@ use api::{
 use super::{
     ApplyResult, ChangeSet, ReplicatedState,
     catalog::WriteRejection,
-    kv::{FENCE_GAP, KvKey},
+    kv::{FENCE_GAP, KvKey, fence_by_clock},
     lock_delays::ALL_KEYS,
     record_table::changes::ChangeTime,
     sessions::{Session, SessionTable},
@@ -120,11 +120,12 @@ impl ReplicatedState {
         // An earlier recovery may have started from the same data, so the gap grows faster than a cluster writes.
         const WRITES_PER_MS: u64 = 64;
         let age_ms = time.ms().saturating_sub(self.clock.created_ms());
-        self.kv.skip_fences(
-            index,
-            FENCE_GAP.saturating_add(age_ms.saturating_mul(WRITES_PER_MS)),
-            touched,
-        );
+        let known = index.saturating_add(self.kv.fence_offset());
+        let gap = match fence_by_clock(known, time.ms()) {
+            Some(fence) => fence - known,
+            None => FENCE_GAP.saturating_add(age_ms.saturating_mul(WRITES_PER_MS)),
+        };
+        self.kv.skip_fences(index, gap, touched);
         let end_ms = self.clock.now_ms() + LOCK_DELAY_MAX.as_millis() as u64;
         self.lock_delays.insert(ALL_KEYS.into(), end_ms);
     }

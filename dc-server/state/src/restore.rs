@@ -26,7 +26,7 @@ use uuid::Uuid;
 use super::{
     ApplyError, ApplyResult, ChangeSet, ReplicatedState,
     catalog::WriteRejection,
-    kv::FENCE_GAP,
+    kv::{FENCE_GAP, fence_by_clock},
     lock_delays::LockDelays,
     record_table::changes::ChangeTime,
     requests::RecentRequests,
@@ -182,7 +182,7 @@ impl ReplicatedState {
         &mut self,
         index: u64,
         time: ChangeTime,
-        (id, parts, scope): (Uuid, u32, RestoreScope),
+        (id, parts, scope, now_ms): (Uuid, u32, RestoreScope, Option<u64>),
         touched: &mut ChangeSet,
     ) -> Result<ApplyResult, ApplyError> {
         let Some(staged) = self.staged.take_if(|staged| staged.has_parts(id, parts)) else {
@@ -192,7 +192,8 @@ impl ReplicatedState {
         let restored = decoded.and_then(SnapshotDecoder::finish);
         let (snapshot, _) =
             restored.map_err(|error| ApplyError::UnreadableSnapshot { why: error.to_string() })?;
-        self.replace_records(index, time, &snapshot, scope);
+        let fence_offset = self.fence_offset_after(index, &snapshot, now_ms);
+        self.replace_records(index, time, &snapshot, scope, fence_offset);
         touched.replaced = true;
         Ok(ApplyResult::Done(true))
     }
@@ -203,9 +204,9 @@ impl ReplicatedState {
         time: ChangeTime,
         snapshot: &Self,
         scope: RestoreScope,
+        fence_offset: u64,
     ) {
         self.delay_lost_locks(snapshot);
-        let fence_offset = self.fence_offset_after(index, snapshot);
         self.kv = snapshot.kv.restored(index, &self.kv, fence_offset);
         self.catalog = snapshot.catalog.restored(index);
         self.queries = snapshot.queries.restored(index);
@@ -238,18 +239,14 @@ impl ReplicatedState {
 
     /// Returns the offset with which new fencing numbers are higher than all that this cluster and
     /// the one of the snapshot have given out.
-    fn fence_offset_after(&self, index: u64, snapshot: &Self) -> u64 {
+    fn fence_offset_after(&self, index: u64, snapshot: &Self, now_ms: Option<u64>) -> u64 {
         let (own, other) = (self.kv.fence_offset(), snapshot.kv.fence_offset());
-        match self.clock.created_ms() == snapshot.clock.created_ms() {
-            true => own.max(other),
-            false => own.max(
-                snapshot
-                    .applied
-                    .saturating_add(other)
-                    .saturating_add(FENCE_GAP)
-                    .saturating_sub(index),
-            ),
+        if self.clock.created_ms() == snapshot.clock.created_ms() {
+            return own.max(other);
         }
+        let known = snapshot.applied.saturating_add(other);
+        let by_clock = now_ms.and_then(|now_ms| fence_by_clock(known, now_ms));
+        own.max(by_clock.unwrap_or(known.saturating_add(FENCE_GAP)).saturating_sub(index))
     }
 }
 

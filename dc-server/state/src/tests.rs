@@ -664,7 +664,7 @@ fn restore_commands() -> [WriteOp; 3] {
     let id = Uuid::from_u128(0x1122_3344);
     [
         WriteOp::StageSnapshot { id, part: 3, data: Bytes::from_static(b"x").into() },
-        WriteOp::RestoreSnapshot { id, parts: 4, scope: RestoreScope::Primary },
+        WriteOp::RestoreSnapshot { id, parts: 4, scope: RestoreScope::Primary, now_ms: None },
         WriteOp::CancelRestore { id },
     ]
 }

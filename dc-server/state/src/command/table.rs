@@ -448,7 +448,10 @@ commands! {
             parts: u32,
             #[serde(rename = "p")]
             scope: RestoreScope,
-        } => state.restore_snapshot(index, time, (id, parts, scope), touched)?,
+            /// The leader's clock, for fencing numbers. `None` while a server does not know this field.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            now_ms: Option<u64>,
+        } => state.restore_snapshot(index, time, (id, parts, scope, now_ms), touched)?,
 
         /// Deletes the parts of a snapshot that is not going to be restored.
         35 => CancelRestore {

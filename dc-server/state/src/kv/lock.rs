@@ -14,6 +14,15 @@ use crate::ChangeSet;
 /// gaps still fit into the integers of JavaScript.
 pub const FENCE_GAP: u64 = 1 << 40;
 
+/// More than a cluster writes. Fencing numbers stay exact in JSON, below 2^53, until the year 2248.
+const FENCES_PER_MS: u64 = 1024;
+
+/// Returns a fencing number above all that any copy of a state has given out until `now_ms`, also after
+/// restores and recoveries of its own. `None` if the clock is behind the `known` number.
+pub(crate) fn fence_by_clock(known: u64, now_ms: u64) -> Option<u64> {
+    Some(now_ms.saturating_mul(FENCES_PER_MS)).filter(|fence| *fence > known.max(FENCE_GAP))
+}
+
 /// The lock of a key that was locked at least once.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyLock {

@@ -61,7 +61,7 @@ impl Cluster {
     fn restore(&mut self, snapshot: &[u8], scope: RestoreScope) -> u64 {
         let parts = self.stage(snapshot, 1000);
         assert_eq!(self.state.staged().unwrap().check_complete(), Ok(()));
-        let restored = self.apply(&WriteOp::RestoreSnapshot { id: ID, parts, scope });
+        let restored = self.apply(&WriteOp::RestoreSnapshot { id: ID, parts, scope, now_ms: None });
         assert_eq!(restored, ApplyResult::Done(true));
         assert_eq!(self.state.staged(), None);
         self.state.applied()
@@ -213,7 +213,12 @@ fn a_second_restore_replaces_one_that_was_not_completed() {
     assert!(matches!(cluster.apply(&stage(ID, parts + 1)), ApplyResult::Refused(_)));
     assert!(matches!(cluster.apply(&stage(other, 1)), ApplyResult::Refused(_)));
     cluster.apply(&WriteOp::CancelRestore { id: other });
-    let restore = |parts| WriteOp::RestoreSnapshot { id: ID, parts, scope: RestoreScope::Primary };
+    let restore = |parts| WriteOp::RestoreSnapshot {
+        id: ID,
+        parts,
+        scope: RestoreScope::Primary,
+        now_ms: None,
+    };
     assert!(matches!(cluster.apply(&restore(parts + 1)), ApplyResult::Refused(_)));
     assert_eq!(cluster.state.staged().unwrap().id(), ID);
     assert_eq!(cluster.apply(&stage(other, 0)), ApplyResult::Done(true));
@@ -310,4 +315,17 @@ fn a_secondary_datacenter_keeps_the_records_of_the_primary() {
     assert!(acl.token(&Secret::new("secret-l")).is_some());
     assert!(acl.token(&Secret::new("secret-h")).is_some());
     assert!(acl.token(&Secret::new("secret-g")).is_none());
+}
+
+#[test]
+fn fencing_numbers_rise_above_those_of_recoveries_that_the_snapshot_lacks() {
+    const NOW_MS: u64 = 1_800_000_000_000;
+    let mut lost = Cluster::new(1_000).with(&[set("a", "1")]).state;
+    let snapshot = lost.clone();
+    for (index, ms) in [(10, NOW_MS), (20, NOW_MS + 1_000)] {
+        lost.fence_locks(index, ChangeTime::at(ms), &mut ChangeSet::default());
+    }
+    let rebuilt = Cluster::new(2_000).with(&[set("b", "1")]).state;
+    let offset = rebuilt.fence_offset_after(5, &snapshot, Some(NOW_MS + 2_000));
+    assert!(offset > lost.kv.fence_offset() + 100_000);
 }

@@ -166,8 +166,12 @@ fn a_restore_continues_from_a_snapshot() {
     let state = state_after(&parts[..3]);
     let (mut read, _) = decoded(&encoded(&state), 4096).unwrap();
     assert_eq!(read, state);
-    let restore =
-        WriteOp::RestoreSnapshot { id, parts: parts.len() as u32, scope: RestoreScope::Primary };
+    let restore = WriteOp::RestoreSnapshot {
+        id,
+        parts: parts.len() as u32,
+        scope: RestoreScope::Primary,
+        now_ms: None,
+    };
     for (index, op) in (4..).zip(parts[3..].iter().chain([&restore])) {
         read.apply(index, &LogCommand::new(None, op), &mut ChangeSet::default()).unwrap();
     }

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, anyhow};
 use api::{
     config_entry::{
-        INGRESS_GATEWAY, PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_RESOLVER, SERVICE_ROUTER,
+        INGRESS_GATEWAY, MESH, PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_RESOLVER, SERVICE_ROUTER,
         SERVICE_SPLITTER, TERMINATING_GATEWAY,
     },
     rpc::import::ImportRequest,
@@ -170,6 +170,8 @@ impl Cluster {
                 for kind in ENTRY_KINDS {
                     entries.extend(self.items(&format!("/v1/config/{kind}")).await?);
                 }
+                // Consul 1.8 does not know this kind.
+                entries.extend(intentions::list(self, &format!("/v1/config/{MESH}")).await?);
                 return Ok(entries);
             }
         };

@@ -44,7 +44,8 @@ pub(super) async fn read(cluster: &mut Cluster) -> anyhow::Result<Inventory> {
     Ok(inventory)
 }
 
-async fn list<T: serde::de::DeserializeOwned>(
+/// Reads a list that a cluster may not have.
+pub(super) async fn list<T: serde::de::DeserializeOwned>(
     cluster: &mut Cluster,
     path: &str,
 ) -> anyhow::Result<Vec<T>> {

@@ -31,7 +31,7 @@ fn bootstrap_config_entries_are_validated() {
         "config_entries {\n  bootstrap = [{ Kind = \"proxy-defaults\", Name = \"a\" }, { Kind = \"x\" }]\n}",
         expect![[r#"
             a.hcl:2:3: config_entries.bootstrap 1 (""): proxy-defaults/a: Name: the name must be "global"
-            a.hcl:2:3: config_entries.bootstrap 2 (""): unsupported config entry kind "x": use one of service-resolver, service-router, service-splitter, service-defaults, proxy-defaults, service-intentions, ingress-gateway, terminating-gateway"#]],
+            a.hcl:2:3: config_entries.bootstrap 2 (""): unsupported config entry kind "x": use one of service-resolver, service-router, service-splitter, service-defaults, proxy-defaults, service-intentions, ingress-gateway, terminating-gateway, mesh"#]],
     );
 }
 

@@ -9,13 +9,13 @@ cd "$(dirname "$0")/.."
 binary=$1
 # These need the processors. The others mostly wait, so their groups run at the same time.
 first=(release dist advisories fuzz)
-groups=("clients" "migration-test alerts dist-test" "guides containers upgrade-test")
+groups=("clients" "migration-test alerts dist-test" "guides aws-test compose containers upgrade-test")
 
 if [ "$(id -u)" != 0 ]; then
   echo "$0: run this as root: the checks install packages, and create network namespaces" >&2
   exit 1
 fi
-tests/install.sh nextest clients migration alerts containers dist
+tests/install.sh nextest clients migration alerts containers compose moto dist
 [ -n "${CONSUL:-}" ] || tests/bench/get_peers.sh consul
 tests/get_envoy.sh
 

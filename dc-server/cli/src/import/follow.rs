@@ -30,7 +30,7 @@ use super::{
 use crate::{Invocation, interrupt::Interrupt};
 
 /// Lists whose index changes with the records of a kind.
-const WATCHED: [(RecordKind, &str); 19] = [
+const WATCHED: [(RecordKind, &str); 18] = [
     (RecordKind::Policy, "/v1/acl/policies"),
     (RecordKind::Role, "/v1/acl/roles"),
     (RecordKind::AuthMethod, "/v1/acl/auth-methods"),
@@ -43,7 +43,6 @@ const WATCHED: [(RecordKind, &str); 19] = [
     (RecordKind::ConfigEntry, "/v1/config/service-splitter"),
     (RecordKind::ConfigEntry, "/v1/config/ingress-gateway"),
     (RecordKind::ConfigEntry, "/v1/config/terminating-gateway"),
-    (RecordKind::ConfigEntry, "/v1/config/mesh"),
     (RecordKind::Intention, intentions::LIST),
     (RecordKind::Query, "/v1/query"),
     (RecordKind::Catalog, "/v1/catalog/nodes"),

@@ -285,7 +285,7 @@ mod tests {
             ),
             (
                 entry(
-                    "kind = \"proxy-defaults\" name = \"global\" config { envoy_tracing_json = \"{}\" }",
+                    "kind = \"proxy-defaults\" name = \"global\" config { envoy_public_listener_json = \"{}\" }",
                 ),
                 "raw Envoy",
             ),

@@ -41,8 +41,12 @@ async fn the_second_listener_serves_keys_and_sessions_of_global_and_a_site_keeps
 
     let (_, _, error) = cluster.agents[LOCAL].run(&["federation", "ready", "office"]);
     assert!(error.contains("`causeway federation ready global` tells"), "{error}");
-    let (_, _, error) = cluster.agents[LOCAL].run(&["failover", "explain", "-lose=dc1"]);
-    assert!(!error.contains("no majority"), "{error}");
+    // The servers report the voters that they reach with their next heartbeat.
+    until(timeouts::CHANGE, "global would survive the loss of dc1", async || {
+        let (code, _, error) = cluster.agents[LOCAL].run(&["failover", "explain", "-lose=dc1"]);
+        (code == Some(0) && !error.contains("no majority")).then_some(()).ok_or(error)
+    })
+    .await;
     let (code, _, error) = cluster.agents[2].run(&["leave"]);
     assert!(code == Some(1) && error.contains("no automatic failover is possible"), "{error}");
     let (_, peers, _) = cluster.agents[2].run(&["operator", "raft", "list-peers"]);

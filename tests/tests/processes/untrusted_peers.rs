@@ -77,7 +77,12 @@ async fn assert_is_no_member(cluster: &Cluster) {
         let members = agent.client().json("/v1/agent/members").await.unwrap();
         assert_eq!(members.as_array().map(Vec::len), Some(1), "{}: {members}", agent.name);
     }
-    let nodes = server.client().json("/v1/catalog/nodes").await.unwrap();
+    let nodes = until(timeouts::CHANGE, "the server is in the catalog", async || {
+        let nodes = server.client().json("/v1/catalog/nodes").await.unwrap();
+        let is_found = nodes.as_array().unwrap().iter().any(|it| it["Node"] == *server.name);
+        if is_found { Ok(nodes) } else { Err(nodes.to_string()) }
+    })
+    .await;
     assert_eq!(nodes.as_array().map(Vec::len), Some(1), "{nodes}");
 }
 

@@ -32,7 +32,7 @@ topology::named_enum! {
 impl Resource {
     /// Returns the form in which names are compared. Those of nodes and services are
     /// case-insensitive, as in the catalog.
-    pub(super) fn fold_name(self, name: &str) -> Cow<'_, str> {
+    pub(crate) fn fold_name(self, name: &str) -> Cow<'_, str> {
         use Resource::{Agent, Intention, Node, Service, Session};
         let ignores_case = matches!(self, Agent | Intention | Node | Service | Session);
         let is_folded = || name.bytes().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());

@@ -38,6 +38,8 @@ pub struct RuleError(String);
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PolicyRules {
     pub rules: RuleSet,
+    /// Names with capital letters whose case is ignored, as the policy spells them.
+    pub folded_names: BTreeSet<String>,
     /// Names of rules that have no effect, such as `namespace_prefix`.
     unused: BTreeSet<String>,
 }
@@ -89,6 +91,9 @@ fn add_resource(parsed: &mut PolicyRules, key: &str, value: &Value) -> Result<()
             Ok(())
         }
         Some(resource) if resource.has_names() => each_block(value, &mut |label, block| {
+            if resource.fold_name(label) != label {
+                parsed.folded_names.insert(label.to_owned());
+            }
             let name = match is_prefix {
                 true => RuleName::Prefix(label.into()),
                 false => RuleName::Exact(label.into()),

@@ -6,6 +6,9 @@
 //!
 //! Two rules are stricter than in Consul: renaming a node requires permission for the old and the
 //! new name, and moving a check to another service requires permission for both services.
+//!
+//! One is wider: permission for the node is enough to update an existing check of a service, which it
+//! could also remove. So an agent can report a failure after the token of the service has expired.
 
 use api::{
     acl::{Access, AclSettings, Authorizer, Permission, Resource},
@@ -251,6 +254,10 @@ fn check_registration(
     }
     checks.iter().try_for_each(|check| {
         let replaced = host.and_then(|host| host.check(&check.id));
+        let is_update = replaced.is_some_and(|it| it.value.service_id == check.service_id);
+        if is_update && require_node(authorizer, &node.name).is_ok() {
+            return Ok(());
+        }
         let belongs_here = |id: &Text| service.as_ref().is_some_and(|it| it.id == *id);
         let owners = [Some(&check.service_id), replaced.map(|it| &it.value.service_id)];
         let mut others = owners.into_iter().flatten().filter(|id| !belongs_here(id));

@@ -30,13 +30,15 @@ pub enum ChangeSubject {
     /// A check, with others that have the same token.
     #[display("check {_0:?}")]
     Check(Text),
+    /// The result of a check, which the agent reports with its own token.
+    #[display("result of check {_0:?}")]
+    CheckResult(Text),
     #[display("removed service {_0:?}")]
     RemovedService(Text),
     #[display("removed check {_0:?}")]
     RemovedCheck(Text),
 }
 
-/// As in log messages.
 #[derive(Debug)]
 struct Rejection {
     token: Secret,
@@ -51,7 +53,7 @@ pub(crate) struct RejectedChanges(BTreeMap<ChangeSubject, Rejection>);
 impl RejectedChanges {
     /// Records that a change was rejected. Returns whether the reason is new.
     pub(crate) fn record(&mut self, change: &CatalogChange, reason: &str, now: Instant) -> bool {
-        let known = self.0.get(&change.subject).filter(|it| it.token == change.token);
+        let known = self.get(change);
         let delay = known.map_or(RETRY_MIN, |it| (it.delay * 2).min(RETRY_MAX));
         let is_new = known.is_none_or(|it| it.reason != reason);
         let rejection = Rejection {
@@ -64,6 +66,10 @@ impl RejectedChanges {
         is_new
     }
 
+    pub(crate) fn contains(&self, change: &CatalogChange) -> bool {
+        self.get(change).is_some()
+    }
+
     /// Forgets a rejection, because the record has changed or was accepted.
     pub(crate) fn forget(&mut self, subject: &ChangeSubject) {
         self.0.remove(subject);
@@ -73,14 +79,15 @@ impl RejectedChanges {
     pub(crate) fn defer(&mut self, changes: &mut Vec<CatalogChange>, now: Instant) {
         let required: BTreeSet<&ChangeSubject> = changes.iter().map(|it| &it.subject).collect();
         self.0.retain(|subject, _| required.contains(subject));
-        changes.retain(|change| {
-            let known = self.0.get(&change.subject).filter(|it| it.token == change.token);
-            known.is_none_or(|it| it.retry_at <= now)
-        });
+        changes.retain(|change| self.get(change).is_none_or(|it| it.retry_at <= now));
     }
 
     /// Returns when to retry the next change.
     pub(crate) fn next_retry(&self) -> Option<Instant> {
         self.0.values().map(|it| it.retry_at).min()
+    }
+
+    fn get(&self, change: &CatalogChange) -> Option<&Rejection> {
+        self.0.get(&change.subject).filter(|it| it.token == change.token)
     }
 }

@@ -6,6 +6,8 @@
 //!
 //! Each service and check is registered with the token that a client gave for it. Such a token may
 //! not permit to update the node, which is then registered first, with the token of the agent.
+//! If the servers reject that token later, the agent reports the results of the checks with its own.
+//! Otherwise a failed instance would stay in lookups.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -101,7 +103,11 @@ pub fn plan(state: &NodeState, tokens: &TokenValues) -> Vec<CatalogChange> {
     let unsynced: BTreeSet<&Text> =
         state.unsynced_services.iter().chain(state.checks.unsynced_services()).collect();
     for entry in unsynced.into_iter().filter_map(|id| state.service(id)) {
-        changes.extend(service_changes(state, tokens, entry));
+        let of_service = service_changes(state, tokens, entry);
+        if !state.unsynced_services.contains(&entry.service.id) {
+            changes.extend(rejected_results(state, tokens, &of_service));
+        }
+        changes.extend(of_service);
     }
     changes.extend(node_changes(state, tokens, &changes));
     changes
@@ -139,6 +145,22 @@ fn service_changes(
         change
     };
     pending.into_iter().map(change).collect()
+}
+
+/// Repeats the checks of rejected requests with the token of the agent. Each has a request of its own,
+/// because that token may only update the checks that the catalog has.
+fn rejected_results(
+    state: &NodeState,
+    tokens: &TokenValues,
+    changes: &[CatalogChange],
+) -> Vec<CatalogChange> {
+    let token = tokens.for_agent();
+    let rejected = changes.iter().filter(|it| it.token != *token && state.rejected.contains(it));
+    let change = |check: &HealthCheck| {
+        let subject = ChangeSubject::CheckResult(check.id.clone());
+        registration(state, NodePart::Separate, (token, subject), None, vec![check.clone()])
+    };
+    rejected.flat_map(|it| &it.confirms.checks).map(change).collect()
 }
 
 /// Returns the requests for the node and its own checks, in addition to those for services.

@@ -110,6 +110,15 @@ fn checks_require_what_they_belong_to() {
 }
 
 #[test]
+fn an_existing_check_can_be_updated_with_its_service_or_its_node() {
+    let update = register(Registration { checks: vec![check("cw", "w")], ..on("n1") });
+    requires(&update, "service:web");
+    requires(&update, "node:n1");
+    let new = register(Registration { checks: vec![check("new", "w")], ..on("n1") });
+    check_write(&token("node:n1"), &AclSettings::default(), &state(), &new).unwrap_err();
+}
+
+#[test]
 fn renaming_a_node_requires_both_names() {
     requires(&register(on("n2")), "node:n1 node:n2");
 }

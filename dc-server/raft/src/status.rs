@@ -225,7 +225,7 @@ impl Raft {
 
     /// Returns the current term if this server is its leader and has applied an entry of it, and so
     /// everything that earlier leaders have acknowledged.
-    pub(super) fn applied_own_term(&self) -> Option<u64> {
+    pub fn applied_own_term(&self) -> Option<u64> {
         let run = self.current.load();
         let metrics = run.metrics.borrow();
         applied_own_term(&metrics)

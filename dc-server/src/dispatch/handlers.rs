@@ -7,6 +7,7 @@ use api::{
     rpc::{Answer, Operation as Op, RpcError, RpcRequest, import::ImportRequest},
 };
 use futures::{TryFutureExt, future::BoxFuture};
+use raft::ReadConsistency;
 use topology::{Datacenter, Primary};
 
 use self::Handler::{Read, Ready, Write};
@@ -51,9 +52,15 @@ impl Dispatcher {
         request: &RpcRequest,
         role: AnswerRole,
     ) -> Result<Answer, RetryReason> {
-        let authorizer = self.context.authorize(request, &self.context.home)?;
+        let Context { home, raft, acl, .. } = &*self.context;
+        // A new leader may not have applied the latest changes of tokens yet.
+        if role == AnswerRole::Leader && acl.settings().enabled && raft.applied_own_term().is_none()
+        {
+            raft.confirm_leadership(ReadConsistency::Lease).await?;
+        }
+        let authorizer = self.context.authorize(request, home)?;
         // Before its first contact with a leader, a server only answers what needs no replicated state.
-        let has_no_state = role == AnswerRole::AnyServer && !self.context.raft.ever_contacted();
+        let has_no_state = role == AnswerRole::AnyServer && !raft.ever_contacted();
         match self.handler(request, &authorizer, has_no_state)? {
             Ready(answer) => Ok(answer),
             Read(wanted) => self.read(request, wanted, &authorizer, role).await,

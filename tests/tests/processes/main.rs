@@ -7,8 +7,8 @@
 
 mod acl;
 mod acl_federation;
+mod acl_lifecycle;
 mod acl_permissions;
-mod acl_registrations;
 mod auto_join;
 mod backups;
 mod blocking_queries;

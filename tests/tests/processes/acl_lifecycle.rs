@@ -1,7 +1,8 @@
-//! Registrations whose token is no longer valid.
+//! Access control while tokens end and servers restart.
 
 use serde_json::json;
 use tests::harness::{cluster::Cluster, timeouts, until};
+use tokio::task::JoinSet;
 
 use crate::{
     acl::{self, MANAGEMENT, create_policy, create_token, write},
@@ -39,4 +40,20 @@ async fn lookups_follow_the_checks_after_the_token_of_the_registration_is_delete
     wait_for_instances(0).await;
     write(&agent, "/v1/agent/check/pass/service:web", "").await;
     wait_for_instances(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_wait_until_a_restarted_server_has_its_tokens() {
+    let mut cluster = Cluster::plan(&dc1(1, 0));
+    acl::launch(&mut cluster).await;
+    for _ in 0..5 {
+        cluster.agents[0].kill();
+        cluster.run(0).await;
+        let mut writes = JoinSet::new();
+        for _ in 0..16 {
+            let client = cluster.agents[0].client();
+            writes.spawn(async move { write(&client, "/v1/kv/a", "1").await });
+        }
+        assert_eq!(writes.join_all().await, ["true"; 16]);
+    }
 }

@@ -74,6 +74,10 @@ pub const LOSSY_HEARTBEATS_MIN: u32 = 100;
 /// How long the loss must last. Losses caused by a short failure are over by then.
 pub const LOSSY_AFTER: Duration = Duration::from_secs(5);
 
+/// What operators see instead of the health of a reachable datacenter that rejects this one, for example
+/// because this one was removed from the federation.
+pub const REJECTING: &str = "rejecting";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 #[display("{}", self.as_str())]
 pub enum DatacenterHealth {

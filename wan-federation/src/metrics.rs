@@ -1,6 +1,6 @@
 //! The metrics of the federation.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use certs::link::ServiceRejection;
 use topology::{Datacenter, MemberStatus, PoolMember, series};
@@ -8,7 +8,7 @@ use topology::{Datacenter, MemberStatus, PoolMember, series};
 use crate::{
     error::ForwardError,
     forward::{Forwarded, relay::RelayReply},
-    health::DatacenterHealth,
+    health::{DatacenterHealth, REJECTING},
     routing::table::RoutingTable,
 };
 
@@ -112,9 +112,15 @@ impl FederationMetrics {
     }
 
     /// Updates the metrics of all datacenters.
-    pub(crate) fn datacenters(&self, table: &RoutingTable) {
+    pub(crate) fn datacenters(
+        &self,
+        table: &RoutingTable,
+        rejections: &BTreeMap<Datacenter, String>,
+    ) {
         for (dc, remote) in &table.remotes {
-            self.set_health(dc, Some(remote.verdict.health));
+            let health = remote.verdict.health;
+            let is_rejecting = health.accepts_requests() && rejections.contains_key(dc);
+            self.set_health(dc, Some(if is_rejecting { REJECTING } else { health.as_str() }));
             let limiters = &remote.limiters;
             self.in_progress.with([dc.as_str()]).set(count(limiters.under_way()));
             let is_open = f64::from(u8::from(limiters.direct.is_open()));
@@ -123,10 +129,12 @@ impl FederationMetrics {
         }
     }
 
-    fn set_health(&self, dc: &Datacenter, current: Option<DatacenterHealth>) {
-        for health in DatacenterHealth::ALL {
+    fn set_health(&self, dc: &Datacenter, current: Option<&str>) {
+        for health in
+            DatacenterHealth::ALL.map(DatacenterHealth::as_str).into_iter().chain([REJECTING])
+        {
             let value = f64::from(u8::from(current == Some(health)));
-            self.health.with([dc.as_str(), health.as_str()]).set(value);
+            self.health.with([dc.as_str(), health]).set(value);
         }
     }
 }

@@ -15,7 +15,7 @@ use topology::{
 use wan_federation::{
     FederationReport, Matrix,
     health::{
-        Observation, PathStatus,
+        Observation, PathStatus, REJECTING,
         report::{DatacenterReport, RouteStatus, ServerReport},
     },
 };
@@ -39,10 +39,6 @@ pub struct LocalServerInfo {
     /// The sites of the servers of all datacenters.
     pub sites: BTreeMap<Datacenter, BTreeSet<Site>>,
 }
-
-/// Health of a datacenter that rejects this one, for example because this one was removed from the
-/// federation.
-const REJECTING: &str = "rejecting";
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]

@@ -120,6 +120,32 @@ async fn removed_datacenter_stays_out_until_readmitted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_and_metrics_of_a_removed_datacenter_show_that_it_is_rejected() {
+    let specs = ["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 });
+    let cluster = Cluster::start(&specs).await;
+    cluster.agents[0]
+        .client()
+        .put("/v1/federation/remove/dc2?force", "")
+        .await
+        .unwrap()
+        .ok()
+        .unwrap();
+    let removed = cluster.agents[1].client();
+    wait_for_health(&removed, "dc1", "rejecting").await;
+    until(timeouts::CHANGE, "the metric has the same health", async || {
+        let metrics = removed.get("/v1/agent/metrics?format=prometheus").await.unwrap().text();
+        let current = metrics
+            .lines()
+            .filter(|it| it.starts_with("causeway_wan_health{") && it.ends_with(" 1"));
+        match Vec::from_iter(current)[..] {
+            [only] if only.contains(r#"health="rejecting""#) => Ok(()),
+            ref others => Err(others.join("\n")),
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn left_and_force_left_servers_are_shown_as_left_everywhere() {
     let mut cluster = Cluster::start(&three_datacenters()).await;
     let others = [cluster.agents[DC1_SERVER].client(), cluster.agents[DC3_SERVER].client()];

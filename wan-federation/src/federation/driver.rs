@@ -303,7 +303,7 @@ impl FederationDriver {
             now + if output.is_unsettled { ACTIVE_CHECK_INTERVAL } else { IDLE_CHECK_INTERVAL };
         if now >= self.due.gauges {
             self.due.gauges = now + GAUGE_INTERVAL;
-            self.metrics.datacenters(&output.table);
+            self.metrics.datacenters(&output.table, &self.pool.rejections());
         }
         let before = self.state.table.load_full();
         self.metrics.clear_removed(&before, &output.table);

@@ -16,8 +16,10 @@ if [ ! -x "$binary" ]; then
   mkdir -p "$source"
   # With the current time, so that cargo notices that the files have changed.
   git archive "$commit" | tar --extract --touch --directory "$source"
-  # The releases share a target directory, so that their dependencies are built once.
-  (cd "$source" && CARGO_INCREMENTAL=0 ${CARGO:-cargo} build --locked --bin causeway --target-dir ../build) >&2
+  # The releases share a target directory and a profile, so that their dependencies are built once.
+  profile=(debug=false package.topology.opt-level=0 'package."*".opt-level=0' 'package."*".debug-assertions=false')
+  (cd "$source" && CARGO_INCREMENTAL=0 ${CARGO:-cargo} build --locked --bin causeway --target-dir ../build \
+    "${profile[@]/#/--config=profile.dev.}") >&2
   cp target/upgrade/build/debug/causeway "$binary.part"
   mv "$binary.part" "$binary"
   rm -rf "$source"

@@ -137,6 +137,8 @@ def mounted(project: Project) -> None:
 def environment(project: Project) -> None:
     project.replace_consul("environment.yml")
     project.expect("consul server kv put -datacenter=lab a b", "Permission denied")
+    # The health check of the page.
+    project.run("consul server catalog services")
     log = project.run("docker logs $(container server)")
     assert f"dns://{project.run('address server')}:8600" in log
     assert "no effect: CONSUL_ALLOW_PRIVILEGED_PORTS." in log
@@ -178,6 +180,7 @@ def without_secret(project: Project) -> None:
         "private": {"command": "agent -config-file=/files/private.hcl", "volumes": [".:/files"]},
         "waiting": {"command": ["agent", "-retry-join=127.0.0.1", "-hcl", enrolment], "volumes": [".:/files"]},
         "missing": {"command": "agent -server -bootstrap-expect=3 -client=0.0.0.0"},
+        "confined": {"command": "agent -server -bootstrap -bind=127.0.0.1", "cap_drop": ["ALL"]},
     }
     start_services(project, services)
     project.expect("consul dev kv put a b", "Success")
@@ -185,6 +188,7 @@ def without_secret(project: Project) -> None:
     project.run("docker cp $(container private):/data/node-id node-id")
     project.expect("docker logs $(container private)", "runs as root: .*private.hcl: Permission denied")
     project.expect("docker logs $(container missing)", "CAUSEWAY_SHARED_SECRET=")
+    project.expect("docker logs $(container confined)", "set 'user: consul'")
     project.expect("consul waiting health-check", "is starting")
     project.stop("waiting")
 

@@ -37,6 +37,9 @@ pub(super) fn without_command(start: &StartContext, io: &mut Io<'_>) -> io::Resu
     }
     let hint = match UNSUPPORTED.iter().find(|(command, _)| starts_with(args, command)) {
         Some((_, hint)) => format!(": {hint}"),
+        None if group.is_none() && name.starts_with('-') => {
+            format!(": options follow the command, as in \"{program} agent {name}\"")
+        }
         None => flags::nearest(subcommands(start, group).into_keys(), name)
             .map_or(String::new(), |name| format!(", did you mean {name}?")),
     };

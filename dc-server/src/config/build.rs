@@ -5,7 +5,7 @@
 //!
 //! Collects all errors, so that a single start reports all of them.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, fmt::Debug, path::PathBuf, time::Duration};
 
 use topology::NodeRole;
 
@@ -231,6 +231,16 @@ impl<'a> ConfigBuilder<'a> {
     /// Returns where an old name was used, for old names that imply more than the new one.
     pub(super) fn alias_location(&self, alias: &str) -> Option<&'a str> {
         self.settings.alias_location(alias)
+    }
+
+    /// Reduces a value to its maximum, with a warning.
+    pub(super) fn at_most<T: Ord + Debug>(&mut self, path: &str, configured: T, max: T) -> T {
+        if configured > max {
+            self.warnings.push(format!(
+                "{path} is {configured:?}, which exceeds the maximum: using {max:?} instead"
+            ));
+        }
+        configured.min(max)
     }
 
     pub(super) fn add_bad_value(

@@ -69,18 +69,20 @@ impl EnvironmentSources {
         let unused: Vec<_> = names
             .filter(|name| name.strip_prefix("CONSUL_").is_some_and(|it| !is_used(it)))
             .collect();
+        let interfaces = ["CONSUL_BIND_INTERFACE", "CONSUL_CLIENT_INTERFACE"];
         Self {
             config_dir: directory("CONSUL_CONFIG_DIR", "/consul/config"),
             data_dir: directory("CONSUL_DATA_DIR", "/consul/data"),
             local_config: get("CONSUL_LOCAL_CONFIG")
                 .map(|body| SourceText::new("CONSUL_LOCAL_CONFIG", body.to_owned())),
-interfaces: ["CONSUL_BIND_INTERFACE", "CONSUL_CLIENT_INTERFACE"].into_iter().filter_map(|name| Some((name, get(name)?.to_owned()))).collect(),
+            interfaces: interfaces
+                .iter()
+                .filter_map(|it| Some((*it, get(it)?.to_owned())))
+                .collect(),
             settings: settings.into_iter().flatten().collect(),
             warning: (!unused.is_empty()).then(|| {
-                format!(
-                    "environment variables have no effect: {}. Remove them, or use flags or CONSUL_LOCAL_CONFIG",
-                    unused.join(", ")
-                )
+                let (names, advice) = (unused.join(", "), "use flags or CONSUL_LOCAL_CONFIG");
+                format!("environment variables have no effect: {names}. Remove them, or {advice}")
             }),
         }
     }

@@ -79,7 +79,10 @@ pub(super) fn from_secret(config: &config::AgentConfig) -> Option<SecretKeys> {
 fn check(keys: &KeyStore, me: &Identity, now: OffsetDateTime) -> anyhow::Result<()> {
     let CertificateValidity { not_before, not_after, .. } = keys.validity();
     if now > not_after {
-        bail!("the certificate for links expired on {not_after}: replace it (cert_file)");
+        bail!(
+            "the certificate for links expired on {not_after}: replace it (cert_file). With a \
+             shared secret, you can remove cert_file and key_file instead"
+        );
     }
     if now < not_before {
         bail!(

@@ -76,11 +76,16 @@ pub(super) fn leave_root(sources: &ConfigSources, config: &AgentConfig) -> anyho
     if let Some(dir) = &config.data_dir {
         hand_over(dir, volume)
             .with_context(|| format!("cannot change the owner of {}", dir.display()))?;
+        ensure!(
+            access(dir, Access::WRITE_OK) != Err(Errno::ACCESS),
+            "root cannot write to {}: in a container without capabilities, set 'user: consul'",
+            dir.display()
+        );
     }
-    ensure!(
-        preflight::problems(config).is_empty(),
-        "'causeway validate' finds errors, also for root"
-    );
+    if !preflight::problems(config).is_empty() {
+        // The start fails for any user, and reports the cause.
+        return Ok(());
+    }
     let trial = as_account()?.env(TRIAL, "1").output().context("cannot change the user")?;
     ensure!(
         trial.status.success(),

@@ -89,6 +89,14 @@ fn unknown_commands_exit_with_127() {
         ! Run "causeway -help" for a list of commands.
         = 127"#]],
     );
+    assert_output(
+        &["-server"],
+        expect![[r#"
+        ! causeway has no command "-server": options follow the command, as in "causeway agent -server"
+        ! 
+        ! Run "causeway -help" for a list of commands.
+        = 127"#]],
+    );
     assert_eq!(run_cli(&[], &[], "").code, 127);
 }
 

@@ -72,7 +72,7 @@ impl ConfigBuilder<'_> {
                 expire: self.count("dns_config.soa.expire"),
                 min_ttl: self.count("dns_config.soa.min_ttl"),
             },
-            udp_answer_limit: PLAIN_ANSWERS_MAX.min(self.count("dns_config.udp_answer_limit")),
+            udp_answer_limit: self.udp_answer_limit(),
             a_record_limit: self.count("dns_config.a_record_limit"),
             alt_domain: self.zone("alt_domain").and_then(|name| name.parse().ok()),
             node_ttl: self.duration("dns_config.node_ttl"),
@@ -88,13 +88,17 @@ impl ConfigBuilder<'_> {
                 .bool("dns_config.enable_additional_node_meta_txt"),
             recursors: Recursors {
                 servers: self.recursors(),
-                timeout: self
-                    .positive_duration("dns_config.recursor_timeout")
-                    .min(RECURSOR_TIMEOUT_MAX),
+                timeout: self.timeout("dns_config.recursor_timeout", RECURSOR_TIMEOUT_MAX),
                 at_random: self.recursors_at_random(),
             },
             ..DnsSettings::default()
         }
+    }
+
+    fn udp_answer_limit(&mut self) -> usize {
+        const KEY: &str = "dns_config.udp_answer_limit";
+        let configured = self.count(KEY);
+        self.at_most(KEY, configured, PLAIN_ANSWERS_MAX)
     }
 
     fn recursors(&mut self) -> Vec<SocketAddr> {

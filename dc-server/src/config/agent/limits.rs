@@ -149,22 +149,12 @@ impl ConfigBuilder<'_> {
     /// Returns a size limit for writes.
     fn write_len(&mut self, path: &str) -> usize {
         let Some(configured) = self.positive_count(path) else { return VALUE_LEN_MAX };
-        let configured = usize::try_from(configured).unwrap_or(usize::MAX);
-        if configured > WRITE_LEN_MAX {
-            self.warnings.push(format!(
-                "{path} is {configured}, which exceeds the maximum: using {WRITE_LEN_MAX} instead"
-            ));
-        }
-        configured.min(WRITE_LEN_MAX)
+        self.at_most(path, usize::try_from(configured).unwrap_or(usize::MAX), WRITE_LEN_MAX)
     }
 
     /// Returns a duration, reduced to `max`. Zero selects the default.
-    fn timeout(&mut self, path: &str, max: Duration) -> Duration {
-        let configured = self.positive_duration(path);
-        if configured > max {
-            self.warnings.push(format!("{path} is {configured:?}: using {max:?} instead"));
-        }
-        configured.min(max)
+    pub(super) fn timeout(&mut self, path: &str, max: Duration) -> Duration {
+        self.at_most(path, self.positive_duration(path), max)
     }
 
     pub(super) fn request_rates(&mut self) -> RequestRates {

@@ -148,6 +148,10 @@ impl ConfigBuilder<'_> {
         let has_issued = (self.bool("auto_encrypt.tls") || self.bool("auto_config.enabled"))
             && !self.has_shared_secret();
         match &tls.https.files {
+            None if !addresses.are_loopback_only() && self.has_shared_secret() => self.add_rule_violation(
+                "ports.https requires tls.https.cert_file and key_file: the shared secret does not \
+                 serve HTTPS. Set these files, or remove ports.https",
+            ),
             None if !addresses.are_loopback_only() && !has_issued => self.add_rule_violation(
                 "ports.https requires tls.https.cert_file and key_file (or tls.defaults): the \
                  development certificate is valid only for agents that other machines cannot reach",

@@ -13,6 +13,13 @@ fn https_requires_a_certificate_unless_loopback_only() {
             "ports.https requires tls.https.cert_file and key_file (or tls.defaults): the development certificate is valid only for agents that other machines cannot reach"
         ],
     );
+    fails(
+        &["-data-dir=/d"],
+        "ports { https = 8501 } tls { shared_secret_file = \"s\" }",
+        expect![
+            "ports.https requires tls.https.cert_file and key_file: the shared secret does not serve HTTPS. Set these files, or remove ports.https"
+        ],
+    );
     let addresses = agent(&["-dev", "-https-port=8501"], "").addresses;
     assert_eq!(addresses.https, [agent::addresses::ListenAddress::Tcp(addr("127.0.0.1:8501"))]);
     let files = "tls { https { cert_file = \"c\" key_file = \"k\" } }";
@@ -51,6 +58,15 @@ fn https_accepts_tls_1_2_unless_the_minimum_is_higher() {
         expect![[r#"
             a.hcl:1:15: tls.https.tls_min_version: expected TLSv1_2 or TLSv1_3, found "1.3""#]],
     );
+}
+
+#[test]
+fn settings_of_dns_are_capped_with_a_warning() {
+    let body = r#"dns_config { udp_answer_limit = 9 recursor_timeout = "1m" }"#;
+    expect![[r#"
+        dns_config.udp_answer_limit is 9, which exceeds the maximum: using 8 instead
+        dns_config.recursor_timeout is 60s, which exceeds the maximum: using 10s instead"#]]
+    .assert_eq(&built(&["-dev"], &[("a.hcl", body)]).unwrap().warnings.join("\n"));
 }
 
 #[test]

@@ -61,7 +61,7 @@ pub enum ServerPath {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConnectionChanges {
     /// Servers to stay connected to: the preferred one, failed ones that may recover, and the leader
-    /// if many requests need it. All servers while none is connected.
+    /// if many requests need it. All servers while none is connected, or one is silent.
     pub connect: Vec<LocalServer>,
     /// Servers that no longer exist, or that another one has replaced.
     pub disconnect: Vec<LocalServer>,
@@ -84,6 +84,8 @@ pub struct ServerSelector {
     /// Servers that have left. They stay connected until another one is, to complete their requests.
     left: Vec<LocalServer>,
     direct_requests: DirectRequests,
+    /// Whether a connected server has missed heartbeats.
+    has_silent_server: bool,
 }
 
 #[derive(Debug)]
@@ -154,6 +156,11 @@ impl ServerSelector {
             lost,
             ..ConnectionChanges::default()
         }
+    }
+
+    /// While a server is silent, the agent connects to all others and closes no connection.
+    pub fn set_silent_server(&mut self, is_silent: bool) {
+        self.has_silent_server = is_silent;
     }
 
     /// Adapts the connections to the current needs. Unneeded ones are closed once the connection to
@@ -280,7 +287,7 @@ impl ServerSelector {
 
     /// Returns the servers to stay connected to, the preferred one first.
     fn wanted_connections(&self, now: Instant) -> Vec<LocalServer> {
-        if !self.is_any_up() {
+        if !self.is_any_up() || self.has_silent_server {
             // Use the first one that responds.
             return self.all();
         }

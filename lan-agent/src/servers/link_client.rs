@@ -265,9 +265,10 @@ impl LinkRpcClientInner {
         let now = Instant::now();
         let paths = self.endpoint.paths();
         let up: Vec<&PeerPath> = paths.iter().filter(|path| path.is_up()).collect();
-        let is_responding = |path: &&&PeerPath| {
-            now < server_status::silent_at(server_status::silent_since(path, now))
-        };
+        let silent_since = |path: &&PeerPath| server_status::silent_since(path, now);
+        let probe_at = up.iter().map(silent_since).min().map(server_status::probe_at);
+        self.servers.lock().set_silent_server(probe_at.is_some_and(|at| at <= now));
+        let is_responding = |path: &&&PeerPath| now < server_status::silent_at(silent_since(path));
         let payloads: Vec<&[u8]> =
             up.iter().filter(is_responding).map(|it| it.heartbeat_payload.as_ref()).collect();
         *disconnected_since = if up.is_empty() { disconnected_since.or(Some(now)) } else { None };
@@ -286,18 +287,13 @@ impl LinkRpcClientInner {
         if self.server_status.send_if_modified(|status| status.update(reachability, now)) {
             self.disconnected.notify_waiters();
         }
-        let last_heard = up.iter().map(|path| server_status::silent_since(path, now)).max()?;
-        let probe_at = server_status::probe_at(last_heard);
-        if now < probe_at {
-            return Some(probe_at);
-        }
-        // Connect to the other servers, to find out whether only this one is affected.
-        for server in self.servers.lock().all() {
-            self.endpoint.connect(&target(&self.dc, &server));
+        if probe_at.is_none_or(|at| now < at) {
+            return probe_at;
         }
         // The endpoint does not notify when a silent connection recovers.
-        let silent_at = server_status::silent_at(last_heard);
-        Some(if now < silent_at { silent_at } else { now + SILENT_PATH_INTERVAL })
+        let next_check = now + SILENT_PATH_INTERVAL;
+        let silent_at = server_status::silent_at(up.iter().map(silent_since).max()?);
+        Some(if now < silent_at { silent_at.min(next_check) } else { next_check })
     }
 
     fn update_heartbeat_rate(&self) {

@@ -25,6 +25,7 @@ mod random_faults;
 mod remote_locks;
 mod second_clusters;
 mod sessions;
+mod silent_server;
 mod sites;
 mod snapshots;
 mod traffic;

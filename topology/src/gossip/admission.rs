@@ -11,8 +11,8 @@
 //! ```
 //!
 //! The server checks that the certificate matches the node and that no other live node has its name
-//! or node ID. After that, gossip spreads the new member. The joining side is in
-//! [`super::joining`].
+//! or node ID. It then informs the other servers, and gossip spreads the new member. The joining
+//! side is in [`super::joining`].
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -21,12 +21,13 @@ use bytes::Bytes;
 use super::{
     GossipEngine, GossipEvent, GossipOutput,
     identity::is_same_process,
+    packet::PacketKind,
     record::MemberRecord,
     segments::conflict_in_other_segment,
     state::{self, StateEntry},
 };
 use crate::{
-    member::{MemberProfile, NodeRole, PoolMember, segment_label},
+    member::{MemberProfile, MemberStatus, NodeRole, PoolMember, segment_label},
     name::NodeName,
 };
 
@@ -179,18 +180,34 @@ impl GossipEngine {
             self.invalid_messages += 1;
             return Ok(self.export());
         };
-        if let Some(node) = self.sender_of(&read.entries, peer).cloned()
-            && let Some(reason) = self.check_admission(&node, peer, members)?
+        let node = self.sender_of(&read.entries, peer).cloned();
+        if let Some(node) = &node
+            && let Some(reason) = self.check_admission(node, peer, members)?
         {
             let answer = state::encode_rejection(&reason);
-            if self.rejections.add(&node, &reason, now) {
-                let profile = node.profile;
+            if self.rejections.add(node, &reason, now) {
+                let profile = node.profile.clone();
                 out.push(GossipOutput::Event(GossipEvent::Rejected { profile, reason }));
             }
             return Ok(answer);
         }
+        let new = node.filter(|node| !self.member_list.is_member(node.identity()));
         self.merge_state(read, peer.role, out);
+        if let Some(node) = new.filter(|node| self.member_list.is_member(node.identity())) {
+            self.send_to_servers(&node, out);
+        }
         Ok(self.export())
+    }
+
+    /// Sends the record of a new member to the other servers. Gossip goes to random members, so a
+    /// server that admits many nodes at once may reach only these, and they would stay apart.
+    fn send_to_servers(&self, node: &MemberRecord, out: &mut Vec<GossipOutput>) {
+        for member in self.member_list.others(MemberStatus::Alive) {
+            let MemberProfile { role, addr, .. } = member.profile;
+            if role == NodeRole::Server && addr != node.profile.addr {
+                self.send_records(addr, PacketKind::Plain, [node.clone()], out);
+            }
+        }
     }
 
     /// Finds the record of the node that sent a full state. Earlier versions don't mark it. For

@@ -53,7 +53,7 @@ fn three_nodes_know_each_other_within_two_seconds() {
         0.0 s: joined the pool
         0.0 s: joined s0
         0.0 s: 10.0.0.0:8301 answered
-        0.2 s: joined s2
+        0.0 s: joined s2
     "#]]
     .assert_eq(&net.transcript(addr(1)));
 }

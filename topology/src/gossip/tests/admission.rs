@@ -47,6 +47,18 @@ fn all_see_at(net: &GossipNetwork, name: &str, number: u16, but: &[u16]) -> bool
 }
 
 #[test]
+fn all_servers_know_new_members_before_the_next_round_of_gossip() {
+    let mut net = pool(1, 5);
+    for number in 10..50 {
+        join(&mut net, profile(&format!("c{number}"), "dc1", number));
+    }
+    net.run(net.config.gossip_interval / 4);
+    for server in 0..3 {
+        assert_eq!(net.engine(addr(server)).alive(), 48, "{}", net.table());
+    }
+}
+
+#[test]
 fn a_node_of_another_authority_does_not_join() {
     for name in ["c9", "s9"] {
         let mut net = pool(1, 5);

@@ -30,8 +30,8 @@ const PONG: u8 = 2;
 const PING_LEN: usize = 2 + 8;
 const PONG_LEN: usize = PING_LEN + 8 * (DIMENSIONS + 3);
 
-/// With 32 neighbours, Vivaldi converges as well as with all members.
-const NEIGHBOURS_MAX: usize = 32;
+/// With 64 neighbours, Vivaldi converges nearly as fast as with all members; with 32 it does not.
+const NEIGHBOURS_MAX: usize = 64;
 
 /// One in this many pings goes to a random member, which becomes a neighbour, so that all parts of
 /// the pool are covered.
@@ -41,7 +41,7 @@ const RANDOM_PEER_RATIO: u32 = 8;
 const SAMPLES_PER_NEIGHBOUR: usize = 3;
 
 /// Number of pings at the initial interval, until the coordinate is stable.
-const INITIAL_PINGS: u32 = 120;
+const INITIAL_PINGS: u32 = 160;
 
 const INITIAL_PING_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -166,6 +166,7 @@ clients: tested envoy
 
 guides: tested
 	@tests/install.sh clients
+	tests/get_envoy.sh
 	tests/guides.py $(TESTED)
 
 migration-test: tested

@@ -6,7 +6,7 @@ saved under this name. Each command of a `console` block must succeed and print 
 spacing, numbers and IDs; a last line `...` stands for any rest. Commands are repeated until then, because changes take
 a moment to spread. In all other blocks of all guides, the subcommands and options of `causeway` must exist.
 
-Needs curl, dig, jq, ip, and permission to create namespaces.
+Needs curl, dig, jq, ip, Envoy (tests/get_envoy.sh), and permission to create namespaces.
 """
 
 import functools
@@ -21,6 +21,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
+ENVOY = DOCS.parent / "target/envoy/newest/envoy"
 FOLDERS = ("start", "failover", "use", "mesh", "operate")
 TIMEOUT_SECONDS = 45
 
@@ -41,6 +42,19 @@ WITH_ACLS = """
 $ causeway agent -dev -hcl='acl { enabled = true, default_policy = "deny" }' > dc1.log &
 $ CONSUL_HTTP_TOKEN=$(causeway acl bootstrap -format=json | jq -r .SecretID)
 """
+MESH = """
+$ echo hello > index.html
+$ python3 -m http.server --bind 127.0.0.1 9000 &
+$ causeway agent -dev -hcl='default_intention_policy = "deny"' \\
+    -hcl='services { name = "api", port = 9000, connect { sidecar_service {} } }' \\
+    -hcl='services { name = "web", port = 8080, connect { sidecar_service { proxy { \\
+        upstreams = [{ destination_name = "api", local_bind_port = 9191 }] } } } }' > dc1.log &
+$ dig @127.0.0.1 -p 8600 +short web.service.consul
+127.0.0.1
+"""
+WITH_PROXY = f"""{MESH}
+$ causeway connect proxy -sidecar-for=api &
+"""
 
 # The pages to run, with what they assume.
 PAGES = {
@@ -55,6 +69,10 @@ PAGES = {
     "failover/planned-failover.md": TWO,
     "failover/lost-datacenter.md": TWO,
     "failover/drills.md": "",
+    "mesh/introduction.md": "",
+    "mesh/proxies.md": WITH_PROXY,
+    "mesh/envoy.md": MESH,
+    "mesh/routing.md": MESH,
     "operate/acls.md": WITH_ACLS,
     "operate/backups.md": ONE,
     "operate/monitoring.md": ONE,
@@ -122,6 +140,7 @@ def passes(program: Path, page: str) -> bool:
     print(page, flush=True)
     with tempfile.TemporaryDirectory() as home:
         Path(home, "causeway").symlink_to(program)
+        Path(home, "envoy").symlink_to(ENVOY)
         unshare = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
         if os.geteuid():
             unshare.append("--map-root-user")

@@ -114,16 +114,24 @@ async fn proxies_continue_without_their_agent_and_follow_it_again() {
     let _service = EchoService::start(at(agent, 7000), "db").await;
     let _db = ProxyProcess::in_front_of(agent, "db", 7000).await;
     let web = start_web(agent).await;
-    let other =
-        ProxyProcess::start(agent, &format!("proxy -service=other -upstream=db:{denied}")).await;
+    let args = format!("proxy -service=other -upstream=db:{denied} -log-level=debug");
+    let other = ProxyProcess::start(agent, &args).await;
     let mut open = EchoClient::reach(allowed, "db").await;
+    // A proxy listens before it knows the instances of its upstreams.
+    let denials = || other.log().matches("check the intentions").count();
+    until(timeouts::CHANGE, "the other proxy reaches the proxy of db", async || {
+        assert!(EchoClient::connect(denied).await.is_err());
+        (denials() > 0).then_some(()).ok_or("no connection was denied".to_owned())
+    })
+    .await;
 
     cluster.agents[1].kill();
     web.wait_for_log("query to the agent failed", 1).await;
     open.assert_echoes(1).await;
     EchoClient::connect(allowed).await.unwrap().assert_echoes(1).await;
+    let before = denials();
     assert!(EchoClient::connect(denied).await.is_err());
-    other.wait_for_log("check the intentions", 1).await;
+    other.wait_for_log("check the intentions", before + 1).await;
 
     cluster.run(1).await;
     set_intention(&cluster.agents[0], "other", "db", "allow").await;

@@ -283,11 +283,15 @@ fn acknowledged_entries_survive_promotions_and_all_datacenters_agree() {
     for seed in seeds::of(0..1) {
         let mut simulation = PrimarySimulation::new(seed);
         simulation.writing.store(true, Ordering::Relaxed);
-        simulation.inject_faults(Duration::from_secs(60));
+        // The faults of one round can leave no primary for most of the time.
+        let has_enough_writes = (0..3).any(|_| {
+            simulation.inject_faults(Duration::from_secs(60));
+            simulation.history.lock().written.len() > 10
+        });
         simulation.stop_writing();
         simulation.wait_until_equal();
         simulation.check_acknowledged();
-        assert!(simulation.history.lock().written.len() > 10);
+        assert!(has_enough_writes);
     }
 }
 

@@ -153,6 +153,19 @@ fn interrupted_drill_leaves_no_files() {
     assert!(left.is_empty(), "{left:?}");
 }
 
+/// Waits until the clients of a drill have repeated their requests to this datacenter a few times.
+async fn wait_for_new_keys(client: &Client) {
+    const NEW_KEYS: usize = 12;
+    let mut first = None;
+    until(timeouts::CHANGE, "the drill writes new keys", async || {
+        let keys = client.json("/v1/kv/drill/?keys").await.map_err(|error| format!("{error:#}"))?;
+        let count = keys.as_array().map_or(0, Vec::len);
+        let added = count - *first.get_or_insert(count);
+        (added >= NEW_KEYS).then_some(()).ok_or(format!("{added} new keys"))
+    })
+    .await;
+}
+
 /// Sends a signal to all processes of a datacenter.
 fn signal(run: &TopologyRun, dc: &str, signal: &str) {
     let dir = run.dir.join(dc).display().to_string();
@@ -188,6 +201,8 @@ async fn drill_against_a_running_federation_cleans_up() {
             }
         })
         .await;
+        // The clients of dc2 have the same rate, so they also write in this state.
+        wait_for_new_keys(&client).await;
     }
     let pid = child.id().to_string();
     assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());

@@ -291,7 +291,7 @@ fn acknowledged_entries_survive_promotions_and_all_datacenters_agree() {
         simulation.stop_writing();
         simulation.wait_until_equal();
         simulation.check_acknowledged();
-        assert!(has_enough_writes);
+        assert!(has_enough_writes, "too few writes were acknowledged");
     }
 }
 

@@ -48,9 +48,8 @@ export PYTHONDONTWRITEBYTECODE := 1
 	deny fix soak seed add-release tested static clients migration-test upgrade-test alerts containers dist-test fuzz \
 	advisories optimized bench drills screenshots guides reference compose aws-test
 
-# Without incremental state and assertions, so that the first build is short.
+# Without incremental state, so that the first build is short.
 demo: export CARGO_INCREMENTAL = 0
-demo: export CARGO_PROFILE_DEV_DEBUG_ASSERTIONS = false
 demo:
 	$(CARGO) build --locked --bin causeway
 	target/debug/causeway drill lose-datacenter

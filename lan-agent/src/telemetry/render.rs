@@ -98,7 +98,7 @@ fn sample(out: &mut String, name: &SeriesKey, suffix: &str, le: Option<&str>, va
 
 fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
     let written = writeln!(out, "{text}");
-    debug_assert!(written.is_ok(), "writing to a String cannot fail");
+    assert!(written.is_ok(), "writing to a String cannot fail");
 }
 
 fn escaped(value: &str) -> String {

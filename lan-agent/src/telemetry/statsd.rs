@@ -137,7 +137,7 @@ impl StatsdFormat {
             }
         }
         let written = write!(line, ":{value}|{kind}");
-        debug_assert!(written.is_ok(), "writing to a String cannot fail");
+        assert!(written.is_ok(), "writing to a String cannot fail");
         if !tags.is_empty() {
             line.push_str("|#");
             line.push_str(&tags.join(","));

@@ -61,7 +61,7 @@ impl LoopbackBlock {
 
     /// Returns the address of a node; both indexes start at 0 and are below 254.
     pub fn address(&self, datacenter: usize, node: usize) -> Ipv4Addr {
-        debug_assert!(datacenter < 254 && node < 254, "plans are bounded");
+        assert!(datacenter < 254 && node < 254, "plans are bounded");
         Ipv4Addr::new(127, self.second_octet, datacenter as u8 + 1, node as u8 + 1)
     }
 

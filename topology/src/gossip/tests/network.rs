@@ -334,7 +334,7 @@ impl GossipNetwork {
     pub(super) fn transcript(&self, addr: SocketAddr) -> String {
         let mut text = String::new();
         for (at, who, event) in self.events.iter().filter(|(_, who, _)| *who == addr) {
-            debug_assert_eq!(*who, addr);
+            assert_eq!(*who, addr);
             let key = |member: &PoolMember| self.config.scope.key(&member.profile);
             let line = match event {
                 GossipEvent::Joined(member) => format!("joined {}", key(member)),

@@ -148,6 +148,9 @@ pub fn grade(policy: &FailoverPolicy, target: &TargetStatus) -> Grade {
 struct Share {
     /// Out of [`ALL`].
     size: u32,
+    /// What it takes from targets with few instances. [`leave_drained`] would move that back to them,
+    /// so it is added to `size` last.
+    excess: u32,
     /// The percentage of its instances that answer, because lookups leave it or return to it.
     offered: u32,
 }
@@ -179,12 +182,13 @@ fn shares(
         _ => 100,
     };
     let mut shares: Vec<Share> =
-        (0..targets.len()).map(|at| Share { size: 0, offered: offered(at) }).collect();
+        (0..targets.len()).map(|at| Share { offered: offered(at), ..Share::default() }).collect();
     if policy.by_capacity && divide_by_capacity(policy, targets, &mut shares) {
         return shares;
     }
     divide_by_weights(policy, targets, main, &mut shares);
     leave_drained(targets, &mut shares);
+    shares.iter_mut().for_each(|share| share.size += share.excess);
     shares
 }
 
@@ -223,11 +227,19 @@ fn divide_by_weights(
         rest -= size;
         // The few instances that are left must not get the lookups of all. The excess goes where all would
         // go without them.
-        let is_other = |it: &usize| *it != at && shares[*it].offered == 100;
-        let receiver = (main..targets.len()).find(is_other).unwrap_or(at);
+        let mut others = (main..targets.len()).filter(|it| *it != at && shares[*it].offered == 100);
+        let receiver = others.clone().next().unwrap_or(at);
+        let free = others.find(|it| targets[*it].drained == 0);
         let kept = if weights == 0 { size } else { size * capacity_percent(policy, target) / 100 };
         shares[at].size += kept;
-        shares[receiver].size += size - kept;
+        match free {
+            Some(free) => {
+                let moved = (size - kept) * u32::from(targets[receiver].drained) / 100;
+                shares[receiver].excess += size - kept - moved;
+                shares[free].excess += moved;
+            }
+            None => shares[receiver].size += size - kept,
+        }
     }
     shares[main].size += rest;
 }
@@ -250,7 +262,7 @@ fn divide_by_capacity(
     let kept = offered[0] * capacity_percent(policy, &targets[0]) * (ALL / 100) / 100;
     for (at, share) in shares.iter_mut().enumerate() {
         let part = (u64::from(ALL - kept) * capacity(at) / others) as u32;
-        *share = Share { size: if at == 0 { kept } else { part }, offered: offered[at] };
+        (share.size, share.offered) = (if at == 0 { kept } else { part }, offered[at]);
     }
     shares[largest].size += ALL - shares.iter().map(|share| share.size).sum::<u32>();
     true

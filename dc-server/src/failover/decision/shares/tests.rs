@@ -158,6 +158,16 @@ fn the_last_instances_of_a_weighted_target_get_only_their_part() {
 }
 
 #[test]
+fn a_drained_target_does_not_pass_lookups_back_to_the_last_instances() {
+    let mut targets = targets(&[1, 10, 10]);
+    (targets[0].weight, targets[2].weight) = (50, 50);
+    targets[1].drained = 100;
+    let parts = choose(&policy(1), &targets, None);
+    targets[1].fail();
+    assert_eq!(parts, choose(&policy(1), &targets, None));
+}
+
+#[test]
 fn by_capacity_keeps_what_the_local_instances_can_take() {
     let by_capacity = FailoverPolicy { by_capacity: true, ..policy(1) };
     let divided = |healthy: &[usize], active: Option<ActiveFailover>| {

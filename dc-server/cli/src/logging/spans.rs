@@ -139,9 +139,10 @@ mod tests {
     #[tokio::test]
     async fn ended_spans_reach_the_exporter_after_it_has_started() {
         let (export, layer) = SpanExport::new();
-        let _logging =
-            tracing::subscriber::set_default(tracing_subscriber::registry().with(vec![layer]));
-        assert!(!are_exported());
+        let subscriber = Arc::new(tracing_subscriber::registry().with(vec![layer]));
+        let _logging = tracing::subscriber::set_default(subscriber.clone());
+        // `are_exported` would also depend on the subscribers of other tests.
+        assert_eq!(subscriber.max_level_hint(), Some(LevelFilter::OFF));
         let (queue, mut exporter) = exporter(ExportConfig {
             url: "http://127.0.0.1:1".to_owned(),
             headers: BTreeMap::new(),

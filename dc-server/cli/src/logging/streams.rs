@@ -153,7 +153,8 @@ impl Write for LineWriter {
 mod tests {
     use futures::FutureExt;
     use lan_agent::telemetry::log::LogLine;
-    use tracing_subscriber::layer::SubscriberExt;
+    use tracing::Subscriber;
+    use tracing_subscriber::{filter::LevelFilter, layer::SubscriberExt};
 
     use super::*;
 
@@ -171,10 +172,11 @@ mod tests {
     #[test]
     fn each_listener_has_its_own_level() {
         let (streams, layers) = LogStreams::new();
-        let _logging =
-            tracing::subscriber::set_default(tracing_subscriber::registry().with(layers));
-        let is_off = || !tracing::enabled!(target: "dc_server", Level::ERROR);
-        assert!(is_off(), "no listeners");
+        let subscriber = Arc::new(tracing_subscriber::registry().with(layers));
+        let _logging = tracing::subscriber::set_default(subscriber.clone());
+        // `enabled!` would also depend on the subscribers of other tests.
+        let max_level = || subscriber.max_level_hint().unwrap();
+        assert_eq!(max_level(), LevelFilter::OFF, "no listeners");
         let mut verbose =
             streams.subscribe(LogFormat { level: Level::TRACE, json: false }).unwrap();
         tracing::trace!(target: "dc_server", "one");
@@ -190,13 +192,9 @@ mod tests {
         let value: serde_json::Value = serde_json::from_str(&json[0]).unwrap();
         assert_eq!(value["fields"]["number"], 3);
         drop(verbose);
-        assert!(
-            !tracing::enabled!(target: "dc_server", Level::DEBUG),
-            "the verbose listener is gone"
-        );
-        assert!(!is_off());
+        assert_eq!(max_level(), LevelFilter::WARN, "the verbose listener is gone");
         drop(terse);
-        assert!(is_off());
+        assert_eq!(max_level(), LevelFilter::OFF);
     }
 
     #[test]

@@ -49,10 +49,20 @@ fn answer_to(bytes: &[u8], last: u8) -> Message {
     answer
 }
 
+/// Binds a port that is free for both protocols.
+async fn bind_tcp_and_udp() -> (TcpListener, UdpSocket) {
+    loop {
+        let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        match UdpSocket::bind(tcp.local_addr().unwrap()).await {
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {}
+            udp => return (tcp, udp.unwrap()),
+        }
+    }
+}
+
 async fn server(behaviour: RecursorBehaviour) -> FakeRecursor {
-    let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (tcp, udp) = bind_tcp_and_udp().await;
     let addr = tcp.local_addr().unwrap();
-    let udp = UdpSocket::bind(addr).await.unwrap();
     let queries = std::sync::Arc::<std::sync::atomic::AtomicUsize>::default();
     let counted = queries.clone();
     let running = tokio::spawn(async move {

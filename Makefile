@@ -132,14 +132,14 @@ fix:
 	$(TOOLS)/python/bin/python lan-agent/mesh/xds/messages.py
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace --all-targets
 	$(CARGO) fmt --all
+	$(TOOLS)/python/bin/ruff check --fix-only
 	$(TOOLS)/python/bin/ruff format
 
 soak: nextest
 	@tests/soak.sh $(or $(MINUTES),30)
 
 seed: nextest
-	$(if $(and $(TEST),$(SEED)),,$(error name the test and the seed: make seed TEST=... SEED=...))
-	SEED=$(SEED) $(CARGO) nextest run --locked --workspace --lib --test simulation --profile soak --no-capture $(TEST)
+	@tests/seed.sh "$(TEST)" "$(SEED)"
 
 reference: build nextest
 	UPDATE=1 $(CARGO) nextest run --locked --workspace --test processes reference::
@@ -215,7 +215,7 @@ optimized:
 bench:
 	@tests/bench/run.py --only "$(ONLY)" --check-names
 	$(if $(filter list,$(ONLY)),,$(MAKE) optimized)
-	$(if $(filter list,$(ONLY)),,tests/bench/run.py --binary target/optimized/causeway --only "$(ONLY)" $(if $(QUICK),--quick) -- $(BENCH_FLAGS))
+	$(if $(filter list,$(ONLY)),,tests/bench/run.py --binary target/optimized/causeway --only "$(ONLY)" $(if $(filter-out 0,$(QUICK)),--quick) -- $(BENCH_FLAGS))
 
 bench-%:
 	@$(MAKE) --no-print-directory bench ONLY=$*

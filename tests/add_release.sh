@@ -6,9 +6,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-release=${1:?name the commit of the release: make add-release COMMIT=...}
+release=${1:-}
 git rev-parse --verify --quiet "$release^{commit}" >/dev/null || {
-  echo "$0: $release is not a commit of this clone" >&2
+  echo "$0: '$release' is not a commit of this clone: use make add-release COMMIT=..." >&2
   exit 1
 }
 # A name such as HEAD would later mean another commit.

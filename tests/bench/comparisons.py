@@ -444,5 +444,5 @@ def select(only: str) -> list[Comparison]:
     known = {comparison.name: comparison for comparison in COMPARISONS}
     names = [name.strip() for name in only.split(",") if name.strip()] or list(DEFAULT)
     if unknown := [name for name in names if name not in known and name != "all"]:
-        raise SelectionError(f"unknown comparison {', '.join(unknown)}: use {', '.join(known)}, all or list")
+        raise SelectionError(f"unknown comparison {', '.join(unknown)}: use {', '.join(known)} or all")
     return [known[name] for name in (known if "all" in names else dict.fromkeys(names))]

@@ -95,14 +95,14 @@ def main() -> int:
     if programs and subprocess.run([SCRIPTS / "get_peers.sh", *programs]).returncode:
         return 1
 
-    outcomes, status = [], 0
+    outcomes, status, page_before = [], 0, PAGE.read_bytes()
     for comparison in chosen:
         try:
             outcomes.append(f"{comparison.name}: {run(comparison, config)}")
         except (StepError, MissingResultError, BlockError) as error:
             outcomes.append(f"{comparison.name}: FAILED, page not changed: {error}")
             status = 1
-    if config.page == PAGE:
+    if PAGE.read_bytes() != page_before:
         write_plots(PAGE)
     print("", *outcomes, sep="\n")
     return status
@@ -131,7 +131,8 @@ def check(chosen: Sequence[Comparison], config: Config) -> None:
     examples = [config.example(name) for comparison in chosen for name in comparison.examples.values()]
     for program in (config.binary, *examples):
         if not (program.is_file() and os.access(program, os.X_OK)):
-            raise FileNotFoundError(f"cannot run {program}: no such program; `make bench` builds it")
+            hint = "`make optimized` builds the binary and its examples in target/optimized"
+            raise FileNotFoundError(f"cannot run {program}: it is missing or not executable; {hint}")
     if not os.access(config.page.parent, os.W_OK):
         raise PermissionError(f"cannot write {config.page}: its directory is missing or not writable")
     page = (config.page if config.page.exists() else PAGE).read_text(encoding="utf-8")

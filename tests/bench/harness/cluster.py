@@ -76,6 +76,7 @@ class Cluster:
         def find() -> Node | None:
             servers = {node.ip: node for node in self.servers(dc) if node.process}
             for node in servers.values():
+                node.check_running()
                 reply = get(node.http, "/v1/status/leader", timeout=2)
                 if reply.ok and (leader := servers.get(reply.json().rpartition(":")[0])):
                     return leader

@@ -48,6 +48,11 @@ class Node:
         assert self.process, f"{self.name} is not running"
         return self.process.pid
 
+    def check_running(self) -> None:
+        if self.process and (status := self.process.poll()) is not None:
+            log = (self.dir / "log").read_text(errors="replace").splitlines()[-10:]
+            raise RuntimeError("\n".join([f"{self.name} exited with status {status}; the end of its log:", *log]))
+
 
 class System:
     """A program that takes Consul's command line and configuration file."""

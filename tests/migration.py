@@ -189,6 +189,18 @@ class Writer(threading.Thread):
         return sum(found.get(f"load/{self.name}/{number}") != value(number) for number in range(written))
 
 
+def blocking_query_hangs(address, token):
+    """Watches a key that does not change. Returns whether neither an answer nor an error arrives."""
+    enter(address)
+    api = Api(address, token)
+    index = api.get("kv/idle")[0]["ModifyIndex"]
+    try:
+        api.get(f"kv/idle?index={index}")
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        return isinstance(error, TimeoutError)
+    return False
+
+
 class LockHolder(threading.Thread):
     """An application that does its work only while it has a lock."""
 
@@ -521,7 +533,10 @@ def migrate(work, binary, consul, vault):
     switch("Switch", "Consul to Causeway", 9500)
     check("holder of a lock", Api(CLIENTS[0], management).get("kv/idle")[0].get("Session"), session)
     shell.run("Verify")
-    switch("Go back", "Causeway to Consul", 8500)
+    with concurrent.futures.ThreadPoolExecutor() as threads:
+        hangs = threads.submit(blocking_query_hangs, SERVERS[1], management)
+        switch("Go back", "Causeway to Consul", 8500)
+        check("a blocking query on a server hangs", hangs.result(), False)
     shell.run("Try again")
     shell.run("Copy the data")
     switch("Switch", "second attempt", 9500)

@@ -239,10 +239,8 @@ impl Forwarder {
     ) -> RelayCandidate {
         let now = self.start.elapsed();
         let refusals = self.refusals.lock();
-        let reported_at = table.matrix.rows.get(dc).map_or(Duration::ZERO, |it| it.received_at);
         let refused = |server: &RemoteServer| {
-            let refused_at = refusals.latest(now, &relay_target(wanted, requirement, server));
-            refused_at.is_some_and(|at| at >= reported_at)
+            refusals.contains(now, &relay_target(wanted, requirement, server))
         };
         let servers = remote.servers.iter().enumerate();
         RelayCandidate {

@@ -2,8 +2,8 @@
 //!
 //! A pure function: takes what is known about the other datacenters, returns the servers to try,
 //! best first. Datacenters that report a path to the target come before those that have not
-//! reported; those that report none are skipped, and so is every server that refused since
-//! its datacenter last reported. Among equals, the shortest route comes first.
+//! reported; those that report none are skipped, and so is every server that refused recently,
+//! because the reports may be older than the refusal. Among equals, the shortest route comes first.
 //! Only servers that respond right now, or can probably be connected to, are used: a detour has to
 //! be fast, because it is often the second attempt. One server of each datacenter is tried before
 //! any second one, because servers of the same datacenter mostly have the same paths.

@@ -1,7 +1,6 @@
 //! Tests which requests go through another datacenter.
 
 use super::*;
-use crate::health::matrix::{MatrixCell, MatrixRow, ReportedRow};
 
 /// Makes the servers of dc2 unresponsive, as if all failed just after a request was sent.
 async fn silence_dc2(harness: &ForwardHarness) {
@@ -209,31 +208,6 @@ async fn refusal_is_remembered_for_later_requests() {
     tokio::time::advance(Duration::from_secs(5)).await;
     harness.script("c1", ServerScript::Answer);
     assert_eq!(harness.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap(), "c1");
-}
-
-#[tokio::test(start_paused = true)]
-async fn refusal_is_replaced_by_a_later_report() {
-    let harness = ForwardHarness::with_dc3(DatacenterHealth::Lost, Detours::On);
-    let report_path = |received_at| {
-        let cell = MatrixCell { health: Some(DatacenterHealth::Healthy), rtt: None };
-        let row = MatrixRow([("dc2".parse().unwrap(), cell)].into());
-        let reported_by = "c1".parse().unwrap();
-        let report = ReportedRow { row, reported_by, received_at, current: true };
-        let mut table = RoutingTable::clone(&harness.forwarder.table.load());
-        Arc::make_mut(&mut table.matrix).rows.insert("dc3".parse().unwrap(), report);
-        harness.forwarder.table.store(Arc::new(table));
-    };
-    let read = || harness.forward(envelope(EnvelopeConsistency::Any, 9));
-    let second = Duration::from_secs(1);
-    report_path(Duration::ZERO);
-    tokio::time::advance(second).await;
-    harness.script("c1", ServerScript::Fail(refused("no path", RetryTarget::Datacenter)));
-    read().await.unwrap_err();
-    harness.script("c1", ServerScript::Answer);
-    read().await.expect_err("the report is older than the refusal");
-    tokio::time::advance(second).await;
-    report_path(2 * second);
-    assert_eq!(read().await.unwrap(), "c1");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! Remembers which servers refused to relay requests.
 //!
 //! Reports about reachability take seconds to spread. Without this memory, every request would
-//! spend a round trip on the same refusal. A later report of the same datacenter replaces the refusal.
+//! spend a round trip on the same refusal.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -45,11 +45,11 @@ impl RelayRefusals {
         self.0.insert(target, now);
     }
 
-    /// Returns when this server last refused, or one that answered for its whole datacenter; `None`
-    /// if that was not recently.
-    pub(crate) fn latest(&self, now: Duration, target: &RelayTarget) -> Option<Duration> {
-        let of_datacenter = self.0.get(&RelayTarget { server: None, ..target.clone() });
-        self.0.get(target).max(of_datacenter).copied().filter(|at| now < *at + REFUSAL_TTL)
+    /// Returns whether this server refused recently, or one that answered for its whole datacenter.
+    pub(crate) fn contains(&self, now: Duration, target: &RelayTarget) -> bool {
+        let is_current =
+            |target: &RelayTarget| self.0.get(target).is_some_and(|at| now < *at + REFUSAL_TTL);
+        is_current(target) || is_current(&RelayTarget { server: None, ..target.clone() })
     }
 }
 
@@ -71,12 +71,10 @@ mod tests {
         let mut refusals = RelayRefusals::default();
         let second = Duration::from_secs(1);
         refusals.record(second, target(1, ServerRequirement::Leader));
-        assert!(refusals.latest(REFUSAL_TTL, &target(1, ServerRequirement::Leader)).is_some());
-        assert!(refusals.latest(REFUSAL_TTL, &target(1, ServerRequirement::Path)).is_none());
-        assert!(refusals.latest(REFUSAL_TTL, &target(2, ServerRequirement::Leader)).is_none());
-        assert!(
-            refusals.latest(second + REFUSAL_TTL, &target(1, ServerRequirement::Leader)).is_none()
-        );
+        assert!(refusals.contains(REFUSAL_TTL, &target(1, ServerRequirement::Leader)));
+        assert!(!refusals.contains(REFUSAL_TTL, &target(1, ServerRequirement::Path)));
+        assert!(!refusals.contains(REFUSAL_TTL, &target(2, ServerRequirement::Leader)));
+        assert!(!refusals.contains(second + REFUSAL_TTL, &target(1, ServerRequirement::Leader)));
     }
 
     #[test]
@@ -86,16 +84,12 @@ mod tests {
             Duration::ZERO,
             RelayTarget { server: None, ..target(1, ServerRequirement::Path) },
         );
-        assert!(refusals.latest(Duration::ZERO, &target(2, ServerRequirement::Path)).is_some());
+        assert!(refusals.contains(Duration::ZERO, &target(2, ServerRequirement::Path)));
         let through = "dc4".parse().unwrap();
-        assert!(
-            refusals
-                .latest(
-                    Duration::ZERO,
-                    &RelayTarget { through, ..target(2, ServerRequirement::Path) }
-                )
-                .is_none()
-        );
+        assert!(!refusals.contains(
+            Duration::ZERO,
+            &RelayTarget { through, ..target(2, ServerRequirement::Path) }
+        ));
     }
 
     #[test]
@@ -109,7 +103,7 @@ mod tests {
         }
         assert_eq!(refusals.0.len(), REFUSALS_MAX);
         let now = Duration::from_secs(1);
-        assert!(refusals.latest(now, &target(0, ServerRequirement::Path)).is_none());
-        assert!(refusals.latest(now, &target(1, ServerRequirement::Path)).is_some());
+        assert!(!refusals.contains(now, &target(0, ServerRequirement::Path)));
+        assert!(refusals.contains(now, &target(1, ServerRequirement::Path)));
     }
 }

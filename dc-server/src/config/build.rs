@@ -81,11 +81,9 @@ impl<'a> ConfigBuilder<'a> {
 
     /// Returns the value of a setting; `None` if it is not set. Ignores the default.
     pub(super) fn value(&self, path: &str) -> Option<&'a SettingValue> {
+        assert!(keys::find(path).is_some(), "{path} must be in the tables of settings");
         #[cfg(test)]
-        match keys::find(path) {
-            Some(key) => self.keys_read.borrow_mut().extend([key.path]),
-            None => panic!("{path} must be in the tables of settings"),
-        }
+        self.keys_read.borrow_mut().extend(keys::find(path).map(|key| key.path));
         self.settings.get(path).map(|setting| &setting.value)
     }
 

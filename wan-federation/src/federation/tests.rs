@@ -365,17 +365,9 @@ async fn requests_with_wrong_certificate_are_rejected() {
         };
         for kind in [FULL_STATE, GOSSIP_PACKET, ENVELOPE] {
             let deadline = Instant::now() + LIVENESS;
-            let error = loop {
-                let body = Bytes::from_static(b"\x01 whatever");
-                let request = LinkRequest { kind, deadline, body };
-                let error = endpoint.call(&to, request).await.unwrap_err();
-                assert!(error.is_safe_to_retry(), "{error}");
-                // If the thread pauses, a stateless reset can replace the reason of the rejection.
-                if !error.to_string().contains("the peer was restarted") {
-                    break error;
-                }
-            };
-            assert!(error.to_string().contains(reason), "{error}");
+            let body = Bytes::from_static(b"\x01 whatever");
+            let error = endpoint.call(&to, LinkRequest { kind, deadline, body }).await.unwrap_err();
+            assert!(error.is_safe_to_retry() && error.to_string().contains(reason), "{error}");
         }
         // Whether or not the datagram is sent, it must not be attributed to a member.
         let _ = endpoint.datagram(&to, Bytes::from_static(b"whatever"));

@@ -41,7 +41,7 @@ use crate::{
     health::{DatacenterHealth, Degradation, HealthVerdict},
     protocol::envelope::Envelope,
     routing::{
-        detour::{Detours, RelayRefusals, RelayTarget},
+        detour::{Detours, OnwardPath, RelayRefusals, RelayTarget},
         limiter::{self, RequestLimiter},
         ranking::ServerRequirement,
         table::{RemoteDatacenter, RemoteServer, RoutingTable},
@@ -211,12 +211,15 @@ pub(crate) fn find_remote<'a>(
 }
 
 fn relay_target(
+    table: &RoutingTable,
     wanted: &Datacenter,
     requirement: ServerRequirement,
     server: &RemoteServer,
 ) -> RelayTarget {
+    let onward = OnwardPath::of(&table.matrix, &server.dc, wanted, requirement);
+    let reports_path = matches!(onward, OnwardPath::Open(_));
     let (wanted, through) = (wanted.clone(), server.dc.clone());
-    RelayTarget { wanted, requirement, through, server: Some(server.name.clone()) }
+    RelayTarget { wanted, requirement, through, reports_path, server: Some(server.name.clone()) }
 }
 
 #[cfg(test)]

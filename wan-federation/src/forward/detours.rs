@@ -184,7 +184,7 @@ impl<'a> DetourAttempt<'a> {
                     return (ControlFlow::Break(result.map(answer)), outcome);
                 }
                 ControlFlow::Continue(NoAnswer::Refused(retry_on)) => {
-                    let mut target = relay_target(wanted, requirement, server);
+                    let mut target = relay_target(self.table, wanted, requirement, server);
                     if retry_on == RetryTarget::Datacenter {
                         target.server = None;
                         closed.insert(dc);
@@ -240,7 +240,7 @@ impl Forwarder {
         let now = self.start.elapsed();
         let refusals = self.refusals.lock();
         let refused = |server: &RemoteServer| {
-            refusals.contains(now, &relay_target(wanted, requirement, server))
+            refusals.contains(now, &relay_target(table, wanted, requirement, server))
         };
         let servers = remote.servers.iter().enumerate();
         RelayCandidate {

@@ -1,6 +1,7 @@
 //! Tests which requests go through another datacenter.
 
 use super::*;
+use crate::health::matrix::{MatrixCell, MatrixRow, ReportedRow};
 
 /// Makes the servers of dc2 unresponsive, as if all failed just after a request was sent.
 async fn silence_dc2(harness: &ForwardHarness) {
@@ -208,6 +209,33 @@ async fn refusal_is_remembered_for_later_requests() {
     tokio::time::advance(Duration::from_secs(5)).await;
     harness.script("c1", ServerScript::Answer);
     assert_eq!(harness.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap(), "c1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusal_ends_when_its_datacenter_begins_to_report_a_path() {
+    let harness = ForwardHarness::with_dc3(DatacenterHealth::Lost, Detours::On);
+    let report_path = |received_at| {
+        let cell = MatrixCell { health: Some(DatacenterHealth::Healthy), rtt: None };
+        let row = MatrixRow([("dc2".parse().unwrap(), cell)].into());
+        let reported_by = "c1".parse().unwrap();
+        let report = ReportedRow { row, reported_by, received_at, current: true };
+        let mut table = RoutingTable::clone(&harness.forwarder.table.load());
+        Arc::make_mut(&mut table.matrix).rows.insert("dc3".parse().unwrap(), report);
+        harness.forwarder.table.store(Arc::new(table));
+    };
+    let read = || harness.forward(envelope(EnvelopeConsistency::Any, 9));
+    let refuse = ServerScript::Fail(refused("no path", RetryTarget::Datacenter));
+    harness.script("c1", refuse.clone());
+    read().await.unwrap_err();
+    harness.script("c1", ServerScript::Answer);
+    report_path(Duration::ZERO);
+    assert_eq!(read().await.unwrap(), "c1");
+
+    harness.script("c1", refuse);
+    read().await.unwrap_err();
+    harness.script("c1", ServerScript::Answer);
+    report_path(Duration::from_secs(1));
+    read().await.expect_err("it reported the path before it refused, too");
 }
 
 #[tokio::test(start_paused = true)]

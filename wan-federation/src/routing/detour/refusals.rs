@@ -10,7 +10,8 @@ use topology::{Datacenter, NodeName};
 use crate::routing::ranking::ServerRequirement;
 
 /// How long a refusal counts. Longer than it takes until all datacenters know about a loss, so that
-/// few requests repeat the attempt. A new path may be used this much later.
+/// few requests repeat the attempt. A new path that no report announces may be used this much
+/// later.
 pub(crate) const REFUSAL_TTL: Duration = Duration::from_secs(5);
 
 /// The maximum number of remembered refusals: all servers of some dozen datacenters times as many
@@ -26,6 +27,8 @@ pub(crate) struct RelayTarget {
     pub(crate) requirement: ServerRequirement,
     /// The datacenter that was asked to relay.
     pub(crate) through: Datacenter,
+    /// Whether `through` reports a path to `wanted`. A refusal does not count after that changes.
+    pub(crate) reports_path: bool,
     /// `None`: the refusal applies to all servers of `through`.
     pub(crate) server: Option<NodeName>,
 }
@@ -62,6 +65,7 @@ mod tests {
             wanted: "dc2".parse().unwrap(),
             requirement,
             through: "dc3".parse().unwrap(),
+            reports_path: true,
             server: Some(format!("c{number}").parse().unwrap()),
         }
     }

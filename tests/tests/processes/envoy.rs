@@ -1,9 +1,8 @@
-//! The real Envoy with real agents: intentions, restarts, renewals, and failover through gateways.
+//! The real Envoy with real agents: what only Envoy does. `mesh_pairs` runs the other scenarios.
 
 mod command;
 pub(crate) mod fixture;
 mod one_meaning;
-mod pairs;
 
 use serde_json::{Value, json};
 use tests::harness::{agent::AgentProcess, client::Client, timeouts, until};
@@ -12,7 +11,7 @@ use self::fixture::{
     Envoy, EnvoyProcess, add_service, call, expect, expect_shares, http_service, plan, set_entry,
     set_maintenance, with_sidecar,
 };
-use crate::mesh_proxies::fixture::{EchoClient, EchoService, ProxyProcess, at, put, register};
+use crate::mesh_proxies::fixture::{EchoClient, EchoService, ProxyProcess, at, register};
 
 async fn set_http(agent: &AgentProcess, service: &str) {
     set_entry(agent, "service-defaults", service, json!({ "Protocol": "http" })).await;
@@ -93,7 +92,7 @@ async fn serve_until(client: &Client, proxy: &EnvoyProcess, stat: &str, above: u
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn traffic_continues_through_restarts_of_the_agent_and_renewals() {
+async fn traffic_continues_while_clusters_and_listeners_change() {
     let Some(envoy) = Envoy::find("oldest") else { return };
     let mut cluster = plan(&["dc1"]);
     cluster.launch().await;
@@ -110,28 +109,8 @@ async fn traffic_continues_through_restarts_of_the_agent_and_renewals() {
     for (port, id) in (19000..).zip(["web", "api", "db"]) {
         proxies.push(envoy.start(agent, port, &format!("-sidecar-for={id}")).await);
     }
-    let (api, db) = (Client::new(at(agent, 9191)), at(agent, 9192));
+    let api = Client::new(at(agent, 9191));
     expect(&api, "GET /", "200").await;
-    let mut open = EchoClient::reach(db, "db").await;
-
-    cluster.agents[0].kill();
-    assert_eq!(call(&api, "GET /").await, "200 api /");
-    let updates = proxies[0].stat("cluster_manager.cds.update_success").await;
-    cluster.run(0).await;
-    serve_until(&api, &proxies[0], "cluster_manager.cds.update_success", updates).await;
-    let agent = &cluster.agents[0];
-    cluster.ready().await;
-    put(agent, "/v1/federation/mesh/rotate-ca", Value::Null).await;
-    for proxy in &proxies {
-        // Its first leaf, one from the restarted agent, and one of the new root.
-        serve_until(&api, proxy, "listener.*ssl_context_update_by_sds", 3).await;
-    }
-    open.assert_echoes(100).await;
-    EchoClient::connect(db).await.unwrap();
-    for proxy in &proxies {
-        assert_eq!(proxy.stat("manager.(cluster%7Clistener)_(modified%7Cremoved)").await, 0);
-        proxy.assert_nothing_rejected().await;
-    }
 
     // A changed cluster and a changed listener serve again without Envoy's timeout for their parts.
     set_entry(agent, "service-resolver", "api", json!({ "ConnectTimeout": "9s" })).await;
@@ -162,7 +141,7 @@ async fn traffic_continues_through_restarts_of_the_agent_and_renewals() {
     );
 }
 
-async fn expect_priorities(proxy: &EnvoyProcess, service: &str, expected: &str) {
+pub(crate) async fn expect_priorities(proxy: &EnvoyProcess, service: &str, expected: &str) {
     until(timeouts::CHANGE, expected, async || {
         let found = proxy.priorities(service).await;
         (found == expected).then_some(()).ok_or(found)
@@ -237,70 +216,4 @@ async fn failover_and_weights_become_priorities_and_localities_behind_one_gatewa
     sidecars[1].signal("KILL");
     expect_shares(&client, &[("dc3", 100)]).await;
     web.assert_nothing_rejected().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gateways_tell_a_service_with_a_dot_from_a_subset() {
-    let Some(envoy) = Envoy::find("newest") else { return };
-    let mut cluster = plan(&["dc1", "dc2"]);
-    cluster.launch().await;
-    let [dc1, dc2] = &cluster.agents[..] else { unreachable!() };
-    let global = json!({ "MeshGateway": { "Mode": "remote" } });
-    set_entry(dc1, "proxy-defaults", "global", global).await;
-    let resolver = json!({ "Subsets": { "v1": {} }, "DefaultSubset": "v1" });
-    set_entry(dc1, "service-resolver", "api", resolver).await;
-    let mut web = with_sidecar(dc1, "web", "web", 7010, &[("api", 9191), ("v1.api", 9192)]);
-    let (mut services, mut sidecars) = (Vec::new(), Vec::new());
-    for (index, (name, port)) in [("api", 7000), ("v1.api", 7002)].into_iter().enumerate() {
-        web["Connect"]["SidecarService"]["Proxy"]["Upstreams"][index]["Datacenter"] = "dc2".into();
-        services.push(http_service(at(dc2, port), name).await);
-        add_service(dc2, name, name, port, &[]).await;
-        sidecars.push(ProxyProcess::start(dc2, &format!("proxy -sidecar-for={name}")).await);
-    }
-    let check = json!({ "TTL": "1h", "Status": "passing" });
-    let gateway = json!({ "Kind": "mesh-gateway", "Name": "gateway", "Address": dc2.host, "Port": 8443, "Check": check });
-    register(dc2, gateway).await;
-    register(dc1, web).await;
-    for is_envoy_the_gateway in [true, false] {
-        let _proxies = match is_envoy_the_gateway {
-            true => [
-                envoy.start(dc2, 19000, "-gateway=mesh").await.process,
-                ProxyProcess::start(dc1, "proxy -sidecar-for=web").await,
-            ],
-            false => [
-                ProxyProcess::start(dc2, "gateway -proxy-id=gateway").await,
-                envoy.start(dc1, 19000, "-sidecar-for=web").await.process,
-            ],
-        };
-        expect(&Client::new(at(dc1, 9191)), "GET /", "200 api").await;
-        expect(&Client::new(at(dc1, 9192)), "GET /", "200 v1.api").await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_mesh_gateway_is_left_out_until_it_runs_again() {
-    let Some(envoy) = Envoy::find("newest") else { return };
-    let mut cluster = plan(&["dc1", "dc2"]);
-    cluster.launch().await;
-    let [dc1, dc2] = &cluster.agents[..] else { unreachable!() };
-    set_entry(dc1, "proxy-defaults", "global", json!({ "MeshGateway": { "Mode": "remote" } }))
-        .await;
-    set_entry(dc1, "service-resolver", "api", json!({ "Redirect": { "Datacenter": "dc2" } })).await;
-    add_service(dc2, "api", "api", 7000, &[]).await;
-    add_service(dc1, "web", "web", 7010, &[("api", 9191)]).await;
-    register(
-        dc2,
-        json!({ "Kind": "mesh-gateway", "Name": "gateway", "Address": dc2.host, "Port": 8443 }),
-    )
-    .await;
-    let frozen = envoy.start(dc2, 19000, "-gateway=mesh").await.process;
-    let _other =
-        ProxyProcess::start(dc2, &format!("gateway -register -address={}", at(dc2, 8444))).await;
-    let web = envoy.start(dc1, 19000, "-sidecar-for=web").await;
-    for (signal, expected) in
-        [("CONT", "0 dc2, 0 dc2"), ("STOP", "0 dc2"), ("CONT", "0 dc2, 0 dc2")]
-    {
-        frozen.signal(signal);
-        expect_priorities(&web, "api", expected).await;
-    }
 }

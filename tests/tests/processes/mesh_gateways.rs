@@ -11,18 +11,22 @@ use hyper_util::{
     server::conn::auto,
 };
 use serde_json::{Value, json};
-use tests::harness::{
-    cluster::{Cluster, DatacenterSpec},
-    timeouts, until,
-};
+use tests::harness::{client::Client, cluster::Cluster, timeouts, until};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     task::JoinSet,
 };
 
-use crate::mesh_proxies::fixture::{
-    EchoClient, EchoService, ProxyProcess, at, put, register, serve, set_intention, wait_for_metric,
+use crate::{
+    envoy::{
+        expect_priorities,
+        fixture::{self, add_service, expect, plan, set_entry, set_maintenance, with_sidecar},
+    },
+    mesh_pairs::{Pair, test_all_pairs},
+    mesh_proxies::fixture::{
+        EchoClient, EchoService, ProxyProcess, at, put, register, serve, set_intention,
+    },
 };
 
 /// Serves HTTP. Answers have the name, the version, the forwarded host and the body of the request.
@@ -73,41 +77,35 @@ async fn wait_for_response(addr: SocketAddr, host: &str, expected: &str) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_fail_over_through_gateways_and_leave_a_frozen_datacenter() {
-    let dc = |dc| DatacenterSpec { dc, servers: 1, clients: 0 };
-    let mut cluster = Cluster::plan(&[dc("dc1"), dc("dc2"), dc("dc3")]);
-    for agent in &mut cluster.agents {
-        agent.configure(json!({ "primary_datacenter": "dc1" }));
-    }
+test_all_pairs!(connections_fail_over_through_gateways_and_leave_a_frozen_datacenter);
+async fn connections_fail_over_through_gateways_and_leave_a_frozen_datacenter(pair: Pair) {
+    let mut cluster = plan(&["dc1", "dc2", "dc3"]);
     cluster.agents[0].configure(json!({ "failover": { "datacenters": ["dc2", "dc3"] } }));
     cluster.launch().await;
     let (mut services, mut proxies) = (Vec::new(), Vec::new());
     for (agent, name) in cluster.agents.iter().zip(["dc1", "dc2", "dc3"]) {
+        let program = if name == "dc1" { &pair.source } else { &pair.destination };
         services.push(EchoService::start(at(agent, 7000), name).await);
-        let mut own = vec![ProxyProcess::in_front_of(agent, "db", 7000).await];
-        for port in [8443, 8444] {
-            let (addr, metrics) = (at(agent, port), at(agent, port + 1000));
-            let args = format!(
-                "gateway -register -proxy-id=g{port} -address={addr} -metrics-addr={metrics}"
-            );
-            own.push(ProxyProcess::start(agent, &args).await);
-        }
-        proxies.push(own);
+        add_service(agent, "db", "db", 7000, &[]).await;
+        proxies.push([
+            program.sidecar(agent, "db").await,
+            program.mesh_gateway(agent, 8443).await,
+            program.mesh_gateway(agent, 8444).await,
+        ]);
     }
-    let [dc1, dc2, dc3] = &cluster.agents[..] else { unreachable!() };
-    let defaults =
-        json!({ "Kind": "proxy-defaults", "Name": "global", "MeshGateway": { "Mode": "local" } });
-    put(dc1, "/v1/config", defaults).await;
+    let [dc1, dc2, _] = &cluster.agents[..] else { unreachable!() };
+    set_entry(dc1, "proxy-defaults", "global", json!({ "MeshGateway": { "Mode": "local" } })).await;
     put(dc1, "/v1/agent/service/maintenance/g8444?enable=true", Value::Null).await;
     let (local, remote) = (at(dc1, 9191), at(dc1, 9192));
-    let _local =
-        ProxyProcess::start(dc1, &format!("proxy -service=web -upstream=db:{local}")).await;
-    let args = format!("proxy -service=web -upstream=db:{remote} -mesh-gateway=remote");
-    let _remote = ProxyProcess::start(dc1, &args).await;
+    add_service(dc1, "web", "web", 7010, &[("db", 9191)]).await;
+    let _local = pair.source.sidecar(dc1, "web").await;
+    let mut batch = with_sidecar(dc1, "batch", "batch", 7012, &[("db", 9192)]);
+    batch["Connect"]["SidecarService"]["Proxy"]["MeshGateway"] = json!({ "Mode": "remote" });
+    register(dc1, batch).await;
+    let _remote = pair.source.sidecar(dc1, "batch").await;
     EchoClient::reach(local, "dc1").await;
 
-    put(dc1, "/v1/agent/service/maintenance/db-proxy-7000?enable=true", Value::Null).await;
+    set_maintenance(dc1, "db", true).await;
     let mut open = [EchoClient::reach(local, "dc2").await, EchoClient::reach(remote, "dc2").await];
     open[0].assert_echoes(1_000_000).await;
     proxies[2][2].signal("KILL");
@@ -116,15 +114,86 @@ async fn connections_fail_over_through_gateways_and_leave_a_frozen_datacenter() 
     proxies[1].iter().for_each(|proxy| proxy.signal("STOP"));
     for (upstream, open) in [local, remote].into_iter().zip(open) {
         EchoClient::reach(upstream, "dc3").await;
-        open.assert_closed().await;
+        // Envoy keeps the connections to instances that have left.
+        if !pair.source.is_envoy() {
+            open.assert_closed().await;
+        }
         for _ in 0..5 {
             assert_eq!(EchoClient::connect(upstream).await.unwrap().name, "dc3");
         }
     }
-    wait_for_metric(at(dc1, 9443), "causeway_proxy_forwarded{", 7.0).await;
-    wait_for_metric(at(dc3, 9443), "causeway_proxy_forwarded{", 12.0).await;
-    let in_maintenance = tests::harness::client::Client::new(at(dc1, 9444)).get("/metrics").await;
-    assert!(!in_maintenance.unwrap().text().contains("causeway_proxy_forwarded{"));
+    assert!(proxies[0][1].forwarded().await >= 7 && proxies[2][1].forwarded().await >= 12);
+    assert_eq!(proxies[0][2].forwarded().await, 0);
+
+    // A proxy without a registration has the mode in a flag.
+    proxies[0][1].signal("KILL");
+    let args = format!("proxy -service=job -upstream=db:{} -mesh-gateway=remote", at(dc1, 9193));
+    let _job = ProxyProcess::start(dc1, &args).await;
+    EchoClient::reach(at(dc1, 9193), "dc3").await;
+}
+
+test_all_pairs!(gateways_tell_a_service_with_a_dot_from_a_subset);
+async fn gateways_tell_a_service_with_a_dot_from_a_subset(Pair { source, destination }: Pair) {
+    let mut cluster = plan(&["dc1", "dc2"]);
+    cluster.launch().await;
+    let [dc1, dc2] = &cluster.agents[..] else { unreachable!() };
+    let global = json!({ "MeshGateway": { "Mode": "remote" } });
+    set_entry(dc1, "proxy-defaults", "global", global).await;
+    let resolver = json!({ "Subsets": { "v1": {} }, "DefaultSubset": "v1" });
+    set_entry(dc1, "service-resolver", "api", resolver).await;
+    let mut web = with_sidecar(dc1, "web", "web", 7010, &[("api", 9191), ("v1.api", 9192)]);
+    let (mut services, mut sidecars) = (Vec::new(), Vec::new());
+    for (index, (name, port)) in [("api", 7000), ("v1.api", 7002)].into_iter().enumerate() {
+        web["Connect"]["SidecarService"]["Proxy"]["Upstreams"][index]["Datacenter"] = "dc2".into();
+        services.push(fixture::http_service(at(dc2, port), name).await);
+        add_service(dc2, name, name, port, &[]).await;
+        sidecars.push(destination.sidecar(dc2, name).await);
+    }
+    register(dc1, web).await;
+    let _proxies = (destination.mesh_gateway(dc2, 8443).await, source.sidecar(dc1, "web").await);
+    expect(&Client::new(at(dc1, 9191)), "GET /", "200 api").await;
+    expect(&Client::new(at(dc1, 9192)), "GET /", "200 v1.api").await;
+}
+
+test_all_pairs!(a_frozen_mesh_gateway_is_left_out_until_it_runs_again);
+async fn a_frozen_mesh_gateway_is_left_out_until_it_runs_again(Pair { source, destination }: Pair) {
+    let mut cluster = plan(&["dc1", "dc2"]);
+    cluster.launch().await;
+    let [dc1, dc2] = &cluster.agents[..] else { unreachable!() };
+    set_entry(dc1, "proxy-defaults", "global", json!({ "MeshGateway": { "Mode": "remote" } }))
+        .await;
+    set_entry(dc1, "service-resolver", "api", json!({ "Redirect": { "Datacenter": "dc2" } })).await;
+    let _service = EchoService::start(at(dc2, 7000), "api").await;
+    add_service(dc2, "api", "api", 7000, &[]).await;
+    add_service(dc1, "web", "web", 7010, &[("api", 9191)]).await;
+    let _api = destination.sidecar(dc2, "api").await;
+    let frozen = destination.mesh_gateway(dc2, 8443).await;
+    let _other = destination.mesh_gateway(dc2, 8444).await;
+    let web = source.sidecar(dc1, "web").await;
+    for (signal, expected) in
+        [("CONT", "0 dc2, 0 dc2"), ("STOP", "0 dc2"), ("CONT", "0 dc2, 0 dc2")]
+    {
+        frozen.signal(signal);
+        if let Some(envoy) = web.envoy() {
+            expect_priorities(envoy, "api", expected).await;
+        }
+        if signal == "STOP" {
+            for _ in 0..6 {
+                EchoClient::connect(at(dc1, 9191)).await.unwrap();
+            }
+            continue;
+        }
+        let before = frozen.forwarded().await;
+        until(timeouts::CHANGE, "the gateway gets connections", async || {
+            for _ in 0..6 {
+                EchoClient::connect(at(dc1, 9191)).await?;
+            }
+            // The agent's probes count, too.
+            let count = frozen.forwarded().await - before;
+            (count >= 6).then_some(()).ok_or(count.to_string())
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -186,17 +255,16 @@ async fn ingress_routes_by_host_to_services_inside_and_outside_the_mesh() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gateways_follow_their_entries_from_an_ingress_to_services_without_a_proxy() {
-    let cluster = Cluster::start(&crate::dc1(1, 0)).await;
+test_all_pairs!(gateways_follow_their_entries_from_an_ingress_to_services_without_a_proxy);
+async fn gateways_follow_their_entries_from_an_ingress_to_services_without_a_proxy(pair: Pair) {
+    let mut cluster = plan(&["dc1"]);
+    cluster.launch().await;
     let agent = &cluster.agents[0];
     let _db = EchoService::start(at(agent, 7000), "db").await;
-    let _web = http_service(at(agent, 7002), "web").await;
+    let _web = fixture::http_service(at(agent, 7002), "web").await;
     register(agent, json!({ "Name": "db", "Port": 7000 })).await;
     register(agent, json!({ "Name": "web", "Port": 7002 })).await;
-    let _terminating =
-        ProxyProcess::start(agent, &format!("terminating -address={}", at(agent, 8444))).await;
-    let _ingress = ProxyProcess::start(agent, &format!("ingress -address={}", agent.host)).await;
+    let _gateways = (pair.destination.terminating(agent).await, pair.source.ingress(agent).await);
     let link = async |services: Value| {
         let name = "terminating-gateway";
         put(agent, "/v1/config", json!({ "Kind": name, "Name": name, "Services": services })).await;

@@ -12,8 +12,9 @@ use tests::harness::{
 use tokio::net::TcpStream;
 
 use crate::{
-    envoy::fixture::{Envoy, with_sidecar},
-    mesh_proxies::fixture::{EchoClient, EchoService, ProxyProcess, at, register, set_intention},
+    envoy::fixture::{add_service, with_sidecar},
+    mesh_pairs::{Pair, test_all_pairs},
+    mesh_proxies::fixture::{EchoClient, EchoService, at, register, set_intention},
 };
 
 /// Starts datacenters with one server each. Requests without a token may do everything.
@@ -39,17 +40,6 @@ async fn create(agent: &AgentProcess, kind: &str, record: Value) -> Value {
     let created = agent.client().put(&format!("/v1/acl/{kind}"), record.to_string()).await.unwrap();
     created.ok().unwrap();
     serde_json::from_slice(&created.body).unwrap()
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sidecar_without_a_valid_token_closes_its_port_until_its_file_has_another_one() {
-    replace_token_of_sidecar(None).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn envoy_without_a_valid_token_closes_its_port_until_its_file_has_another_one() {
-    let Some(envoy) = Envoy::find("newest") else { return };
-    replace_token_of_sidecar(Some(envoy)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -79,8 +69,8 @@ async fn mesh_gateways_need_a_permission_of_their_own_at_agents_and_servers() {
     }
 }
 
-/// Without Envoy, the sidecar is the built-in one.
-async fn replace_token_of_sidecar(envoy: Option<Envoy>) {
+test_all_pairs!(sidecar_without_a_valid_token_closes_its_port_until_it_has_another_one);
+async fn sidecar_without_a_valid_token_closes_its_port_until_it_has_another_one(pair: Pair) {
     let cluster = start(&["dc1"], true).await;
     let agent = &cluster.agents[0];
     let file = agent.dir.join("token");
@@ -99,24 +89,15 @@ async fn replace_token_of_sidecar(envoy: Option<Envoy>) {
         json!({ "Kind": "connect-proxy", "Name": "impostor", "Port": 7005, "Proxy": proxy }),
     )
     .await;
-    let flags = format!("-sidecar-for=db -token-file={}", file.display());
-    let is_envoy = envoy.is_some();
-    let _sidecar = match envoy {
-        Some(envoy) => {
-            envoy
-                .start(agent, 19000, &format!("{flags} -grpc-addr={}", at(agent, 8502)))
-                .await
-                .process
-        }
-        None => ProxyProcess::start(agent, &format!("proxy {flags}")).await,
-    };
-    let db = at(agent, 9191);
-    let _web = ProxyProcess::start(agent, &format!("proxy -service=web -upstream=db:{db}")).await;
+    let flags = format!("db -token-file={}", file.display());
+    let _sidecar = pair.destination.sidecar(agent, &flags).await;
+    add_service(agent, "shop", "shop", 7010, &[("db", 9191)]).await;
+    let (_shop, db) = (pair.source.sidecar(agent, "shop").await, at(agent, 9191));
     let open = EchoClient::reach(db, "db").await;
 
     assert_eq!(agent.run(&["acl", "token", "delete", "-accessor-id", &accessor]).0, Some(0));
     // Otherwise, the token of an Envoy is only checked every ten seconds.
-    if is_envoy {
+    if pair.destination.is_envoy() {
         set_intention(agent, "other", "db", "deny").await;
     }
     open.assert_closed().await;

@@ -5,58 +5,51 @@ pub(crate) mod fixture;
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use tests::harness::{agent::AgentProcess, cluster::Cluster, timeouts, until};
+use tests::harness::{agent::AgentProcess, client::Client, cluster::Cluster, timeouts, until};
+use tokio::process::Command;
 
-use self::fixture::{
-    EchoClient, EchoService, ProxyProcess, at, put, register, set_intention, wait_for_metric,
+use self::fixture::{EchoClient, EchoService, ProxyProcess, at, put, register, set_intention};
+use crate::{
+    envoy::fixture::{add_service, call, expect, http_service, plan, set_entry, with_sidecar},
+    mesh_pairs::{Pair, Proxy, test_all_pairs},
 };
-
-/// Registers a service on the host of the agent, with a sidecar.
-async fn register_with_sidecar(agent: &AgentProcess, name: &str, port: u16, upstreams: Value) {
-    let host = agent.host.to_string();
-    let sidecar = json!({
-        "Check": { "TTL": "1h", "Status": "passing" },
-        "Proxy": { "LocalServiceAddress": host, "Upstreams": upstreams },
-    });
-    let connect = json!({ "SidecarService": sidecar });
-    register(agent, json!({ "Name": name, "Address": host, "Port": port, "Connect": connect }))
-        .await;
-}
 
 async fn start_web(agent: &AgentProcess) -> ProxyProcess {
     ProxyProcess::start(agent, &format!("proxy -service=web -upstream=db:{}", at(agent, 9191)))
         .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sidecars_follow_registrations_and_intentions_and_report_their_usage() {
-    let cluster = Cluster::start(&crate::dc1(1, 0)).await;
+test_all_pairs!(sidecars_follow_registrations_and_intentions_and_report_their_usage);
+async fn sidecars_follow_registrations_and_intentions_and_report_their_usage(pair: Pair) {
+    let mut cluster = plan(&["dc1"]);
+    cluster.launch().await;
     let agent = &cluster.agents[0];
     let _service = EchoService::start(at(agent, 7000), "db").await;
-    register_with_sidecar(agent, "db", 7000, json!([])).await;
-    register_with_sidecar(agent, "web", 7002, json!([])).await;
-    let metrics = at(agent, 9102);
-    let _db =
-        ProxyProcess::start(agent, &format!("proxy -sidecar-for=db -metrics-addr={metrics}")).await;
-    let _web = ProxyProcess::start(agent, "proxy -sidecar-for=web -threads=2").await;
+    add_service(agent, "db", "db", 7000, &[]).await;
+    add_service(agent, "web", "web", 7002, &[]).await;
+    if pair.destination.is_envoy() {
+        // Any deny closes the connections that only the default policy allows.
+        set_intention(agent, "web", "db", "allow").await;
+    }
+    let db = pair.destination.sidecar(agent, "db").await;
+    let _web = pair.source.sidecar(agent, "web").await;
 
     let query = json!({ "Name": "any-db", "Service": { "Service": "db" } }).to_string();
     agent.client().post("/v1/query", query).await.unwrap().ok().unwrap();
-    let upstream = |kind, name, port| {
-        json!({
-            "DestinationType": kind, "DestinationName": name,
-            "LocalBindAddress": agent.host, "LocalBindPort": port,
-        })
-    };
-    let upstreams =
-        json!([upstream("service", "db", 9191), upstream("prepared_query", "any-db", 9192)]);
-    register_with_sidecar(agent, "web", 7002, upstreams).await;
+    let mut web = with_sidecar(agent, "web", "web", 7002, &[("any-db", 9192), ("db", 9191)]);
+    web["Connect"]["SidecarService"]["Proxy"]["Upstreams"][0]["DestinationType"] =
+        "prepared_query".into();
+    register(agent, web).await;
     EchoClient::reach(at(agent, 9192), "db").await.assert_echoes(1).await;
     let mut open = EchoClient::reach(at(agent, 9191), "db").await;
     open.assert_echoes(3_000_000).await;
 
     set_intention(agent, "other", "db", "deny").await;
     until(timeouts::CHANGE, "the open connection is reported", async || {
+        if pair.destination.is_envoy() {
+            // Envoy 1.36 only reports while new connections arrive.
+            EchoClient::connect(at(agent, 9191)).await?;
+        }
         let usage = agent.client().json("/v1/federation/mesh/usage").await.unwrap();
         let is_reported = |it: &Value| it["Service"] == "db" && it["OpenConnections"] == 1;
         usage.as_array().unwrap().iter().any(is_reported).then_some(()).ok_or(usage.to_string())
@@ -66,9 +59,7 @@ async fn sidecars_follow_registrations_and_intentions_and_report_their_usage() {
 
     set_intention(agent, "web", "db", "deny").await;
     open.assert_closed().await;
-    assert!(EchoClient::connect(at(agent, 9191)).await.is_err());
-    wait_for_metric(metrics, "causeway_proxy_failures{service=\"db\",reason=\"denied\"}", 1.0)
-        .await;
+    db.wait_for_denial("db", at(agent, 9191)).await;
     set_intention(agent, "web", "db", "allow").await;
     EchoClient::reach(at(agent, 9191), "db").await;
 }
@@ -105,33 +96,31 @@ async fn no_connection_fails_while_instances_die_freeze_and_stop() {
     assert_eq!(agent.client().get("/v1/agent/service/db-proxy-7006").await.unwrap().status, 404);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proxies_continue_without_their_agent_and_follow_it_again() {
-    let mut cluster = Cluster::start(&crate::dc1(1, 1)).await;
+test_all_pairs!(proxies_continue_without_their_agent_and_follow_it_again);
+async fn proxies_continue_without_their_agent_and_follow_it_again(pair: Pair) {
+    let mut cluster = Cluster::plan(&crate::dc1(1, 1));
+    cluster.agents[1].configure(json!({ "ports": { "dns": -1, "grpc": 8502 } }));
+    cluster.launch().await;
     let agent = &cluster.agents[1];
     let (allowed, denied) = (at(agent, 9191), at(agent, 9192));
     set_intention(agent, "other", "db", "deny").await;
+    set_intention(agent, "web", "db", "allow").await;
     let _service = EchoService::start(at(agent, 7000), "db").await;
-    let _db = ProxyProcess::in_front_of(agent, "db", 7000).await;
-    let web = start_web(agent).await;
-    let args = format!("proxy -service=other -upstream=db:{denied} -log-level=debug");
-    let other = ProxyProcess::start(agent, &args).await;
+    add_service(agent, "db", "db", 7000, &[]).await;
+    add_service(agent, "web", "web", 7010, &[("db", 9191)]).await;
+    add_service(agent, "other", "other", 7012, &[("db", 9192)]).await;
+    let db = pair.destination.sidecar(agent, "db").await;
+    let web = pair.source.sidecar(agent, "web").await;
+    let _other = pair.source.sidecar(agent, "other").await;
     let mut open = EchoClient::reach(allowed, "db").await;
     // A proxy listens before it knows the instances of its upstreams.
-    let denials = || other.log().matches("check the intentions").count();
-    until(timeouts::CHANGE, "the other proxy reaches the proxy of db", async || {
-        assert!(EchoClient::connect(denied).await.is_err());
-        (denials() > 0).then_some(()).ok_or("no connection was denied".to_owned())
-    })
-    .await;
+    db.wait_for_denial("db", denied).await;
 
     cluster.agents[1].kill();
-    web.wait_for_log("query to the agent failed", 1).await;
+    web.wait_for_disconnection().await;
     open.assert_echoes(1).await;
     EchoClient::connect(allowed).await.unwrap().assert_echoes(1).await;
-    let before = denials();
-    assert!(EchoClient::connect(denied).await.is_err());
-    other.wait_for_log("check the intentions", before + 1).await;
+    db.wait_for_denial("db", denied).await;
 
     cluster.run(1).await;
     set_intention(&cluster.agents[0], "other", "db", "allow").await;
@@ -139,25 +128,78 @@ async fn proxies_continue_without_their_agent_and_follow_it_again() {
     open.assert_echoes(1).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_connection_fails_while_the_root_is_replaced() {
-    let cluster = Cluster::start(&crate::dc1(1, 0)).await;
-    let (agent, upstream) = (&cluster.agents[0], at(&cluster.agents[0], 9191));
-    let _service = EchoService::start(at(agent, 7000), "db").await;
-    let proxies = [ProxyProcess::in_front_of(agent, "db", 7000).await, start_web(agent).await];
-    let mut open = EchoClient::reach(upstream, "db").await;
-    put(agent, "/v1/federation/mesh/rotate-ca", Value::Null).await;
-    // Each proxy loads its first certificates, the new root, and its new leaf.
-    let count = |proxy: &ProxyProcess| proxy.log().matches("certificates loaded").count();
-    until(timeouts::CHANGE, "both proxies have new certificates", async || {
-        let counts = proxies.each_ref().map(count);
+/// Waits until the public port of a proxy presents a leaf of its agent that is not among the known ones, and
+/// adds that. Checks the traffic meanwhile.
+async fn wait_for_new_leaf(
+    agent: &AgentProcess,
+    (service, port): (&str, u16),
+    known: &mut BTreeSet<String>,
+    check_traffic: impl AsyncFn(),
+) {
+    let (path, url) =
+        (format!("/v1/agent/connect/ca/leaf/{service}"), format!("https://{}/", at(agent, port)));
+    let leaf = until(2 * timeouts::CHANGE, &format!("{service} has a new leaf"), async || {
         for _ in 0..5 {
-            EchoClient::connect(upstream).await.unwrap().assert_echoes(1).await;
+            check_traffic().await;
         }
-        counts.iter().all(|count| *count >= 3).then_some(()).ok_or(format!("{counts:?}"))
+        let issued = agent.client().json(&path).await.map_err(|error| error.to_string())?;
+        let pem = issued["CertPEM"].as_str().unwrap();
+        let leaf = pem.split_once("-----END").unwrap().0.to_owned();
+        let args = ["-sk", "-m", "5", "--noproxy", "*", "-w", "%{certs}", &url];
+        let output = Command::new("curl").args(args).output().await.unwrap();
+        let presented = String::from_utf8(output.stdout).unwrap();
+        (!known.contains(&leaf) && presented.contains(&leaf)).then_some(leaf).ok_or(presented)
     })
     .await;
-    open.assert_echoes(1).await;
+    known.insert(leaf);
+}
+
+test_all_pairs!(no_request_fails_while_the_server_restarts_and_the_root_is_replaced);
+async fn no_request_fails_while_the_server_restarts_and_the_root_is_replaced(pair: Pair) {
+    let mut cluster = plan(&["dc1"]);
+    cluster.launch().await;
+    let agent = &cluster.agents[0];
+    let _api = http_service(at(agent, 7000), "api").await;
+    let _db = EchoService::start(at(agent, 7002), "db").await;
+    // Envoy ends a handshake if its service does not listen.
+    let _web = EchoService::start(at(agent, 7010), "web").await;
+    set_entry(agent, "service-defaults", "api", json!({ "Protocol": "http" })).await;
+    add_service(agent, "api", "api", 7000, &[]).await;
+    add_service(agent, "db", "db", 7002, &[]).await;
+    add_service(agent, "web", "web", 7010, &[("api", 9191), ("db", 9192)]).await;
+    let proxies = [
+        pair.destination.sidecar(agent, "api").await,
+        pair.destination.sidecar(agent, "db").await,
+        pair.source.sidecar(agent, "web").await,
+    ];
+    let (api, db) = (Client::new(at(agent, 9191)), at(agent, 9192));
+    expect(&api, "GET /", "200").await;
+    let mut open = EchoClient::reach(db, "db").await;
+    let assert_served = async || {
+        assert_eq!(call(&api, "GET /").await, "200 api /");
+        EchoClient::connect(db).await.unwrap().assert_echoes(1).await;
+    };
+    let mut leaves = BTreeSet::new();
+    let mut wait_for_leaves = async |agent: &AgentProcess| {
+        for sidecar in [("api", 7001), ("db", 7003), ("web", 7011)] {
+            wait_for_new_leaf(agent, sidecar, &mut leaves, &assert_served).await;
+        }
+    };
+    wait_for_leaves(agent).await;
+
+    cluster.agents[0].kill();
+    assert_served().await;
+    cluster.run(0).await;
+    wait_for_leaves(&cluster.agents[0]).await;
+    cluster.ready().await;
+    put(&cluster.agents[0], "/v1/federation/mesh/rotate-ca", Value::Null).await;
+    wait_for_leaves(&cluster.agents[0]).await;
+    open.assert_echoes(100).await;
+    assert_served().await;
+    for envoy in proxies.iter().filter_map(Proxy::envoy) {
+        assert_eq!(envoy.stat("manager.(cluster%7Clistener)_(modified%7Cremoved)").await, 0);
+        envoy.assert_nothing_rejected().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

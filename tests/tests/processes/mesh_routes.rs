@@ -1,5 +1,5 @@
-//! Routers, splitters and resolvers: the same requests through the built-in sidecar and ingress gateway,
-//! and through Envoy as both, and what the API and `failover explain` say about them.
+//! Routers, splitters and resolvers: the same requests through a sidecar and an ingress gateway, and what
+//! the API and `failover explain` say about them.
 
 use serde_json::{Value, json};
 use tests::harness::{agent::AgentProcess, client::Client, timeouts, until};
@@ -7,10 +7,10 @@ use tokio::task::JoinSet;
 
 use crate::{
     envoy::fixture::{
-        Envoy, add_service, call, expect, expect_shares, http_service, plan, set_entry,
-        set_maintenance,
+        add_service, call, expect, expect_shares, http_service, plan, set_entry, set_maintenance,
     },
-    mesh_proxies::fixture::{ProxyProcess, at},
+    mesh_pairs::{Pair, test_all_pairs},
+    mesh_proxies::fixture::at,
 };
 
 /// Services with their IDs and ports.
@@ -103,37 +103,27 @@ async fn check_routing(agent: &AgentProcess) {
     set_maintenance(agent, "v1", false).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn built_in_proxies_follow_routers_and_splitters() {
+test_all_pairs!(proxies_follow_routers_and_splitters);
+async fn proxies_follow_routers_and_splitters(pair: Pair) {
     let mut cluster = plan(&["dc1"]);
     cluster.launch().await;
     let agent = &cluster.agents[0];
     let _services = prepare(agent).await;
     let mut proxies =
-        vec![ProxyProcess::start(agent, &format!("ingress -address={}", agent.host)).await];
-    for id in ["v1", "v2", "admin", "web"] {
-        proxies.push(ProxyProcess::start(agent, &format!("proxy -sidecar-for={id}")).await);
+        vec![pair.source.ingress(agent).await, pair.source.sidecar(agent, "web").await];
+    for (_, id, _) in INSTANCES {
+        proxies.push(pair.destination.sidecar(agent, id).await);
     }
     check_routing(agent).await;
+    if pair.source.is_envoy() {
+        check_load_balancers(agent).await;
+    }
+    for proxy in &proxies {
+        proxy.assert_nothing_rejected().await;
+    }
 }
 
-async fn check_envoy(version: &str) {
-    let Some(envoy) = Envoy::find(version) else { return };
-    let mut cluster = plan(&["dc1"]);
-    cluster.launch().await;
-    let agent = &cluster.agents[0];
-    let _services = prepare(agent).await;
-    let _built_in = ProxyProcess::start(agent, "proxy -sidecar-for=v2").await;
-    let ingress = format!("-gateway=ingress -register -address={}", at(agent, 8888));
-    let mut proxies = Vec::new();
-    for (port, flags) in
-        (19000..).zip(["-sidecar-for=web", "-sidecar-for=v1", "-sidecar-for=admin", &ingress])
-    {
-        proxies.push(envoy.start(agent, port, flags).await);
-    }
-    expect(&Client::new(at(agent, 8888)), "GET /ready", "200 LIVE").await;
-    check_routing(agent).await;
-
+async fn check_load_balancers(agent: &AgentProcess) {
     let web = Client::new(at(agent, SIDECAR_PORT));
     agent.client().delete("/v1/config/service-splitter/api").await.unwrap().ok().unwrap();
     for policy in ["least_request", "random", "maglev", "ring_hash"] {
@@ -156,19 +146,6 @@ async fn check_envoy(version: &str) {
     // The routes to the subsets that are gone are left out.
     assert_eq!(call(&web, "GET /admin/a").await, "200 admin /a");
     assert!(agent.full_log().contains("a routing rule is ignored"));
-    for proxy in &proxies {
-        proxy.assert_nothing_rejected().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn oldest_envoy_follows_routers_splitters_and_load_balancers() {
-    check_envoy("oldest").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn newest_envoy_follows_routers_splitters_and_load_balancers() {
-    check_envoy("newest").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

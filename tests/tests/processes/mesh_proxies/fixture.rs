@@ -52,15 +52,11 @@ pub(crate) async fn set_intention(agent: &AgentProcess, source: &str, to: &str, 
     put(agent, &path, json!({ "Action": action })).await;
 }
 
-/// Waits until a metric of a proxy has reached a value. `series` is the beginning of its line.
-pub(crate) async fn wait_for_metric(addr: SocketAddr, series: &str, min: f64) {
-    until(timeouts::CHANGE, series, async || {
-        let text = Client::new(addr).get("/metrics").await.map_err(|it| it.to_string())?.text();
-        let value = |line: &str| line.rsplit(' ').next()?.parse::<f64>().ok();
-        let sum: f64 = text.lines().filter(|it| it.starts_with(series)).filter_map(value).sum();
-        if sum >= min { Ok(()) } else { Err(text) }
-    })
-    .await;
+/// Returns the sum of the counters of a proxy whose lines begin with `series`.
+pub(crate) async fn metric(addr: SocketAddr, series: &str) -> u64 {
+    let text = Client::new(addr).get("/metrics").await.unwrap().text();
+    let value = |line: &str| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap();
+    text.lines().filter(|it| it.starts_with(series)).map(value).sum()
 }
 
 impl ProxyProcess {

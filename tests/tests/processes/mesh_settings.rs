@@ -1,5 +1,4 @@
-//! Scenarios that run with all four pairs of built-in proxy and Envoy: one kind as the source of connections
-//! (sidecar, ingress gateway), and one as their destination (sidecar, terminating gateway).
+//! Settings of proxies and gateways have their effect, with all pairs of built-in proxy and Envoy.
 
 use std::fs;
 
@@ -7,11 +6,10 @@ use serde_json::{Value, json};
 use tests::harness::{agent::AgentProcess, client::Client, timeouts, until};
 use tokio::{io::AsyncWriteExt, net::UnixListener, process::Command};
 
-use super::fixture::{
-    Envoy, add_service, call, expect, http_service, plan, set_entry, with_sidecar,
-};
-use crate::mesh_proxies::fixture::{
-    EchoClient, EchoService, ProxyProcess, at, put, register, set_intention,
+use crate::{
+    envoy::fixture::{add_service, call, expect, http_service, plan, set_entry, with_sidecar},
+    mesh_pairs::{Pair, Program, test_all_pairs},
+    mesh_proxies::fixture::{EchoClient, EchoService, at, put, register, set_intention},
 };
 
 /// Ports of the upstreams of the service web.
@@ -20,51 +18,13 @@ const DB: u16 = 9192;
 const BILLING: u16 = 9193;
 const SOCKET: u16 = 9194;
 
-/// Envoy, or `None` for the built-in proxy.
-struct Program(Option<Envoy>);
-
-impl Program {
-    /// `name` is a version of Envoy, or `built-in`.
-    fn find(name: &str) -> Option<Self> {
-        Some(Self(if name == "built-in" { None } else { Some(Envoy::find(name)?) }))
-    }
-
-    async fn start(&self, agent: &AgentProcess, built_in: &str, envoy_flags: &str) -> ProxyProcess {
-        match &self.0 {
-            Some(envoy) => envoy.start(agent, 0, envoy_flags).await.process,
-            None => ProxyProcess::start(agent, built_in).await,
-        }
-    }
-
-    async fn sidecar(&self, agent: &AgentProcess, id: &str) -> ProxyProcess {
-        let flag = format!("-sidecar-for={id}");
-        self.start(agent, &format!("proxy {flag}"), &flag).await
-    }
-
-    /// `kind` is `ingress` or `terminating`.
-    async fn gateway(&self, agent: &AgentProcess, kind: &str, address: &str) -> ProxyProcess {
-        if self.0.is_some() {
-            let name = format!("{kind}-gateway");
-            register(
-                agent,
-                json!({ "Kind": name, "Name": name, "Address": agent.host, "Port": 8444 }),
-            )
-            .await;
-        }
-        self.start(agent, &format!("{kind} -address={address}"), &format!("-gateway={kind}")).await
-    }
-}
-
 /// Not valid in DNS.
 fn long_name() -> String {
     "a".repeat(64)
 }
 
-async fn run_scenarios(source: &str, destination: &str) {
-    let (Some(source), Some(destination)) = (Program::find(source), Program::find(destination))
-    else {
-        return;
-    };
+test_all_pairs!(settings_have_their_effect);
+async fn settings_have_their_effect(Pair { source, destination }: Pair) {
     let mut cluster = plan(&["dc1"]);
     cluster.launch().await;
     let agent = &cluster.agents[0];
@@ -166,7 +126,7 @@ async fn a_terminating_gateway_follows_subsets(agent: &AgentProcess, destination
     set_entry(agent, "service-resolver", "billing", resolver).await;
     let name = "terminating-gateway";
     set_entry(agent, name, name, json!({ "Services": [{ "Name": "*" }] })).await;
-    let _gateway = destination.gateway(agent, "terminating", &at(agent, 8444).to_string()).await;
+    let _gateway = destination.terminating(agent).await;
     for id in ["v1", "v2"] {
         until(timeouts::CHANGE, &format!("only {id} answers"), async || {
             for _ in 0..12 {
@@ -198,7 +158,7 @@ async fn an_ingress_offers_tls(agent: &AgentProcess, source: &Program) {
         listener(8082, files),
     ];
     set_entry(agent, "ingress-gateway", "ingress-gateway", json!({ "Listeners": listeners })).await;
-    let _gateway = source.gateway(agent, "ingress", &agent.host.to_string()).await;
+    let _gateway = source.ingress(agent).await;
     let own_line = leaf["CertPEM"].as_str().unwrap().lines().nth(4).unwrap();
     for (scheme, port, options, expected) in [
         ("http", 8080, "--http1.0 -H X-Forwarded-Proto:https", "api /proto https"),
@@ -218,24 +178,4 @@ async fn an_ingress_offers_tls(agent: &AgentProcess, source: &Program) {
         })
         .await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn built_in_to_built_in() {
-    run_scenarios("built-in", "built-in").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn built_in_to_envoy() {
-    run_scenarios("built-in", "newest").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn envoy_to_built_in() {
-    run_scenarios("oldest", "built-in").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn envoy_to_envoy() {
-    run_scenarios("newest", "oldest").await;
 }

@@ -53,7 +53,7 @@ pub(crate) struct Program {
 pub(crate) enum Proxy {
     /// With the address of its metrics.
     BuiltIn(ProxyProcess, SocketAddr),
-    Envoy(EnvoyProcess),
+    Envoy(Box<EnvoyProcess>),
 }
 
 impl Pair {
@@ -115,7 +115,7 @@ impl Program {
     async fn start(&self, agent: &AgentProcess, built_in: &str, envoy_flags: &str) -> Proxy {
         let port = self.next_port.fetch_add(1, Relaxed);
         match &self.envoy {
-            Some(envoy) => Proxy::Envoy(envoy.start(agent, port, envoy_flags).await),
+            Some(envoy) => Proxy::Envoy(Box::new(envoy.start(agent, port, envoy_flags).await)),
             None => {
                 let args = format!("{built_in} -metrics-addr={}", at(agent, port));
                 Proxy::BuiltIn(ProxyProcess::start(agent, &args).await, at(agent, port))
@@ -179,7 +179,8 @@ impl Deref for Proxy {
 
     fn deref(&self) -> &ProxyProcess {
         match self {
-            Self::BuiltIn(process, _) | Self::Envoy(EnvoyProcess { process, .. }) => process,
+            Self::BuiltIn(process, _) => process,
+            Self::Envoy(envoy) => &envoy.process,
         }
     }
 }

@@ -31,6 +31,7 @@ mod exposed;
 mod rejected;
 mod reload;
 mod service_watch;
+mod spellings;
 
 use std::{
     net::IpAddr,

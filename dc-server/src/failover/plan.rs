@@ -9,7 +9,7 @@ use std::{borrow::Cow, time::Duration};
 use api::{
     catalog::{
         AnswerFormat, CONSUL_SERVICE, CatalogLookup, CheckStatus, LookupSubject, MESH_GATEWAY,
-        NODE_MAINTENANCE, PreparedQueryRun, Selection, TargetSelection, Text,
+        NODE_MAINTENANCE, PreparedQueryRun, Selection, TargetSelection, Text, fold,
     },
     config_entry::{ConfigEntries, ServiceResolver, ServiceTarget},
     failover_policy::{DatacenterPreference, FailoverPolicy},
@@ -18,7 +18,7 @@ use api::{
     rpc::RpcError,
 };
 use state::{
-    catalog::{Catalog, CatalogPart, fold, kind_group},
+    catalog::{Catalog, CatalogPart, kind_group},
     config_entries::ConfigEntryTable,
 };
 use topology::Datacenter;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use api::{
     acl::{Authorizer, Resource},
-    catalog::{CatalogLookup, LookupSubject, Text},
+    catalog::{CatalogLookup, LookupSubject, Text, fold},
     rpc::{Answer, Operation, RpcError, RpcRequest},
 };
 use parking_lot::Mutex;
-use state::{LogCommand, WriteOp, catalog::fold};
+use state::{LogCommand, WriteOp};
 use tokio::time::Instant;
 use topology::drain::DatacenterDrain;
 

@@ -4,7 +4,7 @@ use std::{borrow::Cow, fmt, time::Duration};
 
 use api::{
     catalog::{
-        AnswerFormat, CatalogLookup, LookupSubject, Selection, StrMap, TargetSelection, Text,
+        AnswerFormat, CatalogLookup, LookupSubject, Selection, StrMap, TargetSelection, Text, fold,
     },
     config_entry::SERVICE_RESOLVER,
     gateway_mode::GatewayMode,
@@ -14,7 +14,7 @@ use api::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use state::{ReplicatedState, catalog::fold, watch::WatchTopic};
+use state::{ReplicatedState, watch::WatchTopic};
 use topology::Datacenter;
 use uuid::Uuid;
 

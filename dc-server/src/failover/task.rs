@@ -14,12 +14,15 @@ use std::{
 };
 
 use api::{
-    catalog::Text, config_entry::SERVICE_RESOLVER, failover_policy::Percentage, rpc::RpcError,
+    catalog::{Text, fold},
+    config_entry::SERVICE_RESOLVER,
+    failover_policy::Percentage,
+    rpc::RpcError,
 };
 use raft::Raft;
 use state::{
     LogCommand, WriteOp,
-    catalog::{CatalogPart, FoldedKey, fold},
+    catalog::{CatalogPart, FoldedKey},
     command::support::CommandGroup,
     failovers::ServiceFailover,
     view::CurrentState,

@@ -14,13 +14,13 @@ use std::{
 };
 
 use api::{
-    catalog::{CONSUL_SERVICE, LookupSubject, Text},
+    catalog::{CONSUL_SERVICE, LookupSubject, Text, fold},
     rpc::{Answer, AnswerOutcome, Operation, TxnOp},
 };
 use drills::drill::workload::{KEY_PREFIX, TEST_SERVICE};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use state::catalog::{FoldedKey, fold};
+use state::catalog::FoldedKey;
 use tokio::time::Instant;
 use topology::{Datacenter, duration};
 

@@ -9,13 +9,12 @@ use std::{
 };
 
 use api::{
-    catalog::{CONSUL_SERVICE, CatalogLookup, CheckStatus, Text},
+    catalog::{CONSUL_SERVICE, CatalogLookup, CheckStatus, Text, fold},
     config_entry::{SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER},
     failover_policy::{FailoverPolicy, InstanceCount},
     rpc::RpcError,
 };
 use state::{
-    catalog::fold,
     failovers::{FailoverTable, ServiceFailover},
     view::CurrentState,
 };

@@ -8,7 +8,7 @@ use std::{
 };
 
 use api::{
-    catalog::Text,
+    catalog::{Text, fold},
     json_record::limits::NAME_LEN_MAX,
     rpc::{
         RpcError,
@@ -17,7 +17,6 @@ use api::{
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use state::catalog::fold;
 use tokio::time::Instant;
 use topology::Datacenter;
 

@@ -15,7 +15,7 @@ use std::{
 use api::{
     catalog::{
         AddressMatches, AnswerFormat, CatalogLookup, CatalogService, CheckStatus, CheckView,
-        HealthCheck, LookupSubject, NodeView, Presentation, Selection, Text,
+        HealthCheck, LookupSubject, NodeView, Presentation, Selection, Text, fold,
     },
     failover_policy::InstanceCount,
     filter::{self, Filter},
@@ -27,7 +27,7 @@ use state::{
     ReplicatedState,
     catalog::{
         Catalog, CatalogHost, CatalogInstance, CatalogPart, FoldedKey, IndexedRecord,
-        connect_group, fold, kind_group,
+        connect_group, kind_group,
     },
     coordinates,
 };

@@ -5,6 +5,7 @@
 
 use api::{
     acl::{Authorizer, Resource},
+    catalog::fold,
     rpc::{
         AnswerOutcome, Operation, RpcError, coordinate::CoordinateRead, mesh::MeshRead,
         session::SessionSelect,
@@ -12,10 +13,7 @@ use api::{
 };
 use bytes::Bytes;
 use state::{
-    ReplicatedState,
-    catalog::{CatalogPart, fold},
-    record_table::RecordKey,
-    view::CurrentState,
+    ReplicatedState, catalog::CatalogPart, record_table::RecordKey, view::CurrentState,
     watch::WatchTopic,
 };
 use topology::Datacenter;

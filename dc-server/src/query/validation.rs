@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::{
-    catalog::{CatalogLookup, CatalogService, HealthCheck, Text},
+    catalog::{CatalogLookup, CatalogService, HealthCheck, Text, fold},
     config_entry,
     rpc::{
         CatalogRecord, CatalogVerb, Operation, RpcError, TxnOp,
@@ -11,10 +11,7 @@ use api::{
     },
 };
 use serde::de::IgnoredAny;
-use state::{
-    ReplicatedState, WriteOp,
-    catalog::{Catalog, fold},
-};
+use state::{ReplicatedState, WriteOp, catalog::Catalog};
 
 use super::{lookup, size};
 use raft::coordinates;

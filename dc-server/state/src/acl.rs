@@ -20,7 +20,7 @@ use api::{
     acl_record::{
         self, AUTH_METHOD, AclDefinition, BINDING_RULE, LoginRecord, POLICY, ROLE, TOKEN, Token,
     },
-    catalog::Text,
+    catalog::{Text, fold},
     rpc::{RpcError, acl::AclKind},
 };
 use imbl::OrdSet;
@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 pub use resolve::ResolvedToken;
 
 use super::{
-    catalog::{FoldedKey, WriteRejection, fold},
+    catalog::{FoldedKey, WriteRejection},
     record_table::{
         Record, RecordDefinition, RecordKey, RecordTable, TableIndexes,
         changes::{ChangeTime, RecordChanges},

@@ -36,7 +36,7 @@ use std::{ops::Bound, sync::Arc};
 
 use api::catalog::{
     CONNECT_PROXY, CatalogNode, CatalogService, CheckStatus, HealthCheck, MESH_GATEWAY,
-    SERF_HEALTH, Text,
+    SERF_HEALTH, Text, fold,
 };
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
@@ -298,15 +298,6 @@ fn groups_of(service: &CatalogService) -> impl Iterator<Item = FoldedKey> + use<
     let of_mesh = service.connect_service().map(connect_group).or(of_kind);
     let linked = service.linked_services().flat_map(|it| [connect_group(it), linked_group(it)]);
     [Some(fold(&service.name)), of_mesh].into_iter().flatten().chain(Vec::from_iter(linked))
-}
-
-/// Returns the case-folded form of a name or ID, which the tables use.
-pub fn fold(text: &Text) -> FoldedKey {
-    if text.is_ascii() && !text.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return text.clone();
-    }
-    let folded = text.to_lowercase();
-    if *folded == **text { text.clone() } else { folded.into() }
 }
 
 #[cfg(test)]

@@ -6,14 +6,17 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::{catalog::Text, rpc::coordinate::CoordinateUpdate};
+use api::{
+    catalog::{Text, fold},
+    rpc::coordinate::CoordinateUpdate,
+};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use topology::Coordinate;
 
 use super::{
     ChangeSet,
-    catalog::{Catalog, CatalogPart, FoldedKey, fold},
+    catalog::{Catalog, CatalogPart, FoldedKey},
     range_after,
 };
 

@@ -11,7 +11,7 @@ mod locks;
 use std::collections::BTreeSet;
 
 use api::{
-    catalog::Text,
+    catalog::{Text, fold},
     rpc::{
         CatalogRecord, TxnOp,
         import::{Author, Authorship, KEY, NODE, QUERY},
@@ -22,8 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ApplyError, ApplyResult, ChangeSet, LogCommand, ReplicatedState, WriteOp,
-    catalog::{WriteRejection, fold},
-    record_table::RecordKey,
+    catalog::WriteRejection, record_table::RecordKey,
 };
 
 /// Maximum size of the list: about 100,000 records.

@@ -9,13 +9,17 @@
 
 use std::sync::Arc;
 
-use api::{catalog::Text, prepared_query::PreparedQueryDefinition, rpc::RpcError};
+use api::{
+    catalog::{Text, fold},
+    prepared_query::PreparedQueryDefinition,
+    rpc::RpcError,
+};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
     ApplyResult, ChangeSet, ReplicatedState, apply_result,
-    catalog::{FoldedKey, WriteRejection, fold},
+    catalog::{FoldedKey, WriteRejection},
     range_after,
 };
 

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use api::{
-    catalog::{CheckStatus, Text},
+    catalog::{CheckStatus, Text, fold},
     rpc::{RpcError, session::SessionDefinition},
 };
 use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ChangeSet,
-    catalog::{Catalog, CatalogHost, CatalogPart, FoldedKey, WriteRejection, fold},
+    catalog::{Catalog, CatalogHost, CatalogPart, FoldedKey, WriteRejection},
     range_after,
 };
 

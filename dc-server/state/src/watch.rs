@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
-use api::catalog::Text;
+use api::catalog::{Text, fold};
 use futures::future::{BoxFuture, FutureExt, select_all};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -129,7 +129,7 @@ impl WatchRegistry {
                 registry.collect(&WatchTopic::MeshCa, &mut woken);
             }
             for session in &touched.sessions {
-                let node = catalog::fold(&session.definition.node);
+                let node = fold(&session.definition.node);
                 registry.collect(&WatchTopic::Session(session.id.clone()), &mut woken);
                 registry.collect(&WatchTopic::NodeSessions(node), &mut woken);
             }

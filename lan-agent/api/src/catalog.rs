@@ -439,3 +439,12 @@ pub struct TargetSelection {
 fn is_empty(text: &Text) -> bool {
     text.is_empty()
 }
+
+/// Returns the form in which the catalog compares names and IDs.
+pub fn fold(text: &Text) -> Text {
+    if text.is_ascii() && !text.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        return text.clone();
+    }
+    let folded = text.to_lowercase();
+    if *folded == **text { text.clone() } else { folded.into() }
+}

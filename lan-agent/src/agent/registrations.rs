@@ -10,8 +10,8 @@ use std::{
 use api::{
     acl::{Access, Authorizer, Permission, Resource, Secret},
     catalog::{
-        CatalogService, CheckStatus, Field, FieldValue, NODE_MAINTENANCE, SERF_HEALTH,
-        SERVICE_MAINTENANCE, Text, to_json,
+        CONSUL_SERVICE, CatalogService, CheckStatus, Field, FieldValue, NODE_MAINTENANCE,
+        SERF_HEALTH, SERVICE_MAINTENANCE, Text, fold, to_json,
     },
     definition::{self, CheckDefinition, Probe, ServiceDefinition},
     rpc::RpcError,
@@ -139,20 +139,24 @@ impl Agent {
             .checks
             .iter()
             .try_for_each(|check| self.require_check_write(&authorizer, &check.id))?;
+        self.require_service_write(&authorizer, &definition.service.id)?;
         self.local.read(|state| {
-            let replaced = state.service(&definition.service.id);
+            let replaced = state.service_ignoring_case(&definition.service.id);
             replaced
                 .map_or(Ok(()), |it| authorizer.require_registration(&it.service, &self.config.acl))
         })
     }
 
-    /// Checks whether a token permits to change a registered service.
+    /// Checks whether a token permits to change a registered service, or that of the servers.
     pub(crate) fn require_service_write(
         &self,
         authorizer: &Authorizer,
         id: &str,
     ) -> Result<(), RpcError> {
-        self.local.read(|state| match state.service(id) {
+        self.local.read(|state| match state.service_ignoring_case(id) {
+            _ if *fold(&id.into()) == *CONSUL_SERVICE => {
+                authorizer.require(&service_permission(CONSUL_SERVICE, Access::Write))
+            }
             Some(it) => authorizer.require(&service_permission(&it.service.name, Access::Write)),
             None => Ok(()),
         })
@@ -166,10 +170,14 @@ impl Agent {
     ) -> Result<(), RpcError> {
         let of_node =
             Permission::exact(Resource::Node, Access::Write, self.config.me.name.as_str());
-        self.local.read(|state| match state.check(id) {
+        let folded = fold(&id.into());
+        let is_reserved =
+            [NODE_MAINTENANCE, SERF_HEALTH].iter().any(|it| it.eq_ignore_ascii_case(&folded));
+        let maintained = folded.strip_prefix(SERVICE_MAINTENANCE);
+        self.local.read(|state| match state.check_ignoring_case(id) {
             Some(check) => authorizer.require(&check_permission(state, check, Access::Write)),
-            None if id == NODE_MAINTENANCE || id == SERF_HEALTH => authorizer.require(&of_node),
-            None => match id.strip_prefix(SERVICE_MAINTENANCE).map(|id| state.service(id)) {
+            None if is_reserved => authorizer.require(&of_node),
+            None => match maintained.map(|id| state.service_ignoring_case(id)) {
                 Some(Some(it)) => {
                     authorizer.require(&service_permission(&it.service.name, Access::Write))
                 }

@@ -6,7 +6,7 @@ use api::catalog::{CheckStatus, Text};
 use imbl::OrdMap;
 use tokio::time::Instant;
 
-use super::state::LocalCheck;
+use super::{spellings::Spellings, state::LocalCheck};
 
 /// Numbers of critical checks. Copies share memory, and comparing two of them is as fast as their
 /// differences are few.
@@ -25,6 +25,7 @@ struct IdsByService(BTreeMap<Text, BTreeSet<Text>>);
 #[derive(Debug, Default)]
 pub(super) struct CheckTable {
     entries: BTreeMap<Text, LocalCheck>,
+    spellings: Spellings,
     by_service: IdsByService,
     /// The checks that the catalog does not match.
     unsynced: IdsByService,
@@ -37,6 +38,10 @@ pub(super) struct CheckTable {
 impl CheckTable {
     pub(super) fn get(&self, id: &str) -> Option<&LocalCheck> {
         self.entries.get(id)
+    }
+
+    pub(super) fn get_ignoring_case(&self, id: &str) -> Option<&LocalCheck> {
+        self.spellings.find(&self.entries, id)
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &LocalCheck> {
@@ -85,6 +90,7 @@ impl CheckTable {
     pub(super) fn insert(&mut self, entry: LocalCheck) {
         let id = entry.check.id.clone();
         self.remove(&id);
+        self.spellings.insert(&id);
         self.by_service.insert(&entry.check.service_id, &id);
         if !entry.in_sync {
             self.unsynced.insert(&entry.check.service_id, &id);
@@ -104,6 +110,7 @@ impl CheckTable {
 
     pub(super) fn remove(&mut self, id: &str) -> Option<LocalCheck> {
         let entry = self.entries.remove(id)?;
+        self.spellings.remove(&entry.check.id);
         self.reported.remove(id);
         self.by_service.remove(&entry.check.service_id, id);
         self.unsynced.remove(&entry.check.service_id, id);

@@ -29,6 +29,7 @@ use super::{
     check_table::{CheckTable, CriticalChecks},
     exposed::ExposedChecks,
     rejected::{ChangeSubject, RejectedChanges},
+    spellings::Spellings,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,6 +121,7 @@ pub struct NodeState {
     pub(super) node: CatalogNode,
     output_delay: Duration,
     pub(super) services: BTreeMap<Text, LocalService>,
+    service_spellings: Spellings,
     pub(super) checks: CheckTable,
     orphaned: BTreeMap<Text, OrphanedCheck>,
     /// The services that the catalog does not match.
@@ -173,6 +175,16 @@ impl NodeState {
 
     pub fn service(&self, id: &str) -> Option<&LocalService> {
         self.services.get(id)
+    }
+
+    /// Returns the service whose record in the catalog has this ID.
+    pub(crate) fn service_ignoring_case(&self, id: &str) -> Option<&LocalService> {
+        self.service_spellings.find(&self.services, id)
+    }
+
+    /// The same for a check.
+    pub(crate) fn check_ignoring_case(&self, id: &str) -> Option<&LocalCheck> {
+        self.checks.get_ignoring_case(id)
     }
 
     pub fn checks(&self) -> impl Iterator<Item = &LocalCheck> {
@@ -273,6 +285,7 @@ impl NodeState {
         let (is_sidecar, token) = (false, Secret::default());
         let entry = LocalService { service, source, is_sidecar, token, defined_tags };
         self.services.insert(id.clone(), entry);
+        self.service_spellings.insert(&id);
         self.changed.insert(id.clone());
         self.take_orphaned(&id)
     }
@@ -382,6 +395,7 @@ impl NodeState {
     /// Removes a service with its checks. Returns the IDs of the checks.
     pub(super) fn deregister_service(&mut self, id: &Text) -> Result<Vec<Text>, UnknownId> {
         self.services.remove(id).ok_or_else(|| UnknownId::Service(id.clone()))?;
+        self.service_spellings.remove(id);
         self.definitions_version += 1;
         self.unsynced_services.remove(id);
         self.removed_services.insert(id.clone());

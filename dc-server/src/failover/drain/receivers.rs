@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::failover_policy::InstanceCount;
-use state::catalog::{FoldedKey, fold};
+use api::{catalog::fold, failover_policy::InstanceCount};
+use state::catalog::FoldedKey;
 use topology::{Datacenter, drain::DatacenterDrain};
 
 use crate::failover::{

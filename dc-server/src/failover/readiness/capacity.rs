@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use state::catalog::fold;
+use api::catalog::fold;
 use topology::Datacenter;
 
 use super::{Finding, Readiness, ReadinessFacts, ReadinessRule};

@@ -9,15 +9,13 @@ use std::{
 
 use api::{
     acl::Authorizer,
-    catalog::Text,
+    catalog::{Text, fold},
     config_entry::SERVICE_RESOLVER,
     rpc::{Answer, Operation, RpcError, RpcRequest},
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use state::{
-    catalog::{FoldedKey, fold},
-    config_entries::ConfigEntryTable,
-    record_table::changes::ChangeTime,
+    catalog::FoldedKey, config_entries::ConfigEntryTable, record_table::changes::ChangeTime,
     view::CurrentState,
 };
 use tokio::time::{Instant, sleep_until};

@@ -6,14 +6,14 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use api::{
-    catalog::{CheckStatus, Selection, Text},
+    catalog::{CheckStatus, Selection, Text, fold},
     config_entry::{INGRESS_GATEWAY, TERMINATING_GATEWAY},
     go_json,
     intention::{WILDCARD, is_same_name},
 };
 use bytes::Bytes;
 use serde_json::json;
-use state::catalog::{Catalog, CatalogHost, CatalogInstance, connect_group, fold};
+use state::catalog::{Catalog, CatalogHost, CatalogInstance, connect_group};
 
 use super::{PlacedInstance, RecordSelector, ServiceTags, checks_at};
 use crate::query::visibility::Visibility;

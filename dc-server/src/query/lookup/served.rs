@@ -8,14 +8,11 @@ use std::{
 
 use api::{
     acl::Authorizer,
-    catalog::{CatalogLookup, LookupSubject, Presentation, Text},
+    catalog::{CatalogLookup, LookupSubject, Presentation, Text, fold},
     rpc::RpcError,
 };
 use bytes::Bytes;
-use state::{
-    catalog::{FoldedKey, fold},
-    view::CurrentState,
-};
+use state::{catalog::FoldedKey, view::CurrentState};
 use topology::Datacenter;
 
 use super::{

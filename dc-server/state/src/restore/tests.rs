@@ -128,7 +128,7 @@ proptest! {
         }
         for host in state.catalog().hosts() {
             let name = host.node().value.name.clone();
-            let key = crate::catalog::fold(&name);
+            let key = api::catalog::fold(&name);
             for part in [CatalogPart::Node(key.clone()), CatalogPart::NodeChecks(key)] {
                 prop_assert_eq!(state.catalog().index_of(&part), index);
             }

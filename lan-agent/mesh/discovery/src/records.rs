@@ -94,8 +94,9 @@ pub fn watch_registration(agent: &AgentApi, id: &str) -> Watched<Value> {
 /// Returns the IDs of the proxies of the service with this ID. `services` are those of its agent.
 pub fn sidecars_of(services: BTreeMap<String, Value>, id: &str) -> anyhow::Result<Vec<String>> {
     // The owner of any service can register a proxy that names this ID.
-    let own = services.iter().find(|(other, _)| other.eq_ignore_ascii_case(id));
-    let name = own.and_then(|(_, it)| text(&it["Service"])).map(str::to_owned);
+    let similar = services.iter().find(|(other, _)| other.eq_ignore_ascii_case(id));
+    let own = services.get(id).or(similar.map(|(_, it)| it));
+    let name = own.and_then(|it| text(&it["Service"])).map(str::to_owned);
     let is_sidecar = |it: &Value| {
         let is = |field: &str, expected: &str| {
             text(&it["Proxy"][field]).is_some_and(|found| found.eq_ignore_ascii_case(expected))
@@ -231,6 +232,17 @@ mod tests {
         assert_eq!(mesh_addr(&json!({ "Port": 1 })).unwrap().is_ipv6(), has_ipv6);
         let bound = json!({ "Port": 1, "Proxy": { "Config": { "bind_address": "0.0.0.0" } } });
         assert!(mesh_addr(&bound).unwrap().is_ipv4());
+    }
+
+    #[test]
+    fn a_service_whose_id_differs_in_case_does_not_provide_the_sidecar() {
+        let proxy = |name, id| json!({ "Kind": CONNECT_PROXY, "Proxy": { "DestinationServiceName": name, "DestinationServiceID": id } });
+        let services = json!({
+            "API": { "Service": "other" }, "API-proxy": proxy("other", "API"),
+            "api": { "Service": "api" }, "api-proxy": proxy("api", "api"),
+        });
+        let found = sidecars_of(serde_json::from_value(services).unwrap(), "api");
+        assert_eq!(found.unwrap(), ["api-proxy"]);
     }
 
     #[test]

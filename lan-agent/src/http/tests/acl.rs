@@ -101,7 +101,14 @@ async fn services_and_checks_of_others_cannot_be_replaced() {
         send(&rig, "PUT", "/v1/agent/service/register", token, body).await.status
     };
     assert_eq!(register("web", r#"{"ID": "a", "Name": "web"}"#).await, 200);
-    assert_eq!(register("db", r#"{"ID": "a", "Name": "db"}"#).await, 403);
+    // The catalog ignores the case of IDs.
+    for id in ["a", "A", "Consul"] {
+        assert_eq!(
+            register("db", &format!(r#"{{"ID": "{id}", "Name": "db"}}"#)).await,
+            403,
+            "{id}"
+        );
+    }
     let check = |id: &str, name: &str| {
         format!(r#"{{"Name": "{name}", "Check": {{"CheckID": "{id}", "TTL": "1m"}}}}"#)
     };
@@ -116,7 +123,9 @@ async fn services_and_checks_of_others_cannot_be_replaced() {
         ["_node_maintenance", "serfHealth", "_service_maintenance:a", "_service_maintenance:new"]
     {
         assert_eq!(register("db", &check(id, "db")).await, 403, "{id}");
+        assert_eq!(register("db", &check(&id.to_uppercase(), "db")).await, 403, "{id}");
     }
+    assert_eq!(register("db", &check("C", "db")).await, 403);
     let sidecar = r#"{"Name": "db", "Port": 1, "Connect": {"SidecarService": {}}}"#;
     assert_eq!(register("db", sidecar).await, 403, "the sidecar is another service");
 }

@@ -58,6 +58,33 @@ async fn settings_have_their_effect(Pair { source, destination }: Pair) {
     assert!(!agent.full_log().contains("Envoy rejected"));
 }
 
+test_all_pairs!(an_access_log_that_cannot_be_written_does_not_hold_up_a_deny);
+async fn an_access_log_that_cannot_be_written_does_not_hold_up_a_deny(pair: Pair) {
+    let mut cluster = plan(&["dc1"]);
+    cluster.launch().await;
+    let agent = &cluster.agents[0];
+    let _db = EchoService::start(at(agent, 7002), "db").await;
+    add_service(agent, "db", "db", 7002, &[]).await;
+    add_service(agent, "web", "web", 7010, &[("db", DB)]).await;
+    let _sidecars =
+        (pair.source.sidecar(agent, "web").await, pair.destination.sidecar(agent, "db").await);
+    let open = EchoClient::reach(at(agent, DB), "db").await;
+    let logs = json!({ "Enabled": true, "Type": "file", "Path": agent.dir.join("missing/log") });
+    set_entry(agent, "proxy-defaults", "global", json!({ "AccessLogs": logs })).await;
+    if pair.destination.is_envoy() {
+        until(timeouts::CHANGE, "Envoy rejects the log", async || {
+            let log = agent.full_log();
+            let is_public =
+                |line: &str| line.contains("Envoy rejected") && line.contains("db-sidecar");
+            log.lines().any(is_public).then_some(()).ok_or(log)
+        })
+        .await;
+    }
+    set_intention(agent, "web", "db", "deny").await;
+    open.assert_closed().await;
+    assert!(EchoClient::connect(at(agent, DB)).await.is_err());
+}
+
 async fn requests_have_timeouts_and_are_logged(agent: &AgentProcess) {
     let (api, exposed) = (Client::new(at(agent, API)), Client::new(at(agent, 7100)));
     expect(&api, "GET /logged", "200 api").await;

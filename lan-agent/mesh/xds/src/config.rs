@@ -9,12 +9,13 @@
 //!
 //! A part whose inputs are missing is left out, and the snapshot is then incomplete.
 
+pub(crate) mod access_log;
+
 mod ingress;
 mod mesh_gateway;
 mod sidecar;
 mod terminating;
 
-mod access_log;
 mod allowed_sources;
 mod cluster;
 mod endpoints;

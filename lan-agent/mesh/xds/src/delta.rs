@@ -12,11 +12,13 @@
 //! - A resource is sent whenever Envoy subscribes to it, also after a reconnect.
 //! - The resources of a rejected response are sent again one by one. One that is rejected alone is not
 //!   sent until it changes, or until [`DeltaStream::retry_rejected`].
+//! - A rejected listener is sent once more without its access logs, which only Envoy can check. Otherwise Envoy would
+//!   keep the former version, and with it the former intentions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    config::{RELAY_PREFIX, UPSTREAM_PREFIX},
+    config::{RELAY_PREFIX, UPSTREAM_PREFIX, access_log},
     messages::{
         Any, DeltaDiscoveryRequest, DeltaDiscoveryResponse, DeltaResource, RouteConfiguration,
     },
@@ -34,6 +36,8 @@ pub(crate) struct DeltaStream {
     /// The kinds that Envoy has asked for.
     kinds: BTreeMap<ResourceKind, Subscription>,
     last_nonce: u64,
+    /// A listener that has just been rejected.
+    rejected_listener: Option<String>,
 }
 
 /// A resource that Envoy does not accept.
@@ -86,7 +90,9 @@ impl DeltaStream {
             return None;
         }
         let name = names.pop()?;
-        subscription.rejected.insert(name.clone());
+        if subscription.rejected.insert(name.clone()) && kind == Listener {
+            self.rejected_listener = Some(name.clone());
+        }
         Some(Rejection { kind, name, reason })
     }
 
@@ -104,6 +110,9 @@ impl DeltaStream {
         for kind in ResourceKind::ALL {
             let needs_clusters = matches!(kind, Listener | Routes);
             if !(needs_clusters && self.is_in_flight(Cluster)) {
+                if kind == Listener {
+                    responses.extend(self.listener_without_logs(snapshot));
+                }
                 responses.extend(self.update(kind, snapshot));
             }
         }
@@ -189,6 +198,23 @@ impl DeltaStream {
             return None;
         }
         self.response(kind, due, removed)
+    }
+
+    /// The listener still counts as rejected, so that its logs are tried again.
+    fn listener_without_logs(&mut self, snapshot: &Snapshot) -> Option<DeltaDiscoveryResponse> {
+        let name = self.rejected_listener.take()?;
+        let subscription = self.kinds.get(&Listener).filter(|it| it.in_flight.is_none())?;
+        let complete = snapshot.of(Listener).get(&name)?;
+        if subscription.sent.get(&name)?.version != complete.version {
+            return None;
+        }
+        let reduced =
+            Resource { content: access_log::remove(&complete.content)?, ..complete.clone() };
+        let mut response = self.response(Listener, vec![(&name, &reduced)], Vec::new())?;
+        // After a reconnect, Envoy must not claim to have the complete one.
+        response.resources.iter_mut().for_each(|it| it.version.push_str("-without-logs"));
+        self.kinds.get_mut(&Listener)?.rejected.insert(name);
+        Some(response)
     }
 
     fn response(

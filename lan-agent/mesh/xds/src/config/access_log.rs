@@ -1,14 +1,17 @@
 //! `AccessLogs` in Envoy's form.
 
 use api::config_entry::access_logs::{AccessLogSink, AccessLogs};
+use bytes::Bytes;
+use prost::Message;
 use serde_json::Value;
 
 use super::tls::inline;
 use crate::{
     encoding::pack,
     messages::{
-        AccessLog, AccessLogFilter, FileAccessLog, ListValue, ResponseFlagFilter, StderrAccessLog,
-        StdoutAccessLog, Struct, StructValue, SubstitutionFormatString,
+        AccessLog, AccessLogFilter, FileAccessLog, HttpConnectionManager, ListValue, Listener,
+        Named, ResponseFlagFilter, StderrAccessLog, StdoutAccessLog, Struct, StructValue,
+        SubstitutionFormatString, TcpProxy,
     },
 };
 
@@ -31,6 +34,24 @@ pub(super) fn of_listener(logs: &AccessLogs) -> Option<AccessLog> {
     let no_route = ResponseFlagFilter { flags: vec!["NR".to_owned()] };
     let filter = Some(AccessLogFilter { response_flag_filter: Some(no_route) });
     logs.has_listener_logs.then(|| AccessLog { filter, ..of_filter(logs) })
+}
+
+/// Returns an encoded listener without its logs; `None` if it has none.
+pub(crate) fn remove(encoded: &Bytes) -> Option<Bytes> {
+    let mut listener = Listener::decode(encoded.clone()).ok()?;
+    listener.access_log.clear();
+    let filters = listener.filter_chains.iter_mut().flat_map(|chain| &mut chain.filters);
+    for config in filters.filter_map(|filter| filter.typed_config.as_mut()) {
+        let content = config.value.clone();
+        if config.type_url == TcpProxy::TYPE_URL {
+            let filter = TcpProxy::decode(content).ok()?;
+            *config = pack(&TcpProxy { access_log: Vec::new(), ..filter })?;
+        } else if config.type_url == HttpConnectionManager::TYPE_URL {
+            let filter = HttpConnectionManager::decode(content).ok()?;
+            *config = pack(&HttpConnectionManager { access_log: Vec::new(), ..filter })?;
+        }
+    }
+    (listener.encoded_len() < encoded.len()).then(|| listener.encode_to_vec().into())
 }
 
 fn convert(value: &Value) -> StructValue {

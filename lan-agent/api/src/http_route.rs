@@ -17,6 +17,18 @@ use crate::{
     json_record::{FieldError, timeout},
 };
 
+/// Services trust the header in which Envoy names the client, so no client may set it. Many servers read `_` as `-`.
+pub const CLIENT_CERT_HEADERS: [&str; 8] = [
+    "x-forwarded-client-cert",
+    "x-forwarded-client_cert",
+    "x-forwarded_client-cert",
+    "x-forwarded_client_cert",
+    "x_forwarded-client-cert",
+    "x_forwarded-client_cert",
+    "x_forwarded_client-cert",
+    "x_forwarded_client_cert",
+];
+
 /// Longest value of a header in Envoy's configuration.
 const HEADER_VALUE_LEN_MAX: usize = 16 * 1024;
 

@@ -88,6 +88,10 @@ async fn an_access_log_that_cannot_be_written_does_not_hold_up_a_deny(pair: Pair
 async fn requests_have_timeouts_and_are_logged(agent: &AgentProcess) {
     let (api, exposed) = (Client::new(at(agent, API)), Client::new(at(agent, 7100)));
     expect(&api, "GET /logged", "200 api").await;
+    assert_eq!(
+        call(&api, "GET /identity X_Forwarded_Client_Cert=admin").await,
+        "200 api /identity"
+    );
     expect(&api, "GET /slow", "504").await;
     expect(&exposed, "GET /health", "200 api").await;
     assert!(call(&exposed, "GET /health/../other").await.starts_with("404"));

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use api::http_route::HeaderModifiers;
+use api::http_route::{CLIENT_CERT_HEADERS, HeaderModifiers};
 use hyper::{
     HeaderMap, Uri, Version,
     header::{
@@ -12,8 +12,6 @@ use hyper::{
     http::{request, uri::Authority},
 };
 
-/// Services trust this header, in which Envoy names the client. So no client may set it.
-const FORWARDED_CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -64,7 +62,9 @@ pub(crate) fn rewrite_request(
     let accepts_trailers = has_token(headers, &TE, "trailers");
     let is_chunked = headers.contains_key(TRANSFER_ENCODING);
     remove_hop_by_hop(headers);
-    headers.remove(FORWARDED_CLIENT_CERT);
+    for name in CLIENT_CERT_HEADERS {
+        headers.remove(name);
+    }
     if accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
@@ -194,6 +194,7 @@ mod tests {
             ("content-length", "3"),
             ("x-forwarded-for", "10.0.0.1"),
             ("x-forwarded-client-cert", "URI=spiffe://a.consul/ns/default/dc/dc1/svc/admin"),
+            ("X_Forwarded_Client-Cert", "URI=spiffe://a.consul/ns/default/dc/dc1/svc/admin"),
         ];
         assert_eq!(
             rewritten(head("/a?b", &headers), Version::HTTP_2),

@@ -159,7 +159,11 @@ pub(crate) async fn http_service(addr: SocketAddr, name: &'static str) -> JoinSe
         if path == "/slow" {
             tokio::time::sleep(Duration::from_secs(60)).await;
         }
-        let echoed = if path == "/proto" { "x-forwarded-proto" } else { "x-note" };
+        let echoed = match path {
+            "/proto" => "x-forwarded-proto",
+            "/identity" => "x_forwarded_client_cert",
+            _ => "x-note",
+        };
         let note = request.headers().get(echoed).map(|it| format!(" {}", it.to_str().unwrap()));
         let status = if path == "/flaky" && name.ends_with('1') { 503 } else { 200 };
         let body = Full::new(Bytes::from(format!("{name} {path}{}", note.unwrap_or_default())));

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use api::{
     discovery_chain::{Route, Split},
-    http_route::{HeaderChanges, HeaderModifiers, HttpMatch, RouteDestination},
+    http_route::{
+        CLIENT_CERT_HEADERS, HeaderChanges, HeaderModifiers, HttpMatch, RouteDestination,
+    },
 };
 use discovery::records::{list, text};
 use serde_json::Value;
@@ -59,10 +61,14 @@ pub(super) fn virtual_host(
     routes: Vec<HttpRoute>,
     changes: &HeaderChanges,
 ) -> VirtualHost {
-    with_headers!(
+    let mut host = with_headers!(
         changes,
         VirtualHost { name: name.to_owned(), domains, routes, ..VirtualHost::default() }
-    )
+    );
+    // Envoy itself removes or replaces the usual spelling.
+    let others = CLIENT_CERT_HEADERS.into_iter().filter(|name| name.contains('_'));
+    host.request_headers_to_remove.extend(others.map(str::to_owned));
+    host
 }
 
 /// Returns the host for all names.

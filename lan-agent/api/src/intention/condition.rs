@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | path with `//`, `;`, `%2F`, `%5C` or `%00` | every condition for the path |
 //! | path with the percent-encoding of a character | a regular expression that treats this character specially |
+//! | path with any percent-encoding | a comparison with the header `:path` |
 //! | missing header | an inverted comparison |
 //! | header with several values | a comparison that excludes requests, if it matches one of them |
 //!
@@ -47,11 +48,13 @@ impl Condition {
     pub fn new(action: IntentionAction, written: &HttpMatch) -> Self {
         let mut http = written.clone();
         http.header = written.header.iter().map(|it| of_any_value(it, action)).collect();
-        let ambiguous_path = written.path_test().map(|test| {
-            let escapes =
-                if let TextTest::Regex(it) = test { escapes_of(it) } else { String::new() };
-            Pattern::new(format!("(?is).*(?:{AMBIGUOUS}{escapes}).*"))
-        });
+        let escapes = match written.path_test() {
+            _ if written.header.iter().any(is_about_path) => Some("|%".to_owned()),
+            Some(TextTest::Regex(pattern)) => Some(escapes_of(pattern)),
+            test => test.map(|_| String::new()),
+        };
+        let ambiguous_path =
+            escapes.map(|escapes| Pattern::new(format!("(?is).*(?:{AMBIGUOUS}{escapes}).*")));
         let pattern = match written.path_test() {
             Some(TextTest::Exact(path)) => spellings(path).map(Pattern::new),
             Some(TextTest::Prefix(path)) => spellings(path).map(|it| Pattern::new(it + "(?s:.*)")),
@@ -77,16 +80,23 @@ impl Condition {
     /// The path of the request is [normalized](normalize_path).
     pub fn matches(&self, request: &impl RoutedRequest) -> bool {
         let Self { http, ambiguous_path, action } = self;
-        let has_path = match ambiguous_path.as_ref().is_some_and(|it| it.matches(request.path())) {
-            true => *action == IntentionAction::Deny,
-            false => http.has_path(request.path()),
-        };
         let has_header = |header: &ValueMatch| {
             let empty = || self.treats_missing_as_empty(header).then(String::new);
             header.matches(request.header(&header.name).or_else(empty).as_deref())
         };
-        has_path && http.has_method(request.method()) && http.header.iter().all(has_header)
+        let (of_path, others): (Vec<_>, Vec<_>) =
+            http.header.iter().partition(|it| is_about_path(it));
+        let has_path = match ambiguous_path.as_ref().is_some_and(|it| it.matches(request.path())) {
+            true => *action == IntentionAction::Deny,
+            false => http.has_path(request.path()) && of_path.into_iter().all(has_header),
+        };
+        has_path && http.has_method(request.method()) && others.into_iter().all(has_header)
     }
+}
+
+/// Tells whether a condition for a header is one for the path with its query.
+pub fn is_about_path(header: &ValueMatch) -> bool {
+    header.name.eq_ignore_ascii_case(":path")
 }
 
 /// Returns a path as Envoy checks and forwards it (RFC 3986, section 6.2.2): without query, dot segments,

@@ -22,12 +22,20 @@ pub struct HttpPermission {
 pub struct HttpRequest {
     method: String,
     path: String,
+    /// Empty, or with its `?`.
+    query: String,
     headers: Vec<(String, String)>,
 }
 
 impl HttpRequest {
-    pub fn new(method: &str, target: &str, headers: Vec<(String, String)>) -> Self {
-        Self { method: method.to_owned(), path: normalize_path(target), headers }
+    /// Like Envoy, removes `Connection` and the headers that it names.
+    pub fn new(method: &str, target: &str, mut headers: Vec<(String, String)>) -> Self {
+        let connection = headers.iter().filter(|it| it.0.eq_ignore_ascii_case("connection"));
+        let named = connection.flat_map(|it| it.1.split(',')).chain(["connection"]);
+        let removed: Vec<String> = named.map(|name| name.trim().to_owned()).collect();
+        headers.retain(|it| !removed.iter().any(|name| name.eq_ignore_ascii_case(&it.0)));
+        let query = target.find('?').map_or("", |at| &target[at..]).to_owned();
+        Self { method: method.to_owned(), path: normalize_path(target), query, headers }
     }
 }
 
@@ -41,7 +49,12 @@ impl RoutedRequest for HttpRequest {
     }
 
     fn header(&self, name: &str) -> Option<String> {
-        let name = if name == ":authority" { "host" } else { name };
+        let name = match &*name.to_ascii_lowercase() {
+            ":authority" => "host",
+            ":method" => return Some(self.method.clone()),
+            ":path" => return Some(format!("{}{}", self.path, self.query)),
+            _ => name,
+        };
         let named = self.headers.iter().filter(|it| it.0.eq_ignore_ascii_case(name));
         let values: Vec<&str> = named.map(|it| it.1.trim()).collect();
         (!values.is_empty()).then(|| values.join(","))

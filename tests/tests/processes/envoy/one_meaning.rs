@@ -8,11 +8,20 @@ use super::fixture::{Envoy, add_service, call, expect, http_service, plan, set_e
 use crate::mesh_proxies::fixture::{EchoClient, EchoService, ProxyProcess, at};
 
 const RULE_PATHS: [&str; 6] = ["/a", "/a/", "/a/b", "/B", "/a:b", "/a%20b"];
-const PATH_PATTERNS: [&str; 6] =
-    [r"/a\|b.*", "/a/[^/]+", r"/\w+", "/a.*", r"/a\Q:\Eb", "(?i)/b(/.*)?"];
-const SEGMENTS: [&str; 17] = [
+const PATH_PATTERNS: [&str; 9] = [
+    r"/a\|b.*",
+    "/a/[^/]+",
+    r"/\w+",
+    "/a.*",
+    r"/a\Q:\Eb",
+    "(?i)/b(/.*)?",
+    r"/a\{.*",
+    "/a[^{|]*",
+    "/a.b",
+];
+const SEGMENTS: [&str; 21] = [
     "a", "a", "b", "B", "A", "", ".", "..", "%2e%2e", "%61", "a%2Fb", "a;x", "..;", "a:b", "a%3Ab",
-    "a%20b", "a|b",
+    "a%20b", "a|b", "a%7cb", "a{b", "a%7Bb", "a^b",
 ];
 const VALUES: [&str; 5] = ["x", "X", "xy", "y", ""];
 const SOURCES: [&str; 4] = ["web", "Web2", "web.v2", "web-v2"];
@@ -44,6 +53,10 @@ fn permission(rng: &mut SmallRng) -> Value {
             }
         }
         http["Header"] = json!([header]);
+    } else if rng.random_bool(0.3) {
+        let (name, start) =
+            *[(":path", "/a"), (":path", "/b?"), (":method", "P")].choose(rng).unwrap();
+        http["Header"] = json!([{ "Name": name, "Prefix": start, "Invert": rng.random_bool(0.3) }]);
     }
     json!({ "Action": action(rng), "HTTP": http })
 }
@@ -53,12 +66,17 @@ fn request(rng: &mut SmallRng) -> (String, String) {
     let method = pick(rng, &["GET", "PUT"]);
     let path: String =
         (0..rng.random_range(1..4)).flat_map(|_| ["/", pick(rng, &SEGMENTS)]).collect();
-    let encoded = path.replace('%', "%25").replace(';', "%3B").replace('|', "%7C");
+    let path = path + pick(rng, &["", "", "?q"]);
+    let encoded: String = path.bytes().map(|byte| format!("%{byte:02X}")).collect();
     let mut texts = (format!("{method} {path}"), format!("method={method}&path={encoded}"));
     for _ in 0..rng.random_range(0..3) {
         let value = pick(rng, &VALUES);
         texts.0 += &format!(" x-role={value}");
         texts.1 += &format!("&header=x-role:{value}");
+    }
+    if rng.random_bool(0.1) {
+        texts.0 += " connection=X-Role";
+        texts.1 += "&header=connection:X-Role";
     }
     texts
 }

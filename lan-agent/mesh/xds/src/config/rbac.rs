@@ -9,7 +9,10 @@
 
 use api::{
     acl::DefaultPolicy,
-    intention::{Intention, IntentionAction, condition::Condition},
+    intention::{
+        Intention, IntentionAction,
+        condition::{Condition, is_about_path},
+    },
 };
 use discovery::intentions::Rules;
 
@@ -72,24 +75,26 @@ fn request(condition: &Condition) -> Principal {
         url_path: Some(PathMatcher { path: Some(path) }),
         ..Default::default()
     };
-    let paths = http.path_test().zip(ambiguous_path.as_ref()).map(|(test, ambiguous)| {
-        let matching = path(matcher::string(test, http.ignores_case()));
-        let ambiguous = path(matcher::regex(ambiguous.as_str()));
+    let mut of_path = Vec::from_iter(
+        http.path_test().map(|test| path(matcher::string(test, http.ignores_case()))),
+    );
+    let mut others = Vec::new();
+    for (at, header) in matcher::headers(http).into_iter().enumerate() {
+        let written = http.header.get(at);
+        let treat_missing_header_as_empty =
+            written.is_some_and(|it| condition.treats_missing_as_empty(it));
+        let header = Some(HeaderMatcher { treat_missing_header_as_empty, ..header });
+        let group = if written.is_some_and(is_about_path) { &mut of_path } else { &mut others };
+        group.push(Principal { header, ..Default::default() });
+    }
+    let paths = ambiguous_path.as_ref().map(|ambiguous| {
+        let (matching, ambiguous) = (all_of(of_path), path(matcher::regex(ambiguous.as_str())));
         match action {
             IntentionAction::Allow => all_of(vec![matching, none_of(vec![ambiguous])]),
             IntentionAction::Deny => any_of(vec![matching, ambiguous]),
         }
     });
-    let headers = matcher::headers(http).into_iter().enumerate().map(|(at, header)| {
-        let written = http.header.get(at);
-        let treat_missing_header_as_empty =
-            written.is_some_and(|it| condition.treats_missing_as_empty(it));
-        Principal {
-            header: Some(HeaderMatcher { treat_missing_header_as_empty, ..header }),
-            ..Default::default()
-        }
-    });
-    all_of(paths.into_iter().chain(headers).collect())
+    all_of(paths.into_iter().chain(others).collect())
 }
 
 fn anything() -> Principal {

@@ -164,6 +164,7 @@ impl ConfigEntryDefinition {
             SERVICE_ROUTER => traffic(&entry).and_then(|router| router.check_router()),
             SERVICE_SPLITTER => traffic(&entry).and_then(|splitter| splitter.check_splitter()),
             INGRESS_GATEWAY => check_ingress(&Value::Object(entry.clone())),
+            TERMINATING_GATEWAY => check_terminating(&Value::Object(entry.clone())),
             MESH => mesh::MeshSettings::parse(&Value::Object(entry.clone())).map(drop),
             PROXY_DEFAULTS => entry
                 .get("AccessLogs")
@@ -171,6 +172,7 @@ impl ConfigEntryDefinition {
             _ => Ok(()),
         };
         checked.map_err(at)?;
+        entry.get("EnvoyExtensions").map_or(Ok(()), effects::check_extensions).map_err(at)?;
         let resolver = match kind {
             SERVICE_RESOLVER => {
                 let resolver = ServiceResolver::parse(&entry).map_err(at)?;
@@ -269,15 +271,20 @@ fn check_name(kind: &str, name: &str) -> Result<(), FieldError> {
 }
 
 fn check_ingress(entry: &Value) -> Result<(), FieldError> {
-    fn list(value: &Value) -> &[Value] {
-        value.as_array().map_or(&[], Vec::as_slice)
-    }
     check_each("Listeners", list(&entry["Listeners"]), |listener| {
         mesh::ListenerTls::parse(entry, listener).map_err(|error| error.in_field("TLS"))?;
         check_each("Services", list(&listener["Services"]), |service| {
             HeaderChanges::deserialize(service).map_err(FieldError::new)?.check()
         })
     })
+}
+
+fn check_terminating(entry: &Value) -> Result<(), FieldError> {
+    check_each("Services", list(&entry["Services"]), mesh::check_link_tls)
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 fn parse_stored_resolver(name: &str, body: &str) -> Option<Arc<ServiceResolver>> {

@@ -25,19 +25,8 @@ use crate::{
     go_json::{duration_text, is_default},
     http_route::{HeaderChanges, ServiceRoute, ServiceSplit},
     json_record::timeout,
+    protocol::Protocol,
 };
-
-topology::named_enum! {
-    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-    #[serde(rename_all = "lowercase")]
-    pub enum Protocol {
-        #[default]
-        Tcp = "tcp",
-        Http = "http",
-        Http2 = "http2",
-        Grpc = "grpc",
-    }
-}
 
 /// A service, with the settings of a client that replace those of the entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -183,25 +172,6 @@ pub struct Split {
     pub failover: Vec<ChainTarget>,
     pub request_timeout: Duration,
     pub load_balancer: Value,
-}
-
-impl Protocol {
-    /// Reads a setting, in any letter case.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let name = text.to_ascii_lowercase();
-        Self::from_name(&name).ok_or_else(|| match &*name {
-            "udp" => "UDP is not supported in the service mesh".to_owned(),
-            _ => format!("unknown protocol {text:?}: use tcp, http, http2 or grpc"),
-        })
-    }
-
-    pub fn is_http(self) -> bool {
-        self != Self::Tcp
-    }
-
-    pub fn is_http2(self) -> bool {
-        matches!(self, Self::Http2 | Self::Grpc)
-    }
 }
 
 impl DiscoveryChain {

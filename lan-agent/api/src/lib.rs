@@ -34,6 +34,7 @@ pub mod limits;
 pub mod mesh_ca;
 pub mod ordered_watch;
 pub mod prepared_query;
+pub mod protocol;
 pub mod re2;
 pub mod rpc;
 mod timestamp;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use api::{
-    discovery_chain::{ChainRequest, Protocol},
+    discovery_chain::ChainRequest,
     gateway_mode::GatewayMode,
     json_record::{FieldError, RecordFields, RecordFormat},
+    protocol::Protocol,
     rpc::mesh::MeshRead,
 };
 use axum::http::Method;

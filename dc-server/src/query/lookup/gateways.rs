@@ -66,7 +66,12 @@ impl RecordSelector<'_> {
             let checks = checks_at(&found).filter(|it| !ignored_checks.contains(&it.value.id));
             checks.map(|check| check.value.status).max().unwrap_or(CheckStatus::Passing)
         };
-        let all = catalog.instances(service);
+        // Gateways only connect over TCP.
+        let is_reachable = |(_, instance): &PlacedInstance<'_>| {
+            let service = &instance.service().value;
+            service.socket_path.is_empty() || service.port != 0
+        };
+        let all = catalog.instances(service).filter(is_reachable);
         let visible = all.filter(|(host, _)| !reads_nodes || self.visibility.shows_host(host));
         visible.filter(|it| self.is_selected(it)).map(status).min()
     }

@@ -98,6 +98,14 @@ fn a_terminating_gateway_stands_for_the_selected_healthy_instances() {
 }
 
 #[test]
+fn a_terminating_gateway_does_not_stand_for_an_instance_on_a_unix_socket() {
+    let on_socket =
+        CatalogService { port: 0, socket_path: "/run/db".into(), ..fixtures::service("db", "db") };
+    let db = fixtures::register(Registration { service: Some(on_socket), ..fixtures::node("a") });
+    assert!(ids(&[db, gateway(json!([])), link("db")], mesh("")).is_empty());
+}
+
+#[test]
 fn only_linked_gateways_are_returned_and_each_one_once() {
     let with = |entry: &str, more| {
         ids(&[db("a", CheckStatus::Passing), gateway(json!([])), link(entry), more], mesh(""))

@@ -1,4 +1,4 @@
-//! The entry `mesh`, and the TLS settings of ingress gateways. Servers validate with the same functions
+//! The entry `mesh`, and the TLS settings of gateways. Servers validate with the same functions
 //! with which proxies read them.
 
 use serde_json::Value;
@@ -136,6 +136,19 @@ impl ListenerTls {
         let policy = TlsPolicy::parse(&settings)?;
         Ok(is_enabled.then_some(Self { policy, files }))
     }
+}
+
+/// Rejects incomplete TLS settings for a service behind a terminating gateway.
+pub fn check_link_tls(service: &Value) -> Result<(), FieldError> {
+    let [ca, certificate, key, sni] = ["CAFile", "CertFile", "KeyFile", "SNI"]
+        .map(|field| service[field].as_str().is_some_and(|it| !it.is_empty()));
+    if certificate != key {
+        return Err(FieldError::new("CertFile and KeyFile must be used together"));
+    }
+    if !ca && (certificate || sni) {
+        return Err(FieldError::new("CertFile and SNI are for TLS, which requires CAFile"));
+    }
+    Ok(())
 }
 
 /// Returns the position of the value of a field; 0 if it is missing.

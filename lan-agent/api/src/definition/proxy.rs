@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::DefinitionError;
 use crate::{
     catalog::{CONNECT_PROXY, CatalogService, ServiceProxy, TERMINATING_GATEWAY},
+    config_entry::effects,
     intention::WILDCARD,
     json_record::{
         FieldType::{
@@ -96,12 +97,9 @@ pub(super) fn read(
 pub(super) fn validate(service: &CatalogService) -> Result<(), DefinitionError> {
     let invalid = |message: &str| Err(DefinitionError::invalid(message));
     let kind = &*service.kind;
-    let extensions = service.proxy.value("/EnvoyExtensions").and_then(Value::as_array);
-    if extensions.into_iter().flatten().any(restricts_access) {
-        return invalid(
-            "Proxy.EnvoyExtensions: extensions are not applied, so one that is Required or \
-             authorizes requests is refused: use intentions",
-        );
+    let extensions = service.proxy.value("/EnvoyExtensions").unwrap_or(&Value::Null);
+    if let Err(error) = effects::check_extensions(extensions) {
+        return invalid(&error.in_field("Proxy").to_string());
     }
     if service.proxy.value("/LinkedServices").is_some() && kind != TERMINATING_GATEWAY {
         return invalid("Proxy.LinkedServices is only valid for a terminating-gateway");
@@ -150,13 +148,6 @@ pub(super) fn validate(service: &CatalogService) -> Result<(), DefinitionError> 
         }
         _ => Ok(()),
     }
-}
-
-fn restricts_access(extension: &Value) -> bool {
-    extension.as_object().into_iter().flatten().any(|(field, value)| {
-        (field.eq_ignore_ascii_case("required") && *value == true)
-            || (field.eq_ignore_ascii_case("name") && *value == "builtin/ext-authz")
-    })
 }
 
 fn validate_upstreams(proxy: &ServiceProxy) -> Result<(), DefinitionError> {

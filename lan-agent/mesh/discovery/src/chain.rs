@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use api::discovery_chain::{
-    ChainRequest, DiscoveryChain, Protocol, Route, Split, compile::compile,
+use api::{
+    discovery_chain::{ChainRequest, DiscoveryChain, Route, Split, compile::compile},
+    protocol::Protocol,
 };
 use serde::Deserialize;
 use topology::Datacenter;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use api::{
     catalog::CONNECT_PROXY,
     config_entry::{GLOBAL, MESH, PROXY_DEFAULTS, SERVICE_DEFAULTS, mesh::MeshSettings},
-    discovery_chain::Protocol,
     gateway_mode::GatewayMode,
     intention::is_same_name,
+    protocol::Protocol,
 };
 use serde_json::{Map, Value};
 use tracing::error;

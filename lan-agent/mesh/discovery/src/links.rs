@@ -2,6 +2,7 @@
 //!
 //! The gateway has one registration. The servers link it to the services of its entry, and expand the wildcard.
 
+use api::config_entry::mesh::check_link_tls;
 use serde_json::Value;
 use tracing::{error, warn};
 
@@ -28,8 +29,14 @@ impl Link {
     /// Follows the services of the gateway with this name. `named` replace those of its entry.
     pub fn watch_all(agent: &AgentApi, gateway: &str, named: &[String]) -> Watched<Vec<Self>> {
         if named.is_empty() {
-            let rows =
-                Read::GatewayServices(gateway.to_owned()).watch(agent, |it| it.json::<Value>());
+            let mut was_filtered = false;
+            let rows = Read::GatewayServices(gateway.to_owned()).watch(agent, move |response| {
+                if response.is_filtered && !was_filtered {
+                    warn!("services of the entry are not linked: the token needs service:write for each one");
+                }
+                was_filtered = response.is_filtered;
+                response.json::<Value>()
+            });
             return rows.map(parse_links);
         }
         let link = |service: &String| Self { service: service.clone(), ..Self::default() };
@@ -43,15 +50,9 @@ fn parse_links(rows: &Value) -> Vec<Link> {
     let links = own.filter_map(|service| {
         let field = |name: &str| text(&service[name]).map(str::to_owned);
         let name = text(&service["Service"]["Name"])?.to_owned();
-        let [ca, certificate, key, sni] =
-            ["CAFile", "CertFile", "KeyFile", "SNI"].map(|it| field(it).is_some());
-        if certificate != key || (!ca && (certificate || sni)) {
-            error!(
-                service = name,
-                "service not linked: TLS needs CAFile, and CertFile needs KeyFile"
-            );
-            return None;
-        }
+        check_link_tls(service)
+            .inspect_err(|error| error!(service = name, %error, "service not linked"))
+            .ok()?;
         Some(Link {
             service: name,
             ca_file: field("CAFile"),

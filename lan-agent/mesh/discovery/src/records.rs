@@ -2,13 +2,14 @@
 
 use std::{
     collections::BTreeMap,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     time::Duration,
 };
 
-use api::{catalog::CONNECT_PROXY, json_record::timeout::NO_TIMEOUT};
+use api::{catalog::CONNECT_PROXY, config_entry::effects, json_record::timeout::NO_TIMEOUT};
 use serde_json::Value;
 use topology::Datacenter;
+use tracing::warn;
 
 use crate::{
     instance::HostPort,
@@ -80,10 +81,14 @@ pub fn represented_service(registration: &Value) -> &str {
 pub fn upstream_addr(upstream: &Value) -> Result<SocketAddr, &'static str> {
     let port = port(&upstream["LocalBindPort"]).ok_or("it has no LocalBindPort")?;
     let ip = match text(&upstream["LocalBindAddress"]) {
-        None | Some("localhost") => Ipv4Addr::LOCALHOST.into(),
-        Some(ip) => ip.parse().map_err(|_| "its LocalBindAddress is no IP address")?,
+        None => Ipv4Addr::LOCALHOST.into(),
+        Some(host) => parse_ip(host).ok_or("its LocalBindAddress is no IP address")?,
     };
     Ok(SocketAddr::new(ip, port))
+}
+
+fn parse_ip(host: &str) -> Option<IpAddr> {
+    if host == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() }
 }
 
 /// Follows a service of the agent. The last registration stays if the service is removed.
@@ -128,10 +133,10 @@ pub fn watch_entry(agent: &AgentApi, kind: &str, name: &str) -> Watched<Value> {
 pub fn registered_addr(registration: &Value) -> Option<SocketAddr> {
     let config = &registration["Proxy"]["Config"];
     let port = port(&config["bind_port"]).or(port(&registration["Port"]))?;
-    let addr = |ip: &Value| Some(SocketAddr::new(text(ip)?.parse().ok()?, port));
-    let registered = || addr(&registration["Address"]).map(own_or_any);
-    let any = (Ipv4Addr::UNSPECIFIED, port).into();
-    Some(addr(&config["bind_address"]).or_else(registered).unwrap_or(any))
+    let bound = text(&config["bind_address"]).and_then(parse_ip).map(|ip| (ip, port).into());
+    let registered =
+        || Some(own_or_any(SocketAddr::new(text(&registration["Address"])?.parse().ok()?, port)));
+    Some(bound.or_else(registered).unwrap_or((Ipv4Addr::UNSPECIFIED, port).into()))
 }
 
 /// Like [`registered_addr`], for a port with mutual TLS. A proxy without an IP address has that of its
@@ -160,6 +165,10 @@ pub fn exposed_paths(registration: &Value) -> BTreeMap<SocketAddr, Vec<ExposedPa
     };
     let mut listeners = BTreeMap::<_, Vec<_>>::new();
     for (addr, path) in list(&proxy["Expose"]["Paths"]).iter().filter_map(read) {
+        if registered_addr(registration) == Some(addr) {
+            warn!(%addr, path.path, "path not exposed: its ListenerPort is the port of the proxy");
+            continue;
+        }
         listeners.entry(addr).or_default().push(path);
     }
     listeners
@@ -207,9 +216,9 @@ pub fn text(value: &Value) -> Option<&str> {
     value.as_str().filter(|text| !text.is_empty())
 }
 
-/// Returns a number that is not 0. Opaque settings may have it as a text.
+/// Returns a number above 0.
 pub fn number(value: &Value) -> Option<u64> {
-    value.as_u64().or_else(|| value.as_str()?.parse().ok()).filter(|number| *number > 0)
+    effects::whole_number(value)?.try_into().ok().filter(|number| *number > 0)
 }
 
 pub fn port(value: &Value) -> Option<u16> {
@@ -232,6 +241,8 @@ mod tests {
         assert_eq!(mesh_addr(&json!({ "Port": 1 })).unwrap().is_ipv6(), has_ipv6);
         let bound = json!({ "Port": 1, "Proxy": { "Config": { "bind_address": "0.0.0.0" } } });
         assert!(mesh_addr(&bound).unwrap().is_ipv4());
+        let local = json!({ "Port": 1, "Proxy": { "Config": { "bind_address": "localhost" } } });
+        assert_eq!(mesh_addr(&local).unwrap().to_string(), "127.0.0.1:1");
     }
 
     #[test]
@@ -243,6 +254,13 @@ mod tests {
         });
         let found = sidecars_of(serde_json::from_value(services).unwrap(), "api");
         assert_eq!(found.unwrap(), ["api-proxy"]);
+    }
+
+    #[test]
+    fn an_exposed_path_does_not_take_the_port_of_the_mesh() {
+        let paths = [1, 2].map(|port| json!({ "ListenerPort": port, "LocalPathPort": 80 }));
+        let registration = json!({ "Port": 1, "Proxy": { "Expose": { "Paths": paths } } });
+        assert_eq!(Vec::from_iter(exposed_paths(&registration).keys().map(SocketAddr::port)), [2]);
     }
 
     #[test]

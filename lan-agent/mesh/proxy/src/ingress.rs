@@ -12,8 +12,8 @@ use std::{
 };
 
 use api::{
-    config_entry::INGRESS_GATEWAY, discovery_chain::Protocol, gateway_mode::GatewayMode,
-    http_route::HeaderChanges,
+    config_entry::INGRESS_GATEWAY, gateway_mode::GatewayMode, http_route::HeaderChanges,
+    intention::WILDCARD, protocol::Protocol,
 };
 use discovery::{
     chain::ChainQuery,
@@ -24,6 +24,7 @@ use discovery::{
 };
 use hyper::{StatusCode, http::uri::Authority};
 use serde_json::Value;
+use tracing::warn;
 
 use crate::{
     chain_upstream::{ChainUpstream, UpstreamPlan},
@@ -74,8 +75,11 @@ pub(crate) async fn run(
     let IngressConfig { service, ports, entry_ip, domain, register_as, gateway_mode } = config;
     let mut ports = if ports.is_empty() {
         watch_entry(&context.agent, INGRESS_GATEWAY, &service).map(move |entry| {
-            let ports = ingress_ports::from_entry(entry).into_iter();
-            ports.map(|(port, served)| ((entry_ip, port).into(), served)).collect()
+            let ports = ingress_ports::from_entry(entry);
+            if ports.values().any(|listener| listener.upstreams.contains_key(WILDCARD)) {
+                warn!("the service * also exposes services outside of the mesh: name the services instead, or use Envoy");
+            }
+            ports.into_iter().map(|(port, served)| ((entry_ip, port).into(), served)).collect()
         })
     } else {
         let plain = |served| IngressListener { served, tls: None, upstreams: BTreeMap::new() };

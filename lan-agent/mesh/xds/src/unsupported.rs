@@ -5,7 +5,7 @@
 
 use api::{
     config_entry::{access_logs::AccessLogs, effects::PROXY_KEYS},
-    discovery_chain::Protocol,
+    protocol::Protocol,
 };
 use discovery::{
     defaults::Defaults,

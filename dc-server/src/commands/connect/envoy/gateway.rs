@@ -117,8 +117,13 @@ impl GatewayFlags {
                 own.filter(|_| !is_explicit).map(|it| ("wan".to_owned(), address_json(it))),
             );
         }
-        let config = json!({ "envoy_gateway_no_default_bind": is_explicit, "envoy_gateway_bind_addresses": listening });
-        definition["Proxy"]["Config"] = config;
+        // A key of the registration replaces that of `proxy-defaults`.
+        if is_explicit {
+            definition["Proxy"]["Config"]["envoy_gateway_no_default_bind"] = true.into();
+        }
+        if !listening.is_empty() {
+            definition["Proxy"]["Config"]["envoy_gateway_bind_addresses"] = listening.into();
+        }
         let checked =
             if lan.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, lan.port()).into() } else { lan };
         definition["Check"] = json!({
@@ -143,4 +148,17 @@ fn socket_addr(flag: &str, text: &str) -> anyhow::Result<SocketAddr> {
 /// Evaluates templates such as `{{ GetInterfaceIP "eth0" }}`.
 fn expand(flag: &str, text: &str) -> anyhow::Result<String> {
     config::expand_address(text).map_err(|reason| anyhow!("-{flag}: {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_registration_without_addresses_leaves_them_to_the_defaults() {
+        let address = Some((Ipv4Addr::LOCALHOST, DEFAULT_PORT).into());
+        let flags =
+            GatewayFlags { kind: TERMINATING_GATEWAY, address, args: ParsedArgs::default() };
+        assert!(flags.definition(None).unwrap()["Proxy"]["Config"].is_null());
+    }
 }

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use api::discovery_chain::Protocol;
+use api::protocol::Protocol;
 use discovery::{
     instance::{Instance, InstanceQuery},
     links::Link,

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use api::{discovery_chain::Protocol, http_route::HttpMatch};
+use api::{http_route::HttpMatch, protocol::Protocol};
 use discovery::records::{milliseconds, number, optional_timeout};
 
 use super::{Builder, allowed_sources, listener, rbac, route, tls};

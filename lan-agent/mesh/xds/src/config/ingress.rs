@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{discovery_chain::Protocol, intention::WILDCARD};
+use api::{intention::WILDCARD, protocol::Protocol};
 use discovery::{
     chain::ChainQuery,
     ingress_ports::{HEAD_TIMEOUT, HostRoutes, IngressListener, IngressPort},

@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use api::{discovery_chain::Protocol, http_route::HttpMatch};
+use api::{http_route::HttpMatch, protocol::Protocol};
 use discovery::{
     chain::ChainQuery,
     records::{

@@ -1,7 +1,7 @@
 //! A terminating gateway: the destination of connections to services that have no proxy. The server name
 //! selects the service and its subset.
 
-use api::discovery_chain::Protocol;
+use api::protocol::Protocol;
 use discovery::{
     chain::ChainQuery,
     instance::Subject,

@@ -3,10 +3,7 @@
 //! Certificates are secrets of their own, which clusters and listeners only name. A renewal changes
 //! neither, so it closes no connection. As in the built-in proxy, trust domains are not compared.
 
-use api::{
-    config_entry::mesh::TlsPolicy,
-    discovery_chain::{Protocol, server_name},
-};
+use api::{config_entry::mesh::TlsPolicy, discovery_chain::server_name, protocol::Protocol};
 use certs::mesh::{
     identity::ServiceIdentity,
     tls::{is_server_name, source_hint},

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use api::{
-    discovery_chain::{Protocol, Split},
+    discovery_chain::Split,
     gateway_mode::GatewayMode,
     http_route::{HttpMatch, RouteDestination},
+    protocol::Protocol,
 };
 use discovery::{
     chain::{ChainQuery, subset_names},

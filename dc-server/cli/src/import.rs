@@ -15,7 +15,6 @@ mod decision;
 mod follow;
 mod intentions;
 mod key_tree;
-mod letter_case;
 mod locks;
 mod plan;
 mod preflight;

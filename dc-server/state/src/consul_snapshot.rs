@@ -16,6 +16,7 @@
 //! which is then restored like any other.
 
 pub mod intentions;
+pub mod letter_case;
 
 mod archive;
 mod config_entries;

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use super::{
     authors, intentions,
     key_tree::KeyTree,
-    record::{Record, RecordKind, Unsupported},
+    record::{self, Record, RecordKind, Unsupported},
 };
 use crate::response::text;
 
@@ -61,16 +61,32 @@ pub(super) struct Inventory {
     /// By ID.
     pub(super) records: Arc<BTreeMap<String, Record>>,
     pub(super) unsupported: Vec<Unsupported>,
+    /// The unsupported records, by ID. Causeway may have such records from a snapshot of Consul.
+    unparsed: BTreeMap<String, Record>,
+    /// The nodes whose services cannot be read, in lower case.
+    pub(super) unreadable_nodes: BTreeSet<String>,
 }
 
 impl Inventory {
-    /// Adds the result of [`Record::parse`].
-    pub(super) fn add(&mut self, parsed: Result<Option<Record>, Unsupported>) {
-        match parsed {
+    /// Adds a record from an answer of the API.
+    pub(super) fn add(&mut self, kind: RecordKind, json: &Value, now_ms: u64) {
+        match Record::parse(kind, json, now_ms) {
             Ok(record) => {
                 Arc::make_mut(&mut self.records).extend(record.map(|it| (it.id.clone(), it)));
             }
-            Err(unsupported) => self.unsupported.push(unsupported),
+            Err(unsupported) => {
+                self.unsupported.push(unsupported);
+                self.unparsed.extend(record::unparsed(kind, json).map(|it| (it.id.clone(), it)));
+            }
+        }
+    }
+
+    /// Includes the unsupported records in the comparison that Consul has deleted or corrected since.
+    pub(super) fn add_outdated(&mut self, consul: &Self) {
+        for (id, record) in std::mem::take(&mut self.unparsed) {
+            if !consul.unparsed.contains_key(&id) {
+                Arc::make_mut(&mut self.records).insert(id, record);
+            }
         }
     }
 
@@ -148,13 +164,18 @@ impl Cluster {
         if kind == RecordKind::Intention {
             return intentions::read(self).await;
         }
-        for json in self.list(kind).await? {
-            inventory.add(Record::parse(kind, &json, now_ms));
+        for json in self.list(kind, &mut inventory).await? {
+            inventory.add(kind, &json, now_ms);
         }
         Ok(inventory)
     }
 
-    async fn list(&mut self, kind: RecordKind) -> anyhow::Result<Vec<Value>> {
+    /// Notes in `inventory` what cannot be listed.
+    async fn list(
+        &mut self,
+        kind: RecordKind,
+        inventory: &mut Inventory,
+    ) -> anyhow::Result<Vec<Value>> {
         let (list, path, id) = match kind {
             RecordKind::Policy => ("/v1/acl/policies", "/v1/acl/policy/", "ID"),
             RecordKind::Token => ("/v1/acl/tokens", "/v1/acl/token/", "AccessorID"),
@@ -164,7 +185,7 @@ impl Cluster {
             RecordKind::Query => return self.items("/v1/query").await,
             RecordKind::Key => return self.items("/v1/kv/?recurse").await,
             RecordKind::Intention => return self.items(intentions::LIST).await,
-            RecordKind::Catalog => return self.catalog().await,
+            RecordKind::Catalog => return self.catalog(inventory).await,
             RecordKind::ConfigEntry => {
                 let mut entries = Vec::new();
                 for kind in ENTRY_KINDS {
@@ -240,7 +261,7 @@ impl Cluster {
     }
 
     /// Lists the nodes with their services and checks, as operations that write them.
-    async fn catalog(&mut self) -> anyhow::Result<Vec<Value>> {
+    async fn catalog(&mut self, inventory: &mut Inventory) -> anyhow::Result<Vec<Value>> {
         let checks = self.items("/v1/health/state/any?no-failover").await?;
         let nodes = self.items("/v1/catalog/nodes").await?;
         let names: BTreeSet<&str> = nodes.iter().map(|node| text(node, "Node")).collect();
@@ -248,7 +269,15 @@ impl Cluster {
         let mut operations: Vec<Value> =
             nodes.iter().map(|node| json!({ "Node": { "Verb": "set", "Node": node } })).collect();
         for (node, response) in names.iter().zip(self.get_all(paths).await?) {
-            let found: Value = response.json().with_context(|| format!("{}: {node}", self.name))?;
+            // Consul redirects paths with `//` or `/.`, and rejects those with control characters.
+            if response.status.is_redirection() || response.status == StatusCode::BAD_REQUEST {
+                let reason = "its name cannot be part of a URL: rename it in Consul".to_owned();
+                inventory.unsupported.push(Unsupported { name: format!("node {node}"), reason });
+                inventory.unreadable_nodes.insert(node.to_lowercase());
+                continue;
+            }
+            let found: Value =
+                response.json().with_context(|| format!("{}: {node:?}", self.name))?;
             let services = found["Services"].as_object().into_iter().flat_map(|all| all.values());
             operations.extend(services.map(
                 |service| json!({ "Service": { "Verb": "set", "Node": node, "Service": service } }),
@@ -274,4 +303,26 @@ async fn get(
         .collect();
     let request = ApiRequest { method: Method::GET, path, query: &query, body: Bytes::new() };
     connection.send(request, RESPONSE_TIMEOUT).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn routers(names: &[&str]) -> Inventory {
+        let mut inventory = Inventory::default();
+        for name in names {
+            let invalid = json!({ "Match": { "HTTP": { "PathRegex": "(" } } });
+            let router = json!({ "Kind": SERVICE_ROUTER, "Name": name, "Routes": [invalid] });
+            inventory.add(RecordKind::ConfigEntry, &router, 0);
+        }
+        inventory
+    }
+
+    #[test]
+    fn an_unsupported_record_is_compared_once_consul_no_longer_has_it() {
+        let mut causeway = routers(&["deleted", "kept"]);
+        causeway.add_outdated(&routers(&["kept"]));
+        assert_eq!(Vec::from_iter(causeway.records.keys()), ["service-router/deleted"]);
+    }
 }

@@ -12,7 +12,7 @@ use state::consul_snapshot::intentions;
 
 use super::{
     cluster::{Cluster, Inventory},
-    record::{Record, RecordKind, Unsupported},
+    record::{RecordKind, Unsupported},
 };
 
 /// All versions of Consul have this list. Its index changes with every intention.
@@ -37,7 +37,7 @@ pub(super) async fn read(cluster: &mut Cluster) -> anyhow::Result<Inventory> {
     }
     let mut inventory = Inventory::default();
     for entry in entries.into_iter().filter_map(|entry| intentions::restrict(entry, &mut notes)) {
-        inventory.add(Record::parse(RecordKind::Intention, &entry.into(), 0));
+        inventory.add(RecordKind::Intention, &entry.into(), 0);
     }
     let notes = notes.into_iter().map(|it| Unsupported { name: it.name, reason: it.reason.into() });
     inventory.unsupported.extend(notes);

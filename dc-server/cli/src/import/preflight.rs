@@ -130,7 +130,8 @@ impl Preflight {
     }
 }
 
-/// Lists the entries of kinds that an import cannot copy, unless Causeway has them from a snapshot of Consul.
+/// Lists the entries of kinds that an import cannot copy, unless both clusters have them: Causeway gets them from
+/// a snapshot of Consul.
 pub(super) async fn unused_entries(
     consul: &mut Cluster,
     causeway: &mut Cluster,
@@ -140,11 +141,16 @@ pub(super) async fn unused_entries(
         let path = format!("/v1/config/{kind}");
         let entries = optional_items(consul, &path).await?;
         let stored = optional_items(causeway, &path).await?;
-        for name in entries.iter().map(|entry| text(entry, "Name")) {
-            if !stored.iter().any(|entry| text(entry, "Name") == name) {
-                let reason = "Causeway does not use this kind".to_owned();
-                found.push(Unsupported { name: format!("{kind}/{name}"), reason });
-            }
+        for (own, other, reason) in [
+            (&entries, &stored, "Causeway does not use this kind"),
+            (&stored, &entries, "deleted in Consul: delete it with `causeway config delete`"),
+        ] {
+            let is_missing = |name: &&str| other.iter().all(|entry| text(entry, "Name") != *name);
+            let missing = own.iter().map(|entry| text(entry, "Name")).filter(is_missing);
+            found.extend(missing.map(|name| Unsupported {
+                name: format!("{kind}/{name}"),
+                reason: reason.to_owned(),
+            }));
         }
     }
     Ok(found)

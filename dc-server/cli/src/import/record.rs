@@ -254,6 +254,23 @@ impl Record {
     }
 }
 
+/// Returns a record that [`Record::parse`] rejects, as it is. `None` if it has no ID.
+pub(super) fn unparsed(kind: RecordKind, json: &Value) -> Option<Record> {
+    let id = match kind {
+        RecordKind::Policy | RecordKind::Role | RecordKind::BindingRule | RecordKind::Query => {
+            text(json, "ID").to_owned()
+        }
+        RecordKind::AuthMethod => text(json, "Name").to_owned(),
+        RecordKind::Token => text(json, "AccessorID").to_owned(),
+        RecordKind::ConfigEntry | RecordKind::Intention => {
+            format!("{}/{}", text(json, "Kind"), text(json, "Name"))
+        }
+        RecordKind::Catalog => catalog_names(json)?.0,
+        RecordKind::Key => text(json, "Key").to_owned(),
+    };
+    (!id.is_empty()).then(|| Record::new(&id, "", json.clone()))
+}
+
 /// Parses a record of access control. Links contain only the ID.
 fn acl(json: &Value, schema: ObjectSchema, id: &str, name: &str) -> Result<Record, String> {
     let mut content =
@@ -321,8 +338,8 @@ fn query(json: &Value) -> Result<Record, String> {
     Ok(Record::new(text(json, "ID"), text(json, "Name"), content))
 }
 
-/// Parses the operation of a transaction that writes a node, service or check.
-fn catalog(operation: &Value) -> Result<Record, String> {
+/// Returns the ID and the name of the record that an operation writes.
+fn catalog_names(operation: &Value) -> Option<(String, String)> {
     // A service is written after its node, and a check after its service.
     let (order, name) = match operation.as_object().and_then(|fields| fields.iter().next()) {
         Some((field, it)) if field == "Node" => ("0 node", text(&it["Node"], "Node").to_owned()),
@@ -332,8 +349,14 @@ fn catalog(operation: &Value) -> Result<Record, String> {
         Some((_, it)) => {
             ("2 check", format!("{}/{}", text(&it["Check"], "Node"), text(&it["Check"], "CheckID")))
         }
-        None => return Err("it has no type".to_owned()),
+        None => return None,
     };
+    Some((format!("{order} {name}").to_lowercase(), format!("{} {name}", &order[2..])))
+}
+
+/// Parses the operation of a transaction that writes a node, service or check.
+fn catalog(operation: &Value) -> Result<Record, String> {
+    let (id, name) = catalog_names(operation).ok_or("it has no type")?;
     // Names in the catalog ignore case, and a check keeps the one that its node once had.
     let mut compared = operation.clone();
     for pointer in ["/Service/Node", "/Check/Check/Node"] {
@@ -343,7 +366,6 @@ fn catalog(operation: &Value) -> Result<Record, String> {
     }
     let parsed = definition::operation(&compared).map_err(|error| error.message())?;
     let normalized = parsed.map(|operation| json!(operation.record));
-    let (id, name) = (format!("{order} {name}").to_lowercase(), format!("{} {name}", &order[2..]));
     let record = Record::new(&id, &name, normalized.unwrap_or_default());
     Ok(Record { content: RecordContent::Json(operation.clone()), ..record })
 }

@@ -4,12 +4,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use anyhow::ensure;
 use api::rpc::import::ImportRequest;
+use state::consul_snapshot::letter_case::capitalized_names;
 
 use super::{
     authors::Authors,
     cluster::{Cluster, Inventory},
     decision::{ConflictPolicy, Difference},
-    letter_case,
     locks::{Locks, SessionChanges},
     now_ms,
     plan::Plan,
@@ -153,10 +153,7 @@ impl Transfer {
             locks: locks.iter().map(|key| key.name().to_owned()).collect(),
             kept,
             unsupported: consul.unsupported,
-            widened: source
-                .values()
-                .filter_map(|record| letter_case::check(kind, record))
-                .collect(),
+            widened: source.values().filter_map(widened).collect(),
             ..KindReport::default()
         };
         if changes.iter().any(|change| change.verb == ChangeVerb::Delete) {
@@ -204,6 +201,7 @@ impl Transfer {
         let now_ms = now_ms();
         let (mut consul, mut causeway) =
             tokio::try_join!(self.consul.read(kind, now_ms), self.causeway.read(kind, now_ms))?;
+        causeway.add_outdated(&consul);
         if !self.preflight.is_primary {
             consul.remove(|record| record.is_global(kind));
             causeway.remove(|record| record.is_global(kind));
@@ -222,6 +220,10 @@ impl Transfer {
                 let reason = "register it at the agent of Causeway on this machine";
                 leave_out = named(consul.remove(is_own).iter().filter(is_missing), reason);
                 causeway.remove(is_own);
+                let unreadable = &consul.unreadable_nodes | &causeway.unreadable_nodes;
+                for side in [&mut consul, &mut causeway] {
+                    side.remove(|record| unreadable.contains(&record.node().to_lowercase()));
+                }
             }
             RecordKind::Key => {
                 // Consul lists every invalid byte as this character.
@@ -234,6 +236,11 @@ impl Transfer {
         consul.unsupported.extend(leave_out);
         Ok((consul, causeway))
     }
+}
+
+fn widened(record: &Record) -> Option<Unsupported> {
+    let reason = format!("applies to {} in any letter case", capitalized_names(record.json())?);
+    Some(Unsupported { name: record.name().to_owned(), reason })
 }
 
 fn named<'a>(records: impl Iterator<Item = &'a Record>, reason: &str) -> Vec<Unsupported> {

@@ -6,11 +6,17 @@
 //! The records that Consul replicates get an index above all that it had before the migration. Its other
 //! datacenters wait for a higher one, and would miss the restore.
 
-use std::io::{self, Write};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Write},
+};
 
 use api::{
     catalog::{CONSUL_SERVICE, CheckView, SERF_HEALTH, Text, to_json},
-    config_entry::{SERVICE_INTENTIONS, schema_of},
+    config_entry::{
+        SERVICE_INTENTIONS, SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER, schema_of,
+    },
+    discovery_chain::{ChainRequest, DiscoveryChain, compile::compile},
     json_record::FieldType,
     rpc::{acl::AclKind, snapshot::ConversionReport},
 };
@@ -21,6 +27,7 @@ use topology::Datacenter;
 use super::{
     archive::{self, ArchiveMeta},
     config_entries, intentions, later_fields,
+    letter_case::capitalized_names,
     record::RecordKind,
     value::{self, encode_bytes},
 };
@@ -116,7 +123,63 @@ impl ExportSource {
         if self.state.mesh_ca().get().is_some() {
             report.add_skipped(RecordKind::CA_ROOT, "Consul creates its own certificate authority");
         }
+        self.report_letter_case(&mut report);
+        self.report_invalid_chains(&mut report);
         report
+    }
+
+    fn report_letter_case(&self, report: &mut ConversionReport) {
+        let policies =
+            self.state.acl.all(AclKind::Policy).map(|it| ("policy", it.definition.body().clone()));
+        let entries = self.state.config_entries.of_kind(SERVICE_INTENTIONS);
+        let intentions = entries.map(|it| ("intentions to", it.definition.body.clone()));
+        for (kind, body) in policies.chain(intentions) {
+            let record: Value = serde_json::from_str(&body).unwrap_or_default();
+            if let Some(names) = capitalized_names(&record) {
+                let name = record["Name"].as_str().unwrap_or_default();
+                let reason = format!("{kind} {name}: Consul only matches the spelling {names}");
+                report.add_skipped("letter-case", &reason);
+            }
+        }
+        let has_rules = self.state.config_entries.of_kind(SERVICE_INTENTIONS).next().is_some()
+            || self.state.acl.all(AclKind::Token).next().is_some();
+        let mut names = BTreeSet::new();
+        for host in self.state.catalog.hosts().filter(|_| has_rules) {
+            names.insert(("node", &host.node().value.name));
+            names.extend(host.instances().map(|it| ("service", &it.service().value.name)));
+        }
+        for (kind, name) in names.into_iter().filter(|it| it.1.chars().any(char::is_uppercase)) {
+            let reason = format!("{kind} {name}: Consul only applies rules with this spelling");
+            report.add_skipped("letter-case", &reason);
+        }
+    }
+
+    /// Causeway ignores a rule that cannot apply, and permits targets with other protocols. In Consul, the whole
+    /// discovery chain fails then.
+    fn report_invalid_chains(&self, report: &mut ConversionReport) {
+        let entries = &self.state.config_entries;
+        let chain = |service: &Text| {
+            let request = ChainRequest { service: service.clone(), ..ChainRequest::default() };
+            compile(entries, &request, &self.datacenter, "")
+        };
+        let kinds = [SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER];
+        let routed = kinds.into_iter().flat_map(|kind| entries.of_kind(kind));
+        let services = BTreeSet::from_iter(routed.map(|it| it.definition.name.clone()));
+        let mut protocols = BTreeMap::new();
+        for service in services {
+            let DiscoveryChain { protocol, targets, mut problems, .. } = chain(&service);
+            for target in BTreeSet::from_iter(targets.into_values().map(|it| it.service)) {
+                if *protocols.entry(target.clone()).or_insert_with(|| chain(&target).protocol)
+                    != protocol
+                {
+                    problems.push(format!("Consul requires the same protocol for {target}"));
+                }
+            }
+            for problem in problems {
+                let reason = format!("{service}: correct them before the restore: {problem}");
+                report.add_skipped("routes", &reason);
+            }
+        }
     }
 }
 

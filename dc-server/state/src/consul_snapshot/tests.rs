@@ -452,3 +452,20 @@ fn an_export_names_the_fields_and_lock_delays_that_consul_drops() {
         expected
     );
 }
+
+#[test]
+fn an_export_names_the_rules_that_mean_something_else_in_consul() {
+    let sources = json!([{ "Name": "Web", "Action": "deny" }]);
+    let intentions = json!({ "Kind": "service-intentions", "Name": "db", "Sources": sources });
+    let splitter =
+        json!({ "Kind": "service-splitter", "Name": "db", "Splits": [{ "Weight": 100 }] });
+    let http = json!({ "Kind": "service-defaults", "Name": "web", "Protocol": "http" });
+    let failover = json!({ "Kind": "service-resolver", "Name": "web", "Failover": { "*": { "Service": "old" } } });
+    let entries = [intentions, splitter, http, failover];
+    let state = entries.iter().fold(Records::new(), Records::with_entry).import().state;
+    let datacenter = topology::Datacenter::new("dc1").unwrap();
+    let notes = Vec::from_iter(ExportSource { state, datacenter, term: 3 }.report().notes);
+    assert_eq!(notes[0], "letter-case: intentions to db: Consul only matches the spelling Web");
+    assert!(notes[1].starts_with("routes: db: ") && notes[1].contains("tcp"), "{notes:?}");
+    assert!(notes[2].ends_with("Consul requires the same protocol for old"), "{notes:?}");
+}

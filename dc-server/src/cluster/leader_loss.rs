@@ -99,7 +99,9 @@ fn reason(
                 "this server is no voter, and no leader contacts it: it was removed, or UDP port {port} is closed"
             )
         }
-        (all, _) => format!("the {all} servers have not elected a leader: check UDP port {port}"),
+        (all, _) => format!(
+            "the {all} servers have not elected a leader: check for slow disks, and check UDP port {port}"
+        ),
     }
 }
 
@@ -135,7 +137,7 @@ mod tests {
             reason(1, &voters, &members, Some(3), 7300)
         };
         assert!(found(Failed, Failed).ends_with("2 of 3 servers have failed: start s2, s3"));
-        assert!(found(Alive, Failed).ends_with("have not elected a leader: check UDP port 7300"));
+        assert!(found(Alive, Failed).ends_with("check for slow disks, and check UDP port 7300"));
         let waiting = reason(1, &BTreeMap::new(), &[server(1, Alive)], Some(3), 7300);
         assert!(waiting.starts_with("1 of 3 servers (bootstrap_expect)"), "{waiting}");
         let removed = reason(4, &voters, &[1, 2, 3].map(|id| server(id, Alive)), None, 7300);

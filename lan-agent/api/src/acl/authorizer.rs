@@ -14,6 +14,9 @@ use crate::{
     error::RpcError,
 };
 
+/// Begins a denial that says nothing about the token. It has the status of all denials, so proxies look for this text.
+pub const UNCHECKED_TOKEN: &str = "Permission denied: no server can check this token";
+
 /// The combined rules of a token's policies and the default policy.
 #[derive(Debug, Clone)]
 pub struct Authorizer {
@@ -109,7 +112,7 @@ impl Authorizer {
         let accessor = &self.token.accessor;
         if let Some(reason) = &self.unchecked {
             return RpcError::Denied(format!(
-                "Permission denied: no server can check this token: {reason}. The token in acl.tokens.agent_recovery works without servers"
+                "{UNCHECKED_TOKEN}: {reason}. The token in acl.tokens.agent_recovery works without servers"
             ));
         }
         RpcError::Denied(match self.token.is_anonymous() {

@@ -97,7 +97,8 @@ impl Read {
         loop {
             let start = Instant::now();
             // After an error, the query starts anew: a restarted agent has other indexes.
-            let response = agent.read(&self, cursor.filter(|_| errors == 0)).await;
+            let response =
+                agent.read(&self, cursor.filter(|_| errors == 0)).await.and_then(Reply::checked);
             match response.and_then(|response| Ok((response.version, parse(response)?))) {
                 Ok((next, value)) => {
                     if logged.take().is_some() {
@@ -122,6 +123,49 @@ impl Read {
                     sleep(RETRY_DELAY.saturating_mul(errors).min(POLL_INTERVAL)).await;
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::acl::{DefaultPolicy, UNCHECKED_TOKEN};
+    use futures::future::BoxFuture;
+
+    use super::*;
+    use crate::{intentions::Rules, source::Refusal};
+
+    /// Answers with an empty list, or with this denial.
+    #[derive(Clone, Default)]
+    struct DenyingAgent(Arc<Mutex<Option<String>>>);
+
+    impl Source for DenyingAgent {
+        fn another(&self) -> Box<dyn Source> {
+            Box::new(self.clone())
+        }
+
+        fn read<'a>(
+            &'a mut self,
+            _: &'a Read,
+            _: Option<u64>,
+        ) -> BoxFuture<'a, anyhow::Result<Reply>> {
+            let body = self.0.lock().clone().map_or(Ok("[]".into()), |it| Err(Refusal::Denied(it)));
+            let default_intention = DefaultPolicy::Allow;
+            Box::pin(async move {
+                Ok(Reply { body, version: None, is_filtered: false, default_intention })
+            })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_token_that_cannot_be_checked_is_not_a_rejected_one() {
+        let agent = DenyingAgent::default();
+        let rules = Rules::watch(&AgentApi::new(agent.clone()), "db");
+        assert!(rules.get().await.allows("web"));
+        for (denial, is_allowed) in [(UNCHECKED_TOKEN, true), ("ACL not found", false)] {
+            *agent.0.lock() = Some(format!("Unexpected response code: 403 ({denial})"));
+            tokio::time::sleep(3 * POLL_INTERVAL).await;
+            assert_eq!(rules.get().await.allows("web"), is_allowed, "{denial}");
         }
     }
 }

@@ -4,7 +4,11 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use api::{acl::DefaultPolicy, discovery_chain::ChainRequest, gateway_mode::GatewayMode};
+use api::{
+    acl::{DefaultPolicy, UNCHECKED_TOKEN},
+    discovery_chain::ChainRequest,
+    gateway_mode::GatewayMode,
+};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::de::DeserializeOwned;
@@ -92,6 +96,16 @@ pub enum Refusal {
 }
 
 impl Reply {
+    /// Fails if the agent could not check the token, as after a restart without servers. That is an outage, and no refusal.
+    pub(crate) fn checked(self) -> anyhow::Result<Self> {
+        match &self.body {
+            Err(Refusal::Denied(reason)) if reason.contains(UNCHECKED_TOKEN) => {
+                anyhow::bail!("{reason}")
+            }
+            _ => Ok(self),
+        }
+    }
+
     pub fn json<T: DeserializeOwned>(self) -> anyhow::Result<T> {
         serde_json::from_slice(&self.body?).context("unexpected response from the agent")
     }

@@ -30,6 +30,7 @@ mod check_table;
 mod exposed;
 mod rejected;
 mod reload;
+mod replacement;
 mod service_watch;
 mod spellings;
 
@@ -58,7 +59,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 use topology::NodeName;
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::tokens::TokenValues;
 pub use exposed::EXPOSE_PORTS;
@@ -229,8 +230,8 @@ impl LocalServices {
             );
         }
         let stored = StoredService { service, is_sidecar, token };
-        self.replace_saved(&SERVICES, &id, source)?;
-        checks.iter().try_for_each(|check| self.replace_saved(&CHECKS, &check.id, source))?;
+        self.make_room_for_service(&id, source)?;
+        checks.iter().try_for_each(|check| self.make_room_for_check(&check.id, source))?;
         let orphaned = self.add_service(stored.clone(), source);
         for OrphanedCheck { definition, source } in orphaned {
             self.start_check(definition, source)?;
@@ -266,7 +267,7 @@ impl LocalServices {
         source: DefinitionSource,
     ) -> Result<(), LocalError> {
         self.with(|state| state.service_of_check(&check.service_id).map(drop))?;
-        self.replace_saved(&CHECKS, &check.id, source)?;
+        self.make_room_for_check(&check.id, source)?;
         self.start_check(check.clone(), source)?;
         self.notify_changed();
         self.save(&CHECKS, &check.id, &check, source)
@@ -286,29 +287,6 @@ impl LocalServices {
             }
             Some(_) | None => Ok(()),
         }
-    }
-
-    /// Removes the saved registration from the API that one from a file replaces.
-    fn replace_saved<T>(
-        &self,
-        kind: &RecordKind<T>,
-        id: &Text,
-        source: DefinitionSource,
-    ) -> Result<(), LocalError> {
-        let Some(store) = &self.0.store else { return Ok(()) };
-        if source == DefinitionSource::Api {
-            return Ok(());
-        }
-        // Saved registrations that are not in use, for example of later versions, are kept.
-        let is_in_use = |state: &mut NodeState| {
-            let service = state.service(id);
-            service.is_some_and(|it| it.source == DefinitionSource::Api) || state.is_api_check(id)
-        };
-        if self.with(is_in_use) && store.contains(kind, id) {
-            info!(%id, "the configuration replaces a registration through the API");
-            store.remove(kind, id)?;
-        }
-        Ok(())
     }
 
     fn start_check(

@@ -40,7 +40,7 @@ impl LocalServices {
             self.register_one(service, DefinitionSource::File, false)?;
         }
         for check in checks.into_iter().filter(|check| !self.is_unchanged(check)) {
-            self.replace_saved(&CHECKS, &check.id, DefinitionSource::File)?;
+            self.make_room_for_check(&check.id, DefinitionSource::File)?;
             self.start_or_orphan(check, DefinitionSource::File)?;
         }
         self.notify_changed();

@@ -18,7 +18,7 @@ use std::{
 
 use api::{
     acl::Secret,
-    catalog::{CatalogNode, CatalogService, CheckStatus, HealthCheck, StrMap, Text},
+    catalog::{CatalogNode, CatalogService, CheckStatus, HealthCheck, StrMap, Text, fold},
     definition::{CheckDefinition, Probe, ServiceDefinition, sidecar_id},
 };
 use imbl::OrdMap;
@@ -258,7 +258,7 @@ impl NodeState {
     ) -> Vec<OrphanedCheck> {
         self.definitions_version += 1;
         self.exposed.add_service(&service);
-        self.removed_services.remove(&service.id);
+        cancel_removal(&mut self.removed_services, &service.id);
         let known = self.services.get(&service.id);
         let defined_tags = service.tags.clone();
         // Registering the same tags again keeps the tags that were replaced in the catalog.
@@ -383,7 +383,7 @@ impl NodeState {
             expires_at: expires,
             definition,
         };
-        self.removed_checks.remove(&entry.check.id);
+        cancel_removal(&mut self.removed_checks, &entry.check.id);
         self.orphaned.remove(&entry.check.id);
         self.rejected.forget(&ChangeSubject::Check(entry.check.id.clone()));
         self.changed.insert(entry.check.service_id.clone());
@@ -530,4 +530,10 @@ impl LocalCheck {
         }
         true
     }
+}
+
+/// The removal of another spelling would remove the new record from the catalog, too.
+fn cancel_removal(removed: &mut BTreeSet<Text>, id: &Text) {
+    let folded = fold(id);
+    removed.retain(|other| fold(other) != folded);
 }

@@ -75,7 +75,8 @@ pub fn compare(state: &mut NodeState, known: Option<&NodeServices>, checks: &[He
             state.unsynced_services.insert(id.clone());
         }
     }
-    let is_unknown = |id: &&Text| ***id != *CONSUL_SERVICE && !state.services.contains_key(*id);
+    let is_unknown =
+        |id: &&Text| ***id != *CONSUL_SERVICE && state.service_ignoring_case(id).is_none();
     state.removed_services = services.into_keys().filter(is_unknown).cloned().collect();
     compare_checks(state, checks);
 }
@@ -91,7 +92,7 @@ fn compare_checks(state: &mut NodeState, known: &[HealthCheck]) {
     }
     let is_unknown = |check: &&HealthCheck| {
         *check.id != *SERF_HEALTH
-            && state.checks.get(&check.id).is_none()
+            && state.check_ignoring_case(&check.id).is_none()
             && !state.removed_services.contains(&check.service_id)
     };
     state.removed_checks = known.into_values().filter(is_unknown).map(|it| it.id.clone()).collect();

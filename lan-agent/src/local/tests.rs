@@ -79,6 +79,21 @@ async fn checks_run_while_their_service_is_registered() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_id_replaces_its_other_spelling_without_removing_the_record() {
+    let (local, running_checks) = local(None);
+    for (id, check) in [("WEB", "old"), ("web", "new")] {
+        let checks = json!([{ "TTL": "5s" }, { "CheckID": check, "TTL": "5s" }]);
+        let service = definition::service(&json!({ "Name": id, "Checks": checks })).unwrap();
+        local.register(service, DefinitionSource::Api, false).unwrap();
+    }
+    assert_eq!(running(&running_checks), ["new".into(), "service:web:1".into()] as [Text; 2]);
+    local.read(|state| {
+        assert!(state.service("WEB").is_none() && state.removed_services.is_empty());
+        assert_eq!(state.removed_checks, ["old".into()].into());
+    });
+}
+
+#[tokio::test(start_paused = true)]
 async fn missing_ttl_report_is_critical_until_the_next() {
     let (local, _) = local(None);
     let id = Text::from("service:web");

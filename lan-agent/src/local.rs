@@ -230,7 +230,7 @@ impl LocalServices {
             );
         }
         let stored = StoredService { service, is_sidecar, token };
-        self.make_room_for_service(&id, source)?;
+        self.make_room_for_service(&stored.service, source)?;
         checks.iter().try_for_each(|check| self.make_room_for_check(&check.id, source))?;
         let orphaned = self.add_service(stored.clone(), source);
         for OrphanedCheck { definition, source } in orphaned {

@@ -213,9 +213,11 @@ async fn sync_changes(
         state.rejected.defer(&mut changes, now);
         changes
     });
-    for stage in [SyncStage::First, SyncStage::AfterNode, SyncStage::AfterService] {
+    for stage in
+        [SyncStage::Removal, SyncStage::First, SyncStage::AfterNode, SyncStage::AfterService]
+    {
         let of_stage = changes.extract_if(.., |change| change.stage == stage).collect();
-        if let Err(error) = send(local, agent, of_stage).await {
+        if let Err(error) = send(local, agent, schedule, of_stage).await {
             return SyncOutcome::Failed(error);
         }
     }
@@ -226,6 +228,7 @@ async fn sync_changes(
 async fn send(
     local: &LocalServices,
     agent: &Agent,
+    schedule: &mut SyncSchedule,
     changes: Vec<CatalogChange>,
 ) -> Result<(), RpcError> {
     let outcomes: Vec<(CatalogChange, Result<Answer, RpcError>)> = stream::iter(changes)
@@ -251,6 +254,8 @@ async fn send(
                 if local.with(|state| state.rejected.record(&change, &reason, now)) {
                     let record = &change.subject;
                     warn!(%record, reason, "catalog not updated; retrying until it is permitted");
+                    // The catalog may have a record of another service with this ID.
+                    schedule.full_sync_at = now;
                 }
             }
             Err(error) => failure = Err(error),

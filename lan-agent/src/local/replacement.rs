@@ -1,7 +1,7 @@
 //! Removes what a new registration replaces: a saved one that a file overrides, and one whose ID only differs in letter
 //! case. The catalog has one record for both spellings, so they would overwrite and remove each other there.
 
-use api::catalog::Text;
+use api::catalog::{CatalogService, Text};
 use tracing::{info, warn};
 
 use super::{
@@ -13,12 +13,18 @@ use super::{
 impl LocalServices {
     pub(super) fn make_room_for_service(
         &self,
-        id: &Text,
+        CatalogService { id, name, .. }: &CatalogService,
         source: DefinitionSource,
     ) -> Result<(), LocalError> {
-        let known = self.read(|state| Some(state.service_ignoring_case(id)?.service.id.clone()));
-        if let Some(replaced) = known.filter(|known| known != id) {
-            warn!(service = %id, %replaced, "service replaced: IDs must differ in more than their letter case");
+        let replaced = self.read(|state| {
+            let known = state.service_ignoring_case(id)?;
+            let overrides =
+                source == DefinitionSource::File && known.source == DefinitionSource::Api;
+            let is_other = known.service.id != *id || overrides && known.service.name != *name;
+            is_other.then(|| known.service.id.clone())
+        });
+        if let Some(replaced) = replaced {
+            warn!(service = %id, %replaced, "service replaced with its checks: IDs must differ in more than their letter case");
             // The catalog does not remove them with the service, because its record stays.
             let checks: Vec<Text> = self.read(|state| {
                 state.checks.of_service(&replaced).map(|it| it.check.id.clone()).collect()

@@ -533,7 +533,7 @@ impl LocalCheck {
 }
 
 /// The removal of another spelling would remove the new record from the catalog, too.
-fn cancel_removal(removed: &mut BTreeSet<Text>, id: &Text) {
+pub(super) fn cancel_removal(removed: &mut BTreeSet<Text>, id: &Text) {
     let folded = fold(id);
     removed.retain(|other| fold(other) != folded);
 }

@@ -7,7 +7,8 @@
 //! Each service and check is registered with the token that a client gave for it. Such a token may
 //! not permit to update the node, which is then registered first, with the token of the agent.
 //! If the servers reject that token later, the agent reports the results of the checks with its own.
-//! Otherwise a failed instance would stay in lookups.
+//! Otherwise a failed instance would stay in lookups. Nor may such a token replace the record of another
+//! service that has the same ID, so the agent removes that record.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,20 +19,22 @@ use api::{
     acl::Secret,
     catalog::{
         CONSUL_SERVICE, CatalogNode, CatalogService, Deregistration, DeregistrationTarget,
-        HealthCheck, NodeServices, Registration, SERF_HEALTH, Text,
+        HealthCheck, NodeServices, Registration, SERF_HEALTH, Text, fold,
     },
     rpc::Operation,
 };
 
 use super::{
     rejected::ChangeSubject,
-    state::{DefinitionSource, LocalService, NodeState},
+    state::{DefinitionSource, LocalService, NodeState, cancel_removal},
 };
 use crate::tokens::TokenValues;
 
 /// When a change is sent. Changes of one stage are independent of each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SyncStage {
+    /// A registration may need the ID of the removed record.
+    Removal,
     First,
     /// The change cannot contain the node, because its token may not permit that.
     AfterNode,
@@ -75,9 +78,13 @@ pub fn compare(state: &mut NodeState, known: Option<&NodeServices>, checks: &[He
             state.unsynced_services.insert(id.clone());
         }
     }
-    let is_unknown =
-        |id: &&Text| ***id != *CONSUL_SERVICE && state.service_ignoring_case(id).is_none();
-    state.removed_services = services.into_keys().filter(is_unknown).cloned().collect();
+    let is_unknown = |known: &&CatalogService| {
+        let local = state.service_ignoring_case(&known.id);
+        *known.id != *CONSUL_SERVICE
+            && local.is_none_or(|local| !local.service.represented().eq(known.represented()))
+    };
+    state.removed_services =
+        services.into_values().filter(is_unknown).map(|it| it.id.clone()).collect();
     compare_checks(state, checks);
 }
 
@@ -85,14 +92,16 @@ fn compare_checks(state: &mut NodeState, known: &[HealthCheck]) {
     let known: BTreeMap<&Text, &HealthCheck> = known.iter().map(|it| (&it.id, it)).collect();
     let delayed = state.delays_output();
     for id in state.checks.ids() {
-        let known = known.get(&id);
+        // The catalog removes the checks of a service with it.
+        let known = known.get(&id).filter(|it| !state.removed_services.contains(&it.service_id));
         state.checks.update(&id, |entry| {
             entry.in_sync = known.is_some_and(|known| checks_match(known, &entry.check, delayed));
         });
     }
     let is_unknown = |check: &&HealthCheck| {
+        let local = state.check_ignoring_case(&check.id);
         *check.id != *SERF_HEALTH
-            && state.check_ignoring_case(&check.id).is_none()
+            && local.is_none_or(|it| fold(&it.check.service_id) != fold(&check.service_id))
             && !state.removed_services.contains(&check.service_id)
     };
     state.removed_checks = known.into_values().filter(is_unknown).map(|it| it.id.clone()).collect();
@@ -203,7 +212,7 @@ fn removals(state: &NodeState, tokens: &TokenValues) -> Vec<CatalogChange> {
             target: target.clone(),
         }),
         token: tokens.for_agent().clone(),
-        stage: SyncStage::First,
+        stage: SyncStage::Removal,
         subject,
         confirms: ConfirmedState { removed: Some(target), ..ConfirmedState::default() },
     };
@@ -248,9 +257,13 @@ pub fn mark_synced(state: &mut NodeState, change: &CatalogChange) {
         && state.service(&service.id).is_some_and(|entry| entry.service == *service)
     {
         state.unsynced_services.remove(&service.id);
+        cancel_removal(&mut state.removed_services, &service.id);
     }
     for check in &confirmed.checks {
         state.checks.update(&check.id, |entry| entry.in_sync |= entry.check == *check);
+        if state.check(&check.id).is_some_and(|it| it.check.service_id == check.service_id) {
+            cancel_removal(&mut state.removed_checks, &check.id);
+        }
     }
     match &confirmed.removed {
         Some(DeregistrationTarget::Service(id)) => {

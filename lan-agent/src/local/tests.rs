@@ -94,6 +94,22 @@ async fn an_id_replaces_its_other_spelling_without_removing_the_record() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_service_from_a_file_does_not_inherit_the_checks_of_another_service() {
+    let (local, running_checks) = local(None);
+    local.register(web(json!([{ "TTL": "5s" }])), DefinitionSource::Api, false).unwrap();
+    let other = definition::service(&json!({ "ID": "web", "Name": "db" })).unwrap();
+    local.reload(vec![other], Vec::new()).unwrap();
+    assert_eq!(running(&running_checks), [] as [Text; 0]);
+}
+
+#[test]
+fn check_ids_of_a_service_differ_in_more_than_their_case() {
+    let checks = ["cc", "CC"].map(|id| json!({ "CheckID": id, "TTL": "5s" }));
+    let error = definition::service(&json!({ "Name": "web", "Checks": checks })).unwrap_err();
+    assert!(error.to_string().contains("\"cc\" and \"CC\" must differ"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn missing_ttl_report_is_critical_until_the_next() {
     let (local, _) = local(None);
     let id = Text::from("service:web");

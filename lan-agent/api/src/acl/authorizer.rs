@@ -101,8 +101,7 @@ impl Authorizer {
         if settings.enable_mesh_gateway_policy && *service.kind == *MESH_GATEWAY {
             self.require(&Permission::new(Resource::Mesh, Access::Write))?;
         }
-        let names = [Some(&*service.name), service.connect_service()].into_iter().flatten();
-        names.chain(service.linked_services()).try_for_each(|it| {
+        service.represented().try_for_each(|it| {
             self.require(&Permission::exact(Resource::Service, Access::Write, it))
         })
     }

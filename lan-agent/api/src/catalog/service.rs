@@ -171,6 +171,11 @@ impl CatalogService {
         names.into_iter().flatten().filter_map(|name| name.as_str())
     }
 
+    /// Returns its name, and the services that it acts for.
+    pub fn represented(&self) -> impl Iterator<Item = &str> {
+        [&*self.name].into_iter().chain(self.connect_service()).chain(self.linked_services())
+    }
+
     /// Returns the service as it is shown. It keeps its address if it has no WAN address.
     pub fn present(&self, presentation: Presentation) -> Cow<'_, CatalogService> {
         let Presentation { wan, weight } = presentation;

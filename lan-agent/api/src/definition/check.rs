@@ -9,7 +9,7 @@ use super::{DefinitionError, service};
 use crate::{
     acl::Secret,
     catalog::{
-        CatalogService, CheckStatus, HealthCheck, NODE_MAINTENANCE, SERVICE_MAINTENANCE, Text,
+        CatalogService, CheckStatus, HealthCheck, NODE_MAINTENANCE, SERVICE_MAINTENANCE, Text, fold,
     },
     json_record::RecordFields,
 };
@@ -294,6 +294,14 @@ pub(super) fn read_for_service(
         }
         if check.name.is_empty() {
             check.name = format!("Service '{}' check", owner.name).into();
+        }
+    }
+    let mut spellings = BTreeMap::new();
+    for CheckDefinition { id, .. } in &checks {
+        if let Some(other) = spellings.insert(fold(id), id).filter(|other| *other != id) {
+            return Err(DefinitionError::invalid(format!(
+                "the check IDs {other:?} and {id:?} must differ in more than their letter case"
+            )));
         }
     }
     Ok(checks)

@@ -22,6 +22,18 @@ struct FakeCatalog {
 }
 
 impl FakeCatalog {
+    /// A token of one service cannot replace the records of another one.
+    fn permits(&self, operation: &Operation) -> bool {
+        let Operation::Register(it) = operation else { return true };
+        let is_own = |new: &CatalogService| {
+            self.services.get(&new.id).is_none_or(|old| old.name == new.name)
+        };
+        let stays = |new: &HealthCheck| {
+            self.checks.get(&new.id).is_none_or(|old| old.service_id == new.service_id)
+        };
+        it.service.iter().all(is_own) && it.checks.iter().all(stays)
+    }
+
     fn apply(&mut self, operation: &Operation) {
         match operation {
             Operation::Register(it) => {
@@ -89,8 +101,10 @@ fn state(output_delay: Duration) -> NodeState {
 fn sync(state: &mut NodeState, servers: &mut FakeCatalog) -> usize {
     let changes = plan(state, &TokenValues::default());
     for change in &changes {
-        servers.apply(&change.operation);
-        mark_synced(state, change);
+        if servers.permits(&change.operation) {
+            servers.apply(&change.operation);
+            mark_synced(state, change);
+        }
     }
     changes.len()
 }
@@ -242,7 +256,7 @@ fn records_are_registered_with_their_own_tokens() {
         .collect();
     sent.sort();
     let expected = [
-        (SyncStage::First, "removed service \"old\"", "agent"),
+        (SyncStage::Removal, "removed service \"old\"", "agent"),
         (SyncStage::First, "this node", "agent"),
         (SyncStage::AfterNode, "check \"node\"", "default"),
         (SyncStage::AfterNode, "service \"a\"", "ta"),
@@ -332,7 +346,9 @@ fn run_step(step: SyncStep, state: &mut NodeState, servers: &mut FakeCatalog) {
     let now = Instant::now();
     match step {
         SyncStep::Register(id, port) => {
-            state.register_service(service(&text("s", id), port), DefinitionSource::Api);
+            let name = if port == 0 { "db" } else { "web" }.into();
+            let service = CatalogService { name, ..service(&text("s", id), port) };
+            state.register_service(service, DefinitionSource::Api);
         }
         SyncStep::RegisterCheck(id, owner) => {
             // 4 stands for the node itself. Unregistered services are rejected.
@@ -362,7 +378,7 @@ fn run_step(step: SyncStep, state: &mut NodeState, servers: &mut FakeCatalog) {
         SyncStep::Sync(arrive, answered) => {
             for (position, change) in plan(state, &TokenValues::default()).iter().enumerate() {
                 let bit = 1 << (position % 8);
-                if arrive & bit != 0 {
+                if arrive & bit != 0 && servers.permits(&change.operation) {
                     servers.apply(&change.operation);
                     if answered & bit != 0 {
                         mark_synced(state, change);

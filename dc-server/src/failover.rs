@@ -34,6 +34,7 @@ pub mod progress;
 pub mod readiness;
 pub mod requests;
 mod states;
+mod step;
 pub mod subject;
 pub mod task;
 pub mod usage;
@@ -71,6 +72,7 @@ use self::{
     decision::{Decision, Reason, shares::TargetPart},
     history::HealthHistory,
     states::RequestStates,
+    step::LookupRequest,
     subject::{FailoverSubject, query_body},
     usage::Usage,
     view::{DatacenterView, FederationView},
@@ -206,7 +208,7 @@ impl Failover {
     /// for a change if `blocking` is set. `remote_caller` is the datacenter of a client agent that uses
     /// this server as a fallback.
     pub async fn answer(
-        &self,
+        self: &Arc<Self>,
         lookup: &CatalogLookup,
         remote_caller: Option<&Datacenter>,
         access: &RequestAccess,
@@ -218,21 +220,27 @@ impl Failover {
             return Ok(with_contact(answer.await?, last_contact()));
         }
         let key = self.decision_key(lookup, remote_caller)?;
+        let request = LookupRequest { lookup, key: &key, access };
         if let Some(blocking) = blocking.filter(|blocking| blocking.index > 0) {
             query::check_lookup(lookup)?;
-            self.wait_for_visible(lookup, &key, access, blocking).await?;
+            self.wait_for_visible(request, blocking).await?;
         }
         let last_contact = last_contact();
+        Ok(with_contact(self.run_step(request, Self::current_answer).await?, last_contact))
+    }
+
+    fn current_answer(&self, request: LookupRequest<'_>) -> Result<Answer, RpcError> {
+        let LookupRequest { lookup, key, access } = request;
         let mut states = self.states();
-        match self.decide_cached(&mut states, &key)? {
+        match self.decide_cached(&mut states, key)? {
             Some(cached) => {
                 let answer = self.build_answer(&mut states, lookup, &cached, access)?;
-                self.record_use(&key, &cached);
-                Ok(with_contact(answer, last_contact))
+                self.record_use(key, &cached);
+                Ok(answer)
             }
             None => {
                 let index = key.subject.rules_index(&states.local).max(1);
-                let meta = AnswerMeta { index, last_contact, ..AnswerMeta::default() };
+                let meta = AnswerMeta { index, ..AnswerMeta::default() };
                 Ok(Answer { outcome: AnswerOutcome::Absent, meta, body: Bytes::new() })
             }
         }
@@ -277,29 +285,28 @@ impl Failover {
 
     /// Waits until the index differs from the one that the client has seen.
     async fn wait_for_visible(
-        &self,
-        lookup: &CatalogLookup,
-        key: &DecisionKey,
-        access: &RequestAccess,
+        self: &Arc<Self>,
+        request: LookupRequest<'_>,
         blocking: Blocking,
     ) -> Result<(), RpcError> {
-        if access.here().is_unrestricted() {
-            return self.wait(key, blocking).await;
+        if request.access.here().is_unrestricted() {
+            return self.wait(request, blocking).await;
         }
+        // Returns the index of the decision, unless the answer has changed.
+        let unchanged =
+            move |this: &Self, LookupRequest { lookup, key, access }: LookupRequest<'_>| {
+                let mut states = this.states();
+                let Some(cached) = this.decide_cached(&mut states, key)? else { return Ok(None) };
+                let is_same = cached.decision.reason == Reason::NoMirror
+                    || this.build_answer(&mut states, lookup, &cached, access)?.meta.index
+                        == blocking.index;
+                Ok(is_same.then_some(cached.index))
+            };
         let until = Instant::now() + blocking.wait;
         while Instant::now() < until {
-            let mut states = self.states();
-            let Some(cached) = self.decide_cached(&mut states, key)? else { break };
-            if cached.decision.reason != Reason::NoMirror
-                && self.build_answer(&mut states, lookup, &cached, access)?.meta.index
-                    != blocking.index
-            {
-                break;
-            }
-            // A waiting query must not keep old states.
-            drop(states);
+            let Some(index) = self.run_step(request, unchanged).await? else { break };
             let wait = until.saturating_duration_since(Instant::now());
-            self.wait(key, Blocking { index: cached.index, wait }).await?;
+            self.wait(request, Blocking { index, wait }).await?;
         }
         Ok(())
     }

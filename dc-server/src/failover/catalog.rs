@@ -9,6 +9,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::{
     catalog::{AnswerFormat, CatalogLookup, LookupSubject, Selection, Text},
+    filter,
     rpc::{Answer, AnswerMeta, AnswerOutcome, Blocking, RpcError},
 };
 use tokio::time::{Instant, sleep};
@@ -157,6 +158,7 @@ impl Failover {
                 meta.last_contact = meta.last_contact.max(mirror_age(&mirror));
             }
         }
+        let len = if filter::has_patterns(&request.selection.filter) { usize::MAX } else { len };
         let (client, request) = (Arc::clone(&catalog.home.authorizer), request.clone());
         let encode = move || {
             let served = catalog.body(&request)?;

@@ -1,6 +1,6 @@
 //! Watches everything that a decision depends on, for blocking queries.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::rpc::{Blocking, RpcError};
 use futures::future::{BoxFuture, select_all};
@@ -13,7 +13,8 @@ use topology::Datacenter;
 use wan_federation::Federation;
 
 use super::{
-    Failover, cache::DecisionKey, decision::Reason, plan::plan_subject, subject::FailoverSubject,
+    Failover, cache::DecisionKey, decision::Reason, plan::plan_subject, step::LookupRequest,
+    subject::FailoverSubject,
 };
 use crate::query::blocking::with_jitter;
 
@@ -56,18 +57,23 @@ impl ChangeWatcher {
 
 impl Failover {
     /// Waits until the index differs from the one that the client has seen, and the answer is known.
-    pub(super) async fn wait(&self, key: &DecisionKey, blocking: Blocking) -> Result<(), RpcError> {
-        let until = self.wait_end(blocking);
-        while Instant::now() < until {
-            let changes = self.watch_changes(key)?;
-            let mut states = self.states();
-            let index = match self.decide_cached(&mut states, key)? {
+    pub(super) async fn wait(
+        self: &Arc<Self>,
+        request: LookupRequest<'_>,
+        blocking: Blocking,
+    ) -> Result<(), RpcError> {
+        let index = move |this: &Self, LookupRequest { key, .. }: LookupRequest<'_>| {
+            let mut states = this.states();
+            Ok(match this.decide_cached(&mut states, key)? {
                 Some(cached) if cached.decision.reason == Reason::NoMirror => blocking.index,
                 Some(cached) => cached.index,
                 None => key.subject.rules_index(&states.local).max(1),
-            };
-            drop(states);
-            if index != blocking.index {
+            })
+        };
+        let until = self.wait_end(blocking);
+        while Instant::now() < until {
+            let changes = self.watch_changes(request.key)?;
+            if self.run_step(request, index).await? != blocking.index {
                 return Ok(());
             }
             changes.wait(until).await;

@@ -55,12 +55,6 @@ pub(super) struct NodeInstances<'a> {
     pub(super) filtered: bool,
 }
 
-/// Rejects invalid filters.
-pub(super) fn check(lookup: &CatalogLookup) -> Result<(), RpcError> {
-    Filter::for_lookup(lookup)?;
-    Ok(())
-}
-
 /// Returns the parts of the catalog that the answer depends on in the current state.
 pub(super) fn parts(catalog: &Catalog, lookup: &CatalogLookup) -> Vec<CatalogPart> {
     let by_meta = !lookup.selection.node_meta.is_empty();

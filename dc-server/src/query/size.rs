@@ -2,6 +2,7 @@
 
 use api::{
     catalog::{CatalogLookup, CheckStatus, LookupSubject},
+    filter,
     rpc::{KvVerb, RpcError, TxnOp},
 };
 use state::{
@@ -27,9 +28,6 @@ const RECORD_LEN: usize = 512;
 
 /// Cost of evaluating one byte of a filter for one record, expressed in encoded bytes.
 const FILTER_COST: usize = 4;
-
-/// Cost of compiling a regular expression, expressed in encoded bytes.
-const PATTERN_COST: usize = 128 * 1024;
 
 /// Tells whether encoding records of these lengths takes long.
 pub(super) fn are_large(lens: impl Iterator<Item = usize>) -> bool {
@@ -71,10 +69,10 @@ pub(super) fn entry_len((key, entry): (&KvKey, &std::sync::Arc<KvEntry>)) -> usi
 pub(super) fn is_large_lookup(catalog: &Catalog, lookup: &CatalogLookup) -> bool {
     let filter = &lookup.selection.filter;
     let of_record = RECORD_LEN + filter.len() * FILTER_COST;
-    let patterns = filter.matches("matches").map(|_| PATTERN_COST);
-    let large = |records: &mut dyn Iterator<Item = ()>| {
-        are_large(patterns.chain(records.map(|()| of_record)))
-    };
+    if filter::has_patterns(filter) {
+        return true;
+    }
+    let large = |records: &mut dyn Iterator<Item = ()>| are_large(records.map(|()| of_record));
     match &lookup.subject {
         LookupSubject::Nodes => large(&mut catalog.hosts().map(drop)),
         LookupSubject::Services if !is_filtered(&lookup.selection) => {

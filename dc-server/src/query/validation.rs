@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use api::{
     catalog::{CatalogLookup, CatalogService, HealthCheck, Text, fold},
     config_entry,
+    filter::Filter,
     rpc::{
         CatalogRecord, CatalogVerb, Operation, RpcError, TxnOp,
         session::{LockVerb, SessionDefinition, TTL_MAX, TTL_MIN},
@@ -13,12 +14,12 @@ use api::{
 use serde::de::IgnoredAny;
 use state::{ReplicatedState, WriteOp, catalog::Catalog};
 
-use super::{lookup, size};
+use super::size;
 use raft::coordinates;
 
 /// Rejects invalid lookups.
 pub fn check_lookup(lookup: &CatalogLookup) -> Result<(), RpcError> {
-    lookup::check(lookup)
+    Ok(Filter::check_lookup(lookup)?)
 }
 
 /// Rejects invalid requests before they wait or are written.

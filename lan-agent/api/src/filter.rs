@@ -35,10 +35,9 @@ pub use evaluate::{FilterRecord, IdentityView};
 pub use expression::{Expression, Match, MatchTest, Selector};
 pub use parse::parse;
 pub use program::PatternCompiler;
-pub(crate) use program::compile_pattern;
 pub use schema::FilterSchema;
 
-use crate::catalog::CatalogLookup;
+use crate::{catalog::CatalogLookup, re2};
 
 /// Longest expression in bytes: some hundred tests, so that a request cannot keep a server busy.
 pub const LEN_MAX: usize = 8 * 1024;
@@ -47,8 +46,17 @@ pub const LEN_MAX: usize = 8 * 1024;
 /// allows.
 pub const DEPTH_MAX: usize = 64;
 
-/// Most regular expressions in a filter. Compiling one may take a millisecond.
+/// Most regular expressions in a filter.
 pub const PATTERNS_MAX: usize = 16;
+
+/// Largest size of all compiled regular expressions of a filter.
+pub const PATTERNS_LEN_MAX: usize = re2::COMPILED_LEN_MAX;
+
+/// Tells whether a filter may have regular expressions. Compiling them can take 20 ms, which is too long for
+/// the threads that serve requests.
+pub fn has_patterns(text: &str) -> bool {
+    text.contains("matches")
+}
 
 /// A compiled filter.
 #[derive(Debug, Default)]
@@ -60,11 +68,33 @@ pub struct Filter {
 impl Filter {
     /// Compiles an expression. An empty one matches everything.
     pub fn compile(text: &str, schema: FilterSchema) -> Result<Self, FilterError> {
+        Self::compile_within(text, schema, PATTERNS_LEN_MAX)
+    }
+
+    /// The same with less room for its regular expressions.
+    pub(crate) fn compile_within(
+        text: &str,
+        schema: FilterSchema,
+        patterns_len_max: usize,
+    ) -> Result<Self, FilterError> {
         if text.is_empty() {
             return Ok(Self::default());
         }
-        let program = program::compile(&parse(text)?, schema)?;
+        let expression = parse(text)?;
+        let patterns = PatternCompiler::new(&expression, patterns_len_max)?;
+        let program = program::compile(&expression, schema, |it| patterns.compile(it))?;
         Ok(Self { program: Some(program) })
+    }
+
+    /// Rejects an invalid filter of a lookup quickly: of regular expressions, it only checks the syntax.
+    pub fn check_lookup(lookup: &CatalogLookup) -> Result<(), FilterError> {
+        let text = &lookup.selection.filter;
+        match FilterSchema::for_subject(&lookup.subject) {
+            Some(schema) if !text.is_empty() => {
+                program::compile(&parse(text)?, schema, PatternCompiler::check).map(drop)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Compiles the filter of a lookup. It is ignored for endpoints that have no filters in Consul.

@@ -8,12 +8,15 @@
 //! | `{` without a count, `\<` | text |
 //! | in a class: `[`, `&&`, `--`, `~~`, `-` next to `\w` | text |
 
-mod case_folding;
+mod classes;
 
 use std::{fmt::Write, str::Chars};
 
 use regex::{Regex, RegexBuilder};
-use regex_syntax::hir::Hir;
+use regex_syntax::{
+    ast::{Ast, parse::Parser},
+    hir::Hir,
+};
 
 /// Largest size of a compiled expression. It can use as much again while it runs.
 pub const COMPILED_LEN_MAX: usize = 1024 * 1024;
@@ -21,7 +24,7 @@ pub const COMPILED_LEN_MAX: usize = 1024 * 1024;
 /// Compiles an expression within `len_max` bytes. The error has one line.
 pub fn compile(pattern: &str, len_max: usize) -> Result<Regex, String> {
     let translated = translate(pattern);
-    case_folding::check(&translated, len_max)?;
+    classes::check(&translated, len_max)?;
     let mut builder = RegexBuilder::new(&translated);
     builder.size_limit(len_max).dfa_size_limit(len_max).build().map_err(|error| {
         let text = error.to_string();
@@ -31,10 +34,15 @@ pub fn compile(pattern: &str, len_max: usize) -> Result<Regex, String> {
     })
 }
 
+/// Checks the syntax of an expression. Unlike compiling, that is always fast.
+pub(crate) fn syntax(pattern: &str) -> Result<Ast, String> {
+    Parser::new().parse(&translate(pattern)).map_err(|error| error.kind().to_string())
+}
+
 /// Returns the structure of an expression; `None` if it is invalid or too expensive.
 pub(crate) fn parse(pattern: &str) -> Option<Hir> {
     let translated = translate(pattern);
-    case_folding::check(&translated, COMPILED_LEN_MAX).ok()?;
+    classes::check(&translated, COMPILED_LEN_MAX).ok()?;
     regex_syntax::parse(&translated).ok()
 }
 

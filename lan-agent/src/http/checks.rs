@@ -27,7 +27,7 @@ use crate::{
 
 /// `GET /v1/agent/checks`, with `?filter`.
 pub(super) async fn list(cx: RequestContext) -> ApiResult {
-    let filter = filter(&cx, FilterSchema::Checks)?;
+    let filter = filter(&cx, FilterSchema::Checks).await?;
     let mut readable = ListFilter::new(cx.authorizer().await?);
     let (node, checks) = cx.agent.local.read(|state| {
         let is_visible =

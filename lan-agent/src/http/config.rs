@@ -35,7 +35,7 @@ pub(super) async fn get(cx: RequestContext) -> ApiResult {
     if !kind.is_empty() && !is_kind(&kind) {
         return Err(RequestError::bad_request(format!("invalid config entry kind: {kind}")));
     }
-    let filter = JsonFilter::from_request(&cx, MissingField::Empty)?;
+    let filter = JsonFilter::from_request(&cx, MissingField::Empty).await?;
     let operation = Operation::ConfigRead {
         kind: Some(kind.clone()).filter(|kind| !kind.is_empty()),
         name: name.clone(),

@@ -203,9 +203,26 @@ impl RequestContext {
         records: usize,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, RequestError> {
-        if records <= RECORDS_MAX {
-            return Ok(work());
+        if records <= RECORDS_MAX { Ok(work()) } else { self.run_apart(work).await }
+    }
+
+    /// Compiles the parameter `filter`, without delaying other requests.
+    pub(super) async fn compile_filter<T: Send + 'static>(
+        &self,
+        compile: impl FnOnce(&str) -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let text = self.query.get("filter").unwrap_or_default();
+        if !api::filter::has_patterns(text) {
+            return Ok(compile(text));
         }
+        let text = text.to_owned();
+        self.run_apart(move || compile(&text)).await
+    }
+
+    async fn run_apart<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
         let client = self.peer().map(PeerAddress::key);
         Ok(self.state.long_work.run(&client, work).await.map_err(RpcError::from)?)
     }

@@ -27,7 +27,7 @@ use crate::agent::lookup::LookupAnswer;
 
 /// `GET /v1/connect/intentions`, with `?filter`.
 pub(super) async fn list(cx: RequestContext) -> ApiResult {
-    let filter = JsonFilter::from_request(&cx, MissingField::Empty)?;
+    let filter = JsonFilter::from_request(&cx, MissingField::Empty).await?;
     let mut answer = cx.read(Operation::MeshRead(MeshRead::Intentions)).await?;
     if !filter.is_empty() {
         answer.body = Value::from(filter.select(decode(&answer)?)?).to_string().into();

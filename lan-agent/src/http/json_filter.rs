@@ -35,20 +35,20 @@ struct JsonTest {
 
 impl JsonFilter {
     /// Compiles the `filter` parameter of a request.
-    pub(super) fn from_request(
+    pub(super) async fn from_request(
         cx: &RequestContext,
         missing: MissingField,
     ) -> Result<Self, RequestError> {
-        let text = cx.query.get("filter").unwrap_or_default();
-        Self::compile(text, missing).map_err(request_error)
+        cx.compile_filter(move |text| Self::compile(text, missing)).await?.map_err(request_error)
     }
 
     fn compile(text: &str, missing: MissingField) -> Result<Self, FilterError> {
         if text.is_empty() {
             return Ok(Self { missing, expression: None });
         }
-        let mut patterns = PatternCompiler::default();
-        let expression = filter::parse(text)?.compile(&mut |written| {
+        let expression = filter::parse(text)?;
+        let patterns = PatternCompiler::new(&expression, filter::PATTERNS_LEN_MAX)?;
+        let expression = expression.compile(&mut |written| {
             let pattern = match &written.test {
                 MatchTest::Matches(pattern) => Some(patterns.compile(pattern)?),
                 _ => None,

@@ -33,7 +33,7 @@ const WAN_PORT: u16 = 8302;
 
 /// `/v1/agent/members`: the LAN pool with `?segment`, or the WAN pool with `?wan`; with `?filter`.
 pub(super) async fn members(cx: RequestContext) -> ApiResult {
-    let filter = JsonFilter::from_request(&cx, MissingField::Invalid)?;
+    let filter = JsonFilter::from_request(&cx, MissingField::Invalid).await?;
     let mut list: Vec<Value> = if cx.query.is_true("wan") {
         let members = cx.agent.rpc_client.server().map(|server| server.wan_members());
         members.unwrap_or_default().iter().map(wan_member_json).collect()

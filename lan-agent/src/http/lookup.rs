@@ -192,7 +192,7 @@ async fn answer_selected(
     if cx.agent.rpc_client.server().is_none() {
         // Client agents reject invalid filters before sending the request. Servers compile the
         // filter only if they need it.
-        Filter::for_lookup(&lookup).map_err(RpcError::from)?;
+        Filter::check_lookup(&lookup).map_err(RpcError::from)?;
     }
     if cx.query.get("dc").is_some_and(DatacenterSelection::is_multiple) {
         union::check_mergeable(&lookup)?;
@@ -266,9 +266,14 @@ pub(super) fn with_cache_miss(reply: ApiReply, cx: &RequestContext) -> ApiReply 
 }
 
 /// Compiles the filter for data that the agent itself returns.
-pub(super) fn filter(cx: &RequestContext, schema: FilterSchema) -> Result<Filter, RequestError> {
-    let text = cx.query.get("filter").unwrap_or_default();
-    Ok(Filter::compile(text, schema).map_err(RpcError::from)?)
+pub(super) async fn filter(
+    cx: &RequestContext,
+    schema: FilterSchema,
+) -> Result<Filter, RequestError> {
+    Ok(cx
+        .compile_filter(move |text| Filter::compile(text, schema))
+        .await?
+        .map_err(RpcError::from)?)
 }
 
 /// Reads a parameter that names a datacenter.

@@ -37,7 +37,7 @@ const BODY_SETTING: &str = "It is the limit for KV values (limits.kv_max_value_s
 
 /// `GET /v1/agent/services`, with `?filter`.
 pub(super) async fn list(cx: RequestContext) -> ApiResult {
-    let filter = filter(&cx, FilterSchema::Services)?;
+    let filter = filter(&cx, FilterSchema::Services).await?;
     let mut readable = ListFilter::new(cx.authorizer().await?);
     let services: Vec<CatalogService> = cx.agent.local.read(|state| {
         let all = state.services().map(|it| &it.service);

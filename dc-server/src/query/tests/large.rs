@@ -2,13 +2,14 @@
 
 use api::{
     acl::{ANONYMOUS_ACCESSOR, Authorizer},
+    catalog::{AnswerFormat, CatalogLookup, LookupSubject, Selection},
     rpc::{KvOp, KvVerb, Operation, RpcError, TxnOp},
 };
 use bytes::Bytes;
 use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, view::StateView};
 
 use super::{access::authorizer, keys, list};
-use crate::query::{QueryEngine, check_room, keys::visited};
+use crate::query::{QueryEngine, check, check_room, keys::visited};
 
 /// Number of keys below `a/`, with values of 1 KiB.
 const KEYS: usize = 2000;
@@ -91,6 +92,23 @@ fn encoding_a_large_answer_does_not_block_other_requests() {
         );
         drop(gate);
         assert!(large.await.is_ok());
+    });
+}
+
+#[test]
+fn compiling_a_regular_expression_does_not_block_other_requests() {
+    with_long_work_delayed(async |gate| {
+        let (view, answers) = (StateView::default(), QueryEngine::new("dc1".parse().unwrap()));
+        let filter = r"Node matches `\pL{99}`".into();
+        let selection = Selection { filter, ..Selection::default() };
+        let lookup =
+            CatalogLookup { subject: LookupSubject::Nodes, selection, format: AnswerFormat::Json };
+        let (operation, everything) = (Operation::Lookup(lookup), Authorizer::unrestricted());
+        assert_eq!(check(&operation), Ok(()));
+        let mut read = Box::pin(answers.read(&view, &operation, &everything));
+        assert!(futures::poll!(&mut read).is_pending());
+        drop(gate);
+        assert!(read.await.unwrap_err().to_string().contains("exceeds size limit"));
     });
 }
 

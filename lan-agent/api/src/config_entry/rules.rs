@@ -15,6 +15,9 @@ const SUBSET_LEN_MAX: usize = 63;
 /// practical use.
 const ITEMS_MAX: usize = 128;
 
+/// Largest size of the compiled regular expressions of a subset. Its lookups compile them.
+const PATTERNS_LEN_MAX: usize = 128 * 1024;
+
 /// Validates the service-resolver of the service `name`. `fields` is the normalized entry,
 /// `resolver` its parsed form.
 pub(super) fn check(
@@ -65,9 +68,10 @@ fn check_subsets(resolver: &ServiceResolver) -> Result<(), FieldError> {
         return Err(too_many_items().in_field("Subsets"));
     }
     for (name, subset) in &resolver.subsets {
-        Filter::compile(&subset.filter_text, FilterSchema::Health).map_err(|error| {
-            FieldError::new(error).in_field("Filter").in_key(name).in_field("Subsets")
-        })?;
+        let filter = &subset.filter_text;
+        Filter::compile_within(filter, FilterSchema::Health, PATTERNS_LEN_MAX).map_err(
+            |error| FieldError::new(error).in_field("Filter").in_key(name).in_field("Subsets"),
+        )?;
         if !is_label(name) {
             let reason = "the name of a subset must be a DNS label: \
                        at most 63 letters, digits and hyphens, no hyphen at either end";

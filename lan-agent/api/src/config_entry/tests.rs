@@ -306,6 +306,17 @@ const MISTAKES: &[(&str, &str)] = &[
 ];
 
 #[test]
+fn regular_expressions_of_subsets_are_small() {
+    let with = |pattern: &str| {
+        let filter = format!("Service.ID matches `{pattern}`");
+        read(&resolver(&json!({ "Subsets": { "v1": { "Filter": filter } } })))
+    };
+    assert!(with(r"(?i)^\pL+-[a-z0-9-]{1,63}\..*$").is_ok());
+    let error = with(r"\pL{10}").unwrap_err();
+    assert!(error.ends_with("exceeds size limit of 131072 bytes."), "{error}");
+}
+
+#[test]
 fn every_error_contains_the_path() {
     for (fields, expected) in MISTAKES {
         let error = read(&resolver(&serde_json::from_str(fields).unwrap())).unwrap_err();

@@ -14,48 +14,49 @@ use crate::re2;
 const LETTERS_PER_TYPO: usize = 3;
 
 #[derive(Debug)]
-pub(super) struct FieldTest {
+pub(super) struct FieldTest<P = Regex> {
     pub(super) subject: Subject,
     /// Names below the subject, such as a key.
     pub(super) parts: Vec<String>,
     pub(super) field_type: FilterFieldType,
-    pub(super) test: FieldMatcher,
+    pub(super) test: FieldMatcher<P>,
     pub(super) negated: bool,
 }
 
 #[derive(Debug)]
-pub(super) enum FieldMatcher {
+pub(super) enum FieldMatcher<P = Regex> {
     Text(String),
     Number(i64),
     Flag(bool),
     Contains(String),
-    Matches(Regex),
+    Matches(P),
     Empty,
 }
 
-/// Compiles an expression for records of a schema.
-pub(super) fn compile(
+/// Compiles an expression for records of a schema, and its regular expressions with `pattern`.
+pub(super) fn compile<P>(
     expression: &Expression,
     schema: FilterSchema,
-) -> Result<Expression<FieldTest>, FilterError> {
-    let mut compiler =
-        Compiler { selectors: schema.selectors(), patterns: PatternCompiler::default() };
+    pattern: impl Fn(&str) -> Result<P, FilterError>,
+) -> Result<Expression<FieldTest<P>>, FilterError> {
+    let compiler = Compiler { selectors: schema.selectors(), pattern: &pattern };
     expression.compile(&mut |written| compiler.test(written))
 }
 
-struct Compiler {
+struct Compiler<'a, P> {
     selectors: Vec<KnownSelector>,
-    patterns: PatternCompiler,
+    pattern: &'a dyn Fn(&str) -> Result<P, FilterError>,
 }
 
-/// Compiles the regular expressions of one filter.
-#[derive(Debug, Default)]
+/// Compiles the regular expressions of one filter. They share its size equally.
+#[derive(Debug)]
 pub struct PatternCompiler {
     count: usize,
+    len_max: usize,
 }
 
-impl Compiler {
-    fn test(&mut self, written: &Match) -> Result<FieldTest, FilterError> {
+impl<P> Compiler<'_, P> {
+    fn test(&self, written: &Match) -> Result<FieldTest<P>, FilterError> {
         let Match { selector, test, negated } = written;
         let unsupported = |hint: String| FilterError::Operator {
             operator: written.operator(),
@@ -98,7 +99,7 @@ impl Compiler {
                 FilterFieldType::Text | FilterFieldType::Texts | FilterFieldType::Map,
             ) => FieldMatcher::Contains(value.clone()),
             (expression::MatchTest::Matches(pattern), FilterFieldType::Text) => {
-                FieldMatcher::Matches(self.patterns.compile(pattern)?)
+                FieldMatcher::Matches((self.pattern)(pattern)?)
             }
             (
                 expression::MatchTest::Empty,
@@ -111,20 +112,32 @@ impl Compiler {
 }
 
 impl PatternCompiler {
-    /// Fails if there are too many, or if the expression is invalid or too large.
-    pub fn compile(&mut self, pattern: &str) -> Result<Regex, FilterError> {
-        self.count += 1;
-        if self.count > PATTERNS_MAX {
-            return Err(FilterError::TooManyPatterns);
-        }
-        compile_pattern(pattern)
-            .map_err(|why| FilterError::Pattern { pattern: pattern.to_owned(), why })
+    /// `len_max` is the size of all compiled expressions. Fails if there are too many.
+    pub fn new(expression: &Expression, len_max: usize) -> Result<Self, FilterError> {
+        let mut count = 0;
+        expression.compile(&mut |written| {
+            count += usize::from(matches!(written.test, expression::MatchTest::Matches(_)));
+            if count > PATTERNS_MAX { Err(FilterError::TooManyPatterns) } else { Ok(()) }
+        })?;
+        Ok(Self { count, len_max })
     }
-}
 
-/// Compiles a regular expression of a client. The error has one line.
-pub(crate) fn compile_pattern(pattern: &str) -> Result<Regex, String> {
-    re2::compile(pattern, re2::COMPILED_LEN_MAX)
+    /// Fails if the expression is invalid or too large.
+    pub fn compile(&self, pattern: &str) -> Result<Regex, FilterError> {
+        let Self { count, len_max } = *self;
+        re2::compile(pattern, len_max / count.max(1)).map_err(|mut why| {
+            if count > 1 && re2::syntax(pattern).is_ok() {
+                why += &format!(" (the {count} expressions share {} KiB)", len_max / 1024);
+            }
+            FilterError::Pattern { pattern: pattern.to_owned(), why }
+        })
+    }
+
+    /// Fails if the syntax of the expression is invalid.
+    pub(super) fn check(pattern: &str) -> Result<(), FilterError> {
+        let invalid = |why| FilterError::Pattern { pattern: pattern.to_owned(), why };
+        re2::syntax(pattern).map(drop).map_err(invalid)
+    }
 }
 
 /// Finds a selector. If there is none, returns how many of the names exist: all of them refer to an

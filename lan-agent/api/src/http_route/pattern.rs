@@ -10,7 +10,7 @@ use regex::Regex;
 use regex_syntax::ast::{
     self, AssertionKind, Ast, ClassSetItem, ClassUnicode, ClassUnicodeKind, Flag, Flags,
     FlagsItemKind, GroupKind, HexLiteralKind, Literal, LiteralKind, Repetition, RepetitionKind,
-    RepetitionRange, parse::Parser,
+    RepetitionRange,
 };
 use serde::{Deserialize, Serialize};
 
@@ -90,8 +90,7 @@ impl Pattern {
     pub(super) fn check(&self) -> Result<(), FieldError> {
         let invalid =
             |reason: String| FieldError::new(format!("invalid regular expression: {reason}"));
-        let ast = Parser::new().parse(&re2::translate(&self.text));
-        ast::visit(&ast.map_err(|it| invalid(it.kind().to_string()))?, Re2Check(vec![1]))
+        ast::visit(&re2::syntax(&self.text).map_err(invalid)?, Re2Check(vec![1]))
             .map_err(|what| invalid(format!("Envoy (RE2) does not support {what}")))
     }
 

@@ -8,7 +8,7 @@ use regex::Regex;
 use super::UserEvent;
 use crate::{
     catalog::{CatalogService, Text},
-    filter::compile_pattern,
+    re2,
 };
 
 /// Maximum size of the name, the payload and the filters together. An event must fit into one
@@ -97,5 +97,7 @@ fn compile(kind: &'static str, pattern: &str) -> Result<Option<Regex>, EventErro
     if pattern.is_empty() {
         return Ok(None);
     }
-    compile_pattern(pattern).map(Some).map_err(|reason| EventError::Filter { kind, reason })
+    re2::compile(pattern, re2::COMPILED_LEN_MAX)
+        .map(Some)
+        .map_err(|reason| EventError::Filter { kind, reason })
 }

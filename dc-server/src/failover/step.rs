@@ -1,0 +1,37 @@
+//! Runs the steps of a lookup that decide or build the answer. Each compiles the filter, which takes too long for the
+//! threads that serve requests if it has regular expressions.
+
+use std::sync::Arc;
+
+use api::{catalog::CatalogLookup, filter, rpc::RpcError};
+
+use super::{Failover, cache::DecisionKey};
+use crate::context::access::engine::RequestAccess;
+
+#[derive(Clone, Copy)]
+pub(super) struct LookupRequest<'a> {
+    pub(super) lookup: &'a CatalogLookup,
+    pub(super) key: &'a DecisionKey,
+    pub(super) access: &'a RequestAccess,
+}
+
+impl Failover {
+    pub(super) async fn run_step<T: Send + 'static>(
+        self: &Arc<Self>,
+        request: LookupRequest<'_>,
+        step: impl FnOnce(&Self, LookupRequest<'_>) -> Result<T, RpcError> + Send + 'static,
+    ) -> Result<T, RpcError> {
+        if !filter::has_patterns(&request.lookup.selection.filter) {
+            return step(self, request);
+        }
+        // Boxed: the futures of all lookups would have room for the copies.
+        Box::pin(async {
+            let (this, lookup) = (self.clone(), request.lookup.clone());
+            let (key, access) = (request.key.clone(), request.access.clone());
+            let work =
+                move || step(&this, LookupRequest { lookup: &lookup, key: &key, access: &access });
+            self.local.queries.run_apart(request.access.here(), work).await
+        })
+        .await
+    }
+}

@@ -24,14 +24,13 @@ pub mod ui;
 
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
 
-use api::{config_entry::ConfigEntryDefinition, failover_policy::FailoverPolicy};
+use api::{config_entry::ConfigEntryDefinition, failover_policy::FailoverPolicy, go_json};
 use cli::logging::LogOptions;
 use lan_agent::{dns::settings::DnsSettings, telemetry::log::syslog::SyslogConfig};
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 use serde_json::Value;
 use topology::{
-    Datacenter, NodeId, NodeName, NodeRole, Site, duration, name::DNS_LABEL_LEN_MAX,
-    site::TOO_FEW_SITES,
+    Datacenter, NodeId, NodeName, NodeRole, Site, name::DNS_LABEL_LEN_MAX, site::TOO_FEW_SITES,
 };
 use uuid::Uuid;
 
@@ -180,13 +179,13 @@ pub struct AgentConfig {
     pub autopilot: AutopilotOptions,
     pub leave: LeaveOptions,
     /// Time after which failed members are removed from the LAN pool.
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub reconnect_timeout: Duration,
     /// Same for the WAN pool.
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub reconnect_timeout_wan: Duration,
     /// Maximum time that a request waits for a leader.
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub rpc_hold_timeout: Duration,
     pub federation: FederationOptions,
     /// Default failover policy; `None`: only services with their own policy fail over.
@@ -489,8 +488,4 @@ impl ConfigBuilder<'_> {
         }
         path
     }
-}
-
-fn duration_string<S: Serializer>(value: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&duration::format(*value))
 }

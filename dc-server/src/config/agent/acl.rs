@@ -68,11 +68,6 @@ const REPLICATION_BY_CERTIFICATE: &str =
 /// How long agents cache the permissions of a token, as in Consul.
 const TTL: Duration = Duration::from_secs(30);
 
-const DEFAULT_POLICIES: [DefaultPolicy; 2] = [DefaultPolicy::Allow, DefaultPolicy::Deny];
-
-const DOWN_POLICIES: [DownPolicy; 4] =
-    [DownPolicy::Allow, DownPolicy::Deny, DownPolicy::ExtendCache, DownPolicy::AsyncCache];
-
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AclOptions {
     pub settings: AclSettings,
@@ -119,7 +114,7 @@ impl ConfigBuilder<'_> {
             ));
         }
         let default_policy =
-            self.one_of("acl.default_policy", DEFAULT_POLICIES, DefaultPolicy::as_str);
+            self.one_of("acl.default_policy", DefaultPolicy::ALL, DefaultPolicy::as_str);
         if default_policy == DefaultPolicy::Deny && enabled.is_none() && implied.is_none() {
             let location = self.location("acl.default_policy");
             self.warnings.push(format!(
@@ -139,7 +134,7 @@ impl ConfigBuilder<'_> {
             settings: AclSettings {
                 enabled: enabled.unwrap_or(implied.is_some()),
                 default_policy,
-                down_policy: self.one_of("acl.down_policy", DOWN_POLICIES, DownPolicy::as_str),
+                down_policy: self.one_of("acl.down_policy", DownPolicy::ALL, DownPolicy::as_str),
                 token_ttl: ttls.map(|path| self.duration(path)).into_iter().min().unwrap_or(TTL),
                 enable_key_list_policy: self.bool("acl.enable_key_list_policy"),
                 enable_mesh_gateway_policy: self.bool("acl.enable_mesh_gateway_policy"),

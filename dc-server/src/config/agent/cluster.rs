@@ -5,14 +5,11 @@ use std::{
     time::Duration,
 };
 
-use api::wrapped_base64;
+use api::{go_json, wrapped_base64};
 use serde::{Serialize, Serializer};
 use topology::NodeRole;
 
-use super::{
-    addresses::{LAN_PORT, WAN_PORT},
-    duration_string,
-};
+use super::addresses::{LAN_PORT, WAN_PORT};
 use crate::{
     auto_join::JoinSource,
     config::{
@@ -107,7 +104,7 @@ pub struct JoinOptions {
     /// Provide further addresses.
     pub sources: Vec<JoinSource>,
     /// Time between attempts.
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub interval: Duration,
     /// Number of retries before the agent exits; 0: unlimited.
     pub retries_max: u32,
@@ -149,14 +146,14 @@ pub struct AutopilotOptions {
     /// Whether failed servers are removed.
     pub cleanup_dead_servers: bool,
     /// Time without a response after which a server is unhealthy.
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub last_contact_threshold: Duration,
     /// Number of missing log entries above which a server is unhealthy.
     pub max_trailing_logs: u64,
     /// Minimum number of servers to keep when failed ones are removed.
     pub min_quorum: u32,
     /// Time that a new server must be healthy before it becomes a voter.
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub server_stabilization_time: Duration,
 }
 
@@ -168,7 +165,7 @@ pub struct LeaveOptions {
     /// Default: `true` on clients, `false` on servers.
     pub on_interrupt: bool,
     /// Time that a leaving server continues to answer requests.
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub drain_time: Duration,
 }
 

@@ -7,13 +7,13 @@ use api::{
     failover_policy::{
         DatacenterPreference, FailoverPolicy, HOLD_DOWN, MinHealthy, Percentage, ReturnMode,
     },
+    go_json,
     rpc::feed::{PREFIX_LEN_MAX, PREFIXES_MAX},
 };
 use serde::Serialize;
 use topology::{Datacenter, gateway::GATEWAYS_MAX, member::LABEL_LEN_MAX};
 use wan_federation::pool::gateway_directory;
 
-use super::duration_string;
 use crate::{
     config::{
         build::ConfigBuilder,
@@ -72,10 +72,10 @@ pub struct FederationOptions {
     /// Prefixes of the mirrored keys. None contains another one.
     pub mirror_kv: Vec<String>,
     /// Maximum age of a mirror that answers while its datacenter is reachable.
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub mirror_max_age: Duration,
     /// Maximum age of a mirror that answers, even if its datacenter is unreachable.
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub max_stale: Duration,
 }
 

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use api::rpc::{
-    operation::{VALUE_LEN_MAX, WRITE_LEN_MAX},
-    wire::DEADLINE_MAX,
+use api::{
+    go_json,
+    rpc::{
+        operation::{VALUE_LEN_MAX, WRITE_LEN_MAX},
+        wire::DEADLINE_MAX,
+    },
 };
 use certs::https::HANDSHAKE_TIMEOUT;
 use lan_agent::{
@@ -13,7 +16,6 @@ use lan_agent::{
 };
 use serde::Serialize;
 
-use super::duration_string;
 use crate::{
     config::{
         build::ConfigBuilder,
@@ -70,20 +72,20 @@ fn longest_query_time() -> Duration {
 pub struct RequestLimits {
     /// Maximum connections from one address; 0: unlimited.
     pub http_max_conns_per_client: u32,
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub https_handshake_timeout: Duration,
     /// Timeout of requests to servers, except for blocking queries.
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub rpc_client_timeout: Duration,
     /// In bytes.
     pub kv_max_value_size: usize,
     /// In bytes.
     pub txn_max_req_len: usize,
     /// Wait time of blocking queries that do not specify one.
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub default_query_time: Duration,
     /// Maximum wait time of blocking queries.
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub max_query_time: Duration,
 }
 
@@ -158,11 +160,8 @@ impl ConfigBuilder<'_> {
     }
 
     pub(super) fn request_rates(&mut self) -> RequestRates {
-        let mode = self.parse("limits.request_limits.mode", |text| match text {
-            "disabled" => Ok(RateLimitMode::Disabled),
-            "permissive" => Ok(RateLimitMode::Permissive),
-            "enforcing" => Ok(RateLimitMode::Enforcing),
-            _ => Err("disabled, permissive or enforcing"),
+        let mode = self.parse("limits.request_limits.mode", |text| {
+            RateLimitMode::from_name(text).ok_or("disabled, permissive or enforcing")
         });
         RequestRates {
             mode: mode.unwrap_or_default(),

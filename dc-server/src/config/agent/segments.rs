@@ -63,18 +63,13 @@ const SEGMENTS_MAX: usize = 64;
 const NAME_LEN_MAX: usize = 64;
 
 /// Element of `segments` in a file.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 struct SegmentDefinition {
-    #[serde(default)]
     name: String,
-    #[serde(default)]
     bind: String,
-    #[serde(default)]
     port: i64,
-    #[serde(default)]
     advertise: String,
-    #[serde(default)]
     rpc_listener: bool,
 }
 

@@ -5,12 +5,12 @@ use std::{fmt, time::Duration};
 use api::{
     config_entry::{ConfigEntryDefinition, is_kind, is_used_kind},
     definition::{self, CheckDefinition, DefinitionError, OUTPUT_LEN_MAX, ServiceDefinition},
+    go_json,
 };
 use lan_agent::watches::{self, WatchConfig};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::duration_string;
 use crate::config::{
     build::ConfigBuilder,
     keys::{
@@ -69,7 +69,7 @@ pub struct CheckOptions {
     pub local_scripts: bool,
     /// Maximum delay before changed check output is sent to the catalog; zero: output changes
     /// alone are never sent.
-    #[serde(serialize_with = "duration_string")]
+    #[serde(serialize_with = "go_json::duration")]
     pub update_interval: Duration,
     pub discard_output: bool,
     /// Maximum size of check output in bytes.

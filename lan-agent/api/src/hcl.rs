@@ -49,36 +49,24 @@ pub struct Document {
 }
 
 pub fn parse(text: &str) -> Result<Document, SyntaxError> {
-    let mut parser = HclParser {
-        scanner: Scanner::new(text),
-        peeked: None,
-        path: Vec::new(),
-        positions: BTreeMap::new(),
-    };
+    let mut parser =
+        HclParser { scanner: Scanner::new(text), path: Vec::new(), positions: BTreeMap::new() };
     let items = parser.items(Token::End, 0)?;
     Ok(Document { value: Value::Object(items), positions: parser.positions })
 }
 
 struct HclParser<'a> {
     scanner: Scanner<'a>,
-    peeked: Option<(TextPosition, Token)>,
     path: Vec<String>,
     positions: BTreeMap<String, TextPosition>,
 }
 
 impl HclParser<'_> {
-    fn next(&mut self) -> Result<(TextPosition, Token), SyntaxError> {
-        match self.peeked.take() {
-            Some(ahead) => Ok(ahead),
-            None => self.scanner.next(),
-        }
-    }
-
     /// Parses items up to and including the closing token.
     fn items(&mut self, close: Token, depth: usize) -> Result<Map<String, Value>, SyntaxError> {
         let mut items = Map::new();
         loop {
-            let (at, token) = self.next()?;
+            let (at, token) = self.scanner.next()?;
             match token {
                 token if token == close => return Ok(items),
                 Token::Comma if !items.is_empty() => {}
@@ -99,10 +87,10 @@ impl HclParser<'_> {
 
     /// Parses what follows a key.
     fn item(&mut self, depth: usize) -> Result<(Value, ItemForm), SyntaxError> {
-        let (at, token) = self.next()?;
+        let (at, token) = self.scanner.next()?;
         match token {
             Token::Equals => {
-                let (at, token) = self.next()?;
+                let (at, token) = self.scanner.next()?;
                 Ok((self.value(at, token, depth)?, ItemForm::Value))
             }
             Token::BlockOpen => Ok((Value::Object(self.block(at, depth)?), ItemForm::Block)),
@@ -119,10 +107,10 @@ impl HclParser<'_> {
     /// Parses further labels and their block.
     fn labelled_block(&mut self, depth: usize) -> Result<Value, SyntaxError> {
         if depth >= DEPTH_MAX {
-            let (at, _) = self.next()?;
+            let (at, _) = self.scanner.next()?;
             return Err(too_deep(at));
         }
-        let (at, token) = self.next()?;
+        let (at, token) = self.scanner.next()?;
         match token {
             Token::BlockOpen => Ok(Value::Object(self.block(at, depth)?)),
             Token::Identifier(label) | Token::Text(label) => {
@@ -169,14 +157,14 @@ impl HclParser<'_> {
         }
         let mut values = Vec::new();
         loop {
-            let (at, token) = self.next()?;
+            let (at, token) = self.scanner.next()?;
             if token == Token::ListClose {
                 return Ok(Value::Array(values));
             }
             values.push(self.value(at, token, depth + 1)?);
-            match self.next()? {
+            match self.scanner.next()? {
                 (_, Token::Comma) => {}
-                (at, Token::ListClose) => self.peeked = Some((at, Token::ListClose)),
+                (_, Token::ListClose) => return Ok(Value::Array(values)),
                 (at, token) => return Err(unexpected(at, "\",\" or \"]\"", &token)),
             }
         }

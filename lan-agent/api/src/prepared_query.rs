@@ -224,39 +224,32 @@ impl PreparedQueryDefinition {
 
     /// Returns what to look up. Templates must be rendered first.
     pub fn spec(&self) -> QuerySpec {
-        let QueryServiceFields {
-            service,
-            failover,
-            only_passing,
-            ignore_check_ids,
-            near,
-            tags,
-            ..
-        } = &self.fields.service;
+        let query = &self.fields.service;
+        let failover = &query.failover;
         let texts = |all: &Option<Vec<String>>| -> Vec<Text> {
             all.iter().flatten().map(|text| text.as_str().into()).collect()
         };
         let (without, with): (Vec<Text>, Vec<Text>) =
-            texts(tags).into_iter().partition(|tag| tag.starts_with('!'));
+            texts(&query.tags).into_iter().partition(|tag| tag.starts_with('!'));
         let selection = Selection {
-            node_meta: self.fields.service.node_meta.clone().unwrap_or_default(),
-            service_meta: self.fields.service.service_meta.clone().unwrap_or_default(),
+            node_meta: query.node_meta.clone().unwrap_or_default(),
+            service_meta: query.service_meta.clone().unwrap_or_default(),
             tags: with,
             without_tags: without.iter().map(|tag| tag[1..].into()).collect(),
-            near: near.as_str().into(),
-            worst_status: Some(if *only_passing {
+            near: query.near.as_str().into(),
+            worst_status: Some(if query.only_passing {
                 CheckStatus::Passing
             } else {
                 CheckStatus::Warning
             }),
-            ignored_checks: texts(ignore_check_ids),
-            connect: self.fields.service.connect,
+            ignored_checks: texts(&query.ignore_check_ids),
+            connect: query.connect,
             ..Selection::default()
         };
         let targets = failover.targets.iter().flatten().map(|target| &target.datacenter);
         let datacenters = failover.datacenters.iter().flatten().chain(targets);
         QuerySpec {
-            service: service.as_str().into(),
+            service: query.service.as_str().into(),
             token: self.fields.token.clone(),
             selection,
             nearest: usize::try_from(failover.nearest_n).unwrap_or(0),

@@ -84,8 +84,11 @@ pub struct Blocking {
 pub struct RequestId(pub Uuid);
 
 /// Identifies a client request across all agents and datacenters that handle it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+///
+/// Displayed as 32 hexadecimal digits, as in W3C's `traceparent`. Logs and headers use this form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Display)]
 #[serde(transparent)]
+#[display("{}", _0.as_simple())]
 pub struct TraceId(pub Uuid);
 
 /// An operation with its target, consistency and deadline.

@@ -1,6 +1,6 @@
 //! The rules of one policy.
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -64,15 +64,8 @@ impl RuleSet {
             RuleName::Exact(name) => RuleName::Exact(resource.fold_name(&name).into()),
             RuleName::Prefix(name) => RuleName::Prefix(resource.fold_name(&name).into()),
         };
-        match self.rules.entry((resource, name)) {
-            Entry::Vacant(entry) => {
-                entry.insert(rule);
-            }
-            Entry::Occupied(mut entry) => {
-                let rule = rule.max(*entry.get());
-                entry.insert(rule);
-            }
-        }
+        let known = self.rules.entry((resource, name)).or_insert(rule);
+        *known = rule.max(*known);
     }
 
     /// Permits everything, like Consul's policy `global-management`.

@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 use topology::Datacenter;
 
+use super::template;
 use crate::catalog::Text;
 
 /// The permissions of a token or a role.
@@ -73,12 +74,11 @@ impl Grants {
     /// Returns the identities and templated policies, all as templated policies.
     pub fn templates(&self) -> impl Iterator<Item = TemplatedPolicy> {
         let services = self.service_identities.iter().map(|identity| {
-            TemplatedPolicy::new(super::template::SERVICE, &identity.service_name)
-                .in_datacenters(&identity.datacenters)
+            TemplatedPolicy::new(template::SERVICE, &identity.service_name, &identity.datacenters)
         });
         let nodes = self.node_identities.iter().map(|identity| {
-            TemplatedPolicy::new(super::template::NODE, &identity.node_name)
-                .in_datacenters(std::slice::from_ref(&identity.datacenter))
+            let datacenters = std::slice::from_ref(&identity.datacenter);
+            TemplatedPolicy::new(template::NODE, &identity.node_name, datacenters)
         });
         services.chain(nodes).chain(self.templated_policies.iter().cloned())
     }
@@ -91,13 +91,13 @@ impl Link {
 }
 
 impl TemplatedPolicy {
-    fn new(template: &str, name: &Text) -> Self {
+    fn new(template: &str, name: &Text, datacenters: &[Text]) -> Self {
         let template_variables = Some(TemplateVariables { name: name.clone() });
-        Self { template_name: template.into(), template_variables, datacenters: Vec::new() }
-    }
-
-    fn in_datacenters(self, datacenters: &[Text]) -> Self {
-        Self { datacenters: datacenters.to_vec(), ..self }
+        Self {
+            template_name: template.into(),
+            template_variables,
+            datacenters: datacenters.to_vec(),
+        }
     }
 
     /// Returns the variable `Name`; empty if there is none.

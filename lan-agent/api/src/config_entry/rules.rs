@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use super::resolver::{ANY_SUBSET, ResolverTarget, ServiceResolver};
 use crate::{
     filter::{Filter, FilterSchema},
-    json_record::FieldError,
+    json_record::{FieldError, limits::check_count},
 };
 
 /// Subset names are DNS labels.
@@ -29,9 +29,8 @@ pub(super) fn check(
         check_redirect(name, entry, redirect).map_err(|error| error.in_field("Redirect"))?;
     }
     check_subsets(resolver)?;
-    if resolver.failovers().count() > ITEMS_MAX {
-        return Err(too_many_items().in_field("Failover"));
-    }
+    check_count(resolver.failovers().count(), ITEMS_MAX)
+        .map_err(|error| error.in_field("Failover"))?;
     let all = entry.get("Failover").and_then(Value::as_object).into_iter().flatten();
     for (subset, entry) in all {
         check_failover(name, subset, entry, resolver)
@@ -64,9 +63,7 @@ fn check_redirect(
 }
 
 fn check_subsets(resolver: &ServiceResolver) -> Result<(), FieldError> {
-    if resolver.subsets.len() > ITEMS_MAX {
-        return Err(too_many_items().in_field("Subsets"));
-    }
+    check_count(resolver.subsets.len(), ITEMS_MAX).map_err(|error| error.in_field("Subsets"))?;
     for (name, subset) in &resolver.subsets {
         let filter = &subset.filter_text;
         Filter::compile_within(filter, FilterSchema::Health, PATTERNS_LEN_MAX).map_err(
@@ -117,9 +114,7 @@ fn check_failover(
         (false, "") => error,
         (false, field) => error.in_field(field),
     };
-    if targets.len() > ITEMS_MAX {
-        return Err(too_many_items());
-    }
+    check_count(targets.len(), ITEMS_MAX)?;
     for (at, target) in targets.iter().enumerate() {
         if let (true, Some(of)) = (is_same_service(target, name), &target.subset) {
             check_defined(of, resolver).map_err(|error| locate(at, "ServiceSubset", error))?;
@@ -156,8 +151,4 @@ fn is_label(name: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
     let ends = !name.starts_with('-') && !name.ends_with('-');
     !name.is_empty() && name.len() <= SUBSET_LEN_MAX && ends && name.chars().all(plain)
-}
-
-fn too_many_items() -> FieldError {
-    FieldError::new(format!("more than {ITEMS_MAX} items"))
 }

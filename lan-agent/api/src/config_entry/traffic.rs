@@ -6,7 +6,7 @@ use serde::Deserialize;
 use crate::{
     catalog::Text,
     http_route::{Pattern, ServiceRoute, ServiceSplit, check_each},
-    json_record::FieldError,
+    json_record::{FieldError, limits::check_count},
 };
 
 /// Far above practical use. Each request is compared with all routes.
@@ -29,14 +29,14 @@ impl TrafficEntry {
     }
 
     pub(super) fn check_router(&self) -> Result<(), FieldError> {
-        check_count("Routes", self.routes.len())?;
+        check_count(self.routes.len(), ITEMS_MAX).map_err(|error| error.in_field("Routes"))?;
         check_each("Routes", &self.routes, ServiceRoute::check)?;
         let patterns = self.routes.iter().flat_map(|route| route.matcher.http.patterns());
         Pattern::check_sizes(&patterns.collect::<Vec<_>>())
     }
 
     pub(super) fn check_splitter(&self) -> Result<(), FieldError> {
-        check_count("Splits", self.splits.len())?;
+        check_count(self.splits.len(), ITEMS_MAX).map_err(|error| error.in_field("Splits"))?;
         check_each("Splits", &self.splits, |split| split.headers.check())?;
         let hundredths: f64 = self.splits.iter().map(|it| (it.weight * 100.0).round()).sum();
         if hundredths != 10_000.0 {
@@ -45,11 +45,4 @@ impl TrafficEntry {
         }
         Ok(())
     }
-}
-
-fn check_count(field: &str, count: usize) -> Result<(), FieldError> {
-    if count > ITEMS_MAX {
-        return Err(FieldError::new(format!("more than {ITEMS_MAX} items")).in_field(field));
-    }
-    Ok(())
 }

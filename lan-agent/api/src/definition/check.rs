@@ -168,12 +168,6 @@ pub struct CheckTlsOptions {
     pub skip_verify: bool,
 }
 
-/// The service that checks belong to.
-pub(super) struct CheckOwner {
-    pub(super) id: Text,
-    pub(super) name: Text,
-}
-
 impl Probe {
     /// Returns Consul's name of the check type.
     pub fn kind(&self) -> &'static str {
@@ -274,7 +268,7 @@ pub(super) fn read_standalone(
 
 /// Parses the checks of a service; empty definitions are ignored.
 pub(super) fn read_for_service(
-    owner: &CheckOwner,
+    owner: &CatalogService,
     list: Vec<RecordFields<'_>>,
 ) -> Result<Vec<CheckDefinition>, DefinitionError> {
     let read: Result<Vec<_>, _> = list.into_iter().map(read).collect();

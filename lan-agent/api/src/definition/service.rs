@@ -4,11 +4,7 @@ use std::{collections::BTreeSet, iter, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    CheckDefinition, DefinitionError,
-    check::{self, CheckOwner},
-    proxy, sidecar,
-};
+use super::{CheckDefinition, DefinitionError, check, proxy, sidecar};
 use crate::{
     acl::Secret,
     catalog::{CatalogService, ServiceAddress, ServicePort, StrMap, Weights},
@@ -91,9 +87,8 @@ impl ServiceDefinition {
 pub(super) fn read(mut fields: RecordFields<'_>) -> Result<ServiceDefinition, DefinitionError> {
     let ServiceParts { service, sidecar } = read_parts(&mut fields, "name", "")?;
     validate(&service)?;
-    let owner = CheckOwner { id: service.id.clone(), name: service.name.clone() };
     let token = token(&mut fields)?;
-    let checks = read_checks(fields, &owner)?;
+    let checks = read_checks(fields, &service)?;
     let sidecar = sidecar.map(|fields| sidecar::read(fields, &service)).transpose()?;
     let sidecar = sidecar.map(Box::new);
     let mut definition =
@@ -145,7 +140,7 @@ pub(super) fn read_parts<'a>(
 /// Parses the checks, and rejects unknown fields.
 pub(super) fn read_checks(
     mut fields: RecordFields<'_>,
-    owner: &CheckOwner,
+    owner: &CatalogService,
 ) -> Result<Vec<CheckDefinition>, DefinitionError> {
     let mut checks: Vec<_> = fields.get("check")?;
     checks.extend(fields.get::<Vec<_>>("checks")?);

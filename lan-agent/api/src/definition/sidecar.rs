@@ -14,7 +14,6 @@ use serde_json::{Map, Value, json};
 
 use super::{
     CheckDefinition, DefinitionError, Probe, ServiceDefinition, TargetProbe,
-    check::CheckOwner,
     service::{self, ServiceParts},
 };
 use crate::{
@@ -70,9 +69,8 @@ pub(super) fn read(
     }
     // The agent chooses a missing port when it registers the sidecar.
     service::validate(&CatalogService { port: sidecar.port.max(1), ..sidecar.clone() })?;
-    let owner = CheckOwner { id: sidecar.id.clone(), name: sidecar.name.clone() };
     let token = Secret::new(fields.text("token")?);
-    let checks = service::read_checks(fields, &owner)?;
+    let checks = service::read_checks(fields, &sidecar)?;
     Ok(ServiceDefinition { service: sidecar, checks, sidecar: None, is_sidecar: true, token })
 }
 

@@ -5,7 +5,7 @@ use topology::boolean;
 
 use super::{
     FilterError, PATTERNS_MAX,
-    expression::{self, Expression, Match, Selector},
+    expression::{Expression, Match, MatchTest, Selector},
     schema::{ANY_KEY, FilterFieldType, FilterSchema, KnownSelector, Subject},
 };
 use crate::re2;
@@ -83,26 +83,24 @@ impl<P> Compiler<'_, P> {
             why,
         };
         let test = match (test, field_type) {
-            (expression::MatchTest::Equal(value), FilterFieldType::Text) => {
-                FieldMatcher::Text(value.clone())
-            }
-            (expression::MatchTest::Equal(value), FilterFieldType::Number) => {
+            (MatchTest::Equal(value), FilterFieldType::Text) => FieldMatcher::Text(value.clone()),
+            (MatchTest::Equal(value), FilterFieldType::Number) => {
                 FieldMatcher::Number(number(value).map_err(|why| mistyped(value, why))?)
             }
-            (expression::MatchTest::Equal(value), FilterFieldType::Flag) => {
+            (MatchTest::Equal(value), FilterFieldType::Flag) => {
                 FieldMatcher::Flag(boolean::parse(value).ok_or_else(|| {
                     mistyped(value, format!("strconv.ParseBool: parsing {value:?}: invalid syntax"))
                 })?)
             }
             (
-                expression::MatchTest::Contains(value),
+                MatchTest::Contains(value),
                 FilterFieldType::Text | FilterFieldType::Texts | FilterFieldType::Map,
             ) => FieldMatcher::Contains(value.clone()),
-            (expression::MatchTest::Matches(pattern), FilterFieldType::Text) => {
+            (MatchTest::Matches(pattern), FilterFieldType::Text) => {
                 FieldMatcher::Matches((self.pattern)(pattern)?)
             }
             (
-                expression::MatchTest::Empty,
+                MatchTest::Empty,
                 FilterFieldType::Texts | FilterFieldType::Map | FilterFieldType::Records,
             ) => FieldMatcher::Empty,
             (_, kind) => return Err(unsupported(format!("it supports {}", kind.operators()))),
@@ -116,7 +114,7 @@ impl PatternCompiler {
     pub fn new(expression: &Expression, len_max: usize) -> Result<Self, FilterError> {
         let mut count = 0;
         expression.compile(&mut |written| {
-            count += usize::from(matches!(written.test, expression::MatchTest::Matches(_)));
+            count += usize::from(matches!(written.test, MatchTest::Matches(_)));
             if count > PATTERNS_MAX { Err(FilterError::TooManyPatterns) } else { Ok(()) }
         })?;
         Ok(Self { count, len_max })

@@ -27,9 +27,9 @@ pub(super) fn check_len(text: &str, len_max: usize) -> Result<(), FieldError> {
     Ok(())
 }
 
-pub(super) fn check_count(count: usize) -> Result<(), FieldError> {
-    if count > ITEMS_MAX {
-        return Err(FieldError::new(format!("more than {ITEMS_MAX} items")));
+pub(crate) fn check_count(count: usize, count_max: usize) -> Result<(), FieldError> {
+    if count > count_max {
+        return Err(FieldError::new(format!("more than {count_max} items")));
     }
     Ok(())
 }
@@ -48,7 +48,7 @@ pub(super) fn check_opaque(value: &Value) -> Result<(), FieldError> {
             Value::Object(fields) => pending.extend(fields.values().map(|it| (it, depth + 1))),
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
-        check_count(pending.len() - before)?;
+        check_count(pending.len() - before, ITEMS_MAX)?;
     }
     Ok(())
 }

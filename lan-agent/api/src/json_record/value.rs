@@ -7,7 +7,7 @@ use topology::{boolean, duration};
 
 use super::{
     FieldError, RecordFields, RecordFormat,
-    limits::{TEXT_LEN_MAX, check_count, check_len},
+    limits::{ITEMS_MAX, TEXT_LEN_MAX, check_count, check_len},
 };
 use crate::catalog::Text;
 
@@ -85,7 +85,7 @@ impl<'a> JsonField<'a> {
         match self.json {
             Value::Null => Ok(Vec::new()),
             Value::Array(items) => {
-                self.limit(check_count(items.len()))?;
+                self.limit(check_count(items.len(), ITEMS_MAX))?;
                 let items = items.iter().enumerate();
                 let item = |(at, json)| {
                     read(Self { json, ..self }).map_err(|error: FieldError| error.in_item(at))
@@ -115,7 +115,7 @@ impl<'a> JsonField<'a> {
             _ => None,
         };
         let objects = objects.ok_or_else(|| self.mismatch("an object"))?;
-        self.limit(check_count(objects.iter().map(|object| object.len()).sum()))?;
+        self.limit(check_count(objects.iter().map(|object| object.len()).sum(), ITEMS_MAX))?;
         let mut entries = BTreeMap::new();
         for (name, json) in objects.into_iter().flatten() {
             self.limit(check_len(name, TEXT_LEN_MAX))?;

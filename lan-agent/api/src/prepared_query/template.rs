@@ -73,7 +73,7 @@ impl QueryTemplate {
     /// Replaces the variables in a query. `prefix` is the template's name, `segment` that of the agent.
     pub(super) fn render(
         &self,
-        service: &mut QueryServiceFields,
+        query: &mut QueryServiceFields,
         full: &str,
         prefix: &str,
         segment: &str,
@@ -81,19 +81,11 @@ impl QueryTemplate {
         let groups = self.regex.as_ref().and_then(|regex| regex.captures(full));
         let remaining = Cell::new(RENDERED_LEN_MAX);
         let name = TemplateVariables { full, prefix, groups, segment, remaining };
-        let QueryServiceFields {
-            service,
-            failover,
-            ignore_check_ids,
-            near,
-            tags,
-            node_meta,
-            service_meta,
-            ..
-        } = service;
-        let lists = [&mut failover.datacenters, ignore_check_ids, tags];
-        let texts = lists.into_iter().flatten().flatten().chain([service, near]);
-        for meta in [node_meta, service_meta].into_iter().flatten() {
+        let failover = &mut query.failover;
+        let lists = [&mut failover.datacenters, &mut query.ignore_check_ids, &mut query.tags];
+        let texts =
+            lists.into_iter().flatten().flatten().chain([&mut query.service, &mut query.near]);
+        for meta in [&mut query.node_meta, &mut query.service_meta].into_iter().flatten() {
             for text in meta.values_mut() {
                 *text = name.render(text)?.into();
             }

@@ -254,13 +254,6 @@ fn variant_name(value: &dyn fmt::Debug) -> String {
     word.0
 }
 
-/// 32 hexadecimal digits, as in W3C's `traceparent`. Logs and headers use this form.
-impl fmt::Display for TraceId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.as_simple().fmt(f)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::{

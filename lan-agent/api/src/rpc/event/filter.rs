@@ -56,7 +56,15 @@ pub fn concerns<'a>(
     node: &str,
     services: impl IntoIterator<Item = &'a CatalogService>,
 ) -> bool {
-    EventFilters::compile(event).is_ok_and(|filters| filters.match_node(node, services))
+    let Ok(filters) = EventFilters::compile(event) else { return false };
+    let matches = |filter: &Option<Regex>, text: &str| {
+        filter.as_ref().is_none_or(|filter| filter.is_match(text))
+    };
+    let has_tag =
+        |tags: &[Text]| filters.tag.is_none() || tags.iter().any(|tag| matches(&filters.tag, tag));
+    let is_wanted = |it: &CatalogService| matches(&filters.service, &it.name) && has_tag(&it.tags);
+    matches(&filters.node, node)
+        && (filters.service.is_none() || services.into_iter().any(is_wanted))
 }
 
 /// `None` matches everything.
@@ -73,23 +81,6 @@ impl EventFilters {
             service: compile("service", &event.service_filter)?,
             tag: compile("tag", &event.tag_filter)?,
         })
-    }
-
-    fn match_node<'a>(
-        &self,
-        node: &str,
-        services: impl IntoIterator<Item = &'a CatalogService>,
-    ) -> bool {
-        let matches = |filter: &Option<Regex>, text: &str| {
-            filter.as_ref().is_none_or(|filter| filter.is_match(text))
-        };
-        let has_tag =
-            |tags: &[Text]| self.tag.is_none() || tags.iter().any(|tag| matches(&self.tag, tag));
-        matches(&self.node, node)
-            && (self.service.is_none()
-                || services
-                    .into_iter()
-                    .any(|it| matches(&self.service, &it.name) && has_tag(&it.tags)))
     }
 }
 

@@ -61,7 +61,7 @@ impl<'a> ErrorHead<'a> {
             RpcError::Deadline(text) => (kind::DEADLINE, text.as_str(), None),
             RpcError::Failed(text) => (kind::FAILED, text.as_str(), None),
         };
-        let text = Cow::Borrowed(truncate(text, HEAD_LEN_MAX / 2));
+        let text = Cow::Borrowed(&text[..text.floor_char_boundary(HEAD_LEN_MAX / 2)]);
         // Old versions would retry a denied request that had no effect.
         let no_effect = kind != kind::DENIED && error.had_no_effect();
         let retry_after_ms = match error {
@@ -94,9 +94,4 @@ impl<'a> ErrorHead<'a> {
             _ => RpcError::Failed(text),
         }
     }
-}
-
-/// Truncates a text at a character boundary.
-fn truncate(text: &str, len_max: usize) -> &str {
-    &text[..text.floor_char_boundary(len_max)]
 }

@@ -82,27 +82,18 @@ pub(crate) fn target(read: &Read) -> (String, Parameters) {
 }
 
 fn health_target(read: HealthRead) -> (String, Parameters) {
-    let HealthRead {
-        service,
-        connect,
-        passing,
-        filter,
-        dc,
-        no_failover,
-        prefer_dc,
-        subset,
-        standby,
-        gateway,
-    } = read;
-    let path = format!("/v1/health/{}/{service}", if connect { "connect" } else { "service" });
-    let mut parameters =
-        vec![("filter", filter), ("dc", dc), ("prefer-dc", prefer_dc), ("subset", subset)];
-    parameters.extend([
-        switch("passing", passing),
-        switch("no-failover", no_failover),
-        switch("standby", standby),
-        mode(gateway),
-    ]);
+    let subject = if read.connect { "connect" } else { "service" };
+    let path = format!("/v1/health/{subject}/{}", read.service);
+    let parameters = vec![
+        ("filter", read.filter),
+        ("dc", read.dc),
+        ("prefer-dc", read.prefer_dc),
+        ("subset", read.subset),
+        switch("passing", read.passing),
+        switch("no-failover", read.no_failover),
+        switch("standby", read.standby),
+        mode(read.gateway),
+    ];
     (path, parameters)
 }
 

@@ -62,51 +62,41 @@ impl AgentSource {
     async fn answer(&self, read: &Read, known: Option<u64>) -> Result<Answer, RpcError> {
         let (agent, blocking) = (&self.agent, known.map(|index| Blocking { index, wait: WAIT }));
         let token = agent.config.tokens.or_default(self.token.clone());
-        let (dc, read): (Option<&String>, CachedRead) = match read {
+        let dc = match read {
+            Read::Health(HealthRead { dc, .. }) | Read::PreparedQuery { dc, .. } => dc.as_ref(),
+            Read::Gateways(dc) => Some(dc),
+            _ => None,
+        };
+        let read: CachedRead = match read {
             Read::Registration(id) => return self.registration(id, known).await,
             Read::Roots => return agent.watch_roots(blocking).await,
             Read::Leaf(name) => {
                 return agent.watch_leaf(&name.as_str().into(), &token, blocking).await;
             }
             Read::Datacenters => return agent.call_with_token(Operation::Datacenters, token).await,
-            Read::Intentions(name) => (None, MeshRead::IntentionsTo(name.as_str().into()).into()),
-            Read::Chain(chain) => (None, MeshRead::DiscoveryChain(chain.clone().into()).into()),
-            Read::Entry { kind, name } => (
-                None,
-                CachedRead::Config {
-                    kind: kind.as_str().into(),
-                    name: name.as_deref().map(Into::into),
-                },
-            ),
-            Read::Health(read) => (read.dc.as_ref(), health_lookup(read)?),
-            Read::PreparedQuery { name, dc, gateway } => {
+            Read::Intentions(name) => MeshRead::IntentionsTo(name.as_str().into()).into(),
+            Read::Chain(chain) => MeshRead::DiscoveryChain(chain.clone().into()).into(),
+            Read::Entry { kind, name } => CachedRead::Config {
+                kind: kind.as_str().into(),
+                name: name.as_deref().map(Into::into),
+            },
+            Read::Health(read) => health_lookup(read)?,
+            Read::PreparedQuery { name, gateway, .. } => {
                 let (name, agent) = (name.as_str().into(), agent.config.me.name.as_str().into());
                 let run = PreparedQueryRun { name, limit: 0, agent, connect: true };
                 let target = TargetSelection { gateway: *gateway, ..Default::default() };
-                (
-                    dc.as_ref(),
-                    lookup(LookupSubject::Query(run), Selection { target, ..Default::default() }),
-                )
+                lookup(LookupSubject::Query(run), Selection { target, ..Default::default() })
             }
-            Read::Gateways(dc) => {
-                let subject =
-                    LookupSubject::Health { service: MESH_GATEWAY.into(), passing: false };
-                (
-                    Some(dc),
-                    lookup(
-                        subject,
-                        Selection { by_kind: true, no_failover: true, ..Default::default() },
-                    ),
-                )
+            Read::Gateways(_) => lookup(
+                LookupSubject::Health { service: MESH_GATEWAY.into(), passing: false },
+                Selection { by_kind: true, no_failover: true, ..Default::default() },
+            ),
+            Read::GatewayServices(name) => {
+                lookup(LookupSubject::GatewayServices(name.as_str().into()), Selection::default())
             }
-            Read::GatewayServices(name) => (
-                None,
-                lookup(LookupSubject::GatewayServices(name.as_str().into()), Selection::default()),
-            ),
-            Read::MeshServices => (
-                None,
-                lookup(LookupSubject::Services, Selection { connect: true, ..Default::default() }),
-            ),
+            Read::MeshServices => {
+                lookup(LookupSubject::Services, Selection { connect: true, ..Default::default() })
+            }
         };
         let request = LookupRequest {
             key: CacheKey {

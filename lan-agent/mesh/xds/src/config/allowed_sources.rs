@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
     acl::DefaultPolicy,
+    http_route::TextTest,
     intention::{Intention, IntentionAction},
     json_record::limits::NAME_LEN_MAX,
 };
 use certs::mesh::{identity::ServiceIdentity, tls::source_hint};
 use discovery::intentions::Rules;
 
-use super::tls;
+use super::{matcher, tls};
 use crate::messages::StringMatcher;
 
 /// The rest of a name. With all of Unicode, the program of a regular expression is ten times as large.
@@ -57,10 +58,7 @@ pub(super) fn matchers(rules: &Rules) -> Vec<StringMatcher> {
         names.chunks(NAMES_MAX).map(|names| format!("(?:{})", names.join("|"))).collect()
     };
     if patterns.is_empty() {
-        return vec![StringMatcher {
-            exact: Some("nobody".to_owned()),
-            ..StringMatcher::default()
-        }];
+        return vec![matcher::string(TextTest::Exact("nobody"), false)];
     }
     patterns.iter().map(|names| tls::identities(names, None)).collect()
 }

@@ -34,13 +34,7 @@ impl Builder<'_> {
             for addr in listener::gateway_addresses(self.registration, Some(*port)) {
                 let (name, chains) = (format!("ingress:{addr}"), vec![chain.clone()]);
                 let direction = TrafficDirection::Outbound;
-                let ingress = listener::listener(
-                    &name,
-                    socket_address(addr),
-                    direction,
-                    &Value::Null,
-                    chains,
-                );
+                let ingress = listener::listener(&name, socket_address(addr), direction, chains);
                 self.add_listener(ingress, false);
             }
         }

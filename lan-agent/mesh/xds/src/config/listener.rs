@@ -60,12 +60,10 @@ impl Builder<'_> {
     }
 }
 
-/// `balance` is a setting that may be `exact_balance`.
 pub(super) fn listener(
     name: &str,
     address: Address,
     direction: TrafficDirection,
-    balance: &Value,
     filter_chains: Vec<FilterChain>,
 ) -> Listener {
     let needs_hello = filter_chains.iter().any(|chain| chain.filter_chain_match.is_some());
@@ -73,16 +71,20 @@ pub(super) fn listener(
         name: "tls_inspector".to_owned(),
         typed_config: pack(&TlsInspector {}),
     };
-    let exact = || ConnectionBalanceConfig { exact_balance: Some(ExactBalance {}) };
     Listener {
         name: name.to_owned(),
         address: Some(address),
         filter_chains,
         listener_filters: needs_hello.then(inspector).into_iter().collect(),
         traffic_direction: direction.into(),
-        connection_balance_config: (balance == "exact_balance").then(exact),
         ..Listener::default()
     }
+}
+
+/// `balance` is a setting that may be `exact_balance`.
+pub(super) fn balanced(listener: Listener, balance: &Value) -> Listener {
+    let exact = || ConnectionBalanceConfig { exact_balance: Some(ExactBalance {}) };
+    Listener { connection_balance_config: (balance == "exact_balance").then(exact), ..listener }
 }
 
 /// Returns the listeners of a gateway that selects a filter chain by the server name. Without a chain,
@@ -98,7 +100,7 @@ pub(super) fn gateway_listeners(
     let address = if addrs.len() == 1 { dual_address } else { socket_address };
     let listen = |addr| {
         let direction = TrafficDirection::Inbound;
-        listener(&format!("gateway:{addr}"), address(addr), direction, &Value::Null, chains.clone())
+        listener(&format!("gateway:{addr}"), address(addr), direction, chains.clone())
     };
     addrs.into_iter().map(listen).collect()
 }

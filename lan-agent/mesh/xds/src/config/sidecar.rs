@@ -67,14 +67,9 @@ impl Builder<'_> {
         let Some(chains) = self.inbound_chains(&inbound) else { return };
         let (name, balance) =
             (format!("{PUBLIC_LISTENER}:{addr}"), setting("balance_inbound_connections"));
-        let public = listener::listener(
-            &name,
-            dual_address(addr),
-            TrafficDirection::Inbound,
-            balance,
-            chains,
-        );
-        self.add_listener(public, false);
+        let public =
+            listener::listener(&name, dual_address(addr), TrafficDirection::Inbound, chains);
+        self.add_listener(listener::balanced(public, balance), false);
     }
 
     fn upstream_listener(&mut self, upstream: &Value) {
@@ -117,8 +112,8 @@ impl Builder<'_> {
         };
         let (chains, balance) =
             (vec![listener::chain(vec![filter])], settings.get("balance_outbound_connections"));
-        let local = listener::listener(&key, address, TrafficDirection::Outbound, balance, chains);
-        self.add_listener(local, false);
+        let local = listener::listener(&key, address, TrafficDirection::Outbound, chains);
+        self.add_listener(listener::balanced(local, balance), false);
     }
 
     /// Serves some paths of the service without TLS and intentions, usually for health checks.
@@ -142,13 +137,8 @@ impl Builder<'_> {
             ..listener::public_http("exposed_path", &name)
         };
         let chains = vec![listener::chain(vec![self.http_filter(http)])];
-        let exposed = listener::listener(
-            &name,
-            socket_address(addr),
-            TrafficDirection::Inbound,
-            &Value::Null,
-            chains,
-        );
+        let exposed =
+            listener::listener(&name, socket_address(addr), TrafficDirection::Inbound, chains);
         self.add_listener(exposed, false);
     }
 }

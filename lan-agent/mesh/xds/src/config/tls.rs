@@ -3,7 +3,10 @@
 //! Certificates are secrets of their own, which clusters and listeners only name. A renewal changes
 //! neither, so it closes no connection. As in the built-in proxy, trust domains are not compared.
 
-use api::{config_entry::mesh::TlsPolicy, discovery_chain::server_name, protocol::Protocol};
+use api::{
+    config_entry::mesh::TlsPolicy, discovery_chain::server_name, http_route::TextTest,
+    protocol::Protocol,
+};
 use certs::mesh::{
     identity::ServiceIdentity,
     tls::{is_server_name, source_hint},
@@ -146,12 +149,10 @@ pub(super) fn client(
 
 /// Returns `None` for a service that gets plain connections. Envoy reads the files.
 pub(super) fn external_client(link: &Link) -> Option<TransportSocket> {
-    let names = link.server_name.iter().map(|name| {
-        alternative_name(
-            SanType::Dns,
-            StringMatcher { exact: Some(name.clone()), ..Default::default() },
-        )
-    });
+    let names = link
+        .server_name
+        .iter()
+        .map(|name| alternative_name(SanType::Dns, matcher::string(TextTest::Exact(name), false)));
     let certificates = link.client_certificate.iter().map(|(certificate, key)| TlsCertificate {
         certificate_chain: file(certificate),
         private_key: file(key),
@@ -185,8 +186,7 @@ pub(super) fn name_pattern(service: &str) -> String {
 
 /// Tells a service from the others that [`any_identity`] has accepted.
 pub(super) fn identity_suffix(service: &str) -> StringMatcher {
-    let suffix = Some(ServiceIdentity::service_path(service));
-    StringMatcher { suffix, ignore_case: true, ..StringMatcher::default() }
+    matcher::string(TextTest::Suffix(&ServiceIdentity::service_path(service)), true)
 }
 
 pub(super) fn any_identity() -> StringMatcher {

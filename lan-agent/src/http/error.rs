@@ -46,6 +46,15 @@ impl RequestError {
         let text = format!("Request body{known} too large, max size: {len_max} bytes. {setting}");
         Self { close: true, ..Self::new(StatusCode::PAYLOAD_TOO_LARGE, text) }
     }
+
+    pub(super) fn body_timeout() -> Self {
+        let text = "The body did not arrive in time";
+        Self { close: true, ..Self::new(StatusCode::REQUEST_TIMEOUT, text) }
+    }
+
+    pub(super) fn unreadable_body(error: axum::Error) -> Self {
+        Self::bad_request(format!("Failed to read the body: {error}"))
+    }
 }
 
 impl From<RpcError> for RequestError {

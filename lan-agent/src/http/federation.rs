@@ -32,12 +32,7 @@ pub(super) async fn timeline(cx: RequestContext) -> ApiResult {
 /// of the current one.
 pub(super) async fn failover(cx: RequestContext) -> ApiResult {
     let query = &cx.query;
-    let mut lost = Vec::new();
-    for (_, names) in query.pairs().filter(|(name, _)| *name == "lose") {
-        for name in names.split(',').filter(|name| !name.is_empty()) {
-            lost.push(Datacenter::new(name)?);
-        }
-    }
+    let lost = list(query, "lose").into_iter().map(Datacenter::new).collect::<Result<_, _>>()?;
     let service = query.get("service").filter(|name| !name.is_empty()).map(Into::into);
     let overload_percent = match query.get("overload") {
         None => OVERLOAD_PERCENT,

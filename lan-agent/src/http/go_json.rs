@@ -63,7 +63,7 @@ fn with_lowercase_names(value: Value) -> Value {
     }
 }
 
-fn decode_error(error: impl std::fmt::Display) -> RequestError {
+pub(super) fn decode_error(error: impl std::fmt::Display) -> RequestError {
     RequestError::bad_request(format!("Request decode failed: {error}"))
 }
 

@@ -19,6 +19,7 @@ use uuid::Uuid;
 use super::{
     context::RequestContext,
     error::RequestError,
+    go_json::decode_error,
     json_filter::{JsonFilter, MissingField},
     lookup::{CachePolicy, cached_reply},
     reply::{ApiReply, ApiResult, IndexHeader},
@@ -131,13 +132,10 @@ fn described_request(cx: &RequestContext) -> Result<Option<HttpRequest>, Request
 
 /// `POST /v1/agent/connect/authorize`: decides about a connection, with the cached intentions.
 pub(super) async fn authorize(mut cx: RequestContext) -> ApiResult {
-    let invalid =
-        |error: String| RequestError::bad_request(format!("Request decode failed: {error}"));
-    let body: Value =
-        serde_json::from_str(&body(&mut cx).await?).map_err(|error| invalid(error.to_string()))?;
+    let body: Value = serde_json::from_str(&body(&mut cx).await?).map_err(decode_error)?;
     let fields = RecordFields::new(&body, RecordFormat::Catalog)
         .and_then(|mut fields| Ok((fields.text("target")?, fields.text("clientcerturi")?)));
-    let (target, uri) = fields.map_err(|error| invalid(error.to_string()))?;
+    let (target, uri) = fields.map_err(decode_error)?;
     if target.is_empty() {
         return Err(RequestError::bad_request("Target service must be specified"));
     }

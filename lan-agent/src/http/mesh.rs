@@ -17,6 +17,7 @@ use topology::Datacenter;
 use super::{
     context::RequestContext,
     error::RequestError,
+    go_json::decode_error,
     lookup::MISSING_SERVICE,
     reply::{ApiReply, ApiResult, IndexHeader},
 };
@@ -101,8 +102,8 @@ pub(super) async fn leaf(cx: RequestContext) -> ApiResult {
 /// `PUT /v1/federation/mesh/usage`.
 pub(super) async fn report_usage(mut cx: RequestContext) -> ApiResult {
     let body = cx.receive_json(USAGE_LEN_MAX, FIXED_LIMIT).await?;
-    let UsageBody { proxy, service, inbound, upstreams } = serde_json::from_str(&body)
-        .map_err(|error| RequestError::bad_request(format!("Request decode failed: {error}")))?;
+    let UsageBody { proxy, service, inbound, upstreams } =
+        serde_json::from_str(&body).map_err(decode_error)?;
     let upstreams = upstreams.into_iter().map(|it| (it.datacenter, it.service, it.traffic.into()));
     let report = TrafficReport {
         node: cx.agent.config.me.name.as_str().into(),

@@ -14,6 +14,7 @@ use topology::Datacenter;
 use super::{
     context::RequestContext,
     error::RequestError,
+    go_json::decode_error,
     reply::{ApiReply, ApiResult, IndexHeader},
 };
 
@@ -29,8 +30,7 @@ pub(super) async fn transfer(cx: RequestContext) -> ApiResult {
 /// `PUT /v1/operator/import`, which only `causeway import` uses.
 pub(super) async fn import(mut cx: RequestContext) -> ApiResult {
     let body = cx.receive_json(WRITE_LEN_MAX, "The limit is not configurable.").await?;
-    let request = serde_json::from_str(&body)
-        .map_err(|error| RequestError::bad_request(format!("Request decode failed: {error}")))?;
+    let request = serde_json::from_str(&body).map_err(decode_error)?;
     cx.answer_call(Operation::Import(request)).await
 }
 

@@ -27,13 +27,6 @@ pub(super) struct BodyReceiver {
     permits: Semaphore,
 }
 
-enum BodyError {
-    TooLarge,
-    /// The bodies of all requests together exceed the limit.
-    Busy,
-    Failed(axum::Error),
-}
-
 impl BodyReceiver {
     pub(super) fn new() -> Self {
         Self { permits: Semaphore::new(PERMITS) }
@@ -52,36 +45,29 @@ impl BodyReceiver {
         if declared.is_some_and(|len| len > len_max as u64) {
             return Err(RequestError::body_too_large(declared, len_max, setting));
         }
-        let (status, text) = match timeout(BODY_TIMEOUT, self.collect(body, len_max)).await {
-            Ok(Ok(bytes)) => return Ok(bytes),
-            Ok(Err(BodyError::TooLarge)) => {
-                return Err(RequestError::body_too_large(None, len_max, setting));
-            }
-            Ok(Err(BodyError::Failed(error))) => {
-                return Err(RequestError::bad_request(format!("Failed to read the body: {error}")));
-            }
-            Ok(Err(BodyError::Busy)) => {
-                api::limits::exceeded("http_request_bodies");
-                let text = "Too many large request bodies are being received: retry later";
-                (StatusCode::SERVICE_UNAVAILABLE, text)
-            }
-            Err(_) => (StatusCode::REQUEST_TIMEOUT, "The body did not arrive in time"),
-        };
-        Err(RequestError { close: true, ..RequestError::new(status, text) })
+        let received = timeout(BODY_TIMEOUT, self.collect(body, len_max, setting)).await;
+        received.map_err(|_| RequestError::body_timeout())?
     }
 
-    async fn collect(&self, mut body: Body, len_max: usize) -> Result<Bytes, BodyError> {
+    async fn collect(
+        &self,
+        mut body: Body,
+        len_max: usize,
+        setting: &str,
+    ) -> Result<Bytes, RequestError> {
         let mut first: Option<Bytes> = None;
         let mut all = BytesMut::new();
         let mut permits = Vec::new();
         while let Some(frame) = body.frame().await {
-            let Ok(data) = frame.map_err(BodyError::Failed)?.into_data() else { continue };
+            let Ok(data) = frame.map_err(RequestError::unreadable_body)?.into_data() else {
+                continue;
+            };
             let len = first.as_ref().map_or(0, Bytes::len) + all.len() + data.len();
             if len > len_max {
-                return Err(BodyError::TooLarge);
+                return Err(RequestError::body_too_large(None, len_max, setting));
             }
             while permits.len() < len / PERMIT_LEN {
-                permits.push(self.permits.try_acquire().map_err(|_| BodyError::Busy)?);
+                permits.push(self.permits.try_acquire().map_err(|_| busy())?);
             }
             match first.take() {
                 None if all.is_empty() => first = Some(data),
@@ -93,6 +79,13 @@ impl BodyReceiver {
         }
         Ok(first.unwrap_or_else(|| all.freeze()))
     }
+}
+
+/// The bodies of all requests together exceed the limit.
+fn busy() -> RequestError {
+    api::limits::exceeded("http_request_bodies");
+    let text = "Too many large request bodies are being received: retry later";
+    RequestError { close: true, ..RequestError::new(StatusCode::SERVICE_UNAVAILABLE, text) }
 }
 
 #[cfg(test)]

@@ -156,11 +156,7 @@ impl LockDelay {
                 Ok(delay) => delay,
                 // As a negative number.
                 Err(DurationError::Negative(_)) => Duration::ZERO,
-                Err(error) => {
-                    return Err(RequestError::bad_request(format!(
-                        "Request decode failed: {error}"
-                    )));
-                }
+                Err(error) => return Err(go_json::decode_error(error)),
             },
             LockDelay::Nanoseconds(number) => Duration::from_nanos(number as u64),
         };

@@ -14,7 +14,7 @@ use api::rpc::{
 };
 use axum::{
     body::Body,
-    http::{HeaderName, HeaderValue, StatusCode, header},
+    http::{HeaderName, HeaderValue, header},
 };
 use bytes::{Bytes, BytesMut};
 use certs::store::WallClock;
@@ -307,16 +307,14 @@ impl BodyParts {
             let frame = match timeout(BODY_TIMEOUT, self.body.frame()).await {
                 Ok(Some(Ok(frame))) => frame,
                 Ok(Some(Err(error))) => {
-                    let text = format!("Failed to read the body: {error}");
-                    return Err(RequestError { close: true, ..RequestError::bad_request(text) });
+                    return Err(RequestError {
+                        close: true,
+                        ..RequestError::unreadable_body(error)
+                    });
                 }
                 Ok(None) if self.received.is_empty() => return Ok(None),
                 Ok(None) => return Ok(Some(self.received.split().freeze())),
-                Err(_) => {
-                    let text = "The body did not arrive in time";
-                    let error = RequestError::new(StatusCode::REQUEST_TIMEOUT, text);
-                    return Err(RequestError { close: true, ..error });
-                }
+                Err(_) => return Err(RequestError::body_timeout()),
             };
             if let Ok(data) = frame.into_data() {
                 self.received.extend_from_slice(&data);

@@ -55,13 +55,8 @@ impl StallTimer {
             self.waiting = true;
             sleep.as_mut().reset(until);
         }
-        match sleep.as_mut().poll(cx) {
-            Poll::Pending => Poll::Pending,
-            Poll::Ready(()) => {
-                let text = "the client does not read its response";
-                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)))
-            }
-        }
+        let text = "the client does not read its response";
+        sleep.as_mut().poll(cx).map(|()| Err(io::Error::new(io::ErrorKind::TimedOut, text)))
     }
 }
 

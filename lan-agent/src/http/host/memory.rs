@@ -3,7 +3,7 @@
 //! As in Consul, used memory excludes free memory and caches. Fields of other operating systems are
 //! 0.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::percent;
 
@@ -46,22 +46,19 @@ pub(super) fn describe(meminfo: &str) -> Value {
     let cached = bytes("Cached").saturating_add(bytes("SReclaimable"));
     let idle = free.saturating_add(bytes("Buffers")).saturating_add(cached);
     let used = total.saturating_sub(idle);
-    let mut shown = Map::new();
-    for (name, value) in [
-        ("total", json!(total)),
-        ("available", json!(bytes("MemAvailable"))),
-        ("used", json!(used)),
-        ("usedPercent", json!(percent(used, total))),
-        ("free", json!(free)),
-    ] {
-        shown.insert(name.to_owned(), value);
-    }
+    let mut shown = json!({
+        "total": total,
+        "available": bytes("MemAvailable"),
+        "used": used,
+        "usedPercent": percent(used, total),
+        "free": free,
+    });
     for (field, name) in FIELDS {
         let value = if field == "cached" { cached } else { bytes(name) };
-        shown.insert(field.to_owned(), value.into());
+        shown[field] = value.into();
     }
-    shown.insert("hugepagesize".to_owned(), bytes("Hugepagesize").into());
-    Value::Object(shown)
+    shown["hugepagesize"] = bytes("Hugepagesize").into();
+    shown
 }
 
 /// Returns a value in bytes, or a plain count if it has no unit.

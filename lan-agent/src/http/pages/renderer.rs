@@ -34,9 +34,10 @@ use super::{PageFuture, VERSION_HEADER};
 use crate::{http::rules::is_read, limits::long_work::LongWork, sockets::ClientKey};
 
 /// Clones share the pages and the limit.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct PageRenderer(Arc<RendererState>);
 
+#[derive(Default)]
 struct RendererState {
     /// Runs the steps. `None`: the requests of a test.
     steps: LongWork<Option<ClientKey>>,
@@ -80,12 +81,6 @@ impl PageKey {
             session: session.collect(),
             version: version.map(|version| Bytes::copy_from_slice(version.as_bytes())),
         })
-    }
-}
-
-impl Default for PageRenderer {
-    fn default() -> Self {
-        Self(Arc::new(RendererState { steps: LongWork::default(), pending: Mutex::default() }))
     }
 }
 

@@ -92,12 +92,13 @@ pub async fn run(agent: Arc<Agent>, seed: u64) {
     tokio::join!(
         expiry::run(local, agent.stopping()),
         results::run(local, agent.stopping()),
-        sync_loop(local, &agent, seed)
+        sync_loop(&agent, seed)
     );
     local.0.attempted_changes.send_replace(None);
 }
 
-async fn sync_loop(local: &LocalServices, agent: &Agent, seed: u64) {
+async fn sync_loop(agent: &Agent, seed: u64) {
+    let local = &agent.local;
     let mut random = SmallRng::seed_from_u64(seed);
     let mut schedule = SyncSchedule {
         full_sync_at: Instant::now(),
@@ -131,84 +132,69 @@ async fn sync_loop(local: &LocalServices, agent: &Agent, seed: u64) {
         let now = Instant::now();
         if schedule.is_requested || schedule.retry_at.is_none_or(|retry| retry <= now) {
             let changes = *local.0.changes.borrow();
-            let outcome = sync_changes(local, agent, &mut schedule).await;
-            handle_outcome(local, agent, &mut schedule, &mut random, outcome);
+            match sync_changes(agent, &mut schedule).await {
+                Ok(full) => handle_success(agent, &mut schedule, &mut random, full),
+                Err(error) => handle_failure(agent, &mut schedule, &mut random, &error),
+            }
             schedule.is_requested = false;
             local.0.attempted_changes.send_replace(Some(changes));
         }
     }
 }
 
-enum SyncOutcome {
-    /// All permitted changes are synced. `full` tells whether the catalog was compared.
-    Complete { full: bool },
-    /// Not all changes are synced.
-    Failed(RpcError),
+fn handle_success(agent: &Agent, schedule: &mut SyncSchedule, random: &mut SmallRng, full: bool) {
+    let (local, now) = (&agent.local, Instant::now());
+    local.record_sync(full);
+    let is_recovered = local.0.failures.swap(0, Ordering::Relaxed) > 0;
+    if is_recovered && local.read(|state| state.rejected.next_retry().is_none()) {
+        info!("services and checks synced to the servers again");
+    }
+    (schedule.retry_at, schedule.retry_delay) = (None, RETRY_MIN);
+    if full {
+        let scale = spread_factor(agent.pool.members().len());
+        schedule.full_sync_at = now + FULL_INTERVAL + random_delay(random, FULL_INTERVAL * scale);
+    }
 }
 
-fn handle_outcome(
-    local: &LocalServices,
+fn handle_failure(
     agent: &Agent,
     schedule: &mut SyncSchedule,
     random: &mut SmallRng,
-    outcome: SyncOutcome,
+    error: &RpcError,
 ) {
     let now = Instant::now();
-    match outcome {
-        SyncOutcome::Complete { full } => {
-            local.record_sync(full);
-            let is_recovered = local.0.failures.swap(0, Ordering::Relaxed) > 0;
-            if is_recovered && local.read(|state| state.rejected.next_retry().is_none()) {
-                info!("services and checks synced to the servers again");
-            }
-            (schedule.retry_at, schedule.retry_delay) = (None, RETRY_MIN);
-            if full {
-                let scale = spread_factor(agent.pool.members().len());
-                schedule.full_sync_at =
-                    now + FULL_INTERVAL + random_delay(random, FULL_INTERVAL * scale);
-            }
-        }
-        SyncOutcome::Failed(error) => {
-            let failures = local.0.failures.fetch_add(1, Ordering::Relaxed) + 1;
-            const TEXT: &str = "could not sync services and checks to the servers; retrying later";
-            if failures < FAILURES_BEFORE_WARNING && !schedule.is_requested {
-                debug!(%error, failures, "{TEXT}");
-            } else {
-                warn!(%error, failures, "{TEXT}");
-            }
-            schedule.retry_at =
-                Some(now + schedule.retry_delay + random_delay(random, schedule.retry_delay));
-            schedule.retry_delay = (schedule.retry_delay * 2).min(RETRY_MAX);
-            // Changes sent before the failure may or may not have been applied.
-            schedule.full_sync_at = now;
-        }
+    let failures = agent.local.0.failures.fetch_add(1, Ordering::Relaxed) + 1;
+    const TEXT: &str = "could not sync services and checks to the servers; retrying later";
+    if failures < FAILURES_BEFORE_WARNING && !schedule.is_requested {
+        debug!(%error, failures, "{TEXT}");
+    } else {
+        warn!(%error, failures, "{TEXT}");
     }
+    schedule.retry_at =
+        Some(now + schedule.retry_delay + random_delay(random, schedule.retry_delay));
+    schedule.retry_delay = (schedule.retry_delay * 2).min(RETRY_MAX);
+    // Changes sent before the failure may or may not have been applied.
+    schedule.full_sync_at = now;
 }
 
 /// Returns the factor by which the random delay of full syncs grows with the pool.
 fn spread_factor(members: usize) -> u32 {
-    match members.div_ceil(SMALL_POOL).max(1).next_power_of_two().ilog2() {
-        0 => 1,
-        doublings => doublings + 1,
-    }
+    members.div_ceil(SMALL_POOL).max(1).next_power_of_two().ilog2() + 1
 }
 
 fn random_delay(random: &mut SmallRng, max: Duration) -> Duration {
     max.mul_f64(random.random_range(0.0..1.0))
 }
 
-async fn sync_changes(
-    local: &LocalServices,
-    agent: &Agent,
-    schedule: &mut SyncSchedule,
-) -> SyncOutcome {
+/// Syncs all permitted changes. Returns whether it was a full sync.
+async fn sync_changes(agent: &Agent, schedule: &mut SyncSchedule) -> Result<bool, RpcError> {
     let now = Instant::now();
     let full = schedule.full_sync_at <= now;
-    if full && let Err(error) = compare(local, agent, &mut schedule.denied_comparison).await {
-        return SyncOutcome::Failed(error);
+    if full {
+        compare(agent, &mut schedule.denied_comparison).await?;
     }
     let tokens = agent.config.tokens.current();
-    let mut changes = local.with(|state| {
+    let mut changes = agent.local.with(|state| {
         let mut changes = sync::plan(state, &tokens);
         state.rejected.defer(&mut changes, now);
         changes
@@ -217,16 +203,13 @@ async fn sync_changes(
         [SyncStage::Removal, SyncStage::First, SyncStage::AfterNode, SyncStage::AfterService]
     {
         let of_stage = changes.extract_if(.., |change| change.stage == stage).collect();
-        if let Err(error) = send(local, agent, schedule, of_stage).await {
-            return SyncOutcome::Failed(error);
-        }
+        send(agent, schedule, of_stage).await?;
     }
-    SyncOutcome::Complete { full }
+    Ok(full)
 }
 
 /// Sends independent changes. Returns the last error, except for rejections.
 async fn send(
-    local: &LocalServices,
     agent: &Agent,
     schedule: &mut SyncSchedule,
     changes: Vec<CatalogChange>,
@@ -244,14 +227,14 @@ async fn send(
         match outcome {
             Ok(_) => {
                 debug!(subject = ?change.subject, "synced");
-                local.with(|state| {
+                agent.local.with(|state| {
                     sync::mark_synced(state, &change);
                     state.rejected.forget(&change.subject);
                 });
             }
             Err(RpcError::Denied(reason)) => {
                 let now = Instant::now();
-                if local.with(|state| state.rejected.record(&change, &reason, now)) {
+                if agent.local.with(|state| state.rejected.record(&change, &reason, now)) {
                     let record = &change.subject;
                     warn!(%record, reason, "catalog not updated; retrying until it is permitted");
                     // The catalog may have a record of another service with this ID.
@@ -266,12 +249,8 @@ async fn send(
 
 /// Compares this node with the catalog and marks the differences. `denied` is the last rejection,
 /// which is logged once.
-async fn compare(
-    local: &LocalServices,
-    agent: &Agent,
-    denied: &mut Option<String>,
-) -> Result<(), RpcError> {
-    let me = local.read(|state| state.node().name.clone());
+async fn compare(agent: &Agent, denied: &mut Option<String>) -> Result<(), RpcError> {
+    let me = agent.local.read(|state| state.node().name.clone());
     let found = async {
         let services = lookup(agent, LookupSubject::NodeServices(me.clone())).await?;
         Ok::<_, RpcError>((services, lookup(agent, LookupSubject::NodeChecks(me)).await?))
@@ -290,7 +269,7 @@ async fn compare(
     *denied = None;
     let known: Option<NodeServices> = services.records()?;
     let checks: Vec<HealthCheck> = checks.records()?.unwrap_or_default();
-    local.with(|state| sync::compare(state, known.as_ref(), &checks));
+    agent.local.with(|state| sync::compare(state, known.as_ref(), &checks));
     Ok(())
 }
 

@@ -260,8 +260,8 @@ impl Agent {
         entry.touch(self.now_ms());
         let disconnect =
             self.rpc_client.current_status().disconnect_reason().map(ToString::to_string);
-        let age =
-            self.cached_age(&entry).filter(|age| request.max_stale.is_none_or(|it| *age <= it));
+        let age = self.cached_answer(&entry).map(|(_, freshness)| freshness.age);
+        let age = age.filter(|age| request.max_stale.is_none_or(|it| *age <= it));
         let (Some(why), Some(_)) = (disconnect, age) else {
             return self.fetch_briefly(&entry, request).await;
         };
@@ -422,10 +422,6 @@ impl Agent {
         let pruned = prune::prune_answer(&answer, &key.lookup, &self.cache.known_failures());
         let has_failed = prune::has_removed_all(&answer, &pruned, &key.lookup);
         LookupAnswer { answer: pruned, age: None, has_failed }
-    }
-
-    fn cached_age(&self, entry: &CacheEntry) -> Option<Duration> {
-        self.cached_answer(entry).map(|(_, freshness)| freshness.age)
     }
 
     fn cached_answer(&self, entry: &CacheEntry) -> Option<(Arc<Answer>, rules::EntryFreshness)> {

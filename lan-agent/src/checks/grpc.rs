@@ -134,7 +134,7 @@ fn put_varint(message: &mut Vec<u8>, mut value: u64) {
 fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
-        let byte = take(rest, 1)?[0];
+        let byte = *rest.split_off_first()?;
         value |= u64::from(byte & 0x7F) << shift;
         if byte < 0x80 {
             return Some(value);
@@ -152,13 +152,7 @@ fn skip(rest: &mut &[u8], wire_type: u64) -> Option<()> {
         5 => 4,
         _ => return None,
     };
-    take(rest, usize::try_from(len).ok()?).map(drop)
-}
-
-fn take<'a>(rest: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
-    let (taken, more) = rest.split_at_checked(len)?;
-    *rest = more;
-    Some(taken)
+    rest.split_off(..usize::try_from(len).ok()?).map(drop)
 }
 
 /// Returns the name of a gRPC status code, as gRPC libraries print it.

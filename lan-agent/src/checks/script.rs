@@ -14,19 +14,18 @@ use super::{
 };
 
 pub(super) async fn check(program: &mut CheckProgram) -> CheckResult {
-    match program.run().await {
-        Ok(ProgramRun { end, output }) => CheckResult {
-            health: health_from_end(end),
-            output: describe_output(end, program.timeout(), output.captured()),
-        },
-        Err(error) => CheckResult::critical(error.to_string()),
-    }
-}
-
-fn health_from_end(end: ProgramEnd) -> CheckStatus {
+    let (end, output) = match program.run().await {
+        Ok(ProgramRun { end, output }) => (end, output.captured()),
+        Err(error) => return CheckResult::critical(error.to_string()),
+    };
     match end {
-        ProgramEnd::Exited(status) => health_from_exit_code(status.code()),
-        ProgramEnd::TimedOut | ProgramEnd::OutputTooLong => CheckStatus::Critical,
+        ProgramEnd::Exited(status) => {
+            CheckResult { health: health_from_exit_code(status.code()), output }
+        }
+        ProgramEnd::TimedOut => CheckResult::critical(timeout_message(program.timeout(), output)),
+        ProgramEnd::OutputTooLong => {
+            CheckResult::critical(format!("The check was killed: too much output\n\n{output}"))
+        }
     }
 }
 
@@ -36,16 +35,6 @@ pub(super) fn health_from_exit_code(code: Option<i32>) -> CheckStatus {
         Some(0) => CheckStatus::Passing,
         Some(1) => CheckStatus::Warning,
         _ => CheckStatus::Critical,
-    }
-}
-
-fn describe_output(end: ProgramEnd, timeout: Duration, output: String) -> String {
-    match end {
-        ProgramEnd::Exited(_) => output,
-        ProgramEnd::TimedOut => timeout_message(timeout, output),
-        ProgramEnd::OutputTooLong => {
-            format!("The check was killed: too much output\n\n{output}")
-        }
     }
 }
 

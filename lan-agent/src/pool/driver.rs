@@ -71,13 +71,6 @@ enum DriverTimer {
     FindServers,
 }
 
-/// Whether a change of the members waits to be published.
-#[derive(PartialEq, Eq)]
-enum PublishState {
-    Now,
-    Soon,
-}
-
 pub(super) struct LanPoolDriver {
     me: MemberProfile,
     socket: Box<dyn PacketSocket>,
@@ -98,7 +91,8 @@ pub(super) struct LanPoolDriver {
     tasks: JoinSet<TaskResult>,
     pulls: usize,
     joins: PendingJoins,
-    published: PublishState,
+    /// Whether a change of the members waits to be published.
+    is_publish_pending: bool,
     last_publish: Option<Instant>,
     rejected: RejectedSenders,
     send_buffer: Vec<u8>,
@@ -135,7 +129,7 @@ impl LanPoolDriver {
             tasks: JoinSet::new(),
             pulls: 0,
             joins: PendingJoins::default(),
-            published: PublishState::Now,
+            is_publish_pending: false,
             last_publish: None,
             rejected: RejectedSenders::default(),
             send_buffer: Vec::new(),
@@ -257,8 +251,8 @@ impl LanPoolDriver {
     }
 
     fn publish_soon(&mut self) {
-        if self.published == PublishState::Now {
-            self.published = PublishState::Soon;
+        if !self.is_publish_pending {
+            self.is_publish_pending = true;
             let pause = self.last_publish.map_or(Duration::ZERO, |last| {
                 (last + PUBLISH_PAUSE).saturating_duration_since(Instant::now())
             });
@@ -267,7 +261,7 @@ impl LanPoolDriver {
     }
 
     fn publish(&mut self) {
-        self.published = PublishState::Now;
+        self.is_publish_pending = false;
         self.last_publish = Some(Instant::now());
         if self.gossip.engine().alive() > 1 {
             self.handle_admission();

@@ -46,7 +46,7 @@ use tracing::{Instrument, debug, info, warn};
 use super::{
     fallback::FallbackServers,
     rpc_client::{RpcClient, ServerControl},
-    server_status::{self, Reachability, ServerStatus},
+    server_status::{self, PROBE_AFTER, Reachability, SEARCH_TIMEOUT, SILENT_AFTER, ServerStatus},
 };
 use crate::{
     pool::{LanPool, StatePuller, segments::LAN_SEGMENT_STATE},
@@ -266,14 +266,14 @@ impl LinkRpcClientInner {
         let paths = self.endpoint.paths();
         let up: Vec<&PeerPath> = paths.iter().filter(|path| path.is_up()).collect();
         let silent_since = |path: &&PeerPath| server_status::silent_since(path, now);
-        let probe_at = up.iter().map(silent_since).min().map(server_status::probe_at);
+        let probe_at = up.iter().map(silent_since).min().map(|since| since + PROBE_AFTER);
         self.servers.lock().set_silent_server(probe_at.is_some_and(|at| at <= now));
-        let is_responding = |path: &&&PeerPath| now < server_status::silent_at(silent_since(path));
+        let is_responding = |path: &&&PeerPath| now < silent_since(path) + SILENT_AFTER;
         let payloads: Vec<&[u8]> =
             up.iter().filter(is_responding).map(|it| it.heartbeat_payload.as_ref()).collect();
         *disconnected_since = if up.is_empty() { disconnected_since.or(Some(now)) } else { None };
-        let search_ended =
-            disconnected_since.is_none_or(|since| now >= server_status::search_ends_at(since));
+        let search_ends_at = disconnected_since.map(|since| since + SEARCH_TIMEOUT);
+        let search_ended = search_ends_at.is_none_or(|at| now >= at);
         self.was_connected.fetch_or(!up.is_empty(), Relaxed);
         let why = || match up.first() {
             Some(path) => format!("{} does not respond", path.addr),
@@ -281,9 +281,7 @@ impl LinkRpcClientInner {
         };
         let reachability = server_status::from_heartbeats(&payloads)
             .or_else(|| search_ended.then(|| Reachability::Disconnected(why().into())));
-        let Some(reachability) = reachability else {
-            return disconnected_since.map(server_status::search_ends_at);
-        };
+        let Some(reachability) = reachability else { return search_ends_at };
         if self.server_status.send_if_modified(|status| status.update(reachability, now)) {
             self.disconnected.notify_waiters();
         }
@@ -292,7 +290,7 @@ impl LinkRpcClientInner {
         }
         // The endpoint does not notify when a silent connection recovers.
         let next_check = now + SILENT_PATH_INTERVAL;
-        let silent_at = server_status::silent_at(up.iter().map(silent_since).max()?);
+        let silent_at = up.iter().map(silent_since).max()? + SILENT_AFTER;
         Some(if now < silent_at { silent_at.min(next_check) } else { next_check })
     }
 

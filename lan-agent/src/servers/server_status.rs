@@ -15,17 +15,17 @@ use topology::{NodeRole, gossip::SMALL_POOL_MAX};
 
 /// How long an agent without a connection looks for another server before it counts as
 /// disconnected: several round trips and handshakes of any LAN.
-const SEARCH_TIMEOUT: Duration = Duration::from_millis(250);
+pub(super) const SEARCH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Interval of heartbeats, unless they are rare.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Silence after which an agent also connects to the other servers: two heartbeats.
-const PROBE_AFTER: Duration = Duration::from_millis(1200);
+pub(super) const PROBE_AFTER: Duration = Duration::from_millis(1200);
 
 /// Silence after which requests no longer wait for a server: three heartbeats. The connection is
 /// closed slightly later.
-const SILENT_AFTER: Duration = Duration::from_millis(1700);
+pub(super) const SILENT_AFTER: Duration = Duration::from_millis(1700);
 
 /// Maximum time until a lost connection or leader is noticed. Data may have been outdated for this
 /// long before.
@@ -133,21 +133,6 @@ pub(crate) fn detection_delay(role: NodeRole, members: usize) -> Duration {
 pub(crate) fn silent_since(path: &PeerPath, now: Instant) -> Instant {
     let expected = path.unanswered_since.unwrap_or(now).checked_sub(HEARTBEAT_INTERVAL);
     path.last_heard.max(expected).unwrap_or(now)
-}
-
-/// Returns when to connect to the other servers if nothing more is received.
-pub fn probe_at(last_received: Instant) -> Instant {
-    last_received + PROBE_AFTER
-}
-
-/// Returns when the connection counts as silent if nothing more is received.
-pub fn silent_at(last_received: Instant) -> Instant {
-    last_received + SILENT_AFTER
-}
-
-/// Returns when an agent without a connection counts as disconnected.
-pub fn search_ends_at(since: Instant) -> Instant {
-    since + SEARCH_TIMEOUT
 }
 
 /// Waits until the state differs from the last one that was reported: immediately for a connection,

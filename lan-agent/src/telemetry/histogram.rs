@@ -33,6 +33,7 @@ impl Default for HistogramSeries {
     }
 }
 
+#[derive(Default)]
 pub(super) struct HistogramSnapshot {
     /// The number of values up to each bound, and the total at the end.
     pub(super) cumulative: [u64; BOUNDS.len() + 1],
@@ -60,25 +61,12 @@ impl HistogramSeries {
         }
         let (sum, squares) = (real(&self.sum), real(&self.squares));
         if count == 0 {
-            return HistogramSnapshot {
-                cumulative,
-                sum,
-                min: 0.0,
-                max: 0.0,
-                mean: 0.0,
-                stddev: 0.0,
-            };
+            return HistogramSnapshot { cumulative, sum, ..HistogramSnapshot::default() };
         }
         let mean = sum / count as f64;
         let stddev = (squares / count as f64 - mean * mean).max(0.0).sqrt();
-        HistogramSnapshot {
-            cumulative,
-            sum,
-            min: real(&self.min),
-            max: real(&self.max),
-            mean,
-            stddev,
-        }
+        let (min, max) = (real(&self.min), real(&self.max));
+        HistogramSnapshot { cumulative, sum, min, max, mean, stddev }
     }
 }
 

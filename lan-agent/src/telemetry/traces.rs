@@ -125,11 +125,8 @@ pub fn exporter(config: ExportConfig) -> (SpanQueue, TraceExporter) {
 impl SpanQueue {
     /// Tells whether a trace is exported. All agents with the same ratio choose the same traces.
     pub fn is_sampled(&self, trace: u128) -> bool {
-        // IDs may contain counters, so they are mixed first (the finalizer of SplitMix64).
-        let mut hash = (trace >> 64) as u64 ^ trace as u64;
-        hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        hash ^= hash >> 31;
+        // IDs may contain counters, so they are mixed first.
+        let hash = topology::hash::mix((trace >> 64) as u64 ^ trace as u64);
         (hash as f64) < self.sample_ratio * u64::MAX as f64 || self.sample_ratio >= 1.0
     }
 

@@ -88,20 +88,15 @@ impl LinkRpcClientInner {
                 }
                 error = &mut disconnected => return attempts.finish(Err(error), calls.len()),
             };
-            match ended {
-                Some(CompletedAttempt { outcome: AttemptOutcome::Final(outcome), .. }) => {
-                    return attempts.finish(outcome, calls.len());
-                }
-                Some(CompletedAttempt {
-                    outcome: AttemptOutcome::TryNextServer(error), ..
-                }) => {
-                    attempts.last_error = Some(error);
-                }
-                Some(CompletedAttempt {
-                    server,
-                    began,
-                    outcome: AttemptOutcome::ConnectionLost(why, effect),
-                }) => {
+            let Some(CompletedAttempt { server, began, outcome }) = ended else {
+                let unreachable = || RpcError::Disconnected(self.unavailable_reason());
+                let error = attempts.last_error.take().unwrap_or_else(unreachable);
+                return attempts.finish(Err(error), 0);
+            };
+            match outcome {
+                AttemptOutcome::Final(outcome) => return attempts.finish(outcome, calls.len()),
+                AttemptOutcome::TryNextServer(error) => attempts.last_error = Some(error),
+                AttemptOutcome::ConnectionLost(why, effect) => {
                     let trace = request.trace_id;
                     // Servers that restart close their connections, too.
                     debug!(%trace, server = %server.name, error = %why, "connection to server lost, retrying");
@@ -109,11 +104,6 @@ impl LinkRpcClientInner {
                     let now = Instant::now();
                     let changes = self.servers.lock().record_failure(server.link, began, now, why);
                     self.apply_changes(changes).await;
-                }
-                None => {
-                    let unreachable = || RpcError::Disconnected(self.unavailable_reason());
-                    let error = attempts.last_error.take().unwrap_or_else(unreachable);
-                    return attempts.finish(Err(error), 0);
                 }
             }
             next = self.next_server(&mut attempts);
@@ -246,11 +236,9 @@ fn classify_error(error: &CallError) -> AttemptOutcome {
     let text = error.to_string();
     match error {
         CallError::Dial(_) | CallError::ConnectionLost { .. } => {
-            let none = error.is_safe_to_retry();
-            AttemptOutcome::ConnectionLost(
-                text,
-                if none { WriteEffect::None } else { WriteEffect::Possible },
-            )
+            let is_safe = error.is_safe_to_retry();
+            let effect = if is_safe { WriteEffect::None } else { WriteEffect::Possible };
+            AttemptOutcome::ConnectionLost(text, effect)
         }
         CallError::Rejected { .. } => AttemptOutcome::TryNextServer(RpcError::Disconnected(text)),
         CallError::Deadline { .. } => AttemptOutcome::Final(Err(RpcError::Deadline(text))),
@@ -260,10 +248,6 @@ fn classify_error(error: &CallError) -> AttemptOutcome {
 }
 
 impl WriteEffect {
-    fn or(self, other: Self) -> Self {
-        if self == WriteEffect::Possible { self } else { other }
-    }
-
     /// Replaces errors that exclude an effect if there may have been one.
     pub(super) fn apply_to(self, outcome: Result<Answer, RpcError>) -> Result<Answer, RpcError> {
         outcome.map_err(|error| match self {
@@ -292,8 +276,8 @@ impl RequestAttempts {
     }
 
     fn record(&mut self, effect: WriteEffect) {
-        if !self.is_read_only {
-            self.effect = self.effect.or(effect);
+        if !self.is_read_only && effect == WriteEffect::Possible {
+            self.effect = effect;
         }
     }
 

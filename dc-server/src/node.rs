@@ -44,7 +44,6 @@ use std::{
 };
 
 use certs::{
-    https::HttpsAcceptor,
     identity::Identity,
     link::{LinkEndpoint, SocketFactory},
     store::KeyStore,
@@ -58,7 +57,7 @@ use lan_agent::{
     },
     checks::{self, CheckRunner},
     dns::{self, DnsHandle},
-    http::{self, AdjustableLimit, listen::BoundAddress},
+    http::{self, listen::BoundAddress},
     local,
     pool::{LanPool, packets::PacketNetwork},
     remote_exec,
@@ -78,7 +77,10 @@ use tracing::{error, info, warn};
 use uuid::Builder;
 use wan_federation::pool::gateway_directory;
 
-use self::join::{JoinAddresses, PoolJoiner};
+use self::{
+    join::{JoinAddresses, PoolJoiner},
+    reload::ReloadTargets,
+};
 use crate::{
     cluster::autopilot::{EXPECT_TAG, READ_REPLICA_TAG},
     config,
@@ -122,22 +124,15 @@ type BackgroundTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A node whose addresses are bound.
 pub struct LocalNode {
-    agent: Arc<Agent>,
+    parts: ReloadTargets,
     link: LinkEndpoint,
     server: Option<ServerAgent>,
-    keys: KeyStore,
     joiner: PoolJoiner,
     /// Run until the node stops.
     tasks: Vec<BackgroundTask>,
     /// Ends by itself when the agent stops.
     http: BackgroundTask,
     http_addresses: Vec<BoundAddress>,
-    dns: DnsHandle,
-    acceptor: Option<HttpsAcceptor>,
-    grpc_acceptor: Option<HttpsAcceptor>,
-    connections_max: AdjustableLimit,
-    limiter: RequestLimiter,
-    watches: WatchRunner,
     /// Keeps the lock on the directory until everything has stopped.
     _data_dir: Option<DataDir>,
 }
@@ -171,7 +166,7 @@ pub async fn start(
 
 impl LocalNode {
     pub fn agent(&self) -> &Arc<Agent> {
-        &self.agent
+        &self.parts.agent
     }
 
     /// Returns the addresses of the HTTP interface.
@@ -180,7 +175,7 @@ impl LocalNode {
     }
 
     pub fn dns(&self) -> &DnsHandle {
-        &self.dns
+        &self.parts.dns
     }
 
     /// Runs the node until its agent is told to stop. Returns an error if the agent stops because
@@ -197,10 +192,10 @@ impl LocalNode {
         };
         if let Err(error) = &outcome {
             error!(reason = format!("{error:#}"), "join failed, shutting down");
-            self.agent.stopping().cancel();
+            self.parts.agent.stopping().cancel();
             self.http.await;
         }
-        self.agent.save_cache().await;
+        self.parts.agent.save_cache().await;
         if let Some(server) = &self.server {
             // Otherwise, writes would wait until the other servers notice that their leader is gone.
             if let Err(error) = server.raft.step_down().await {
@@ -389,21 +384,16 @@ fn finish(
     for acceptor in acceptor.iter().chain(&grpc_acceptor) {
         tasks.push(Box::pin(acceptor.clone().watch()));
     }
-    Ok(LocalNode {
+    let parts = ReloadTargets {
         agent,
-        link,
-        server,
         keys,
-        joiner,
-        tasks,
-        http: Box::pin(interface),
-        http_addresses,
-        dns,
         acceptor,
         grpc_acceptor,
         connections_max,
         limiter,
+        dns,
         watches,
-        _data_dir: data_dir,
-    })
+    };
+    let http = Box::pin(interface);
+    Ok(LocalNode { parts, link, server, joiner, tasks, http, http_addresses, _data_dir: data_dir })
 }

@@ -1,18 +1,16 @@
 //! What the leader does on its own: it creates the configured management token, and deletes expired
 //! tokens.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use api::{acl::Secret, acl_record::TOKEN};
-use certs::link::LinkEndpoint;
-use raft::{Raft, RaftError, RaftRole, ReadConsistency};
+use raft::{RaftError, RaftRole, ReadConsistency};
 use state::{ApplyResult, LogCommand, WriteOp, record_table::RecordKey};
 use tokio::time::timeout;
-use topology::Datacenter;
 use tracing::{debug, info, warn};
 
 use super::write::{self, WriteContext, bootstrap};
-use crate::context::primary::PrimaryHandle;
+use crate::context::Context;
 
 /// How often the leader looks for expired tokens. They are rejected at once, whether or not they were
 /// deleted.
@@ -25,11 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const DELETED_MAX: usize = 1000;
 
 pub struct AclMaintenance {
-    pub home: Datacenter,
-    pub primary: PrimaryHandle,
-    pub raft: Raft,
-    /// Provides the time.
-    pub link: LinkEndpoint,
+    pub context: Arc<Context>,
     /// `acl.tokens.initial_management`; empty for none.
     pub initial_management: Secret,
 }
@@ -37,7 +31,7 @@ pub struct AclMaintenance {
 impl AclMaintenance {
     /// Runs until it is dropped.
     pub async fn run(self) {
-        let mut leadership = self.raft.leadership();
+        let mut leadership = self.context.raft.leadership();
         let mut was_refused = false;
         loop {
             let is_leader = leadership.borrow_and_update().role == RaftRole::Leader;
@@ -69,14 +63,14 @@ impl AclMaintenance {
 
     async fn maintain(&self) -> Result<(), RaftError> {
         // The state must include everything that earlier leaders wrote.
-        self.raft.confirm_leadership(ReadConsistency::Index).await?;
+        self.context.raft.confirm_leadership(ReadConsistency::Index).await?;
         for op in self.plan() {
             let is_deletion = matches!(op, WriteOp::AclDelete { .. });
             // The configured token has no time, so that every change of it counts as later.
-            let written_ms = is_deletion.then(|| self.now_ms());
-            let epoch = Some(self.primary.current().epoch);
+            let written_ms = is_deletion.then(|| self.context.unix_time_ms());
+            let epoch = Some(self.context.primary.current().epoch);
             let command = LogCommand { written_ms, epoch, ..LogCommand::new(None, &op) };
-            if let ApplyResult::AclRecord(_) = self.raft.write(command).await? {
+            if let ApplyResult::AclRecord(_) = self.context.raft.write(command).await? {
                 info!("configured management token created");
             }
         }
@@ -85,8 +79,8 @@ impl AclMaintenance {
 
     /// Returns the commands that are necessary now.
     fn plan(&self) -> Vec<WriteOp> {
-        let (state, now_ms) = (self.raft.view().load(), self.now_ms());
-        let is_primary = self.primary.current().dc == self.home;
+        let (state, now_ms) = (self.context.raft.view().load(), self.context.unix_time_ms());
+        let is_primary = self.context.primary.current().dc == self.context.home;
         let cx = WriteContext { acl: state.acl(), is_primary, token: &Secret::default(), now_ms };
         let mut commands = Vec::new();
         if is_primary && let Ok(mut random) = write::secure_random() {
@@ -102,10 +96,5 @@ impl AclMaintenance {
             commands.push(WriteOp::AclDelete { keys });
         }
         commands
-    }
-
-    fn now_ms(&self) -> u64 {
-        let now = self.link.clock().now().unix_timestamp_nanos() / 1_000_000;
-        u64::try_from(now).unwrap_or_default()
     }
 }

@@ -33,19 +33,6 @@ pub(super) fn autopilot(config: &config::AgentConfig) -> AutopilotHandle {
     })
 }
 
-fn leader_config(
-    config: &config::AgentConfig,
-    me: &MemberProfile,
-    environment: &Environment,
-    autopilot: &AutopilotHandle,
-) -> LeaderConfig {
-    let expect = usize::try_from(config.bootstrap_expect).ok().filter(|expect| *expect > 0);
-    let expect = expect.filter(|_| !config.read_replica);
-    let cluster = id::generate(environment.seed, environment.boot_ms);
-    let autopilot = autopilot.clone();
-    LeaderConfig { dc: me.dc.clone(), me: me.name.clone(), expect, autopilot, cluster }
-}
-
 /// Starts the tasks that a server has while it is the leader. Returns what it needs to agree with the other servers on
 /// the first voters.
 pub(super) fn start(
@@ -65,8 +52,13 @@ pub(super) fn start(
         join: environment.join.lan.clone(),
         joins_wan: !config.join_wan.is_empty(),
     });
-    let config = leader_config(config, me, environment, autopilot);
-    let (agreement, expect) = (BootstrapAgreement::new(search), config.expect);
+    let agreement = BootstrapAgreement::new(search);
+    let expect = usize::try_from(config.bootstrap_expect).ok().filter(|expect| *expect > 0);
+    let expect = expect.filter(|_| !config.read_replica);
+    let cluster = id::generate(environment.seed, environment.boot_ms);
+    let autopilot = autopilot.clone();
+    let config =
+        LeaderConfig { dc: me.dc.clone(), me: me.name.clone(), expect, autopilot, cluster };
     tasks.push(Box::pin(LeaderTasks::new(config, raft, peers, link, &agreement).run()));
     (agreement, expect)
 }

@@ -56,16 +56,16 @@ enum ReloadError {
 }
 
 /// The parts of a running node that can be reconfigured.
-struct ReloadTargets {
-    agent: std::sync::Arc<lan_agent::Agent>,
-    keys: KeyStore,
-    acceptor: Option<HttpsAcceptor>,
-    grpc_acceptor: Option<HttpsAcceptor>,
-    connections_max: AdjustableLimit,
-    limiter: RequestLimiter,
-    dns: DnsHandle,
-    watches: WatchRunner,
-    level: LevelHandle,
+#[derive(Clone)]
+pub(super) struct ReloadTargets {
+    pub(super) agent: std::sync::Arc<lan_agent::Agent>,
+    pub(super) keys: KeyStore,
+    pub(super) acceptor: Option<HttpsAcceptor>,
+    pub(super) grpc_acceptor: Option<HttpsAcceptor>,
+    pub(super) connections_max: AdjustableLimit,
+    pub(super) limiter: RequestLimiter,
+    pub(super) dns: DnsHandle,
+    pub(super) watches: WatchRunner,
 }
 
 /// Reloads a node's configuration. Each reload is compared with the last one, so there must be only
@@ -75,6 +75,7 @@ pub struct Reloader {
     started: LoadedConfig,
     last: LoadedConfig,
     targets: ReloadTargets,
+    level: LevelHandle,
 }
 
 impl Reloader {
@@ -85,18 +86,8 @@ impl Reloader {
         loaded: LoadedConfig,
         level: LevelHandle,
     ) -> Self {
-        let parts = ReloadTargets {
-            agent: node.agent.clone(),
-            keys: node.keys.clone(),
-            acceptor: node.acceptor.clone(),
-            grpc_acceptor: node.grpc_acceptor.clone(),
-            connections_max: node.connections_max.clone(),
-            limiter: node.limiter.clone(),
-            dns: node.dns.clone(),
-            watches: node.watches.clone(),
-            level,
-        };
-        Self { request, started: loaded.clone(), last: loaded, targets: parts }
+        let targets = node.parts.clone();
+        Self { request, started: loaded.clone(), last: loaded, targets, level }
     }
 
     /// Reloads the configuration. On an error nothing changes.
@@ -135,6 +126,7 @@ impl Reloader {
         for certificate in certificates {
             certificate.commit();
         }
+        self.level.set(agent.log.level);
         self.targets.apply_settings(&agent);
         let insecure = agent.insecure_settings();
         let known = [self.last.warnings.clone(), self.last.agent.insecure_settings()].concat();
@@ -185,7 +177,6 @@ impl ReloadTargets {
 
     /// Applies plain values. Settings that are stored in other parts of the node are updated here.
     fn apply_settings(&self, config: &AgentConfig) {
-        self.level.set(config.log.level);
         self.connections_max.set(interface::connections_max(config));
         self.limiter.configure(&config.request_rates, Instant::now());
         self.dns.update_settings(config.dns.in_domain(&config.domain));

@@ -154,13 +154,13 @@ fn start_features(
     let replication = ReplicationStatus::new(settings.enabled);
     let context = Context {
         home: home.clone(),
-        primary: primary.clone(),
+        primary,
         raft: raft.clone(),
         link: link.clone(),
         pool: pool.clone(),
         federation: federation.clone(),
         server_status: server_status.clone(),
-        acl: AclEngine::new(settings, home.clone(), view, link.clock()),
+        acl: AclEngine::new(settings, home, view, link.clock()),
         queries: failover.local().queries.clone(),
         timeouts: timeouts(config),
         seeds: environment.seed.into(),
@@ -180,10 +180,9 @@ fn start_features(
     let server = ServerAgent::new(Dispatcher::new(context, features));
     tasks.extend(wan::tasks(config, environment.seed, &server, promotions, replication));
     if config.acl.settings.enabled {
-        let (raft, link) = (raft.clone(), link.clone());
+        let context = server.dispatch.context.clone();
         let initial_management = config.acl.initial_management.clone();
-        let maintenance = AclMaintenance { home, primary, raft, link, initial_management };
-        tasks.push(Box::pin(maintenance.run()));
+        tasks.push(Box::pin(AclMaintenance { context, initial_management }.run()));
     }
     server
 }
@@ -197,8 +196,10 @@ fn start_failover(
     tasks: &mut Vec<BackgroundTask>,
 ) -> Arc<Failover> {
     let queries = Arc::new(QueryEngine::new(config.datacenter.clone()));
-    let local_state = LocalState { view: raft.view().clone(), queries };
-    let failover = wan::failover(config, environment, local_state, mirrors, federation.as_ref());
+    let local = LocalState { view: raft.view().clone(), queries };
+    let (policy, mirrors, wan) = (config.failover.clone(), mirrors.clone(), federation.clone());
+    let failover =
+        Failover::new(local, policy, config.translate_wan, mirrors, wan, environment.seed);
     tasks.push(Box::pin(FailoverRecorder::new(failover.clone(), raft.clone()).run()));
     if let Some(dir) = data_dir {
         tasks.push(Box::pin(usage::store::open(

@@ -14,12 +14,7 @@ use lan_agent::{
 };
 use raft::Raft;
 use tokio::sync::mpsc;
-use topology::{
-    MemberProfile,
-    gossip::{self, DatacenterRemoval},
-    member::CLUSTER_TAG,
-};
-use uuid::Uuid;
+use topology::{MemberProfile, gossip, member::CLUSTER_TAG};
 use wan_federation::{Detours, Federation, Runner};
 
 use super::{BackgroundTask, Environment};
@@ -30,7 +25,7 @@ use crate::{
     context::primary::PromotionRequest,
     data_dir::DataDir,
     dispatch::server_agent::ServerAgent,
-    failover::{Failover, LocalState, drain::task::DrainCoordinator},
+    failover::drain::task::DrainCoordinator,
     federation::{
         mirror::{self, MIRRORS_TAG, Mirrors, policy::StalenessLimits, task::MirrorPuller},
         primary::{replication::RecordReplicator, task::PromotionTask},
@@ -38,16 +33,6 @@ use crate::{
         roster::WanRoster,
     },
 };
-
-struct FederationContext<'a> {
-    keys: &'a KeyStore,
-    /// The link of the local datacenter.
-    lan: &'a LinkEndpoint,
-    /// Removals of datacenters that were saved before the restart.
-    removed: Vec<DatacenterRemoval>,
-    /// Cluster ID that was saved before the restart.
-    cluster: Option<Uuid>,
-}
 
 /// Binds the WAN address, unless the WAN is disabled, restores the saved state of the federation
 /// and keeps it up to date on disk.
@@ -62,26 +47,7 @@ pub(super) fn start_federation(
 ) -> anyhow::Result<(RemovalStore, Option<(Federation, Runner)>)> {
     let (removals, removed) = RemovalStore::open(data_dir.map(DataDir::path));
     let (cluster_id, cluster) = ClusterId::open(data_dir.map(DataDir::path));
-    let context = FederationContext { keys, lan, removed, cluster };
-    let Some((federation, runner)) = bind(config, environment, me, context)? else {
-        return Ok((removals, None));
-    };
-    tasks.push(Box::pin(removals.clone().run(federation.clone())));
-    let roster = WanRoster::open(data_dir.map(DataDir::path), config.rejoin_after_leave);
-    tasks.push(Box::pin(roster.run(federation.clone())));
-    tasks.push(Box::pin(cluster_id.run(raft.clone(), federation.clone())));
-    Ok((removals, Some((federation, runner))))
-}
-
-/// Binds the WAN address; `None` if the WAN is disabled.
-fn bind(
-    config: &config::AgentConfig,
-    environment: &Environment,
-    me: &MemberProfile,
-    context: FederationContext<'_>,
-) -> anyhow::Result<Option<(Federation, Runner)>> {
-    let Some(wan) = config.addresses.wan else { return Ok(None) };
-    let FederationContext { keys, lan, removed, cluster } = context;
+    let Some(wan) = config.addresses.wan else { return Ok((removals, None)) };
     let mut tags = me.tags.clone();
     if config.federation.mirrors {
         tags.insert(MIRRORS_TAG.to_owned(), String::new());
@@ -105,9 +71,13 @@ fn bind(
         randomness: wan_federation::Randomness::System,
         detours: if config.federation.detours { Detours::On } else { Detours::Off },
     };
-    Federation::bind(settings, &*environment.sockets)
-        .map(Some)
-        .with_context(|| format!("cannot bind {} (UDP) for the WAN", wan.bind))
+    let (federation, runner) = Federation::bind(settings, &*environment.sockets)
+        .with_context(|| format!("cannot bind {} (UDP) for the WAN", wan.bind))?;
+    tasks.push(Box::pin(removals.clone().run(federation.clone())));
+    let roster = WanRoster::open(data_dir.map(DataDir::path), config.rejoin_after_leave);
+    tasks.push(Box::pin(roster.run(federation.clone())));
+    tasks.push(Box::pin(cluster_id.run(raft.clone(), federation.clone())));
+    Ok((removals, Some((federation, runner))))
 }
 
 /// Binds the socket for fallback servers: servers of other datacenters that a client agent uses
@@ -155,24 +125,6 @@ pub(super) fn mirrors(config: &config::AgentConfig) -> Mirrors {
     } = &config.federation;
     let limits = StalenessLimits { fresh: *mirror_max_age, stale: *max_stale };
     Mirrors::new(mirror::MirrorSettings { prefixes: mirror_kv.clone(), limits })
-}
-
-pub(super) fn failover(
-    config: &config::AgentConfig,
-    environment: &Environment,
-    local_state: LocalState,
-    mirrors: &Mirrors,
-    federation: Option<&Federation>,
-) -> Arc<Failover> {
-    let (policy, mirrors) = (config.failover.clone(), mirrors.clone());
-    Failover::new(
-        local_state,
-        policy,
-        config.translate_wan,
-        mirrors,
-        federation.cloned(),
-        environment.seed,
-    )
 }
 
 /// Returns the tasks that work with other datacenters: drains, mirrors, and the records of the primary one.

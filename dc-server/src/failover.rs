@@ -452,13 +452,3 @@ impl QueryEngine {
         }
     }
 }
-
-impl std::fmt::Debug for Failover {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let decisions = self.decisions.load().len();
-        f.debug_struct("Failover")
-            .field("default", &self.default)
-            .field("decisions", &decisions)
-            .finish()
-    }
-}

@@ -30,6 +30,10 @@ use uuid::{Builder, Uuid};
 
 pub use token::{prepare_agent_token, prepare_login, prepare_logout};
 
+/// Longest names, as in Consul.
+pub(super) const POLICY_NAME_LEN_MAX: usize = 128;
+pub(super) const ROLE_NAME_LEN_MAX: usize = 256;
+
 /// What a write depends on besides the request.
 #[derive(Debug, Clone, Copy)]
 pub struct WriteContext<'a> {
@@ -177,12 +181,16 @@ fn check_same_id(
     }
 }
 
-/// Rejects names with other characters than letters, digits, `-` and `_`.
+/// Tells whether a name only has letters, digits, `-` and `_`, and a permitted length.
+pub(super) fn is_record_name(name: &str, len_max: usize) -> bool {
+    (1..=len_max).contains(&name.len())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'))
+}
+
 fn check_name(what: &str, name: &str, len_max: usize) -> Result<(), RpcError> {
-    let is_valid = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let reason = match name {
         "" => "no Name is set".to_owned(),
-        name if !name.chars().all(is_valid) || name.len() > len_max => format!(
+        name if !is_record_name(name, len_max) => format!(
             "invalid Name. Only alphanumeric characters, '-' and '_' are allowed, at most {len_max}"
         ),
         _ => return Ok(()),

@@ -3,7 +3,7 @@
 mod conversion;
 mod open_saves;
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
 use api::{
     go_json,
@@ -62,7 +62,7 @@ impl Snapshots {
                 self.begin_save(request, source, index, Some(report))
             }
             SnapshotRequest::Next { server, id, part } if *server == self.context.raft.id() => {
-                Ok(save_answer(&self.save_part(*id, *part)?))
+                Ok(Answer::plain(self.save_part(*id, *part)?.encode()))
             }
             SnapshotRequest::Next { server, .. } => self.forward_to_server(request, *server).await,
             SnapshotRequest::Upload { id, part, data } => {
@@ -74,7 +74,7 @@ impl Snapshots {
                 let state = self.context.raft.view().load();
                 let staged = state.staged().filter(|staged| staged.id() == id);
                 let checked = staged.map_or(Ok(()), |staged| staged.check());
-                checked.map_err(|error| invalid(&error))?;
+                checked.map_err(invalid)?;
                 Ok(self.restore_answer(&applied)?)
             }
             SnapshotRequest::Restore { id, parts } => self.restore(request, *id, *parts).await,
@@ -112,7 +112,7 @@ impl Snapshots {
         let raft = &self.context.raft;
         let last_contact = raft.last_contact();
         let part = self.save_part(self.saves.begin(source)?, 0)?;
-        let answer = save_answer(&SnapshotPart { conversion, ..part });
+        let answer = Answer::plain(SnapshotPart { conversion, ..part }.encode());
         let known_leader = Some(raft.leader().is_some());
         let consistency = request.consistency;
         let meta = AnswerMeta { index, known_leader, last_contact, consistency, ..answer.meta };
@@ -158,7 +158,7 @@ impl Snapshots {
         parts: u32,
     ) -> Result<Answer, RetryReason> {
         if parts == 0 {
-            return Err(invalid(&SnapshotFormatError::Empty).into());
+            return Err(invalid(SnapshotFormatError::Empty).into());
         }
         let names = &self.context;
         let primary = names.primary.current();
@@ -170,7 +170,7 @@ impl Snapshots {
         self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
         let state = self.context.raft.view().load();
         match state.staged().filter(|staged| staged.has_parts(id, parts)) {
-            Some(staged) => staged.check_complete().map_err(|error| invalid(&error))?,
+            Some(staged) => staged.check_complete().map_err(invalid)?,
             // A retry gets the first result.
             None if state.requests().get(request.request_id).is_some() => {}
             None => return Err(RpcError::Failed(ABANDONED.to_owned()).into()),
@@ -191,10 +191,6 @@ impl Snapshots {
     }
 }
 
-fn save_answer(part: &SnapshotPart) -> Answer {
-    Answer::plain(part.encode())
-}
-
-fn invalid(error: &SnapshotFormatError) -> RpcError {
+fn invalid(error: impl Display) -> RpcError {
     RpcError::Bad(format!("cannot restore the snapshot, nothing was changed: the file is {error}"))
 }

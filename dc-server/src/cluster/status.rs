@@ -1,9 +1,8 @@
-//! Answers requests about the cluster itself: its leader, Raft peers and segments.
+//! Answers requests about the cluster itself: its leader and Raft peers.
 
 use std::time::Duration;
 
 use api::rpc::Answer;
-use lan_agent::pool::LanPool;
 use raft::{Raft, RaftRole, RaftServer};
 use serde::Serialize;
 use topology::{
@@ -50,11 +49,6 @@ pub fn leader(raft: &Raft) -> Answer {
 pub fn peers(raft: &Raft) -> Answer {
     let voters = raft.servers().into_iter().filter(|server| server.voter);
     json(&voters.map(|server| server.addr.to_string()).collect::<Vec<_>>())
-}
-
-/// Returns the names of the LAN segments.
-pub fn segments(pool: &LanPool) -> Answer {
-    json(&pool.segments())
 }
 
 /// Returns the Raft statistics for `info` as section, key and value. Keys are Consul's where the

@@ -16,7 +16,7 @@ use crate::{
     acl::requests::{AclChange, AclQuery},
     cluster::status,
     context::{
-        Context,
+        Context, json,
         primary::PrimaryChange::{self, Promote},
         retry::RetryReason,
     },
@@ -83,7 +83,7 @@ impl Dispatcher {
         Ok(match &request.operation {
             Op::StatusLeader => Ready(status::leader(raft)),
             Op::StatusPeers => Ready(status::peers(raft)),
-            Op::Segments => Ready(status::segments(pool)),
+            Op::Segments => Ready(json(&pool.segments())),
             Op::Datacenters => Ready(datacenters(home, wan.as_ref())),
             Op::FallbackServers => Ready(fallback_servers(wan.as_ref())),
             Op::CoordinateDatacenters => Ready(coordinates::answer(home, wan.as_ref())),

@@ -103,14 +103,10 @@ impl LinkService {
         let sender = sender_span(&request.body);
         let answer = async move {
             let result = match decode_request_until(&request.body, request.deadline) {
-                Ok(rpc) => {
-                    match from_server {
-                        // Servers answer their own requests locally. A request from a server means
-                        // that it considers this one the leader.
-                        true => dispatch.call(rpc, Origin::Follower).await,
-                        false => dispatch.call_for_client(rpc).await,
-                    }
-                }
+                // Servers answer their own requests locally. A request from a server means that it
+                // considers this one the leader.
+                Ok(rpc) if from_server => dispatch.call(rpc, Origin::Follower).await,
+                Ok(rpc) => dispatch.call_for_client(rpc).await,
                 Err(error) => Err(error),
             };
             Ok(replies.encode(result).await)

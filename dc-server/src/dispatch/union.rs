@@ -156,16 +156,11 @@ impl Dispatcher {
             deadline: deadline + GATHER_TIMEOUT,
             ..request
         };
-        let may =
-            stale.consistency != request.consistency && request.consistency == Consistency::Default;
-        match may
+        let has_fallback = request.consistency == Consistency::Default
             && may_use_mirror(&error)
             && *dc != self.context.home
-            && self.mirror_use(&stale, dc) != MirrorUse::Never
-        {
-            true => self.answer_from_mirror(&stale, dc.clone()).await,
-            false => Err(error),
-        }
+            && self.mirror_use(&stale, dc) != MirrorUse::Never;
+        if has_fallback { self.answer_from_mirror(&stale, dc.clone()).await } else { Err(error) }
     }
 
     fn part_request(

@@ -35,6 +35,7 @@ use super::{
 use crate::context::{
     Context,
     access::{HIDDEN, PermittedAnswer, sees_all_services},
+    decode,
     forward::{GATHER_TIMEOUT, PEER_TIMEOUT},
     json,
     primary::PrimaryChange,
@@ -249,14 +250,10 @@ fn decode_timeline(
     dc: &Datacenter,
     server: Option<&NodeName>,
 ) -> MergedTimeline {
-    let reason = match response {
-        Ok(answer) => match serde_json::from_slice(&answer.body) {
-            Ok(timeline) => return timeline,
-            Err(error) => format!("invalid response: {error}"),
-        },
-        Err(error) => error.to_string(),
-    };
-    MergedTimeline::missing(dc.clone(), server.cloned(), reason)
+    let timeline = response.and_then(|answer| decode(&answer));
+    timeline.unwrap_or_else(|error| {
+        MergedTimeline::missing(dc.clone(), server.cloned(), error.to_string())
+    })
 }
 
 /// Returns the names of the datacenters, the local one first.

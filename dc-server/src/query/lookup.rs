@@ -280,7 +280,7 @@ pub(super) fn body(
         }
         LookupSubject::Services => {
             let names = names(catalog, &selector);
-            if json { json::names(&names) } else { records::names(&names) }
+            if json { json::names(&names) } else { records::write(&names) }
         }
         LookupSubject::ServiceSummaries => {
             let of_host = |host| CatalogHost::instances(host).map(move |instance| (host, instance));
@@ -313,7 +313,7 @@ pub(super) fn body(
         }
         LookupSubject::Address(address) => {
             // Only agents send this lookup, so there is no JSON format.
-            records::residents(&residents(catalog, address, visibility))
+            records::write(&residents(catalog, address, visibility))
         }
         LookupSubject::NodeChecks(_)
         | LookupSubject::ServiceChecks(_)

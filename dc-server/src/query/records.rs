@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
-use api::catalog::{AddressMatches, CatalogNode, CatalogService, HealthCheck, Presentation};
+use api::catalog::{CatalogNode, CatalogService, HealthCheck, Presentation};
 use bytes::Bytes;
 use serde::Serialize;
 use state::catalog::{CatalogHost, IndexedRecord};
 use topology::Datacenter;
 
-use super::lookup::{NodeInstances, PlacedCheck, PlacedInstance, ServiceTags, checks_at};
+use super::lookup::{NodeInstances, PlacedCheck, PlacedInstance, checks_at};
 
 /// Serialised form of [`api::catalog::InstanceWithChecks`].
 #[derive(Serialize)]
@@ -48,10 +48,6 @@ pub(super) fn inventory(presentation: Presentation, found: Option<NodeInstances<
     }))
 }
 
-pub(super) fn names(names: &ServiceTags<'_>) -> Bytes {
-    write(names)
-}
-
 /// Encodes instances without checks. `dc` is set if they are in another datacenter.
 pub(super) fn instances(
     presentation: Presentation,
@@ -77,10 +73,6 @@ pub(super) fn checks(checks: &[PlacedCheck<'_>]) -> Bytes {
     write(&checks.iter().map(|(_, check)| value(check)).collect::<Vec<_>>())
 }
 
-pub(super) fn residents(residents: &AddressMatches) -> Bytes {
-    write(residents)
-}
-
 fn instance<'a>(
     presentation: Presentation,
     dc: Option<&'a Datacenter>,
@@ -100,7 +92,7 @@ fn value<T>(record: &IndexedRecord<T>) -> &T {
     &record.value
 }
 
-fn write(rows: &impl Serialize) -> Bytes {
+pub(super) fn write(rows: &impl Serialize) -> Bytes {
     let written = rmp_serde::to_vec_named(rows);
     assert!(written.is_ok(), "serialising into memory cannot fail: {written:?}");
     written.unwrap_or_default().into()

@@ -11,10 +11,7 @@ use serde_json::{Value, json};
 use topology::Datacenter;
 
 use super::{AuthMethod, LoginError, VerifiedIdentity, name_template::NameTemplate};
-
-/// Longest names, as in Consul.
-const ROLE_NAME_LEN_MAX: usize = 256;
-const POLICY_NAME_LEN_MAX: usize = 128;
+use crate::acl::write::{POLICY_NAME_LEN_MAX, ROLE_NAME_LEN_MAX, is_record_name};
 
 #[derive(Debug, Clone)]
 pub struct BindingRule {
@@ -162,9 +159,4 @@ impl Binding {
             }
         }
     }
-}
-
-fn is_record_name(name: &str, len_max: usize) -> bool {
-    (1..=len_max).contains(&name.len())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'))
 }

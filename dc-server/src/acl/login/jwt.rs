@@ -22,7 +22,7 @@ use tokio::time::Instant;
 pub use key_sets::KeySets;
 
 use self::{
-    claims::{ClaimMappings, ClaimRules, Leeways},
+    claims::{ClaimMappings, ClaimRules, Leeways, parse_leeway},
     key_sets::{KEYS_AGE_MAX, KeySetLocation, KeySetSource, REFRESH_INTERVAL},
 };
 use super::{LoginError, VerifiedIdentity, public_key};
@@ -116,11 +116,11 @@ impl JwtIssuer {
             issuers: issuers.into_iter().filter(|issuer| !issuer.is_empty()).collect(),
             audiences: config.bound_audiences,
             other_audiences: is_discovered,
-            leeways: Leeways::parse(
-                &config.expiration_leeway,
-                &config.not_before_leeway,
-                &config.clock_skew_leeway,
-            )?,
+            leeways: Leeways {
+                expiration: parse_leeway("ExpirationLeeway", &config.expiration_leeway, 150)?,
+                not_before: parse_leeway("NotBeforeLeeway", &config.not_before_leeway, 150)?,
+                clock_skew: parse_leeway("ClockSkewLeeway", &config.clock_skew_leeway, 60)?,
+            },
         };
         let claim_mappings = ClaimMappings::new(config.claim_mappings, config.list_claim_mappings)?;
         Ok(Self { keys, algorithms, claim_rules, claim_mappings })

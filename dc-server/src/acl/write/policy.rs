@@ -11,11 +11,10 @@ use rand::rngs::StdRng;
 use serde_json::{Map, Value};
 use tracing::warn;
 
-use super::{WriteContext, check_name, check_same_id, grants, set_new_id};
-
-/// Longest names, as in Consul.
-const POLICY_NAME_LEN_MAX: usize = 128;
-const ROLE_NAME_LEN_MAX: usize = 256;
+use super::{
+    POLICY_NAME_LEN_MAX, ROLE_NAME_LEN_MAX, WriteContext, check_name, check_same_id, grants,
+    set_new_id,
+};
 
 pub(super) fn prepare_policy(
     change: &AclWrite,

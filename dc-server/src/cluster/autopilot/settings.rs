@@ -42,19 +42,19 @@ pub(super) fn view(settings: &AutopilotSettings, state: &ReplicatedState) -> Set
 }
 
 /// The settings as clients send them. Missing ones have their defaults.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct SettingsBody {
     #[serde(rename = "cleanupdeadservers")]
-    cleanup_dead_servers: bool,
+    cleanup_dead_servers: Option<bool>,
     #[serde(rename = "lastcontactthreshold", deserialize_with = "go_duration")]
-    last_contact_threshold: Duration,
+    last_contact_threshold: Option<Duration>,
     #[serde(rename = "maxtrailinglogs")]
-    max_trailing_logs: u64,
+    max_trailing_logs: Option<u64>,
     #[serde(rename = "minquorum")]
-    min_quorum: u32,
+    min_quorum: Option<u32>,
     #[serde(rename = "serverstabilizationtime", deserialize_with = "go_duration")]
-    server_stabilization_time: Duration,
+    server_stabilization_time: Option<Duration>,
     #[serde(rename = "redundancyzonetag")]
     redundancy_zone_tag: String,
     #[serde(rename = "disableupgrademigration")]
@@ -67,31 +67,11 @@ struct SettingsBody {
     _modify_index: IgnoredAny,
 }
 
-impl Default for SettingsBody {
-    fn default() -> Self {
-        let settings = AutopilotSettings::default();
-        Self {
-            cleanup_dead_servers: settings.cleanup_dead_servers,
-            last_contact_threshold: settings.last_contact_threshold,
-            max_trailing_logs: settings.max_trailing_logs,
-            min_quorum: settings.min_quorum,
-            server_stabilization_time: settings.server_stabilization_time,
-            redundancy_zone_tag: String::new(),
-            disable_upgrade_migration: false,
-            upgrade_version_tag: String::new(),
-            _create_index: IgnoredAny,
-            _modify_index: IgnoredAny,
-        }
-    }
-}
-
 /// Reads a duration such as `"10s"`, or a number of nanoseconds.
-fn go_duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+fn go_duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
     match Value::deserialize(deserializer)? {
-        Value::String(text) => duration::parse(&text).map_err(D::Error::custom),
-        Value::Number(nanos) if nanos.is_u64() => {
-            Ok(Duration::from_nanos(nanos.as_u64().unwrap_or_default()))
-        }
+        Value::String(text) => duration::parse(&text).map(Some).map_err(D::Error::custom),
+        Value::Number(nanos) if nanos.is_u64() => Ok(nanos.as_u64().map(Duration::from_nanos)),
         other => Err(D::Error::custom(format!("{other} is not a duration such as \"10s\""))),
     }
 }
@@ -116,12 +96,17 @@ pub(super) fn parse(text: &str) -> Result<AutopilotSettings, RpcError> {
             )));
         }
     }
+    let defaults = AutopilotSettings::default();
     Ok(AutopilotSettings {
-        cleanup_dead_servers: body.cleanup_dead_servers,
-        last_contact_threshold: body.last_contact_threshold,
-        max_trailing_logs: body.max_trailing_logs,
-        min_quorum: body.min_quorum,
-        server_stabilization_time: body.server_stabilization_time,
+        cleanup_dead_servers: body.cleanup_dead_servers.unwrap_or(defaults.cleanup_dead_servers),
+        last_contact_threshold: body
+            .last_contact_threshold
+            .unwrap_or(defaults.last_contact_threshold),
+        max_trailing_logs: body.max_trailing_logs.unwrap_or(defaults.max_trailing_logs),
+        min_quorum: body.min_quorum.unwrap_or(defaults.min_quorum),
+        server_stabilization_time: body
+            .server_stabilization_time
+            .unwrap_or(defaults.server_stabilization_time),
     })
 }
 

@@ -27,7 +27,7 @@ use tokio::{
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::{SnapshotSource, Snapshots};
+use super::{SnapshotSource, Snapshots, invalid};
 
 /// Maximum size of a compressed snapshot. Larger ones would not fit into memory either.
 const IMPORT_LEN_MAX: usize = 4 * 1024 * 1024 * 1024;
@@ -61,7 +61,7 @@ impl PendingImport {
                 import.len += data.len();
                 if import.len > IMPORT_LEN_MAX {
                     *pending = None;
-                    return Err(invalid(&format!("larger than {IMPORT_LEN_MAX} bytes")));
+                    return Err(invalid(format!("larger than {IMPORT_LEN_MAX} bytes")));
                 }
                 import.parts.push_back(data);
                 import.used = used;
@@ -137,7 +137,7 @@ impl Snapshots {
         let import = self.import.take(id, parts)?;
         let converted = spawn_blocking(move || consul_snapshot::read(import)).await;
         let converted = converted.map_err(|error| RpcError::Failed(error.to_string()))?;
-        let mut snapshot = converted.map_err(|error| invalid(&error.to_string()))?;
+        let mut snapshot = converted.map_err(invalid)?;
         if self.context.raft.check_support(CommandGroup::Import).is_ok() {
             snapshot.state.mark_imported();
         }
@@ -182,8 +182,4 @@ impl Snapshots {
         let Chunks(chunks) = encoded.map_err(|error| RpcError::Failed(error.to_string()))?;
         Ok((SnapshotSource::Chunks(chunks), index, report))
     }
-}
-
-fn invalid(why: &str) -> RpcError {
-    RpcError::Bad(format!("cannot restore the snapshot, nothing was changed: the file is {why}"))
 }

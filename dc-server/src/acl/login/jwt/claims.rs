@@ -94,23 +94,9 @@ impl ClaimRules {
     }
 }
 
-impl Leeways {
-    /// Parses durations in Go's format or nanoseconds. Negative ones disable a leeway, and empty
-    /// ones and zero stand for Consul's defaults.
-    pub(super) fn parse(
-        expiration: &str,
-        not_before: &str,
-        clock_skew: &str,
-    ) -> Result<Self, String> {
-        Ok(Self {
-            expiration: parse_leeway("ExpirationLeeway", expiration, 150)?,
-            not_before: parse_leeway("NotBeforeLeeway", not_before, 150)?,
-            clock_skew: parse_leeway("ClockSkewLeeway", clock_skew, 60)?,
-        })
-    }
-}
-
-fn parse_leeway(name: &str, text: &str, default: i64) -> Result<i64, String> {
+/// Parses a duration in Go's format or nanoseconds. A negative one disables the leeway, and an empty
+/// one and zero stand for `default`, which is Consul's.
+pub(super) fn parse_leeway(name: &str, text: &str, default: i64) -> Result<i64, String> {
     if text.starts_with('-') {
         return Ok(0);
     }

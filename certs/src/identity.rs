@@ -120,7 +120,7 @@ impl Identity {
         else {
             return Err(bad());
         };
-        let role = parse_role(role).ok_or_else(bad)?;
+        let role = NodeRole::from_name(role).ok_or_else(bad)?;
         let node = percent_decode_str(node).decode_utf8().map_err(|_| bad())?;
         Ok(Self::new(Datacenter::new(dc)?, role, Some(NodeName::new(node)?)))
     }
@@ -134,7 +134,7 @@ impl Identity {
             Some((node, role)) => (Some(node), role),
             None => (None, rest),
         };
-        let Some(role) = parse_role(role) else { return Ok(None) };
+        let Some(role) = NodeRole::from_name(role) else { return Ok(None) };
         let node = node.map(NodeName::new).transpose()?;
         Ok(Some(Self::new(Datacenter::new(dc)?, role, node)))
     }
@@ -181,10 +181,6 @@ pub(crate) fn can_be_same_node(one: &Option<NodeName>, two: &Option<NodeName>) -
         (Some(one), Some(two)) => one.as_str().eq_ignore_ascii_case(two.as_str()),
         _ => true,
     }
-}
-
-fn parse_role(name: &str) -> Option<NodeRole> {
-    [NodeRole::Server, NodeRole::Client].into_iter().find(|role| role.as_str() == name)
 }
 
 impl fmt::Display for Identity {

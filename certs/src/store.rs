@@ -52,7 +52,7 @@ pub enum WallClock {
 }
 
 /// Certificates and a key in PEM form.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct PemBundle {
     /// The node's certificate, followed by intermediate certificates.
     pub certificates: String,
@@ -184,16 +184,7 @@ impl KeyStore {
         Self::open(keys.read(None, clock.now())?, KeySource::Secret(keys.into()), domains, clock)
     }
 
-    /// Same as [`KeyStore::from_files`], for files that [`crate::enroll`] writes.
-    pub(crate) fn from_enrolment(
-        files: KeyFiles,
-        domains: IdentityDomains,
-        clock: WallClock,
-    ) -> Result<Self, CertError> {
-        Self::open(files.read()?, KeySource::Enrolment(files), domains, clock)
-    }
-
-    fn open(
+    pub(crate) fn open(
         bundle: PemBundle,
         source: KeySource,
         domains: IdentityDomains,
@@ -278,12 +269,6 @@ impl KeyFiles {
 }
 
 impl PemBundle {
-    pub(crate) fn has_same_content(&self, other: &Self) -> bool {
-        self.certificates == other.certificates
-            && self.key == other.key
-            && self.authorities == other.authorities
-    }
-
     /// Returns certificate and key for rustls. Returns an error if they don't match.
     pub(crate) fn certified_key(
         &self,

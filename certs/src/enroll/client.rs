@@ -23,7 +23,9 @@ use crate::{
     identity::{Identity, IdentityDomains},
     link::{ExpectedPeer, SocketFactory, backoff::DialBackoff, enrolment},
     pem,
-    store::{ActiveKeys, KeyFiles, KeyStore, PemBundle, TlsClock, WallClock, root_store},
+    store::{
+        ActiveKeys, KeyFiles, KeySource, KeyStore, PemBundle, TlsClock, WallClock, root_store,
+    },
     verify::{
         CertificateRejection, ENROLMENT_PROTOCOL,
         server::{ServerRule, ServerVerifier, verify_chain},
@@ -231,7 +233,7 @@ impl EnrolmentConfig {
     fn open(&self) -> Result<KeyStore, CertError> {
         let (certificate, key) = (self.file.clone(), self.file.clone());
         let files = KeyFiles { certificate, key, authorities: self.authorities.clone() };
-        KeyStore::from_enrolment(files, self.domains.clone(), self.clock)
+        KeyStore::open(files.read()?, KeySource::Enrolment(files), self.domains.clone(), self.clock)
     }
 
     /// Returns an error if the certificate is not for this node, or if peers would reject it.

@@ -86,7 +86,7 @@ impl CertificateMonitor {
     }
 }
 
-fn peer_chain(quic: &quinn::Connection) -> Vec<CertificateDer<'static>> {
+pub(super) fn peer_chain(quic: &quinn::Connection) -> Vec<CertificateDer<'static>> {
     let identity = quic.peer_identity();
     let chain = identity.and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
     chain.map(|chain| *chain).unwrap_or_default()

@@ -178,10 +178,6 @@ impl LinkConnection {
         self.quic.close_reason() == Some(ConnectionError::TimedOut)
     }
 
-    pub(super) fn with_heartbeat<T>(&self, read: impl FnOnce(&mut HeartbeatMonitor) -> T) -> T {
-        read(&mut self.heartbeat.lock())
-    }
-
     fn send(&self, datagram: &Datagram) {
         if let Datagram::Pong(heartbeat) | Datagram::Rare(heartbeat) = datagram {
             self.sent_payload.lock().clone_from(&heartbeat.payload);
@@ -252,7 +248,7 @@ fn handle_heartbeat(
     heartbeat: &HeartbeatFrame,
     receive: fn(&mut HeartbeatMonitor, Instant, &HeartbeatFrame) -> bool,
 ) {
-    let payload_changed = connection.with_heartbeat(|it| receive(it, Instant::now(), heartbeat));
+    let payload_changed = receive(&mut connection.heartbeat.lock(), Instant::now(), heartbeat);
     if connection.instance.set(heartbeat.instance).is_ok() {
         shared.publish(connection, heartbeat.instance);
     } else if payload_changed {
@@ -339,7 +335,7 @@ fn check_heartbeat(
         HeartbeatSchedule::new(shared.config.profile, connection.initiator, rate, proven);
     let packets = connection.quic.stats().udp_rx.datagrams;
     let rtt = connection.quic.rtt();
-    connection.with_heartbeat(|heartbeat| heartbeat.check(Instant::now(), packets, schedule, rtt))
+    connection.heartbeat.lock().check(Instant::now(), packets, schedule, rtt)
 }
 
 /// Returns a heartbeat of this node.

@@ -34,6 +34,7 @@ use crate::{
         admission::HandshakeAdmission,
         backoff::DialBackoff,
         call,
+        certificate_monitor::peer_chain,
         channel::tcp,
         connection::{CloseCode, LinkConnection},
         enrolment::EnrolmentAcceptor,
@@ -379,11 +380,7 @@ impl EndpointState {
 
     /// Reads the peer's identity from its certificate.
     pub(super) fn peer_of(&self, quic: &quinn::Connection) -> Result<Identity, String> {
-        let chain = quic.peer_identity().ok_or("the peer sent no certificate")?;
-        let chain = chain
-            .downcast::<Vec<CertificateDer<'static>>>()
-            .map_err(|_| "the peer's certificate has an unknown type")?;
-        self.identity_of(&chain)
+        self.identity_of(&peer_chain(quic))
     }
 
     pub(super) fn identity_of(&self, chain: &[CertificateDer<'_>]) -> Result<Identity, String> {

@@ -361,13 +361,14 @@ fn displaced_by(duplicate: &Arc<LinkConnection>) -> DisplacedConnection {
 
 impl PeerSnapshot {
     fn from_connection(connection: &LinkConnection) -> Self {
-        connection.with_heartbeat(|heartbeat| Self {
+        let heartbeat = connection.heartbeat.lock();
+        Self {
             peer: Some(Arc::clone(&connection.peer)),
             last_heard: Some(heartbeat.last_heard),
             unanswered_since: heartbeat.unanswered_since,
             heartbeat_payload: heartbeat.payload.clone(),
             heartbeat_counts: heartbeat.counts(),
-        })
+        }
     }
 }
 

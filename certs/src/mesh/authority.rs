@@ -120,7 +120,7 @@ impl MeshAuthority {
         Err(CertError::UnsuitableRoot(reason))
     }
 
-    /// Issues the intermediate of a datacenter. Like the next three, returns the certificate as PEM.
+    /// Issues the intermediate of a datacenter. Like the next two, returns the certificate as PEM.
     pub fn sign_intermediate(
         &self,
         public_der: &[u8],
@@ -132,17 +132,7 @@ impl MeshAuthority {
         self.sign(authority_params(&name, trust_domain, now, now + ttl)?, public_der, now)
     }
 
-    pub fn sign_leaf(
-        &self,
-        public_der: &[u8],
-        identity: &ServiceIdentity,
-        now: OffsetDateTime,
-        ttl: Duration,
-    ) -> Result<String, CertError> {
-        self.sign_leaf_for_hosts(public_der, identity, &[], now, ttl)
-    }
-
-    /// Issues a leaf that also has DNS names, for clients outside of the mesh.
+    /// Issues a leaf. `host_names` are DNS names for clients outside of the mesh.
     pub fn sign_leaf_for_hosts(
         &self,
         public_der: &[u8],
@@ -320,7 +310,8 @@ mod tests {
 
     fn chain(signer: &MeshAuthority, ttl: Duration) -> String {
         let key = MeshKey::generate().unwrap();
-        signer.sign_leaf(&key.public_der, &web(), now(), ttl).unwrap() + signer.certificate_pem()
+        signer.sign_leaf_for_hosts(&key.public_der, &web(), &[], now(), ttl).unwrap()
+            + signer.certificate_pem()
     }
 
     #[test]
@@ -351,7 +342,7 @@ mod tests {
     #[test]
     fn a_leaf_is_not_a_root() {
         let (key, root) = (MeshKey::generate().unwrap(), root());
-        let leaf = root.sign_leaf(&key.public_der, &web(), now(), DAY).unwrap();
+        let leaf = root.sign_leaf_for_hosts(&key.public_der, &web(), &[], now(), DAY).unwrap();
         let error = MeshAuthority::load(&leaf, &key.private_pem).unwrap().check_root().unwrap_err();
         assert!(error.to_string().contains("not the certificate of a CA"), "{error}");
         root.check_root().unwrap();

@@ -79,7 +79,6 @@ impl FromStr for ServiceIdentity {
     }
 }
 
-/// The SPIFFE ID.
 #[cfg(test)]
 mod tests {
     use super::*;

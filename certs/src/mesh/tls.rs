@@ -272,8 +272,7 @@ impl MeshTls {
 /// Returns the name in ALPN by which Envoy keeps the connections of a source apart from others. It proves
 /// nothing, and is never selected. All versions must compute the same hash (FNV-1a).
 pub fn source_hint(service: &str) -> String {
-    let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-    format!("causeway-source/{:08x}", service.to_lowercase().bytes().fold(0x811c_9dc5, step))
+    format!("causeway-source/{:08x}", topology::hash::short_hash(service.to_lowercase().as_bytes()))
 }
 
 /// Tells whether a server name is valid in DNS. The built-in proxy rejects a handshake with another one.

@@ -102,7 +102,7 @@ impl<K: LoadedKeys> ReloadableKeys<K> {
     /// Checks new keys; `None` if they are the current ones.
     fn check_new(&self, bundle: PemBundle) -> Result<Option<K>, CertError> {
         let old = self.current();
-        if old.bundle().has_same_content(&bundle) {
+        if *old.bundle() == bundle {
             return Ok(None);
         }
         K::load(bundle, &self.0.config, &self.0.provider, Some(&old)).map(Some)

@@ -21,7 +21,8 @@ fn root() -> MeshAuthority {
 fn service(name: &str, issuer: &MeshAuthority, trusted: &MeshAuthority) -> MeshTls {
     let (key, dc) = (MeshKey::generate().unwrap(), Datacenter::new("dc1").unwrap());
     let identity = ServiceIdentity { trust_domain: "x.consul".into(), dc, service: name.into() };
-    let certificates = issuer.sign_leaf(&key.public_der, &identity, WallClock::System.now(), DAY);
+    let certificates =
+        issuer.sign_leaf_for_hosts(&key.public_der, &identity, &[], WallClock::System.now(), DAY);
     let authorities = vec![trusted.certificate_pem().to_owned()];
     let bundle =
         PemBundle { certificates: certificates.unwrap(), key: key.private_pem, authorities };

@@ -34,31 +34,24 @@ pub fn read<T>(
     text: &str,
     reader: impl FnOnce(&DocumentSection<'_, '_>) -> Result<T, DocumentError>,
 ) -> Result<T, DocumentError> {
-    let source = DocumentText { text };
     let root = DeTable::parse(text).map_err(|error| DocumentError {
-        line: source.line(error.span().unwrap_or_default()),
+        line: line_of(text, error.span().unwrap_or_default()),
         key: None,
         reason: error.message().to_owned(),
     })?;
-    reader(&DocumentSection { source, path: String::new(), at: root.span(), table: root.get_ref() })
+    reader(&DocumentSection { text, path: String::new(), at: root.span(), table: root.get_ref() })
 }
 
-/// The text of a document, to determine line numbers.
-#[derive(Clone, Copy)]
-struct DocumentText<'a> {
-    text: &'a str,
-}
-
-impl DocumentText<'_> {
-    fn line(&self, span: Range<usize>) -> usize {
-        let before = &self.text.as_bytes()[..span.start.min(self.text.len())];
-        before.iter().filter(|byte| **byte == b'\n').count() + 1
-    }
+/// Returns the line in which a span begins.
+fn line_of(text: &str, span: Range<usize>) -> usize {
+    let before = &text.as_bytes()[..span.start.min(text.len())];
+    before.iter().filter(|byte| **byte == b'\n').count() + 1
 }
 
 /// A table of a document and its path.
 pub struct DocumentSection<'t, 'a> {
-    source: DocumentText<'a>,
+    /// The whole document, to determine line numbers.
+    text: &'a str,
     path: String,
     at: Range<usize>,
     table: &'t DeTable<'a>,
@@ -75,7 +68,7 @@ impl<'t, 'a> DocumentSection<'t, 'a> {
 
     /// Returns the line of a key, or of the table if the key is missing.
     pub fn line(&self, key: &str) -> usize {
-        self.source.line(self.table.get(key).map_or(self.at.clone(), Spanned::span))
+        line_of(self.text, self.table.get(key).map_or(self.at.clone(), Spanned::span))
     }
 
     /// Creates an error for a key.
@@ -89,7 +82,7 @@ impl<'t, 'a> DocumentSection<'t, 'a> {
         match self.table.keys().find(|key| !keys.contains(&key.get_ref().as_ref())) {
             None => Ok(()),
             Some(key) => Err(DocumentError {
-                line: self.source.line(key.span()),
+                line: line_of(self.text, key.span()),
                 key: Some(format!("{}{}", self.path, key.get_ref())),
                 reason: format!("unknown key, expected one of: {}", keys.join(", ")),
             }),
@@ -103,7 +96,7 @@ impl<'t, 'a> DocumentSection<'t, 'a> {
         let array = value.as_array().ok_or_else(expected)?;
         let sections = array.iter().enumerate().map(|(nth, value)| {
             Some(DocumentSection {
-                source: self.source,
+                text: self.text,
                 path: format!("{}{key}[{}].", self.path, nth + 1),
                 at: value.span(),
                 table: value.get_ref().as_table()?,
@@ -119,7 +112,7 @@ impl<'t, 'a> DocumentSection<'t, 'a> {
             .as_table()
             .ok_or_else(|| self.error(key, format!("must be written as [{}{key}]", self.path)))?;
         let (at, path) = (self.table[key].span(), format!("{}{key}.", self.path));
-        Ok(Some(DocumentSection { source: self.source, path, at, table }))
+        Ok(Some(DocumentSection { text: self.text, path, at, table }))
     }
 
     /// Returns a required string.

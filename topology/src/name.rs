@@ -5,7 +5,7 @@
 //! characters except control characters, as in Consul; DNS only finds it if it is a DNS name. Nodes
 //! with the same name are distinguished by their [`NodeId`], which is stored in the data directory.
 
-use std::{borrow::Borrow, fmt, str::FromStr, sync::Arc};
+use std::{borrow::Borrow, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -33,12 +33,16 @@ pub enum NameError {
 /// Name of a datacenter: 1 to 63 of `a-z`, `0-9`, `-` and `_`. Upper case is converted to lower
 /// case.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(derive_more::Display, derive_more::Debug)]
 #[serde(try_from = "String", into = "String")]
+#[debug("{_0}")]
 pub struct Datacenter(Arc<str>);
 
 /// Name of a node, unique in its datacenter: 1 to 255 bytes without control characters.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(derive_more::Display, derive_more::Debug)]
 #[serde(try_from = "String", into = "String")]
+#[debug("{_0}")]
 pub struct NodeName(Arc<str>);
 
 /// ID of a node's data directory: a random UUID that is generated when the directory is first used.
@@ -144,18 +148,6 @@ macro_rules! text_name {
         impl Borrow<str> for $name {
             fn borrow(&self) -> &str {
                 &self.0
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.pad(&self.0)
-            }
-        }
-
-        impl fmt::Debug for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                fmt::Display::fmt(self, f)
             }
         }
     };

@@ -30,19 +30,14 @@ impl GossipEngine {
     /// Merges removals and spreads new ones.
     pub(super) fn merge_removals(
         &mut self,
-        removals: Vec<DatacenterRemoval>,
+        mut removals: Vec<DatacenterRemoval>,
         out: &mut Vec<GossipOutput>,
     ) {
         if self.config.scope != PoolScope::Wan {
             return;
         }
-        let mut new_removals = Vec::new();
-        for removal in removals {
-            if self.member_list.merge_removal(removal.clone()) {
-                new_removals.push(removal);
-            }
-        }
-        self.apply_removals(new_removals, out);
+        removals.retain(|removal| self.member_list.merge_removal(removal.clone()));
+        self.apply_removals(removals, out);
     }
 
     /// Records and spreads a removal that was requested on this node.
@@ -65,11 +60,9 @@ impl GossipEngine {
         if new_removals.is_empty() {
             return;
         }
-        out.extend(
-            new_removals
-                .into_iter()
-                .map(|removal| GossipOutput::Event(GossipEvent::Removal(removal))),
-        );
+        for removal in new_removals {
+            out.push(GossipOutput::Event(GossipEvent::Removal(removal)));
+        }
         self.drop_removed_members(out);
         let others = self.member_list.others(MemberStatus::Alive).map(|member| &member.profile);
         let peers = others.sample(&mut self.rng, REMOVAL_SYNC_FANOUT);
@@ -89,8 +82,8 @@ impl GossipEngine {
             }
         }
         self.report_dropped(dropped, out);
-        // Encoding an identity can't fail. Other nodes drop the members themselves.
-        let _applied = self.swim.apply(down, false);
+        // Other nodes drop the members themselves.
+        self.swim.apply(down, false);
         self.apply_swim_effects(PacketKind::Plain, out);
     }
 }

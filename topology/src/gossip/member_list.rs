@@ -267,18 +267,13 @@ impl MemberList {
 
     /// Tells from the header of a record whether it is known.
     pub(crate) fn is_known(&self, header: &RecordHeader<'_>) -> bool {
-        let known = |entry: &MemberEntry| {
-            let profile = &entry.member.profile;
-            (profile.id, profile.addr) == (header.id, header.addr) && entry.stamp >= header.stamp
+        let key = match self.scope {
+            PoolScope::Lan => header.name.to_ascii_lowercase(),
+            PoolScope::Wan => format!("{}.{}", header.name, header.dc),
         };
-        match self.scope {
-            PoolScope::Lan => {
-                self.entries.get(&header.name.to_ascii_lowercase()).is_some_and(known)
-            }
-            PoolScope::Wan => {
-                self.entries.get(&format!("{}.{}", header.name, header.dc)).is_some_and(known)
-            }
-        }
+        let Some(entry) = self.entries.get(&key) else { return false };
+        let profile = &entry.member.profile;
+        (profile.id, profile.addr) == (header.id, header.addr) && entry.stamp >= header.stamp
     }
 
     /// Updates the SWIM state of an address. Returns the name of the member whose status must be

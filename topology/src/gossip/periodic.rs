@@ -273,8 +273,7 @@ impl GossipEngine {
         };
         let (suspect, incarnation) = (*member.id(), member.incarnation());
         let suspicion = swim::new_member(addr, suspect.boot, incarnation, foca::State::Suspect);
-        // Encoding an identity can't fail.
-        let _applied = self.swim.apply([suspicion], true);
+        self.swim.apply([suspicion], true);
         self.apply_swim_effects(PacketKind::Plain, out);
         if self.is_large() {
             return self.start_suspicion(suspect, incarnation, out);

@@ -186,9 +186,7 @@ impl GossipEngine {
             }
         };
         if addr != self.swim.me().addr {
-            // Encoding an identity can't fail.
-            let _applied =
-                self.swim.apply([swim::new_member(addr, stamp.boot, 0, state)], rebroadcast);
+            self.swim.apply([swim::new_member(addr, stamp.boot, 0, state)], rebroadcast);
             self.apply_swim_effects(PacketKind::Plain, out);
         }
     }
@@ -300,8 +298,7 @@ impl GossipEngine {
         for entry in departed {
             self.merge_entry(entry, rebroadcast, out);
         }
-        // Encoding an identity can't fail.
-        let _applied = self.swim.apply(updates, rebroadcast);
+        self.swim.apply(updates, rebroadcast);
         self.apply_swim_effects(PacketKind::Plain, out);
         for entry in present {
             if sender == NodeRole::Server && !self.member_list.has_record(&entry.record) {

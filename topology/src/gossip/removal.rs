@@ -35,18 +35,12 @@ pub struct DatacenterRemoval {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DatacenterRemovals(BTreeMap<Datacenter, DatacenterRemoval>);
 
-impl DatacenterRemoval {
-    fn is_within_limits(&self) -> bool {
-        self.by.len() <= LABEL_LEN_MAX
-    }
-}
-
 impl DatacenterRemovals {
     /// Merges a removal from another node. Returns whether it was new.
     pub(crate) fn merge(&mut self, removal: DatacenterRemoval) -> bool {
         let rank = |it: &DatacenterRemoval| (it.at_ms, it.is_lifted, it.by.clone());
         let is_new = self.0.get(&removal.dc).is_none_or(|known| rank(known) < rank(&removal));
-        if !is_new || !removal.is_within_limits() {
+        if !is_new || removal.by.len() > LABEL_LEN_MAX {
             return false;
         }
         let dc = removal.dc.clone();

@@ -183,8 +183,7 @@ impl GossipEngine {
     ) {
         if self.is_unrefuted(suspect, incarnation) {
             let down = swim::new_member(suspect.addr, suspect.boot, incarnation, foca::State::Down);
-            // Encoding an identity can't fail.
-            let _applied = self.swim.apply([down], true);
+            self.swim.apply([down], true);
             self.apply_swim_effects(PacketKind::Plain, out);
         }
     }

@@ -138,10 +138,10 @@ impl Swim {
         &mut self,
         members: impl IntoIterator<Item = SwimMember>,
         rebroadcast: bool,
-    ) -> Result<(), foca::Error> {
-        let result = self.foca.apply_many(members.into_iter(), rebroadcast, &mut self.effects);
+    ) {
+        // Encoding an identity can't fail.
+        let _applied = self.foca.apply_many(members.into_iter(), rebroadcast, &mut self.effects);
         self.resume_probing();
-        result
     }
 
     /// Continues with a higher boot number.

@@ -62,13 +62,9 @@ impl MemberList {
             NameClaim::Taken(_) => is_superseded(entry, record),
             NameClaim::Free | NameClaim::Inherits => key != name && is_superseded(entry, record),
         };
-        let same_dc = |entry: &MemberEntry| entry.member.profile.dc == record.profile.dc;
-        let entries = self.entries.iter().filter(|(key, _)| **key != self.own_key);
-        let keys: Vec<String> = entries
-            .filter(|(key, entry)| same_dc(entry) && is_superseded_by_record(key, entry))
-            .map(|(key, _)| key.clone())
-            .collect();
-        self.remove_all(&keys)
+        self.remove_others(|_, key, entry| {
+            entry.member.profile.dc == record.profile.dc && is_superseded_by_record(key, entry)
+        })
     }
 
     /// Checks a record against the cluster that owns its datacenter name; `None` if it can be
@@ -114,15 +110,12 @@ impl MemberList {
     /// changed.
     pub(crate) fn drop_conflicting_clusters(&mut self) -> Vec<DroppedMember> {
         let me = self.me().record();
-        let entries = self.entries.iter().filter(|(key, _)| **key != self.own_key);
-        let others: Vec<(String, SocketAddr)> = entries
-            .filter(|(_, entry)| self.scope == PoolScope::Wan && has_cluster_conflict(entry, &me))
-            .map(|(key, entry)| (key.clone(), entry.member.profile.addr))
-            .collect();
-        let (keys, addrs): (Vec<_>, Vec<_>) = others.into_iter().unzip();
-        let dropped = self.remove_all(&keys);
+        let dropped = self.remove_others(|list, _, entry| {
+            list.scope == PoolScope::Wan && has_cluster_conflict(entry, &me)
+        });
+        let addrs = dropped.iter().map(|dropped| dropped.member.profile.addr);
         // Request their profiles again, to reject them.
-        let responding: Vec<_> = addrs.into_iter().filter(|addr| self.responds(*addr)).collect();
+        let responding: Vec<_> = addrs.filter(|addr| self.responds(*addr)).collect();
         self.unknown.extend(responding);
         dropped
     }
@@ -235,12 +228,6 @@ impl MemberList {
 
     fn is_superseded_for(&self, entry: &MemberEntry, record: &MemberRecord) -> bool {
         is_superseded(entry, record) && entry.member.profile.addr != self.me().member.profile.addr
-    }
-
-    fn remove_all(&mut self, keys: &[String]) -> Vec<DroppedMember> {
-        let dropped = keys.iter().filter_map(|key| self.remove(key)).collect();
-        self.owners.retain(|_, owner| self.entries.contains_key(owner));
-        dropped
     }
 }
 

@@ -1,6 +1,6 @@
 //! Applies removals of datacenters to the member list.
 
-use super::MemberList;
+use super::{MemberEntry, MemberList};
 use crate::{
     gossip::{config::PoolScope, removal::DatacenterRemoval},
     member::PoolMember,
@@ -37,12 +37,17 @@ impl MemberList {
 
     /// Removes all members of removed datacenters.
     pub(crate) fn drop_removed_members(&mut self) -> Vec<DroppedMember> {
-        let keys: Vec<String> = self
-            .entries
-            .iter()
-            .filter(|(_, entry)| self.is_removed(&entry.member.profile.dc))
-            .map(|(key, _)| key.clone())
-            .collect();
+        self.remove_others(|list, _, entry| list.is_removed(&entry.member.profile.dc))
+    }
+
+    /// Removes the members that are selected by name and entry, but never this node.
+    pub(super) fn remove_others(
+        &mut self,
+        is_selected: impl Fn(&Self, &str, &MemberEntry) -> bool,
+    ) -> Vec<DroppedMember> {
+        let others = self.entries.iter().filter(|(key, _)| **key != self.own_key);
+        let selected = others.filter(|(key, entry)| is_selected(self, key, entry));
+        let keys: Vec<String> = selected.map(|(key, _)| key.clone()).collect();
         let dropped = keys.iter().filter_map(|key| self.remove(key)).collect();
         self.owners.retain(|_, owner| self.entries.contains_key(owner));
         dropped

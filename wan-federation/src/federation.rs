@@ -173,7 +173,7 @@ impl Runner {
             initial_removals: config.removals,
             timeline: FederationTimeline::new(me.dc.clone(), me.name.clone(), config.boot),
             wall_ms: config.wall_ms,
-            local_detours: forwarder.local_detours(),
+            local_detours: forwarder.local_detours.clone(),
             resolver: HostResolver::default(),
         };
         tokio::select! {

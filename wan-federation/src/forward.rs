@@ -75,7 +75,7 @@ pub(crate) struct Forwarder {
     pub(crate) transport: Arc<dyn EnvelopeTransport>,
     start: Instant,
     /// Limits requests that reach the local leader through other datacenters.
-    local_detours: Arc<RequestLimiter>,
+    pub(crate) local_detours: Arc<RequestLimiter>,
     refusals: Mutex<RelayRefusals>,
 }
 
@@ -85,22 +85,10 @@ impl Forwarder {
         detours: Detours,
         start: Instant,
         table: Arc<ArcSwap<RoutingTable>>,
-        carrier: Arc<dyn EnvelopeTransport>,
+        transport: Arc<dyn EnvelopeTransport>,
     ) -> Self {
         let local_detours = RequestLimiter::new(limiter::DETOURS_UNDER_WAY_MAX);
-        Self {
-            dc,
-            detours,
-            table,
-            transport: carrier,
-            start,
-            local_detours,
-            refusals: Mutex::default(),
-        }
-    }
-
-    pub(crate) fn local_detours(&self) -> Arc<RequestLimiter> {
-        self.local_detours.clone()
+        Self { dc, detours, table, transport, start, local_detours, refusals: Mutex::default() }
     }
 
     /// Sends an envelope to its datacenter, by its deadline.

@@ -98,8 +98,8 @@ impl FederationMetrics {
     }
 
     pub(crate) fn members(&self, census: &MemberCounts) {
-        self.members_alive.set(count(census.alive));
-        self.members_failed.set(count(census.failed));
+        self.members_alive.set(census.alive as f64);
+        self.members_failed.set(census.failed as f64);
     }
 
     /// Resets the metrics of datacenters that are no longer known.
@@ -122,7 +122,7 @@ impl FederationMetrics {
             let is_rejecting = health.accepts_requests() && rejections.contains_key(dc);
             self.set_health(dc, Some(if is_rejecting { REJECTING } else { health.as_str() }));
             let limiters = &remote.limiters;
-            self.in_progress.with([dc.as_str()]).set(count(limiters.under_way()));
+            self.in_progress.with([dc.as_str()]).set(limiters.under_way() as f64);
             let is_open = f64::from(u8::from(limiters.direct.is_open()));
             self.breaker_open.with([dc.as_str()]).set(is_open);
             self.hedges.with([dc.as_str()]).absolute(limiters.hedges.lock().sent());
@@ -137,8 +137,4 @@ impl FederationMetrics {
             self.health.with([dc.as_str(), health]).set(value);
         }
     }
-}
-
-fn count(number: usize) -> f64 {
-    f64::from(u32::try_from(number).unwrap_or(u32::MAX))
 }

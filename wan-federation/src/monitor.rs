@@ -32,9 +32,7 @@ use std::{
 use bytes::Bytes;
 use certs::link::HeartbeatRate;
 use tokio::sync::Notify;
-use topology::{
-    Datacenter, MemberProfile, MemberStatus, NodeName, PoolMember, drain::DatacenterDrain,
-};
+use topology::{Datacenter, MemberProfile, MemberStatus, NodeName, PoolMember};
 
 use self::{
     assignment::{ServerKey, assigned_servers},
@@ -193,11 +191,6 @@ impl DatacenterMonitor {
         }
     }
 
-    /// Sets the drains that this datacenter knows.
-    pub(crate) fn set_drains(&mut self, drains: Vec<DatacenterDrain>) {
-        self.collector.set_drains(drains);
-    }
-
     /// Updates all state and evaluates the health of the datacenters.
     pub(crate) fn step(&mut self, now: Duration, input: MonitorInput<'_>) -> MonitorOutput {
         self.update_members(now, input.members);
@@ -212,16 +205,16 @@ impl DatacenterMonitor {
         let mut table = self.table();
         let (row, sources) = (table.matrix_row(), self.row_sources());
         let row_requests = self.collector.step(now, row, &sources);
-        table.matrix = self.collector.matrix().clone();
-        table.drains = self.collector.reported_drains().clone();
-        table.drain_versions = self.collector.drain_versions().clone();
+        table.matrix = self.collector.matrix.clone();
+        table.drains = self.collector.reported_drains.clone();
+        table.drain_versions = self.collector.drain_versions.clone();
         MonitorOutput {
             events: self.event_detector.step(now, &seen, &changes, &table),
             changes,
             table,
             wanted_paths: self.wanted_paths(),
             messages: self.sender.step(now, &seen, input.peers),
-            row: self.collector.own_row().clone(),
+            row: self.collector.own_row.clone(),
             row_requests,
             is_unsettled: self.is_unsettled(now),
         }

@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use certs::{
-    error::{CallError, DatagramError},
+    error::CallError,
     identity::Identity,
     link::{ExpectedPeer, GatewayRoutes, LinkEndpoint, LinkRequest, LinkTarget},
 };
@@ -282,24 +282,18 @@ impl WanPool {
             debug!(%to, "gossip packet not sent: no known server at this address");
             return;
         };
-        let sent = self.endpoint.datagram(&target, data.clone());
-        match sent {
-            Ok(()) => {}
-            // A call opens a connection first.
-            Err(DatagramError::NoPath | DatagramError::TooLarge { .. }) => {
-                let endpoint = self.endpoint.clone();
-                let request = LinkRequest {
-                    kind: GOSSIP_PACKET,
-                    deadline: Instant::now() + CALL_TIMEOUT,
-                    body: data,
-                };
-                self.spawn(async move {
-                    let error = endpoint.call(&target, request).await.err()?;
-                    debug!(%to, %error, "gossip packet not delivered");
-                    exclusion_message(to, error)
-                });
-            }
+        if self.endpoint.datagram(&target, data.clone()).is_ok() {
+            return;
         }
+        // A call can be longer, and opens a connection first.
+        let endpoint = self.endpoint.clone();
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        let request = LinkRequest { kind: GOSSIP_PACKET, deadline, body: data };
+        self.spawn(async move {
+            let error = endpoint.call(&target, request).await.err()?;
+            debug!(%to, %error, "gossip packet not delivered");
+            exclusion_message(to, error)
+        });
     }
 
     fn pull(&mut self, from: &MemberProfile) {

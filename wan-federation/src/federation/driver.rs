@@ -293,7 +293,7 @@ impl FederationDriver {
             reports: &reports,
             peers: self.local_peers.reachable(),
         };
-        self.monitor.set_drains(self.handler.drains());
+        self.monitor.collector.set_drains(self.handler.drains());
         let output = self.monitor.step(now, input);
         for change in self.paths.take_changes(&reports).into_iter().chain(peer_changes) {
             self.input(change);

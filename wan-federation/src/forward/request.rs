@@ -194,10 +194,10 @@ impl<'a> ForwardAttempt<'a> {
         choice: ServerSelection,
     ) -> AttemptStep<Bytes, NoAnswer> {
         let threshold = hedges.and_then(|hedges| Some((hedges, hedges.lock().late_after()?)));
-        let Some((hedges, after)) = threshold else {
-            return self.ask(server, ForwardAction::Answer).await;
-        };
         let mut first = pin!(self.attempt(server, ForwardAction::Answer));
+        let Some((hedges, after)) = threshold else {
+            return self.record_result(server, ForwardAction::Answer, first.await);
+        };
         if let Ok(result) = timeout(after, &mut first).await {
             return self.record_result(server, ForwardAction::Answer, result);
         }
@@ -252,16 +252,6 @@ impl<'a> ForwardAttempt<'a> {
             is_suitable && (is_live || !only_live)
         })?;
         Some(self.remaining.remove(best))
-    }
-
-    /// Tries one server. Its response ends the request, unless another server may help.
-    async fn ask(
-        &mut self,
-        server: &RemoteServer,
-        action: ForwardAction,
-    ) -> AttemptStep<Bytes, NoAnswer> {
-        let result = self.attempt(server, action).await;
-        self.record_result(server, action, result)
     }
 
     /// Sends the request to one server. Notifies `missed_heartbeat` if the server misses one.

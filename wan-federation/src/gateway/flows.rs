@@ -92,41 +92,31 @@ pub enum DatagramAction {
     Drop(DropReason),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum DropReason {
-    /// Not a valid packet.
-    Garbage,
-    /// An Initial packet without a readable ClientHello with a server name.
-    Unreadable,
-    /// No server with this name is behind the gateway.
-    UnknownName,
-    /// The address of the server is not known yet.
-    NoAddress,
-    /// It belongs to no flow.
-    UnknownFlow,
-    /// This source, or all sources together, start flows too fast.
-    Rate,
-    /// The source has its maximum number of flows.
-    Source,
-    /// The gateway has its maximum number of flows.
-    Full,
-    /// The client has not proven its address, and would receive more than three times what it sent,
-    /// or has sent too much.
-    Unverified,
+topology::named_enum! {
+    /// The names are the values of the `reason` label in metrics.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum DropReason {
+        /// Not a valid packet.
+        Garbage = "garbage",
+        /// An Initial packet without a readable ClientHello with a server name.
+        Unreadable = "unreadable",
+        /// No server with this name is behind the gateway.
+        UnknownName = "unknown_name",
+        /// The address of the server is not known yet.
+        NoAddress = "no_address",
+        /// It belongs to no flow.
+        UnknownFlow = "unknown_flow",
+        /// This source, or all sources together, start flows too fast.
+        Rate = "rate",
+        /// The source has its maximum number of flows.
+        Source = "source",
+        /// The gateway has its maximum number of flows.
+        Full = "full",
+        /// The client has not proven its address, and would receive more than three times what it sent,
+        /// or has sent too much.
+        Unverified = "unverified",
+    }
 }
-
-/// All reasons, with the values of the `reason` label in metrics.
-pub const DROP_REASONS: [(DropReason, &str); 9] = [
-    (DropReason::Garbage, "garbage"),
-    (DropReason::Unreadable, "unreadable"),
-    (DropReason::UnknownName, "unknown_name"),
-    (DropReason::NoAddress, "no_address"),
-    (DropReason::UnknownFlow, "unknown_flow"),
-    (DropReason::Rate, "rate"),
-    (DropReason::Source, "source"),
-    (DropReason::Full, "full"),
-    (DropReason::Unverified, "unverified"),
-];
 
 pub struct Flows {
     servers: ServerMap,

@@ -10,7 +10,7 @@ use topology::{
     series::{Counter, Gauge},
 };
 
-use super::flows::{DROP_REASONS, DropReason};
+use super::flows::DropReason;
 
 series! {
     struct GatewaySeries {
@@ -81,8 +81,8 @@ impl GatewayMetrics {
     /// Registers the metrics with the recorder of this process.
     pub(super) fn resolve() -> Self {
         let series = GatewaySeries::resolve();
-        let dropped = DROP_REASONS
-            .map(|(reason, label)| (reason, ReadableCounter::new(series.dropped.with([label]))));
+        let dropped = DropReason::ALL
+            .map(|reason| (reason, ReadableCounter::new(series.dropped.with([reason.as_str()]))));
         Self {
             flows: series.flows,
             unverified: series.unverified,
@@ -104,7 +104,8 @@ impl GatewayMetrics {
     }
 
     pub(super) fn totals(&self) -> Totals {
-        let dropped = DROP_REASONS.map(|(reason, label)| (label, self.dropped[&reason].value()));
+        let dropped =
+            DropReason::ALL.map(|reason| (reason.as_str(), self.dropped[&reason].value()));
         Totals {
             opened: self.opened.value(),
             to_servers: self.to_servers.value(),

@@ -34,17 +34,17 @@ pub(crate) struct RowSource {
 pub(crate) struct MatrixCollector {
     dc: Datacenter,
     node: NodeName,
-    own_row: Arc<EncodedRow>,
+    pub(crate) own_row: Arc<EncodedRow>,
     /// The drains in the own row.
     own_drains: Vec<DatacenterDrain>,
     has_new_drains: bool,
     /// The latest drains that others have reported.
-    reported_drains: Arc<BTreeMap<Datacenter, DatacenterDrain>>,
-    drain_versions: Arc<DrainVersions>,
+    pub(crate) reported_drains: Arc<BTreeMap<Datacenter, DatacenterDrain>>,
+    pub(crate) drain_versions: Arc<DrainVersions>,
     /// The fingerprints of the stored rows.
     fingerprints: BTreeMap<Datacenter, u32>,
     requested_at: BTreeMap<Datacenter, Duration>,
-    matrix: Arc<Matrix>,
+    pub(crate) matrix: Arc<Matrix>,
 }
 
 impl MatrixCollector {
@@ -121,22 +121,6 @@ impl MatrixCollector {
         }
         self.update_own_row(now, own);
         wanted
-    }
-
-    pub(crate) fn own_row(&self) -> &Arc<EncodedRow> {
-        &self.own_row
-    }
-
-    pub(crate) fn reported_drains(&self) -> &Arc<BTreeMap<Datacenter, DatacenterDrain>> {
-        &self.reported_drains
-    }
-
-    pub(crate) fn drain_versions(&self) -> &Arc<DrainVersions> {
-        &self.drain_versions
-    }
-
-    pub(crate) fn matrix(&self) -> &Arc<Matrix> {
-        &self.matrix
     }
 
     fn source_to_ask(

@@ -83,11 +83,11 @@ fn row_counts_while_its_datacenter_is_reachable() {
     collector.step(SECOND, own(), &all);
     answer(&mut collector, SECOND, 1, &remote_row);
     let reachable_rtt =
-        |collector: &MatrixCollector| collector.matrix().reachable_rtt(&dc("dc2"), &dc("dc3"));
+        |collector: &MatrixCollector| collector.matrix.reachable_rtt(&dc("dc2"), &dc("dc3"));
     assert!(reachable_rtt(&collector).is_some());
     collector.step(SECOND * 2, row(&["dc2"], DatacenterHealth::Lost), &all);
     assert_eq!(reachable_rtt(&collector), None);
-    assert!(collector.matrix().rows.contains_key("dc2"), "still displayed");
+    assert!(collector.matrix.rows.contains_key("dc2"), "still displayed");
     collector.step(SECOND * 3, own(), &all);
     assert!(reachable_rtt(&collector).is_some());
 }
@@ -99,7 +99,7 @@ fn datacenter_without_members_is_removed() {
     collector.step(SECOND, own(), &[source(1, &remote_row)]);
     answer(&mut collector, SECOND, 1, &remote_row);
     collector.step(SECOND * 2, MatrixRow::default(), &[]);
-    assert!(collector.matrix().rows.keys().eq([&dc("dc1")]));
+    assert!(collector.matrix.rows.keys().eq([&dc("dc1")]));
 }
 
 #[test]
@@ -109,6 +109,6 @@ fn own_row_and_invalid_rows_are_ignored() {
     let by: NodeName = "b1".parse().unwrap();
     collector.receive(SECOND, dc("dc1"), by.clone(), &MatrixRow::default().encode(&[]).bytes);
     collector.receive(SECOND, dc("dc2"), by, b"garbage");
-    assert_eq!(collector.matrix().rows[&dc("dc1")].row, own());
-    assert_eq!(collector.matrix().rows.len(), 1);
+    assert_eq!(collector.matrix.rows[&dc("dc1")].row, own());
+    assert_eq!(collector.matrix.rows.len(), 1);
 }

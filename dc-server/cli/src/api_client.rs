@@ -153,7 +153,7 @@ impl ApiClient {
         path: &str,
         query: &[(&str, &str)],
     ) -> anyhow::Result<Option<ApiResponse>> {
-        let request = ApiRequest { method: Method::GET, path, query, body: Bytes::new() };
+        let request = ApiRequest::get(path, query);
         let Self { runtime, connection, interrupt, .. } = self;
         runtime.block_on(async {
             tokio::select! {
@@ -182,7 +182,7 @@ impl ApiClient {
         path: &str,
         query: &[(&str, &str)],
     ) -> anyhow::Result<StreamingResponse> {
-        let request = ApiRequest { method: Method::GET, path, query, body: Bytes::new() };
+        let request = ApiRequest::get(path, query);
         self.runtime.block_on(self.connection.open(request, RESPONSE_TIMEOUT))
     }
 

@@ -10,12 +10,11 @@ use serde_json::Value;
 use topology::text;
 
 use super::{
-    CliCommand, FILTER, Invocation, config_text,
+    CliCommand, FILTER, Invocation, JSON_INDENT, config_text,
     flags::{ArgumentCount, Flag},
     kv::{MODIFY_INDEX, strict_cas},
     response::{ReadResponse, text_field},
     usage_error,
-    watch::pretty,
 };
 
 const KIND: Flag = Flag::new(
@@ -80,7 +79,7 @@ fn read(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         .client()?
         .get(&format!("/v1/config/{kind}/{name}"), &[])
         .read_json(format!("Error reading config entry {kind}/{name}"))?;
-    call.print(pretty(&entry)?)
+    call.print_indented(&entry, JSON_INDENT)
 }
 
 pub(super) const LIST: CliCommand = CliCommand {

@@ -3,8 +3,7 @@
 pub(super) mod status;
 
 use anyhow::{Context, bail};
-use serde::Serialize;
-use serde_json::{Map, Serializer, Value, ser::PrettyFormatter};
+use serde_json::{Map, Value};
 
 use super::{
     CliCommand, Invocation,
@@ -25,10 +24,7 @@ pub(super) const GET_CONFIG: CliCommand = CliCommand {
 
 fn get_config(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let configuration = read_configuration(&mut call.client()?)?;
-    let mut json = Vec::new();
-    let indentation = PrettyFormatter::with_indent(b"\t");
-    configuration.serialize(&mut Serializer::with_formatter(&mut json, indentation))?;
-    call.print(json)
+    call.print_indented(&configuration, "\t")
 }
 
 fn read_configuration(client: &mut ApiClient) -> anyhow::Result<Map<String, Value>> {

@@ -6,8 +6,13 @@ pub(super) mod status;
 pub(super) mod timeline;
 
 use anyhow::Context;
+use serde_json::Value;
+use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::format_description};
 
 use super::{ArgumentCount, CliCommand, Invocation, response::ReadResponse, usage_error};
+
+const DATE_AND_TIME: &[BorrowedFormatItem<'_>] =
+    format_description!("[year]-[month]-[day] [hour]:[minute]:[second] UTC");
 
 pub(super) const PROMOTE: CliCommand = CliCommand {
     name: "federation promote",
@@ -67,4 +72,11 @@ fn remove(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 fn datacenter<'a>(call: &Invocation<'a>) -> anyhow::Result<&'a String> {
     let missing = "A single datacenter must be specified.";
     call.args.positional.first().context(usage_error(missing))
+}
+
+/// Formats a number of milliseconds since 1970 in UTC.
+fn format_time(millis: &Value, format: &[BorrowedFormatItem<'_>]) -> String {
+    let nanos = i128::from(millis.as_i64().unwrap_or_default()) * 1_000_000;
+    let time = OffsetDateTime::from_unix_timestamp_nanos(nanos).ok();
+    time.and_then(|time| time.format(format).ok()).unwrap_or_else(|| "?".to_owned())
 }

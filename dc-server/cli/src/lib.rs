@@ -64,7 +64,8 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 use lan_agent::telemetry::log::escape::escape;
-use serde_json::{Map, Value};
+use serde::Serialize;
+use serde_json::{Map, Serializer, Value, ser::PrettyFormatter};
 use tokio::runtime::Builder;
 use topology::text;
 
@@ -373,6 +374,14 @@ impl<'a> Invocation<'a> {
         self.print(serde_json::to_string_pretty(value)?)
     }
 
+    /// Same with the indentation that the command has in Consul.
+    fn print_indented(&mut self, value: &impl Serialize, indent: &str) -> anyhow::Result<()> {
+        let mut json = Vec::new();
+        let format = PrettyFormatter::with_indent(indent.as_bytes());
+        value.serialize(&mut Serializer::with_formatter(&mut json, format))?;
+        self.print(json)
+    }
+
     /// Returns the first positional argument.
     pub fn required_argument(&self, name: &str) -> anyhow::Result<&'a str> {
         let first = self.args.positional.first().map(String::as_str);
@@ -547,6 +556,9 @@ fn find_command(start: &StartContext, args: &[String]) -> Option<(&'static CliCo
         matches.then_some((command, name.len()))
     })
 }
+
+/// Indentation of most JSON that Consul prints.
+const JSON_INDENT: &str = "    ";
 
 /// Output format of commands that print tables.
 const FORMAT: Flag =

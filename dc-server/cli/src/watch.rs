@@ -8,13 +8,12 @@ use std::{
 use anyhow::{Context, anyhow, ensure};
 use hyper::StatusCode;
 use lan_agent::watches::{WatchProgress, WatchTarget, definition::read_view};
-use serde::Serialize;
-use serde_json::{Map, Value, ser::PrettyFormatter};
+use serde_json::{Map, Value};
 use topology::boolean;
 
 use super::{
-    ArgumentCount, CliCommand, FILTER, Invocation, flags::ParsedArgs, response::ReadResponse,
-    usage_error,
+    ArgumentCount, CliCommand, FILTER, Invocation, JSON_INDENT, flags::ParsedArgs,
+    response::ReadResponse, usage_error,
 };
 use crate::api_client::ApiClient;
 
@@ -66,7 +65,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         match poll(&mut client, &view, &filter, progress.index()) {
             Ok(None) => return Ok(()),
             Ok(Some((_, value))) if call.args.positional.is_empty() => {
-                return call.print(pretty(&value)?);
+                return call.print_indented(&value, JSON_INDENT);
             }
             Ok(Some((index, value))) => {
                 if let Some(value) = progress.update(&view, index, value) {
@@ -158,13 +157,4 @@ fn run_handler(call: &mut Invocation<'_>, index: u64, value: &Value) -> anyhow::
     let status = child.wait()?;
     ensure!(status.success(), "Error executing handler: {status}");
     Ok(())
-}
-
-/// Formats JSON with the indentation of Consul.
-pub(super) fn pretty(value: &Value) -> anyhow::Result<Vec<u8>> {
-    let mut text = Vec::new();
-    let mut serializer =
-        serde_json::Serializer::with_formatter(&mut text, PrettyFormatter::with_indent(b"    "));
-    value.serialize(&mut serializer)?;
-    Ok(text)
 }

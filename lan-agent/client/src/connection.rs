@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use certs::https;
@@ -61,6 +61,12 @@ pub struct ApiRequest<'a> {
     /// In addition to the parameters of all requests. An empty value is omitted, as in `?recurse`.
     pub query: &'a [(&'a str, &'a str)],
     pub body: Bytes,
+}
+
+impl<'a> ApiRequest<'a> {
+    pub fn get(path: &'a str, query: &'a [(&'a str, &'a str)]) -> Self {
+        Self { method: Method::GET, path, query, body: Bytes::new() }
+    }
 }
 
 impl AgentConnection {
@@ -165,32 +171,15 @@ impl AgentConnection {
         request: ApiRequest<'_>,
         timeout: Duration,
     ) -> anyhow::Result<StreamingResponse> {
-        match self.open_or_reject(request, timeout).await? {
-            Ok(stream) => Ok(stream),
-            Err(response) => match response.ok() {
-                Err(error) => Err(error),
-                Ok(_) => bail!("unexpected response from the agent"),
-            },
-        }
-    }
-
-    /// Returns the complete response if it is an error.
-    async fn open_or_reject(
-        &mut self,
-        request: ApiRequest<'_>,
-        timeout: Duration,
-    ) -> anyhow::Result<Result<StreamingResponse, ApiResponse>> {
         let (call, request) = self.prepare(request)?;
         let head = tokio::time::timeout(timeout, self.send_head(request)).await;
-        let opened = async {
-            let reply = head.unwrap_or_else(|_| Err(timeout_error(timeout)))?;
-            if reply.head.status.is_success() {
-                Ok(Ok(StreamingResponse(reply)))
-            } else {
-                Ok(Err(self.read(reply).await?))
-            }
-        };
-        opened.await.map_err(|error| call.failed(&error))
+        let head = head.unwrap_or_else(|_| Err(timeout_error(timeout)));
+        let reply = head.map_err(|error| call.failed(&error))?;
+        if reply.head.status.is_success() {
+            return Ok(StreamingResponse(reply));
+        }
+        let rejection = self.read(reply).await.map_err(|error| call.failed(&error))?;
+        Err(rejection.error())
     }
 
     /// Returns the request, and its description for errors.

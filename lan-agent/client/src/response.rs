@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use hyper::{HeaderMap, StatusCode};
 use serde::de::DeserializeOwned;
@@ -48,14 +48,16 @@ impl StreamingResponse {
 impl ApiResponse {
     /// Returns the body of a successful response.
     pub fn ok(self) -> anyhow::Result<Bytes> {
-        if self.status.is_success() {
-            return Ok(self.body);
-        }
+        if self.status.is_success() { Ok(self.body) } else { Err(self.error()) }
+    }
+
+    /// Describes a response that is not successful.
+    pub fn error(&self) -> anyhow::Error {
         let text = String::from_utf8_lossy(&self.body);
         let needs_permission = self.status == StatusCode::FORBIDDEN
             && (text.contains("lacks permission") || text.trim_end() == "Permission denied");
         let hint = if needs_permission { self.hint } else { "" };
-        bail!("Unexpected response code: {} ({}){hint}", self.status.as_u16(), text.trim_end())
+        anyhow!("Unexpected response code: {} ({}){hint}", self.status.as_u16(), text.trim_end())
     }
 
     /// Returns whether it lacks records that the token may not read.

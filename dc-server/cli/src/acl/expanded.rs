@@ -8,11 +8,10 @@ use serde_json::{Value, json};
 
 use super::{kinds, lists, output, record::FieldValue, templated_policy};
 use crate::{
-    Invocation,
+    Invocation, JSON_INDENT,
     api_client::ApiClient,
     flags::Flag,
     response::{list, text},
-    watch::pretty,
 };
 
 pub(super) const FLAGS: [Flag; 2] = [
@@ -27,7 +26,7 @@ pub(super) fn print(
     token: &Value,
 ) -> anyhow::Result<()> {
     if call.wants_json()? {
-        return call.print(pretty(token)?);
+        return call.print_indented(token, JSON_INDENT);
     }
     let lists = kinds::TOKEN.fields.iter().filter(|it| matches!(it.value, FieldValue::List(_)));
     let mut head = token.clone();

@@ -6,9 +6,8 @@ use serde_json::{Map, Value};
 
 use super::record::{Field, FieldValue, RecordKind, Shown};
 use crate::{
-    Invocation,
+    Invocation, JSON_INDENT,
     response::{plain, text},
-    watch::pretty,
 };
 
 /// Width of the labels in lists with headings.
@@ -29,7 +28,7 @@ pub(super) fn print(
     record: &Value,
 ) -> anyhow::Result<()> {
     match call.wants_json()? {
-        true => call.print(pretty(record)?),
+        true => call.print_indented(record, JSON_INDENT),
         false => call.print(details(kind, record, call.args.is_set("meta")).join("\n")),
     }
 }
@@ -41,7 +40,7 @@ pub(super) fn print_list(
     records: &Value,
 ) -> anyhow::Result<()> {
     if call.wants_json()? {
-        return call.print(pretty(records)?);
+        return call.print_indented(records, JSON_INDENT);
     }
     let with_metadata = call.args.is_set("meta");
     for (i, record) in records.as_array().into_iter().flatten().enumerate() {

@@ -11,13 +11,12 @@ use serde_json::{Map, Value, json};
 
 use super::{kinds, lists, output};
 use crate::{
-    CliCommand, FORMAT, Invocation,
+    CliCommand, FORMAT, Invocation, JSON_INDENT,
     api_client::ApiClient,
     config_text,
     flags::Flag,
     response::{self, ReadResponse, capitalized, text},
     settings_file, usage_error,
-    watch::pretty,
 };
 
 const NAME: Flag = Flag::new("name=name", "Name, such as builtin/service.");
@@ -65,7 +64,7 @@ fn list(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut names: Vec<&String> = policies.keys().collect();
     names.sort();
     match call.wants_json()? {
-        true => call.print(pretty(&json!(policies))?),
+        true => call.print_indented(&policies, JSON_INDENT),
         false => call.print(names.into_iter().cloned().collect::<Vec<_>>().join("\n")),
     }
 }
@@ -77,7 +76,7 @@ fn read(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         .get(&format!("/v1/acl/templated-policy/name/{name}"), &[])
         .read_json(format!("Error reading templated policy {name:?}"))?;
     if call.wants_json()? {
-        return call.print(pretty(&policy)?);
+        return call.print_indented(&policy, JSON_INDENT);
     }
     let with_metadata = call.args.is_set("meta");
     let mut lines = vec![format!("Name:            {name}")];

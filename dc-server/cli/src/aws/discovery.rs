@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::{
     AwsClient, AwsEnvironment, credentials::Credentials, http::AwsRequest, metadata, xml::Element,
 };
+use crate::response::list;
 
 /// Entries per request, the limit of ECS.
 const PAGE_LEN: usize = 100;
@@ -157,7 +158,7 @@ impl Search<'_> {
             for names in self.list("ListTasks", filter, "taskArns").await?.chunks(PAGE_LEN) {
                 let input = json!({ "cluster": cluster, "tasks": names, "include": ["TAGS"] });
                 let tasks = self.list("DescribeTasks", input, "tasks").await?;
-                let tagged = tasks.iter().filter(|task| items(&task["tags"]).contains(&tag));
+                let tagged = tasks.iter().filter(|task| list(task, "tags").contains(&tag));
                 found.extend(tagged.filter_map(task_address));
             }
         }
@@ -183,7 +184,7 @@ impl Search<'_> {
             let page: Value = response
                 .and_then(|it| Ok(serde_json::from_str(&it.body)?))
                 .with_context(|| format!("ecs:{action}"))?;
-            found.extend_from_slice(items(&page[field]));
+            found.extend_from_slice(list(&page, field));
             match page["nextToken"].as_str() {
                 None | Some("") => return Ok(found),
                 Some(token) => input["nextToken"] = token.into(),
@@ -209,10 +210,6 @@ impl AddressType {
 }
 
 fn task_address(task: &Value) -> Option<IpAddr> {
-    let mut details = items(&task["attachments"]).iter().flat_map(|it| items(&it["details"]));
+    let mut details = list(task, "attachments").iter().flat_map(|it| list(it, "details"));
     details.find(|detail| detail["name"] == "privateIPv4Address")?["value"].as_str()?.parse().ok()
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }

@@ -6,10 +6,8 @@
 use std::{cell::RefCell, io::Write, time::Duration};
 
 use anyhow::{Context, anyhow};
-use bytes::Bytes;
 use client::{AgentConnection, ApiRequest};
 use futures::future::join_all;
-use hyper::Method;
 use serde_json::Value;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 
@@ -49,14 +47,11 @@ pub(super) struct Capture<'a> {
 
 /// Returns the version of the agent. Fails only if it does not respond.
 pub(super) async fn agent_version(agent: &AgentConnection) -> anyhow::Result<String> {
-    let response = agent.another().send(get("/v1/agent/version", &[]), REQUEST_TIMEOUT).await?;
+    let request = ApiRequest::get("/v1/agent/version", &[]);
+    let response = agent.another().send(request, REQUEST_TIMEOUT).await?;
     let version = response.json::<Value>().ok();
     let version = version.and_then(|value| Some(value["HumanVersion"].as_str()?.to_owned()));
     Ok(version.unwrap_or_else(|| "unknown".to_owned()))
-}
-
-fn get<'a>(path: &'a str, query: &'a [(&'a str, &'a str)]) -> ApiRequest<'a> {
-    ApiRequest { method: Method::GET, path, query, body: Bytes::new() }
 }
 
 impl<'a> Capture<'a> {
@@ -113,7 +108,8 @@ impl<'a> Capture<'a> {
     /// Saves a response with indented JSON.
     async fn save(&self, file: &str, path: &str, query: &[(&str, &str)]) {
         let saved = async {
-            let response = self.agent.another().send(get(path, query), REQUEST_TIMEOUT).await?;
+            let request = ApiRequest::get(path, query);
+            let response = self.agent.another().send(request, REQUEST_TIMEOUT).await?;
             self.dir.write_json(file, &response.json()?)
         };
         self.record(file, saved.await);
@@ -128,7 +124,8 @@ impl<'a> Capture<'a> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut failed, mut last_error) = (0, None);
         while timeout_at(end, ticks.tick()).await.is_ok() {
-            let metrics = agent.send(get("/v1/agent/metrics", &[]), REQUEST_TIMEOUT).await;
+            let metrics =
+                agent.send(ApiRequest::get("/v1/agent/metrics", &[]), REQUEST_TIMEOUT).await;
             match metrics.and_then(|response| response.json::<Value>()) {
                 Ok(metrics) => writeln!(file, "{metrics}")?,
                 Err(error) => (failed, last_error) = (failed + 1, Some(error)),
@@ -143,7 +140,7 @@ impl<'a> Capture<'a> {
     async fn log(&self, end: Instant) -> anyhow::Result<()> {
         let mut file = self.dir.create_file("consul.log")?;
         let mut agent = self.agent.another();
-        let request = get("/v1/agent/monitor", &[("loglevel", "debug")]);
+        let request = ApiRequest::get("/v1/agent/monitor", &[("loglevel", "debug")]);
         let mut lines = agent.open(request, REQUEST_TIMEOUT).await?;
         let mut len = 0;
         loop {
@@ -164,7 +161,7 @@ impl<'a> Capture<'a> {
         let duration = duration.min(PROFILE_MAX);
         let seconds = duration.as_secs().max(1).to_string();
         let query = [("seconds", seconds.as_str())];
-        let request = get("/debug/pprof/profile", &query);
+        let request = ApiRequest::get("/debug/pprof/profile", &query);
         let response = self.agent.another().send(request, duration + REQUEST_TIMEOUT).await?;
         Ok(self.dir.write("profile.prof", &response.ok()?)?)
     }

@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use lan_agent::telemetry::log::escape::escape;
 use serde_json::{Value, json};
 
-use super::ready::{Precision, format_time};
+use super::{DATE_AND_TIME, datacenter, format_time};
 use crate::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
     api_client::ApiClient,
@@ -135,8 +135,7 @@ fn wait(call: &mut Invocation<'_>, client: &mut ApiClient, dc: &str) -> anyhow::
 }
 
 fn return_lookups(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let missing = "A single datacenter must be specified.";
-    let dc = call.args.positional.first().context(usage_error(missing))?;
+    let dc = datacenter(call)?;
     let mut query = call.args.parameters(&["over"]);
     query.extend(call.args.switches(&["now"]));
     let answer = call.client()?.put(&format!("/v1/federation/return/{dc}"), &query, "");
@@ -228,7 +227,7 @@ fn describe(drain: &Value) -> String {
     match drain["ReturnWaitsFor"].as_str() {
         Some(obstacle) => add("return waits", obstacle.to_owned()),
         None if drain.get("ExpiresMs").is_some() => {
-            add("returns", format_time(&drain["ExpiresMs"], Precision::Seconds));
+            add("returns", format_time(&drain["ExpiresMs"], DATE_AND_TIME));
         }
         None => {}
     }

@@ -1,15 +1,14 @@
 //! `federation ready`, `federation accept`: whether datacenters can be lost now, and what may fail.
 
-use anyhow::Context;
 use lan_agent::telemetry::log::escape::escape;
 use serde_json::{Value, json};
 use time::macros::format_description;
 
+use super::{DATE_AND_TIME, datacenter, format_time};
 use crate::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
     response::{ReadResponse, list, text},
     table::{columns, row},
-    usage_error,
 };
 
 /// Exit codes by the answer.
@@ -51,8 +50,7 @@ pub(crate) const ACCEPT: CliCommand = CliCommand {
 };
 
 fn accept(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let missing = "A single datacenter must be specified.";
-    let dc = call.args.positional.first().context(usage_error(missing))?;
+    let dc = datacenter(call)?;
     let mut query = call.args.parameters(&["finding", "reason"]);
     query.extend(call.args.switches(&["undo"]));
     let answer = call.client()?.put(&format!("/v1/federation/accept/{dc}"), &query, "");
@@ -84,7 +82,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 
 fn format_report(report: &Value) -> String {
     let (dc, ready) = (text(report, "Datacenter"), text(report, "Ready"));
-    let calculated = format_time(&report["CalculatedMs"], Precision::Seconds);
+    let calculated = format_time(&report["CalculatedMs"], DATE_AND_TIME);
     let age = report["DataAgeMs"].as_u64().unwrap_or_default().div_ceil(1000);
     let question =
         if report["Stretched"] == true { "can lose any one site" } else { "can be lost" };
@@ -134,26 +132,8 @@ fn format_practice(report: &Value) -> String {
         };
     format!(
         "Practised: {}, {outcome}{reason}, {lasted} s. Since then: {}, {}",
-        format_time(&practised["StartedMs"], Precision::Days),
+        format_time(&practised["StartedMs"], format_description!("[year]-[month]-[day]")),
         count("NewServices", "new service", "new services"),
         count("ChangedPolicies", "changed policy", "changed policies"),
     )
-}
-
-pub(super) enum Precision {
-    Days,
-    Seconds,
-}
-
-/// Formats a number of milliseconds since 1970 in UTC.
-pub(super) fn format_time(millis: &Value, precision: Precision) -> String {
-    let nanos = i128::from(millis.as_i64().unwrap_or_default()) * 1_000_000;
-    let time = time::OffsetDateTime::from_unix_timestamp_nanos(nanos).ok();
-    let text = time.and_then(|time| match precision {
-        Precision::Days => time.format(format_description!("[year]-[month]-[day]")).ok(),
-        Precision::Seconds => time
-            .format(format_description!("[year]-[month]-[day] [hour]:[minute]:[second] UTC"))
-            .ok(),
-    });
-    text.unwrap_or_else(|| "?".to_owned())
 }

@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, io::Write, time::Duration};
 
 use serde_json::Value;
-use time::{OffsetDateTime, macros::format_description};
+use time::macros::format_description;
 
+use super::format_time;
 use crate::{
     CliCommand, FORMAT, Invocation,
     api_client::{ApiClient, Completion},
@@ -112,25 +113,15 @@ fn print_new_events(
 }
 
 fn event_row(event: &Value, (dc, server): &(String, String)) -> Vec<String> {
+    let format =
+        format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
     let server_name = format!("{server}.{dc}");
     let (about, kind) = (text(event, "About").to_owned(), text(event, "Kind").to_owned());
     vec![
-        format_time(event["TimeMs"].as_i64()),
+        format_time(&event["TimeMs"], format),
         server_name,
         about,
         kind,
         text(event, "Text").to_owned(),
     ]
-}
-
-/// Formats a timestamp with milliseconds.
-fn format_time(millis: Option<i64>) -> String {
-    let format =
-        format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
-    let nanos = i128::from(millis.unwrap_or_default()) * 1_000_000;
-    let timestamp = OffsetDateTime::from_unix_timestamp_nanos(nanos);
-    timestamp
-        .ok()
-        .and_then(|timestamp| timestamp.format(format).ok())
-        .unwrap_or_else(|| "?".to_owned())
 }

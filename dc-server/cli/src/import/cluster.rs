@@ -14,7 +14,6 @@ use api::{
     },
     rpc::import::ImportRequest,
 };
-use bytes::Bytes;
 use client::{AgentConnection, ApiRequest, response::ApiResponse};
 use futures::future::try_join_all;
 use hyper::{Method, StatusCode};
@@ -301,8 +300,7 @@ async fn get(
         .filter(|pair| !pair.is_empty())
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
         .collect();
-    let request = ApiRequest { method: Method::GET, path, query: &query, body: Bytes::new() };
-    connection.send(request, RESPONSE_TIMEOUT).await
+    connection.send(ApiRequest::get(path, &query), RESPONSE_TIMEOUT).await
 }
 
 #[cfg(test)]

@@ -12,10 +12,8 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use bytes::Bytes;
 use client::{AgentConnection, ApiRequest};
 use futures::{StreamExt, stream::FuturesUnordered};
-use hyper::Method;
 use lan_agent::telemetry::log::escape::escape;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -272,8 +270,7 @@ impl Watch {
         if self.kind == RecordKind::Key {
             query.extend([("keys", ""), ("separator", "/")]);
         }
-        let request =
-            ApiRequest { method: Method::GET, path: self.path, query: &query, body: Bytes::new() };
+        let request = ApiRequest::get(self.path, &query);
         let response = self.connection.send(request, RESPONSE_TIMEOUT).await;
         let response = response.context("cannot read from Consul")?;
         let index = response.number("x-consul-index");

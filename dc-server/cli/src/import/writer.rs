@@ -132,13 +132,7 @@ async fn send(
         Ok(_) => Ok(Ok(())),
         Err(rejection) => {
             // The status does not tell a rejection from an outage: this read fails only in an outage.
-            let query = [("consistent", "")];
-            let probe = ApiRequest {
-                method: Method::GET,
-                path: "/v1/catalog/service/consul",
-                query: &query,
-                body: Bytes::new(),
-            };
+            let probe = ApiRequest::get("/v1/catalog/service/consul", &[("consistent", "")]);
             connection.send(probe, RESPONSE_TIMEOUT).await?.ok()?;
             let reason = format!("{rejection:#}");
             let advice = "; rename or delete the one in Causeway";

@@ -57,10 +57,7 @@ fn export(call: &mut Invocation<'_>) -> anyhow::Result<()> {
             flags: pair.flags,
         })
         .collect();
-    let mut json = Vec::new();
-    let format = serde_json::ser::PrettyFormatter::with_indent(b"\t");
-    entries.serialize(&mut serde_json::Serializer::with_formatter(&mut json, format))?;
-    call.print(json)
+    call.print_indented(&entries, "\t")
 }
 
 fn import(call: &mut Invocation<'_>) -> anyhow::Result<()> {

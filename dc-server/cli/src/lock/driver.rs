@@ -8,7 +8,7 @@ use std::{
     task::Poll,
 };
 
-use anyhow::bail;
+use anyhow::anyhow;
 use client::{AgentConnection, go_error_text};
 use rustix::process::Signal;
 use tokio::{
@@ -19,7 +19,7 @@ use tokio::{
 use super::{
     LockJob,
     child::LockChild,
-    engine::{LockEngine, Outcome, Output, RequestError, Settings, StopReason},
+    engine::{LockEngine, Outcome, Output, Settings, StopReason},
     exchange::{LockExchange, wait_until},
 };
 
@@ -60,12 +60,8 @@ pub(super) async fn run(
     err: &mut dyn Write,
 ) -> anyhow::Result<bool> {
     let started = LockExchange::start(agent, job.keys.clone(), job.session_name.clone()).await;
-    let (exchange, session) = match started {
-        Ok(started) => started,
-        Err(RequestError::Temporary(error) | RequestError::Permanent(error)) => {
-            bail!("Lock acquisition failed: failed to create session: {error}")
-        }
-    };
+    let (exchange, session) = started
+        .map_err(|error| anyhow!("Lock acquisition failed: failed to create session: {error}"))?;
     let settings = Settings {
         give_up_at: job.timeout.map(|timeout| Instant::now() + timeout),
         monitor_retries: job.monitor_retries,

@@ -142,7 +142,7 @@ pub(super) enum SessionAnswer {
     Missing,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub(super) enum RequestError {
     /// Another attempt may succeed.
     Temporary(String),

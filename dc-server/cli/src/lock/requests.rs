@@ -113,7 +113,7 @@ impl LockRequest {
         if status.is_success() || status == StatusCode::NOT_FOUND {
             return Ok(response);
         }
-        let message = response.ok().err().map_or_else(String::new, |error| error.to_string());
+        let message = response.error().to_string();
         Err(match status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
             true => RequestError::Temporary(message),
             false => RequestError::Permanent(message),

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
-    engine::{LockEngine, LockError, Output, RequestError, Settings, StopReason},
+    engine::{LockEngine, LockError, Output, Settings, StopReason},
     exchange::{LockExchange, wait_until},
     keys::LockKeys,
 };
@@ -38,11 +38,8 @@ where
 {
     let keys = LockKeys::Exclusive { key: key.to_owned() };
     let started = LockExchange::start(agent, keys.clone(), session_name.to_owned()).await;
-    let (mut exchange, session) = started.map_err(|error| match error {
-        RequestError::Temporary(error) | RequestError::Permanent(error) => {
-            anyhow!("could not create a session: {error}")
-        }
-    })?;
+    let (mut exchange, session) =
+        started.map_err(|error| anyhow!("could not create a session: {error}"))?;
     let settings = Settings { give_up_at: None, monitor_retries: u32::MAX };
     let (mut engine, first) = LockEngine::start(keys, settings, session);
     let stop = shutdown.child_token();

@@ -20,9 +20,7 @@ mod storage;
 use std::{convert::Infallible, future::pending, time::Duration};
 
 use anyhow::{Context, bail};
-use bytes::Bytes;
 use client::{AgentConnection, ApiRequest};
-use hyper::Method;
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -199,8 +197,7 @@ async fn cancel_when_interrupted(
 
 /// Returns the datacenter of the agent.
 async fn local_datacenter(mut agent: AgentConnection) -> anyhow::Result<String> {
-    let path = "/v1/catalog/datacenters";
-    let request = ApiRequest { method: Method::GET, path, query: &[], body: Bytes::new() };
+    let request = ApiRequest::get("/v1/catalog/datacenters", &[]);
     let datacenters: Vec<String> = agent.send(request, REQUEST_TIMEOUT).await?.json()?;
     datacenters.into_iter().next().context("the agent knows no datacenter")
 }

@@ -12,7 +12,6 @@ use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use client::{AgentConnection, ApiRequest, go_error_text};
 use flate2::write::GzDecoder;
-use hyper::Method;
 use lan_agent::files::{PRIVATE_FILE_MODE, new_file::NewFile};
 use state::{consul_snapshot::RecordKind, snapshot::frames::FrameReader};
 
@@ -192,13 +191,11 @@ pub(crate) async fn receive(
     format: SnapshotFormat,
     mut write: impl FnMut(Bytes) -> anyhow::Result<()>,
 ) -> anyhow::Result<SavedSnapshot> {
-    let (method, body) = (Method::GET, Bytes::new());
     let (query, timeout): (&[_], _) = match format {
         SnapshotFormat::Causeway => (&[], STALL_TIMEOUT),
         SnapshotFormat::Consul => (&[("format", "consul")], CONVERSION_TIMEOUT),
     };
-    let request = ApiRequest { method, path: "/v1/snapshot", query, body };
-    let mut response = agent.open(request, timeout).await?;
+    let mut response = agent.open(ApiRequest::get("/v1/snapshot", query), timeout).await?;
     let (mut verifier, mut len) = (SnapshotVerifier::new(format), 0);
     let invalid = |error| anyhow!("the agent has sent an invalid snapshot: it is {error}");
     while let Some(data) = response.next(STALL_TIMEOUT).await? {

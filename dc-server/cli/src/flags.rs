@@ -55,11 +55,12 @@ impl Flag {
 
 /// Lists the flags of a command: `"name" => "description"`, `"name=value" => "description"`, or a
 /// [`Flag`] that several commands have.
+#[macro_export]
 macro_rules! flags {
     (@flag $usage:expr => $about:expr) => { $crate::flags::Flag::new($usage, $about) };
     (@flag $flag:expr) => { $flag };
     ($($flag:expr $(=> $about:expr)?),* $(,)?) => {
-        || vec![$(flags!(@flag $flag $(=> $about)?)),*]
+        || vec![$($crate::flags!(@flag $flag $(=> $about)?)),*]
     };
 }
 

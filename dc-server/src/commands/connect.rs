@@ -46,30 +46,18 @@ const OPEN_FILES_WANTED: u64 = 1 << 20;
 /// Open files other than the sockets of forwarded connections.
 const RESERVED_FILES: u64 = 128;
 
-const FLAGS: [Flag; 7] = [
-    Flag::new(
-        "drain-timeout=duration",
+const FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "drain-timeout=duration" =>
         "How long open connections may continue after their instance has left, or after a signal. The default is 30s.",
-    ),
-    Flag::new(
-        "idle-timeout=duration",
+    "idle-timeout=duration" =>
         "Close connections without traffic after this time; 0 for never. The default is 1h.",
-    ),
-    Flag::new("log-json", "Log in JSON format."),
-    Flag::new(
-        "log-level=level",
-        "Log level: trace, debug, info, warn or err. The default is info.",
-    ),
-    Flag::new(
-        "max-connections=number",
+    "log-json" => "Log in JSON format.",
+    "log-level=level" => "Log level: trace, debug, info, warn or err. The default is info.",
+    "max-connections=number" =>
         "Open connections of each listener. The default is 10000, or what the limit for open files permits.",
-    ),
-    Flag::new(
-        "metrics-addr=address:port",
-        "Serve metrics for Prometheus at /metrics of this address.",
-    ),
-    Flag::new("threads=number", "Threads that forward connections. The default is 1."),
-];
+    "metrics-addr=address:port" => "Serve metrics for Prometheus at /metrics of this address.",
+    "threads=number" => "Threads that forward connections. The default is 1.",
+};
 
 const GATEWAY_MODE: Flag = Flag::new(
     "mesh-gateway=mode",

@@ -41,17 +41,14 @@ Usage: causeway demo-service [options]
 Options:
 ";
 
-const FLAGS: [Flag; 5] = [
-    Flag::value("bind", "address:port", "Address to listen on. The default is 127.0.0.1:8080."),
-    Flag::value(
-        "config-file",
-        "path",
+const FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "bind=address:port" => "Address to listen on. The default is 127.0.0.1:8080.",
+    "config-file=path" =>
         "HCL or JSON file with bind, datacenter, name and service. Flags take precedence.",
-    ),
-    Flag::value("datacenter", "name", "Reported datacenter. The default is dc1."),
-    Flag::value("name", "name", "Reported instance name. The default is the name of the service."),
-    Flag::value("service", "name", "Reported service name. The default is web."),
-];
+    "datacenter=name" => "Reported datacenter. The default is dc1.",
+    "name=name" => "Reported instance name. The default is the name of the service.",
+    "service=name" => "Reported service name. The default is web.",
+};
 
 pub(super) const COMMAND: CliCommand = CliCommand::long_running_single_thread(
     "demo-service",
@@ -61,7 +58,7 @@ pub(super) const COMMAND: CliCommand = CliCommand::long_running_single_thread(
 );
 
 fn help(_args: &[String]) -> String {
-    format!("{USAGE}{}", flags::help(&FLAGS))
+    format!("{USAGE}{}", flags::help(&FLAGS()))
 }
 
 /// Settings in the configuration file.
@@ -75,7 +72,7 @@ struct DemoServiceFile {
 }
 
 async fn run(args: &[String]) -> anyhow::Result<ExitCode> {
-    let args = flags::parse(&FLAGS, ArgumentCount::None, args)?;
+    let args = flags::parse(&FLAGS(), ArgumentCount::None, args)?;
     if args.help {
         print!("{}", help(&[]));
         return Ok(ExitCode::SUCCESS);
@@ -127,7 +124,7 @@ mod tests {
 
     fn parsed(args: &str) -> anyhow::Result<(SocketAddr, ServiceIdentity)> {
         let args: Vec<String> = args.split_whitespace().map(str::to_owned).collect();
-        settings(&flags::parse(&FLAGS, ArgumentCount::None, &args)?)
+        settings(&flags::parse(&FLAGS(), ArgumentCount::None, &args)?)
     }
 
     #[test]

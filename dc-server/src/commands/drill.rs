@@ -96,46 +96,27 @@ const REPEAT_MAX: usize = 1000;
 const UPGRADE_DRILL: &str = "rolling-upgrade";
 
 /// Flags in addition to those of all commands that run a plan.
-const FLAGS: [Flag; 16] = [
-    Flag::value("plan", "file|name", "Plan to run instead of the default plan of the drill."),
-    Flag::value(
-        "dc",
-        "name",
-        "Target datacenter of the faults. The default is the second one of the plan.",
-    ),
-    Flag::value("seed", "number", "Random seed. The same seed injects the same faults."),
-    Flag::value(
-        "against",
-        "url",
+const FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "plan=file|name" => "Plan to run instead of the default plan of the drill.",
+    "dc=name" => "Target datacenter of the faults. The default is the second one of the plan.",
+    "seed=number" => "Random seed. The same seed injects the same faults.",
+    "against=url" =>
         "Monitor the federation of this agent without injecting faults. Can be repeated.",
-    ),
     token::FLAGS[0],
     token::FLAGS[1],
-    Flag::value(
-        "minutes",
-        "number",
+    "minutes=number" =>
         "Duration of a random drill or of -against in minutes. The default for random drills is 5.",
-    ),
-    Flag::value("for", "duration", "Duration of a practice. The default is 30m."),
-    Flag::value(
-        "check",
-        "name",
+    "for=duration" => "Duration of a practice. The default is 30m.",
+    "check=name" =>
         "Health check that must pass in all datacenters during a practice. Can be repeated.",
-    ),
-    Flag::value("override", "rules", "Rules that do not apply to a practice, separated by commas."),
-    Flag::value("from", "path", "Binary of the earlier version that an upgrade starts from."),
-    Flag::value("repeat", "number", "Run each drill this many times."),
-    Flag::value("report", "directory", "Directory for reports. The default is ./reports."),
-    Flag::value("format", "pretty|json", "Output format of the report. The default is pretty."),
-    Flag::bool(
-        "containers",
-        "Run the plan in containers. Requires Docker, Compose and a static binary.",
-    ),
-    Flag::bool(
-        "keep",
-        "Keep configuration, logs and data (not of containers) even if all limits were met.",
-    ),
-];
+    "override=rules" => "Rules that do not apply to a practice, separated by commas.",
+    "from=path" => "Binary of the earlier version that an upgrade starts from.",
+    "repeat=number" => "Run each drill this many times.",
+    "report=directory" => "Directory for reports. The default is ./reports.",
+    "format=pretty|json" => "Output format of the report. The default is pretty.",
+    "containers" => "Run the plan in containers. Requires Docker, Compose and a static binary.",
+    "keep" => "Keep configuration, logs and data (not of containers) even if all limits were met.",
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReportFormat {
@@ -155,7 +136,7 @@ fn help(_args: &[String]) -> String {
 }
 
 fn all_flags() -> Vec<Flag> {
-    FLAGS.into_iter().chain(plan_runner::FLAGS).collect()
+    [FLAGS(), plan_runner::FLAGS()].concat()
 }
 
 struct DrillTask {
@@ -519,7 +500,7 @@ mod tests {
 
     fn line(args: &str) -> ParsedArgs {
         let args: Vec<String> = args.split_whitespace().map(str::to_owned).collect();
-        flags::parse_interspersed(&FLAGS, ArgumentCount::One, &args).unwrap()
+        flags::parse_interspersed(&FLAGS(), ArgumentCount::One, &args).unwrap()
     }
 
     #[test]
@@ -559,7 +540,7 @@ mod tests {
         assert_eq!(checked(UPGRADE_DRILL, "-from=old"), Ok(()));
         assert!(checked(UPGRADE_DRILL, "").unwrap_err().contains("-from=PATH"));
         assert!(checked("lose-leader", "-from=old").unwrap_err().contains(UPGRADE_DRILL));
-        let args = flags::parse(&FLAGS, ArgumentCount::None, &[]).unwrap();
+        let args = flags::parse(&FLAGS(), ArgumentCount::None, &[]).unwrap();
         assert!(embedded_drills(&args).unwrap().iter().all(|task| task.name != UPGRADE_DRILL));
     }
 

@@ -54,30 +54,17 @@ Usage: causeway gateway [options]
 Options:
 ";
 
-const FLAGS: [Flag; 6] = [
-    Flag::value(
-        "bind",
-        "address:port",
+const FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "bind=address:port" =>
         "UDP address to listen on for other datacenters. The default is 0.0.0.0:8302.",
-    ),
-    Flag::value(
-        "config-file",
-        "path",
+    "config-file=path" =>
         "HCL or JSON file with bind, datacenter, servers, log_level and log_json.",
-    ),
-    Flag::value("datacenter", "name", "Datacenter of the servers."),
-    Flag::bool("log-json", "Log in JSON format."),
-    Flag::value(
-        "log-level",
-        "level",
-        "Log level: trace, debug, info, warn or err. The default is info.",
-    ),
-    Flag::value(
-        "server",
-        "name=host:port",
+    "datacenter=name" => "Datacenter of the servers.",
+    "log-json" => "Log in JSON format.",
+    "log-level=level" => "Log level: trace, debug, info, warn or err. The default is info.",
+    "server=name=host:port" =>
         "Node name and WAN address of a server. Host names are resolved again every 30 s. The default port is 8302. Can be repeated.",
-    ),
-];
+};
 
 pub(super) const COMMAND: CliCommand = CliCommand::long_running_single_thread(
     "gateway",
@@ -87,7 +74,7 @@ pub(super) const COMMAND: CliCommand = CliCommand::long_running_single_thread(
 );
 
 fn help(_args: &[String]) -> String {
-    format!("{USAGE}{}", flags::help(&FLAGS))
+    format!("{USAGE}{}", flags::help(&FLAGS()))
 }
 
 /// Settings in the configuration file.
@@ -111,7 +98,7 @@ struct GatewaySettings {
 }
 
 async fn run(args: &[String]) -> anyhow::Result<ExitCode> {
-    let args = flags::parse(&FLAGS, ArgumentCount::None, args)?;
+    let args = flags::parse(&FLAGS(), ArgumentCount::None, args)?;
     if args.help {
         print!("{}", help(&[]));
         return Ok(ExitCode::SUCCESS);
@@ -231,7 +218,7 @@ mod tests {
 
     fn parsed(args: &str) -> anyhow::Result<GatewaySettings> {
         let args: Vec<String> = args.split_whitespace().map(str::to_owned).collect();
-        settings(&flags::parse(&FLAGS, ArgumentCount::None, &args)?)
+        settings(&flags::parse(&FLAGS(), ArgumentCount::None, &args)?)
     }
 
     fn error_text(args: &str) -> String {

@@ -19,20 +19,13 @@ pub(super) const PROXY: Flag = Flag::value(
 );
 
 /// Flags of all commands that run a plan.
-pub(super) const FLAGS: [Flag; 4] = [
+pub(super) const FLAGS: fn() -> Vec<Flag> = cli::flags! {
     PROXY,
-    Flag::value(
-        "dir",
-        "path",
-        "New or empty directory for configuration, data and logs. It is kept.",
-    ),
-    Flag::value(
-        "binary",
-        "path",
+    "dir=path" => "New or empty directory for configuration, data and logs. It is kept.",
+    "binary=path" =>
         "Path of the causeway binary to run the agents with. The default is this binary.",
-    ),
-    Flag::bool("plain", "Run the agents without certificates, for comparison with other programs."),
-];
+    "plain" => "Run the agents without certificates, for comparison with other programs.",
+};
 
 /// Loads an embedded plan by name, or a plan file. `None` selects the default plan.
 pub(super) fn load_plan(name: Option<&str>) -> anyhow::Result<TopologyPlan> {

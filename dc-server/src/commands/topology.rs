@@ -55,37 +55,24 @@ Subcommands:
 Options:
 ";
 
-const RENDER_FLAGS: [Flag; 6] = [
+const RENDER_FLAGS: fn() -> Vec<Flag> = cli::flags! {
     plan_runner::PROXY,
-    Flag::value("dir", "path", "New or empty directory for the files."),
-    Flag::value("format", "name", "Output format. Only compose (docker-compose) is supported."),
-    Flag::value(
-        "binary",
-        "path",
-        "Path of the causeway binary for the containers. The default is this binary.",
-    ),
-    Flag::value(
-        "base",
-        "image",
+    "dir=path" => "New or empty directory for the files.",
+    "format=name" => "Output format. Only compose (docker-compose) is supported.",
+    "binary=path" => "Path of the causeway binary for the containers. The default is this binary.",
+    "base=image" =>
         "Image to add the binary to, with the libraries of a dynamically linked binary or a shell for script checks. The default is an empty image, for static binaries, or that of Envoy.",
-    ),
-    Flag::value(
-        "subnet",
-        "network",
-        "Private network for the containers. The default is 10.77.0.0/16.",
-    ),
-];
+    "subnet=network" => "Private network for the containers. The default is 10.77.0.0/16.",
+};
 
-const SHOW_FLAGS: [Flag; 2] = [
-    Flag::bool("svg", "Print an SVG image instead of text."),
-    Flag::value("format", "pretty|json", "Output format. The default is pretty."),
-];
+const SHOW_FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "svg" => "Print an SVG image instead of text.",
+    "format=pretty|json" => "Output format. The default is pretty.",
+};
 
-const DOWN_FLAGS: [Flag; 1] = [Flag::value(
-    "dir",
-    "path",
-    "Directory of the topology to stop. Required only if several are running.",
-)];
+const DOWN_FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "dir=path" => "Directory of the topology to stop. Required only if several are running.",
+};
 
 pub(super) const COMMAND: CliCommand = CliCommand::long_running(
     "topology",
@@ -96,15 +83,15 @@ pub(super) const COMMAND: CliCommand = CliCommand::long_running(
 
 /// Returns the help with the flags of a subcommand.
 fn help(args: &[String]) -> String {
-    format!("{USAGE}{}", flags::help(flags_of(args.first().map_or("", String::as_str))))
+    format!("{USAGE}{}", flags::help(&flags_of(args.first().map_or("", String::as_str))))
 }
 
-fn flags_of(subcommand: &str) -> &'static [Flag] {
+fn flags_of(subcommand: &str) -> Vec<Flag> {
     match subcommand {
-        "render" => &RENDER_FLAGS,
-        "show" => &SHOW_FLAGS,
-        "down" => &DOWN_FLAGS,
-        _ => &plan_runner::FLAGS,
+        "render" => RENDER_FLAGS(),
+        "show" => SHOW_FLAGS(),
+        "down" => DOWN_FLAGS(),
+        _ => plan_runner::FLAGS(),
     }
 }
 
@@ -113,7 +100,7 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
         Some((first, rest)) if !first.starts_with('-') => (first.as_str(), rest),
         _ => ("", args),
     };
-    let args = flags::parse_interspersed(flags_of(subcommand), ArgumentCount::One, args)?;
+    let args = flags::parse_interspersed(&flags_of(subcommand), ArgumentCount::One, args)?;
     if args.help || subcommand.is_empty() {
         print!("{}", help(&[subcommand.to_owned()]));
         return Ok(if args.help { ExitCode::SUCCESS } else { ExitCode::FAILURE });

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use cli::{
     CliCommand, Invocation, config_text,
-    flags::{ArgumentCount, Flag},
+    flags::ArgumentCount,
     table::{self, Column},
 };
 use topology::site::TOO_FEW_SITES;
@@ -33,13 +33,11 @@ pub(super) const COMMAND: CliCommand = CliCommand {
            $ % validate -strict /etc/consul.d\n\n\
            Show what becomes of each setting of a Consul agent, and what needs a change:\n\n    \
            $ % validate -consul /etc/consul.d",
-    flags: || {
-        vec![
-            config::flags::CONFIG_FORMAT,
-            Flag::bool("consul", "Report the effect of each setting of a Consul agent."),
-            Flag::bool("quiet", "Print nothing if the configuration is valid."),
-            Flag::bool("strict", "Treat insecure settings as errors."),
-        ]
+    flags: cli::flags! {
+        config::flags::CONFIG_FORMAT,
+        "consul" => "Report the effect of each setting of a Consul agent.",
+        "quiet" => "Print nothing if the configuration is valid.",
+        "strict" => "Treat insecure settings as errors.",
     },
     ..CliCommand::local(run)
 };

@@ -50,51 +50,41 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
            Only print the bootstrap file, for Envoy in a container. It contains the token:\n\n    \
            $ % connect envoy -sidecar-for=web -bootstrap > envoy.json",
     flags: || {
-        [&FLAGS[..], &gateway::FLAGS, &grpc_address::FLAGS, &launch::FLAGS, &OTHER_FLAGS].concat()
+        [FLAGS(), gateway::FLAGS(), grpc_address::FLAGS(), launch::FLAGS(), OTHER_FLAGS()].concat()
     },
     ..CliCommand::for_agent(run)
 };
 
-const FLAGS: [Flag; 10] = [
-    Flag::new(
-        "sidecar-for=id",
+const FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "sidecar-for=id" =>
         "ID of a service at the agent: run its proxy. Environment variable: CONNECT_SIDECAR_FOR.",
-    ),
-    Flag::new(
-        "proxy-id=id",
+    "proxy-id=id" =>
         "ID of a proxy or gateway at the agent. Environment variable: CONNECT_PROXY_ID.",
-    ),
-    Flag::new("bootstrap", "Print the bootstrap file instead of running Envoy."),
-    Flag::new(
-        "admin-bind=address:port",
+    "bootstrap" => "Print the bootstrap file instead of running Envoy.",
+    "admin-bind=address:port" =>
         "Address of Envoy's admin interface, which has no access control. The default is localhost:19000.",
-    ),
-    Flag::new("admin-access-log-path=path", "File for the access log of the admin interface."),
-    Flag::new("envoy-ready-bind-address=address", "Serve /ready at this address."),
-    Flag::new("envoy-ready-bind-port=port", "Port for /ready."),
-    Flag::new("no-central-config", "Do not apply proxy-defaults to the bootstrap file."),
-    Flag::new(
-        "prometheus-backend-port=port",
+    "admin-access-log-path=path" => "File for the access log of the admin interface.",
+    "envoy-ready-bind-address=address" => "Serve /ready at this address.",
+    "envoy-ready-bind-port=port" => "Port for /ready.",
+    "no-central-config" => "Do not apply proxy-defaults to the bootstrap file.",
+    "prometheus-backend-port=port" =>
         "Local port that answers at envoy_prometheus_bind_addr instead of Envoy.",
-    ),
-    Flag::new(
-        "prometheus-scrape-path=path",
+    "prometheus-scrape-path=path" =>
         "Path of the metrics at envoy_prometheus_bind_addr. The default is /metrics.",
-    ),
-];
+};
 
 /// Flags of Consul without an effect, and then those that are refused.
-const OTHER_FLAGS: [Flag; 9] = [
-    Flag::new("enable-config-gen-logging", "Accepted and ignored."),
-    Flag::new("envoy-version=version", "Accepted and ignored."),
-    Flag::new("omit-deprecated-tags", "Accepted and ignored."),
-    Flag::new("expose-servers", "Not supported: servers use the command gateway."),
-    Flag::new("node-name=name", "Not supported: register the proxy at the agent."),
-    Flag::new("prometheus-ca-file=path", NO_METRICS_TLS),
-    Flag::new("prometheus-ca-path=path", NO_METRICS_TLS),
-    Flag::new("prometheus-cert-file=path", NO_METRICS_TLS),
-    Flag::new("prometheus-key-file=path", NO_METRICS_TLS),
-];
+const OTHER_FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "enable-config-gen-logging" => "Accepted and ignored.",
+    "envoy-version=version" => "Accepted and ignored.",
+    "omit-deprecated-tags" => "Accepted and ignored.",
+    "expose-servers" => "Not supported: servers use the command gateway.",
+    "node-name=name" => "Not supported: register the proxy at the agent.",
+    "prometheus-ca-file=path" => NO_METRICS_TLS,
+    "prometheus-ca-path=path" => NO_METRICS_TLS,
+    "prometheus-cert-file=path" => NO_METRICS_TLS,
+    "prometheus-key-file=path" => NO_METRICS_TLS,
+};
 
 const NO_METRICS_TLS: &str = "Not supported: metrics are served without TLS.";
 
@@ -113,7 +103,7 @@ struct AgentReader<'a, 'b> {
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let (args, env) = (call.args, call.env);
     if let Some(flag) =
-        OTHER_FLAGS[3..].iter().find(|it| args.text(it.name).is_some_and(|it| it != "false"))
+        OTHER_FLAGS()[3..].iter().find(|it| args.text(it.name).is_some_and(|it| it != "false"))
     {
         bail!("-{}: {}", flag.name, flag.about);
     }
@@ -229,11 +219,10 @@ impl AgentReader<'_, '_> {
     ) -> anyhow::Result<ApiResponse> {
         loop {
             let error = match request(&mut self.client) {
-                Ok(response) if response.status.is_server_error() => response.ok().err(),
+                Ok(response) if response.status.is_server_error() => response.error(),
                 Ok(response) => return Ok(response),
-                Err(error) => Some(error),
+                Err(error) => error,
             };
-            let error = error.context("the agent has failed")?;
             if self.attempts_left == START_ATTEMPTS {
                 writeln!(self.call.io.err, "Waiting up to a minute for the agent: {error:#}")?;
             }

@@ -22,21 +22,19 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
            $ % connect gateway -register -address=10.0.0.5:8443 \\\n        \
            -wan-address=gw1.example.com:443\n\n\
            Proxies use gateways if their mesh gateway mode is local or remote.",
-    flags: || [&FLAGS[..], &super::FLAGS].concat(),
+    flags: || [FLAGS(), super::FLAGS()].concat(),
     ..CliCommand::for_agent(|call| super::run(call, role(call.args)?))
 };
 
-const FLAGS: [Flag; 6] = [
-    Flag::new("register", "Register the gateway at the agent while it runs. Requires -address."),
-    Flag::new(
-        "address=address:port",
+const FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "register" => "Register the gateway at the agent while it runs. Requires -address.",
+    "address=address:port" =>
         "Address for proxies of this datacenter. Without an IP address, that of the node.",
-    ),
-    Flag::new("wan-address=host:port", "Address for other datacenters, if it is another one."),
+    "wan-address=host:port" => "Address for other datacenters, if it is another one.",
     BIND_ADDRESS,
-    Flag::new("service=name", "Name to register. The default is mesh-gateway."),
-    Flag::new("proxy-id=id", "ID of the gateway at the agent. The default is its name."),
-];
+    "service=name" => "Name to register. The default is mesh-gateway.",
+    "proxy-id=id" => "ID of the gateway at the agent. The default is its name.",
+};
 
 pub(super) fn role(args: &ParsedArgs) -> anyhow::Result<Role> {
     let service = args.text("service").unwrap_or("mesh-gateway");

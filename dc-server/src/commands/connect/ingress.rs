@@ -25,27 +25,23 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
            Only two services:\n\n    \
            $ % connect ingress -listen=:8080 -route=shop.example.com=web -tcp=db:5432\n\n\
            Without -listen and -tcp, it follows the ingress-gateway entry with its name.",
-    flags: || [&FLAGS[..], &super::FLAGS].concat(),
+    flags: || [FLAGS(), super::FLAGS()].concat(),
     ..CliCommand::for_agent(|call| super::run(call, role(call.args)?))
 };
 
-const FLAGS: [Flag; 9] = [
-    Flag::new("listen=address:port", "Address for HTTP/1.1 and HTTP/2."),
-    Flag::new(
-        "route=host=service",
+const FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "listen=address:port" => "Address for HTTP/1.1 and HTTP/2.",
+    "route=host=service" =>
         "Service for a host name, which may be * or start with *. Other services are then not exposed. Can be repeated.",
-    ),
-    Flag::new(
-        "tcp=service:port",
+    "tcp=service:port" =>
         "Forward TCP connections at a port of all addresses, or at service:IP:port. Can be repeated.",
-    ),
-    Flag::new("address=ip", "IP address for the ports of the entry. The default is 0.0.0.0."),
-    Flag::new("domain=domain", "Domain of the host names of services. The default is consul."),
-    Flag::new("service=name", "Identity of the gateway. The default is ingress-gateway."),
-    Flag::new("register", "Register the gateway at the agent with its first port while it runs."),
-    Flag::new("proxy-id=id", "ID to register. The default is the name."),
+    "address=ip" => "IP address for the ports of the entry. The default is 0.0.0.0.",
+    "domain=domain" => "Domain of the host names of services. The default is consul.",
+    "service=name" => "Identity of the gateway. The default is ingress-gateway.",
+    "register" => "Register the gateway at the agent with its first port while it runs.",
+    "proxy-id=id" => "ID to register. The default is the name.",
     GATEWAY_MODE,
-];
+};
 
 pub(super) fn role(args: &ParsedArgs) -> anyhow::Result<Role> {
     let service = args.text("service").unwrap_or("ingress-gateway");

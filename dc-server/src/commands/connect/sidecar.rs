@@ -27,7 +27,7 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
            In front of db, which listens on port 5432:\n\n    \
            $ % connect proxy -service=db -service-addr=127.0.0.1:5432 \\\n        \
            -listen=:21000 -register",
-    flags: || [&FLAGS[..], &super::FLAGS].concat(),
+    flags: || [FLAGS(), super::FLAGS()].concat(),
     ..CliCommand::for_agent(|call| {
         let from_environment =
             |name| call.env.get(name).map(String::as_str).filter(|it| !it.is_empty());
@@ -36,32 +36,20 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
     })
 };
 
-const FLAGS: [Flag; 9] = [
-    Flag::new(
-        "sidecar-for=id",
+const FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "sidecar-for=id" =>
         "ID of a service at the agent: follow the registration of its proxy. Environment variable: CONNECT_SIDECAR_FOR.",
-    ),
-    Flag::new(
-        "proxy-id=id",
+    "proxy-id=id" =>
         "ID of a proxy at the agent: follow its registration. Environment variable: CONNECT_PROXY_ID.",
-    ),
-    Flag::new("service=name", "Service that the proxy represents, if it has no registration."),
-    Flag::new(
-        "upstream=name:port",
+    "service=name" => "Service that the proxy represents, if it has no registration.",
+    "upstream=name:port" =>
         "Make a service available at a port of 127.0.0.1, or at name:IP:port. NAME.query is a prepared query. Can be repeated.",
-    ),
-    Flag::new(
-        "listen=address:port",
-        "Address for connections from the mesh. Requires -service-addr.",
-    ),
-    Flag::new("service-addr=host:port", "Address of the local service."),
-    Flag::new("register", "Register the proxy at the agent while it runs. Requires -listen."),
-    Flag::new(
-        "register-id=suffix",
-        "Suffix of the registered ID, for several proxies of a service.",
-    ),
+    "listen=address:port" => "Address for connections from the mesh. Requires -service-addr.",
+    "service-addr=host:port" => "Address of the local service.",
+    "register" => "Register the proxy at the agent while it runs. Requires -listen.",
+    "register-id=suffix" => "Suffix of the registered ID, for several proxies of a service.",
     GATEWAY_MODE,
-];
+};
 
 /// `environment` has the defaults of `-proxy-id` and `-sidecar-for`.
 pub(super) fn role(args: &ParsedArgs, environment: [Option<&str>; 2]) -> anyhow::Result<Role> {
@@ -75,7 +63,7 @@ pub(super) fn role(args: &ParsedArgs, environment: [Option<&str>; 2]) -> anyhow:
         [None, None, Some(id)] => SidecarConfig::SidecarFor(id.to_owned()),
         _ => bail!("specify exactly one of -sidecar-for, -proxy-id and -service"),
     };
-    if let Some(flag) = FLAGS[3..].iter().find(|flag| args.value(flag.name).is_some()) {
+    if let Some(flag) = FLAGS()[3..].iter().find(|flag| args.value(flag.name).is_some()) {
         bail!("-{} requires -service: a registered proxy follows its registration", flag.name);
     }
     Ok(Role::Sidecar(config))

@@ -18,20 +18,17 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
            While it runs, it is registered at the agent.\n\n    \
            $ % connect terminating -address=:8444 -link=billing -link=legacy-db\n\n\
            Without -link, it follows the terminating-gateway entry with its name.",
-    flags: || [&FLAGS[..], &super::FLAGS].concat(),
+    flags: || [FLAGS(), super::FLAGS()].concat(),
     ..CliCommand::for_agent(|call| super::run(call, role(call.args)?))
 };
 
-const FLAGS: [Flag; 5] = [
-    Flag::new(
-        "address=address:port",
-        "Address for proxies. Without an IP address, that of the node.",
-    ),
+const FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "address=address:port" => "Address for proxies. Without an IP address, that of the node.",
     BIND_ADDRESS,
-    Flag::new("link=service", "Service to represent. Can be repeated."),
-    Flag::new("service=name", "Name of the gateway. The default is terminating-gateway."),
-    Flag::new("proxy-id=id", "ID to register. The default is the name."),
-];
+    "link=service" => "Service to represent. Can be repeated.",
+    "service=name" => "Name of the gateway. The default is terminating-gateway.",
+    "proxy-id=id" => "ID to register. The default is the name.",
+};
 
 pub(super) fn role(args: &ParsedArgs) -> anyhow::Result<Role> {
     let service = args.text("service").unwrap_or("terminating-gateway");

@@ -9,7 +9,6 @@ use anyhow::{Context, bail};
 use cli::{
     CliCommand, Invocation,
     flags::ArgumentCount,
-    flags::Flag,
     snapshot::{consul, reader::SnapshotReader},
     table::{columns, row},
 };
@@ -27,21 +26,12 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
            snapshot of Consul.\n\n    \
            $ % snapshot inspect backup.snap\n    \
            $ % snapshot inspect -kvdetails -kvdepth=1 backup.snap",
-    flags: || {
-        vec![
-            Flag::value(
-                "format",
-                "format",
-                "Output format: pretty or json. The default is pretty.",
-            ),
-            Flag::bool("kvdetails", "Also show which prefixes of keys use how much space."),
-            Flag::value(
-                "kvdepth",
-                "number",
-                "With -kvdetails, the number of path segments in a prefix. The default is 2.",
-            ),
-            Flag::value("kvfilter", "prefix", "With -kvdetails, only show keys with this prefix."),
-        ]
+    flags: cli::flags! {
+        "format=format" => "Output format: pretty or json. The default is pretty.",
+        "kvdetails" => "Also show which prefixes of keys use how much space.",
+        "kvdepth=number" =>
+            "With -kvdetails, the number of path segments in a prefix. The default is 2.",
+        "kvfilter=prefix" => "With -kvdetails, only show keys with this prefix.",
     },
     ..CliCommand::local(run)
 };

@@ -107,7 +107,7 @@ mod tests {
     fn shown(args: &[&str]) -> anyhow::Result<String> {
         let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
         show(
-            &flags::parse(&SHOW_FLAGS, ArgumentCount::None, &args).unwrap(),
+            &flags::parse(&SHOW_FLAGS(), ArgumentCount::None, &args).unwrap(),
             &plan_runner::load_plan(None).unwrap(),
         )
     }

@@ -19,28 +19,19 @@ use crate::{commands::connect::parse_socket_addr, config};
 
 pub(super) const KINDS: [&str; 3] = [MESH_GATEWAY, INGRESS_GATEWAY, TERMINATING_GATEWAY];
 
-pub(super) const FLAGS: [Flag; 8] = [
-    Flag::new("gateway=kind", "Run a gateway: mesh, ingress or terminating."),
-    Flag::new("mesh-gateway", "The same as -gateway=mesh."),
-    Flag::new("register", "Register the gateway at the agent, with a TCP check."),
-    Flag::new(
-        "service=name",
-        "Name of the gateway. The default is its kind, such as mesh-gateway.",
-    ),
-    Flag::new(
-        "address=address:port",
+pub(super) const FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "gateway=kind" => "Run a gateway: mesh, ingress or terminating.",
+    "mesh-gateway" => "The same as -gateway=mesh.",
+    "register" => "Register the gateway at the agent, with a TCP check.",
+    "service=name" => "Name of the gateway. The default is its kind, such as mesh-gateway.",
+    "address=address:port" =>
         "Address to register; an ingress gateway serves /ready there. The default is :443.",
-    ),
-    Flag::new("wan-address=host:port", "Address to register for other datacenters."),
-    Flag::new(
-        "bind-address=name=address:port",
+    "wan-address=host:port" => "Address to register for other datacenters.",
+    "bind-address=name=address:port" =>
         "Address to listen on instead of the registered ones. Can be repeated.",
-    ),
-    Flag::new(
-        "deregister-after-critical=duration",
+    "deregister-after-critical=duration" =>
         "Remove the registration when its check has failed for this time.",
-    ),
-];
+};
 
 /// As in Consul.
 const DEFAULT_PORT: u16 = 443;

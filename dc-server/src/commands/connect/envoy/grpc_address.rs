@@ -18,20 +18,14 @@ use lan_agent::sockets::address;
 use serde_json::Value;
 use xds::bootstrap::{AgentAddress, AgentTrust};
 
-pub(super) const FLAGS: [Flag; 3] = [
-    Flag::new(
-        "grpc-addr=address",
+pub(super) const FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "grpc-addr=address" =>
         "gRPC address of the agent: host:port, https://host:port or unix://path. Environment variable: CONSUL_GRPC_ADDR. By default, the agent is asked.",
-    ),
-    Flag::new(
-        "grpc-ca-file=path",
+    "grpc-ca-file=path" =>
         "CA file for gRPC; enables TLS on a Unix socket. Environment variable: CONSUL_GRPC_CACERT. The default is -ca-file.",
-    ),
-    Flag::new(
-        "grpc-ca-path=path",
+    "grpc-ca-path=path" =>
         "Directory of CA files for gRPC. Environment variable: CONSUL_GRPC_CAPATH.",
-    ),
-];
+};
 
 /// For tokens that may not read the settings of the agent, as in Consul.
 const DEFAULT_PORT: u16 = 8502;

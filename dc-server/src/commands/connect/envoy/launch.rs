@@ -19,10 +19,10 @@ use rustix::{
     process::{Signal, set_parent_process_death_signal},
 };
 
-pub(super) const FLAGS: [Flag; 2] = [
-    Flag::new("envoy-binary=path", "Path of Envoy. The default is envoy in PATH."),
-    Flag::new("ignore-envoy-compatibility", "Run a version of Envoy that is not supported."),
-];
+pub(super) const FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "envoy-binary=path" => "Path of Envoy. The default is envoy in PATH.",
+    "ignore-envoy-compatibility" => "Run a version of Envoy that is not supported.",
+};
 
 /// Without one of these, several instances of Envoy on a machine would take each other for a restart.
 const HOT_RESTART_OPTIONS: [&str; 4] =

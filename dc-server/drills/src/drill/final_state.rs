@@ -39,24 +39,18 @@ impl UsageBaseline {
 
     /// Returns the processes whose usage grew too much.
     fn grown(&self, now: &BTreeMap<String, ResourceUsage>) -> Vec<String> {
-        let both = now.iter().filter_map(|(label, now)| Some((label, self.0.get(label)?, now)));
-        let grown = both.filter_map(|(label, before, now)| {
-            let memory = now.resident_bytes > 2 * before.resident_bytes + GROWTH_BYTES;
-            let files = now.descriptors > 2 * before.descriptors + GROWTH_DESCRIPTORS;
-            let mib = |usage: &ResourceUsage| usage.resident_bytes >> 20;
-            let files_then = before.descriptors;
-            match (memory, files) {
-                (true, _) => {
-                    Some(format!("{label}: memory grew from {} to {} MiB", mib(before), mib(now)))
-                }
-                (_, true) => Some(format!(
-                    "{label}: open files grew from {files_then} to {}",
-                    now.descriptors
-                )),
-                _ => None,
+        let mut grown = Vec::new();
+        for (label, now) in now {
+            let Some(before) = self.0.get(label) else { continue };
+            if now.resident_bytes > 2 * before.resident_bytes + GROWTH_BYTES {
+                let (before, now) = (before.resident_bytes >> 20, now.resident_bytes >> 20);
+                grown.push(format!("{label}: memory grew from {before} to {now} MiB"));
+            } else if now.descriptors > 2 * before.descriptors + GROWTH_DESCRIPTORS {
+                let (before, now) = (before.descriptors, now.descriptors);
+                grown.push(format!("{label}: open files grew from {before} to {now}"));
             }
-        });
-        grown.collect()
+        }
+        grown
     }
 }
 

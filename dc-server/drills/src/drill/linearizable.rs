@@ -19,7 +19,7 @@
 //! The search is limited to [`STEPS_MAX`] steps. Beyond that the result is
 //! [`Violation::Undecided`]. A test must treat it as a failure and record shorter histories.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
@@ -71,36 +71,27 @@ pub struct RegisterCall {
 }
 
 /// Why a history is not linearizable.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Violation {
     /// No order explains the responses.
+    #[display("key {key}: not linearizable:\n{explanation}")]
     NoValidOrder {
         key: String,
         /// The longest valid order, then the calls that cannot follow it.
         explanation: String,
     },
     /// The search exceeded its limit.
+    #[display(
+        "key {key}: undecided after {} operations, {} of them with unknown outcome: record a \
+         shorter history\n{calls:?}",
+        calls.len(),
+        count_unknown(calls)
+    )]
     Undecided { key: String, calls: Vec<RegisterCall> },
 }
 
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Violation::NoValidOrder { key, explanation } => {
-                write!(f, "key {key}: not linearizable:\n{explanation}")
-            }
-            Violation::Undecided { key, calls } => {
-                let unknown =
-                    calls.iter().filter(|call| call.outcome == RegisterOutcome::Unknown).count();
-                let count = calls.len();
-                write!(
-                    f,
-                    "key {key}: undecided after {count} operations, {unknown} of them with unknown "
-                )?;
-                write!(f, "outcome: record a shorter history\n{calls:?}")
-            }
-        }
-    }
+fn count_unknown(calls: &[RegisterCall]) -> usize {
+    calls.iter().filter(|call| call.outcome == RegisterOutcome::Unknown).count()
 }
 
 impl RegisterCall {

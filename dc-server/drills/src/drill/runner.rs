@@ -255,11 +255,13 @@ impl DrillRunner<'_> {
         Ok(())
     }
 
+    fn active_faults(&self) -> impl Iterator<Item = &InjectedFault> {
+        self.active.iter().map(|active_fault| &self.faults[active_fault.index])
+    }
+
     /// Returns the nodes that currently do not respond.
     fn unresponsive_nodes(&self) -> BTreeSet<String> {
-        let active =
-            self.active.iter().map(|active_fault| &self.faults[active_fault.index].affected);
-        active.flat_map(|affected| affected.unresponsive.iter().cloned()).collect()
+        self.active_faults().flat_map(|fault| &fault.affected.unresponsive).cloned().collect()
     }
 
     /// Applies a link fault and leaves it in place, after repeating it if it flaps.
@@ -291,11 +293,8 @@ impl DrillRunner<'_> {
 
     /// Applies the cut links also to requests from clients to service instances.
     fn update_client_links(&self, now: Option<&InjectedFault>) {
-        let open =
-            self.active.iter().map(|active_fault| &self.faults[active_fault.index]).chain(now);
-        self.live.set_cut_links(
-            open.flat_map(|fault| fault.affected.cut_links.iter().cloned()).collect(),
-        );
+        let cut_links = self.active_faults().chain(now).flat_map(|fault| &fault.affected.cut_links);
+        self.live.set_cut_links(cut_links.cloned().collect());
     }
 
     /// Clears a fault. After a link fault, restores the links of other active link faults.
@@ -435,8 +434,7 @@ impl DrillRunner<'_> {
 
     /// Tells whether requests to a node may fail because of an active fault.
     fn is_affected(&self, label: &str) -> bool {
-        let mut active =
-            self.active.iter().map(|active_fault| &self.faults[active_fault.index].affected);
+        let mut active = self.active_faults().map(|fault| &fault.affected);
         active.any(|affected| affected.nodes.contains(label) || affected.isolated.contains(label))
     }
 

@@ -180,11 +180,14 @@ impl ScriptContext<'_> {
         let [name] = names.as_slice() else {
             return Err(section.error(key, "must be a single datacenter"));
         };
+        self.find_datacenter(name).map_err(|reason| section.error(key, reason))
+    }
+
+    fn find_datacenter(self, name: &str) -> Result<Datacenter, String> {
         let known = || self.plan.datacenters.iter().map(|planned| &planned.name);
-        known().find(|dc| dc.as_str() == name.as_str()).cloned().ok_or_else(|| {
+        known().find(|dc| dc.as_str() == name).cloned().ok_or_else(|| {
             let all: Vec<&str> = known().map(Datacenter::as_str).collect();
-            section
-                .error(key, format!("unknown datacenter {name:?}; available: {}", all.join(", ")))
+            format!("unknown datacenter {name:?}; available: {}", all.join(", "))
         })
     }
 }

@@ -263,7 +263,7 @@ fn error_text(operation: &RecordedOperation) -> String {
 fn health_decisions(history: &DrillHistory) -> Vec<(Duration, String, String)> {
     let mut latest: BTreeMap<(&Datacenter, &Datacenter), BTreeMap<&str, &HealthObservation>> =
         BTreeMap::new();
-    let mut decisions = Vec::new();
+    let (mut decided, mut decisions) = (BTreeMap::new(), Vec::new());
     let mut observations: Vec<&HealthObservation> = history.observations.iter().collect();
     observations.sort_by_key(|observation| observation.at);
     for observation in observations {
@@ -275,19 +275,16 @@ fn health_decisions(history: &DrillHistory) -> Vec<(Duration, String, String)> {
         if health == UNKNOWN_HEALTH || !alike || *at < history.first_fault_at() {
             continue;
         }
+        // Servers that restart report the known state again. Keep only changes.
+        if decided.insert((by, of), health) == Some(health) {
+            continue;
+        }
         let agreement = match known().count() {
             1 => String::new(),
             count => format!(" ({count} servers agree)"),
         };
         decisions.push((*at, by.to_string(), format!("marked {of} as {health}{agreement}")));
     }
-    // Servers that restart report the known state again. Keep only changes.
-    let mut last: BTreeMap<String, String> = BTreeMap::new();
-    decisions.retain(|(_, by, what)| {
-        let of = what.split(" as ").next().unwrap_or_default();
-        let verdict = what.split(" (").next().unwrap_or_default().to_owned();
-        last.insert(format!("{by} {of}"), verdict.clone()) != Some(verdict)
-    });
     decisions
 }
 

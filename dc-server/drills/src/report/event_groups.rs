@@ -25,12 +25,10 @@ pub(super) struct EventGroup<'a> {
 impl EventGroup<'_> {
     pub(super) fn names(&self) -> String {
         match self.who.as_slice() {
-            [.., last] if self.who.len() <= NAMED_MAX => match self.who.len() {
-                1 => (*last).to_owned(),
-                _ => self.who.join(", "),
-            },
-            [first, rest @ ..] => format!("{first} and {} more", rest.len()),
-            [] => String::new(),
+            [first, rest @ ..] if self.who.len() > NAMED_MAX => {
+                format!("{first} and {} more", rest.len())
+            }
+            all => all.join(", "),
         }
     }
 

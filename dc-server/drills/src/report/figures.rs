@@ -2,54 +2,43 @@
 
 use std::collections::BTreeMap;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Unit {
-    Seconds,
-    Milliseconds,
-    Percent,
-    PerSecond,
-    Bytes,
-    Count,
-}
+/// The suffix of a name, the symbol after a value, and the divisor of the value.
+type Unit = (&'static str, &'static str, f64);
 
-const UNIT_SUFFIXES: [(&str, Unit); 5] = [
-    ("_per_second", Unit::PerSecond),
-    ("_seconds", Unit::Seconds),
-    ("_ms", Unit::Milliseconds),
-    ("_percent", Unit::Percent),
-    ("_bytes", Unit::Bytes),
+/// In the order in which figures are shown. Counts have no suffix, and come last.
+const UNITS: [Unit; 5] = [
+    ("_seconds", " s", 1.0),
+    ("_ms", " ms", 1.0),
+    ("_percent", " %", 1.0),
+    ("_per_second", "/s", 1.0),
+    ("_bytes", " MB", 1e6),
 ];
 
-fn unit(name: &str) -> (&str, Unit) {
-    let known = UNIT_SUFFIXES.iter().find_map(|(end, unit)| Some((name.strip_suffix(end)?, *unit)));
-    known.unwrap_or((name, Unit::Count))
+fn unit(name: &str) -> Unit {
+    UNITS.into_iter().find(|(suffix, ..)| name.ends_with(*suffix)).unwrap_or(("", "", 1.0))
 }
 
 /// Returns the name without its unit: `failed_write` becomes `failed write`.
 pub(super) fn label(name: &str) -> String {
-    unit(name).0.replace('_', " ")
+    let (suffix, ..) = unit(name);
+    name.strip_suffix(suffix).unwrap_or(name).replace('_', " ")
 }
 
 /// Formats a value with its unit and three significant digits.
 pub(super) fn format_value(name: &str, value: f64) -> String {
-    match unit(name).1 {
-        Unit::Seconds => format!("{} s", format_number(value)),
-        Unit::Milliseconds => format!("{} ms", format_number(value)),
-        Unit::Percent => format!("{} %", format_number(value)),
-        Unit::PerSecond => format!("{}/s", format_number(value)),
-        Unit::Bytes => format!("{} MB", format_number(value / 1e6)),
-        Unit::Count => format_number(value),
-    }
+    let (_, symbol, divisor) = unit(name);
+    format!("{}{symbol}", format_number(value / divisor))
 }
 
 pub(super) fn more_is_better(name: &str) -> bool {
-    unit(name).1 == Unit::PerSecond
+    name.ends_with("_per_second")
 }
 
 /// Sorts durations before counts.
 pub(super) fn sorted(figures: &BTreeMap<String, f64>) -> Vec<(&str, f64)> {
     let mut all: Vec<(&str, f64)> = figures.iter().map(|(name, v)| (name.as_str(), *v)).collect();
-    all.sort_by_key(|(name, _)| unit(name).1);
+    let rank = |name: &str| UNITS.iter().position(|(suffix, ..)| name.ends_with(*suffix));
+    all.sort_by_key(|(name, _)| rank(name).unwrap_or(UNITS.len()));
     all
 }
 

@@ -69,13 +69,7 @@ pub fn write(dir: &Path, report: &DrillReport) -> Result<PathBuf, FilesError> {
 
 /// Writes the overview of several drills. `reports` has the name of each one's subdirectory.
 pub fn write_index(dir: &Path, reports: &[(String, DrillReport)]) -> Result<PathBuf, FilesError> {
-    let links: Vec<String> = reports.iter().map(|(name, _)| format!("{name}/{PAGE}")).collect();
-    let entries: Vec<page::IndexEntry<'_>> = links
-        .iter()
-        .zip(reports)
-        .map(|(link, (_, report))| page::IndexEntry { link, report })
-        .collect();
-    replace_file(dir, INDEX, &page::index(&entries))
+    replace_file(dir, INDEX, &page::index(reports))
 }
 
 /// Replaces a file atomically. Its permissions follow the umask.
@@ -91,7 +85,7 @@ fn replace_file(dir: &Path, name: &str, text: &str) -> Result<PathBuf, FilesErro
 
 /// Reads a report file, or all reports in a directory and its subdirectories.
 pub fn read(path: &Path) -> Result<Vec<DrillReport>, FilesError> {
-    if !is_dir(path)? {
+    if !fs::metadata(path).map_err(|source| read_error(path, source))?.is_dir() {
         return Ok(vec![read_one(path)?]);
     }
     let mut files = Vec::new();
@@ -103,11 +97,6 @@ pub fn read(path: &Path) -> Result<Vec<DrillReport>, FilesError> {
         return Err(FilesError::TooManyReports(path.to_owned()));
     }
     files.iter().map(|file| read_one(file)).collect()
-}
-
-fn is_dir(path: &Path) -> Result<bool, FilesError> {
-    let found = fs::metadata(path);
-    found.map(|found| found.is_dir()).map_err(|source| read_error(path, source))
 }
 
 fn read_error(path: &Path, source: io::Error) -> FilesError {

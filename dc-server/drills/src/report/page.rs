@@ -23,7 +23,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339, macros::form
 
 use crate::report::{DrillReport, EventKind, LimitResult, event_groups, figures, text};
 
-pub use index_page::{IndexEntry, index};
+pub use index_page::index;
 
 /// Colours and fonts for light and dark mode.
 pub const THEME: &str = include_str!("page/theme.css");

@@ -61,8 +61,7 @@ impl DrillRunner<'_> {
     /// settled, and a forecast would describe a state that is about to change.
     pub(super) async fn ask_forecast(&mut self, target: Option<ForecastTarget>) {
         self.end_forecast();
-        let is_settled = self.active.iter().all(|fault| {
-            let affected = &self.faults[fault.index].affected;
+        let is_settled = self.active_faults().map(|fault| &fault.affected).all(|affected| {
             affected.cut_links.is_empty()
                 && !self.targets.agents.iter().any(|agent| affected.nodes.contains(&agent.label))
         });

@@ -98,23 +98,7 @@ impl DrillRunner<'_> {
         since: Duration,
     ) -> Result<Duration, Vec<String>> {
         match state {
-            WaitCondition::Expected(ExpectedState::Drain(dc, state)) => {
-                self.check_drain(dc, state).await
-            }
-            WaitCondition::Expected(ExpectedState::LeavesRenewed) => {
-                let outdated = outdated_sidecars(&self.http, self.federation.layout()).await;
-                if outdated.is_empty() {
-                    return Ok(self.start.elapsed());
-                }
-                sleep(HANDSHAKE_INTERVAL).await;
-                Err(outdated)
-            }
-            WaitCondition::Expected(ExpectedState::AcceptsEntries) => {
-                let written =
-                    TestConfigEntries::write_through(&self.http, &self.unaffected_agents()).await;
-                written.map(|()| self.start.elapsed()).map_err(|missing| vec![missing])
-            }
-            WaitCondition::Expected(state) => self.check_expected(state),
+            WaitCondition::Expected(state) => self.check_expected(state).await,
             WaitCondition::Promoted { dc, writers } => {
                 let promoted = TestConfigEntries::promote(&self.http, dc, writers).await;
                 promoted.map(|()| self.start.elapsed()).map_err(|missing| vec![missing])
@@ -133,7 +117,7 @@ impl DrillRunner<'_> {
         }
     }
 
-    fn check_expected(&self, state: &ExpectedState) -> Result<Duration, Vec<String>> {
+    async fn check_expected(&self, state: &ExpectedState) -> Result<Duration, Vec<String>> {
         let is_unaffected = |label: &str| !self.is_affected(label);
         match state {
             ExpectedState::Health(dc, accepted) => self.live.health_since(dc, accepted, |server| {
@@ -148,9 +132,20 @@ impl DrillRunner<'_> {
                 self.live.first_write(dc).ok_or_else(missing)
             }
             ExpectedState::LocksHeld(dc) => self.live.locks_held_since(dc),
-            ExpectedState::Drain(..)
-            | ExpectedState::LeavesRenewed
-            | ExpectedState::AcceptsEntries => Err(Vec::new()),
+            ExpectedState::Drain(dc, state) => self.check_drain(dc, state).await,
+            ExpectedState::LeavesRenewed => {
+                let outdated = outdated_sidecars(&self.http, self.federation.layout()).await;
+                if outdated.is_empty() {
+                    return Ok(self.start.elapsed());
+                }
+                sleep(HANDSHAKE_INTERVAL).await;
+                Err(outdated)
+            }
+            ExpectedState::AcceptsEntries => {
+                let written =
+                    TestConfigEntries::write_through(&self.http, &self.unaffected_agents()).await;
+                written.map(|()| self.start.elapsed()).map_err(|missing| vec![missing])
+            }
         }
     }
 

@@ -109,11 +109,7 @@ impl NodeSelector {
             None => (None, text),
             Some((selection, dc)) => (Some(selection), dc),
         };
-        let sites = || context.plan.datacenters.iter().map(|site| &site.name);
-        let Some(dc) = sites().find(|known| known.as_str() == dc).cloned() else {
-            let all: Vec<&str> = sites().map(Datacenter::as_str).collect();
-            return Err(format!("unknown datacenter {dc:?}; available: {}", all.join(", ")));
-        };
+        let dc = context.find_datacenter(dc)?;
         let selection = match selection {
             None => NodeSelection::All,
             Some("leader") => NodeSelection::Leader,

@@ -59,14 +59,9 @@ async fn write_changes(
             context.http.put(via.http, &path(&dc), count.to_string(), ANSWER_TIMEOUT).await;
         answer.is_ok_and(|answer| answer.status.is_success())
     };
-    let mut stopped = context.stopped.clone();
+    let mut ticking = context.clone();
     let mut agents_in_turn = agents.iter().cycle();
-    loop {
-        tokio::select! {
-            biased;
-            _ = stopped.wait_for(|stop| *stop) => break,
-            _ = tick.tick() => (),
-        }
+    while ticking.next_tick(&mut tick).await {
         count += 1;
         if let Some(via) = agents_in_turn.next() {
             write(count, via).await;

@@ -83,15 +83,10 @@ async fn blackhole(container: &NodeContainer, targets: &[Ipv4Addr]) -> io::Resul
 }
 
 async fn restore_neighbours(container: &NodeContainer) -> io::Result<()> {
-    match container.process().await {
-        // A new network namespace has no neighbour entries.
-        None => Ok(()),
-        Some(process) => {
-            run_command(&mut in_network_namespace(process, &["neigh", "flush", "nud", "permanent"]))
-                .await
-                .map(drop)
-        }
-    }
+    // A new network namespace has no neighbour entries.
+    let Some(process) = container.process().await else { return Ok(()) };
+    let mut flush = in_network_namespace(process, &["neigh", "flush", "nud", "permanent"]);
+    run_command(&mut flush).await.map(drop)
 }
 
 /// Returns an `ip` command in the network namespace of a process.

@@ -6,28 +6,23 @@ use maud::{Markup, html};
 
 use crate::report::{
     DrillReport, figures,
+    files::PAGE,
     page::{document, format_date, result_icon},
 };
 
 /// Number of figures shown as columns.
 const FIGURES_MAX: usize = 4;
 
-#[derive(Debug, Clone, Copy)]
-pub struct IndexEntry<'a> {
-    /// Relative path of the drill's page.
-    pub link: &'a str,
-    pub report: &'a DrillReport,
-}
-
-pub fn index(entries: &[IndexEntry<'_>]) -> String {
-    let failed = entries.iter().filter(|entry| !entry.report.passed).count();
+/// `entries` has the name of each drill's subdirectory.
+pub fn index(entries: &[(String, DrillReport)]) -> String {
+    let failed = entries.iter().filter(|(_, report)| !report.passed).count();
     let title = match (failed, entries.len()) {
         (_, 0) => "No drills were run.".to_owned(),
         (0, 1) => "The drill met all limits.".to_owned(),
         (0, all) => format!("All {all} drills met all limits."),
         (failed, all) => format!("{failed} of {all} drills exceeded a limit."),
     };
-    let began = entries.iter().map(|entry| entry.report.began.as_str()).min().unwrap_or("");
+    let began = entries.iter().map(|(_, report)| report.began.as_str()).min().unwrap_or("");
     let body = html! {
         header class=(if failed == 0 { "pass" } else { "fail" }) {
             p.drill { b { "Drills" } }
@@ -39,7 +34,7 @@ pub fn index(entries: &[IndexEntry<'_>]) -> String {
     document(&title, body).into_string()
 }
 
-fn table(entries: &[IndexEntry<'_>]) -> Markup {
+fn table(entries: &[(String, DrillReport)]) -> Markup {
     let names = main_figures(entries);
     html! {
         table.limits.set {
@@ -47,11 +42,11 @@ fn table(entries: &[IndexEntry<'_>]) -> Markup {
                 tr { th {} th { "Drill" } th { "Limits" } @for name in &names { th { (figures::label(name)) } } }
             }
             tbody {
-                @for IndexEntry { link, report } in entries {
+                @for (dir, report) in entries {
                     @let state = if report.passed { "pass" } else { "fail" };
                     tr class=(state) {
                         td.state { (result_icon(report.passed)) span { (state) } }
-                        td.what { a href=(link) { (report.drill) } " on " (report.plan) p { (report.about) } }
+                        td.what { a href=(format!("{dir}/{PAGE}")) { (report.drill) } " on " (report.plan) p { (report.about) } }
                         td.limit data-name="limits" { (limits_summary(report)) }
                         @for name in &names {
                             td.measured data-name=(figures::label(name)) {
@@ -74,11 +69,11 @@ fn limits_summary(report: &DrillReport) -> String {
 }
 
 /// Returns the most common figures, durations first.
-fn main_figures<'a>(entries: &[IndexEntry<'a>]) -> Vec<&'a str> {
+fn main_figures(entries: &[(String, DrillReport)]) -> Vec<&str> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     let mut order: Vec<&str> = Vec::new();
-    for entry in entries {
-        for (name, _) in figures::sorted(&entry.report.figures) {
+    for (_, report) in entries {
+        for (name, _) in figures::sorted(&report.figures) {
             *counts.entry(name).or_default() += 1;
             if !order.contains(&name) {
                 order.push(name);

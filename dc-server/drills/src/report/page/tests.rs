@@ -32,7 +32,7 @@ fn untrusted_text_is_escaped() {
     let page = write(&report);
     assert!(!page.contains("<script"), "{page}");
     assert!(page.contains("&lt;script&gt;"), "{page}");
-    assert!(!index(&[IndexEntry { link: script, report: &report }]).contains("<script"));
+    assert!(!index(&[(script.to_owned(), report)]).contains("<script"));
 }
 
 #[test]

@@ -88,13 +88,7 @@ pub fn inspect(
     input: impl Read,
     mut visit: impl FnMut(ConsulRecord<'_>),
 ) -> Result<ArchiveMeta, ConsulSnapshotError> {
-    let read_state = |state: &mut dyn Read| {
-        record::read_all(state, |record| {
-            visit(record);
-            Ok(())
-        })
-    };
-    archive::read(input, read_state).map(|(meta, _)| meta)
+    archive::read(input, |state| record::read_all(state, &mut visit)).map(|(meta, _)| meta)
 }
 
 /// The fields of a key that its JSON does not show as they are.

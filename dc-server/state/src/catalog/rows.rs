@@ -61,17 +61,14 @@ pub struct ServiceGroupRow {
 #[error("it has a record on node {0:?}, but not the node")]
 pub struct OrphanRecord(FoldedKey);
 
-impl<T> RecordRow<T> {
-    fn new<'a, V>(node: &FoldedKey, record: &'a IndexedRecord<V>) -> RecordRow<&'a V> {
-        let IndexedRecord { value, create_index, modify_index } = record;
-        RecordRow {
-            node: node.clone(),
-            value,
-            create_index: *create_index,
-            modify_index: *modify_index,
-        }
+impl<'a, T> RecordRow<&'a T> {
+    fn of(node: &FoldedKey, record: &'a IndexedRecord<T>) -> Self {
+        let IndexedRecord { create_index, modify_index, .. } = *record;
+        Self { node: node.clone(), value: &record.value, create_index, modify_index }
     }
+}
 
+impl<T> RecordRow<T> {
     /// Returns the node of the record, and the record.
     pub fn into_parts(self) -> (FoldedKey, IndexedRecord<T>) {
         let Self { node, value, create_index, modify_index } = self;
@@ -127,10 +124,7 @@ impl Catalog {
             let after = after.filter(|(first, _)| first == node).map(|(_, id)| id);
             let instances = host.instances.range::<_, str>(range_after(after));
             instances.map(|(id, instance)| {
-                (
-                    (node.clone(), id.clone()),
-                    RecordRow::<CatalogService>::new(node, &instance.record),
-                )
+                ((node.clone(), id.clone()), RecordRow::of(node, &*instance.record))
             })
         })
     }
@@ -144,9 +138,7 @@ impl Catalog {
         self.hosts.range::<_, str>(range_from(first)).flat_map(move |(node, host)| {
             let after = after.filter(|(first, _)| first == node).map(|(_, id)| id);
             let checks = host.checks.range::<_, str>(range_after(after));
-            checks.map(|(id, check)| {
-                ((node.clone(), id.clone()), RecordRow::<HealthCheck>::new(node, check))
-            })
+            checks.map(|(id, check)| ((node.clone(), id.clone()), RecordRow::of(node, &**check)))
         })
     }
 

@@ -96,10 +96,7 @@ struct AutopilotRecord {
 /// Reads the content of `state.bin`.
 pub fn read_state(input: impl Read) -> Result<ImportedSnapshot, ConsulSnapshotError> {
     let mut importer = Importer::default();
-    let last_index = read_all(input, |record| {
-        importer.add(record);
-        Ok(())
-    })?;
+    let last_index = read_all(input, |record| importer.add(record))?;
     Ok(importer.finish(last_index))
 }
 

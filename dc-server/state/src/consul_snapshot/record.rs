@@ -154,7 +154,7 @@ struct StateHeader {
 /// Reads all records. Returns the index of the last change.
 pub(super) fn read_all(
     input: impl Read,
-    mut visit: impl FnMut(ConsulRecord<'_>) -> Result<(), ConsulSnapshotError>,
+    mut visit: impl FnMut(ConsulRecord<'_>),
 ) -> Result<u64, ConsulSnapshotError> {
     let mut input = BufReader::with_capacity(BUFFER_LEN, input);
     let mut value = Vec::new();
@@ -165,7 +165,7 @@ pub(super) fn read_all(
     while input.read(&mut kind)? > 0 {
         value.clear();
         read_value(&mut input, &mut value)?;
-        visit(ConsulRecord { kind: RecordKind(kind[0]), value: &value })?;
+        visit(ConsulRecord { kind: RecordKind(kind[0]), value: &value });
     }
     Ok(header.last_index)
 }

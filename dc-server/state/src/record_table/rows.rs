@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Record, RecordDefinition, RecordKey, RecordTable, changes::ChangeTime};
 use crate::range_after;
 
-/// A record with its indexes.
+/// A record with its indexes. The body may contain secrets.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[debug("{kind}/{name} (modify index {modify_index})")]
 pub struct StoredRecord {
@@ -32,7 +32,7 @@ pub struct StoredRecord {
     modified: ChangeTime,
 }
 
-/// A definition that is only copied or compared, not used.
+/// A definition that is only copied or compared, not used. The body may contain secrets.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[debug("{kind}/{name}")]
 pub struct RecordText {
@@ -111,8 +111,6 @@ impl StoredRecord {
     }
 }
 
-/// The body may contain secrets.
-/// The body may contain secrets.
 impl RecordDefinition for RecordText {
     const RECORDS: &'static str = "records";
 

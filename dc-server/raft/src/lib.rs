@@ -171,10 +171,8 @@ pub struct Raft {
     transferred_term: Arc<AtomicU64>,
     removed: RemovedServers,
     stamps: Arc<Mutex<Stamps>>,
-    /// Cancelled to stop Raft permanently.
-    stop: CancellationToken,
-    /// Cancels `stop` together with the last handle.
-    _stop: Arc<DropGuard>,
+    /// Cancelled to stop Raft permanently, at the latest with the last handle.
+    stop: Arc<DropGuard>,
 }
 
 impl Raft {
@@ -222,8 +220,7 @@ impl Raft {
             transferred_term: Arc::default(),
             removed: RemovedServers::default(),
             stamps,
-            _stop: Arc::new(stop.clone().drop_guard()),
-            stop,
+            stop: Arc::new(stop.drop_guard()),
         })
     }
 
@@ -381,7 +378,7 @@ impl Raft {
 
     fn fatal(&self, run: &RaftRun, fatal: &Fatal<TypeConfig>) -> RaftError {
         match run.health.failure() {
-            _ if self.stop.is_cancelled() => RaftError::Shutdown,
+            _ if self.stop.token().is_cancelled() => RaftError::Shutdown,
             Some(failure) => RaftError::Unavailable(failure.message.clone()),
             None => {
                 RaftError::Unavailable(format!("Raft stopped: {fatal}. It restarts automatically"))
@@ -391,7 +388,7 @@ impl Raft {
 
     /// Stops Raft. The state in memory can still be read.
     pub async fn shutdown(&self) {
-        self.stop.cancel();
+        self.stop.token().cancel();
         if timeout(SHUTDOWN_TIMEOUT, self.current_run().stop()).await.is_err() {
             tracing::warn!("disk does not respond; stopping without closing the Raft log");
         }

@@ -57,9 +57,10 @@ pub(super) struct LogStore {
     /// requests at a time.
     requests: UnboundedSender<TrackedRequest>,
     recent: Arc<Mutex<RecentEntries>>,
-    progress: FlushProgress,
+    pub(super) progress: FlushProgress,
     health: RunHealth,
-    closed: CancellationToken,
+    /// Cancelled when the log is closed and can be opened again.
+    pub(super) closed: CancellationToken,
     /// Learns how long a vote takes to flush.
     pub(super) pace: Option<ElectionPace>,
 }
@@ -100,16 +101,6 @@ impl LogStore {
 
     pub(super) async fn stored_state(&self) -> io::Result<StoredLogState> {
         self.request(WriterRequest::GetStoredState).await
-    }
-
-    /// Returns the progress of the requests.
-    pub(super) fn progress(&self) -> &FlushProgress {
-        &self.progress
-    }
-
-    /// Returns a token that is cancelled when the log is closed and can be opened again.
-    pub(super) fn closed(&self) -> &CancellationToken {
-        &self.closed
     }
 
     /// Removes entries that a newer snapshot has replaced.

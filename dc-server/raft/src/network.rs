@@ -32,7 +32,7 @@ use state::command::support::CommandGroup;
 use tokio::time::{Duration, Instant};
 
 use super::{
-    disk::entry_size,
+    disk::{entry_size, size_limit},
     election_pace::ElectionPace,
     freshness::StateFreshness,
     protocol::{LogEntry, LogId, RaftNode, TypeConfig, Vote},
@@ -309,7 +309,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         _option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         let full_len = rpc.entries.len();
-        let sent_len = count_fitting(&rpc.entries);
+        let mut fits = size_limit(APPEND_LEN_MAX);
+        let sent_len = rpc.entries.iter().take_while(|entry| fits(entry)).count();
         rpc.entries.truncate(sent_len);
         let len: usize = rpc.entries.iter().map(entry_size).sum();
         let timeout = STORE_TIMEOUT + processing_time(len as u64);
@@ -397,16 +398,6 @@ fn encode<Q: Serialize>(message: &Q, target: u64) -> Result<Vec<u8>, rmp_serde::
 /// Returns how long a follower may take for data of this length.
 fn processing_time(len: u64) -> Duration {
     TIME_PER_KIB * u32::try_from(len / 1024).unwrap_or(u32::MAX)
-}
-
-/// Returns how many of the entries fit in one message: at least one.
-fn count_fitting(entries: &[LogEntry]) -> usize {
-    let mut bytes = 0;
-    let fitting = entries.iter().take_while(|entry| {
-        bytes += entry_size(entry);
-        bytes <= APPEND_LEN_MAX
-    });
-    fitting.count().max(entries.len().min(1))
 }
 
 #[cfg(test)]

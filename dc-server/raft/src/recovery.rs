@@ -115,7 +115,7 @@ async fn replace_membership(
     let health = RunHealth::default();
     let _end = health.end_with_guard();
     let mut log = LogStore::open(me.0, disk, health.clone()).await.map_err(StartError::Disk)?;
-    let closed = log.closed().clone();
+    let closed = log.closed.clone();
     let written = write_snapshot(me, &mut log, disk, peers).await;
     // Raft opens the log again.
     health.end();

@@ -76,7 +76,7 @@ impl RaftRun {
         let restored = store.restore(&stored).await?;
         let snapshot = restored.as_ref().and_then(|(meta, _)| meta.last_log_id);
         log.start_after(snapshot).await.map_err(unreadable)?;
-        let (progress, log_closed) = (log.progress().clone(), log.closed().clone());
+        let (progress, log_closed) = (log.progress.clone(), log.closed.clone());
         let (meter, compactor) = compaction::channel(config.snapshot_entries);
         let state_machine =
             StateMachine::new(view.clone(), store.clone(), health.clone(), restored, meter);

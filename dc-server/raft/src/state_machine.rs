@@ -41,8 +41,7 @@ pub(super) struct StateMachine {
     log: LogMeter,
     store: SnapshotStore,
     health: RunHealth,
-    stopped: CancellationToken,
-    _stopped: DropGuard,
+    stopped: DropGuard,
 }
 
 /// Applied commands. Their callers get a response when the state is published.
@@ -63,7 +62,6 @@ impl StateMachine {
         log: LogMeter,
     ) -> Self {
         let (meta, state) = restored.unwrap_or_default();
-        let stopped = CancellationToken::new();
         let state_machine = Self {
             view,
             state: ReplicatedState::clone(&state),
@@ -72,8 +70,7 @@ impl StateMachine {
             log,
             store,
             health,
-            _stopped: stopped.clone().drop_guard(),
-            stopped,
+            stopped: CancellationToken::new().drop_guard(),
         };
         state_machine.replace();
         state_machine
@@ -81,7 +78,7 @@ impl StateMachine {
 
     /// Returns a token that is cancelled when this state machine is dropped.
     pub(super) fn stopped(&self) -> CancellationToken {
-        self.stopped.clone()
+        self.stopped.token().clone()
     }
 
     /// Publishes a state that does not continue the previous one.

@@ -176,7 +176,7 @@ fn encode_option<T>(value: &Option<T>, out: &mut Vec<u8>, encode: impl Fn(&T, &m
     }
 }
 
-fn invalid(error: impl ToString) -> io::Error {
+pub(super) fn invalid(error: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
 

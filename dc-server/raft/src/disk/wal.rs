@@ -19,7 +19,7 @@ use openraft::entry::RaftEntry;
 use super::{
     DiskError, FlushCallback, StoredLogState, Wal,
     directory::{Directory, OpenFile},
-    record::{LogRecord, size_limit},
+    record::{LogRecord, invalid, size_limit},
     recovery::{self, file_name, file_start},
 };
 use crate::protocol::{LogEntry, LogId, Vote};
@@ -117,10 +117,7 @@ impl<D: Directory> FileLog<D> {
 
     /// Starts a new file after the last one, which is durable.
     fn start_file(&mut self) -> io::Result<()> {
-        let start = match self.files.back() {
-            Some(last) => last.start + last.len,
-            None => 0,
-        };
+        let start = self.files.back().map_or(0, |last| last.start + last.len);
         let file = self.dir.create(&file_name(start))?;
         let file = LogFile { file, start, len: 0, last: None, has_flush_marks: true };
         file.allocate(self.dir.file_len_max());
@@ -267,10 +264,6 @@ impl<D: Directory> FileLog<D> {
             (other, _) => Err(invalid(format!("expected entry {}, found {other:?}", location.id))),
         }
     }
-}
-
-fn invalid(reason: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
 impl<D: Directory> Wal for FileLog<D> {

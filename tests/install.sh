@@ -69,7 +69,7 @@ for group; do
     deny) conda_forge cargo-deny 0.19 || crate cargo-deny 0.19.0 ;;
     python) python python "${python_packages[@]}" ;;
     test)
-      debian ip:iproute2 chromium:chromium shellcheck:shellcheck
+      debian ip:iproute2 chromium:chromium shellcheck:shellcheck strace:strace
       python3 -m pip --version >/dev/null 2>&1 || debian python3-pip
       ;;
     clients)

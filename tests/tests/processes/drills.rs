@@ -55,6 +55,19 @@ of = "dc2"
 within = "30s"
 "#;
 
+const STALLED_DISK: &str = r#"
+about = "Block the disk writes of a leader"
+
+[[step]]
+break = "stall-disk"
+nodes = "leader.dc1"
+
+[[step]]
+expect = "writes"
+of = "dc1"
+within = "30s"
+"#;
+
 /// Limits that are met on any machine.
 pub(crate) const SAFETY_LIMITS: [&str; 8] = [
     "no acknowledged write is lost",
@@ -129,6 +142,19 @@ fn drill_with_a_lost_leader_and_a_split_wan_meets_safety_limits() {
     for file in ["report.html", "report.json", "junit.xml"] {
         assert!(dir.path().join("reports/faults").join(file).exists(), "{file}");
     }
+}
+
+#[test]
+fn drill_stalls_the_disk_of_a_leader() {
+    if Command::new("strace").arg("-V").output().is_err() {
+        return tests::harness::skip("strace is missing");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let drill = dir.path().join("stall.toml");
+    fs::write(&drill, STALLED_DISK).unwrap();
+    let child = start_drill(dir.path(), &["run", &drill.display().to_string(), "-plan=one"]);
+    let report = check_report(child, &SAFETY_LIMITS);
+    assert!(report["figures"]["writes_seconds"].is_number(), "{}", report["figures"]);
 }
 
 #[test]

@@ -11,8 +11,8 @@ use std::{
     process::{Child, ChildStderr, Command, Stdio},
 };
 
-/// Name of the log writer thread, truncated to 15 characters by the kernel.
-const LOG_WRITER_THREAD: &str = "chunked_wal_flu";
+/// The name that `raft::disk::FileDisk` gives it.
+const LOG_WRITER_THREAD: &str = "raft-log";
 
 /// Delay of each sync in microseconds: one hour, longer than any drill.
 const DELAY_MICROS: u64 = 3_600_000_000;

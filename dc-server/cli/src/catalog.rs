@@ -1,6 +1,9 @@
 //! `catalog datacenters|nodes|services`.
 
-use std::{collections::BTreeMap, io::Write};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Write,
+};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -93,8 +96,11 @@ fn nodes(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
     let mut list: Vec<ListedNode> = fetch(call, &path, &query, "nodes")?;
     // A node with several instances of a service is returned several times.
-    list.sort_by(|a, b| a.node.cmp(&b.node));
-    list.dedup_by(|a, b| a.node == b.node);
+    let mut seen = BTreeSet::new();
+    list.retain(|it| seen.insert(it.node.clone()));
+    if args.value("near").is_none() {
+        list.sort_by(|a, b| a.node.cmp(&b.node));
+    }
     if list.is_empty() {
         writeln!(call.io.err, "No nodes match the given query - try expanding your search.")?;
         return Ok(());

@@ -128,7 +128,7 @@ impl ParsedArgs {
 
     /// Returns whether a boolean flag is true.
     pub fn is_set(&self, name: &str) -> bool {
-        self.value(name) == Some("true")
+        self.value(name).and_then(boolean::parse) == Some(true)
     }
 
     /// Returns the command line without these flags.

@@ -175,7 +175,8 @@ fn settings(args: &ParsedArgs) -> anyhow::Result<GatewaySettings> {
     let level = lan_agent::telemetry::log::parse_level(level).with_context(|| {
         format!("log-level: unknown level {level:?}: use trace, debug, info, warn or err")
     })?;
-    let json = args.is_set("log-json") || file.log_json.unwrap_or(false);
+    let flag = args.value("log-json").map(|_| args.is_set("log-json"));
+    let json = flag.or(file.log_json).unwrap_or(false);
     let mut entries: Vec<&str> = args.values("server").collect();
     if entries.is_empty() {
         entries = file.servers.iter().map(String::as_str).collect();

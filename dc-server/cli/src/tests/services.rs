@@ -193,6 +193,21 @@ fn nodes_are_listed_with_and_without_details() {
 }
 
 #[test]
+fn nodes_keep_their_order_by_distance() {
+    assert_exchange(
+        &["catalog", "nodes", "-near=n2"],
+        &[(200, NODES)],
+        "",
+        expect![[r#"
+        > GET /v1/catalog/nodes?near=n2
+        Node  ID        Address    DC
+        n2    bb762f0d  10.0.0.2   dc1
+        ext             a.example  dc1
+        = 0"#]],
+    );
+}
+
+#[test]
 fn services_and_datacenters_are_listed() {
     let services = r#"{"web":["b","a"],"db":[]}"#;
     assert_exchange(

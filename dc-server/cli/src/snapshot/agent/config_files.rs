@@ -148,6 +148,12 @@ mod tests {
     }
 
     #[test]
+    fn a_boolean_may_be_text() {
+        let hcl = "snapshot_agent { snapshot { stale = \"1\" } }";
+        assert!(apply_file("a.hcl", hcl, &[]).unwrap().is_set("stale"));
+    }
+
+    #[test]
     fn empty_values_of_unsupported_settings_are_accepted() {
         let json = r#"{ "datacenter": "dc1", "snapshot_agent": {
             "license_path": "/a", "login": { "auth_method": "", "meta": {} },

@@ -57,9 +57,12 @@ fn verdict(is_allowed: bool) -> Markup {
     if is_allowed { badge("passing", "allowed") } else { badge("critical", "denied") }
 }
 
-/// Intentions with permissions for single requests have no action, and deny all connections.
-fn allows(intention: &Intention) -> bool {
-    intention.action == Some(IntentionAction::Allow)
+/// Intentions with permissions for single requests have no action.
+fn effect(intention: &Intention) -> Markup {
+    match intention.action {
+        Some(action) => verdict(action == IntentionAction::Allow),
+        None => badge("warning", "depends on the request"),
+    }
 }
 
 /// Returns a name such as `web → db`.

@@ -205,7 +205,7 @@ fn change_form(
             }
         }
         @if intention.action.is_empty() && error.is_none() {
-            p.notice { "This intention has permissions for single HTTP requests. Proxies do not check them, and deny all its connections. Saving removes the permissions." }
+            p.notice { "This intention has permissions for single HTTP requests. Envoy checks them; a built-in sidecar denies all its connections. Saving removes the permissions." }
         }
         form.editor method="post" {
             input type="hidden" name="version" value=(version);

@@ -3,7 +3,7 @@
 use api::{acl::DefaultPolicy, intention::Intention};
 use maud::html;
 
-use super::{allows, edit_url, form_url, service_link, tabbed_page, title, verdict};
+use super::{edit_url, effect, form_url, service_link, tabbed_page, title, verdict};
 use crate::{
     api::PageError,
     document::{Context, Page, table},
@@ -32,7 +32,7 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
             (table(pager.visible(&intentions), &[
                 ("Source", &|it| service_link(cx, dc, &it.source_name)),
                 ("Destination", &|it| service_link(cx, dc, &it.destination_name)),
-                ("Connections", &|it| verdict(allows(it))),
+                ("Connections", &|it| effect(it)),
                 ("Description", &|it| html! { (it.description) }),
                 ("Intention", &|it| html! {
                     a href=(edit_url(cx, dc, it)) aria-label={ "Change " (title(&it.source_name, &it.destination_name)) } { "Change" }

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-/// The maximum number of sources that are tracked. Further ones share one budget.
+/// The maximum number of sources that are tracked. Further ones share one rate.
 const SOURCES_MAX: usize = 65_536;
 
 /// New flows per source: burst, and rate per second. A thousand agents behind one address can
@@ -86,15 +86,16 @@ impl SourceBudgets {
 
     /// Takes a token for a new flow; `false` if the rate is exceeded.
     pub(super) fn try_take(&mut self, now: Duration, source: TrafficSource) -> bool {
-        self.source(now, source).bucket.try_take(now, RATE, BURST)
-            && self.all.try_take(now, TOTAL_RATE, TOTAL_BURST)
-    }
-
-    pub(super) fn source(&mut self, now: Duration, source: TrafficSource) -> &mut SourceBudget {
         let source = match self.sources.contains_key(&source) || self.sources.len() < SOURCES_MAX {
             true => source,
             false => TrafficSource(Ipv6Addr::UNSPECIFIED.into()),
         };
+        self.source(now, source).bucket.try_take(now, RATE, BURST)
+            && self.all.try_take(now, TOTAL_RATE, TOTAL_BURST)
+    }
+
+    /// A source with flows is always tracked, so that they end in the budget in which they began.
+    pub(super) fn source(&mut self, now: Duration, source: TrafficSource) -> &mut SourceBudget {
         self.sources.entry(source).or_insert_with(|| SourceBudget {
             bucket: TokenBucket::full(now, BURST),
             flows: 0,
@@ -163,14 +164,15 @@ mod tests {
     fn idle_sources_are_removed_and_their_number_is_limited() {
         let mut budgets = SourceBudgets::new(Duration::ZERO);
         for n in 0..SOURCES_MAX as u32 + 100 {
-            budgets.source(
+            budgets.try_take(
                 Duration::ZERO,
                 TrafficSource::from_ip(std::net::Ipv4Addr::from_bits(n).into()),
             );
         }
         assert_eq!(budgets.sources.len(), SOURCES_MAX + 1);
-        budgets.source(Duration::ZERO, source("0.0.0.1")).flows = 1;
-        budgets.prune(SECOND);
+        budgets.source(Duration::ZERO, source("10.0.0.1")).flows = 1;
+        budgets.prune(SECOND * 2);
         assert_eq!(budgets.sources.len(), 1);
+        assert_eq!(budgets.source(SECOND * 2, source("10.0.0.1")).flows, 1);
     }
 }

@@ -143,7 +143,7 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// Accepts connections and drives the federation; `inside` answers for this datacenter.
+    /// Accepts connections and drives the federation; `handler` answers for this datacenter.
     pub async fn run(self, handler: Arc<dyn FederationHandler>) {
         let Self { shared, listener, inbox, config } = self;
         let FederationShared { me, start, endpoint, forwarder, state, metrics, .. } = &*shared;

@@ -41,7 +41,7 @@ pub(super) struct CertificateMonitor {
 }
 
 impl CertificateMonitor {
-    /// `edition` are the keys at the start of the handshake.
+    /// `key_generation` is that at the start of the handshake.
     pub(super) fn new(
         keys: &KeyStore,
         key_generation: KeyGeneration,

@@ -107,7 +107,7 @@ impl ConsulReport {
         Ok(report)
     }
 
-    /// Whether Causeway can start with the files as they are.
+    /// Whether the files must be changed before Causeway can start with them.
     pub fn needs_changes(&self) -> bool {
         !self.corrections.is_empty() || !self.errors.is_empty() || !self.unsupported.is_empty()
     }

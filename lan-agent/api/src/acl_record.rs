@@ -188,7 +188,6 @@ impl PartialEq for AclDefinition {
 
 impl Eq for AclDefinition {}
 
-/// The body may contain secrets.
 impl LoginRecord {
     /// Returns a text field; empty if it is missing.
     pub fn text(&self, field: &str) -> &str {

@@ -12,8 +12,10 @@ use super::{
     election_pace::ElectionPace,
     freshness::StateFreshness,
     leader_contact::LeaderContact,
-    network::{APPEND, AppendMessage, PRE_VOTE, SNAPSHOT, TRANSFER, VOTE},
-    protocol::TypeConfig,
+    network::{
+        APPEND, AppendMessage, PRE_VOTE, SNAPSHOT, TRANSFER, VOTE,
+        messages::{AppendResponse, VoteMessage},
+    },
     snapshot::receive::{ChunkResponse, SnapshotChunk, SnapshotReceiver, TransferProgress},
 };
 
@@ -80,11 +82,13 @@ impl InboundMessages {
                 Err(RaftMessageError::JustStarted)
             }
             VOTE => {
-                encode_response(&self.raft.vote(self.read(kind, &body)?).await.map_err(stopped)?)
+                let request = self.read::<VoteMessage>(kind, &body)?.into();
+                encode_response(&self.raft.vote(request).await.map_err(stopped)?)
             }
-            PRE_VOTE => encode_response(
-                &self.raft.pre_vote(self.read(kind, &body)?).await.map_err(stopped)?,
-            ),
+            PRE_VOTE => {
+                let request = self.read::<VoteMessage>(kind, &body)?.into();
+                encode_response(&self.raft.pre_vote(request).await.map_err(stopped)?)
+            }
             SNAPSHOT => self.snapshot(self.read(kind, &body)?).await,
             TRANSFER => {
                 let request = self.read(kind, &body)?;
@@ -95,28 +99,24 @@ impl InboundMessages {
     }
 
     async fn append(&self, body: &[u8]) -> Result<Bytes, RaftMessageError> {
-        use openraft::raft::AppendEntriesResponse as Response;
         let received = Instant::now();
         let append: AppendMessage = self.read(APPEND, body)?;
         let committed = (!append.unsure).then(|| append.committed());
         let (leader, sent_us, lacks_quorum) =
             (append.leader(), append.sent_us, append.lacks_quorum);
         let sent = self.freshness.estimate_sent(leader, sent_us, received);
-        let answer: Response<TypeConfig> =
-            self.raft.append_entries(append.into_request()).await.map_err(|fatal| {
-                // This server does not participate, but can still forward requests to the leader.
-                self.leader_contact.record(leader.1, received, lacks_quorum);
-                stopped(fatal)
-            })?;
-        match answer {
-            Response::Success | Response::PartialSuccess(_) | Response::Conflict => {
-                self.leader_contact.record(leader.1, received, lacks_quorum);
-                self.pace.resume();
-                if let Some(committed) = committed {
-                    self.freshness.record(sent, committed);
-                }
+        let result = self.raft.append_entries(append.into_request()).await.map_err(|fatal| {
+            // This server does not participate, but can still forward requests to the leader.
+            self.leader_contact.record(leader.1, received, lacks_quorum);
+            stopped(fatal)
+        })?;
+        let answer = AppendResponse::from(result);
+        if !matches!(answer, AppendResponse::HigherVote(_)) {
+            self.leader_contact.record(leader.1, received, lacks_quorum);
+            self.pace.resume();
+            if let Some(committed) = committed {
+                self.freshness.record(sent, committed);
             }
-            Response::HigherVote(_) => {}
         }
         encode_response(&answer)
     }

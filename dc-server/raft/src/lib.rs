@@ -34,7 +34,6 @@ mod stamps;
 mod state_machine;
 mod status;
 mod supervisor;
-mod ticks;
 mod timing;
 
 use std::{

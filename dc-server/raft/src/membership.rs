@@ -9,7 +9,7 @@ use std::{
 use openraft::{
     ChangeMembers,
     async_runtime::watch::WatchReceiver,
-    errors::{ClientWriteError, InitializeError, RaftError as OpenRaftError},
+    errors::{ClientWriteError, RaftError as OpenRaftError},
 };
 use parking_lot::{Mutex, MutexGuard};
 use state::{LogCommand, WriteOp, command::support::CommandGroup};
@@ -38,9 +38,7 @@ impl Raft {
         match run.raft.initialize(servers).await {
             Ok(()) => Ok(()),
             Err(OpenRaftError::Fatal(fatal)) => Err(self.fatal(&run, &fatal)),
-            Err(OpenRaftError::APIError(
-                error @ (InitializeError::NotAllowed(_) | InitializeError::NotInMembers(_)),
-            )) => Err(RaftError::Refused(error.to_string())),
+            Err(OpenRaftError::APIError(error)) => Err(RaftError::Refused(error.to_string())),
         }
     }
 

@@ -6,6 +6,7 @@
 //! pre-vote, which would otherwise count as granted.
 
 mod commits;
+pub(super) mod messages;
 
 use std::{
     future::Future,
@@ -23,20 +24,20 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, stream_append_sequential},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use state::command::support::CommandGroup;
 use tokio::time::{Duration, Instant};
 
+use self::messages::{AppendResponse, VoteMessage};
 use super::{
     disk::{entry_size, size_limit},
     election_pace::ElectionPace,
     freshness::StateFreshness,
     protocol::{LogEntry, LogId, RaftNode, TypeConfig, Vote},
-    runtime::timeout::disable_timeout,
     snapshot::{
         SnapshotFile, SnapshotStore, StoredSnapshot,
         receive::{ChunkResponse, SnapshotChunk},
@@ -307,33 +308,29 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         &mut self,
         mut rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        let full_len = rpc.entries.len();
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         let mut fits = size_limit(APPEND_LEN_MAX);
         let sent_len = rpc.entries.iter().take_while(|entry| fits(entry)).count();
         rpc.entries.truncate(sent_len);
         let len: usize = rpc.entries.iter().map(entry_size).sum();
         let timeout = STORE_TIMEOUT + processing_time(len as u64);
-        let last = rpc.entries.last().map(RaftEntry::log_id);
+        let previous = rpc.prev_log_id;
+        let last = rpc.entries.last().map(RaftEntry::log_id).or(previous);
         // Taken before the check below, so that the state is at least as fresh as this time.
         let sent_us = self.network.local_leader.time_us();
         let unsure = self.network.local_leader.is_uncertain(rpc.leader_commit);
         let message =
             AppendMessage::new(rpc, sent_us, unsure, self.network.local_leader.lacks_quorum());
-        let answer = self.call(APPEND, &message, timeout).await?;
-        Ok(match answer {
-            AppendEntriesResponse::Success if sent_len < full_len => {
-                AppendEntriesResponse::PartialSuccess(last)
-            }
-            answer => answer,
-        })
+        let response: AppendResponse = self.call(APPEND, &message, timeout).await?;
+        let invalid = || unreachable_at(&self.peer, "conflict before the first entry").into();
+        response.into_result(previous, last).ok_or_else(invalid)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -345,9 +342,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        disable_timeout();
         let started = Instant::now();
-        let response = self.call(VOTE, &rpc, STORE_TIMEOUT).await?;
+        let response = self.call(VOTE, &VoteMessage::from(rpc), STORE_TIMEOUT).await?;
         self.network.pace.record_vote(started);
         Ok(response)
     }
@@ -360,8 +356,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         if self.network.pace.is_paused() {
             return Err(unreachable_at(&self.peer, "a slow election is in progress").into());
         }
-        disable_timeout();
-        Ok(self.call(PRE_VOTE, &rpc, STORE_TIMEOUT).await?)
+        Ok(self.call(PRE_VOTE, &VoteMessage::from(rpc), STORE_TIMEOUT).await?)
     }
 
     async fn full_snapshot(

@@ -29,7 +29,6 @@ use super::{
     runtime::Runtime,
     snapshot::{SnapshotStore, receive::SnapshotReceiver},
     state_machine::StateMachine,
-    ticks,
     timing::RaftTiming,
 };
 
@@ -90,7 +89,10 @@ impl RaftRun {
         let mut openraft_config = timing.openraft_config()?;
         // A server that has never voted or written cannot have granted a lease.
         let may_have_lease = stored.vote.is_some() || stored.last.is_some();
-        openraft_config.enable_elect = !may_have_lease;
+        // A former leader has granted none to another server. If it is the only one, it leads at once.
+        let has_led =
+            stored.vote.is_some_and(|it| it.committed && it.leader_id.node_id == config.id);
+        openraft_config.enable_elect = !may_have_lease || has_led;
         let started =
             OpenRaft::new(config.id, Arc::new(openraft_config), network, log, state_machine);
         let raft = Runtime::seeded(config.seed.wrapping_add(number), started)
@@ -101,7 +103,6 @@ impl RaftRun {
         let metrics = raft.metrics();
         let (compacted, run_health) = (compactor.run(raft.clone()), health.clone());
         tokio::spawn(async move { run_health.unless_ended(compacted).await });
-        tokio::spawn(ticks::run(raft.clone(), *timing, leader_contact.clone()));
         let delay = if may_have_lease { timing.follower_lease() } else { Duration::ZERO };
         let votes_from = Instant::now() + delay;
         let inbound = InboundMessages {

@@ -6,7 +6,6 @@
 //! system's entropy once. Tasks that were started differently draw from entropy. Tokio's own random
 //! choices cannot be seeded, and are avoided: see [`watch`].
 
-pub(super) mod timeout;
 pub(super) mod watch;
 
 use std::{cell::Cell, future::Future, time::Duration};
@@ -16,7 +15,7 @@ use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, Tokio
 use rand::{SeedableRng, rngs::SmallRng};
 use topology::hash;
 
-use self::{timeout::Timeout, watch::OrderedWatch};
+use self::watch::OrderedWatch;
 
 tokio::task_local! {
     static SEED: Cell<u64>;
@@ -54,7 +53,8 @@ impl AsyncRuntime for Runtime {
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
     type Instant = TokioInstant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> =
+        <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = SmallRng;
     type Mpsc = TokioMpsc;
     type Watch = OrderedWatch;
@@ -84,14 +84,14 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Timeout::new(tokio::time::Instant::now() + duration, future)
+        TokioRuntime::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Self::timeout(deadline - <TokioInstant as openraft_rt::Instant>::now(), future)
+        TokioRuntime::timeout_at(deadline, future)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {

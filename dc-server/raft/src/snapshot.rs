@@ -16,11 +16,11 @@ pub use store::{CHUNK_LEN, SnapshotError, SnapshotStore};
 
 use super::{
     Raft,
-    protocol::{LeaderId, LogId, RaftNode, SnapshotMeta},
+    protocol::{LogId, SnapshotMeta, TypeConfig},
 };
 
 /// A snapshot with its metadata.
-pub type StoredSnapshot = openraft::Snapshot<LeaderId, u64, RaftNode, SnapshotFile>;
+pub type StoredSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
 /// A complete snapshot file, with its state if that is in memory anyway.
 #[derive(Debug, Clone)]

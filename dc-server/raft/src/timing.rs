@@ -64,12 +64,6 @@ impl RaftTiming {
         self.election_max * 5 / 3
     }
 
-    /// Returns the time without contact to the leader during which no election can be due. openraft
-    /// needs up to a quarter of a heartbeat interval to notice that one is.
-    pub(super) fn election_pause(&self) -> Duration {
-        self.election_min - self.heartbeat / 4
-    }
-
     pub(super) fn openraft_config(&self) -> Result<openraft::Config, StartError> {
         let millis = |time: Duration| time.as_millis() as u64;
         let config = openraft::Config {
@@ -82,6 +76,8 @@ impl RaftTiming {
             // must be silent long enough for others to start an election.
             quorum_loss_probe_interval: Some(millis(self.election_max * 3)),
             enable_pre_vote: Some(true),
+            // A restarted leader would start an election without a pre-vote, and depose its successor.
+            enable_leader_restore: Some(false),
             install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
             // See `compaction`.
             snapshot_policy: SnapshotPolicy::Never,

@@ -112,7 +112,7 @@ async fn encoding_of_append_entries_is_stable() {
 
 #[test]
 fn encoding_of_append_responses_is_stable() {
-    type Answer = AppendEntriesResponse<TypeConfig>;
+    type Answer = AppendResponse;
     check_answer_bytes(&Answer::Success, expect![[r#"\xa7Success"#]]);
     check_answer_bytes(
         &Answer::PartialSuccess(Some(id(5))),
@@ -151,6 +151,21 @@ async fn encoding_of_votes_is_stable() {
             r#"\x83\xa4vote\x82\xa9leader_id\x82\xa4term\x04\xa7node_id\x08\xa9committed\xc2\xacvote_granted\xc3\xablast_log_id\x82\xa9leader_id\x82\xa4term\x03\xa7node_id\x07\xa5index\x05"#
         ]],
     );
+}
+
+#[tokio::test]
+async fn a_vote_after_a_transfer_has_the_fields_of_all_versions() {
+    #[derive(Deserialize)]
+    struct Earlier {
+        leadership_transfer: bool,
+    }
+    let leadership_transfer_from = Some(Vote::new_committed(3, 7));
+    let request =
+        VoteRequest { vote: Vote::new(4, 8), last_log_id: None, leadership_transfer_from };
+    let (_, bytes) =
+        sent(async |connection| drop(connection.vote(request.clone(), option()).await)).await;
+    assert!(rmp_serde::from_slice::<Earlier>(&bytes).unwrap().leadership_transfer);
+    assert_eq!(VoteRequest::from(rmp_serde::from_slice::<VoteMessage>(&bytes).unwrap()), request);
 }
 
 #[tokio::test]

@@ -1,0 +1,67 @@
+//! Messages whose types in openraft differ from their encoding, which all versions of Causeway share.
+
+use openraft::raft::{AppendError, AppendResult, VoteRequest};
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::{LogId, TypeConfig, Vote};
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct VoteMessage {
+    vote: Vote,
+    last_log_id: Option<LogId>,
+    /// Only for versions before 0.3.0. Unlike the next field, it would end the lease of any leader.
+    #[serde(default)]
+    leadership_transfer: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    leadership_transfer_from: Option<Vote>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum AppendResponse {
+    Success,
+    PartialSuccess(Option<LogId>),
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl From<VoteRequest<TypeConfig>> for VoteMessage {
+    fn from(request: VoteRequest<TypeConfig>) -> Self {
+        let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
+        let leadership_transfer = leadership_transfer_from.is_some();
+        Self { vote, last_log_id, leadership_transfer, leadership_transfer_from }
+    }
+}
+
+impl From<VoteMessage> for VoteRequest<TypeConfig> {
+    fn from(message: VoteMessage) -> Self {
+        let VoteMessage { vote, last_log_id, leadership_transfer_from, .. } = message;
+        Self { vote, last_log_id, leadership_transfer_from }
+    }
+}
+
+impl From<AppendResult<TypeConfig>> for AppendResponse {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+}
+
+impl AppendResponse {
+    /// `previous` precedes the entries of the request, and `last` is its end. Returns `None` if the response cannot
+    /// belong to that request.
+    pub(super) fn into_result(
+        self,
+        previous: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Option<AppendResult<TypeConfig>> {
+        Some(match self {
+            Self::Success => Ok(last),
+            Self::PartialSuccess(stored) => Ok(stored),
+            Self::Conflict => Err(AppendError::Conflict { log_id: previous?, hint: None }),
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
+    }
+}

@@ -188,7 +188,8 @@ pub fn count(
             count.failing += 1;
         }
     }
-    Ok(count)
+    // Its lookups fail. An error here would also end the forecasts of other services.
+    Ok(selector.filter.check_work().map(|()| count).unwrap_or_default())
 }
 
 /// Tells whether no check of the node itself is critical.
@@ -264,7 +265,7 @@ pub(super) fn body(
     let shown = Presentation { wan: selection.wan, weight };
     let view = json::CatalogView { home, presentation: shown };
     let selector = RecordSelector::new(state, home, lookup, visibility)?;
-    Ok(match subject {
+    let body = match subject {
         LookupSubject::Nodes => {
             let nodes = nodes(catalog, &selector);
             if json { json::nodes(view, &nodes) } else { records::nodes(shown.wan, &nodes) }
@@ -321,7 +322,9 @@ pub(super) fn body(
             let checks = checks(catalog, subject, &selector);
             if json { json::checks(&checks) } else { records::checks(&checks) }
         }
-    })
+    };
+    selector.filter.check_work()?;
+    Ok(body)
 }
 
 /// Tells whether the checks of an instance permit a lookup of its service's health to return it.

@@ -7,9 +7,9 @@
 //! ```
 //!
 //! A [`FilterSchema`] defines the selectors of an endpoint and their types, so all errors in a
-//! filter are found when it is compiled; evaluation cannot fail. It borrows from the records and
-//! does not allocate. Filters come from clients: their length, nesting and the size of regular
-//! expressions are limited, and regular expressions run in linear time.
+//! filter are found when it is compiled. Evaluation borrows from the records. Filters come from
+//! clients: their length and nesting are limited, and the size and the work of regular expressions
+//! ([`Filter::check_work`]).
 //!
 //! Two rules may be surprising. A test on a list of records (`Checks.Status`) is true if it is true
 //! for any of them, also with `!=`. A test on a missing key of a map is false, and its negation
@@ -51,6 +51,9 @@ pub const PATTERNS_MAX: usize = 16;
 
 /// Largest size of all compiled regular expressions of a filter.
 pub const PATTERNS_LEN_MAX: usize = re2::COMPILED_LEN_MAX;
+
+/// Room for the states that they reach in all records together: about two thousand.
+const STATES_LEN_MAX: usize = 512 * 1024;
 
 /// Tells whether a filter may have regular expressions. Compiling them can take 20 ms, which is too long for
 /// the threads that serve requests.
@@ -105,7 +108,18 @@ impl Filter {
         }
     }
 
-    /// Returns whether the filter matches a record.
+    /// Fails if a regular expression has given up, so that results of [`Filter::matches`] are wrong.
+    pub fn check_work(&self) -> Result<(), FilterError> {
+        let check = &mut |test: &program::FieldTest| match &test.test {
+            program::FieldMatcher::Matches(it) if it.is_exhausted() => {
+                Err(FilterError::TooExpensive)
+            }
+            _ => Ok(()),
+        };
+        self.program.as_ref().map_or(Ok(()), |program| program.compile(check).map(drop))
+    }
+
+    /// Returns whether the filter matches a record. Call [`Filter::check_work`] after the last one.
     pub fn matches(&self, record: &impl FilterRecord) -> bool {
         let test = |test: &program::FieldTest| Ok::<_, Infallible>(test.matches(record));
         self.program.as_ref().is_none_or(|program| program.evaluate(&test) == Ok(true))

@@ -9,6 +9,7 @@
 //! | in a class: `[`, `&&`, `--`, `~~`, `-` next to `\w` | text |
 
 mod classes;
+mod matcher;
 
 use std::{fmt::Write, str::Chars};
 
@@ -18,6 +19,8 @@ use regex_syntax::{
     hir::Hir,
 };
 
+pub use matcher::Matcher;
+
 /// Largest size of a compiled expression. It can use as much again while it runs.
 pub const COMPILED_LEN_MAX: usize = 1024 * 1024;
 
@@ -26,12 +29,14 @@ pub fn compile(pattern: &str, len_max: usize) -> Result<Regex, String> {
     let translated = translate(pattern);
     classes::check(&translated, len_max)?;
     let mut builder = RegexBuilder::new(&translated);
-    builder.size_limit(len_max).dfa_size_limit(len_max).build().map_err(|error| {
-        let text = error.to_string();
-        // The lines before show the position in the pattern.
-        let reason = text.lines().last().unwrap_or_default();
-        reason.strip_prefix("error: ").unwrap_or(reason).to_owned()
-    })
+    builder.size_limit(len_max).dfa_size_limit(len_max).build().map_err(reason)
+}
+
+fn reason(error: impl ToString) -> String {
+    let text = error.to_string();
+    // The lines before show the position in the pattern.
+    let reason = text.lines().last().unwrap_or_default();
+    reason.strip_prefix("error: ").unwrap_or(reason).to_owned()
 }
 
 /// Checks the syntax of an expression. Unlike compiling, that is always fast.

@@ -6,6 +6,7 @@ use api::{
     definition::{self},
     filter::FilterSchema,
     json_record::{RecordFields, RecordFormat},
+    rpc::RpcError,
 };
 use serde_json::{Map, Value, json};
 
@@ -44,9 +45,9 @@ pub(super) async fn list(cx: RequestContext) -> ApiResult {
         let wanted = views.filter(|it| filter.matches(it));
         let checks: Map<String, Value> =
             wanted.map(|it| (it.check.id.to_string(), view_json(&it))).collect();
-        ApiReply::value(&Value::Object(checks))
+        filter.check_work().map(|()| ApiReply::value(&Value::Object(checks)))
     };
-    Ok(readable.mark(cx.run(count, encode).await?))
+    Ok(readable.mark(cx.run(count, encode).await?.map_err(RpcError::from)?))
 }
 
 /// `PUT /v1/agent/check/register`.

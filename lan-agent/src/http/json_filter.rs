@@ -5,9 +5,9 @@
 
 use api::{
     filter::{self, Expression, FilterError, Match, MatchTest, PatternCompiler, Selector},
+    re2::Matcher,
     rpc::RpcError,
 };
-use regex::Regex;
 use serde_json::Value;
 
 use super::{context::RequestContext, error::RequestError};
@@ -30,7 +30,7 @@ pub(super) struct JsonFilter {
 /// A test with its compiled regular expression, if it has one.
 struct JsonTest {
     written: Match,
-    pattern: Option<Regex>,
+    pattern: Option<Matcher>,
 }
 
 impl JsonFilter {
@@ -115,9 +115,11 @@ impl JsonTest {
                 Ok(items.iter().any(|item| item.as_str() == Some(wanted)))
             }
             (MatchTest::Contains(key), Value::Object(fields)) => Ok(fields.contains_key(key)),
-            (MatchTest::Matches(_), Value::String(text)) => {
-                Ok(self.pattern.as_ref().is_some_and(|pattern| pattern.is_match(text)))
-            }
+            (MatchTest::Matches(_), Value::String(text)) => self
+                .pattern
+                .as_ref()
+                .and_then(|it| it.matches(text))
+                .ok_or(FilterError::TooExpensive),
             (_, Value::String(_)) => Err(unsupported("it is a text")),
             (_, Value::Array(_)) => Err(unsupported("it is a list")),
             (_, Value::Object(_)) => Err(unsupported("it has fields: test one of them")),

@@ -51,9 +51,9 @@ pub(super) async fn list(cx: RequestContext) -> ApiResult {
         let wanted = services.iter().filter(|it| filter.matches(*it));
         let services: Map<String, Value> =
             wanted.map(|it| (it.id.to_string(), service_json(&dc, it))).collect();
-        ApiReply::value(&Value::Object(services))
+        filter.check_work().map(|()| ApiReply::value(&Value::Object(services)))
     };
-    Ok(readable.mark(cx.run(count, encode).await?))
+    Ok(readable.mark(cx.run(count, encode).await?.map_err(RpcError::from)?))
 }
 
 /// `GET /v1/agent/service/:id`. With `?hash`, waits until the service differs from that hash, at

@@ -41,7 +41,9 @@ impl VerifiedIdentity {
             IdentityKind::Claims => FilterSchema::JwtIdentity,
             IdentityKind::ServiceAccount => FilterSchema::ServiceAccount,
         };
-        Ok(Filter::compile(selector, schema)?.matches(self))
+        let filter = Filter::compile(selector, schema)?;
+        let is_match = filter.matches(self);
+        filter.check_work().map(|()| is_match)
     }
 }
 

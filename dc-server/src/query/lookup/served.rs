@@ -92,6 +92,8 @@ impl ServedCatalog {
                 [json::checks(&local)].into_iter().chain(remote).collect()
             }
         };
+        let selectors = found.iter().map(|part| &part.selector);
+        selectors.chain([&selector]).try_for_each(|it| it.filter.check_work())?;
         let is_filtered = visibility.is_filtered() || all.iter().any(|it| it.2.is_filtered());
         Ok(ServedBody { parts, is_filtered })
     }
@@ -110,6 +112,7 @@ impl ServedPart {
             let selector = RecordSelector::new(state, dc, &self.lookup, visibility)?;
             let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, self.portion);
             found = instances(state.catalog(), service, &selector, is_shown);
+            selector.filter.check_work()?;
             self.portion.apply(&mut found);
         }
         let selector = RecordSelector::new(state, dc, request, visibility)?;

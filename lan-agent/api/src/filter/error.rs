@@ -44,6 +44,10 @@ pub enum FilterError {
     Pattern { pattern: String, why: String },
     #[error("more than {PATTERNS_MAX} regular expressions in one filter")]
     TooManyPatterns,
+    #[error(
+        "a regular expression takes too long for these records: begin it with ^, or use smaller counts in {{...}}"
+    )]
+    TooExpensive,
 }
 
 impl From<FilterError> for RpcError {

@@ -135,7 +135,9 @@ impl FieldMatcher {
                 map.contains_key(key.as_str())
             }
             (FieldMatcher::Contains(key), FieldValue::Lists(map)) => map.contains_key(key.as_str()),
-            (FieldMatcher::Matches(pattern), FieldValue::Text(text)) => pattern.is_match(text),
+            (FieldMatcher::Matches(pattern), FieldValue::Text(text)) => {
+                pattern.matches(text) == Some(true)
+            }
             (FieldMatcher::Empty, value) => value.is_empty(),
             // The compiler only creates tests of the right type.
             _ => false,

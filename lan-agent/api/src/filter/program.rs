@@ -1,20 +1,19 @@
 //! Compiles expressions: resolves selectors and converts values to the types of their fields.
 
-use regex::Regex;
 use topology::boolean;
 
 use super::{
-    FilterError, PATTERNS_MAX,
+    FilterError, PATTERNS_MAX, STATES_LEN_MAX,
     expression::{Expression, Match, MatchTest, Selector},
     schema::{ANY_KEY, FilterFieldType, FilterSchema, KnownSelector, Subject},
 };
-use crate::re2;
+use crate::re2::{self, Matcher};
 
 /// A selector is suggested if at most one in this many letters differs.
 const LETTERS_PER_TYPO: usize = 3;
 
 #[derive(Debug)]
-pub(super) struct FieldTest<P = Regex> {
+pub(super) struct FieldTest<P = Matcher> {
     pub(super) subject: Subject,
     /// Names below the subject, such as a key.
     pub(super) parts: Vec<String>,
@@ -24,7 +23,7 @@ pub(super) struct FieldTest<P = Regex> {
 }
 
 #[derive(Debug)]
-pub(super) enum FieldMatcher<P = Regex> {
+pub(super) enum FieldMatcher<P = Matcher> {
     Text(String),
     Number(i64),
     Flag(bool),
@@ -121,9 +120,10 @@ impl PatternCompiler {
     }
 
     /// Fails if the expression is invalid or too large.
-    pub fn compile(&self, pattern: &str) -> Result<Regex, FilterError> {
+    pub fn compile(&self, pattern: &str) -> Result<Matcher, FilterError> {
         let Self { count, len_max } = *self;
-        re2::compile(pattern, len_max / count.max(1)).map_err(|mut why| {
+        let share = |len: usize| len / count.max(1);
+        Matcher::new(pattern, share(len_max), share(STATES_LEN_MAX)).map_err(|mut why| {
             if count > 1 && re2::syntax(pattern).is_ok() {
                 why += &format!(" (the {count} expressions share {} KiB)", len_max / 1024);
             }

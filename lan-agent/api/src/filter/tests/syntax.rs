@@ -100,7 +100,7 @@ fn length_nesting_and_patterns_are_limited() {
 
 #[test]
 fn regular_expressions_share_one_size() {
-    let filter = |count| vec![r#"Node matches "\\pL{4}""#; count].join(" or ");
+    let filter = |count| vec![r#"Node matches "\\pL{6}""#; count].join(" or ");
     assert!(Filter::compile(&filter(2), FilterSchema::Nodes).is_ok());
     let output = Filter::compile(&filter(16), FilterSchema::Nodes).unwrap_err();
     assert!(output.to_string().ends_with("(the 16 expressions share 1024 KiB)"), "{output}");

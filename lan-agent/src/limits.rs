@@ -8,6 +8,7 @@
 //! quarters of it. Running checks may use most of the rest (`checks::slots`), so that the Raft log
 //! and links to other agents always find a free descriptor.
 
+pub mod connection_slots;
 pub mod large_bodies;
 pub mod long_work;
 

@@ -94,7 +94,7 @@ pub(crate) async fn serve(port: Arc<impl HttpPort>, socket: Socket, client: IpAd
 /// Answers and logs the requests of a connection. Returns whether it has ended without an error.
 pub(crate) async fn serve_requests<F>(
     context: &Context,
-    socket: Socket,
+    mut socket: Socket,
     client: IpAddr,
     forward: impl Fn(Request<Incoming>, AccessRecord) -> F,
 ) -> bool
@@ -102,7 +102,9 @@ where
     F: Future<Output = Result<Response<ResponseBody>, Rejection>> + Send + 'static,
 {
     let activity = ConnectionActivity::new();
+    let confirmation = std::mem::take(&mut socket.confirmation);
     let service = service_fn(|request| {
+        confirmation.confirm();
         let (record, active) = (context.access_log.begin(client), activity.begin());
         describe(&record, &request);
         let forwarding = forward(request, record.clone());

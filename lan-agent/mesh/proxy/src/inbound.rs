@@ -84,6 +84,7 @@ impl Inbound {
 
     async fn admit(&self, mut socket: Socket) -> Result<Admitted, ConnectionError> {
         let record = socket.record.clone();
+        let confirmation = std::mem::take(&mut socket.confirmation);
         let handshake = async {
             if !self.pool.has_available() {
                 // A mesh gateway can only turn to another instance before the handshake.
@@ -99,6 +100,7 @@ impl Inbound {
         let handshake = timeout(self.handshake_timeout, handshake).await;
         let ((mut client, source, protocol), rules) =
             handshake.map_err(|_| ConnectionError::Handshake("timeout".to_owned()))??;
+        confirmation.confirm();
         record.set("DOWNSTREAM_PEER_URI_SAN", &source);
         let source = source.service;
         let outcome = if rules.allows(&source) {

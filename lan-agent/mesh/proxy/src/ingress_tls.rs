@@ -66,6 +66,7 @@ async fn load(
 impl TlsPort {
     async fn serve(self: Arc<Self>, mut socket: Socket, client: IpAddr) {
         let record = std::mem::take(&mut socket.record);
+        let confirmation = std::mem::take(&mut socket.confirmation);
         let handshake =
             Box::pin(async { self.tls.get().await.accept(socket.reading_ahead()).await });
         let mut socket = match timeout(HANDSHAKE_TIMEOUT, handshake)
@@ -75,7 +76,7 @@ impl TlsPort {
             Ok(stream) => Socket::wrap(stream),
             Err(error) => return debug!(%client, %error, "connection ended during the handshake"),
         };
-        socket.record = record;
+        (socket.record, socket.confirmation) = (record, confirmation);
         (self.inner)(socket, client).await;
     }
 }

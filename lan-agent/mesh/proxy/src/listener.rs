@@ -12,9 +12,10 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use lan_agent::limits::connection_slots::{Confirmation, ConnectionSlots};
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::{Semaphore, watch},
+    sync::watch,
     time::sleep,
 };
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
@@ -117,7 +118,7 @@ impl Acceptor {
         let Self { context, addr, .. } = &self;
         info!(%addr, "listener opened");
         let limit = context.limits.connections_max;
-        let permits = Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS)));
+        let slots = ConnectionSlots::new(limit);
         loop {
             let (tcp, client) = match listener.accept().await {
                 Ok(accepted) => accepted,
@@ -129,18 +130,15 @@ impl Acceptor {
                     continue;
                 }
             };
-            let Ok(permit) = permits.clone().try_acquire_owned() else {
+            let Some(slot) = slots.take().await else {
                 context.metrics.rejected.increment(1);
                 if context.should_warn(&format!("limit {addr}")) {
                     warn!(%addr, limit, "connection rejected: too many; raise -max-connections");
                 }
                 continue;
             };
-            let connection = self.serve(tcp, client.ip().to_canonical());
-            self.connections.spawn(async move {
-                connection.await;
-                drop(permit);
-            });
+            let connection = self.serve(tcp, client.ip().to_canonical(), slot.confirmation());
+            self.connections.spawn(slot.run(connection));
         }
     }
 
@@ -157,9 +155,15 @@ impl Acceptor {
         }
     }
 
-    fn serve(&self, tcp: TcpStream, client: IpAddr) -> impl Future<Output = ()> + use<> {
+    fn serve(
+        &self,
+        tcp: TcpStream,
+        client: IpAddr,
+        confirmation: Confirmation,
+    ) -> impl Future<Output = ()> + use<> {
         let (context, mut socket) = (self.context.clone(), Socket::new(tcp));
         socket.record = context.access_log.begin(client);
+        socket.confirmation = confirmation;
         let activity = socket.activity();
         let serving = (self.handlers.borrow())(socket, client);
         async move {

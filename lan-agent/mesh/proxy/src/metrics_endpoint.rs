@@ -18,9 +18,11 @@ use tracing::debug;
 
 use crate::socket::Socket;
 
-pub(crate) async fn serve(registry: Arc<MetricsRegistry>, socket: Socket, client: IpAddr) {
+pub(crate) async fn serve(registry: Arc<MetricsRegistry>, mut socket: Socket, client: IpAddr) {
     let activity = ConnectionActivity::new();
+    let confirmation = std::mem::take(&mut socket.confirmation);
     let service = service_fn(|request| {
+        confirmation.confirm();
         let _active = activity.begin();
         std::future::ready(Ok::<_, Infallible>(answer(&registry, &request)))
     });

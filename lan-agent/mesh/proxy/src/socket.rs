@@ -17,6 +17,7 @@ use std::{
 
 use certs::{initial::server_name_in_records, resolver::HostResolver};
 use client::exchange::IoStream;
+use lan_agent::limits::connection_slots::Confirmation;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
@@ -49,6 +50,8 @@ pub(crate) struct Socket {
     /// The second kind is a Unix socket, or TLS of an ingress gateway.
     stream: Either<TcpStream, Box<dyn IoStream>>,
     pub(crate) record: AccessRecord,
+    /// Any byte confirms the connection. A handler that knows what a request is takes this away.
+    pub(crate) confirmation: Confirmation,
     /// Received bytes, of which the first `consumed` have been read.
     buffer: Vec<u8>,
     consumed: usize,
@@ -89,7 +92,8 @@ impl Socket {
 
     fn of(stream: Either<TcpStream, Box<dyn IoStream>>) -> Self {
         let (activity, record) = (Activity::default(), AccessRecord::default());
-        Self { stream, record, buffer: Vec::new(), consumed: 0, reads_ahead: false, activity }
+        let (confirmation, buffer) = (Confirmation::default(), Vec::new());
+        Self { stream, record, confirmation, buffer, consumed: 0, reads_ahead: false, activity }
     }
 
     /// Connects to the first address of a host that accepts. The caller sets the timeout.
@@ -154,8 +158,9 @@ impl Activity {
         }
     }
 
-    fn record<T>(&self, poll: Poll<T>) -> Poll<T> {
+    fn record<T>(&self, confirmation: &Confirmation, poll: Poll<T>) -> Poll<T> {
         if poll.is_ready() {
+            confirmation.confirm();
             self.0.store(true, Relaxed);
         }
         poll
@@ -168,16 +173,17 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { stream, record, buffer, consumed, reads_ahead, activity } = self.get_mut();
+        let Self { stream, record, confirmation, buffer, consumed, reads_ahead, activity } =
+            self.get_mut();
         if buffer.is_empty() {
             let (Either::Left(tcp), true) = (&mut *stream, *reads_ahead) else {
                 let before = out.filled().len();
-                let read = activity.record(Pin::new(stream).poll_read(cx, out));
+                let read = activity.record(confirmation, Pin::new(stream).poll_read(cx, out));
                 return read.map_ok(|()| record.add(RECEIVED, out.filled().len() - before));
             };
             ready!(tcp.poll_read_ready(cx))?;
             let mut received = Vec::with_capacity(BUFFER_LEN);
-            ready!(activity.record(pin!(tcp.read_buf(&mut received)).poll(cx)))?;
+            ready!(activity.record(confirmation, pin!(tcp.read_buf(&mut received)).poll(cx)))?;
             record.add(RECEIVED, received.len());
             *buffer = received;
         }
@@ -197,8 +203,8 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Self { stream, record, activity, .. } = self.get_mut();
-        let written = activity.record(Pin::new(stream).poll_write(cx, bytes));
+        let Self { stream, record, confirmation, activity, .. } = self.get_mut();
+        let written = activity.record(confirmation, Pin::new(stream).poll_write(cx, bytes));
         written.map(|it| it.inspect(|len| record.add(SENT, *len)))
     }
 
@@ -207,8 +213,9 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let Self { stream, record, activity, .. } = self.get_mut();
-        let written = activity.record(Pin::new(stream).poll_write_vectored(cx, parts));
+        let Self { stream, record, confirmation, activity, .. } = self.get_mut();
+        let written =
+            activity.record(confirmation, Pin::new(stream).poll_write_vectored(cx, parts));
         written.map(|it| it.inspect(|len| record.add(SENT, *len)))
     }
 
@@ -236,7 +243,7 @@ mod tests {
         let (activity, start) = (Activity::default(), Instant::now());
         let traffic = async {
             sleep(Duration::from_secs(55)).await;
-            let _ = activity.record(Poll::Ready(()));
+            let _ = activity.record(&Confirmation::default(), Poll::Ready(()));
         };
         tokio::join!(activity.idle_for(Duration::from_secs(80)), traffic);
         assert_eq!(start.elapsed(), Duration::from_secs(140));

@@ -23,13 +23,12 @@ use lan_agent::{
         activity::ConnectionActivity,
         listen::{BoundAddress, HttpListener, IncomingConnection, ListenConfig},
     },
-    limits,
+    limits::{
+        self,
+        connection_slots::{Confirmation, ConnectionSlots},
+    },
 };
-use tokio::{
-    sync::{Semaphore, mpsc},
-    task::JoinSet,
-    time::sleep,
-};
+use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{
     Code, Status, Streaming,
@@ -104,44 +103,45 @@ impl XdsServer {
             return;
         }
         let proxies = Arc::new(Proxies::new(agent.clone()));
-        let permits = Arc::new(Semaphore::new(limits::grpc_connections()));
-        let accepting = self.listeners.iter().map(|it| accept(&proxies, &permits, it));
+        let slots = ConnectionSlots::new(limits::grpc_connections());
+        let accepting = self.listeners.iter().map(|it| accept(&proxies, &slots, it));
         agent.stopping().run_until_cancelled(join_all(accepting)).await;
     }
 }
 
-async fn accept(proxies: &Arc<Proxies>, permits: &Arc<Semaphore>, listener: &HttpListener) {
+async fn accept(proxies: &Arc<Proxies>, slots: &ConnectionSlots, listener: &HttpListener) {
     let mut connections = JoinSet::new();
     loop {
-        let accepted = listener.accept().await;
-        while connections.try_join_next().is_some() {}
-        match (accepted, permits.clone().try_acquire_owned()) {
-            (Ok((incoming, peer)), Ok(permit)) => {
-                let proxies = proxies.clone();
-                connections.spawn(async move {
-                    if let Err(error) = serve_connection(&proxies, incoming).await {
-                        debug!(%peer, error = format!("{error:#}"), "gRPC connection ended");
-                    }
-                    drop(permit);
-                });
+        let (incoming, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                warn!(%error, "could not accept a gRPC connection");
+                sleep(ACCEPT_RETRY_DELAY).await;
+                continue;
             }
-            (Ok(_), Err(_)) if proxies.should_warn("connections") => {
+        };
+        while connections.try_join_next().is_some() {}
+        let Some(slot) = slots.take().await else {
+            if proxies.should_warn("connections") {
                 warn!(
                     "gRPC connection rejected: too many are open; raise the limit for open files"
                 );
             }
-            (Ok(_), Err(_)) => {}
-            (Err(error), _) => {
-                warn!(%error, "could not accept a gRPC connection");
-                sleep(ACCEPT_RETRY_DELAY).await;
+            continue;
+        };
+        let (proxies, confirmation) = (proxies.clone(), slot.confirmation());
+        connections.spawn(slot.run(async move {
+            if let Err(error) = serve_connection(&proxies, incoming, confirmation).await {
+                debug!(%peer, error = format!("{error:#}"), "gRPC connection ended");
             }
-        }
+        }));
     }
 }
 
 async fn serve_connection(
     proxies: &Arc<Proxies>,
     incoming: IncomingConnection,
+    confirmation: Confirmation,
 ) -> anyhow::Result<()> {
     let stream: Box<dyn IoStream> = match incoming {
         IncomingConnection::Unix(stream) => Box::new(stream),
@@ -159,6 +159,7 @@ async fn serve_connection(
     };
     let activity = ConnectionActivity::new();
     let service = service_fn(|request| {
+        confirmation.confirm();
         let (proxies, active) = (proxies.clone(), activity.begin());
         async move { Ok::<_, Infallible>(active.until_end_of(route(proxies, request).await)) }
     });

@@ -29,6 +29,9 @@ use crate::kv::KvEntry;
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
+/// Refused writes of a semaphore that are repeated without a pause.
+const CONFLICTS_MAX: u32 = 3;
+
 #[derive(Debug)]
 pub(super) struct LockEngine {
     keys: LockKeys,
@@ -238,9 +241,16 @@ impl LockEngine {
                 _ => self.acquire(now, index, entries),
             },
             Ok(KeysAnswer::Written) => vec![Output::Read { after: None }],
-            Ok(KeysAnswer::Refused) => match (&self.phase, &self.keys) {
+            Ok(KeysAnswer::Refused) => match (&mut self.phase, &self.keys) {
+                // Another contender was faster.
+                (Phase::Waiting { failures, .. }, LockKeys::Semaphore { .. })
+                    if *failures < CONFLICTS_MAX =>
+                {
+                    *failures += 1;
+                    vec![Output::Read { after: None }]
+                }
                 // Perhaps there is a lock delay. No blocking query reports its end.
-                (Phase::Waiting { .. }, LockKeys::Exclusive { .. }) => self.pause(now),
+                (Phase::Waiting { .. }, _) => self.pause(now),
                 _ => vec![Output::Read { after: None }],
             },
             Err(RequestError::Temporary(error)) => self.retry(now, error),

@@ -99,6 +99,19 @@ fn refused_acquisitions_are_repeated_with_increasing_pauses() {
 }
 
 #[test]
+fn a_semaphore_gives_up_during_a_lock_delay() {
+    let mut contender = Contender::new(Some(2));
+    contender.engine.keys = LockKeys::new("job", 2);
+    for attempt in 0..=CONFLICTS_MAX {
+        assert!(matches!(contender.read(0, None)[..], [Output::Write { .. }]));
+        let outputs = contender.engine.on_keys(contender.start, Ok(KeysAnswer::Refused));
+        assert_eq!(outputs.is_empty(), attempt == CONFLICTS_MAX);
+    }
+    contender.engine.on_time(contender.at(2));
+    assert!(matches!(contender.engine.phase, Phase::Releasing(Err(LockError::Canceled))));
+}
+
+#[test]
 fn lock_is_not_used_without_a_current_renewal() {
     let mut contender = Contender::new(None);
     assert_eq!(contender.read(9, Some("own")), []);

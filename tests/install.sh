@@ -80,7 +80,7 @@ for group; do
       required nomad 1.11
       ;;
     migration)
-      debian curl:curl ip:iproute2 nft:nftables openssl:openssl
+      debian curl:curl ip:iproute2 conntrack:conntrack nft:nftables openssl:openssl
       required vault 2.0
       ;;
     alerts) debian prometheus:prometheus ;;

@@ -58,6 +58,7 @@ exec ip netns exec "${2#root@}" bash -c "$(sed "s,/opt/consul,$machine&,g; s,/va
     "systemctl": """unit=${*: -1}
 case "$1 $2" in
   start* | "enable --now")
+    [ ! -e "/proc/$(cat "$machine/$unit.pid" 2>/dev/null || echo none)/exe" ] || exit 0
     setsid "$unit" agent -config-dir="$machine/etc/$unit.d" >>"$machine/$unit.log" 2>&1 </dev/null &
     echo $! >"$machine/$unit.pid"
     ;;

@@ -363,6 +363,7 @@ fn finish(
         stop.clone(),
     );
     tasks.push(Box::pin(anti_entropy::run(agent.clone(), environment.seed)));
+    tasks.extend(server.iter().map(|it| services::sync_after_restores(it.raft.view(), &local)));
     tasks.push(Box::pin(local::check_metrics::run(local.clone())));
     tasks.push(Box::pin(checks::status_log::run(local.clone())));
     tasks.extend(agent_tasks(&agent, config, environment.seed));

@@ -127,6 +127,8 @@ pub(crate) struct LocalInner {
     pub(crate) sync_needed: Notify,
     /// Notified if a request waits for a sync.
     pub(crate) sync_requested: Notify,
+    /// Notified if the catalog was replaced.
+    pub(crate) full_sync_needed: Notify,
     /// Incremented with every change that clients can see.
     pub(crate) changes: watch::Sender<u64>,
     watchers: ServiceWatchers,
@@ -169,7 +171,8 @@ impl LocalServices {
         check_control: Arc<dyn CheckControl>,
     ) -> Self {
         let remote_scripts = config.remote_scripts;
-        let state = NodeState::new(config.node, config.output_delay);
+        let mut state = NodeState::new(config.node, config.output_delay);
+        state.inherits_results = store.as_ref().is_some_and(|it| !it.results_path().exists());
         let last_results = store.as_ref().map(|store| LastResults::read(&store.results_path()));
         let shared = LocalInner {
             state: Mutex::new(state),
@@ -177,6 +180,7 @@ impl LocalServices {
             check_control,
             sync_needed: Notify::new(),
             sync_requested: Notify::new(),
+            full_sync_needed: Notify::new(),
             changes: watch::Sender::new(0),
             watchers: ServiceWatchers::default(),
             attempted_changes: watch::Sender::new(None),
@@ -191,6 +195,11 @@ impl LocalServices {
         let local = Self(Arc::new(shared));
         local.restore(remote_scripts);
         local
+    }
+
+    /// Compares this node with the catalog now, because that was replaced.
+    pub fn compare_with_catalog(&self) {
+        self.0.full_sync_needed.notify_one();
     }
 
     /// Registers a service with its checks and its sidecar. With `replace`, removes other checks of

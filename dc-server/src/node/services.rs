@@ -2,13 +2,15 @@
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
-use api::catalog::{CatalogNode, StrMap, Text};
+use api::catalog::{CatalogNode, StrMap, Text, fold};
 use lan_agent::{
     checks::{self, CheckCredentials, CheckRunner, DockerHost},
     local::{self, LocalServices, store::RegistrationStore},
 };
+use state::{catalog::CatalogPart, view::StateView, watch::WatchTopic};
 use topology::MemberProfile;
 
+use super::BackgroundTask;
 use crate::{config, data_dir::DataDir, query::lan_segment::SEGMENT_META};
 
 /// Restores services and checks that were registered through the API, and adds those from the
@@ -88,4 +90,26 @@ fn tagged(tag: &str, ip: IpAddr) -> BTreeMap<Text, Text> {
 
 fn text(text: &str) -> Text {
     text.into()
+}
+
+/// Registers the services of a server again as soon as its node is replaced in the catalog: by a restore, and
+/// afterwards by the leader if the snapshot has another ID for it.
+pub(super) fn sync_after_restores(view: &StateView, local: &LocalServices) -> BackgroundTask {
+    let name = local.read(|state| state.node().name.clone());
+    let watch = view.watches().watch(vec![WatchTopic::Catalog(CatalogPart::Node(fold(&name)))]);
+    let (view, local) = (view.clone(), local.clone());
+    let version = move || {
+        let state = view.load();
+        (state.lineage(), state.catalog().host(&name).map(|host| host.node().create_index))
+    };
+    Box::pin(async move {
+        let mut known = version();
+        loop {
+            let (changed, current) = (watch.changed(), version());
+            if std::mem::replace(&mut known, current) != current {
+                local.compare_with_catalog();
+            }
+            changed.await;
+        }
+    })
 }

@@ -116,6 +116,7 @@ async fn sync_loop(agent: &Agent, seed: u64) {
             () = agent.stopping().cancelled() => return,
             () = local.0.sync_requested.notified() => schedule.is_requested = true,
             () = local.0.sync_needed.notified() => {}
+            () = local.0.full_sync_needed.notified() => schedule.full_sync_at = Instant::now(),
             Ok(()) = pool.changed(), if schedule.retry_at.is_some() => {
                 schedule.retry_soon(&mut random);
             }
@@ -269,6 +270,7 @@ async fn compare(agent: &Agent, denied: &mut Option<String>) -> Result<(), RpcEr
     *denied = None;
     let known: Option<NodeServices> = services.records()?;
     let checks: Vec<HealthCheck> = checks.records()?.unwrap_or_default();
+    agent.local.inherit_results(known.as_ref(), &checks);
     agent.local.with(|state| sync::compare(state, known.as_ref(), &checks));
     Ok(())
 }

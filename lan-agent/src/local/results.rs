@@ -3,15 +3,20 @@
 //!
 //! They share one file, which is written in the background: a slow disk must not delay checks. They do
 //! not apply after a restart of the machine, whose services may not run yet, or to a changed probe.
+//!
+//! Consul and earlier versions leave no such file. After them, the results in the catalog apply.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use api::{
-    catalog::Text,
+    catalog::{HealthCheck, NodeServices, Text},
     definition::{CheckDefinition, Probe},
 };
 use serde::{Deserialize, Serialize};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -50,6 +55,31 @@ impl LastResults {
     pub(super) fn get(&self, check: &CheckDefinition) -> Option<SavedResult> {
         let (hash, result) = self.checks.get(&check.id)?;
         (*hash == probe_hash(&check.probe)).then(|| result.clone())
+    }
+}
+
+impl LocalServices {
+    /// Gives the checks that have not run yet their results in the catalog, at most once.
+    pub(crate) fn inherit_results(&self, known: Option<&NodeServices>, checks: &[HealthCheck]) {
+        let has_changed = self.with(|state| {
+            // With another ID, it was another machine.
+            let inherits = std::mem::take(&mut state.inherits_results)
+                && known.is_some_and(|it| it.node.id == state.node.id);
+            let mut has_changed = false;
+            for HealthCheck { id, service_id, status, output, .. } in
+                checks.iter().filter(|_| inherits)
+            {
+                let waits = state.check(id).is_some_and(|it| {
+                    let is_run = !matches!(it.definition.probe, Probe::Ttl(_) | Probe::Maintenance);
+                    is_run && !it.has_reported && it.check.service_id == *service_id
+                });
+                has_changed |= waits && state.report(id, *status, output, Instant::now()).is_ok();
+            }
+            has_changed
+        });
+        if has_changed {
+            self.notify_changed();
+        }
     }
 }
 

@@ -136,6 +136,8 @@ pub struct NodeState {
     /// Counts the registrations and removals of services and checks.
     pub(super) definitions_version: u64,
     pub(super) exposed: ExposedChecks,
+    /// Whether the last results of the checks are only in the catalog.
+    pub(super) inherits_results: bool,
 }
 
 impl NodeState {

@@ -1,7 +1,7 @@
 //! Registration, check results, restarts and reloads.
 
 use api::{
-    catalog::NodeServices,
+    catalog::{HealthCheck, NodeServices},
     definition::{self, OUTPUT_LEN_MAX},
 };
 use futures::FutureExt;
@@ -100,6 +100,20 @@ async fn a_service_from_a_file_does_not_inherit_the_checks_of_another_service() 
     let other = definition::service(&json!({ "ID": "web", "Name": "db" })).unwrap();
     local.reload(vec![other], Vec::new()).unwrap();
     assert_eq!(running(&running_checks), [] as [Text; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_saved_results_checks_begin_with_those_of_the_same_node_in_the_catalog() {
+    for (node_id, expected) in [("", CheckStatus::Passing), ("other", CheckStatus::Critical)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (local, _) = local(Some(dir.path()));
+        let service = web(json!([{ "TCP": "a:1", "Interval": "30s" }]));
+        let known = [HealthCheck { status: CheckStatus::Passing, ..service.checks[0].check() }];
+        local.register(service, DefinitionSource::File, false).unwrap();
+        let node = Arc::new(CatalogNode { id: node_id.into(), ..CatalogNode::default() });
+        local.inherit_results(Some(&NodeServices { node, services: Vec::new() }), &known);
+        assert_eq!(local.read(|state| state.service_status("web")), expected);
+    }
 }
 
 #[test]

@@ -223,8 +223,16 @@ async fn snapshots_are_inspected_and_restored_into_a_rebuilt_datacenter() {
     cluster.run(0).await;
     cluster.leader("dc1", None).await;
     assert_eq!(client.kv_get("a/b/c").await.unwrap(), None);
+    client.put("/v1/agent/service/register", r#"{"Name":"own"}"#).await.unwrap().ok().unwrap();
     run(&cluster.agents[0], &["snapshot", "restore", &path]);
     assert_eq!(client.kv_get("a/b/c").await.unwrap().unwrap().value, "1");
+    // The next regular sync is a minute later.
+    until(timeouts::CHANGE, "the server has registered its service again", async || {
+        let found =
+            client.json("/v1/catalog/service/own").await.map_err(|error| error.to_string())?;
+        found.get(0).map(drop).ok_or_else(|| "it is missing".to_owned())
+    })
+    .await;
     assert_eq!(client.json("/v1/catalog/service/web").await.unwrap()[0]["Node"], "n");
     reject_other_files(&cluster.agents[0], cluster.dir());
     save_to_pipe(&cluster.agents[0], cluster.dir());

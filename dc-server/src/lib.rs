@@ -1,6 +1,6 @@
 //! The server of a datacenter (an agent with Raft and WAN federation), and the `causeway` program.
 //!
-//! No folder uses one further up. Each feature has its decisions, its `requests` and its `task`.
+//! No folder uses one further up. Each feature has its decisions, and its `requests` and `task` where it needs them.
 //!
 //! ```text
 //! commands/     commands that run something themselves: agent, gateway, drill, proxies
@@ -10,10 +10,10 @@
 //! auto_join/    addresses to join from AWS or from a program
 //! data_dir/     what survives a restart
 //!
-//! failover/     which datacenters answer a lookup; explain, drain/, readiness/
+//! failover/     which datacenters answer a lookup; explain, drain/, readiness/, usage/
 //! federation/   status, timeline, removal, mirror/, primary/
 //! mesh/         the CA of the service mesh, intentions, reports of proxies
-//! cluster/      duties of the leader, autopilot/, keyring/, sessions/, snapshots/
+//! cluster/      duties of the leader, bootstrap/, autopilot/, keyring/, sessions/, snapshots/
 //! acl/          tokens, policies, roles, login/
 //!
 //! context/      what all features need: datacenter, time, Raft, access, forwarding

@@ -17,16 +17,10 @@ use topology::Datacenter;
 use tracing::debug;
 
 use super::{Dispatcher, route::Origin};
-use crate::{context::access::PermittedAnswer, federation::mirror::policy::MirrorUse};
-
-/// How long to wait for another datacenter before falling back to its mirror.
-const MIRROR_FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Tells whether the mirror of a datacenter may answer instead after this error. It must not if the
-/// datacenter has denied the request: permissions may be older here.
-pub(super) fn may_use_mirror(error: &RpcError) -> bool {
-    !matches!(error, RpcError::Bad(_) | RpcError::Denied(_) | RpcError::TooLarge(_))
-}
+use crate::{
+    context::access::PermittedAnswer,
+    federation::mirror::policy::{MIRROR_FALLBACK_TIMEOUT, MirrorUse, may_use_mirror},
+};
 
 impl Dispatcher {
     /// Forwards a request to another datacenter and falls back to its mirror if there is no timely
@@ -133,16 +127,5 @@ impl Dispatcher {
     ) -> Result<Answer, RpcError> {
         let request = decode_request_until(payload, deadline)?;
         SpanContext::scope(sender_span(payload), self.call(request, origin)).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_mirror_does_not_answer_denied_requests() {
-        assert!(!may_use_mirror(&RpcError::token_not_found()));
-        assert!(may_use_mirror(&RpcError::NoLeader));
     }
 }

@@ -26,10 +26,10 @@ use tokio::time::{Duration, Instant, sleep, sleep_until, timeout_at};
 use topology::Datacenter;
 use wan_federation::{DatacenterHealth, Federation};
 
-use super::{Dispatcher, remote::may_use_mirror, route::Origin};
+use super::{Dispatcher, route::Origin};
 use crate::{
     context::forward::GATHER_TIMEOUT,
-    federation::mirror::policy::MirrorUse,
+    federation::mirror::policy::{MirrorUse, may_use_mirror},
     query::{self, QueryEngine},
 };
 

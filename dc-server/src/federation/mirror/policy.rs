@@ -4,8 +4,17 @@ use std::time::Duration;
 
 use api::{
     catalog::LookupSubject,
-    rpc::{Consistency, Operation, RpcRequest},
+    rpc::{Consistency, Operation, RpcError, RpcRequest},
 };
+
+/// How long to wait for another datacenter before falling back to its mirror.
+pub const MIRROR_FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Tells whether the mirror of a datacenter may answer instead after this error. It must not if the
+/// datacenter has denied the request: permissions may be older here.
+pub fn may_use_mirror(error: &RpcError) -> bool {
+    !matches!(error, RpcError::Bad(_) | RpcError::Denied(_) | RpcError::TooLarge(_))
+}
 
 /// Maximum age of mirrored data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,6 +100,12 @@ mod tests {
 
     const LIMITS: StalenessLimits =
         StalenessLimits { fresh: Duration::from_secs(10), stale: Duration::from_secs(100) };
+
+    #[test]
+    fn a_mirror_does_not_answer_denied_requests() {
+        assert!(!may_use_mirror(&RpcError::token_not_found()));
+        assert!(may_use_mirror(&RpcError::NoLeader));
+    }
 
     fn request(consistency: Consistency, max_stale: Option<u64>) -> RpcRequest {
         RpcRequest {

@@ -66,8 +66,8 @@ case "$1 $2" in
   stop* | "disable --now")
     pid=$(<"$machine/$unit.pid")
     kill "$pid" 2>/dev/null
-    # Nobody waits for the process, so that its ID stays.
-    while [ -e "/proc/$pid/exe" ]; do sleep 0.05; done
+    # Nobody waits for the process, so that its ID stays. Its sockets close with its last thread.
+    while grep -qs '^State:.[^Z]' "/proc/$pid"/task/*/status; do sleep 0.05; done
     ;;
 esac
 """,

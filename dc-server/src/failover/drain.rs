@@ -10,6 +10,9 @@
 //! ([`task`]), as [`progress`] decides. If it is lost, the next one continues. Without one, the
 //! share stays as it is. The share is only what should happen: [`remaining`] tells what has happened.
 
+mod hidden_names;
+mod last_answers;
+pub mod objections;
 pub mod progress;
 pub mod receivers;
 pub mod remaining;

@@ -1,13 +1,10 @@
-//! Removes the names that a token may not read from what operators see: readiness and drains.
+//! Removes the names that a token may not read from what operators see about readiness.
 //!
 //! A field with one service depends on the permission for this one. Free text may name any service, check or
 //! query, and is only shown to tokens that may read all services.
 
 use api::acl::Resource;
-use topology::{
-    Datacenter,
-    drain::{DatacenterDrain, PracticeResult},
-};
+use topology::{Datacenter, drain::PracticeResult};
 
 use crate::{
     context::access::{HIDDEN, engine::RequestAccess, sees_all_services},
@@ -31,41 +28,13 @@ pub(crate) fn hide_in_findings(dc: &Datacenter, findings: &mut [Finding], access
     }
 }
 
-pub(crate) fn hide_in_drain(drain: &mut DatacenterDrain, access: &RequestAccess) {
-    if sees_all_services(access.here()) {
-        return;
-    }
-    let DatacenterDrain { datacenter: dc, services, suspended, overrides, accepted, .. } = drain;
-    let is_hidden = |service: &str| !access.may_read_service(dc, service);
-    services.iter_mut().chain(suspended).filter(|it| is_hidden(it)).for_each(hide);
-    let hide_subject = |finding: &mut String| {
-        let Some((rule, _)) = finding.split_once(':').filter(|it| is_hidden(it.1)) else {
-            return false;
-        };
-        *finding = format!("{rule}:{HIDDEN}");
-        true
-    };
-    overrides.iter_mut().for_each(|finding| _ = hide_subject(finding));
-    for accepted in accepted {
-        if hide_subject(&mut accepted.finding) {
-            hide(&mut accepted.reason);
-        }
-    }
-    hide(&mut drain.paused);
-    if let Some(practice) = &mut drain.practice {
-        practice.checks.iter_mut().for_each(hide);
-        practice.owners = None;
-    }
-    hide_in_result(&mut drain.practised, access);
-}
-
 pub(crate) fn hide_in_result(result: &mut Option<PracticeResult>, access: &RequestAccess) {
     if let Some(result) = result.as_mut().filter(|_| !sees_all_services(access.here())) {
         hide(&mut result.reason);
     }
 }
 
-fn hide(text: &mut String) {
+pub(super) fn hide(text: &mut String) {
     if !text.is_empty() {
         HIDDEN.clone_into(text);
     }

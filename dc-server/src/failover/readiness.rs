@@ -3,7 +3,7 @@
 //! ```text
 //! failover report ─┐
 //! weights, use ────┼──▶ findings ──▶ yes, no or unknown
-//! dependencies ────┤              └─▶ may it be drained?
+//! dependencies ────┤              └─▶ may it be drained? (`drain::objections`)
 //! health, primary ─┘
 //! ```
 //!
@@ -30,7 +30,6 @@ use topology::{
 };
 
 use super::{
-    decision::Reason,
     forecast::{
         AvailableWeights,
         report::{CallerReport, FailoverReport, LookupOutcome, ServiceReport},
@@ -41,10 +40,6 @@ use crate::{context::stretched::StretchedDatacenter, mesh::traffic::ServiceTraff
 
 /// What nobody but the operator can know.
 const NOT_CHECKED: [&str; 4] = ["free CPU", "databases", "public DNS", "autoscaling"];
-
-/// A drain is refused if a service must use less than this percentage of its capacity, unless its use is
-/// known.
-const DRAINED_USE_MIN: u8 = 50;
 
 /// Number of names in a finding.
 const EXAMPLES: usize = 3;
@@ -270,58 +265,7 @@ pub fn verdict(findings: &[Finding]) -> Readiness {
     findings.iter().map(|finding| finding.answer).min().unwrap_or(Readiness::Yes)
 }
 
-/// Returns the findings that forbid a drain. Everything in a drained datacenter continues to run, so
-/// its other users are not affected.
-pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Finding> {
-    let is_drained = |name: &str| {
-        services.is_empty() || services.iter().any(|service| service.eq_ignore_ascii_case(name))
-    };
-    let mut objections: Vec<Finding> = Vec::new();
-    for mut finding in findings(facts).into_iter().filter(|it| it.accepted.is_none()) {
-        let forbids = match finding.rule {
-            ReadinessRule::Nowhere => is_drained(&finding.subject),
-            ReadinessRule::Capacity => {
-                let is_low = finding.use_max.is_some_and(|max| max < DRAINED_USE_MIN);
-                is_drained(&finding.subject) && (finding.answer == Readiness::No || is_low)
-            }
-            ReadinessRule::Unreachable | ReadinessRule::Datacenter | ReadinessRule::Primary => true,
-            ReadinessRule::Majority => finding.answer != Readiness::Yes,
-            ReadinessRule::Dependency | ReadinessRule::Certificate | ReadinessRule::Expiry => false,
-        };
-        if finding.rule == ReadinessRule::Primary {
-            "is the primary datacenter. Configuration entries and global ACLs cannot change while it is \
-             switched off: promote another one first (causeway federation promote)"
-                .clone_into(&mut finding.text);
-        }
-        if forbids {
-            objections.push(finding);
-        }
-    }
-    let rule = ReadinessRule::Nowhere;
-    for (service, caller) in facts.failover.callers() {
-        let is_known = objections.iter().any(|it| it.rule == rule && it.subject == *service);
-        let is_exempt = is_internal_service(service)
-            || !is_drained(service)
-            || is_accepted(&facts.accepted, rule, service).is_some();
-        if let Some(reason) = reason_to_stay(facts.dc, caller).filter(|_| !is_known && !is_exempt) {
-            let text = format!("{} would stay: {reason}", describe_lookups(caller));
-            objections.push(Finding::new(Readiness::No, rule, service, &text));
-        }
-    }
-    objections
-}
-
-/// Returns why a drained datacenter would still answer a lookup.
-fn reason_to_stay(dc: &Datacenter, caller: &CallerReport) -> Option<Reason> {
-    let answers = &caller.answers;
-    match &answers.drained {
-        Some(it) => it.instances.iter().any(|group| group.datacenter == *dc).then_some(it.reason),
-        // Servers of version 0.2 only tell whether there is a policy.
-        None => (answers.uses(dc) && !answers.policy).then_some(Reason::NoPolicy),
-    }
-}
-
-fn describe_lookups(CallerReport { datacenter, answers, .. }: &CallerReport) -> String {
+pub(super) fn describe_lookups(CallerReport { datacenter, answers, .. }: &CallerReport) -> String {
     match &*answers.lookup {
         "" => format!("lookups from {datacenter}"),
         lookup => format!("lookups from {datacenter} ({lookup})"),

@@ -6,16 +6,15 @@ use std::sync::Arc;
 use api::{
     acl::{Authorizer, Resource},
     catalog::{CatalogLookup, LookupSubject, Text, fold},
-    rpc::{Answer, Operation, RpcError, RpcRequest},
+    rpc::{Answer, RpcError, RpcRequest},
 };
 use parking_lot::Mutex;
 use state::{LogCommand, WriteOp};
 use tokio::time::Instant;
-use topology::drain::DatacenterDrain;
 
 use super::{
     Failover, decision::candidates, plan::plan_subject, progress::permit_return,
-    readiness::ReadinessReport, subject::FailoverSubject, usage::is_internal_service,
+    readiness::ReadinessReport, subject::FailoverSubject,
 };
 use crate::{context::Context, federation::mirror::Mirrors, mesh::traffic::TrafficTable};
 
@@ -49,22 +48,6 @@ impl FailoverRequests {
             _ => request.dc.is_none(),
         };
         may_apply && self.failover.applies_to(lookup)
-    }
-
-    /// Records which datacenters' instances a lookup returned, while one of them is drained.
-    pub(crate) fn record_lookup(&self, request: &RpcRequest, answer: &Answer) {
-        let Operation::Lookup(CatalogLookup { subject, .. }) = &request.operation else { return };
-        match subject {
-            LookupSubject::Health { service, .. } if !is_internal_service(service) => {}
-            LookupSubject::Query(_) => {}
-            _ => return,
-        }
-        if !self.context.raft.view().load().drains().all().any(DatacenterDrain::is_active) {
-            return;
-        }
-        let home = std::slice::from_ref(&self.context.home);
-        let served = if answer.meta.served.is_empty() { home } else { &answer.meta.served };
-        served.iter().for_each(|dc| self.failover.usage().record_answer(dc));
     }
 
     /// Permits the lookups of a service to return, or of all if the name is empty.

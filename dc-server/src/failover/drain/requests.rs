@@ -18,11 +18,9 @@ use tracing::warn;
 
 use super::status::DrainStatus;
 use crate::failover::{
-    drain::{self, progress},
+    drain::{self, objections::objections, progress},
     hidden_names::hide_in_findings,
-    readiness::{
-        Finding, Readiness, ReadinessRule, check_subject, names_finding, objections, parse_finding,
-    },
+    readiness::{Finding, Readiness, ReadinessRule, check_subject, names_finding, parse_finding},
     requests::FailoverRequests,
 };
 

@@ -18,6 +18,7 @@ use crate::{
     context::access::{HIDDEN, engine::RequestAccess},
     failover::{
         drain::{
+            hidden_names::hide_in_drain,
             progress::waits_for_instances,
             remaining::{
                 RemainingLookup, health_obstacle, instances_obstacle, is_drained, leaders_in_site,
@@ -25,7 +26,6 @@ use crate::{
             },
         },
         forecast::report::FailoverReport,
-        hidden_names::hide_in_drain,
         requests::FailoverRequests,
         usage::requests::{UsageByDatacenter, traffic_to},
     },

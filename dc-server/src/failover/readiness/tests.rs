@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::*;
 use crate::failover::{
+    drain::objections::objections,
     fixture::{TestFederation, dc, tagged},
     forecast::{available_weights, forecast, report::report},
     subject::FailoverSubject,

@@ -1,0 +1,36 @@
+//! Removes the names that a token may not read from a drain, by the rules of [`crate::failover::hidden_names`].
+
+use topology::drain::DatacenterDrain;
+
+use crate::{
+    context::access::{HIDDEN, engine::RequestAccess, sees_all_services},
+    failover::hidden_names::{hide, hide_in_result},
+};
+
+pub(super) fn hide_in_drain(drain: &mut DatacenterDrain, access: &RequestAccess) {
+    if sees_all_services(access.here()) {
+        return;
+    }
+    let DatacenterDrain { datacenter: dc, services, suspended, overrides, accepted, .. } = drain;
+    let is_hidden = |service: &str| !access.may_read_service(dc, service);
+    services.iter_mut().chain(suspended).filter(|it| is_hidden(it)).for_each(hide);
+    let hide_subject = |finding: &mut String| {
+        let Some((rule, _)) = finding.split_once(':').filter(|it| is_hidden(it.1)) else {
+            return false;
+        };
+        *finding = format!("{rule}:{HIDDEN}");
+        true
+    };
+    overrides.iter_mut().for_each(|finding| _ = hide_subject(finding));
+    for accepted in accepted {
+        if hide_subject(&mut accepted.finding) {
+            hide(&mut accepted.reason);
+        }
+    }
+    hide(&mut drain.paused);
+    if let Some(practice) = &mut drain.practice {
+        practice.checks.iter_mut().for_each(hide);
+        practice.owners = None;
+    }
+    hide_in_result(&mut drain.practised, access);
+}

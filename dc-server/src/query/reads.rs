@@ -210,6 +210,7 @@ pub(super) fn body(
     authorizer: &Authorizer,
     visibility: &Visibility<'_>,
 ) -> Result<Option<Bytes>, RpcError> {
+    use Operation as Op;
     let kv = state.kv();
     Ok(match operation {
         Operation::KvGet { key, raw: true } => kv.get(key).map(|entry| entry.value.clone()),
@@ -235,6 +236,24 @@ pub(super) fn body(
             stored_records::rendered_query(state.queries(), name, authorizer)?
         }
         Operation::MeshRead(read) => mesh::body(state, home, read, authorizer, visibility)?,
-        _ => return Err(RpcError::Bad("not a read request".to_owned())),
+        #[rustfmt::skip]
+        Op::KvPut { .. } | Op::KvDelete { .. } | Op::KvDeleteTree { .. } | Op::Txn { .. }
+        | Op::KvLock(_) | Op::SessionCreate(_) | Op::SessionDestroy { .. } | Op::SessionRenew { .. }
+        | Op::Register(_) | Op::Deregister(_) | Op::Lookup(_) | Op::Union(_) | Op::ConfigSet { .. }
+        | Op::ConfigDelete { .. } | Op::ConfigRecover { .. } | Op::QuerySet { .. }
+        | Op::QueryDelete { .. } | Op::StatusLeader | Op::StatusPeers | Op::Datacenters
+        | Op::Segments | Op::FallbackServers | Op::FederationStatus | Op::FederationTimeline { .. }
+        | Op::FederationRemove { .. } | Op::FederationPromote { .. } | Op::FederationStepDown { .. }
+        | Op::FailoverExplain(_) | Op::FailoverReturn { .. } | Op::Readiness { .. }
+        | Op::RemoteUsage { .. } | Op::DrainStatus | Op::Drain(_) | Op::HeldLocks { .. }
+        | Op::Feed(_) | Op::CoordinateUpdate(_) | Op::CoordinateDatacenters | Op::AclRead(_)
+        | Op::AclWrite(_) | Op::AclTemplatedPolicy(_) | Op::AclBootstrap { .. }
+        | Op::AclLogin { .. } | Op::AclLogout | Op::AclResolve | Op::AclRecover { .. }
+        | Op::AclReplicationStatus | Op::AclAgentToken { .. } | Op::EventFire(_)
+        | Op::RaftConfiguration | Op::RaftChange(_) | Op::Snapshot(_) | Op::Import(_)
+        | Op::Keyring(_) | Op::Autopilot(_) | Op::Usage | Op::CaChange(_) | Op::SignLeaf(_)
+        | Op::IntentionChange(_) | Op::ReportTraffic(_) | Op::MeshTraffic => {
+            return Err(RpcError::Bad("not a read of stored records".to_owned()));
+        }
     })
 }

@@ -13,6 +13,7 @@ impl WriteOp {
     /// Returns the write that a client requests; `None` for a read. Fails if the request is
     /// invalid.
     pub fn from_question(question: &Operation) -> Result<Option<Self>, RpcError> {
+        use Operation as Op;
         Ok(match question {
             _ if question.is_read_only() => None,
             Operation::KvPut { key, value, flags, cas } => Some(WriteOp::KvSet {
@@ -59,7 +60,24 @@ impl WriteOp {
             Operation::Import(ImportRequest::Locks(locks)) => {
                 Some(WriteOp::ImportLocks(locks.clone()))
             }
-            _ => None,
+            // Reads, and writes whose commands the servers prepare.
+            #[rustfmt::skip]
+            Op::KvGet { .. } | Op::KvList { .. } | Op::KvKeys { .. } | Op::SessionCreate(_)
+            | Op::SessionRenew { .. } | Op::SessionRead(_) | Op::Lookup(_) | Op::Union(_)
+            | Op::ConfigRead { .. } | Op::QueryRead { .. } | Op::QueryExplain { .. } | Op::StatusLeader
+            | Op::StatusPeers | Op::Datacenters | Op::Segments | Op::FallbackServers
+            | Op::FederationStatus | Op::FederationTimeline { .. } | Op::FederationRemove { .. }
+            | Op::FederationPromote { .. } | Op::FederationStepDown { .. } | Op::FailoverExplain(_)
+            | Op::FailoverReturn { .. } | Op::Readiness { .. } | Op::RemoteUsage { .. }
+            | Op::DrainStatus | Op::Drain(_) | Op::HeldLocks { .. } | Op::Feed(_)
+            | Op::CoordinateUpdate(_) | Op::CoordinateRead(_) | Op::CoordinateDatacenters
+            | Op::AclRead(_) | Op::AclWrite(_) | Op::AclTemplatedPolicy(_) | Op::AclBootstrap { .. }
+            | Op::AclLogin { .. } | Op::AclLogout | Op::AclResolve | Op::AclReplicate
+            | Op::AclReplicationStatus | Op::AclAgentToken { .. } | Op::EventFire(_)
+            | Op::RaftConfiguration | Op::RaftChange(_) | Op::Snapshot(_) | Op::Keyring(_)
+            | Op::Autopilot(_) | Op::Usage | Op::MeshRead(_) | Op::CaChange(_) | Op::SignLeaf(_)
+            | Op::IntentionChange(_) | Op::ReportTraffic(_) | Op::MeshTraffic
+            | Op::Import(ImportRequest::Authorship) => None,
         })
     }
 }

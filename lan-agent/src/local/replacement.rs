@@ -24,7 +24,11 @@ impl LocalServices {
             is_other.then(|| known.service.id.clone())
         });
         if let Some(replaced) = replaced {
-            warn!(service = %id, %replaced, "service replaced with its checks: IDs must differ in more than their letter case");
+            let reason = match replaced == *id {
+                true => "the configuration has another service with this ID",
+                false => "IDs must differ in more than their letter case",
+            };
+            warn!(service = %id, %replaced, "service replaced with its checks: {reason}");
             // The catalog does not remove them with the service, because its record stays.
             let checks: Vec<Text> = self.read(|state| {
                 state.checks.of_service(&replaced).map(|it| it.check.id.clone()).collect()

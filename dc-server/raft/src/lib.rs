@@ -26,6 +26,7 @@ mod log;
 mod membership;
 pub mod network;
 pub mod protocol;
+mod read_rounds;
 pub mod recovery;
 mod run;
 mod runtime;
@@ -66,6 +67,7 @@ use self::{
     membership::RemovedServers,
     network::RaftTransport,
     protocol::TypeConfig,
+    read_rounds::ReadRounds,
     run::{RaftRun, RunContext},
     snapshot::SnapshotError,
     stamps::Stamps,
@@ -169,6 +171,7 @@ pub struct Raft {
     /// The last term in which this server has transferred its leadership; 0 if it never has.
     transferred_term: Arc<AtomicU64>,
     removed: RemovedServers,
+    read_rounds: Arc<ReadRounds>,
     stamps: Arc<Mutex<Stamps>>,
     /// Cancelled to stop Raft permanently, at the latest with the last handle.
     stop: Arc<DropGuard>,
@@ -218,6 +221,7 @@ impl Raft {
             leadership,
             transferred_term: Arc::default(),
             removed: RemovedServers::default(),
+            read_rounds: Arc::default(),
             stamps,
             stop: Arc::new(stop.drop_guard()),
         })
@@ -304,7 +308,14 @@ impl Raft {
         match read {
             ReadConsistency::Lease if self.holds_lease() => Ok(()),
             // Boxed: the futures of all requests would have room for this one.
-            read => Box::pin(self.ask_for_confirmation(read)).await,
+            ReadConsistency::Lease => Box::pin(self.ask_for_confirmation(read)).await,
+            ReadConsistency::Index => {
+                let ask = || {
+                    let raft = self.clone();
+                    async move { raft.ask_for_confirmation(read).await }
+                };
+                self.read_rounds.join(ask).await
+            }
         }
     }
 

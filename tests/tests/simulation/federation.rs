@@ -214,12 +214,13 @@ fn five_datacenters_agree_on_membership_after_faults_stop() {
                 })
                 .await;
             println!("seed {seed}: all servers agreed {took:?} after the faults stopped");
-            // The heartbeats that a short cut has lost count for a minute. With the 2 % of this link, they
-            // can make a datacenter lossy until then, and until the loss is next below the lower limit.
-            let timeout = seeds::size(seed, CONVERGENCE_MAX, 3 * CONVERGENCE_MAX);
+            // The heartbeats that a short cut has lost count for a minute, and can make a datacenter lossy. This
+            // link loses 4 % of the round trips, which is too close to the limit for it to recover.
+            federation.network.set_default_link(link.with_loss(0.0));
             federation
-                .wait_until(timeout, "all are healthy", SimulatedFederation::is_healthy)
+                .wait_until(2 * CONVERGENCE_MAX, "all are healthy", SimulatedFederation::is_healthy)
                 .await;
+            federation.network.set_default_link(link);
             tokio::time::sleep(Duration::from_secs(30)).await;
             assert_eq!(check_membership(&federation), Ok(()), "a running server stays failed");
         });

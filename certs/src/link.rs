@@ -44,6 +44,8 @@ mod dial;
 mod endpoint;
 mod frame;
 mod heartbeat;
+mod reminders;
+mod repetition;
 mod routes;
 mod serve;
 mod table;
@@ -114,9 +116,9 @@ pub enum HeartbeatRate {
     /// No heartbeats, except for responses. The connection closes after 30 s without traffic.
     #[default]
     Off,
-    /// One in each [`RARE_HEARTBEAT_INTERVAL`], for a peer that gossip monitors. In a LAN only if the peer
-    /// agrees; it then reports changes of its payload itself.
-    Rare,
+    /// One in each interval of at most [`RARE_HEARTBEAT_INTERVAL`], for a peer that gossip monitors. In a
+    /// LAN only if the peer agrees; it then reports changes of its payload itself.
+    Rare(Duration),
     /// One per second: a failed peer is detected within 3 s.
     Normal,
     /// One every 300 ms, for peers with pending requests.
@@ -126,7 +128,7 @@ pub enum HeartbeatRate {
 /// Resource limits for the peers of an endpoint.
 #[derive(Debug, Clone, Copy)]
 pub struct LinkLimits {
-    /// Maximum number of connections, including handshakes. The default allows for 5,000 agents
+    /// Maximum number of connections, including handshakes. The default allows for 10,000 agents
     /// that reconnect before their old connections have timed out.
     pub connections: usize,
     /// Maximum number of simultaneous handshakes, which take about 1 ms of CPU time each. Above an
@@ -140,7 +142,7 @@ pub struct LinkLimits {
 
 impl Default for LinkLimits {
     fn default() -> Self {
-        Self { connections: 16_384, handshakes: 256, streams: 16_384, large_bodies: 4 }
+        Self { connections: 32_768, handshakes: 256, streams: 16_384, large_bodies: 4 }
     }
 }
 

@@ -14,6 +14,7 @@
 pub mod access;
 pub(crate) mod forward;
 pub mod primary;
+pub mod remote_bodies;
 pub(crate) mod retry;
 pub(crate) mod stretched;
 
@@ -59,6 +60,7 @@ pub struct Context {
     pub server_status: OrderedReceiver<ServerStatus>,
     pub acl: Arc<AclEngine>,
     pub queries: Arc<QueryEngine>,
+    pub remote_bodies: remote_bodies::RemoteBodies,
     pub timeouts: RequestTimeouts,
     /// The next seed for random choices: the jitter of blocking queries, and IDs.
     pub seeds: AtomicU64,

@@ -22,6 +22,7 @@
 mod handlers;
 pub mod link_service;
 mod load;
+mod receipt;
 mod record_access;
 mod remote;
 pub mod server_agent;
@@ -340,7 +341,7 @@ impl Dispatcher {
         let Some(federation) = &self.context.federation else {
             return Err(RetryReason::LeaderChanged);
         };
-        let envelope = envelope(request, self.context.home.clone());
+        let envelope = envelope(request, self.context.home.clone(), None);
         let forwarded = federation.forward(envelope).await;
         match forwarded.map(decode_answer) {
             Ok(answer) => answer.map_err(RetryReason::from_answer),

@@ -10,6 +10,7 @@
 
 pub mod blocking;
 mod body_cache;
+mod deflated_bodies;
 mod json;
 mod keys;
 pub mod lan_segment;
@@ -17,6 +18,7 @@ mod large;
 mod lookup;
 mod mesh;
 mod reads;
+pub mod recent_bodies;
 mod records;
 mod size;
 mod stored_records;

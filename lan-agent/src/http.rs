@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! listen (TCP, TLS, socket files)
-//!   `-> serve (limits, timeouts) -> routes (path, method) -> rules -> handler
-//!         -> reply (headers, gzip)
+//!   `-> serve (limits, timeouts) -> response_cache -> routes (path, method) -> rules
+//!         -> handler -> reply (headers, gzip)
 //! ```
 //!
 //! A handler receives a [`context::RequestContext`], sends requests through the
@@ -49,6 +49,7 @@ mod profile;
 mod query;
 mod reply;
 mod request_body;
+mod response_cache;
 mod routes;
 mod serve;
 mod services;

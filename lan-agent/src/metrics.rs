@@ -13,6 +13,8 @@ series! {
         http_refused: Counter = "causeway.http.refused",
         /// HTTP requests with status 500 or above: server errors.
         http_failed: Counter = "causeway.http.failed",
+        /// Reads that a server has answered with the response to an equal request.
+        http_repeated: Counter = "causeway.http.repeated",
         /// Time to answer an HTTP request in seconds, excluding blocking queries.
         http_seconds: Histogram = "causeway.http.seconds",
         /// Open HTTP connections.
@@ -70,6 +72,20 @@ series! {
         bytes: Gauge = "causeway.cache.bytes",
         /// Age of the oldest cached answer in seconds.
         age_max: Gauge = "causeway.cache.age_max_seconds",
+    }
+}
+
+impl AgentMetrics {
+    /// Counts the response to an HTTP request. Blocking queries have no `time`.
+    pub(crate) fn count_response(&self, status: u16, time: Option<Duration>) {
+        match status {
+            500.. => self.http_failed.increment(1),
+            400.. => self.http_refused.increment(1),
+            _ => self.http_ok.increment(1),
+        }
+        if let Some(time) = time {
+            self.http_seconds.record(time.as_secs_f64());
+        }
     }
 }
 

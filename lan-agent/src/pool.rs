@@ -38,7 +38,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -190,6 +190,9 @@ struct PoolState {
     join_error: Arc<ArcSwapOption<JoinError>>,
     events: EventLog,
     monitors_servers: Arc<AtomicBool>,
+    is_queued: Arc<AtomicBool>,
+    /// The size of the pool, also while most members are not known yet.
+    size: Arc<AtomicUsize>,
 }
 
 struct SegmentHandle {
@@ -205,6 +208,7 @@ pub(crate) enum PoolCommand {
     Admit { peer: PeerCredentials, theirs: Bytes, done: oneshot::Sender<Result<Bytes, NotJoined>> },
     Update(Box<MemberProfile>),
     LinkDown(SocketAddr),
+    LinkUp(SocketAddr),
     Fire { event: Box<UserEvent>, done: oneshot::Sender<Result<(), EventError>> },
     SetKeys(KeyRing),
 }
@@ -258,6 +262,11 @@ impl PoolPublisher {
         self.state.members.load().all.clone()
     }
 
+    /// Returns the members of this segment.
+    fn own_members(&self) -> Arc<Vec<PoolMember>> {
+        self.state.members.load().segments.get(self.index).cloned().unwrap_or_default()
+    }
+
     /// Returns the members of all segments if there are several.
     fn members_of_several(&self) -> Arc<Vec<PoolMember>> {
         let lists = self.state.members.load();
@@ -272,8 +281,10 @@ impl PoolPublisher {
         self.state.coordinate.load().as_deref().copied()
     }
 
-    fn set_monitors_servers(&self, monitors: bool) {
-        self.state.monitors_servers.store(monitors, Relaxed);
+    fn publish_state(&self, engine: &gossip::GossipEngine) {
+        self.state.monitors_servers.store(engine.monitors_servers(), Relaxed);
+        self.state.is_queued.store(engine.is_queued(), Relaxed);
+        self.state.size.store(engine.size(), Relaxed);
     }
 
     /// Publishes the network coordinate of this node.
@@ -322,6 +333,16 @@ impl LanPool {
     /// Returns all members including this node, sorted by name.
     pub fn members(&self) -> Arc<Vec<PoolMember>> {
         self.state.members.load().all.clone()
+    }
+
+    /// Returns the number of members. A new agent in a large pool knows it before their list.
+    pub fn size(&self) -> usize {
+        self.members().len().max(self.state.size.load(Relaxed))
+    }
+
+    /// Tells whether the servers have asked this node to wait for its admission.
+    fn is_queued(&self) -> bool {
+        self.state.is_queued.load(Relaxed)
     }
 
     /// Tells whether a client agent can leave the monitoring of its servers to gossip.
@@ -433,6 +454,11 @@ impl LanPool {
             }
         }
         send(&self.commands, PoolCommand::LinkDown(addr)).await
+    }
+
+    /// Contacts the server with this LAN address, because a link to it has opened after a failure.
+    pub(crate) async fn link_up(&self, addr: SocketAddr) -> Result<(), LanPoolError> {
+        send(&self.commands, PoolCommand::LinkUp(addr)).await
     }
 
     /// Fires an event in this datacenter. This node receives it, too.

@@ -69,6 +69,8 @@ pub struct ConnectionChanges {
     pub retire: Vec<LocalServer>,
     /// Servers whose connection was lost. Gossip should suspect them.
     pub lost: Vec<LocalServer>,
+    /// Servers that are connected after the failure of any one. Gossip should contact them.
+    pub returned: Vec<LocalServer>,
 }
 
 /// The known servers in this agent's order.
@@ -86,6 +88,8 @@ pub struct ServerSelector {
     direct_requests: DirectRequests,
     /// Whether a connected server has missed heartbeats.
     has_silent_server: bool,
+    /// Whether the servers have too many agents for all to connect to each of them.
+    is_crowded: bool,
 }
 
 #[derive(Debug)]
@@ -105,7 +109,7 @@ impl ServerSelector {
         let mut ranked: Vec<RankedServer> = members.iter().filter_map(candidate).collect();
         // Live servers first, then by score.
         ranked.sort_by_key(|ranked| {
-            let score = score(self.seed, ranked.server.name.as_str());
+            let score = topology::hash::rank(self.seed, ranked.server.name.as_str());
             (!ranked.alive, score, ranked.server.name.clone())
         });
         // Another server may have taken over the address of a failed one.
@@ -150,10 +154,16 @@ impl ServerSelector {
             .filter(|server| !self.retired.contains(&server.link))
             .cloned()
             .collect();
+        let is_down = |path: &ServerPath| matches!(path, ServerPath::Down { .. });
+        let is_new = |it: &LocalServer| !was_up(it.link) && self.is_up(it.link);
+        let returned =
+            self.all().into_iter().filter(|it| is_new(it) && before.values().any(is_down));
+        let returned = returned.collect();
         self.retired.retain(|link| matches!(self.paths.get(link), Some(ServerPath::Up { .. })));
         ConnectionChanges {
             connect: self.wanted_connections(now),
             lost,
+            returned,
             ..ConnectionChanges::default()
         }
     }
@@ -161,6 +171,11 @@ impl ServerSelector {
     /// While a server is silent, the agent connects to all others and closes no connection.
     pub fn set_silent_server(&mut self, is_silent: bool) {
         self.has_silent_server = is_silent;
+    }
+
+    /// In a crowd, the agent only connects to a further server when the one before has failed.
+    pub fn set_crowded(&mut self, is_crowded: bool) {
+        self.is_crowded = is_crowded;
     }
 
     /// Adapts the connections to the current needs. Unneeded ones are closed once the connection to
@@ -289,7 +304,14 @@ impl ServerSelector {
     fn wanted_connections(&self, now: Instant) -> Vec<LocalServer> {
         if !self.is_any_up() || self.has_silent_server {
             // Use the first one that responds.
-            return self.all();
+            let mut servers = self.all();
+            let is_down = |link| matches!(self.paths.get(&link), Some(ServerPath::Down { .. }));
+            let mut hopeful = (1..).zip(&servers).filter(|(_, server)| !is_down(server.link));
+            if let Some((len, _)) = hopeful.nth(self.is_any_up().into()).filter(|_| self.is_crowded)
+            {
+                servers.truncate(len);
+            }
+            return servers;
         }
         let preferred = self.next(&[], now);
         let failed = self.ranked.iter().filter(|it| self.failed.contains_key(&it.server.link));
@@ -310,15 +332,6 @@ fn candidate(member: &PoolMember) -> Option<RankedServer> {
     };
     let server = LocalServer { name: profile.name.clone(), link, addr: profile.addr };
     Some(RankedServer { server, alive })
-}
-
-/// Returns a pseudorandom score for an agent and a server: FNV-1a, finalized by SplitMix64's mixer
-/// so that the low bits depend on all others.
-fn score(seed: u64, name: &str) -> u64 {
-    let hash = name.bytes().fold(seed ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
-    topology::hash::mix(hash)
 }
 
 #[cfg(test)]
@@ -421,6 +434,25 @@ mod tests {
         assert_ne!(servers.next(&[], at(2)).as_ref(), Some(&first));
         servers.update_paths(connected(first.link, 3), at(3));
         assert_eq!(servers.next(&[], at(3)), Some(first));
+    }
+
+    #[test]
+    fn in_a_crowd_the_next_server_is_only_connected_after_a_failure() {
+        let (mut servers, now) = (servers(7, &[1, 2, 3]), Instant::now());
+        let (all, down) = (servers.all(), ServerPath::Down { reason: "lost".into() });
+        assert_eq!(servers.update_connections(now).connect, all);
+        servers.set_crowded(true);
+        let mut paths = BTreeMap::new();
+        for failed in 0..3 {
+            assert_eq!(servers.update_paths(paths.clone(), now).connect, all[..=failed]);
+            paths.insert(all[failed].link, down.clone());
+        }
+        paths.insert(all[1].link, up(now));
+        assert_eq!(servers.update_paths(paths, now).returned, all[1..2]);
+
+        servers.update_paths(BTreeMap::from([(all[0].link, up(now))]), now);
+        servers.set_silent_server(true);
+        assert_eq!(servers.update_connections(now).connect, all[..2]);
     }
 
     #[test]

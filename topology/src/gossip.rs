@@ -10,7 +10,7 @@
 //! joiner                                      member
 //!   | Hello(address) + own profile  ------->    |   every second until a member responds
 //!   | <-------  Welcome + profiles of servers   |
-//!   | Pull (over the server link)   ------->    |   admission, full member list; every 30 s
+//!   | Pull (over the server link)   ------->    |   admission, member list; every 30 s
 //! ```
 //!
 //! In the LAN pool, a node becomes a member when a server has admitted it over the server link
@@ -26,11 +26,13 @@
 mod admission;
 mod broadcast_queue;
 mod cluster_conflict;
+mod comparison;
 mod config;
 mod datacenter_removal;
 mod driver;
 pub mod events;
 mod identity;
+mod join_queue;
 mod joining;
 mod member_list;
 mod packet;
@@ -57,9 +59,11 @@ use rand::{SeedableRng, rngs::SmallRng};
 use self::{
     admission::RejectedNodes,
     broadcast_queue::BroadcastQueue,
+    comparison::{Comparisons, ListSummary},
     identity::SwimIdentity,
+    join_queue::JoinQueue,
     joining::{JoinSeed, ServerContact},
-    member_list::MemberList,
+    member_list::{MemberEntry, MemberList},
     packet::{PacketBuilder, PacketKind, PoolHash},
     periodic::{ForcedLeave, PullSchedule},
     record::{LeaveState, MemberRecord, Stamp},
@@ -113,7 +117,8 @@ pub enum GossipInput {
     /// The connection to this address closed or could not be opened. A member there is suspected at
     /// once; a server there is called after the others for admission.
     PathDown(SocketAddr),
-    /// A connection to this address was opened. A failed member there is contacted at once.
+    /// A connection to this address was opened. A failed member there is contacted at once. In a large
+    /// LAN pool, a server there is asked what has become of the servers.
     PathUp(SocketAddr),
 }
 
@@ -217,6 +222,8 @@ pub struct GossipEngine {
     /// Whether a [`TimerCause::Broadcast`] timer is scheduled.
     broadcast_scheduled: bool,
     rng: SmallRng,
+    /// Determines which server this node prefers.
+    seed: u64,
     /// Incremented when this node resets its membership after a rejection.
     swim_generation: u32,
     /// Addresses to join through.
@@ -227,6 +234,8 @@ pub struct GossipEngine {
     rejected_until: Option<Duration>,
     rejections: RejectedNodes,
     pulls: PullSchedule,
+    comparisons: Comparisons,
+    join_queue: JoinQueue,
     next_reconnect: Duration,
     next_reap: Duration,
     /// By name. Old ones are removed.
@@ -257,6 +266,7 @@ impl GossipEngine {
             broadcast_queue: BroadcastQueue::default(),
             broadcast_scheduled: false,
             rng,
+            seed,
             swim_generation: 0,
             seeds: BTreeMap::new(),
             contacts: BTreeMap::new(),
@@ -264,6 +274,8 @@ impl GossipEngine {
             rejected_until: None,
             rejections: RejectedNodes::default(),
             pulls: PullSchedule::default(),
+            comparisons: Comparisons::default(),
+            join_queue: JoinQueue::default(),
             next_reconnect: Duration::ZERO,
             next_reap: Duration::ZERO,
             forced_leaves: BTreeMap::new(),
@@ -301,6 +313,7 @@ impl GossipEngine {
             }
             (_, GossipInput::PathUp(addr)) => self.path_up(addr, out),
         }
+        self.advance_queue(out);
     }
 
     /// Returns all known members by name, including this node and failed and left ones.
@@ -320,26 +333,32 @@ impl GossipEngine {
 
     /// Returns the full state for another member's [`GossipInput::Sync`].
     pub fn export(&self) -> Bytes {
-        self.encode_full_state(None)
+        let entries: Vec<_> = self.member_list.entries().map(|(_, entry)| entry).collect();
+        self.encode_state(None, &entries, None)
     }
 
-    /// Returns the full state for a server that admits this node or renews its admission
-    /// ([`GossipEngine::admit`]).
-    pub fn admission_request(&self) -> Bytes {
-        self.encode_full_state(Some(self.swim.me().addr))
-    }
-
-    fn encode_full_state(&self, sender: Option<SocketAddr>) -> Bytes {
-        let entries = self.member_list.entries().map(|(_, entry)| entry);
-        let mut members = self.swim.members();
+    fn encode_state(
+        &self,
+        summary: Option<ListSummary>,
+        entries: &[&MemberEntry],
+        sender: Option<SocketAddr>,
+    ) -> Bytes {
+        let mut members = self.swim.members_at(entries.iter().map(|it| it.member.profile.addr));
         let me = self.swim.me();
         members.insert(me.addr, foca::Member::new(me, 0, foca::State::Alive));
-        let removals = self.member_list.removals();
-        state::encode(entries, sender, removals, &members, (self.config.reap_after, self.now))
+        let (entries, removals) = (entries.iter().copied(), self.member_list.removals());
+        let time = (self.config.reap_after, self.now);
+        state::encode(summary, entries, sender, removals, &members, time)
     }
 
     fn handle_timer(&mut self, cause: TimerCause, out: &mut Vec<GossipOutput>) {
         match cause {
+            TimerCause::Swim(
+                _,
+                SwimTimer::ProbeRandomMember(_)
+                | SwimTimer::PeriodicAnnounce(_)
+                | SwimTimer::PeriodicGossip(_),
+            ) if self.awaits_list() => schedule(self.config.announce_interval, cause, out),
             TimerCause::Swim(generation, timer) if generation == self.swim_generation => {
                 // A late timer can interrupt a probe; SWIM starts a new one.
                 let _restarted = self.swim.handle_timer(timer);
@@ -382,6 +401,10 @@ impl GossipEngine {
 
     /// Queues a member's record for gossip.
     fn queue_record(&mut self, key: &str, out: &mut Vec<GossipOutput>) {
+        // Without the list, all gossip of this node would go to the servers.
+        if self.awaits_list() && key != self.member_list.own_key() {
+            return;
+        }
         self.broadcast_queue.add(key, config::transmit_limit(self.member_list.alive()));
         self.schedule_broadcast(out);
     }
@@ -395,11 +418,16 @@ impl GossipEngine {
                     SwimTimer::ChangeSuspectToDown { member_id, incarnation, .. },
                 ) if self.is_large() => self.start_suspicion(member_id, incarnation, out),
                 SwimEffect::Schedule(after, timer) => {
-                    let is_probe = matches!(
-                        timer,
-                        SwimTimer::ProbeRandomMember(_) | SwimTimer::SendIndirectProbe { .. }
-                    );
-                    let after = if is_probe { after * self.probe_factor() } else { after };
+                    let after = match timer {
+                        SwimTimer::ProbeRandomMember(_) | SwimTimer::SendIndirectProbe { .. } => {
+                            after * self.probe_factor()
+                        }
+                        // Among many members, an answer rarely has the one that this node lacks.
+                        SwimTimer::PeriodicAnnounce(_) if self.is_large() => {
+                            self.config.pull_interval
+                        }
+                        _ => after,
+                    };
                     schedule(after, TimerCause::Swim(self.swim_generation, timer), out)
                 }
                 SwimEffect::Notify(notification) => self.handle_notification(notification, out),

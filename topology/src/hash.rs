@@ -13,6 +13,11 @@ pub fn short_hash(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0x811c_9dc5, add)
 }
 
+/// Returns the place of a server in the order of the node with this seed (rendezvous hashing).
+pub fn rank(seed: u64, name: &str) -> u64 {
+    mix(seed ^ hash(name.bytes()))
+}
+
 /// Lets each bit influence all others: the last steps of SplitMix64 (Steele, Lea and Flood 2014).
 pub fn mix(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

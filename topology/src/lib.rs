@@ -6,6 +6,7 @@
 
 pub mod boolean;
 pub mod coordinate;
+pub mod deflate;
 pub mod document;
 pub mod drain;
 pub mod duration;

@@ -84,6 +84,15 @@ impl CertificateMonitor {
         }
         CertificateCheck::Valid
     }
+
+    /// Returns when to check again if the keys of this node stay the same.
+    pub(super) fn next_check(&self, keys: &KeyStore) -> Instant {
+        let now = Instant::now();
+        let left = self.next_expiry.map(|until| until + 1 - keys.clock().now().unix_timestamp());
+        let left = left.map(|left| Duration::from_secs(left.max(1).unsigned_abs()));
+        let next = now + left.unwrap_or(RENEWAL_INTERVAL).min(RENEWAL_INTERVAL);
+        if self.next_renewal > now { next.min(self.next_renewal) } else { next }
+    }
 }
 
 pub(super) fn peer_chain(quic: &quinn::Connection) -> Vec<CertificateDer<'static>> {

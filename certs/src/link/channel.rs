@@ -15,13 +15,12 @@
 //! connection over TCP ([`tcp`]). On the WAN, and where TCP is blocked, it is a stream of the QUIC
 //! connection; there are several, so that a lost packet delays only a part of the calls. Calls use streams
 //! of their own until a channel is open, if their request is long, or if the peer does not support
-//! channels.
+//! channels. Client agents only open one when they call often: it costs a handshake and a file of the server.
 
+pub(super) mod driver;
 pub(super) mod frame;
 pub(super) mod inbound;
 pub(super) mod tcp;
-
-mod driver;
 
 use std::{
     collections::BTreeMap,
@@ -40,8 +39,9 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     sync::oneshot,
     task::JoinSet,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
+use topology::NodeRole;
 use tracing::debug;
 
 use self::{
@@ -49,11 +49,12 @@ use self::{
     frame::{HELLO_LEN, InvalidFrame, REQUEST_LEN_MAX, decode_hello, encode_hello},
 };
 use crate::link::{
-    REPLY_LEN_MAX,
+    NetworkProfile, REPLY_LEN_MAX,
     call::{BodyBuffer, ReplyError, decode_reply},
     connection::LinkConnection,
     endpoint::EndpointState,
     frame::RequestHeader,
+    repetition::Repeater,
     transport::LinkTimeouts,
 };
 
@@ -66,6 +67,11 @@ const REOPEN_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of calls that wait for their replies. Further ones get streams of their own.
 const CALLS_MAX: usize = 4096;
 
+/// A client agent opens a channel in a LAN if it sends this many calls within [`COUNT_INTERVAL`].
+const CLIENT_CALLS_MIN: u32 = 32;
+
+const COUNT_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The channels of a connection for calls of this node.
 #[derive(Debug, Default)]
 pub(super) struct CallChannels {
@@ -73,12 +79,16 @@ pub(super) struct CallChannels {
     next: AtomicUsize,
     /// Whether a task maintains them.
     maintained: AtomicBool,
+    /// When the current interval began, and the calls since then.
+    counted: Mutex<Option<(Instant, u32)>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct CallChannel {
     outbox: Arc<Outbox>,
     calls: Mutex<PendingCalls>,
+    /// `None` over TCP.
+    repeater: Option<Repeater>,
 }
 
 #[derive(Debug, Default)]
@@ -124,9 +134,21 @@ impl CallChannels {
         (request_len <= REQUEST_LEN_MAX).then(|| Arc::clone(channel))
     }
 
-    /// Opens channels when the first call needs one, and again after they have failed.
+    /// Counts a call. Returns the number of calls in the current interval.
+    fn count(&self, now: Instant) -> u32 {
+        let mut counted = self.counted.lock();
+        let current = counted.filter(|(began, _)| now < *began + COUNT_INTERVAL);
+        let (began, calls) = current.unwrap_or((now, 0));
+        counted.insert((began, calls.saturating_add(1))).1
+    }
+
+    /// Opens channels when calls need them, and again after they have failed.
     pub(super) fn open(shared: &Arc<EndpointState>, connection: &Arc<LinkConnection>) {
-        if connection.channels.maintained.swap(true, Relaxed) {
+        let (config, channels) = (&shared.config, &connection.channels);
+        let is_rare = config.me.role == NodeRole::Client
+            && config.profile == NetworkProfile::Lan
+            && channels.count(Instant::now()) < CLIENT_CALLS_MIN;
+        if is_rare || channels.maintained.swap(true, Relaxed) {
             return;
         }
         let (shared, connection) = (Arc::clone(shared), Arc::clone(connection));
@@ -145,7 +167,7 @@ impl CallChannels {
 async fn maintain(shared: &Arc<EndpointState>, connection: &Arc<LinkConnection>) {
     loop {
         let ended = match tcp::connect(shared, connection).await {
-            Some(stream) => run_all(connection, vec![stream]).await,
+            Some(stream) => run_all(connection, vec![(stream, None)]).await,
             None => run_quic(shared, connection).await,
         };
         connection.channels.open.store(Arc::default());
@@ -163,8 +185,8 @@ async fn run_quic(shared: &EndpointState, connection: &Arc<LinkConnection>) -> O
     for _ in 0..QUIC_CHANNELS {
         let opened = async {
             let (send, receive) = connection.quic.open_bi().await.map_err(io::Error::from)?;
-            let mut stream = tokio::io::join(receive, send);
-            greet(&mut stream, shared.instance).await.map(|()| stream)
+            let (id, mut stream) = (send.id(), tokio::io::join(receive, send));
+            greet(&mut stream, shared.instance).await.map(|()| (stream, Some(id)))
         };
         match timeout(within, opened).await {
             Ok(Ok(stream)) => streams.push(stream),
@@ -178,11 +200,13 @@ async fn run_quic(shared: &EndpointState, connection: &Arc<LinkConnection>) -> O
 /// Runs channels until one of them ends.
 async fn run_all<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     connection: &Arc<LinkConnection>,
-    streams: Vec<S>,
+    streams: Vec<(S, Option<quinn::StreamId>)>,
 ) -> OpenError {
     let (mut drivers, mut channels) = (JoinSet::new(), Vec::new());
-    for stream in streams {
-        let channel = Arc::new(CallChannel::default());
+    for (stream, id) in streams {
+        let outbox = Arc::default();
+        let repeater = id.map(|id| Repeater::new(connection, id, &outbox));
+        let channel = Arc::new(CallChannel { outbox, calls: Mutex::default(), repeater });
         let replies = Replies { channel: Arc::clone(&channel), connection: Arc::clone(connection) };
         drivers.spawn(Driver::new(stream, replies, Arc::clone(&channel.outbox)));
         channels.push(channel);
@@ -217,9 +241,17 @@ impl CallChannel {
             return None;
         }
         let (reply, received) = oneshot::channel();
-        let id = self.calls.lock().add(reply)?;
+        let id = {
+            let mut calls = self.calls.lock();
+            let id = calls.add(reply)?;
+            // With the lock, because the peer recognises late copies by the order of the IDs.
+            self.outbox.push(|frames| frame::put_request(frames, id, header, body));
+            id
+        };
         let _guard = CallGuard { channel: self, id };
-        self.outbox.push(|frames| frame::put_request(frames, id, header, body));
+        if let Some(repeater) = &self.repeater {
+            repeater.repeat(body.len(), |frames| frame::put_request(frames, id, header, body));
+        }
         Some(received.await.unwrap_or(Err(ReplyError::Lost)))
     }
 }
@@ -269,6 +301,11 @@ impl FrameHandler for Replies {
             let _ = call.reply.send(decode_reply(call.received.finish()));
         }
         Ok(())
+    }
+
+    /// Only complete replies are repeated, and the first one ends the call.
+    fn handle_copy(&mut self, id: u32, frame: &[u8]) -> Result<(), InvalidFrame> {
+        self.handle(id, frame)
     }
 }
 

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     identity::Identity,
     link::{
-        HEARTBEAT_PAYLOAD_LEN_MAX, HeartbeatRate,
+        HEARTBEAT_PAYLOAD_LEN_MAX, HeartbeatRate, RARE_HEARTBEAT_INTERVAL,
         certificate_monitor::{CertificateCheck, CertificateMonitor},
         channel::CallChannels,
         endpoint::EndpointState,
@@ -32,6 +32,7 @@ use crate::{
         heartbeat::{
             HeartbeatActions, HeartbeatMonitor, HeartbeatSchedule, Initiator, PathFailure,
         },
+        repetition::Repetitions,
         serve, transport,
     },
     metrics::RejectionReason,
@@ -91,6 +92,7 @@ pub(super) struct LinkConnection {
     /// Number of calls in both directions.
     active_calls: AtomicUsize,
     pub(super) channels: CallChannels,
+    pub(super) repetitions: Repetitions,
     /// Ends the peer's channel over TCP.
     pub(super) tcp_channel: Mutex<CancellationToken>,
     /// Parts of replies received on channels.
@@ -132,6 +134,7 @@ impl LinkConnection {
             peer_requests_renewal: AtomicBool::new(false),
             active_calls: AtomicUsize::new(0),
             channels: CallChannels::default(),
+            repetitions: Repetitions::default(),
             tcp_channel: Mutex::default(),
             replies: AtomicU64::new(0),
             local_close_reason: OnceLock::new(),
@@ -178,7 +181,12 @@ impl LinkConnection {
         self.quic.close_reason() == Some(ConnectionError::TimedOut)
     }
 
-    fn send(&self, datagram: &Datagram) {
+    /// Tells whether the peer has dialled and pings rarely. [`super::reminders`] then replaces most checks.
+    pub(super) fn is_rarely_pinged(&self) -> bool {
+        self.initiator == Initiator::Remote && self.permits_rare_pings.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn send(&self, datagram: &Datagram) {
         if let Datagram::Pong(heartbeat) | Datagram::Rare(heartbeat) = datagram {
             self.sent_payload.lock().clone_from(&heartbeat.payload);
         }
@@ -232,6 +240,9 @@ async fn receive_datagrams(shared: &Arc<EndpointState>, connection: &Arc<LinkCon
                 }
                 handle_heartbeat(shared, connection, &heartbeat, HeartbeatMonitor::receive);
             }
+            (Some(Datagram::Repeated { stream, frame }), _) => {
+                connection.repetitions.receive(stream, frame);
+            }
             (Some(Datagram::Renew), Initiator::Local) => {
                 connection.peer_requests_renewal.store(true, Ordering::Relaxed);
             }
@@ -279,7 +290,6 @@ async fn run_heartbeats(shared: &Arc<EndpointState>, connection: &Arc<LinkConnec
                 return;
             }
         };
-        next = actions.next_check;
         match (certificates.check(keys, connection), connection.initiator) {
             (CertificateCheck::Valid, _) => {}
             (CertificateCheck::Renew, Initiator::Local) => shared.renew(connection),
@@ -294,6 +304,10 @@ async fn run_heartbeats(shared: &Arc<EndpointState>, connection: &Arc<LinkConnec
                 return;
             }
         }
+        next = match connection.is_rarely_pinged() {
+            true => certificates.next_check(keys),
+            false => actions.next_check,
+        };
         if let Some(seq) = actions.ping {
             connection.send(&Datagram::Ping(own_heartbeat(shared, seq)));
         }
@@ -312,9 +326,9 @@ fn negotiate_rate(
             if heartbeat.payload != *connection.sent_payload.lock() {
                 connection.send(&Datagram::Rare(heartbeat));
             }
-            HeartbeatRate::Rare
+            HeartbeatRate::Rare(RARE_HEARTBEAT_INTERVAL)
         }
-        (initiator, false) if wanted == HeartbeatRate::Rare => {
+        (initiator, false) if wanted.is_rare() => {
             if initiator == Initiator::Local {
                 connection.send(&Datagram::Rare(own_heartbeat(shared, 0)));
             }
@@ -333,19 +347,20 @@ fn check_heartbeat(
     let proven = connection.instance.initialized();
     let schedule =
         HeartbeatSchedule::new(shared.config.profile, connection.initiator, rate, proven);
-    let packets = connection.quic.stats().udp_rx.datagrams;
-    let rtt = connection.quic.rtt();
-    connection.heartbeat.lock().check(Instant::now(), packets, schedule, rtt)
+    let (stats, now) = (connection.quic.stats(), Instant::now());
+    connection.repetitions.note_losses(stats.path.lost_packets, now);
+    connection.heartbeat.lock().check(now, stats.udp_rx.datagrams, schedule, stats.path.rtt)
 }
 
 /// Returns a heartbeat of this node.
-fn own_heartbeat(shared: &EndpointState, seq: u64) -> HeartbeatFrame {
+pub(super) fn own_heartbeat(shared: &EndpointState, seq: u64) -> HeartbeatFrame {
     let mut payload =
         shared.service().map(|service| service.heartbeat_payload()).unwrap_or_default();
     // A truncated payload could be misread, so none is sent.
     if payload.len() > HEARTBEAT_PAYLOAD_LEN_MAX {
         payload.clear();
     }
+    shared.payload.lock().record(&payload);
     HeartbeatFrame { instance: shared.instance, seq, payload }
 }
 

@@ -40,6 +40,7 @@ use crate::{
         enrolment::EnrolmentAcceptor,
         frame::{DATAGRAM_TAG_LEN, Datagram},
         heartbeat::Initiator,
+        reminders::OwnPayload,
         routes::{GatewayFailures, GatewayRoutes},
         table::{DisplacedConnection, LiveConnections, PeerTable},
         transport::{self},
@@ -78,9 +79,12 @@ pub(super) struct EndpointState {
     pub(super) gateway_failures: Mutex<GatewayFailures>,
     pub(super) table: Mutex<PeerTable>,
     pub(super) timer: Arc<CoarseTimer>,
+    /// Locked while a retry waits for its time, see [`LinkEndpoint::spread_retries`].
+    pub(super) retry_turn: tokio::sync::Mutex<()>,
+    pub(super) payload: Mutex<OwnPayload>,
     warnings: Mutex<WarningLimiter>,
     admission: Mutex<HandshakeAdmission>,
-    changes: watch::Sender<u64>,
+    pub(super) changes: watch::Sender<u64>,
 }
 
 impl LinkEndpoint {
@@ -122,6 +126,8 @@ impl LinkEndpoint {
             routes: ArcSwap::default(),
             gateway_failures: Mutex::default(),
             timer: Arc::default(),
+            retry_turn: Default::default(),
+            payload: Mutex::default(),
             warnings: Mutex::default(),
             admission: Mutex::default(),
             changes: watch::Sender::new(0),
@@ -274,6 +280,13 @@ impl LinkEndpoint {
     /// sorted by address.
     pub fn paths(&self) -> Vec<PeerPath> {
         self.0.table.lock().paths()
+    }
+
+    /// Lets peers that should stay connected be dialled again one at a time, each after a random part of this
+    /// time, and later while another one is connected. Thousands of agents would otherwise keep their servers from
+    /// completing any handshake. First attempts and calls do not wait.
+    pub fn spread_retries(&self, spread: Duration) {
+        self.0.table.lock().retry_spread = spread;
     }
 
     /// Returns the number of connections, including those that are being closed.

@@ -7,6 +7,7 @@
 //!            2 application   | data ...
 //!            3 renew: the sender has replaced the certificate that it showed
 //!            4 rare: like a ping; asks for or agrees to rare pings, or reports a new payload
+//!            5 repeated | stream u64 | a frame of the channel on that stream
 //! ```
 //!
 //! Numbers are big-endian. Unknown datagrams are ignored, so that later versions can add some.
@@ -33,6 +34,7 @@ const PONG: u8 = 1;
 const APPLICATION: u8 = 2;
 const RENEW: u8 = 3;
 const RARE: u8 = 4;
+const REPEATED: u8 = 5;
 
 /// Length of the tag before an application datagram.
 pub(super) const DATAGRAM_TAG_LEN: usize = 1;
@@ -59,6 +61,7 @@ pub(super) enum Datagram {
     Application(Bytes),
     Renew,
     Rare(HeartbeatFrame),
+    Repeated { stream: u64, frame: Bytes },
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -111,6 +114,9 @@ impl Datagram {
                 buffer.put_slice(data);
                 buffer.freeze()
             }
+            Datagram::Repeated { stream, frame } => {
+                [&[REPEATED], stream.to_be_bytes().as_slice(), frame].concat().into()
+            }
             Datagram::Renew => Bytes::from_static(&[RENEW]),
         }
     }
@@ -122,6 +128,7 @@ impl Datagram {
             PONG => HeartbeatFrame::decode(data).map(Datagram::Pong),
             RARE => HeartbeatFrame::decode(data).map(Datagram::Rare),
             APPLICATION => Some(Datagram::Application(data)),
+            REPEATED => Some(Datagram::Repeated { stream: data.try_get_u64().ok()?, frame: data }),
             RENEW if data.is_empty() => Some(Datagram::Renew),
             _ => None,
         }

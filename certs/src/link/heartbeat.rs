@@ -26,7 +26,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use self::window::LossWindow;
-use crate::link::{HeartbeatRate, NetworkProfile, RARE_HEARTBEAT_INTERVAL, frame::HeartbeatFrame};
+use crate::link::{HeartbeatRate, NetworkProfile, frame::HeartbeatFrame};
 
 /// How long a ping can remain unanswered before the connection has failed.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1900);
@@ -118,13 +118,11 @@ impl HeartbeatSchedule {
         proven: bool,
     ) -> Self {
         match (profile, initiator) {
-            (NetworkProfile::Lan, Initiator::Local) if rate == HeartbeatRate::Rare => {
+            (NetworkProfile::Lan, Initiator::Local) if rate.is_rare() => {
                 Self { ping_interval: rate.interval(), ..Self::default() }
             }
             // QUIC's idle timeout ends the connection of a failed peer.
-            (NetworkProfile::Lan, Initiator::Remote) if rate == HeartbeatRate::Rare => {
-                Self::default()
-            }
+            (NetworkProfile::Lan, Initiator::Remote) if rate.is_rare() => Self::default(),
             (NetworkProfile::Lan, Initiator::Local) => {
                 Self { ping_interval: Some(Duration::from_millis(500)), ..Self::default() }
             }
@@ -146,10 +144,14 @@ impl HeartbeatSchedule {
 }
 
 impl HeartbeatRate {
+    pub(super) fn is_rare(self) -> bool {
+        matches!(self, HeartbeatRate::Rare(_))
+    }
+
     fn interval(self) -> Option<Duration> {
         match self {
             HeartbeatRate::Off => None,
-            HeartbeatRate::Rare => Some(RARE_HEARTBEAT_INTERVAL),
+            HeartbeatRate::Rare(interval) => Some(interval),
             HeartbeatRate::Normal => Some(Duration::from_secs(1)),
             HeartbeatRate::Fast => Some(Duration::from_millis(300)),
         }

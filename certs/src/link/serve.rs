@@ -65,8 +65,8 @@ pub(super) async fn serve(
         Ok(start) if start.body.first_byte() == Some(channel::frame::VERSION) => {
             // Each of its requests is counted.
             drop(busy);
-            let stream = tokio::io::join(receive, send);
-            return channel::inbound::serve(&shared, connection, stream).await;
+            let (id, stream) = (send.id(), tokio::io::join(receive, send));
+            return channel::inbound::serve(&shared, connection, stream, Some(id)).await;
         }
         Ok(start) => read_request(start, &connection, &mut receive).await,
         Err(error) => Err(error),

@@ -42,6 +42,7 @@ pub(super) struct PeerTable {
     entries: BTreeMap<SocketAddr, PeerEntry>,
     live: LiveConnections,
     backoff: DialBackoff,
+    pub(super) retry_spread: Duration,
     random: SmallRng,
 }
 
@@ -104,7 +105,8 @@ pub(super) enum DisplacedConnection {
 
 impl PeerTable {
     pub(super) fn new(backoff: DialBackoff, random: SmallRng) -> Self {
-        Self { entries: BTreeMap::new(), live: LiveConnections::new(), backoff, random }
+        let (entries, live) = (BTreeMap::new(), LiveConnections::new());
+        Self { entries, live, backoff, retry_spread: Duration::ZERO, random }
     }
 
     pub(super) fn live(&self) -> &LiveConnections {

@@ -10,5 +10,7 @@ mod heartbeats;
 mod log;
 mod nodes;
 mod paths;
+mod rare_pings;
 mod rejections;
+mod repetitions;
 mod rotation;

@@ -216,7 +216,7 @@ impl Raft {
     /// lease, counted from the request. The only exception is a leader that has told another server
     /// to take over. What earlier leaders acknowledged is applied as soon as an entry of the
     /// current term is.
-    pub(super) fn holds_lease(&self) -> bool {
+    pub fn holds_lease(&self) -> bool {
         let run = self.current.load();
         let metrics = run.metrics.borrow();
         is_confirmed_leader(&metrics, self.timing.leader_lease())

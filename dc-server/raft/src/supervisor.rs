@@ -17,7 +17,7 @@ use std::{io, sync::Arc, time::Duration};
 use api::ordered_watch::OrderedSender;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -120,8 +120,7 @@ impl RaftSupervisor {
     /// Waits until a run has failed.
     async fn observe(&self, run: &RaftRun) {
         let mut detector = StallDetector::default();
-        let mut checks = interval(CHECK_INTERVAL);
-        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checks = api::poll::interval(CHECK_INTERVAL);
         let mut openraft_stopped =
             std::pin::pin!(status::forward_leadership(&run.raft, &self.leadership));
         loop {

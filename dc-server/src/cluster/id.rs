@@ -73,7 +73,7 @@ impl ClusterId {
                 }
                 self.announced = replicated;
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(api::poll::delay(POLL_INTERVAL)).await;
         }
     }
 

@@ -20,7 +20,7 @@ use state::{
     ApplyResult, LogCommand, WriteOp,
     tombstone_reaper::{GRANULARITY, TombstoneReaper},
 };
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, timeout};
 use topology::{Datacenter, MemberStatus, NodeName, PoolMember};
 use tracing::{debug, info, warn};
 use uuid::Uuid;
@@ -89,6 +89,8 @@ pub struct LeaderTasks {
     servers: BTreeMap<u64, LanServer>,
     /// Status of each member, and since when it has had it.
     statuses: BTreeMap<NodeName, (MemberStatus, Instant)>,
+    /// The members that `statuses` is about.
+    recorded: Arc<Vec<PoolMember>>,
     /// `None` if this server is not the leader.
     leader_since: Option<Instant>,
     reaper: TombstoneReaper,
@@ -124,6 +126,7 @@ impl LeaderTasks {
             failed_transfer: None,
             servers: BTreeMap::new(),
             statuses: BTreeMap::new(),
+            recorded: Arc::default(),
             leader_since: None,
             reaper: TombstoneReaper::default(),
             last_reap: start,
@@ -138,8 +141,7 @@ impl LeaderTasks {
     pub async fn run(mut self) {
         let mut members = self.pool.changes();
         let mut leadership = self.raft.leadership();
-        let mut tick = interval(CHECK_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = api::poll::interval(CHECK_INTERVAL);
         loop {
             tokio::select! {
                 biased;
@@ -196,7 +198,10 @@ impl LeaderTasks {
     }
 
     /// Records when the status of each member changed.
-    fn record_statuses(&mut self, members: &[PoolMember]) {
+    fn record_statuses(&mut self, members: &Arc<Vec<PoolMember>>) {
+        if Arc::ptr_eq(&std::mem::replace(&mut self.recorded, members.clone()), members) {
+            return;
+        }
         let now = Instant::now();
         let before = std::mem::take(&mut self.statuses);
         let since = |member: &PoolMember| match before.get(&member.profile.name) {

@@ -126,6 +126,7 @@ pub(super) async fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     // Use the maximum that the system allows. Raft must be able to create log files even if
     // clients open many connections.
     let _allowed = limits::raise_open_file_limit(u64::MAX);
+    api::poll::align();
     let registry = MetricsRegistry::default();
     // Must precede logging, which counts dropped lines.
     let metrics = registry.install();

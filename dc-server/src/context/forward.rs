@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use api::rpc::{
-    Answer, Consistency, RpcError, RpcRequest,
-    wire::{decode_reply, encode_request},
+    Answer, Consistency, Operation, RpcError, RpcRequest,
+    wire::{BodyDigest, decode_reply, encode_remote_request, encode_request},
 };
 use certs::{
     error::CallError,
@@ -78,15 +78,21 @@ impl Context {
         let Some(federation) = &self.federation else {
             return Err(unknown_datacenter(dc, std::slice::from_ref(&self.home)));
         };
-        let start = Instant::now();
+        let (start, known) = (Instant::now(), self.remote_bodies.find(&dc, request));
+        // Each mirror gets other changes.
+        let may_shorten =
+            request.operation.is_read_only() && !matches!(request.operation, Operation::Feed(_));
+        let digest = may_shorten.then(|| known.as_ref().map(|it| it.digest).unwrap_or_default());
         // Boxed: it has some KiB, and each caller copies this future.
-        let forwarded = match Box::pin(federation.forward(envelope(request, dc.clone()))).await {
-            Err(error) if is_transient(&error) && stretched::has_sites(federation, &dc) => {
-                return Box::pin(self.hold(federation, (request, start), dc, error)).await;
-            }
-            forwarded => forwarded,
-        };
-        result_of(request, forwarded, federation)
+        let forwarded =
+            match Box::pin(federation.forward(envelope(request, dc.clone(), digest))).await {
+                Err(error) if is_transient(&error) && stretched::has_sites(federation, &dc) => {
+                    return Box::pin(self.hold(federation, (request, start), dc, error)).await;
+                }
+                forwarded => forwarded,
+            };
+        let answer = result_of(request, forwarded, federation)?;
+        Ok(self.remote_bodies.complete(&dc, request, known.as_deref(), answer))
     }
 
     /// Repeats a request while a datacenter with sites elects a leader: it has probably just lost a site.
@@ -111,7 +117,7 @@ impl Context {
             }
             sleep_until(retry_at).await;
             match federation
-                .forward(envelope(&request.retried_after(start.elapsed()), dc.clone()))
+                .forward(envelope(&request.retried_after(start.elapsed()), dc.clone(), None))
                 .await
             {
                 Err(next) if is_transient(&next) => error = next,
@@ -202,7 +208,11 @@ fn result_of(
     })
 }
 
-pub(crate) fn envelope(request: &RpcRequest, dc: Datacenter) -> Envelope {
+pub(crate) fn envelope(
+    request: &RpcRequest,
+    dc: Datacenter,
+    known_body: Option<BodyDigest>,
+) -> Envelope {
     let any_server = request.operation.is_read_only() && request.consistency == Consistency::Stale;
     Envelope {
         dc,
@@ -216,7 +226,7 @@ pub(crate) fn envelope(request: &RpcRequest, dc: Datacenter) -> Envelope {
             false => wan_federation::EnvelopeConsistency::Leader,
         },
         trace_id: request.trace_id.0,
-        payload: encode_request(request, Instant::now()),
+        payload: encode_remote_request(request, Instant::now(), known_body),
     }
 }
 

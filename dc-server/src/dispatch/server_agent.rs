@@ -17,7 +17,7 @@ use lan_agent::{
     pool::LanPool,
     servers::{
         fallback::FALLBACK_REQUEST,
-        rpc_client::{RpcClient, ServerControl},
+        rpc_client::{ReadReceipt, RpcClient, ServerControl},
         server_status::{Reachability, ServerStatus},
     },
 };
@@ -97,7 +97,10 @@ pub fn watch_leader(
                 Reachability::Leaderless
             };
             sender.send_if_modified(|status| status.update(reach, Instant::now()));
-            if matches!(timeout(LEADER_CHECK_INTERVAL, leadership.changed()).await, Ok(Err(_))) {
+            if matches!(
+                timeout(api::poll::delay(LEADER_CHECK_INTERVAL), leadership.changed()).await,
+                Ok(Err(_))
+            ) {
                 return;
             }
         }
@@ -108,6 +111,10 @@ pub fn watch_leader(
 impl ServerControl for ServerAgent {
     fn authorizer(&self, secret: &Secret) -> SendFuture<Result<Arc<Authorizer>, RpcError>> {
         Box::pin(std::future::ready(self.dispatch.context.authorizer(secret)))
+    }
+
+    fn receipt(&self, request: RpcRequest) -> Option<Box<dyn ReadReceipt>> {
+        Some(Box::new(self.dispatch.receipt(request)?))
     }
 
     fn wan_members(&self) -> Vec<PoolMember> {
@@ -232,7 +239,7 @@ impl FederationHandler for FederationService {
                 Err(error @ RpcError::OutcomeUnknown) if origin == Origin::Federation => {
                     Err(ServiceRejection::new(REFUSED_OUTCOME_UNKNOWN, error))
                 }
-                answered => Ok(replies.encode(answered).await),
+                answered => Ok(replies.encode_remote(&envelope.payload, answered).await),
             }
         })
     }

@@ -122,7 +122,7 @@ impl FailoverRecorder {
             }
             sleep(CHECK_PAUSE).await;
             // Without a record, lookups would return as soon as an instance recovers.
-            let _no_change = timeout(CHECK_INTERVAL, changed).await;
+            let _no_change = timeout(api::poll::delay(CHECK_INTERVAL), changed).await;
         }
     }
 

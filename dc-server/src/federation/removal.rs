@@ -76,7 +76,7 @@ impl RemovalStore {
                 warn!(%error, "could not save the removals of datacenters, retrying");
                 changes.mark_changed();
             }
-            sleep(SAVE_INTERVAL).await;
+            sleep(api::poll::delay(SAVE_INTERVAL)).await;
             if changes.changed().await.is_err() {
                 return;
             }

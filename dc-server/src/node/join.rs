@@ -57,7 +57,7 @@ pub(super) struct PoolJoiner {
 }
 
 enum JoinTarget {
-    Lan(LanPool, JoinAddresses),
+    Lan(LanPool, Box<JoinAddresses>),
     Wan(Federation),
 }
 
@@ -88,7 +88,7 @@ impl PoolJoiner {
         wan: Option<(JoinOptions, Federation)>,
         addresses: &JoinAddresses,
     ) -> Self {
-        Self { lan: (join, JoinTarget::Lan(pool, addresses.clone())), wan }
+        Self { lan: (join, JoinTarget::Lan(pool, Box::new(addresses.clone()))), wan }
     }
 
     /// Joins the pools. Only returns if the agent must stop because a join failed.

@@ -162,6 +162,7 @@ fn start_features(
         server_status: server_status.clone(),
         acl: AclEngine::new(settings, home, view, link.clock()),
         queries: failover.local().queries.clone(),
+        remote_bodies: Default::default(),
         timeouts: timeouts(config),
         seeds: environment.seed.into(),
     };

@@ -3,17 +3,25 @@
 
 use std::sync::Arc;
 
-use api::rpc::{Answer, RpcError, wire::encode_reply};
+use api::rpc::{
+    Answer, RpcError,
+    wire::{encode_deflated_reply, encode_reply, known_body},
+};
 use bytes::Bytes;
 use lan_agent::limits::large_bodies::LARGE_LEN;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::deflated_bodies::{self, DeflatedBodies};
 
 /// Limit for large replies that are being sent, in units of [`LARGE_LEN`]: 256 MiB.
 const CAPACITY: u32 = 4096;
 
 /// Clones share the same limit.
 #[derive(Clone)]
-pub struct LinkReplies(Arc<Semaphore>);
+pub struct LinkReplies {
+    room: Arc<Semaphore>,
+    deflated: DeflatedBodies,
+}
 
 /// Occupies its part of the limit until it was sent.
 struct LargeReply {
@@ -25,15 +33,39 @@ impl LinkReplies {
     /// Encodes a reply, after waiting until the limit permits it. The link cancels this at the
     /// deadline of the request.
     pub async fn encode(&self, answered: Result<Answer, RpcError>) -> Bytes {
-        let len = answered.as_ref().map_or(0, |answer| answer.body.len());
+        match answered {
+            Ok(answer) => self.within_limit(answer.body.len(), || encode_reply(&Ok(answer))).await,
+            Err(_) => encode_reply(&answered),
+        }
+    }
+
+    /// The same for an encoded request of another datacenter.
+    pub async fn encode_remote(&self, request: &[u8], answered: Result<Answer, RpcError>) -> Bytes {
+        let mut answer = match answered {
+            Ok(answer) if deflated_bodies::BODY_LENS.contains(&answer.body.len()) => answer,
+            other => return self.encode(other).await,
+        };
+        if let Some(known) = known_body(request)
+            && let Some(body) = self.deflated.get(&answer.body).await
+        {
+            answer.meta.body_digest = Some(Box::new(body.digest));
+            if body.digest == known {
+                answer.body = Bytes::new();
+            } else if let Some(deflated) = &body.deflated {
+                answer.body = deflated.clone();
+                return self.within_limit(deflated.len(), || encode_deflated_reply(&answer)).await;
+            }
+        }
+        self.encode(Ok(answer)).await
+    }
+
+    async fn within_limit(&self, len: usize, encode: impl FnOnce() -> Bytes) -> Bytes {
         if len < LARGE_LEN {
-            return encode_reply(&answered);
+            return encode();
         }
         let units = u32::try_from(len / LARGE_LEN).unwrap_or(CAPACITY).min(CAPACITY);
-        match self.0.clone().acquire_many_owned(units).await {
-            Ok(room) => {
-                Bytes::from_owner(LargeReply { bytes: encode_reply(&answered), _room: room })
-            }
+        match self.room.clone().acquire_many_owned(units).await {
+            Ok(room) => Bytes::from_owner(LargeReply { bytes: encode(), _room: room }),
             Err(error) => encode_reply(&Err(RpcError::Failed(error.to_string()))),
         }
     }
@@ -41,7 +73,7 @@ impl LinkReplies {
 
 impl Default for LinkReplies {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(CAPACITY as usize)))
+        Self { room: Arc::new(Semaphore::new(CAPACITY as usize)), deflated: Default::default() }
     }
 }
 

@@ -33,6 +33,7 @@ pub mod json_record;
 pub mod limits;
 pub mod mesh_ca;
 pub mod ordered_watch;
+pub mod poll;
 pub mod prepared_query;
 pub mod protocol;
 pub mod re2;

@@ -188,6 +188,9 @@ pub struct AnswerMeta {
     /// The fencing number of the lock that was acquired or read, see [`session::KvLock`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lock_fence: Option<u64>,
+    /// Only between datacenters, see [`wire`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body_digest: Option<Box<wire::BodyDigest>>,
 }
 
 impl AnswerMeta {

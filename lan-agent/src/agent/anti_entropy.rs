@@ -152,7 +152,7 @@ fn handle_success(agent: &Agent, schedule: &mut SyncSchedule, random: &mut Small
     }
     (schedule.retry_at, schedule.retry_delay) = (None, RETRY_MIN);
     if full {
-        let scale = spread_factor(agent.pool.members().len());
+        let scale = spread_factor(agent.pool.size());
         schedule.full_sync_at = now + FULL_INTERVAL + random_delay(random, FULL_INTERVAL * scale);
     }
 }

@@ -49,7 +49,7 @@ pub async fn run(agent: Arc<Agent>, seed: u64) {
 
 async fn send_updates(agent: &Agent, mut random: SmallRng) {
     sleep(START_DELAY).await;
-    let members = || agent.pool.members().len();
+    let members = || agent.pool.size();
     sleep(interval(members(), INITIAL_INTERVAL_MIN).mul_f64(random.random_range(0.0..1.0))).await;
     let mut last_sent: Option<(Coordinate, Instant)> = None;
     while let Some(now) = agent.pool.coordinate() {

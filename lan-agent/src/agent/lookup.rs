@@ -445,7 +445,7 @@ impl Agent {
     }
 
     fn detection_delay(&self) -> Duration {
-        detection_delay(self.config.me.role, self.pool.members().len())
+        detection_delay(self.config.me.role, self.pool.size())
     }
 
     /// Stores an answer of the servers, and whether this datacenter knows the token.

@@ -450,14 +450,7 @@ where
     };
     let response = options.respond(reply, &state.compressors);
     debug!(status = response.status().as_u16(), took = ?began.elapsed(), "HTTP answer");
-    match response.status().as_u16() {
-        500.. => agent.metrics.http_failed.increment(1),
-        400.. => agent.metrics.http_refused.increment(1),
-        _ => agent.metrics.http_ok.increment(1),
-    }
-    if !blocking {
-        agent.metrics.http_seconds.record(began.elapsed().as_secs_f64());
-    }
+    agent.metrics.count_response(response.status().as_u16(), (!blocking).then(|| began.elapsed()));
     response
 }
 

@@ -15,7 +15,10 @@ use certs::{
     https::{HandshakeError, HttpsAcceptor},
     warning_limiter::WarningLimiter,
 };
-use futures::{TryFutureExt, future::BoxFuture};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Either},
+};
 use hyper::{
     Request, Response,
     body::Incoming as Body,
@@ -42,6 +45,7 @@ use super::{
     context::{HttpState, RemoteDatacenter},
     listen::{BoundAddress, HttpBindError, HttpListener, IncomingConnection},
     origin::OriginRules,
+    response_cache::ResponseCache,
     routes,
     rules::PeerAddress,
     stall::StallTimeoutStream,
@@ -94,6 +98,7 @@ const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/pla
 struct HttpServer {
     agent: Arc<Agent>,
     router: Router,
+    responses: Option<Arc<ResponseCache>>,
     connections: Arc<ConnectionLimiter>,
     connections_per_client_max: AdjustableLimit,
     protocol: auto::Builder<TokioExecutor>,
@@ -131,6 +136,7 @@ pub fn bind(
     let state = HttpState::new(agent.clone(), rules, origins, bounds);
     let server = Arc::new(HttpServer {
         router: routes::router(state, headers.into(), pages),
+        responses: ResponseCache::new(&agent),
         connections: ConnectionLimiter::new(
             config.connections_max.unwrap_or_else(limits::http_connections),
             agent.metrics.http_connections.clone(),
@@ -308,9 +314,15 @@ async fn serve_connection<S>(
 {
     let stream = StallTimeoutStream::new(stream, STALL_TIMEOUT);
     let activity = ConnectionActivity::new();
-    let router = TowerToHyperService::new(server.router.clone());
+    let router = Arc::new(TowerToHyperService::new(server.router.clone()));
+    let responses = server.responses.clone().filter(|_| caller.remote.is_none());
     let peer = caller.peer.clone();
-    let service = ConnectionService { router, caller, activity: activity.clone() };
+    let service = ConnectionService {
+        router,
+        responses,
+        caller: Arc::new(caller),
+        activity: activity.clone(),
+    };
     let connection = server.protocol.serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
     // A token of its own: each poll locks the token, which would be shared by all threads.
@@ -342,8 +354,9 @@ async fn serve_connection<S>(
 
 /// Handles the requests of one connection.
 struct ConnectionService {
-    router: TowerToHyperService<Router>,
-    caller: Caller,
+    router: Arc<TowerToHyperService<Router>>,
+    responses: Option<Arc<ResponseCache>>,
+    caller: Arc<Caller>,
     activity: Arc<ConnectionActivity>,
 }
 
@@ -353,18 +366,25 @@ impl Service<Request<Body>> for ConnectionService {
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn call(&self, mut request: Request<Body>) -> Self::Future {
-        request.extensions_mut().insert(self.caller.peer.clone());
-        if let Some(remote) = &self.caller.remote {
-            request.extensions_mut().insert(remote.clone());
-        }
         // With HTTP/2, the authority replaces the header. In HTTP/1.1, it has precedence.
         let authority = request.uri().authority().map(|it| HeaderValue::from_str(it.as_str()));
         if let Some(Ok(host)) = authority {
             request.headers_mut().insert(header::HOST, host);
         }
         let exchange = self.activity.begin();
-        let answering = self.router.call(request);
-        Box::pin(answering.map_ok(|response| response.map(|body| exchange.respond(body))))
+        let (router, caller) = (self.router.clone(), self.caller.clone());
+        let route = move |mut request: Request<Body>| {
+            request.extensions_mut().insert(caller.peer.clone());
+            if let Some(remote) = &caller.remote {
+                request.extensions_mut().insert(remote.clone());
+            }
+            router.call(request).map(|Ok(response)| response)
+        };
+        let answering = match &self.responses {
+            Some(responses) => responses.answer(request, route),
+            None => Either::Left(route(request)),
+        };
+        Box::pin(answering.map(|response| Ok(response.map(|body| exchange.respond(body)))))
     }
 }
 

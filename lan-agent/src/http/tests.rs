@@ -41,6 +41,7 @@ fn meta(index: u64) -> AnswerMeta {
         parts: Vec::new(),
         filtered: false,
         lock_fence: None,
+        body_digest: None,
     }
 }
 

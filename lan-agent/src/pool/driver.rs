@@ -38,6 +38,9 @@ const PACKET_LEN_MAX: usize = 65_536;
 /// thousands of changes.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
 
+/// The same for each member of a large pool: all who watch the list go through it.
+const PUBLISH_PAUSE_PER_MEMBER: Duration = Duration::from_micros(100);
+
 /// Maximum number of concurrent state exchanges.
 const PULLS_MAX: usize = 4;
 
@@ -253,8 +256,10 @@ impl LanPoolDriver {
     fn publish_soon(&mut self) {
         if !self.is_publish_pending {
             self.is_publish_pending = true;
+            let members = self.gossip.engine().alive() as f64;
+            let pause = PUBLISH_PAUSE.max(PUBLISH_PAUSE_PER_MEMBER.mul_f64(members));
             let pause = self.last_publish.map_or(Duration::ZERO, |last| {
-                (last + PUBLISH_PAUSE).saturating_duration_since(Instant::now())
+                (last + pause).saturating_duration_since(Instant::now())
             });
             self.schedule(pause, DriverTimer::Publish);
         }
@@ -266,6 +271,7 @@ impl LanPoolDriver {
         if self.gossip.engine().alive() > 1 {
             self.handle_admission();
         }
+        self.publisher.publish_state(self.gossip.engine());
         self.publisher.publish(self.gossip.engine().members().cloned().collect());
         let members = self.publisher.members();
         self.metrics.alive.set(members.iter().filter(|it| it.is_alive()).count() as f64);
@@ -285,7 +291,7 @@ impl LanPoolDriver {
         let now = self.started.elapsed();
         let actions = self.gossip.expire(now);
         self.apply_outputs(actions);
-        self.publisher.set_monitors_servers(self.gossip.engine().monitors_servers());
+        self.publisher.publish_state(self.gossip.engine());
         for (to, packet) in self.events.expire(now, self.gossip.engine(), self.me.addr) {
             self.send(to, &packet);
         }
@@ -404,6 +410,7 @@ impl LanPoolDriver {
             }
             PoolCommand::Update(profile) => self.handle_input(GossipInput::Update(*profile)),
             PoolCommand::LinkDown(addr) => self.handle_input(GossipInput::PathDown(addr)),
+            PoolCommand::LinkUp(addr) => self.handle_input(GossipInput::PathUp(addr)),
             PoolCommand::Fire { event, done } => {
                 let _ignored = done.send(self.events.fire(self.started.elapsed(), *event));
             }
@@ -415,8 +422,7 @@ impl LanPoolDriver {
     fn save_addresses(&mut self) {
         self.schedule(SAVE_INTERVAL, DriverTimer::SaveAddresses);
         let Some(address_file) = self.address_file.clone() else { return };
-        let members: Vec<PoolMember> = self.gossip.engine().members().cloned().collect();
-        let addrs = addresses_to_save(&members, self.me.addr);
+        let addrs = addresses_to_save(&self.publisher.own_members(), self.me.addr);
         // Keep the old addresses while no member is alive.
         if addrs.is_empty() || addrs == self.saved_addresses {
             return;

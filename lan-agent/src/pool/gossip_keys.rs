@@ -181,7 +181,8 @@ impl KeyUpdater {
             let jitter = self.rng.random_range(0.75..1.25);
             let next_check = Instant::now() + pause.min(ASK_INTERVAL_MAX).mul_f64(jitter);
             while Instant::now() < next_check {
-                sleep_until(next_check.min(Instant::now() + CHECK_INTERVAL)).await;
+                sleep_until(next_check.min(Instant::now() + api::poll::delay(CHECK_INTERVAL)))
+                    .await;
                 self.announce_new_cluster().await;
             }
             self.unresolved = match self.check().await {
@@ -239,7 +240,9 @@ impl KeyUpdater {
 
     async fn compare_with_servers(&mut self, members: &[PoolMember]) -> CheckResult {
         let me = self.config.me.name.clone();
-        if self.confirmed && are_keys_of_servers(members, &me, self.selection.current.index) {
+        let is_current = are_keys_of_servers(members, &me, self.selection.current.index);
+        // The servers have read the packets of a queued node.
+        if self.confirmed && is_current || self.config.pool.is_queued() {
             return CheckResult::Current;
         }
         self.confirmed = false;

@@ -61,6 +61,9 @@ impl RttMeter {
         me: SocketAddr,
     ) -> Option<(SocketAddr, Bytes)> {
         let Self::Active(prober) = self else { return None };
+        if engine.awaits_list() {
+            return None;
+        }
         let alive = engine.members().filter(|member| member.is_alive());
         let addrs = alive.map(|member| member.profile.addr).filter(|addr| *addr != me);
         prober.ping(now, &addrs.collect::<Vec<_>>())

@@ -32,7 +32,7 @@ use certs::{
     identity::Identity,
     link::{
         HeartbeatRate, LinkEndpoint, LinkRequest, LinkTarget, PathState, PeerPath, PeerService,
-        ReplyFuture, RequestKind, ServiceRejection,
+        RARE_HEARTBEAT_INTERVAL, ReplyFuture, RequestKind, ServiceRejection,
     },
 };
 use parking_lot::Mutex;
@@ -59,7 +59,7 @@ pub const RPC: RequestKind = RequestKind(1);
 /// Link request kind: the full state of the LAN pool, answered with the server's state.
 pub const LAN_STATE: RequestKind = RequestKind(2);
 
-/// Timeout for fetching a full state. 5,000 members need 2 MiB.
+/// Timeout for fetching a full state. 10,000 members need up to 2 MiB.
 const PULL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval for checking a silent connection until it recovers or is closed.
@@ -67,6 +67,16 @@ const SILENT_PATH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long the servers are pinged often after a request has waited: the usual timeout of a request.
 const PROBING_TIME: Duration = Duration::from_secs(10);
+
+/// Minimum time between two pings of all agents together. They all get worried at the same moment, and
+/// one ping is enough to find a dead server: it is repeated until it is answered.
+const PING_SPACING: Duration = Duration::from_micros(500);
+
+/// For each member of the pool: over how much time the agents spread their attempts to connect again.
+const RETRY_SPREAD_PER_MEMBER: Duration = Duration::from_millis(3);
+
+/// Servers complete the handshakes of this many agents within a second.
+const CROWD_MIN: usize = 300;
 
 /// Refusal code of an agent that is not a server.
 const NOT_A_SERVER: u16 = ServiceRejection::SERVICE_MIN;
@@ -225,6 +235,7 @@ impl LinkRpcClientInner {
         members.mark_changed();
         let mut disconnected_since = Some(Instant::now());
         loop {
+            self.update_pace();
             let next_check = self.update_status(&mut disconnected_since);
             let changes = self.servers.lock().update_connections(Instant::now());
             self.apply_changes(changes).await;
@@ -241,6 +252,7 @@ impl LinkRpcClientInner {
                     Err(_) => return,
                     Ok(()) => {
                         members.borrow_and_update();
+                        self.update_pace();
                         let changes = self.update_members();
                         self.apply_changes(changes).await;
                     }
@@ -294,11 +306,24 @@ impl LinkRpcClientInner {
         Some(if now < silent_at { silent_at.min(next_check) } else { next_check })
     }
 
+    fn update_pace(&self) {
+        let crowd = Some(self.pool.size()).filter(|size| *size >= CROWD_MIN);
+        self.servers.lock().set_crowded(crowd.is_some());
+        self.endpoint.spread_retries(RETRY_SPREAD_PER_MEMBER.mul_f64(crowd.unwrap_or(0) as f64));
+    }
+
     fn update_heartbeat_rate(&self) {
         let is_idle = self.pool.monitors_servers()
             && self.server_status.borrow().is_connected()
             && Instant::now() >= *self.probing_until.lock();
-        let rate = if is_idle { HeartbeatRate::Rare } else { HeartbeatRate::default() };
+        let interval = PING_SPACING.mul_f64(self.pool.size() as f64);
+        let rate = if is_idle {
+            HeartbeatRate::Rare(RARE_HEARTBEAT_INTERVAL)
+        } else if interval > server_status::HEARTBEAT_INTERVAL {
+            HeartbeatRate::Rare(interval.min(RARE_HEARTBEAT_INTERVAL))
+        } else {
+            HeartbeatRate::default()
+        };
         let servers = self.servers.lock().all();
         for server in servers {
             self.endpoint.set_heartbeat_rate(server.link, rate);
@@ -337,6 +362,10 @@ impl LinkRpcClientInner {
         }
         for server in &changes.retire {
             self.endpoint.disconnect_when_idle(&target(&self.dc, server));
+        }
+        for server in &changes.returned {
+            // Fails only while the agent stops.
+            let _stopped = self.pool.link_up(server.addr).await;
         }
         for server in &changes.lost {
             if self.pool.link_down(server.addr).await.is_err() {

@@ -18,7 +18,7 @@ use topology::{NodeRole, gossip::SMALL_POOL_MAX};
 pub(super) const SEARCH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Interval of heartbeats, unless they are rare.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Silence after which an agent also connects to the other servers: two heartbeats.
 pub(super) const PROBE_AFTER: Duration = Duration::from_millis(1200);

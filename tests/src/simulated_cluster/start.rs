@@ -155,6 +155,7 @@ impl NodeStart {
             server_status: status,
             acl: AclEngine::new(AclSettings::default(), self.me.dc.clone(), view, link.clock()),
             queries: failover.local().queries.clone(),
+            remote_bodies: Default::default(),
             timeouts: timeouts(),
             seeds: self.seed.into(),
         };

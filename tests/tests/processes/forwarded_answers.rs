@@ -1,6 +1,7 @@
 //! Large answers, abandoned requests and timeouts between datacenters.
 
 use hyper::StatusCode;
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use serde_json::{Value, json};
 use tests::harness::{
     client::Client,
@@ -60,6 +61,29 @@ async fn wait_for_stat(client: &Client, key: &str, expected: usize) {
         found => Err(found.to_string()),
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_answer_crosses_the_wan_deflated_and_only_after_a_change() {
+    const DIGITS: usize = 400_000;
+    let cluster = start_federation().await;
+    let (local, remote) = (cluster.agents[0].client(), cluster.agents[2].client());
+    let relayed = || cluster.relay.as_ref().unwrap().relayed() as usize;
+    for seed in 0..2 {
+        let digits = SmallRng::seed_from_u64(seed).random_iter::<u8>().take(DIGITS);
+        let value: String = digits.map(|it| char::from(b'0' + it % 2)).collect();
+        assert!(remote.kv_put("long", &value).await.unwrap());
+        let packets = async |reads| {
+            let before = relayed();
+            for _ in 0..reads {
+                assert!(local.get("/v1/kv/long?raw&dc=dc2").await.unwrap().text() == value);
+            }
+            relayed() - before
+        };
+        // Heartbeats and gossip add some.
+        let (first, further) = (packets(1).await, packets(10).await);
+        assert!(first < DIGITS / 1500 && further < DIGITS / 1500, "{first} and {further} packets");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

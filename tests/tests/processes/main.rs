@@ -72,6 +72,7 @@ mod relocation;
 mod remote_exec;
 mod remote_requests;
 mod removal;
+mod repeated_reads;
 mod replacement;
 mod request_limits;
 mod second_clusters;

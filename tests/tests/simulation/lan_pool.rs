@@ -76,6 +76,37 @@ fn hundreds_of_nodes_agree_after_faults_stop() {
     }
 }
 
+/// `MEMBERS=10000` sets the size. Only a few agents get the member list, because the memory would not hold all.
+#[test]
+fn servers_admit_thousands_at_once_and_find_them_again_after_a_restart() {
+    #[allow(clippy::disallowed_methods, reason = "the size is passed through the environment")]
+    let members = std::env::var("MEMBERS").map_or(1000, |it| it.parse().expect("a number"));
+    let config = GossipConfig { listed_per_second: members as f64 / 20.0, ..GossipConfig::lan() };
+    let agree = |pool: &GossipSimulation| {
+        let alive = (0..SERVERS).map(|server| pool.engine(server).map_or(0, GossipEngine::alive));
+        let alive: Vec<usize> = alive.collect();
+        if alive == [members; SERVERS] { Ok(()) } else { Err(format!("{alive:?} are alive")) }
+    };
+    for seed in seeds::of(1..2) {
+        let profiles = (0..members).map(|index| profile(index, SERVERS)).collect();
+        let mut pool = GossipSimulation::new(config.clone(), profiles, seed);
+        (0..members).for_each(|node| pool.start(node, &[0, 1, 2]));
+        let took = pool.run_until(CONVERGENCE_MAX, "the servers know all members", agree);
+        println!("seed {seed}: the servers knew {members} members after {took:?}");
+        for server in 0..SERVERS {
+            pool.kill(server);
+            pool.start(server, &[0, 1, 2]);
+            let took = pool.run_until(secs(10), "a restarted server knows all members", agree);
+            println!("seed {seed}: a restarted server knew them after {took:?}");
+        }
+        pool.set_conditions(PacketConditions::POOR);
+        for _ in 0..30 {
+            pool.run(secs(1));
+            assert_eq!(agree(&pool), Ok(()), "no member may fail");
+        }
+    }
+}
+
 #[test]
 fn no_live_node_stays_failed_under_packet_loss() {
     for seed in seeds::of(1..2) {

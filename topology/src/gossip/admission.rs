@@ -12,7 +12,7 @@
 //!
 //! The server checks that the certificate matches the node and that no other live node has its name
 //! or node ID. It then informs the other servers, and gossip spreads the new member. The joining
-//! side is in [`super::joining`].
+//! side is in [`super::joining`]. Large pools send less than full states ([`super::comparison`]).
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -27,7 +27,7 @@ use super::{
     state::{self, StateEntry},
 };
 use crate::{
-    member::{MemberProfile, MemberStatus, NodeRole, PoolMember, segment_label},
+    member::{MemberProfile, NodeRole, PoolMember, segment_label},
     name::NodeName,
 };
 
@@ -176,7 +176,7 @@ impl GossipEngine {
         out: &mut Vec<GossipOutput>,
     ) -> Result<Bytes, NotJoined> {
         self.now = now;
-        let Ok(read) = state::decode(state) else {
+        let Ok(mut read) = state::decode(state) else {
             self.invalid_messages += 1;
             return Ok(self.export());
         };
@@ -191,22 +191,22 @@ impl GossipEngine {
             }
             return Ok(answer);
         }
-        let new = node.filter(|node| !self.member_list.is_member(node.identity()));
+        let new = node.as_ref().filter(|node| !self.member_list.is_member(node.identity()));
+        let summary = read.summary.take();
         self.merge_state(read, peer.role, out);
         if let Some(node) = new.filter(|node| self.member_list.is_member(node.identity())) {
-            self.send_to_servers(&node, out);
+            self.send_to_servers(node, out);
+            self.advance_queue(out);
         }
-        Ok(self.export())
+        Ok(self.answer_comparison(summary, node.as_ref()))
     }
 
     /// Sends the record of a new member to the other servers. Gossip goes to random members, so a
     /// server that admits many nodes at once may reach only these, and they would stay apart.
     fn send_to_servers(&self, node: &MemberRecord, out: &mut Vec<GossipOutput>) {
-        for member in self.member_list.others(MemberStatus::Alive) {
-            let MemberProfile { role, addr, .. } = member.profile;
-            if role == NodeRole::Server && addr != node.profile.addr {
-                self.send_records(addr, PacketKind::Plain, [node.clone()], out);
-            }
+        let servers = self.member_list.other_servers().map(|server| server.member.profile.addr);
+        for addr in servers.filter(|addr| *addr != node.profile.addr) {
+            self.send_records(addr, PacketKind::Plain, [node.clone()], out);
         }
     }
 

@@ -30,8 +30,8 @@ const TRANSMITS_PER_DIGIT: usize = 4;
 /// one interval, so that the traffic grows more slowly than the pool.
 const PULL_SCALE_FROM: usize = 32;
 
-/// Average time between two pulls in a large pool. Each one has the size of the pool, so that their
-/// cost would otherwise grow with its square.
+/// Average time between two pulls in a large pool. While members change, each one has the size of the
+/// pool, so that their cost would otherwise grow with its square.
 const PULL_SPACING_MIN: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
@@ -91,6 +91,8 @@ pub struct GossipConfig {
     pub reconnect_fanout: usize,
     /// Interval of full state pulls in a small pool.
     pub pull_interval: Duration,
+    /// How many members a server sends to clients in each second, in all lists of a large pool together.
+    pub listed_per_second: f64,
     /// How long failed and left members are remembered.
     pub reap_after: Duration,
 }
@@ -126,6 +128,8 @@ impl GossipConfig {
             reconnect_interval: Duration::from_secs(5),
             reconnect_fanout: 2,
             pull_interval: Duration::from_secs(30),
+            // About 10 MB.
+            listed_per_second: 250_000.0,
             // Consul's `reconnect_timeout`.
             reap_after: Duration::from_secs(72 * 3600),
         }

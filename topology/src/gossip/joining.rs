@@ -11,20 +11,24 @@
 
 use std::{net::SocketAddr, ops::Range, time::Duration};
 
-use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IteratorRandom};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::{
     GossipEngine, GossipEvent, GossipOutput, JoinRejection,
     broadcast_queue::BroadcastQueue,
+    comparison::Comparisons,
     identity::SwimIdentity,
-    member_list::MemberList,
+    member_list::{MemberEntry, MemberList},
     packet::{GossipPacket, PacketBuilder, PacketKind},
     periodic::PULL_RETRY,
     record::{MemberRecord, Stamp},
     swim::{self, Swim},
     timers::jittered,
 };
-use crate::member::{MemberProfile, MemberStatus, NodeRole};
+use crate::{
+    hash::rank,
+    member::{MemberProfile, NodeRole},
+};
 
 /// Maximum number of contacts: one response contains as many servers.
 const CONTACTS_MAX: usize = 12;
@@ -93,8 +97,12 @@ impl GossipEngine {
             PacketKind::Hello(reached) => {
                 let sender = packet.records.first().and_then(|bytes| MemberRecord::decode(bytes));
                 sender.iter().for_each(|sender| self.note_restart(sender));
+                if let Some(client) = sender.filter(|it| it.profile.role == NodeRole::Client) {
+                    self.enqueue(SwimIdentity { addr: from, ..client.identity() }, out);
+                }
                 self.send_welcome(from, reached, out);
             }
+            PacketKind::Wait { seconds } => self.wait_for_turn(from, seconds, out),
             PacketKind::Welcome(reached) => self.handle_welcome(reached, packet, out),
             PacketKind::Who => self.send_own_record(from, out),
             PacketKind::Verify(_) | PacketKind::Silent(_) => {}
@@ -152,9 +160,8 @@ impl GossipEngine {
         if self.own_profile().role == NodeRole::Server {
             return;
         }
-        let has_server = self.member_list.others(MemberStatus::Alive).any(|member| {
-            member.profile.role == NodeRole::Server && member.profile.addr != sender.profile.addr
-        });
+        let is_other = |server: &MemberEntry| server.member.profile.addr != sender.profile.addr;
+        let has_server = self.member_list.other_servers().any(is_other);
         let delay = if has_server { self.rng.random_range(RESTART_DELAY) } else { Duration::ZERO };
         self.add_contact(sender, delay);
     }
@@ -207,13 +214,14 @@ impl GossipEngine {
         if self.now < self.next_call {
             return;
         }
-        let is_due = |contact: &ServerContact| contact.not_before <= self.now;
-        let due = self.contacts.values().filter(|contact| is_due(contact));
-        let fewest = due.map(|contact| contact.failures).min();
-        let best = self.contacts.values_mut();
-        let best = best.filter(|it| is_due(it) && Some(it.failures) == fewest);
-        if let Some(contact) = best.choose(&mut self.rng) {
-            let interval = CALL_INTERVAL_MIN * 2_u32.saturating_pow(contact.calls.into());
+        // Busy servers take longer.
+        let interval_min = if self.is_queued() { CALL_INTERVAL_MAX } else { CALL_INTERVAL_MIN };
+        let due = self.contacts.values_mut().filter(|contact| contact.not_before <= self.now);
+        // The agent needs a connection to its preferred server anyway.
+        let best =
+            due.min_by_key(|it| (it.failures, it.calls, rank(self.seed, it.profile.name.as_str())));
+        if let Some(contact) = best {
+            let interval = interval_min * 2_u32.saturating_pow(contact.calls.into());
             contact.calls = contact.calls.saturating_add(1);
             out.push(GossipOutput::Pull { from: contact.profile.clone() });
             self.next_call = self.now + jittered(interval.min(CALL_INTERVAL_MAX), &mut self.rng);
@@ -248,11 +256,7 @@ impl GossipEngine {
         out.push(GossipOutput::Event(GossipEvent::Rejected { profile, reason }));
         self.rejected_until = Some(self.now + OWN_REJECTION_TTL);
         self.next_call = self.now + jittered(REJECTED_CALL_INTERVAL, &mut self.rng);
-        let servers = self
-            .member_list
-            .others(MemberStatus::Alive)
-            .filter(|it| it.profile.role == NodeRole::Server);
-        let servers = servers.map(|member| member.profile.addr);
+        let servers = self.member_list.other_servers().map(|server| server.member.profile.addr);
         let servers: Vec<MemberRecord> =
             servers.filter_map(|addr| self.member_list.latest(addr)).collect();
         if self.member_list.entries().nth(1).is_some() {
@@ -276,6 +280,7 @@ impl GossipEngine {
         self.swim = Swim::new(&self.config, identity, SmallRng::from_rng(&mut self.rng));
         self.member_list = MemberList::new(self.config.scope, self.config.reap_after, record);
         self.broadcast_queue = BroadcastQueue::default();
+        self.comparisons = Comparisons::default();
         self.joined = false;
     }
 

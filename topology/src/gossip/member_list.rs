@@ -39,7 +39,7 @@ use super::{
     removal::DatacenterRemovals,
 };
 
-/// Maximum number of members: four times the largest supported pool. Protects the memory against a
+/// Maximum number of members: twice the largest supported pool. Protects the memory against a
 /// faulty peer.
 pub(crate) const MEMBERS_MAX: usize = 20_000;
 
@@ -90,6 +90,10 @@ impl MemberEntry {
     /// they were pruned.
     fn is_reported(&self) -> bool {
         self.reported != ReportedState::Unreported
+    }
+
+    pub(crate) fn is_live_server(&self) -> bool {
+        self.member.is_alive() && self.member.profile.role == NodeRole::Server
     }
 
     /// Applies a newer record.
@@ -166,6 +170,8 @@ pub(crate) struct MemberList {
     owners: BTreeMap<SocketAddr, String>,
     /// Name that was last seen with each node ID.
     ids: BTreeMap<NodeId, String>,
+    /// Names that servers have had, so that finding them does not take a pass over all members.
+    servers: BTreeSet<String>,
     peers: BTreeMap<SocketAddr, PeerLiveness>,
     /// Addresses that respond but whose profile is unknown.
     unknown: BTreeSet<SocketAddr>,
@@ -181,6 +187,7 @@ impl MemberList {
         let key = scope.key(&me.profile);
         let owners = BTreeMap::from([(me.profile.addr, key.clone())]);
         let ids = BTreeMap::from([(me.profile.id, key.clone())]);
+        let servers = (me.profile.role == NodeRole::Server).then(|| key.clone());
         let member = PoolMember { profile: me.profile, status: MemberStatus::Alive };
         let entry = MemberEntry::new(member, me.stamp, ReportedState::Current(MemberStatus::Alive));
         Self {
@@ -190,6 +197,7 @@ impl MemberList {
             entries: BTreeMap::from([(key, entry)]),
             owners,
             ids,
+            servers: servers.into_iter().collect(),
             peers: BTreeMap::new(),
             unknown: BTreeSet::new(),
             rejected: BTreeSet::new(),
@@ -224,6 +232,26 @@ impl MemberList {
         self.entries.iter()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Returns the member that owns an address.
+    pub(crate) fn at(&self, addr: SocketAddr) -> Option<&MemberEntry> {
+        self.entries.get(self.owners.get(&addr)?)
+    }
+
+    /// Returns the servers by name, whatever their status is.
+    pub(crate) fn servers(&self) -> impl Iterator<Item = &MemberEntry> {
+        let entries = self.servers.iter().filter_map(|key| self.entries.get(key));
+        entries.filter(|entry| entry.member.profile.role == NodeRole::Server)
+    }
+
+    /// Returns the live servers without this node.
+    pub(crate) fn other_servers(&self) -> impl Iterator<Item = &MemberEntry> {
+        self.servers().filter(|entry| entry.is_live_server() && !std::ptr::eq(*entry, self.me()))
+    }
+
     /// Returns the visible members by name.
     pub(crate) fn members(&self) -> impl Iterator<Item = &PoolMember> {
         self.entries.values().filter(|entry| entry.is_reported()).map(|entry| &entry.member)
@@ -255,7 +283,7 @@ impl MemberList {
     /// Returns the record of the member at an address, with the highest known boot number: SWIM may
     /// know a newer one than the record.
     pub(crate) fn latest(&self, addr: SocketAddr) -> Option<MemberRecord> {
-        let entry = self.entries.get(self.owners.get(&addr)?)?;
+        let entry = self.at(addr)?;
         let boot = self.peers.get(&addr).map_or(0, |peer| peer.boot);
         let record = entry.record();
         Some(MemberRecord { stamp: record.stamp.max(Stamp::first(boot)), ..record })
@@ -412,6 +440,9 @@ impl MemberList {
     fn insert(&mut self, key: &str, record: &MemberRecord) -> Option<String> {
         let MemberRecord { stamp, ref profile } = *record;
         self.ids.insert(profile.id, key.to_owned());
+        if profile.role == NodeRole::Server {
+            self.servers.insert(key.to_owned());
+        }
         match self.entries.get_mut(key) {
             Some(entry) => {
                 let former = entry.member.profile.addr;

@@ -46,6 +46,10 @@ pub(crate) enum PacketKind {
     Verify(SocketAddr),
     /// Response to `Verify` if that member does not answer.
     Silent(SocketAddr),
+    /// From a server that admits many nodes: when to call it at the latest.
+    Wait {
+        seconds: u16,
+    },
 }
 
 /// Hash of the pool name.

@@ -16,7 +16,10 @@ use super::{
     schedule, swim,
     timers::jittered,
 };
-use crate::member::{MemberProfile, MemberStatus};
+use crate::{
+    hash::rank,
+    member::{MemberProfile, MemberStatus, NodeRole},
+};
 
 /// Interval of the periodic tasks; also the retry interval for joining.
 pub(super) const TASK_INTERVAL: Duration = Duration::from_secs(1);
@@ -78,6 +81,8 @@ pub(crate) struct PullSchedule {
     unknown_probes: u32,
     /// Whether a full state was received; until then pulls are repeated quickly.
     pub(super) synced: bool,
+    /// Whether the last pull has had no answer.
+    pub(super) is_unanswered: bool,
     /// Status changes since the last pull.
     changes: u32,
 }
@@ -164,19 +169,20 @@ impl GossipEngine {
         }
     }
 
-    /// Pulls the full state of a random server if a pull is due.
+    /// Pulls the full state of a server if a pull is due. In a large pool, a client asks the one that it
+    /// is connected to.
     fn pull(&mut self, out: &mut Vec<GossipOutput>) {
         if self.now < self.pulls.next {
             return;
         }
         let scope = self.config.scope;
-        let from = self
-            .member_list
-            .others(MemberStatus::Alive)
-            .map(|member| &member.profile)
-            .filter(|profile| scope.supports_pull(profile))
-            .choose(&mut self.rng)
-            .cloned();
+        let servers = self.member_list.other_servers().map(|server| &server.member.profile);
+        let servers = servers.filter(|profile| scope.supports_pull(profile));
+        let from = if self.is_large() && !self.is_lan_server() && !self.pulls.is_unanswered {
+            servers.min_by_key(|server| rank(self.seed, server.name.as_str())).cloned()
+        } else {
+            servers.choose(&mut self.rng).cloned()
+        };
         if let Some(from) = from {
             self.pull_from(from, out);
         }
@@ -193,7 +199,8 @@ impl GossipEngine {
     pub(super) fn note_membership_change(&mut self) {
         self.pulls.changes = self.pulls.changes.saturating_add(1);
         if self.pulls.changes == EARLY_PULL_CHANGES {
-            let interval = self.config.pull_interval;
+            let interval =
+                self.pull_interval().min(self.list_retry_interval().max(self.config.pull_interval));
             let soon = self.now + self.rng.random_range(interval / 2..=interval);
             self.pulls.next = self.pulls.next.min(soon);
         }
@@ -203,20 +210,31 @@ impl GossipEngine {
     pub(super) fn note_unknown_probe(&mut self) {
         self.pulls.unknown_probes += 1;
         if self.pulls.unknown_probes == EARLY_PULL_UNKNOWN_PROBES {
-            let interval = self.config.pull_interval(self.member_list.alive()) / EARLY_PULL_DIVISOR;
+            let interval = self.pull_interval() / EARLY_PULL_DIVISOR;
             self.pulls.next = self.pulls.next.min(self.pulls.last + interval);
         }
     }
 
     fn pull_from(&mut self, from: MemberProfile, out: &mut Vec<GossipOutput>) {
         (self.pulls.changes, self.pulls.unknown_probes, self.pulls.last) = (0, 0, self.now);
-        let interval = if self.pulls.synced {
-            self.config.pull_interval(self.member_list.alive())
-        } else {
-            PULL_RETRY
+        self.pulls.is_unanswered = true;
+        let interval = match (self.pulls.synced, self.awaits_list()) {
+            (false, _) => PULL_RETRY,
+            (true, true) => self.list_retry_interval(),
+            (true, false) => self.pull_interval(),
         };
         self.pulls.next = self.now + jittered(interval, &mut self.rng);
         out.push(GossipOutput::Pull { from });
+    }
+
+    /// Servers are few, and the catalog depends on their lists.
+    fn pull_interval(&self) -> Duration {
+        self.config.pull_interval(if self.is_lan_server() { 1 } else { self.size() })
+    }
+
+    fn is_lan_server(&self) -> bool {
+        let role = self.member_list.me().member.profile.role;
+        self.config.scope == PoolScope::Lan && role == NodeRole::Server
     }
 
     fn reap(&mut self, out: &mut Vec<GossipOutput>) {
@@ -287,7 +305,10 @@ impl GossipEngine {
 
     /// Contacts the member at an address if it is marked as failed.
     pub(super) fn path_up(&mut self, addr: SocketAddr, out: &mut Vec<GossipOutput>) {
-        if self.swim.member(addr).is_some_and(|known| known.state() == foca::State::Down) {
+        if let Some(server) = self.member_list.at(addr).filter(|_| self.is_large()) {
+            // If all servers have restarted, they do not know this node, and gossip cannot tell it.
+            self.pull_from(server.member.profile.clone(), out);
+        } else if self.swim.member(addr).is_some_and(|known| known.state() == foca::State::Down) {
             self.announce(addr, out);
         }
     }

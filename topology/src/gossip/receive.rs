@@ -10,7 +10,7 @@ use super::{
     GossipEngine, GossipEvent, GossipOutput, JoinRejection,
     config::PoolScope,
     identity::{SwimIdentity, is_same_process},
-    member_list::RecordOutcome,
+    member_list::{MemberEntry, RecordOutcome},
     packet::{GossipPacket, PacketKind},
     record::{LeaveState, MemberRecord, RecordHeader, Stamp},
     state::{self, StateEntry},
@@ -56,7 +56,7 @@ impl GossipEngine {
         }
         self.correct_outdated_sender(from, packet.swim, out);
         match packet.kind {
-            PacketKind::Plain => {}
+            PacketKind::Plain | PacketKind::Wait { .. } => {}
             PacketKind::Hello(reached) => self.send_welcome(from, reached, out),
             PacketKind::Welcome(reached) => self.handle_seed_answer(reached, out),
             PacketKind::Who => self.send_own_record(from, out),
@@ -104,8 +104,13 @@ impl GossipEngine {
 
     /// Handles an encoded record, unless its header shows that it is known.
     fn handle_record(&mut self, sender: SocketAddr, bytes: &[u8], out: &mut Vec<GossipOutput>) {
-        if RecordHeader::decode(bytes).is_some_and(|head| self.member_list.is_known(&head)) {
-            return;
+        if let Some(head) = RecordHeader::decode(bytes) {
+            if head.addr == sender {
+                self.note_answer(SwimIdentity { addr: sender, boot: head.stamp.boot });
+            }
+            if self.member_list.is_known(&head) {
+                return;
+            }
         }
         match MemberRecord::decode(bytes) {
             // A process that took over a member's address must be admitted first.
@@ -226,16 +231,9 @@ impl GossipEngine {
         out: &mut Vec<GossipOutput>,
     ) {
         let me = self.member_list.me().record();
-        let servers = self
-            .member_list
-            .entries()
-            .filter(|(key, entry)| {
-                let profile = &entry.member.profile;
-                let answers = entry.member.is_alive() && profile.role == NodeRole::Server;
-                // The joining node must refute the record of its previous run.
-                (answers || profile.addr == to) && key.as_str() != self.member_list.own_key()
-            })
-            .map(|(_, entry)| entry.record());
+        // The joining node must refute the record of its previous run.
+        let earlier = self.member_list.at(to).filter(|entry| !entry.is_live_server());
+        let servers = self.member_list.other_servers().chain(earlier).map(MemberEntry::record);
         let records: Vec<MemberRecord> =
             iter::once(me).chain(servers).take(WELCOME_RECORDS_MAX).collect();
         self.send_records(to, PacketKind::Welcome(reached), records, out);
@@ -255,13 +253,12 @@ impl GossipEngine {
         {
             return self.handle_rejection(reason, out);
         }
-        match state::decode(state) {
-            Ok(read) => {
-                self.rejected_until = None;
-                self.merge_state(read, NodeRole::Server, out);
-            }
-            Err(_) => self.invalid_messages += 1,
-        }
+        let merged = state::decode(state).and_then(|answer| {
+            self.rejected_until = None;
+            self.pulls.is_unanswered = false;
+            self.merge_answer(answer, out)
+        });
+        self.invalid_messages += u64::from(merged.is_err());
     }
 
     /// Merges the full state of a member with the role `sender`.
@@ -271,7 +268,7 @@ impl GossipEngine {
         sender: NodeRole,
         out: &mut Vec<GossipOutput>,
     ) {
-        let state::DecodedState { entries, removals, unreadable, first_error } = read;
+        let state::DecodedState { entries, removals, unreadable, first_error, .. } = read;
         self.pulls.synced = true;
         if unreadable > 0 {
             out.push(GossipOutput::Event(GossipEvent::Unreadable {
@@ -285,7 +282,8 @@ impl GossipEngine {
             .into_iter()
             .partition(|entry| entry.record.stamp.leave_state == LeaveState::Stays);
         let me = self.swim.me();
-        let known = self.swim.members();
+        let addrs = present.iter().chain(&departed).map(|entry| entry.record.profile.addr);
+        let known = self.swim.members_at(addrs);
         let updates: Vec<_> = present
             .iter()
             .chain(&departed)
@@ -294,7 +292,7 @@ impl GossipEngine {
             .filter(|member| member.id().addr != me.addr || *member.id() == me)
             .filter(|member| known.get(&member.id().addr) != Some(member))
             .collect();
-        let rebroadcast = updates.len() <= REBROADCAST_MAX;
+        let rebroadcast = updates.len() <= REBROADCAST_MAX && !self.awaits_list();
         for entry in departed {
             self.merge_entry(entry, rebroadcast, out);
         }

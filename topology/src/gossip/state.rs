@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use super::{
     JoinRejection,
+    comparison::ListSummary,
     member_list::{MEMBERS_MAX, MemberEntry},
     packet::MalformedMessage,
     record::MemberRecord,
@@ -55,6 +56,12 @@ struct RemovalEntry {
     removal: DatacenterRemoval,
 }
 
+/// Likewise an additional entry.
+#[derive(Debug, Serialize, Deserialize)]
+struct SummaryEntry {
+    summary: ListSummary,
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SwimState {
     pub(super) boot: u64,
@@ -88,12 +95,14 @@ impl SwimState {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum EncodedEntry {
+    Summary(SummaryEntry),
     Member(Box<StateEntry>),
     Removal(RemovalEntry),
 }
 
 /// Encodes a full state. `sender` marks the member that sends it.
 pub(crate) fn encode<'a>(
+    summary: Option<ListSummary>,
     entries: impl Iterator<Item = &'a MemberEntry>,
     sender: Option<SocketAddr>,
     removals: impl Iterator<Item = &'a DatacenterRemoval>,
@@ -111,7 +120,8 @@ pub(crate) fn encode<'a>(
         })
         .map(|entry| EncodedEntry::Member(Box::new(entry)));
     let removals = removals.cloned().map(|removal| EncodedEntry::Removal(RemovalEntry { removal }));
-    let encoded: Vec<EncodedEntry> = encoded.chain(removals).collect();
+    let summary = summary.map(|summary| EncodedEntry::Summary(SummaryEntry { summary }));
+    let encoded: Vec<EncodedEntry> = summary.into_iter().chain(encoded).chain(removals).collect();
     let mut bytes = vec![VERSION];
     // Encoding plain values into memory can't fail.
     let _written = rmp_serde::encode::write_named(&mut bytes, &encoded);
@@ -131,6 +141,7 @@ pub(crate) fn decode_rejection(bytes: &[u8]) -> Option<String> {
 
 #[derive(Debug, Default)]
 pub(crate) struct DecodedState {
+    pub(crate) summary: Option<ListSummary>,
     pub(crate) entries: Vec<StateEntry>,
     pub(crate) removals: Vec<DatacenterRemoval>,
     /// Number of skipped entries.
@@ -144,10 +155,16 @@ impl DecodedState {
         let why = match rmp_serde::from_slice::<StateEntry>(bytes) {
             Ok(entry) if entry.record.is_within_limits() => return self.entries.push(entry),
             Ok(_) => "a string is too long".to_owned(),
-            Err(error) => match rmp_serde::from_slice::<RemovalEntry>(bytes) {
-                Ok(entry) => return self.removals.push(entry.removal),
-                Err(_) => error.to_string(),
-            },
+            Err(error) => {
+                if let Ok(RemovalEntry { removal }) = rmp_serde::from_slice(bytes) {
+                    return self.removals.push(removal);
+                }
+                if let Ok(SummaryEntry { summary }) = rmp_serde::from_slice(bytes) {
+                    self.summary = Some(summary);
+                    return;
+                }
+                error.to_string()
+            }
         };
         self.unreadable += 1;
         if self.first_error.is_empty() {
@@ -160,7 +177,7 @@ impl DecodedState {
 pub(crate) fn decode(bytes: &[u8]) -> Result<DecodedState, MalformedMessage> {
     let Some((&VERSION, mut rest)) = bytes.split_first() else { return Err(MalformedMessage) };
     let count = rmp::decode::read_array_len(&mut rest).map_err(|_| MalformedMessage)? as usize;
-    if count > MEMBERS_MAX + REMOVALS_MAX {
+    if count > 1 + MEMBERS_MAX + REMOVALS_MAX {
         return Err(MalformedMessage);
     }
     let mut read = DecodedState::default();

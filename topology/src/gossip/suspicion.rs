@@ -8,6 +8,7 @@
 //!
 //! A suspicion starts at six times its minimum, and shrinks with each member that confirms it. A
 //! member whose timers are late, or that receives nothing, probes more slowly and confirms nothing.
+//! The accuser also asks the suspect itself, which may not know the members that spread the suspicion.
 //! The paper waits for other accusers. Here the accuser asks, because foca does not say who suspects.
 //!
 //! Versions before 0.3 do not confirm; their own suspicions have a fixed timeout, as in small pools.
@@ -69,7 +70,7 @@ impl GossipEngine {
     }
 
     pub(super) fn is_large(&self) -> bool {
-        self.config.scope == PoolScope::Lan && self.alive() > SMALL_POOL_MAX
+        self.config.scope == PoolScope::Lan && self.size() > SMALL_POOL_MAX
     }
 
     /// Returns by how much the timers of probes are stretched.
@@ -82,6 +83,11 @@ impl GossipEngine {
         self.suspicions.verifying.remove(&sender);
     }
 
+    /// Ends the suspicion of a process that has sent its own record.
+    pub(super) fn note_answer(&mut self, member: SwimIdentity) {
+        self.suspicions.own.remove(&member);
+    }
+
     pub(super) fn note_liveness_change(&mut self, addr: SocketAddr) {
         if self.is_large() && self.is_server(addr) {
             self.suspicions.last_server_change = self.now;
@@ -90,6 +96,10 @@ impl GossipEngine {
 
     /// Rates this node itself. Must be called once in each [`TASK_INTERVAL`].
     pub(super) fn check_local_health(&mut self) {
+        if self.awaits_list() {
+            // It sends no probes, so silence means nothing.
+            self.suspicions.last_packet = self.now;
+        }
         let (pause, factor) = (self.current_pause(), self.probe_factor());
         let state = &mut self.suspicions;
         let is_deaf = self.now > state.last_packet + self.config.probe_period * (1 + factor);
@@ -124,7 +134,7 @@ impl GossipEngine {
     pub(super) fn check_suspicion(&mut self, suspect: SwimIdentity, out: &mut Vec<GossipOutput>) {
         let Some(suspicion) = self.suspicions.own.get(&suspect) else { return };
         let (incarnation, confirmations) = (suspicion.incarnation, suspicion.confirmed_by.len());
-        let minimum = self.config.suspicion_timeout_min(self.alive());
+        let minimum = self.config.suspicion_timeout_min(self.size());
         let timeout = minimum.mul_f64(TIMEOUT_FACTORS[confirmations]);
         let end = suspicion.since + self.current_pause().unwrap_or_default() + timeout;
         if self.now >= end || !self.is_unrefuted(suspect, incarnation) {
@@ -136,6 +146,7 @@ impl GossipEngine {
         for to in others.sample(&mut self.rng, CONFIRMATIONS - confirmations) {
             self.send(to, PacketKind::Verify(suspect.addr), &[], out);
         }
+        self.send(suspect.addr, PacketKind::Who, &[], out);
         let interval = self.config.probe_period * self.probe_factor();
         schedule(interval.min(end - self.now), TimerCause::SuspicionCheck(suspect), out);
     }
@@ -195,7 +206,7 @@ impl GossipEngine {
     }
 
     fn is_server(&self, addr: SocketAddr) -> bool {
-        self.member_list.latest(addr).is_some_and(|it| it.profile.role == NodeRole::Server)
+        self.member_list.at(addr).is_some_and(|it| it.member.profile.role == NodeRole::Server)
     }
 
     /// Returns by how much the periodic check is overdue, if that is enough to miss an answer.

@@ -4,7 +4,11 @@
 //! state. Its assertions can't be triggered by received bytes, because packets are decoded
 //! completely before they are applied.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use foca::{AccumulatingRuntime, BroadcastHandler, Foca, OwnedNotification, PostcardCodec, State};
@@ -68,6 +72,16 @@ impl Swim {
     /// Returns the SWIM state of all other members.
     pub(crate) fn members(&self) -> BTreeMap<SocketAddr, SwimMember> {
         self.foca.iter_membership_state().map(|member| (member.id().addr, member.clone())).collect()
+    }
+
+    /// The same for some of them.
+    pub(crate) fn members_at(
+        &self,
+        addrs: impl Iterator<Item = SocketAddr>,
+    ) -> BTreeMap<SocketAddr, SwimMember> {
+        let addrs: BTreeSet<SocketAddr> = addrs.collect();
+        let members = self.foca.iter_membership_state().filter(|it| addrs.contains(&it.id().addr));
+        members.map(|member| (member.id().addr, member.clone())).collect()
     }
 
     pub(crate) fn member(&self, addr: SocketAddr) -> Option<&SwimMember> {

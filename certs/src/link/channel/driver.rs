@@ -29,20 +29,28 @@ const IDLE_BUFFER_LEN_MAX: usize = 4 << 10;
 const WAITING_LEN_MAX: usize = 1 << 20;
 const WAITING_REPLIES_MAX: usize = 64;
 
+/// Further copies are dropped until the driver has handled these.
+const WAITING_COPIES_MAX: usize = 64;
+
 /// Handles the frames that arrive.
 pub(super) trait FrameHandler: Unpin {
     fn handle(&mut self, id: u32, frame: &[u8]) -> Result<(), InvalidFrame>;
+
+    /// Handles the copy of a frame, which arrives before or after it ([`crate::link::repetition`]).
+    fn handle_copy(&mut self, id: u32, frame: &[u8]) -> Result<(), InvalidFrame>;
 }
 
-/// Frames that wait to be written.
+/// Frames that wait for the driver.
 #[derive(Debug, Default)]
-pub(super) struct Outbox(Mutex<WaitingFrames>);
+pub(in crate::link) struct Outbox(Mutex<WaitingFrames>);
 
 #[derive(Debug, Default)]
 struct WaitingFrames {
     frames: BytesMut,
     /// Replies with several parts, which alternate.
     long: VecDeque<(u32, Bytes)>,
+    /// Received copies of frames.
+    copies: Vec<Bytes>,
     /// Set while the driver has nothing to do.
     driver: Option<Waker>,
 }
@@ -67,6 +75,14 @@ impl Outbox {
             put_part(&mut waiting.frames, id, status, &mut body);
             if !body.is_empty() {
                 waiting.long.push_back((id, body));
+            }
+        });
+    }
+
+    pub(in crate::link) fn push_copy(&self, frame: Bytes) {
+        self.add(|waiting| {
+            if waiting.copies.len() < WAITING_COPIES_MAX {
+                waiting.copies.push(frame);
             }
         });
     }
@@ -103,7 +119,8 @@ impl Outbox {
     /// Wakes the driver for the next frame. Returns false if there is one already.
     fn wait(&self, driver: &Waker) -> bool {
         let mut waiting = self.0.lock();
-        let is_empty = waiting.frames.is_empty() && waiting.long.is_empty();
+        let is_empty =
+            waiting.frames.is_empty() && waiting.long.is_empty() && waiting.copies.is_empty();
         if is_empty {
             waiting.driver = Some(driver.clone());
         }
@@ -134,6 +151,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: FrameHandler> Driver<S, H> {
         Poll::Ready(Ok(()))
     }
 
+    fn handle_copies(&mut self) -> Result<(), InvalidFrame> {
+        let copies = std::mem::take(&mut self.outbox.0.lock().copies);
+        for copy in copies {
+            let (id, len) = next_frame(&copy)?.ok_or(InvalidFrame)?;
+            self.handler.handle_copy(id, &take_frame(&mut copy.into(), len))?;
+        }
+        Ok(())
+    }
+
     /// Writes all frames; pending if the peer has to read first.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.sending.is_empty() || self.outbox.take(&mut self.sending) {
@@ -157,6 +183,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: FrameHandler> Future for Driver<S, H>
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Error> {
         let driver = &mut *self;
         loop {
+            if let Err(error) = driver.handle_copies() {
+                return Poll::Ready(invalid(error));
+            }
             let sent = match driver.poll_send(cx) {
                 Poll::Ready(Err(error)) => return Poll::Ready(error),
                 sent => sent.is_ready(),

@@ -1,7 +1,7 @@
 //! Answers the requests of a channel.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
     task::{Context, Poll, Waker},
     time::Duration,
@@ -26,6 +26,7 @@ use crate::{
         connection::{ActiveCall, LinkConnection},
         endpoint::EndpointState,
         frame::RequestHeader,
+        repetition::Repeater,
         serve::encode_reply,
     },
 };
@@ -33,23 +34,36 @@ use crate::{
 /// After this time, the caller gets an empty part of the reply: the request is still in progress.
 const PROGRESS_AFTER: Duration = Duration::from_millis(200);
 
+/// How many requests a copy may be ahead of the stream.
+const COPIES_AHEAD_MAX: u32 = 1024;
+
 /// Requests whose answers have to wait for something, by ID. Removing one cancels it.
 type RunningRequests = Arc<Mutex<BTreeMap<u32, oneshot::Sender<()>>>>;
 
 struct Requests {
     connection: Arc<LinkConnection>,
     service: Weak<dyn PeerService>,
-    outbox: Arc<Outbox>,
+    replies: Arc<ReplySender>,
+    /// The ID of the next request on the stream.
+    next_id: u32,
+    /// Requests whose copies have arrived first.
+    ahead: BTreeSet<u32>,
     running: RunningRequests,
     running_max: usize,
     timer: Arc<CoarseTimer>,
+}
+
+struct ReplySender {
+    outbox: Arc<Outbox>,
+    /// `None` over TCP.
+    repeater: Option<Repeater>,
 }
 
 struct RunningRequest {
     id: u32,
     deadline: Instant,
     answer: ReplyFuture,
-    outbox: Arc<Outbox>,
+    replies: Arc<ReplySender>,
     running: RunningRequests,
     timer: Arc<CoarseTimer>,
     _busy: ActiveCall,
@@ -60,6 +74,7 @@ pub(in crate::link) async fn serve(
     shared: &EndpointState,
     connection: Arc<LinkConnection>,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    id: Option<quinn::StreamId>,
 ) {
     let service = shared.service.wait().await.clone();
     let greeted = async {
@@ -70,10 +85,13 @@ pub(in crate::link) async fn serve(
         return;
     }
     let outbox = Arc::new(Outbox::default());
+    let repeater = id.map(|id| Repeater::new(&connection, id, &outbox));
     let requests = Requests {
         connection: Arc::clone(&connection),
         service,
-        outbox: Arc::clone(&outbox),
+        replies: Arc::new(ReplySender { outbox: Arc::clone(&outbox), repeater }),
+        next_id: 0,
+        ahead: BTreeSet::new(),
         running: RunningRequests::default(),
         running_max: shared.config.limits.streams as usize,
         timer: Arc::clone(&shared.timer),
@@ -88,13 +106,33 @@ pub(in crate::link) async fn serve(
 
 impl FrameHandler for Requests {
     fn handle(&mut self, id: u32, frame: &[u8]) -> Result<(), InvalidFrame> {
-        let (RequestHeader { kind, time_left }, body) = match frame::decode_request(frame)? {
-            RequestFrame::Call(header, body) => (header, body),
+        match frame::decode_request(frame)? {
+            RequestFrame::Call(header, body) => {
+                self.next_id = id.wrapping_add(1);
+                if self.ahead.remove(&id) { Ok(()) } else { self.start(id, header, body) }
+            }
             RequestFrame::Cancel => {
                 self.running.lock().remove(&id);
-                return Ok(());
+                Ok(())
             }
+        }
+    }
+
+    /// Starts a request that the stream has not brought yet. Each request runs once.
+    fn handle_copy(&mut self, id: u32, frame: &[u8]) -> Result<(), InvalidFrame> {
+        let RequestFrame::Call(header, body) = frame::decode_request(frame)? else {
+            return Err(InvalidFrame);
         };
+        let is_new = id.wrapping_sub(self.next_id) < COPIES_AHEAD_MAX
+            && self.ahead.len() < COPIES_AHEAD_MAX as usize
+            && self.ahead.insert(id);
+        if is_new { self.start(id, header, body) } else { Ok(()) }
+    }
+}
+
+impl Requests {
+    fn start(&self, id: u32, header: RequestHeader, body: &[u8]) -> Result<(), InvalidFrame> {
+        let RequestHeader { kind, time_left } = header;
         // Without a service, the endpoint is closing.
         let service = self.service.upgrade().ok_or(InvalidFrame)?;
         let busy = self.connection.begin_call();
@@ -105,12 +143,12 @@ impl FrameHandler for Requests {
         // Most reads are answered without waiting, and need no task.
         let mut cx = Context::from_waker(Waker::noop());
         if let Poll::Ready(answer) = answer.as_mut().poll(&mut cx) {
-            push_reply(&self.outbox, id, answer);
+            self.replies.send(id, answer);
             return Ok(());
         }
-        let (outbox, running) = (Arc::clone(&self.outbox), Arc::clone(&self.running));
+        let (replies, running) = (Arc::clone(&self.replies), Arc::clone(&self.running));
         let timer = Arc::clone(&self.timer);
-        let request = RunningRequest { id, deadline, answer, outbox, running, timer, _busy: busy };
+        let request = RunningRequest { id, deadline, answer, replies, running, timer, _busy: busy };
         let (cancel, cancelled) = oneshot::channel();
         let mut running = self.running.lock();
         if running.len() >= self.running_max || running.insert(id, cancel).is_some() {
@@ -132,22 +170,22 @@ impl Drop for Requests {
 
 impl RunningRequest {
     async fn run(self, cancelled: oneshot::Receiver<()>) {
-        let Self { id, deadline, mut answer, outbox, running, timer, _busy } = self;
+        let Self { id, deadline, mut answer, replies, running, timer, _busy } = self;
         let answer = async {
             tokio::select! {
                 biased;
                 answer = &mut answer => return answer,
                 () = timer.sleep(PROGRESS_AFTER) => {}
             }
-            outbox.push(|frames| frame::put_progress(frames, id));
+            replies.outbox.push(|frames| frame::put_progress(frames, id));
             answer.await
         };
         tokio::select! {
             biased;
             answer = timeout_at(deadline, answer) => match answer {
-                Ok(answer) => push_reply(&outbox, id, answer),
+                Ok(answer) => replies.send(id, answer),
                 // An empty reply: the caller has stopped waiting, too.
-                Err(_) => outbox.push_reply(id, &[], Bytes::new()),
+                Err(_) => replies.outbox.push_reply(id, &[], Bytes::new()),
             },
             _ = cancelled => {}
         }
@@ -155,7 +193,13 @@ impl RunningRequest {
     }
 }
 
-fn push_reply(outbox: &Outbox, id: u32, answer: Result<Bytes, ServiceRejection>) {
-    let (status, body) = encode_reply(answer);
-    outbox.push_reply(id, &status, body);
+impl ReplySender {
+    fn send(&self, id: u32, answer: Result<Bytes, ServiceRejection>) {
+        let (status, body) = encode_reply(answer);
+        if let Some(repeater) = &self.repeater {
+            let put = |frames: &mut _| frame::put_part(frames, id, &status, &mut body.clone());
+            repeater.repeat(body.len(), put);
+        }
+        self.outbox.push_reply(id, &status, body);
+    }
 }

@@ -145,7 +145,7 @@ pub(in crate::link) async fn accept(shared: &Arc<EndpointState>, listener: TcpLi
                     // Each link has one channel: a new one replaces a broken one.
                     let replaced = CancellationToken::new();
                     std::mem::replace(&mut *link.tcp_channel.lock(), replaced.clone()).cancel();
-                    let served = inbound::serve(&shared, link, stream);
+                    let served = inbound::serve(&shared, link, stream, None);
                     replaced.run_until_cancelled(served).await;
                 }
                 Ok(Err(error)) => debug!(%from, %error, "channel rejected"),

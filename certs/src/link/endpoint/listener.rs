@@ -11,18 +11,20 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tokio_util::sync::DropGuard;
+use topology::NodeRole;
 use tracing::debug;
 
 use super::{EndpointState, canonical};
 use crate::{
     error::EndpointError,
     link::{
-        PeerService,
+        NetworkProfile, PeerService,
         admission::AdmissionDecision,
         channel::tcp,
         connection::{self, CloseCode, LinkConnection, RejectedBy},
         enrolment::{EnrolmentAcceptor, EnrolmentService},
         heartbeat::Initiator,
+        reminders,
         transport::LinkTimeouts,
     },
     metrics::RejectionReason,
@@ -52,6 +54,10 @@ impl Listener {
         if let Some(listener) = self.tcp.take() {
             let shared = Arc::clone(&self.shared);
             self.shared.spawn(async move { tcp::accept(&shared, listener).await });
+        }
+        let config = &self.shared.config;
+        if config.me.role == NodeRole::Server && config.profile == NetworkProfile::Lan {
+            self.shared.spawn(reminders::run(Arc::clone(&self.shared)));
         }
         self.shared.accept_connections().await;
     }

@@ -21,9 +21,13 @@ use crate::{
 /// TCP port.
 const ADDRESS: &str = "127.0.1.83:0";
 
-/// Opens a channel from one node to the other.
-async fn open(from: &LinkNode, to: &LinkNode) {
-    from.call(to, ECHO, b"").await.unwrap();
+/// Opens a channel from one node to the other. A client agent only does after many calls.
+pub(super) async fn open(from: &LinkNode, to: &LinkNode) {
+    let calls = if from.me.role == NodeRole::Client { 32 } else { 1 };
+    for _ in 0..calls {
+        assert!(!from.endpoint.has_channel(&to.target()));
+        from.call(to, ECHO, b"").await.unwrap();
+    }
     let opened = async {
         while !from.endpoint.has_channel(&to.target()) {
             tokio::time::sleep(Duration::from_millis(1)).await;

@@ -269,3 +269,30 @@ async fn runs_with_the_same_seed_are_identical() {
     }
     assert_eq!(run(5).await, run(5).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn spread_retries_are_rare_until_the_last_connection_is_lost() {
+    const SPREAD: Duration = Duration::from_secs(3000);
+    let (network, ca) = (network(), authority());
+    let [a, b, c] = [1, 2, 3].map(|number| {
+        let (me, addr) = (server("dc1", &format!("s{number}")), format!("10.0.0.{number}:8300"));
+        LinkNode::start(&network, &addr, &me, keys(bundle(&ca, &me, &[&ca])), number)
+    });
+    let [at_a, at_b, at_c] = [&a, &b, &c].map(|node| node.endpoint.local_addr());
+    a.endpoint.spread_retries(SPREAD);
+    network.cut(at_a, at_b);
+    a.endpoint.connect(&b.target());
+    a.path_when(at_b, is_down).await;
+    network.heal();
+
+    // A first attempt does not wait.
+    a.endpoint.connect(&c.target());
+    a.path_when(at_c, PeerPath::is_up).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(is_down(&a.path_to(at_b).unwrap()));
+
+    c.endpoint.shutdown("test").await;
+    let lost = Instant::now();
+    a.path_when(at_b, PeerPath::is_up).await;
+    assert!(lost.elapsed() < Duration::from_secs(1), "{:?}", lost.elapsed());
+}

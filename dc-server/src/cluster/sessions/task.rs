@@ -13,7 +13,7 @@ use state::{
     LogCommand, ReplicatedState, WriteOp,
     sessions::{Session, SessionChange, SessionTable},
 };
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 use tracing::info;
 
 use super::ttl::SessionTimers;
@@ -78,8 +78,7 @@ impl SessionRenewal {
 
 impl SessionExpiry {
     async fn run(mut self) {
-        let mut tick = interval(CHECK_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = api::poll::interval(CHECK_INTERVAL);
         loop {
             tick.tick().await;
             self.check().await;

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use api::{catalog::CheckStatus, rpc::RpcError};
 use parking_lot::Mutex;
 use state::command::support::CommandGroup;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, sleep};
 use topology::{
     Datacenter,
     drain::{DatacenterDrain, DrainState},
@@ -97,8 +97,7 @@ impl DrainCoordinator {
 
     async fn take_steps(&self, memories: &Memories) {
         let (metrics, mut healthy_since) = (DrainMetrics::resolve(), Instant::now());
-        let mut tick = interval(CHECK_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = api::poll::interval(CHECK_INTERVAL);
         loop {
             tick.tick().await;
             let view = self.requests.failover.view();

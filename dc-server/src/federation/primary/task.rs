@@ -56,7 +56,7 @@ impl PromotionTask {
                     // The client may have given up.
                     let _ = reply.send(by_deadline(request.deadline, self.answer(&request, change)).await);
                 }
-                () = sleep(POLL_INTERVAL) => self.follow(&mut repeated_in).await,
+                () = sleep(api::poll::delay(POLL_INTERVAL)) => self.follow(&mut repeated_in).await,
             }
         }
     }

@@ -10,6 +10,9 @@
 //! are ignored, missing ones have their default. Unknown operations are rejected. Unknown errors
 //! keep their text. Servers report invalid bytes as [`RpcError::Bad`], clients as
 //! [`RpcError::Failed`]. Decoding never panics.
+//!
+//! A request to another datacenter may name the body that its sender has. A long body is then left out
+//! if it is that one, and may be deflated otherwise. Versions before 0.3 ignore this.
 
 mod error_head;
 mod reply;
@@ -33,7 +36,7 @@ use super::{
 use crate::acl::Secret;
 
 pub(super) use reply::microseconds;
-pub use reply::{decode_reply, encode_reply};
+pub use reply::{BodyDigest, DEFLATED_LEN_MAX, decode_reply, encode_deflated_reply, encode_reply};
 
 /// Maximum length of a head. Only tokens and error texts have a variable length.
 const HEAD_LEN_MAX: usize = 64 * 1024;
@@ -71,10 +74,21 @@ struct RequestHead<'a> {
     /// Only while the sender exports traces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     span: Option<SpanContext>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    known_body: Option<BodyDigest>,
 }
 
 /// Encodes a request. The deadline is transmitted as the time remaining at `now`.
 pub fn encode_request(request: &RpcRequest, now: Instant) -> Bytes {
+    encode_remote_request(request, now, None)
+}
+
+/// The same with the body that the sender has, or the default digest if it has none.
+pub fn encode_remote_request(
+    request: &RpcRequest,
+    now: Instant,
+    known_body: Option<BodyDigest>,
+) -> Bytes {
     let left = request.deadline.saturating_duration_since(now);
     let head = RequestHead {
         kind: request.operation.number(),
@@ -89,6 +103,7 @@ pub fn encode_request(request: &RpcRequest, now: Instant) -> Bytes {
         author: request.author,
         deadline_ms: millis(left),
         span: SpanContext::current(),
+        known_body,
     };
     let mut out = encode_head(&head, OPERATION_LEN_USUAL + request.operation.content_len());
     request.operation.encode(&mut out);
@@ -136,6 +151,11 @@ pub fn decode_request(bytes: &[u8], now: Instant) -> Result<RpcRequest, RpcError
 pub fn sender_span(bytes: &[u8]) -> Option<SpanContext> {
     let (head, _) = split_head(bytes).filter(|_| span::are_exported())?;
     read::<RequestHead<'_>>(head, "request").ok()?.span
+}
+
+/// Returns what [`encode_remote_request`] has added.
+pub fn known_body(bytes: &[u8]) -> Option<BodyDigest> {
+    read::<RequestHead<'_>>(split_head(bytes)?.0, "request").ok()?.known_body
 }
 
 /// Applies the limits that are not configurable to operations received over a link.

@@ -219,7 +219,7 @@ impl MemberList {
         let addr = record.profile.addr;
         let rejected_later =
             self.cluster_conflicts.get(&addr).is_some_and(|stored| stored.stamp > record.stamp);
-        let owner = self.owners.get(&addr).and_then(|owner| self.entries.get(owner));
+        let owner = self.at(addr);
         let is_later = |owner: &MemberEntry| {
             owner.member.profile.dc == record.profile.dc && owner.stamp > record.stamp
         };

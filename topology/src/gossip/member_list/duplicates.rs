@@ -29,7 +29,7 @@ impl MemberList {
     /// Tells whether a record of the LAN pool is already known. This is the case for most records
     /// of a full state.
     pub(crate) fn has_record(&self, record: &MemberRecord) -> bool {
-        let owner = self.owners.get(&record.profile.addr).and_then(|owner| self.entries.get(owner));
+        let owner = self.at(record.profile.addr);
         let is_same =
             |it: &MemberEntry| it.stamp == record.stamp && it.member.profile == record.profile;
         self.scope == PoolScope::Lan && owner.is_some_and(is_same)
@@ -37,8 +37,7 @@ impl MemberList {
 
     /// Returns the highest known boot number for an address.
     pub(crate) fn known_boot(&self, addr: SocketAddr) -> Option<u64> {
-        let owner = self.owners.get(&addr).and_then(|owner| self.entries.get(owner));
-        let written = owner.map(|entry| entry.stamp.boot);
+        let written = self.at(addr).map(|entry| entry.stamp.boot);
         written.max(self.peers.get(&addr).map(|peer| peer.boot))
     }
 

@@ -20,6 +20,7 @@ impl MemberList {
             self.entries.extract_if(.., |_, entry| is_due(entry)).map(|(_, entry)| entry).collect();
         self.owners.retain(|_, owner| self.entries.contains_key(owner));
         self.ids.retain(|_, owner| self.entries.contains_key(owner));
+        self.servers.retain(|key| self.entries.contains_key(key));
         due.into_iter().filter(MemberEntry::is_reported).map(|entry| entry.member).collect()
     }
 

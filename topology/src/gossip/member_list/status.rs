@@ -60,7 +60,7 @@ impl MemberList {
 
     /// Returns since when the member at an address is alive; `None` if it is not.
     pub(crate) fn presence(&self, addr: SocketAddr) -> Option<MemberPresence> {
-        let entry = self.entries.get(self.owners.get(&addr)?)?;
+        let entry = self.at(addr)?;
         entry.presence.filter(|_| entry.member.is_alive())
     }
 

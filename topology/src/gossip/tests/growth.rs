@@ -1,15 +1,15 @@
-//! What a large LAN pool costs its servers. Probes and gossip have the same rate for each member in
-//! every pool, but each member regularly exchanges the whole member list with a server.
-//!
-//! `cargo test -p topology --lib member_lists -- --nocapture` prints the costs.
+//! What the member lists of a large LAN pool cost its servers.
+
+use std::time::Duration;
 
 use super::{
-    encode_alive,
-    network::{profile, secs},
+    addr, encode_alive,
+    network::{GossipNetwork, profile, secs},
+    wait_until_converged,
 };
 use crate::{
     gossip::{
-        GossipConfig, GossipEngine, GossipInput, PeerCredentials,
+        GossipConfig, GossipEngine, GossipEvent, GossipInput, GossipOutput, PeerCredentials,
         record::{MemberRecord, Stamp},
     },
     member::{MemberProfile, NodeRole},
@@ -31,26 +31,77 @@ fn engine(number: u16, members: u16) -> GossipEngine {
     engine
 }
 
-/// Returns the bytes of an exchange in both directions.
-fn exchange(members: u16) -> usize {
-    let (mut server, request) = (engine(0, members), engine(1, members).admission_request());
-    let (client, mut out) = (PeerCredentials { role: NodeRole::Client, node: None }, Vec::new());
-    let answer = server.admit(secs(2.0), &client, &request, &[], &mut out).unwrap();
-    assert_eq!(out, [], "an unchanged list has an effect");
-    request.len() + answer.len()
+/// Lets a client pull until it is content. Returns the bytes of each request and answer.
+fn exchange(client: &mut GossipEngine, server: &mut GossipEngine, now: Duration) -> Vec<usize> {
+    let (peer, mut lens) = (PeerCredentials { role: NodeRole::Client, node: None }, Vec::new());
+    loop {
+        let (request, mut out) = (client.admission_request(), Vec::new());
+        let answer = server.admit(now, &peer, &request, &[], &mut Vec::new()).unwrap();
+        lens.extend([request.len(), answer.len()]);
+        client.handle(now, GossipInput::Sync(answer), &mut out);
+        if !out.iter().any(|output| matches!(output, GossipOutput::Pull { .. })) {
+            return lens;
+        }
+    }
 }
 
 #[test]
-fn member_lists_take_about_2_kilobytes_per_second_for_each_member() {
-    for members in [50, 500, 5_000] {
-        let len = exchange(members);
-        let interval = GossipConfig::lan().pull_interval(members.into());
-        let rate = f64::from(members) / interval.as_secs_f64();
-        let bytes = rate * len as f64;
-        println!(
-            "{members} members: {len} bytes every {interval:?} for each; all \
-             servers together: {bytes:.0} bytes/s"
-        );
-        assert!(bytes < 2100.0 * f64::from(members), "{bytes} bytes/s with {members} members");
+fn equal_lists_are_compared_in_one_packet() {
+    for members in [100, 10_000] {
+        let lens = exchange(&mut engine(1, members), &mut engine(0, members), secs(2.0));
+        assert!(lens.len() == 2 && lens.iter().all(|len| *len < 1000), "{lens:?}");
     }
+}
+
+#[test]
+fn either_side_gets_the_members_that_it_lacks() {
+    for (of_client, of_server) in [(2, 1000), (999, 1000), (1000, 999), (1000, 1)] {
+        let (mut client, mut server) = (engine(1, of_client), engine(0, of_server));
+        let lens = exchange(&mut client, &mut server, secs(2.0));
+        assert_eq!((client.alive(), server.alive()), (1000, 1000), "{lens:?}");
+        if of_server == 999 {
+            assert!(lens[2] < 1000, "only the difference is sent back: {lens:?}");
+        }
+        let lens = exchange(&mut client, &mut server, secs(3.0));
+        assert!(lens.iter().all(|len| *len < 1000), "{lens:?}");
+    }
+}
+
+#[test]
+fn a_list_of_a_version_without_digests_is_answered_with_a_list() {
+    let peer = PeerCredentials { role: NodeRole::Client, node: None };
+    let (request, mut server) = (engine(1, 100).export(), engine(0, 200));
+    let answer = server.admit(secs(2.0), &peer, &request, &[], &mut Vec::new());
+    assert_eq!(answer.unwrap(), server.export());
+}
+
+#[test]
+fn nodes_beyond_the_rate_of_lists_are_admitted_first_and_get_their_list_later() {
+    let config = GossipConfig { listed_per_second: 300.0, ..GossipConfig::lan() };
+    let mut net = GossipNetwork::new(config, 1);
+    net.populate(3, 197);
+    net.run(secs(5.0));
+    assert!((0..3).all(|server| net.engine(addr(server)).alive() == 200), "{}", net.table());
+    assert!(net.engines().any(|(_, engine)| engine.awaits_list()));
+    wait_until_converged(&mut net, 60.0);
+    assert!(!net.events.iter().any(|(_, _, event)| matches!(event, GossipEvent::Failed(_))));
+}
+
+#[test]
+fn a_crowd_is_admitted_as_fast_as_the_servers_can() {
+    let mut net = GossipNetwork::lan(1, 3, 0);
+    wait_until_converged(&mut net, 3.0);
+    // No call gets through.
+    net.pulls = false;
+    for number in 3..303 {
+        net.boot(member(number));
+        net.input(addr(number), GossipInput::Join(vec![addr(0), addr(1), addr(2)]));
+    }
+    net.run(secs(0.5));
+    let queued = net.engines().filter(|(_, engine)| engine.is_queued()).count();
+    assert!((268..300).contains(&queued), "{queued}");
+
+    // Without their turns, the last ones would wait for 9 s.
+    net.pulls = true;
+    net.wait_for(secs(3.0), |net| net.engine(addr(0)).alive() == 303);
 }

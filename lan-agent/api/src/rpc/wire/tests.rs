@@ -43,6 +43,20 @@ fn request(operation: Operation) -> RpcRequest {
     }
 }
 
+#[test]
+fn a_remote_request_names_a_body_and_may_get_a_deflated_one() {
+    let (read, digest) = (request(Operation::StatusPeers), Some(BodyDigest::of(b"body")));
+    assert_eq!(known_body(&encode_remote_request(&read, now(), digest)), digest);
+    assert_eq!(known_body(&encode_request(&read, now())), None);
+
+    let reply = |len| {
+        let body = topology::deflate::deflate(&vec![7; len]);
+        decode_reply(encode_deflated_reply(&Answer::plain(body)))
+    };
+    assert_eq!(reply(10_000), Ok(Answer::plain(vec![7; 10_000])));
+    assert!(matches!(reply(DEFLATED_LEN_MAX + 1), Err(RpcError::Failed(_))));
+}
+
 fn hex(bytes: &[u8]) -> String {
     let lines = bytes.chunks(32).map(|line| {
         let text = line.iter().map(|b| if b.is_ascii_graphic() { char::from(*b) } else { '.' });
@@ -523,6 +537,7 @@ fn answer_encoding_is_stable() {
         parts: Vec::new(),
         filtered: false,
         lock_fence: None,
+        body_digest: None,
     };
     let found = Answer { outcome: AnswerOutcome::Found, meta, body: Bytes::from_static(b"[]") };
     expect![[r#"
@@ -889,6 +904,7 @@ proptest! {
             parts,
             filtered: !mirrored,
             lock_fence: known_leader.map(|_| index),
+body_digest: None,
         };
         let answer = Answer { outcome: AnswerOutcome::Absent, meta, body: body.into() };
         prop_assert_eq!(decode_reply(encode_reply(&Ok(answer.clone()))), Ok(answer));

@@ -1,0 +1,54 @@
+//! Tells agents that ping rarely about a new heartbeat payload, and checks their certificates after a
+//! change of the keys.
+//!
+//! One task of a server watches for both, instead of a timer for each of thousands of connections. It
+//! wakes them a few at a time: the payload changes during elections, which must not wait for this.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use tokio::time::sleep;
+
+use crate::link::{connection::own_heartbeat, endpoint::EndpointState};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// 10,000 connections take two seconds.
+const BATCH_LEN: usize = 50;
+const BATCH_PAUSE: Duration = Duration::from_millis(10);
+
+/// The last heartbeat payload of this node.
+#[derive(Debug, Default)]
+pub(super) struct OwnPayload {
+    last: Bytes,
+    changes: u64,
+}
+
+impl OwnPayload {
+    pub(super) fn record(&mut self, payload: &Bytes) {
+        self.changes += u64::from(self.last != payload);
+        self.last.clone_from(payload);
+    }
+}
+
+pub(super) async fn run(shared: Arc<EndpointState>) {
+    let mut known = None;
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        own_heartbeat(&shared, 0);
+        // Changes are counted, because a pong may have carried a payload that only lasted a moment.
+        let current =
+            Some((shared.payload.lock().changes, shared.config.keys.current().generation));
+        if std::mem::replace(&mut known, current) == current {
+            continue;
+        }
+        let connections = shared.live_connections.load_full();
+        let rare: Vec<_> = connections.values().filter(|it| it.is_rarely_pinged()).collect();
+        for batch in rare.chunks(BATCH_LEN) {
+            for connection in batch {
+                connection.heartbeat_rate.send_modify(|_| {});
+            }
+            sleep(BATCH_PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Sends short requests and replies twice over a distant path that delays some of them.
+//!
+//! ```text
+//! channel    request ───▶ lost ·············· QUIC sends it again after more than a round trip
+//! datagram     request ───────────▶           the copy, an eighth of a round trip later
+//! ```
+//!
+//! A lost packet would double the time of a call, and a long reply delays all that follow it on its
+//! stream. After either has happened, each short frame of a channel is therefore repeated in a datagram.
+//! The receiver uses the one that arrives first, so a request still runs once. Heartbeats are not
+//! repeated: they measure the loss. Versions before 0.3 ignore the copies.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep},
+};
+
+use crate::link::{channel::driver::Outbox, connection::LinkConnection, frame::Datagram};
+
+/// Longest body that fits into a datagram of every path, with its headers.
+const BODY_LEN_MAX: usize = 1100;
+
+/// Bodies from this length take a noticeable time on the wire.
+const LONG_BODY_LEN: usize = 64 << 10;
+
+/// With a shorter round trip, nobody notices a second one.
+const RTT_MIN: Duration = Duration::from_millis(10);
+
+/// The copy follows after the round-trip time divided by this. Losses come in bursts.
+const DELAY_DIVISOR: u32 = 8;
+
+/// How long frames are repeated after a loss. Heartbeats alone meet a loss of 1 % within this time.
+const AFTER_LOSS: Duration = Duration::from_secs(300);
+
+const AFTER_LONG_BODY: Duration = Duration::from_secs(5);
+
+/// Maximum number of copies that wait for their turn, so that they add little to a congested path.
+const WAITING_MAX: usize = 16;
+
+/// What the channels of a connection share.
+#[derive(Debug)]
+pub(super) struct Repetitions {
+    state: Mutex<RepetitionState>,
+    waiting: Arc<Semaphore>,
+}
+
+#[derive(Debug, Default)]
+struct RepetitionState {
+    lost_packets: u64,
+    needed_until: Option<Instant>,
+    /// The receivers of copies, by stream.
+    channels: BTreeMap<u64, Weak<Outbox>>,
+}
+
+/// Repeats the frames of one channel.
+#[derive(Debug)]
+pub(super) struct Repeater {
+    connection: Weak<LinkConnection>,
+    stream: u64,
+}
+
+impl Repetitions {
+    /// Takes the number of packets that this side has lost so far.
+    pub(super) fn note_losses(&self, lost_packets: u64, now: Instant) {
+        let mut state = self.state.lock();
+        if std::mem::replace(&mut state.lost_packets, lost_packets) < lost_packets {
+            state.needed_until = Some(now + AFTER_LOSS);
+        }
+    }
+
+    /// Passes a copy to its channel, unless that has ended.
+    pub(super) fn receive(&self, stream: u64, frame: Bytes) {
+        let outbox = self.state.lock().channels.get(&stream).and_then(Weak::upgrade);
+        if let Some(outbox) = outbox {
+            outbox.push_copy(frame);
+        }
+    }
+
+    fn is_needed(&self, body_len: usize, now: Instant) -> bool {
+        let mut state = self.state.lock();
+        if body_len >= LONG_BODY_LEN {
+            state.needed_until = state.needed_until.max(Some(now + AFTER_LONG_BODY));
+        }
+        body_len <= BODY_LEN_MAX && state.needed_until.is_some_and(|until| now < until)
+    }
+}
+
+impl Default for Repetitions {
+    fn default() -> Self {
+        Self { state: Mutex::default(), waiting: Arc::new(Semaphore::new(WAITING_MAX)) }
+    }
+}
+
+impl Repeater {
+    /// Also makes `outbox` the receiver of the peer's copies for this stream.
+    pub(super) fn new(
+        connection: &Arc<LinkConnection>,
+        stream: quinn::StreamId,
+        outbox: &Arc<Outbox>,
+    ) -> Self {
+        let (stream, mut state) = (u64::from(stream), connection.repetitions.state.lock());
+        state.channels.retain(|_, outbox| outbox.strong_count() > 0);
+        state.channels.insert(stream, Arc::downgrade(outbox));
+        Self { connection: Arc::downgrade(connection), stream }
+    }
+
+    /// Sends a copy of a frame soon, if that is worthwhile. `put` writes the frame.
+    pub(super) fn repeat(&self, body_len: usize, put: impl FnOnce(&mut BytesMut)) {
+        let Some(connection) = self.connection.upgrade() else { return };
+        if !connection.repetitions.is_needed(body_len, Instant::now()) {
+            return;
+        }
+        let rtt = connection.quic.rtt();
+        let turn = Arc::clone(&connection.repetitions.waiting).try_acquire_owned();
+        let Some(turn) = turn.ok().filter(|_| rtt >= RTT_MIN) else { return };
+        let mut frame = BytesMut::new();
+        put(&mut frame);
+        let copy = Datagram::Repeated { stream: self.stream, frame: frame.freeze() };
+        tokio::spawn(async move {
+            sleep(rtt / DELAY_DIVISOR).await;
+            connection.send(&copy);
+            drop(turn);
+        });
+    }
+}

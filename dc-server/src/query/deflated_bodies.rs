@@ -1,0 +1,79 @@
+//! Deflates long answers for other datacenters, each one only once.
+//!
+//! A thousand instances then fit into the first flight of packets, and have fewer to lose.
+
+use std::{ops::RangeInclusive, sync::Arc};
+
+use api::rpc::wire::{BodyDigest, DEFLATED_LEN_MAX};
+use bytes::Bytes;
+use lan_agent::limits::long_work::LongWork;
+use topology::deflate::deflate;
+
+use super::recent_bodies::RecentBodies;
+
+/// Shorter bodies take a few packets.
+pub(super) const BODY_LENS: RangeInclusive<usize> = 8 << 10..=DEFLATED_LEN_MAX;
+
+/// Clones share the bodies.
+#[derive(Clone, Default)]
+pub(super) struct DeflatedBodies {
+    recent: Arc<RecentBodies<DeflatedBody>>,
+    work: LongWork<()>,
+}
+
+pub(super) struct DeflatedBody {
+    plain: Box<[u8]>,
+    pub(super) digest: BodyDigest,
+    /// `None` if it is hardly shorter.
+    pub(super) deflated: Option<Bytes>,
+}
+
+impl DeflatedBodies {
+    /// Returns `None` if too many bodies wait for their turn.
+    pub(super) async fn get(&self, body: &Bytes) -> Option<Arc<DeflatedBody>> {
+        if let Some(known) = self.find(body) {
+            return Some(known);
+        }
+        let (bodies, body) = (self.clone(), body.clone());
+        // Requests that have waited for the same change find the result of the first one.
+        let work = move || bodies.find(&body).unwrap_or_else(|| bodies.add(&body));
+        self.work.run(&(), work).await.ok()
+    }
+
+    fn find(&self, body: &[u8]) -> Option<Arc<DeflatedBody>> {
+        self.recent.find(|known| *known.plain == *body)
+    }
+
+    fn add(&self, body: &[u8]) -> Arc<DeflatedBody> {
+        let deflated = Some(deflate(body)).filter(|it| it.len() < body.len() / 10 * 9);
+        let len = body.len() + deflated.as_ref().map_or(0, Vec::len);
+        let (digest, deflated) = (BodyDigest::of(body), deflated.map(Bytes::from));
+        let new = Arc::new(DeflatedBody { plain: body.into(), digest, deflated });
+        self.recent.add(new.clone(), len, |_| false);
+        new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{RngExt, SeedableRng, rngs::SmallRng};
+    use topology::deflate::inflate;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn equal_bodies_are_deflated_once_and_random_ones_not_at_all() {
+        let bodies = DeflatedBodies::default();
+        let body = |word: &str| Bytes::from(word.repeat(4096));
+        let first = bodies.get(&body("web")).await.unwrap();
+        let other = bodies.get(&body("api")).await.unwrap();
+        assert_eq!(
+            inflate(other.deflated.as_ref().unwrap(), DEFLATED_LEN_MAX).unwrap(),
+            body("api")
+        );
+        assert_ne!(first.digest, other.digest);
+        assert!(Arc::ptr_eq(&bodies.get(&body("web")).await.unwrap(), &first));
+        let noise: Bytes = SmallRng::seed_from_u64(1).random_iter::<u8>().take(16 << 10).collect();
+        assert_eq!(bodies.get(&noise).await.unwrap().deflated, None);
+    }
+}

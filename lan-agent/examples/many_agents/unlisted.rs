@@ -1,0 +1,100 @@
+//! Receives member lists like any agent, but keeps them from the gossip engine: 10,000 lists of 10,000 members
+//! would need 100 GB.
+//!
+//! The engine then knows only the servers and a few others, and answers probes without sending any. To a
+//! server, the agent has the list that it has received last.
+
+use std::sync::Arc;
+
+use api::rpc::SendFuture;
+use bytes::Bytes;
+use lan_agent::{pool::StatePuller, servers::link_client::LinkStatePuller};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use topology::MemberProfile;
+
+use crate::agent::AgentStart;
+
+/// Servers send shorter lists without a summary.
+const MEMBERS_MIN: usize = 100;
+
+pub(crate) struct UnlistedPuller {
+    link: LinkStatePuller,
+    keeps_list: bool,
+    members: usize,
+    received: Arc<Mutex<Received>>,
+}
+
+struct Received {
+    digest: Option<u64>,
+    /// Until the list has been complete.
+    events: Option<mpsc::UnboundedSender<String>>,
+}
+
+/// The first entry of a state, see `topology::gossip::comparison`.
+#[derive(Serialize, Deserialize)]
+struct SummaryEntry {
+    summary: Summary,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Summary {
+    members: usize,
+    digest: u64,
+    #[serde(default)]
+    is_deferred: bool,
+}
+
+impl UnlistedPuller {
+    pub(crate) fn new(link: LinkStatePuller, agent: &AgentStart) -> Self {
+        let AgentStart { keeps_list, members, ref events, .. } = *agent;
+        let received = Received { digest: None, events: Some(events.clone()) };
+        Self { link, keeps_list, members, received: Arc::new(Mutex::new(received)) }
+    }
+}
+
+impl StatePuller for UnlistedPuller {
+    fn pull(&self, from: MemberProfile, mine: Bytes) -> SendFuture<Result<Bytes, String>> {
+        let (received, keeps_list, members) =
+            (self.received.clone(), self.keeps_list, self.members);
+        let pretend = |summary: &mut Summary| {
+            summary.digest = received.lock().digest.unwrap_or(summary.digest);
+            summary.members = summary.members.max(MEMBERS_MIN);
+        };
+        let mine = edit(&mine, pretend).filter(|_| !keeps_list).unwrap_or(mine);
+        let answer = self.link.pull(from, mine);
+        Box::pin(async move {
+            let answer = answer.await?;
+            let unlisted = edit(&answer, |summary| received.lock().record(summary, members));
+            Ok(unlisted.filter(|_| !keeps_list).unwrap_or(answer))
+        })
+    }
+}
+
+impl Received {
+    fn record(&mut self, summary: &mut Summary, members: usize) {
+        if !summary.is_deferred {
+            self.digest = Some(summary.digest);
+            if let Some(events) = self.events.take_if(|_| summary.members == members) {
+                let _ended = events.send("listed".to_owned());
+            }
+        }
+        // Otherwise the first agents would learn the whole list from gossip.
+        summary.members = members;
+    }
+}
+
+/// Changes the summary of a state, and removes its list; `None` if it has no summary.
+fn edit(state: &[u8], change: impl FnOnce(&mut Summary)) -> Option<Bytes> {
+    // A version, and the length of an array in MessagePack.
+    let head_len = match state.get(1)? {
+        0xdc => 4,
+        0xdd => 6,
+        _ => 2,
+    };
+    let (head, mut rest) = state.split_at_checked(head_len)?;
+    let mut entry: SummaryEntry = rmp_serde::from_read(&mut rest).ok()?;
+    change(&mut entry.summary);
+    Some([head, &rmp_serde::to_vec_named(&entry).ok()?, rest].concat().into())
+}

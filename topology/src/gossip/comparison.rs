@@ -1,0 +1,218 @@
+//! Compares the member lists of a large LAN pool instead of exchanging them.
+//!
+//! ```text
+//! member                                        server
+//!   | own record, digest of its list -----------> |    admission
+//!   | <-------------- servers, digest of its list |    if the digests differ: the list, deflated
+//!   | records that this list lacks -------------> |    only if there are any
+//! ```
+//!
+//! Equal lists cost a few packets. A server encodes its list once for all members that ask within a
+//! short time, and sends lists at a limited rate, and none while nodes queue for their admission. A node
+//! is then admitted nevertheless and asks again later.
+//! While it lacks most members it only answers probes: its own would all go to the servers.
+//!
+//! Versions before 0.3 send their whole list without a digest, and answer with theirs.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    GossipEngine, GossipOutput, PoolScope,
+    member_list::MemberEntry,
+    packet::MalformedMessage,
+    record::{MemberRecord, Stamp},
+    state::{self, DecodedState, StateEntry},
+    timers::jittered,
+};
+use crate::{
+    deflate::{deflate, inflate},
+    hash::mix,
+    member::{MemberProfile, NodeRole},
+    name::NodeId,
+};
+
+/// Shorter lists are sent as a whole: they take about ten packets.
+const WHOLE_LIST_MAX: usize = 64;
+
+/// How long a server uses its digest and its encoded list, for each member. Encoding takes about a
+/// hundredth of this.
+const REUSE_PER_MEMBER: Duration = Duration::from_micros(300);
+
+/// After a pause, a server sends the lists of this much time at once.
+const BURST: Duration = Duration::from_millis(200);
+
+/// Average time between two requests of all members that wait for a list.
+const RETRY_SPACING: Duration = Duration::from_millis(5);
+
+const RETRY_MIN: Duration = Duration::from_secs(1);
+
+/// Longest inflated list: the largest pool with large profiles.
+const LIST_LEN_MAX: usize = 128 << 20;
+
+/// Describes a member list. The first entry of a state.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct ListSummary {
+    members: usize,
+    digest: u64,
+    /// In answers: the whole state, deflated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    list: Option<Bytes>,
+    /// In answers: the lists differ, but the server sends too many at the moment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_deferred: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Comparisons {
+    /// Of a server: its summary and when it was made. The list is added on demand.
+    summary: Option<(Duration, ListSummary)>,
+    /// Of a server: when its rate has caught up with the lists that it has sent.
+    busy_until: Duration,
+    /// The number of members that a server has reported instead of its list.
+    awaited: usize,
+    /// The names of the members that the last list of a server has lacked.
+    unreported: Vec<String>,
+}
+
+impl GossipEngine {
+    /// Returns the number of live members, or what a server has reported if most are not known yet.
+    pub fn size(&self) -> usize {
+        if self.awaits_list() { self.comparisons.awaited } else { self.alive() }
+    }
+
+    /// Tells whether this node is admitted, but lacks most members.
+    pub fn awaits_list(&self) -> bool {
+        self.member_list.len() * 2 < self.comparisons.awaited
+    }
+
+    /// Returns the request to a server that admits this node or renews its admission
+    /// ([`GossipEngine::admit`]).
+    pub fn admission_request(&self) -> Bytes {
+        let (list, summary) = (&self.member_list, self.summarize());
+        let entries: Vec<&MemberEntry> = if list.len() <= WHOLE_LIST_MAX {
+            list.entries().map(|(_, entry)| entry).collect()
+        } else {
+            let unreported = self.comparisons.unreported.iter().filter_map(|key| list.get(key));
+            std::iter::once(list.me()).chain(unreported).collect()
+        };
+        self.encode_state(Some(summary), &entries, Some(self.swim.me().addr))
+    }
+
+    /// Returns the answer to a member whose request is merged.
+    pub(super) fn answer_comparison(
+        &mut self,
+        theirs: Option<ListSummary>,
+        node: Option<&MemberRecord>,
+    ) -> Bytes {
+        let members = theirs.as_ref().map_or(0, |it| it.members).max(self.member_list.len());
+        let Some(theirs) = theirs.filter(|_| members > WHOLE_LIST_MAX) else {
+            return self.export();
+        };
+        let mut summary = self.recent_summary();
+        if summary.digest == theirs.digest {
+            summary.list = None;
+        } else if node.is_some_and(|it| it.profile.role == NodeRole::Server)
+            || self.reserve_list(members)
+        {
+            summary.list.get_or_insert_with(|| deflate(&self.export()).into());
+            if let Some((_, recent)) = &mut self.comparisons.summary {
+                recent.list.clone_from(&summary.list);
+            }
+        } else {
+            summary = ListSummary { list: None, is_deferred: true, ..summary };
+        }
+        // The node may have to refute what is known about it.
+        let known = node.and_then(|it| self.member_list.get(&self.config.scope.key(&it.profile)));
+        let entries: Vec<&MemberEntry> = self.member_list.servers().chain(known).collect();
+        self.encode_state(Some(summary), &entries, Some(self.swim.me().addr))
+    }
+
+    /// Merges the answer of a server. Sends it the records that it lacks, or asks again later.
+    pub(super) fn merge_answer(
+        &mut self,
+        mut answer: DecodedState,
+        out: &mut Vec<GossipOutput>,
+    ) -> Result<(), MalformedMessage> {
+        let was_follow_up = !std::mem::take(&mut self.comparisons.unreported).is_empty();
+        let summary = answer.summary.take().filter(|_| self.config.scope == PoolScope::Lan);
+        let ListSummary { members, list, is_deferred, .. } = summary.unwrap_or_default();
+        let sender = answer.entries.iter().find(|entry| entry.is_sender);
+        let server: Option<MemberProfile> = sender.map(|entry| entry.record.profile.clone());
+        let mut theirs = None;
+        if let Some(list) = list {
+            let list = inflate(&list, LIST_LEN_MAX).map_err(|_| MalformedMessage)?;
+            let mut list = state::decode(&list)?;
+            list.entries.append(&mut answer.entries);
+            theirs =
+                Some(list.entries.iter().map(StateEntry::fingerprint).collect::<BTreeSet<_>>());
+            answer = list;
+        }
+        self.comparisons.awaited = members;
+        self.merge_state(answer, NodeRole::Server, out);
+        if is_deferred {
+            self.pulls.next = self.now + jittered(self.list_retry_interval(), &mut self.rng);
+        } else if let Some((theirs, server)) = theirs.zip(server).filter(|_| !was_follow_up) {
+            let own = self.member_list.entries();
+            let unreported = own.filter(|(_, entry)| !theirs.contains(&entry.fingerprint()));
+            self.comparisons.unreported = unreported.map(|(key, _)| key.clone()).collect();
+            if !self.comparisons.unreported.is_empty() {
+                out.push(GossipOutput::Pull { from: server });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns how often a member may ask for a list that it needs.
+    pub(super) fn list_retry_interval(&self) -> Duration {
+        RETRY_SPACING.mul_f64(self.size() as f64).max(RETRY_MIN)
+    }
+
+    fn summarize(&self) -> ListSummary {
+        let fingerprints = self.member_list.entries().map(|(_, entry)| entry.fingerprint());
+        let digest = fingerprints.fold(0, u64::wrapping_add);
+        ListSummary { members: self.member_list.len(), digest, ..ListSummary::default() }
+    }
+
+    fn recent_summary(&mut self) -> ListSummary {
+        let (now, age_max) = (self.now, REUSE_PER_MEMBER.mul_f64(self.member_list.len() as f64));
+        let recent = self.comparisons.summary.take().filter(|(made, _)| now < *made + age_max);
+        let recent = recent.unwrap_or_else(|| (now, self.summarize()));
+        self.comparisons.summary.insert(recent).1.clone()
+    }
+
+    /// Counts a list towards the rate of this server. Returns `false` if the rate is exceeded.
+    fn reserve_list(&mut self, members: usize) -> bool {
+        let busy_until = self.comparisons.busy_until.max(self.now);
+        let is_permitted = busy_until <= self.now + BURST && !self.has_queue();
+        if is_permitted {
+            // The number comes from the request.
+            let members = members.min(super::member_list::MEMBERS_MAX) as f64;
+            let time = Duration::from_secs_f64(members / self.config.listed_per_second);
+            self.comparisons.busy_until = busy_until + time;
+        }
+        is_permitted
+    }
+}
+
+impl MemberEntry {
+    fn fingerprint(&self) -> u64 {
+        fingerprint(self.member.profile.id, self.stamp, self.reap_at.is_some())
+    }
+}
+
+impl StateEntry {
+    fn fingerprint(&self) -> u64 {
+        fingerprint(self.record.profile.id, self.record.stamp, self.silent_secs.is_some())
+    }
+}
+
+/// Hashes what all members eventually agree on. Incarnations and suspicions may differ for good.
+fn fingerprint(id: NodeId, stamp: Stamp, is_silent: bool) -> u64 {
+    let (high, low) = id.0.as_u64_pair();
+    let state = (stamp.leave_state as u64) << 1 | u64::from(is_silent);
+    let parts = [high, low, stamp.boot, u64::from(stamp.version) << 8 | state];
+    parts.into_iter().fold(0, |hash, part| mix(hash ^ part))
+}

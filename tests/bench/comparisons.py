@@ -13,9 +13,11 @@ PUBLISHED = (
     "failover-times",
     "failover-drains",
     "services-unreachable",
+    "wan",
     "federation-reads",
     "federation-latency",
     "federation-traffic",
+    "agents-many",
     "growth-requests",
     "kv-requests",
     "kv-startup",
@@ -299,6 +301,62 @@ GATEWAY = Table(
     ],
 )
 
+WAN_READS = (("key", "a key"), ("instances", "1,000 instances"), ("tree", "2 MB of keys"))
+
+WAN_LINES = [
+    (f"{rate}.loss{loss}", f"{label}, {loss} % loss")
+    for rate, label in (("limited", "100 Mbit/s"), ("unlimited", "no limit"))
+    for loss in (0, 1)
+]
+
+WAN = Table(
+    "wan",
+    ("request", "line", "Consul", "Causeway"),
+    [
+        *(
+            (label, line, *both(f"{prefix}.{name}")[:2])
+            for name, label in (
+                ("key.p50", "a key"),
+                ("key.p99", "a key, 99th percentile"),
+                ("instances.p50", "1,000 instances, unchanged"),
+                ("instances.changed", "1,000 instances, changed"),
+                ("tree.p50", "2 MB of keys, unchanged"),
+                ("tree.changed", "2 MB of keys, changed"),
+            )
+            for prefix, line in WAN_LINES
+        ),
+        ("a key, beside reads of 2 MB", "100 Mbit/s", *both("beside.key.p50")[:2]),
+        ("a key, beside reads of 2 MB, 99th percentile", "100 Mbit/s", *both("beside.key.p99")[:2]),
+        *((f"{label}, after 60 s of silence", "100 Mbit/s", *both(f"silence.{it}")[:2]) for it, label in WAN_READS),
+    ],
+)
+
+IDLE_AGENTS = Table(
+    "agents-idle",
+    ("for each of 100 idle agents", "Consul", "Causeway", "ratio"),
+    [("CPU time of the servers, µs/s", *both("each.cpu")), ("packets/s", *both("each.packets"))],
+)
+
+MANY_AGENTS = Table(
+    "agents-many",
+    ("2,000 agents", "Causeway"),
+    [
+        (label, f"<many:{name}>")
+        for name, label in (
+            ("start.complete", "all start at once: until the catalog is complete, s"),
+            ("start.listed", "until all have the complete member list, s"),
+            ("idle.cpu", "idle: CPU time of all servers, % of a core"),
+            ("idle.memory", "idle: memory of a server, MiB"),
+            ("idle.change", "until all blocking queries have a new value, s"),
+            ("start.elections", "elections until then"),
+            ("restart.leader", "all servers are killed and restart: until they have a leader, s"),
+            ("restart.complete", "until all agents read again and the catalog is complete, s"),
+            ("restart.elections", "further elections"),
+            ("restart.changed_checks", "checks that have changed"),
+        )
+    ],
+)
+
 COMPARISONS = (
     Comparison(
         name="kv",
@@ -376,6 +434,24 @@ COMPARISONS = (
             PrintedTable("growth-agents", "idle client agents"),
         ],
         settings={"SIZES": "100", "AGENTS": "0,2", "SECONDS": "0.05"},
+    ),
+    Comparison(
+        name="agents",
+        description="100 idle agents, and 2,000 that start at once and lose their servers",
+        minutes=11,
+        programs=["consul"],
+        steps=[Step("agents.py", ["candidate", "consul", "many"])],
+        tables=[IDLE_AGENTS, MANY_AGENTS],
+        settings={"PROCESSES": "2", "AGENTS": "100"},
+        examples={"MANY_AGENTS": "many_agents"},
+    ),
+    Comparison(
+        name="wan",
+        description="remote reads over a line with delay, loss and limited bandwidth",
+        minutes=10,
+        programs=["consul"],
+        steps=[Step("wan.py", ["candidate", "consul"])],
+        tables=[WAN],
     ),
     Comparison(
         name="federation",

@@ -65,6 +65,13 @@ PLOTS = (
         ("marked as lost", "recovery"),
     ),
     Plot(
+        "wan",
+        "Read in another datacenter: round trips of 80 ms",
+        "{0}, {1}",
+        ("Consul", "Causeway"),
+        rows="^(a key|.*changed), 100 Mbit/s, 1 %",
+    ),
+    Plot(
         "federation-reads",
         "Lookups in the local and in a remote datacenter, by round-trip time of the WAN",
         "{1}, {0}",

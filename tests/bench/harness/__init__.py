@@ -6,6 +6,7 @@
     federation   what a scenario gets: the cluster, its data and the results
     cluster      agents as processes
     systems      how to start an agent of each system
+    network      network namespaces, and a slow line between them
     load         load generators
     clients      single HTTP and DNS requests, and blocking queries
     results      metrics, noise, medians and the report

@@ -66,10 +66,11 @@ PLOTS = (
     ),
     Plot(
         "wan",
-        "Read in another datacenter: round trips of 80 ms",
-        "{0}, {1}",
+        "Read in another datacenter: round trips of 80 ms, with 1 % loss and unlimited bandwidth",
+        # Of the rows with the same label, the last one counts.
+        "{0}",
         ("Consul", "Causeway"),
-        rows="^(a key|.*changed), 100 Mbit/s, 1 %",
+        rows="^(a key|a key, 99th percentile|.*changed)$",
     ),
     Plot(
         "federation-reads",

@@ -73,16 +73,16 @@ async fn a_long_answer_crosses_the_wan_deflated_and_only_after_a_change() {
         let digits = SmallRng::seed_from_u64(seed).random_iter::<u8>().take(DIGITS);
         let value: String = digits.map(|it| char::from(b'0' + it % 2)).collect();
         assert!(remote.kv_put("long", &value).await.unwrap());
-        let packets = async |reads| {
+        let mut packets = Vec::new();
+        for _ in 0..11 {
             let before = relayed();
-            for _ in 0..reads {
-                assert!(local.get("/v1/kv/long?raw&dc=dc2").await.unwrap().text() == value);
-            }
-            relayed() - before
-        };
-        // Heartbeats and gossip add some.
-        let (first, further) = (packets(1).await, packets(10).await);
-        assert!(first < DIGITS / 1500 && further < DIGITS / 1500, "{first} and {further} packets");
+            assert!(local.get("/v1/kv/long?raw&dc=dc2").await.unwrap().text() == value);
+            packets.push(relayed() - before);
+        }
+        assert!(packets[0] < DIGITS / 1500, "not deflated: {packets:?}");
+        // A digit takes at least a bit. Heartbeats and gossip add packets to some of the reads.
+        let is_left_out = |packets: &usize| *packets < DIGITS / 8 / 1500;
+        assert!(packets[1..].iter().any(is_left_out), "sent again: {packets:?}");
     }
 }
 

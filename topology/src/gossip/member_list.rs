@@ -39,7 +39,7 @@ use super::{
     removal::DatacenterRemovals,
 };
 
-/// Maximum number of members: twice the largest supported pool. Protects the memory against a
+/// Maximum number of members: four times the largest supported pool. Protects the memory against a
 /// faulty peer.
 pub(crate) const MEMBERS_MAX: usize = 20_000;
 

@@ -38,6 +38,7 @@ mod admission;
 mod call;
 mod certificate_monitor;
 mod channel;
+mod congestion;
 mod connection;
 mod connection_ids;
 mod dial;

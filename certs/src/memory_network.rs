@@ -29,6 +29,9 @@ pub(crate) struct InMemoryNetwork(Arc<Mutex<NetworkState>>);
 #[derive(Debug)]
 struct NetworkState {
     latency: Duration,
+    /// Of each sender.
+    bytes_per_second: f64,
+    busy_until: BTreeMap<SocketAddr, Instant>,
     sockets: BTreeMap<SocketAddr, Arc<MemorySocket>>,
     cut: BTreeSet<(SocketAddr, SocketAddr)>,
     next_port: u16,
@@ -59,11 +62,18 @@ impl InMemoryNetwork {
     pub(crate) fn new(latency: Duration) -> Self {
         let state = NetworkState {
             latency,
+            bytes_per_second: f64::INFINITY,
+            busy_until: BTreeMap::new(),
             sockets: BTreeMap::new(),
             cut: BTreeSet::new(),
             next_port: 40_000,
         };
         Self(Arc::new(Mutex::new(state)))
+    }
+
+    /// Lets packets queue for a line with this bandwidth.
+    pub(crate) fn limit(&self, bytes_per_second: f64) {
+        self.0.lock().bytes_per_second = bytes_per_second;
     }
 
     /// Drops all packets from one address to the other.
@@ -79,12 +89,16 @@ impl InMemoryNetwork {
     /// Sends a packet with any source address.
     pub(crate) fn send(&self, from: SocketAddr, to: SocketAddr, data: Vec<u8>) {
         let (socket, at) = {
-            let state = self.0.lock();
+            let mut state = self.0.lock();
             if state.cut.contains(&(from, to)) {
                 return;
             }
-            let Some(socket) = state.sockets.get(&to) else { return };
-            (Arc::clone(socket), Instant::now() + state.latency)
+            let Some(socket) = state.sockets.get(&to).cloned() else { return };
+            let on_line = Duration::from_secs_f64(data.len() as f64 / state.bytes_per_second);
+            let busy_until = state.busy_until.entry(from).or_insert_with(Instant::now);
+            *busy_until = Instant::now().max(*busy_until) + on_line;
+            let sent = *busy_until;
+            (socket, sent + state.latency)
         };
         let mut queue = socket.queue.lock();
         queue.packets.push_back(QueuedPacket { at, from, data });

@@ -10,6 +10,7 @@ mod heartbeats;
 mod log;
 mod nodes;
 mod paths;
+mod queues;
 mod rare_pings;
 mod rejections;
 mod repetitions;

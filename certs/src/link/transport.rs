@@ -8,8 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use aws_lc_rs::hmac;
 use quinn::{
-    EndpointConfig, IdleTimeout, ServerConfig, TransportConfig, VarInt,
-    congestion::BbrConfig,
+    EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
 };
 use rand::{Rng, rngs::SmallRng};
@@ -24,7 +23,7 @@ use crate::{
     identity::Identity,
     link::{
         ExpectedPeer, LinkConfig, NetworkProfile, RARE_HEARTBEAT_INTERVAL,
-        connection_ids::ConnectionIds,
+        congestion::WanCongestion, connection_ids::ConnectionIds,
     },
     store::{KeyStore, TlsClock},
     verify::{self, ClientVerifier, ENROLMENT_PROTOCOL},
@@ -50,6 +49,9 @@ const INCOMING_BUFFER_LEN: u64 = 16 << 10;
 /// Minimum interval between stateless resets. Thousands of peers are notified within seconds after
 /// a restart, and responses to invalid packets are shorter than these.
 const RESET_INTERVAL_MIN: Duration = Duration::from_millis(1);
+
+/// With this step, a single probe tries the packet size of Ethernet. A search takes four for each agent and direction.
+const LAN_MTU_STEP: u16 = 200;
 
 /// Timeouts that depend on the kind of network.
 pub(super) struct LinkTimeouts {
@@ -107,7 +109,11 @@ pub(super) fn transport(profile: NetworkProfile) -> TransportConfig {
         .max_idle_timeout(IdleTimeout::try_from(timing.idle).ok());
     if profile == NetworkProfile::Wan {
         // With 0.1 % packet loss and 110 ms, Cubic drops to 0.6 MiB/s; BBR reaches 17 MiB/s.
-        transport.congestion_controller_factory(Arc::new(BbrConfig::default()));
+        transport.congestion_controller_factory(Arc::new(WanCongestion));
+    } else {
+        let mut discovery = MtuDiscoveryConfig::default();
+        discovery.minimum_change(LAN_MTU_STEP);
+        transport.mtu_discovery_config(Some(discovery));
     }
     transport
 }

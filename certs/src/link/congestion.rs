@@ -1,0 +1,176 @@
+//! Congestion control on the WAN: BBR, with a window that keeps the queue of the slowest line short.
+//!
+//! A loss says little on a distant path, so Cubic is far too slow there. But the window of quinn's BBR grows
+//! with each acknowledged byte while a connection is mostly idle. A long reply would then leave at once, and
+//! all calls and heartbeats would wait behind it. [`QueueLimit`] therefore follows the delay, as FAST TCP does
+//! (Wei, Jin, Low, Hegde 2006).
+//!
+//! It yields to other traffic that fills the queue, but not below [`WINDOW_MIN`].
+
+use std::{
+    any::Any,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use quinn::congestion::{BbrConfig, Controller, ControllerFactory};
+use quinn_proto::RttEstimator;
+
+/// 25 Mbit/s with a round trip of 80 ms.
+const WINDOW_MIN: f64 = (256 << 10) as f64;
+
+const WINDOW_START: f64 = 4.0 * WINDOW_MIN;
+
+/// The queue may add this share to the round-trip time.
+const QUEUE_SHARE: f64 = 0.125;
+
+/// Busy processes cause shorter delays, too.
+const QUEUE_MIN: Duration = Duration::from_millis(10);
+
+/// Without a queue, the window grows by a quarter in each round trip.
+const GAIN: f64 = 2.0;
+
+/// The delay only says something about the window if at least this share of it is in flight.
+const USED_SHARE_MIN: f64 = 0.25;
+
+/// The shortest round trip is forgotten after one to two such periods, because routes change.
+const PERIOD: Duration = Duration::from_secs(30);
+
+pub(super) struct WanCongestion;
+
+struct LimitedBbr {
+    bbr: Box<dyn Controller>,
+    limit: QueueLimit,
+}
+
+#[derive(Clone)]
+struct QueueLimit {
+    window: f64,
+    /// Until when acknowledgements belong to a time in which the window was used.
+    used_until: Instant,
+    period_end: Instant,
+    /// Of the last period, and of this one.
+    shortest: [Duration; 2],
+    latest: Duration,
+}
+
+impl ControllerFactory for WanCongestion {
+    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        let bbr = Arc::new(BbrConfig::default()).build(now, mtu);
+        Box::new(LimitedBbr { bbr, limit: QueueLimit::new(now) })
+    }
+}
+
+impl QueueLimit {
+    fn new(now: Instant) -> Self {
+        Self {
+            window: WINDOW_START,
+            used_until: now,
+            period_end: now + PERIOD,
+            shortest: [Duration::MAX; 2],
+            latest: Duration::ZERO,
+        }
+    }
+
+    /// `rtt` is the smoothed round-trip time.
+    fn acknowledge(&mut self, now: Instant, bytes: u64, rtt: Duration) {
+        if now >= self.period_end {
+            (self.shortest, self.period_end) = ([self.shortest[1], rtt], now + PERIOD);
+        }
+        (self.shortest[1], self.latest) = (self.shortest[1].min(rtt), rtt);
+        if now < self.used_until && !rtt.is_zero() {
+            let shortest = self.shortest[0].min(self.shortest[1]);
+            let target = shortest + shortest.mul_f64(QUEUE_SHARE).max(QUEUE_MIN);
+            let change = (GAIN * (target.div_duration_f64(rtt) - 1.0)).clamp(-0.5, 1.0);
+            self.window = (self.window + bytes as f64 * change).max(WINDOW_MIN);
+        }
+    }
+
+    fn note_flight(&mut self, now: Instant, bytes: u64) {
+        if bytes as f64 >= self.window * USED_SHARE_MIN {
+            self.used_until = now + self.latest;
+        }
+    }
+}
+
+impl Controller for LimitedBbr {
+    fn on_sent(&mut self, now: Instant, bytes: u64, last_packet: u64) {
+        self.bbr.on_sent(now, bytes, last_packet);
+    }
+
+    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, idle: bool, rtt: &RttEstimator) {
+        self.bbr.on_ack(now, sent, bytes, idle, rtt);
+        self.limit.acknowledge(now, bytes, rtt.get());
+    }
+
+    fn on_end_acks(&mut self, now: Instant, in_flight: u64, idle: bool, last_packet: Option<u64>) {
+        self.bbr.on_end_acks(now, in_flight, idle, last_packet);
+        self.limit.note_flight(now, in_flight);
+    }
+
+    fn on_congestion_event(&mut self, now: Instant, sent: Instant, persistent: bool, lost: u64) {
+        self.bbr.on_congestion_event(now, sent, persistent, lost);
+    }
+
+    fn on_mtu_update(&mut self, mtu: u16) {
+        self.bbr.on_mtu_update(mtu);
+    }
+
+    fn window(&self) -> u64 {
+        self.bbr.window().min(self.limit.window as u64)
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        Box::new(Self { bbr: self.bbr.clone_box(), limit: self.limit.clone() })
+    }
+
+    fn initial_window(&self) -> u64 {
+        self.bbr.initial_window()
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RTT: Duration = Duration::from_millis(80);
+
+    /// Sends full windows over a line that carries `capacity` bytes in `rtt`. Returns the share of the window that fits.
+    fn send(limit: &mut QueueLimit, now: &mut Instant, rtt: Duration, capacity: f64) -> f64 {
+        let end = *now + 3 * PERIOD;
+        while *now < end && (*now + 2 * PERIOD < end || limit.window < capacity) {
+            let queued = rtt.mul_f64((limit.window / capacity).max(1.0));
+            *now += queued / 10;
+            limit.acknowledge(*now, limit.window as u64 / 10, queued);
+            limit.note_flight(*now, limit.window as u64);
+        }
+        capacity / limit.window
+    }
+
+    #[test]
+    fn the_window_follows_the_line_also_to_a_longer_route() {
+        let mut now = tokio::time::Instant::now().into_std();
+        let mut limit = QueueLimit::new(now);
+        limit.acknowledge(now, 100, RTT);
+        for (rtt, capacity) in [(RTT, 10e6), (2 * RTT, 4e6)] {
+            let fitting = send(&mut limit, &mut now, rtt, capacity);
+            assert!((0.8..=1.0).contains(&fitting), "{rtt:?}: {fitting}");
+        }
+    }
+
+    #[test]
+    fn short_messages_do_not_change_the_window() {
+        let mut now = tokio::time::Instant::now().into_std();
+        let mut limit = QueueLimit::new(now);
+        for number in 0..100_000 {
+            now += RTT;
+            limit.acknowledge(now, 1000, RTT * (1 + number % 3));
+            limit.note_flight(now, 1000);
+        }
+        assert_eq!(limit.window, WINDOW_START);
+    }
+}

@@ -47,6 +47,7 @@ mod operator;
 mod origin;
 mod profile;
 mod query;
+mod query_params;
 mod reply;
 mod request_body;
 mod response_cache;

@@ -23,6 +23,9 @@ pub(super) struct Receipt {
 impl Dispatcher {
     /// Returns `None` unless the answer only depends on the replicated state of this server.
     pub(super) fn receipt(self: &Arc<Self>, request: RpcRequest) -> Option<Receipt> {
+        let RpcRequest { dc: None, max_stale: None, blocking: None, .. } = request else {
+            return None;
+        };
         let Context { home, raft, .. } = &*self.context;
         // Before all checks, so that a later change voids them.
         let state = raft.view().load();
@@ -35,9 +38,6 @@ impl Dispatcher {
                     && !state.drains().all().any(DatacenterDrain::is_active)
             }
             _ => false,
-        };
-        let RpcRequest { dc: None, max_stale: None, blocking: None, .. } = request else {
-            return None;
         };
         let receipt = Receipt { dispatch: self.clone(), request, version: version(&state) };
         (is_plain && receipt.check().is_some()).then_some(receipt)

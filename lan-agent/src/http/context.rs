@@ -3,7 +3,7 @@
 //! A future is copied by each function that awaits it. Functions that most requests pass therefore
 //! use their large arguments first, and return a future that does not contain them.
 
-use std::{borrow::Cow, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use api::{
     acl::{Authorizer, Secret},
@@ -21,10 +21,9 @@ use axum::{
 use bytes::Bytes;
 use futures::{TryFutureExt, future::Either};
 use parking_lot::Mutex;
-use percent_encoding::percent_decode_str;
 use tokio::{sync::Semaphore, time::Instant};
 use topology::{
-    Datacenter, boolean,
+    Datacenter,
     duration::{self, DurationError},
 };
 use uuid::Uuid;
@@ -35,6 +34,7 @@ use super::{
     go_json::first_value,
     lookup::CachePolicy,
     origin::OriginRules,
+    query_params::{QueryParams, decode_path},
     reply::{ApiReply, ApiResult, IndexHeader},
     request_body::BodyReceiver,
     response_cache::{ResponseSource, WantedSource},
@@ -471,78 +471,6 @@ pub fn parses_request(bytes: &[u8]) -> bool {
     options.is_ok() && path.is_some() && trace_id(&headers).is_some()
 }
 
-/// The decoded query parameters in their order.
-#[derive(Default)]
-pub(super) struct QueryParams {
-    /// All names and values, one after the other.
-    text: String,
-    /// Where each name and its value end in `text`.
-    ends: Vec<(usize, usize)>,
-}
-
-impl QueryParams {
-    /// Skips parameters that are not UTF-8.
-    pub(super) fn parse(query: &str) -> Self {
-        let mut params = Self::default();
-        params.text.reserve(query.len());
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let (Some(name), Some(value)) = (decode_param(name), decode_param(value)) else {
-                continue;
-            };
-            params.text.push_str(&name);
-            let name_end = params.text.len();
-            params.text.push_str(&value);
-            params.ends.push((name_end, params.text.len()));
-        }
-        params
-    }
-
-    pub(super) fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
-        let starts = std::iter::once(0).chain(self.ends.iter().map(|(_, end)| *end));
-        let bounds = starts.zip(&self.ends);
-        bounds.map(|(start, &(middle, end))| (&self.text[start..middle], &self.text[middle..end]))
-    }
-
-    /// Returns the first value of a parameter.
-    pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.pairs().find(|(found, _)| *found == name).map(|(_, value)| value)
-    }
-
-    /// Returns whether a parameter exists, with or without a value.
-    pub(super) fn has(&self, name: &str) -> bool {
-        self.get(name).is_some()
-    }
-
-    /// Returns whether a parameter exists and is not `false`. As in Consul, it needs no value.
-    pub(super) fn is_true(&self, name: &str) -> bool {
-        self.get(name).is_some_and(|value| boolean::parse(value) != Some(false))
-    }
-
-    /// Parses a numeric parameter.
-    pub(super) fn number(&self, name: &str) -> Result<Option<u64>, RequestError> {
-        let Some(text) = self.get(name) else { return Ok(None) };
-        text.parse().map(Some).map_err(|_| {
-            let max = u64::MAX;
-            let text = format!("Invalid {name}: {text:?} is not a number from 0 to {max}");
-            RequestError::bad_request(text)
-        })
-    }
-}
-
-/// Percent-decodes a path; `None` if the result is not UTF-8.
-pub(super) fn decode_path(path: &str) -> Option<Cow<'_, str>> {
-    percent_decode_str(path).decode_utf8().ok()
-}
-
-/// The same for a part of a query string, in which a plus sign stands for a space.
-fn decode_param(text: &str) -> Option<Cow<'_, str>> {
-    if !text.bytes().any(|byte| matches!(byte, b'+' | b'%')) {
-        return Some(Cow::Borrowed(text));
-    }
-    Some(Cow::Owned(decode_path(&text.replace('+', " "))?.into_owned()))
-}
-
 /// Parses the maximum wait of a blocking query, such as `1m30s`; `None` if it is no duration.
 ///
 /// Like in Consul, negative durations count as 0.
@@ -606,16 +534,6 @@ mod tests {
 
     fn parse_options(query: &str) -> Result<RequestOptions, RequestError> {
         RequestOptions::parse(&QueryParams::parse(query), &HeaderMap::new(), &HttpLimits::default())
-    }
-
-    #[test]
-    fn query_parameters_are_decoded() {
-        let query = QueryParams::parse("a=1%202&b=x+y&&flag&a=3&bad=%ff&half=%2");
-        assert_eq!(query.get("a"), Some("1 2"));
-        assert_eq!(query.get("b"), Some("x y"));
-        assert!(query.has("flag"));
-        assert!(!query.has("bad"));
-        assert_eq!(query.get("half"), Some("%2"));
     }
 
     #[test]

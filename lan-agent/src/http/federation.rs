@@ -10,8 +10,9 @@ use api::rpc::{
 use topology::Datacenter;
 
 use super::{
-    context::{QueryParams, RequestContext},
+    context::RequestContext,
     error::RequestError,
+    query_params::QueryParams,
     reply::{ApiReply, ApiResult, IndexHeader},
 };
 

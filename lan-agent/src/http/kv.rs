@@ -9,8 +9,9 @@ use api::rpc::{
 };
 
 use super::{
-    context::{QueryParams, RequestContext},
+    context::RequestContext,
     error::RequestError,
+    query_params::QueryParams,
     reply::{ApiReply, ApiResult, IndexHeader},
     unsupported::redirect_to_clean_path,
 };

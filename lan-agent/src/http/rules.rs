@@ -5,7 +5,7 @@ use std::{borrow::Cow, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use api::rpc::operation::{VALUE_LEN_MAX, WRITE_LEN_MAX};
 use axum::http::{Method, StatusCode};
 
-use super::{context::decode_path, error::RequestError, network::Network};
+use super::{error::RequestError, network::Network, query_params::decode_path};
 use crate::sockets::ClientKey;
 
 /// Default limit for the request line and headers, in bytes.

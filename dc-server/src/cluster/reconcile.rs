@@ -14,7 +14,7 @@
 //!
 //! Metadata and further addresses of a node are set by its own agent, so existing nodes are not
 //! changed. Nodes without `serfHealth` were registered externally and are never touched. A new
-//! leader may not know all members yet, so missing nodes are only removed after [`SETTLED_AFTER`]. After
+//! leader may not know all members yet, so missing nodes are only removed after [`SETTLED_AFTER`], or later among thousands. After
 //! a restore or an import, agents have [`JOIN_TIME`] to join: until then, their services and sessions remain.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -36,6 +36,9 @@ pub const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long the leader must have been in the pool before it removes missing nodes.
 pub const SETTLED_AFTER: Duration = Duration::from_secs(60);
+
+/// The same for each agent in the catalog. Thousands take minutes to return to servers that have all restarted.
+const SETTLED_PER_AGENT: Duration = Duration::from_millis(60);
 
 /// How long nodes remain after a restore, although they are not in the pool: the agents of a rebuilt
 /// datacenter, or of one that used Consul, are started one after the other.
@@ -87,7 +90,8 @@ pub fn plan(
             MemberStatus::Left => host.map(deregister),
         });
     }
-    if settled >= SETTLED_AFTER {
+    let agents = catalog.hosts().filter(had_agent).count();
+    if settled >= SETTLED_AFTER.max(SETTLED_PER_AGENT.mul_f64(agents as f64)) {
         changes.extend(deregister_absent(members, catalog));
     }
     changes
@@ -134,12 +138,15 @@ fn deregister_absent<'a>(
 ) -> impl Iterator<Item = WriteOp> + 'a {
     let known: BTreeMap<String, ()> =
         members.iter().map(|member| (member.profile.name.as_str().to_lowercase(), ())).collect();
-    let had_agent = |host: &&CatalogHost| host.check(SERF_HEALTH).is_some();
     catalog
         .hosts()
         .filter(had_agent)
         .filter(move |host| !known.contains_key(&host.node().value.name.to_lowercase()))
         .map(deregister)
+}
+
+fn had_agent(host: &&CatalogHost) -> bool {
+    host.check(SERF_HEALTH).is_some()
 }
 
 fn registration(

@@ -139,6 +139,21 @@ fn missing_nodes_are_removed_after_the_settling_time() {
 }
 
 #[test]
+fn thousands_of_agents_have_longer_to_return() {
+    let mut fixture = CatalogFixture::default();
+    let agent = |number| {
+        let mut agent = client(2, MemberStatus::Alive);
+        agent.profile.name = format!("n{number}").parse().unwrap();
+        agent.profile.id = NodeId(Uuid::from_u128(number));
+        agent
+    };
+    let agents: Vec<PoolMember> = (0..2000).map(agent).collect();
+    fixture.reconcile(&agents, LONG);
+    assert_eq!(fixture.reconcile(&agents[..1500], Duration::from_secs(119)), 0);
+    assert_eq!(fixture.reconcile(&agents[..1500], Duration::from_secs(121)), 500);
+}
+
+#[test]
 fn externally_registered_nodes_are_not_changed() {
     let mut fixture = CatalogFixture::default();
     let node = CatalogNode {

@@ -74,6 +74,9 @@ use self::{
 /// Interval between attempts to join while the node is alone, as in Consul.
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Of each kind of request that all agents repeat; Consul's rate for coordinates.
+const POLLS_PER_SECOND_MAX: f64 = 64.0;
+
 /// Maximum number of queued commands. They come from operators and from state exchanges of servers.
 const COMMANDS_MAX: usize = 64;
 
@@ -338,6 +341,11 @@ impl LanPool {
     /// Returns the number of members. A new agent in a large pool knows it before their list.
     pub fn size(&self) -> usize {
         self.members().len().max(self.state.size.load(Relaxed))
+    }
+
+    /// Returns the interval of a request that all agents repeat: `least`, or longer in a large pool.
+    pub(crate) fn poll_interval(&self, least: Duration) -> Duration {
+        Duration::from_secs_f64(self.size() as f64 / POLLS_PER_SECOND_MAX).max(least)
     }
 
     /// Tells whether the servers have asked this node to wait for its admission.

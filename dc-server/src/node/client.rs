@@ -41,7 +41,7 @@ pub(super) fn start(
         environment.seed,
     );
     tasks.push(Box::pin(run));
-    tasks.push(Box::pin(fallback_servers.run(rpc_client.clone())));
+    tasks.push(Box::pin(fallback_servers.run(rpc_client.clone(), pool.clone())));
     let gossip_keys = gossip_keys::task(config, me, (&link, &pool), None, &environment)?;
     tasks.push(Box::pin(gossip_keys));
     let joiner = PoolJoiner::new((config.join.clone(), pool.clone()), None, &environment.join);

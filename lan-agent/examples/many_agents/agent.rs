@@ -22,7 +22,7 @@ use lan_agent::{
     },
     servers::{
         fallback::FallbackServers,
-        link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller},
+        link_client::{ClientLinkService, LinkRpcClient},
     },
 };
 use serde_json::{Value, json};
@@ -40,6 +40,10 @@ const WAIT: Duration = Duration::from_secs(300);
 
 /// Pause after a failed query, as in Consul's watches.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// An agent repeats its query within this time after a change. All at once would delay each other by seconds,
+/// and then take their servers for dead.
+const SPLAY_MS: u64 = 5000;
 
 /// Each one has every hundredth agent.
 const SERVICES: u64 = 100;
@@ -73,7 +77,8 @@ impl AgentStart {
         let (client, run) = LinkRpcClient::new(dc.clone(), link.clone(), pool.clone(), None, seed);
         tokio::spawn(run);
         // It only asks for the list, which is empty without other datacenters.
-        tokio::spawn(FallbackServers::open(dc.clone(), link.clone(), None).run(client.clone()));
+        let fallback_servers = FallbackServers::open(dc.clone(), link.clone(), None);
+        tokio::spawn(fallback_servers.run(client.clone(), pool.clone()));
         let keys = KeyUpdaterConfig {
             me: self.me.clone(),
             link,
@@ -91,7 +96,7 @@ impl AgentStart {
         let agent = Agent::new(config, Value::Null, pool, client, local, Default::default(), stop);
         tokio::spawn(anti_entropy::run(agent.clone(), seed));
         tokio::spawn(coordinates::run(agent.clone(), seed));
-        tokio::spawn(watch(agent, self.events));
+        tokio::spawn(watch(agent, Duration::from_millis(seed % SPLAY_MS), self.events));
         Ok(())
     }
 
@@ -124,7 +129,7 @@ impl AgentStart {
             gossip: GossipConfig::lan(),
             rtt_measurement: pool::RttMeasurement::On,
         };
-        let puller = Arc::new(UnlistedPuller::new(LinkStatePuller::new(link.clone()), self));
+        let puller = Arc::new(UnlistedPuller::new(link.clone(), self));
         let (pool, _addr, run) = LanPool::bind(config, Vec::new(), gossip, puller)?;
         tokio::spawn(run);
         Ok(pool)
@@ -177,7 +182,7 @@ impl AgentStart {
 }
 
 /// Reports each value of the watched key once.
-async fn watch(agent: Arc<Agent>, events: mpsc::UnboundedSender<String>) {
+async fn watch(agent: Arc<Agent>, splay: Duration, events: mpsc::UnboundedSender<String>) {
     let mut index = 0;
     loop {
         let blocking = (index > 0).then_some(Blocking { index, wait: WAIT });
@@ -188,6 +193,7 @@ async fn watch(agent: Arc<Agent>, events: mpsc::UnboundedSender<String>) {
             Ok(answer) if answer.meta.index != index => {
                 index = answer.meta.index;
                 let _ended = events.send(format!("seen {}", String::from_utf8_lossy(&answer.body)));
+                sleep(splay).await;
             }
             Ok(_) => {}
             Err(_) => sleep(RETRY_DELAY).await,

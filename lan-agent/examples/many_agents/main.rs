@@ -33,9 +33,6 @@ const GOSSIP_PORT: u16 = 18301;
 
 const KEEPERS_SPACING: u32 = 1000;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 type Failure = Box<dyn Error + Send + Sync>;
 
 #[tokio::main]

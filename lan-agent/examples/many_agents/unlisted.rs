@@ -2,16 +2,18 @@
 //! would need 100 GB.
 //!
 //! The engine then knows only the servers and a few others, and answers probes without sending any. To a
-//! server, the agent has the list that it has received last.
+//! server, the agent has the list that it has received last. The engine keeps asking for the list, so its
+//! requests only pass as often as those of an agent that has it.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use api::rpc::SendFuture;
 use bytes::Bytes;
+use certs::link::{LinkEndpoint, PathState};
 use lan_agent::{pool::StatePuller, servers::link_client::LinkStatePuller};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::Instant};
 use topology::MemberProfile;
 
 use crate::agent::AgentStart;
@@ -19,8 +21,11 @@ use crate::agent::AgentStart;
 /// Servers send shorter lists without a summary.
 const MEMBERS_MIN: usize = 100;
 
+/// For each member: the interval at which the gossip engine compares complete lists of a large pool.
+const PULL_SPACING: Duration = Duration::from_millis(200);
+
 pub(crate) struct UnlistedPuller {
-    link: LinkStatePuller,
+    link: LinkEndpoint,
     keeps_list: bool,
     members: usize,
     received: Arc<Mutex<Received>>,
@@ -28,6 +33,8 @@ pub(crate) struct UnlistedPuller {
 
 struct Received {
     digest: Option<u64>,
+    /// When a server has last confirmed the complete list.
+    complete_at: Option<Instant>,
     /// Until the list has been complete.
     events: Option<mpsc::UnboundedSender<String>>,
 }
@@ -47,15 +54,25 @@ struct Summary {
 }
 
 impl UnlistedPuller {
-    pub(crate) fn new(link: LinkStatePuller, agent: &AgentStart) -> Self {
+    pub(crate) fn new(link: LinkEndpoint, agent: &AgentStart) -> Self {
         let AgentStart { keeps_list, members, ref events, .. } = *agent;
-        let received = Received { digest: None, events: Some(events.clone()) };
+        let received = Received { digest: None, complete_at: None, events: Some(events.clone()) };
         Self { link, keeps_list, members, received: Arc::new(Mutex::new(received)) }
+    }
+
+    fn is_due(&self) -> bool {
+        let Some(last) = self.received.lock().complete_at else { return true };
+        let is_new = |state| matches!(state, PathState::Up { since } if since > last);
+        last.elapsed() > PULL_SPACING.mul_f64(self.members as f64)
+            || self.link.paths().into_iter().any(|path| is_new(path.state))
     }
 }
 
 impl StatePuller for UnlistedPuller {
     fn pull(&self, from: MemberProfile, mine: Bytes) -> SendFuture<Result<Bytes, String>> {
+        if !self.keeps_list && !self.is_due() {
+            return Box::pin(std::future::ready(Err("the list is complete".to_owned())));
+        }
         let (received, keeps_list, members) =
             (self.received.clone(), self.keeps_list, self.members);
         let pretend = |summary: &mut Summary| {
@@ -63,7 +80,7 @@ impl StatePuller for UnlistedPuller {
             summary.members = summary.members.max(MEMBERS_MIN);
         };
         let mine = edit(&mine, pretend).filter(|_| !keeps_list).unwrap_or(mine);
-        let answer = self.link.pull(from, mine);
+        let answer = LinkStatePuller::new(self.link.clone()).pull(from, mine);
         Box::pin(async move {
             let answer = answer.await?;
             let unlisted = edit(&answer, |summary| received.lock().record(summary, members));
@@ -74,11 +91,12 @@ impl StatePuller for UnlistedPuller {
 
 impl Received {
     fn record(&mut self, summary: &mut Summary, members: usize) {
+        self.complete_at = (!summary.is_deferred && summary.members == members).then(Instant::now);
         if !summary.is_deferred {
             self.digest = Some(summary.digest);
-            if let Some(events) = self.events.take_if(|_| summary.members == members) {
-                let _ended = events.send("listed".to_owned());
-            }
+        }
+        if let Some(events) = self.events.take_if(|_| self.complete_at.is_some()) {
+            let _ended = events.send("listed".to_owned());
         }
         // Otherwise the first agents would learn the whole list from gossip.
         summary.members = members;

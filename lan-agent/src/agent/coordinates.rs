@@ -2,7 +2,7 @@
 //! `rtt`).
 //!
 //! The LAN pool computes the coordinate. It is sent only after a significant change
-//! ([`needs_update`]), at an interval that grows with the datacenter ([`interval`]): all agents
+//! ([`needs_update`]), at an interval that grows with the datacenter: all agents
 //! together send at most about 64 updates per second, and almost none while the network is stable.
 //! Failed updates are retried at the next interval.
 
@@ -18,9 +18,6 @@ use crate::agent::Agent;
 
 /// Interval in a small datacenter, as in Consul.
 const INTERVAL_MIN: Duration = Duration::from_secs(15);
-
-/// Maximum updates per second from all agents of a datacenter, as in Consul.
-const RATE_MAX: f64 = 64.0;
 
 /// Time for a new agent to meet other nodes before its first update.
 const START_DELAY: Duration = Duration::from_secs(2);
@@ -49,8 +46,8 @@ pub async fn run(agent: Arc<Agent>, seed: u64) {
 
 async fn send_updates(agent: &Agent, mut random: SmallRng) {
     sleep(START_DELAY).await;
-    let members = || agent.pool.size();
-    sleep(interval(members(), INITIAL_INTERVAL_MIN).mul_f64(random.random_range(0.0..1.0))).await;
+    sleep(agent.pool.poll_interval(INITIAL_INTERVAL_MIN).mul_f64(random.random_range(0.0..1.0)))
+        .await;
     let mut last_sent: Option<(Coordinate, Instant)> = None;
     while let Some(now) = agent.pool.coordinate() {
         let before = last_sent.as_ref().map(|(coordinate, when)| (coordinate, when.elapsed()));
@@ -58,7 +55,7 @@ async fn send_updates(agent: &Agent, mut random: SmallRng) {
             last_sent = Some((now, Instant::now()));
         }
         let least = last_sent.as_ref().map_or(INITIAL_INTERVAL_MIN, |_| INTERVAL_MIN);
-        let interval = interval(members(), least);
+        let interval = agent.pool.poll_interval(least);
         sleep(interval + interval.mul_f64(random.random_range(0.0..1.0))).await;
     }
 }
@@ -75,11 +72,6 @@ async fn send_update(agent: &Agent, coordinate: Coordinate) -> bool {
     }
 }
 
-/// Returns the minimum time between two updates. Callers add up to the same time at random.
-fn interval(members: usize, least: Duration) -> Duration {
-    Duration::from_secs_f64(members as f64 / RATE_MAX).max(least)
-}
-
 /// Decides whether to send a coordinate, given the last sent one and its age.
 fn needs_update(last_sent: Option<(&Coordinate, Duration)>, now: &Coordinate) -> bool {
     last_sent
@@ -89,18 +81,6 @@ fn needs_update(last_sent: Option<(&Coordinate, Duration)>, now: &Coordinate) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn all_agents_send_at_most_64_updates_a_second() {
-        assert_eq!(interval(1, INTERVAL_MIN), INTERVAL_MIN);
-        assert_eq!(interval(960, INTERVAL_MIN), INTERVAL_MIN);
-        for (members, least) in
-            [(192, INITIAL_INTERVAL_MIN), (961, INTERVAL_MIN), (100_000, INTERVAL_MIN)]
-        {
-            let rate = members as f64 / interval(members, least).as_secs_f64();
-            assert!(rate <= 64.001, "{members} members send {rate} updates per second");
-        }
-    }
 
     #[test]
     fn unchanged_coordinate_is_resent_after_ten_minutes() {

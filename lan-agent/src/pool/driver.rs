@@ -53,6 +53,9 @@ const EVENTS_DURATION: Duration = Duration::from_secs(1);
 /// Interval for saving changed addresses.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How often a node without the member list checks whether it can measure round trips.
+const WAITING_PING_PAUSE: Duration = Duration::from_secs(10);
+
 /// Results of background tasks.
 enum TaskResult {
     /// The configured names are resolved.
@@ -319,7 +322,12 @@ impl LanPoolDriver {
 
     fn schedule_ping(&mut self) {
         if let Some(pause) = self.meter.as_mut().and_then(RttMeter::pause) {
-            self.schedule(pause, DriverTimer::Measure);
+            let engine = self.gossip.engine();
+            let is_waiting = engine.is_queued() || engine.awaits_list();
+            self.schedule(
+                if is_waiting { WAITING_PING_PAUSE } else { pause },
+                DriverTimer::Measure,
+            );
         }
     }
 

@@ -28,7 +28,7 @@ use certs::link::{ExpectedPeer, LinkEndpoint, LinkRequest, LinkTarget, RequestKi
 use futures::future::join_all;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use topology::{MemberProfile, NodeName, NodeRole, PoolMember, member::CLUSTER_TAG};
 use tracing::{debug, info, warn};
 
@@ -176,6 +176,7 @@ impl KeyUpdater {
         if self.selection.current.index > 0 || self.cluster.is_some() {
             self.announce().await;
         }
+        let mut members = self.config.pool.changes();
         loop {
             let pause = CHECK_INTERVAL * 2_u32.saturating_pow(self.unresolved);
             let jitter = self.rng.random_range(0.75..1.25);
@@ -185,10 +186,15 @@ impl KeyUpdater {
                     .await;
                 self.announce_new_cluster().await;
             }
+            members.borrow_and_update();
             self.unresolved = match self.check().await {
                 CheckResult::Current => 0,
                 CheckResult::Unresolved => (self.unresolved + 1).min(UNRESOLVED_MAX),
             };
+            // A client learns about other keys from the list of members.
+            if self.unresolved == 0 && self.config.cluster.is_none() {
+                let _unchanged = timeout(ASK_INTERVAL_MAX, members.changed()).await;
+            }
         }
     }
 

@@ -23,7 +23,7 @@ use super::{
     rpc_client::RpcClient,
     server_status::{REPORTED_AFTER, ServerStatus},
 };
-use crate::files;
+use crate::{files, pool::LanPool};
 
 /// Link request kind: an [`RpcRequest`] from an agent of another datacenter.
 pub const FALLBACK_REQUEST: RequestKind = RequestKind(9);
@@ -31,7 +31,7 @@ pub const FALLBACK_REQUEST: RequestKind = RequestKind(9);
 /// Maximum length of the list.
 pub const FALLBACK_SERVERS_MAX: usize = 8;
 
-/// Interval for updating the list.
+/// Interval for updating the list, unless the datacenter is large.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Delay before the first update, and after a failed one.
@@ -152,7 +152,7 @@ impl FallbackServers {
 
     /// Updates the list regularly, and connects to the fallback servers while disconnected from the
     /// local ones. Returns when `rpc_client` is dropped.
-    pub async fn run(self, rpc_client: impl RpcClient) {
+    pub async fn run(self, rpc_client: impl RpcClient, pool: LanPool) {
         let mut status = rpc_client.server_status();
         let mut connected: Vec<FallbackServer> = Vec::new();
         let mut interval = RETRY_INTERVAL;
@@ -169,12 +169,13 @@ impl FallbackServers {
                 Err(_) if disconnected => {}
                 Err(_) => {
                     let is_answered = self.update(rpc_client.call(list_request()).await);
-                    interval = match (is_answered, self.servers.load().is_empty()) {
+                    let least = match (is_answered, self.servers.load().is_empty()) {
                         (false, _) => RETRY_INTERVAL,
                         // A new federation has its first mirrors within seconds.
                         (true, true) => (interval + RETRY_INTERVAL).min(UPDATE_INTERVAL),
                         (true, false) => UPDATE_INTERVAL,
-                    }
+                    };
+                    interval = pool.poll_interval(least);
                 }
             }
         }

@@ -237,6 +237,14 @@ impl LinkRpcClientInner {
         loop {
             self.update_pace();
             let next_check = self.update_status(&mut disconnected_since);
+            // The status changes no faster than the pings.
+            let next_check =
+                next_check.map(|at| match self.server_status.borrow().is_connected() {
+                    true if self.pool.size() >= CROWD_MIN => {
+                        at.max(Instant::now() + self.ping_interval_min())
+                    }
+                    _ => at,
+                });
             let changes = self.servers.lock().update_connections(Instant::now());
             self.apply_changes(changes).await;
             self.update_heartbeat_rate();
@@ -316,7 +324,7 @@ impl LinkRpcClientInner {
         let is_idle = self.pool.monitors_servers()
             && self.server_status.borrow().is_connected()
             && Instant::now() >= *self.probing_until.lock();
-        let interval = PING_SPACING.mul_f64(self.pool.size() as f64);
+        let interval = self.ping_interval_min();
         let rate = if is_idle {
             HeartbeatRate::Rare(RARE_HEARTBEAT_INTERVAL)
         } else if interval > server_status::HEARTBEAT_INTERVAL {
@@ -328,6 +336,10 @@ impl LinkRpcClientInner {
         for server in servers {
             self.endpoint.set_heartbeat_rate(server.link, rate);
         }
+    }
+
+    fn ping_interval_min(&self) -> Duration {
+        PING_SPACING.mul_f64(self.pool.size() as f64)
     }
 
     /// Pings the servers often for a while, because a request waits.

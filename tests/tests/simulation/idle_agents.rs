@@ -2,11 +2,12 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
-use api::rpc::{Consistency, Operation, RpcRequest};
+use api::rpc::{Consistency, Operation, RpcRequest, coordinate::CoordinateUpdate};
 use lan_agent::servers::rpc_client::RpcClient;
 use tests::{
     fault_schedule::ActiveFaults, rpc_store::rpc_request, simulated_cluster::SimulatedCluster,
 };
+use topology::Coordinate;
 use uuid::Uuid;
 
 const SERVERS: usize = 3;
@@ -37,10 +38,25 @@ fn link_packets_per_second(cluster: &mut SimulatedCluster) -> f64 {
     (cluster.network.traffic(8300).packets - before) as f64 / SETTLE_TIME.as_secs_f64()
 }
 
+/// The leader answers each update only with its next batch.
+fn send_coordinates(cluster: &mut SimulatedCluster, agent: usize) {
+    let client = cluster.client(agent).unwrap();
+    cluster.spawn(agent, async move {
+        for number in 0..2 {
+            let update = CoordinateUpdate { node: "any".into(), coordinate: Coordinate::ORIGIN };
+            let id = Uuid::from_u64_pair(agent as u64, number);
+            let request = rpc_request(id, SETTLE_TIME, Operation::CoordinateUpdate(update));
+            client.call(request).await.unwrap();
+            tokio::time::sleep(SETTLE_TIME / 3).await;
+        }
+    });
+}
+
 #[test]
 fn idle_agents_send_few_packets_and_notice_failures() {
     let of_servers = link_packets_per_second(&mut start(0, 0));
     let mut cluster = start(0, AGENTS.len());
+    AGENTS.for_each(|agent| send_coordinates(&mut cluster, agent));
     let per_agent = (link_packets_per_second(&mut cluster) - of_servers) / AGENTS.len() as f64;
     println!("{per_agent:.2} packets per second on the link of each agent");
     // Two pings and two pongs per second would be four.

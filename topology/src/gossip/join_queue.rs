@@ -6,12 +6,13 @@
 //! ```text
 //! client                          server
 //!   | Hello --------------------> |    too many are being admitted: queue it
-//!   | <------------ Wait, Welcome |    for how long at most
+//!   | <------------ Wait, Welcome |    when to ask again
 //!   | <----------------- Wait (0) |    when the ones before it are members
 //!   | Pull ---------------------> |
 //! ```
 //!
-//! So the pace is that of the servers. Versions before 0.3 do not wait.
+//! So the pace is that of the servers. A client that gets no turn in the announced time asks again, because the
+//! packet may be lost or the server restarted. Versions before 0.3 do not wait.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -33,8 +34,8 @@ const TURNS_MAX: usize = 32;
 /// After this time, the turn of a client passes to the next one: that of a handshake.
 const TURN_TIME: Duration = Duration::from_secs(2);
 
-/// So many clients call in each second even without their turn, because its packet can be lost.
-const PER_SECOND_MIN: usize = 32;
+/// Admissions per second, from which a server estimates the wait.
+const EXPECTED_PER_SECOND: usize = 200;
 
 /// How long after its turn a node expects to be admitted.
 const ADMISSION_TIME: Duration = Duration::from_secs(10);
@@ -47,7 +48,9 @@ pub(super) struct JoinQueue {
     /// The same, because packets are repeated.
     is_waiting: BTreeSet<SwimIdentity>,
     /// Of a client: until when it waits for its turn.
-    waits_until: Duration,
+    waits_until: Option<Duration>,
+    /// Of a client: until when it uses a turn, whatever other servers say.
+    turn_until: Duration,
     /// Of a client: until when it expects its admission.
     queued_until: Duration,
 }
@@ -76,7 +79,8 @@ impl GossipEngine {
         if queue.waiting.len() < MEMBERS_MAX && queue.is_waiting.insert(client) {
             queue.waiting.push_back(client);
         }
-        let seconds = u16::try_from(1 + queue.waiting.len() / PER_SECOND_MIN).unwrap_or(u16::MAX);
+        let seconds =
+            u16::try_from(1 + queue.waiting.len() / EXPECTED_PER_SECOND).unwrap_or(u16::MAX);
         self.send_wait(client.addr, seconds, out);
     }
 
@@ -105,14 +109,23 @@ impl GossipEngine {
         let (queue, now) = (&mut self.join_queue, self.now);
         let was_asked =
             self.seeds.contains_key(&server) || self.member_list.known_boot(server).is_some();
-        let is_news =
-            if seconds == 0 { now < queue.waits_until } else { now >= queue.queued_until };
-        if was_asked && is_news {
-            let wait = usize::from(seconds).min(1 + MEMBERS_MAX / PER_SECOND_MIN);
-            queue.waits_until = now + Duration::from_secs(wait as u64);
-            queue.queued_until = queue.waits_until + ADMISSION_TIME;
-            self.next_call = queue.waits_until;
-            self.call_contacts(out);
+        let wait = usize::from(seconds).min(1 + MEMBERS_MAX / EXPECTED_PER_SECOND);
+        let until = now + Duration::from_secs(wait as u64);
+        match (seconds, queue.waits_until) {
+            _ if !was_asked || now < queue.turn_until => return,
+            (0, Some(_)) => (queue.waits_until, queue.turn_until) = (None, now + ADMISSION_TIME),
+            (1.., None) => queue.waits_until = Some(until),
+            (0, None) | (1.., Some(_)) => return,
+        }
+        (queue.queued_until, self.next_call) = (until + ADMISSION_TIME, until);
+        self.call_contacts(out);
+    }
+
+    /// Starts the join over if no turn has come. The servers remember the place in their queue.
+    pub(super) fn end_expired_wait(&mut self) {
+        let expired = self.join_queue.waits_until.take_if(|until| self.now >= *until);
+        if expired.is_some() && self.swim.is_alone() {
+            self.contacts.clear();
         }
     }
 

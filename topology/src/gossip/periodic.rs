@@ -97,6 +97,7 @@ impl GossipEngine {
 
     pub(super) fn run_periodic_tasks(&mut self, out: &mut Vec<GossipOutput>) {
         self.check_local_health();
+        self.end_expired_wait();
         self.contact_seeds(out);
         self.call_contacts(out);
         self.reconnect_failed(out);
@@ -159,8 +160,11 @@ impl GossipEngine {
         }
     }
 
-    /// Requests the profiles of members that are only known by address.
+    /// Requests the profiles of members that are only known by address, unless the list will bring them.
     fn request_missing_profiles(&mut self, out: &mut Vec<GossipOutput>) {
+        if self.awaits_list() {
+            return;
+        }
         let unknown = self.member_list.unknown().iter().copied();
         for to in unknown.sample(&mut self.rng, PROFILE_REQUESTS_MAX) {
             let request =

@@ -2,10 +2,10 @@
 
 use std::{net::SocketAddr, pin::pin, time::Duration};
 
-use api::rpc::{Answer, RpcError, RpcRequest, wire};
+use api::rpc::{Answer, Operation, RpcError, RpcRequest, wire};
 use certs::{error::CallError, link::LinkRequest};
 use futures::future::select_all;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use topology::Datacenter;
 use tracing::debug;
 
@@ -186,9 +186,16 @@ impl LinkRpcClientInner {
         let packets =
             || server.and_then(|it| self.endpoint.packets_received(&target(&self.dc, it)));
         let before = packets();
-        self.timer.sleep(SILENT_AFTER).await;
+        // A change makes all agents repeat a blocking query at once. They must not all connect to a second server.
+        match request.blocking.map(|_| self.ping_interval_min()).filter(|it| *it > SILENT_AFTER) {
+            Some(in_crowd) => sleep(in_crowd).await,
+            None => self.timer.sleep(SILENT_AFTER).await,
+        }
         let responds = packets() != before;
-        if !responds || request.blocking.is_none() {
+        // The leader collects coordinates for seconds.
+        let is_expected = request.blocking.is_some()
+            || matches!(request.operation, Operation::CoordinateUpdate(_));
+        if !responds || !is_expected {
             self.start_probing();
         }
         if responds {

@@ -87,21 +87,32 @@ fn nodes_beyond_the_rate_of_lists_are_admitted_first_and_get_their_list_later() 
     assert!(!net.events.iter().any(|(_, _, event)| matches!(event, GossipEvent::Failed(_))));
 }
 
-#[test]
-fn a_crowd_is_admitted_as_fast_as_the_servers_can() {
-    let mut net = GossipNetwork::lan(1, 3, 0);
+/// Returns a pool in which 300 clients have just asked to join, but no call has got through.
+fn crowd(servers: u16) -> GossipNetwork {
+    let mut net = GossipNetwork::lan(1, servers, 0);
     wait_until_converged(&mut net, 3.0);
-    // No call gets through.
     net.pulls = false;
-    for number in 3..303 {
+    for number in servers..servers + 300 {
         net.boot(member(number));
-        net.input(addr(number), GossipInput::Join(vec![addr(0), addr(1), addr(2)]));
+        net.input(addr(number), GossipInput::Join((0..servers).map(addr).collect()));
     }
     net.run(secs(0.5));
+    net.pulls = true;
+    net
+}
+
+#[test]
+fn a_crowd_is_admitted_as_fast_as_the_servers_can() {
+    let mut net = crowd(3);
     let queued = net.engines().filter(|(_, engine)| engine.is_queued()).count();
     assert!((268..300).contains(&queued), "{queued}");
-
-    // Without their turns, the last ones would wait for 9 s.
-    net.pulls = true;
     net.wait_for(secs(3.0), |net| net.engine(addr(0)).alive() == 303);
+}
+
+#[test]
+fn a_crowd_asks_again_when_its_server_has_lost_the_queue() {
+    let mut net = crowd(1);
+    net.kill(addr(0));
+    net.boot(member(0));
+    net.wait_for(secs(6.0), |net| net.engine(addr(0)).alive() == 301);
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use certs::link::{LinkEndpoint, LinkRequest, LinkTarget, PeerPath};
+use certs::link::{LinkEndpoint, LinkRequest, LinkTarget};
 use tokio::time::Instant;
 use topology::{MemberProfile, NodeName, gossip::GossipInput};
 use tracing::debug;
@@ -66,10 +66,10 @@ impl LocalPeers {
     /// Updates which peers are reachable. Returns the changes since the last call as inputs for the
     /// pool.
     pub(crate) fn poll_changes(&mut self) -> Vec<GossipInput> {
-        let paths = self.endpoint.paths().into_iter().filter(PeerPath::is_up);
-        let up: BTreeSet<SocketAddr> = paths.map(|path| path.addr).collect();
+        // The list of all paths would include thousands of agents.
+        let is_up = |peer: &LocalPeer| self.endpoint.packets_received(&peer.target).is_some();
         let before = std::mem::take(&mut self.reachable);
-        let connected = self.peers.iter().filter(|(_, peer)| up.contains(&peer.target.addr));
+        let connected = self.peers.iter().filter(|(_, peer)| is_up(peer));
         self.reachable = connected.map(|(name, _)| name.clone()).collect();
         let pool_addr = |name: &NodeName| self.peers.get(name)?.pool_addr;
         let lost = before.difference(&self.reachable).filter_map(pool_addr);

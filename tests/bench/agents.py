@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
-"""Measures what idle client agents cost three servers, in a network namespace of its own.
+"""Measures what idle client agents cost three servers.
 
     CANDIDATE=target/release/causeway MANY_AGENTS=target/release/examples/many_agents \\
-        tests/bench/agents.py candidate consul many
+        tests/bench/agents.py candidate consul
 
-`candidate` and `consul` run PROCESSES real agents (100). `many` runs AGENTS agents of Causeway (2000) in one
-process: all start at once, stay idle, and then all servers are killed and started again. That process needs a
-core for every 8,000 agents even while they only wait, so 10,000 need more than two cores.
+The arguments run at the same time, each in a network namespace of its own. `candidate` and `consul` run PROCESSES
+real agents (100). `start` runs AGENTS agents of Causeway (10000) in one process: all start at once, and stay idle.
+`restart` does the same with RESTART_AGENTS (2000), wakes all their blocking queries, and then kills all servers and
+starts them again. With 10,000, these two steps overload two cores that the agents share with the servers.
 """
 
 import contextlib
@@ -18,6 +19,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 from harness.clients import get
@@ -29,15 +31,20 @@ from harness.settings import sized
 from harness.systems import Candidate, Node, System, load
 
 PROCESSES = int(os.environ.get("PROCESSES", "100"))
-AGENTS = int(os.environ.get("AGENTS", "2000"))
-# New agents register, gossip about each other, and find their coordinates.
-SETTLE_SECONDS = sized(60, 1)
+AGENTS = {
+    "start": int(os.environ.get("AGENTS", "10000")),
+    "restart": int(os.environ.get("RESTART_AGENTS", "2000")),
+}
+# New agents ping each other more often for three minutes, to find their coordinates.
+SETTLE_SECONDS = sized(190, 1)
 IDLE_SECONDS = sized(60, 1)
 TIMEOUT = 400
 
 
 class WithOwnAuthority(Candidate):
-    name = "many"
+    def __init__(self, name: str) -> None:
+        super().__init__()
+        self.name = name
 
     def env(self, node: Node) -> dict[str, str]:
         return {"XDG_STATE_HOME": str(node.dir.parent)}
@@ -46,9 +53,12 @@ class WithOwnAuthority(Candidate):
 class Generator:
     """The process with many agents. It ends with this one."""
 
-    def __init__(self, root: Path, servers: list[Node]) -> None:
-        argv = [os.environ["MANY_AGENTS"], f"{root}/causeway/development-ca", str(AGENTS), *(it.ip for it in servers)]
-        self.process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    def __init__(self, root: Path, servers: list[Node], agents: int) -> None:
+        self.agents = agents
+        argv = [os.environ["MANY_AGENTS"], f"{root}/causeway/development-ca", str(agents), *(it.ip for it in servers)]
+        # Huge pages, because each wake-up touches the memory of another agent.
+        env = os.environ | {"GLIBC_TUNABLES": "glibc.malloc.hugetlb=1"}
+        self.process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env)
         self.lines: set[str] = set()
         threading.Thread(target=self._read, daemon=True).start()
 
@@ -83,7 +93,7 @@ def passing_checks(cluster: Cluster) -> int:
 
 def processes(cluster: Cluster, root: Path, results: Results) -> None:
     servers = cluster.servers("dc1")
-    time.sleep(SETTLE_SECONDS / 6)
+    time.sleep(IDLE_SECONDS / 6)
     cpu_alone, packets_alone = idle(servers)
     for number in range(PROCESSES):
         node = Node(f"c{number}", "dc1", f"127.5.{number // 250}.{number % 250 + 1}", False, root / f"c{number}")
@@ -113,33 +123,35 @@ def await_complete(cluster: Cluster, generator: Generator, value: str) -> None:
     """Waits until all agents have read a new value, and the catalog shows them and their services as healthy."""
     cluster.await_write(cluster.leader("dc1"), "/v1/kv/watched", value.encode())
     generator.expect(f"seen {value}")
-    await_catalog(cluster)
+    await_catalog(cluster, generator)
 
 
-def await_catalog(cluster: Cluster) -> None:
-    checks = 2 * AGENTS + len(cluster.servers("dc1"))
+def await_catalog(cluster: Cluster, generator: Generator) -> None:
+    checks = 2 * generator.agents + len(cluster.servers("dc1"))
     until(lambda: passing_checks(cluster) == checks, TIMEOUT, 2, "all agents in the catalog")
 
 
 def many(cluster: Cluster, root: Path, results: Results) -> None:
-    servers = cluster.servers("dc1")
+    servers, name = cluster.servers("dc1"), cluster.system.name
     cluster.await_write(cluster.leader("dc1"), "/v1/kv/watched", b"first")
-    with contextlib.closing(Generator(root, servers)) as generator:
+    with contextlib.closing(Generator(root, servers, AGENTS[name])) as generator:
         generator.expect("started")
         began = time.monotonic()
         with elections(cluster, results, "start"):
             generator.expect("seen first")
-            await_catalog(cluster)
+            await_catalog(cluster, generator)
             results.add("start.complete", time.monotonic() - began, "s")
             generator.expect("listed")
             results.add("start.listed", time.monotonic() - began, "s")
             results.add("idle.cpu", idle(servers)[0] * 100, "% of a core")
             results.add("idle.memory", max(memory(node.pid)[0] for node in servers) / MIB, "MiB")
-            began = time.monotonic()
-            cluster.await_write(cluster.leader("dc1"), "/v1/kv/watched", b"second")
-            generator.expect("seen second")
-            results.add("idle.change", time.monotonic() - began, "s")
+        if name == "start":
+            return
 
+        began = time.monotonic()
+        cluster.await_write(cluster.leader("dc1"), "/v1/kv/watched", b"second")
+        generator.expect("seen second")
+        results.add("idle.change", time.monotonic() - began, "s")
         health = get(cluster.leader("dc1").http, "/v1/health/state/any", 60).index
         cluster.kill(*servers)
         began = time.monotonic()
@@ -148,31 +160,30 @@ def many(cluster: Cluster, root: Path, results: Results) -> None:
             results.add("restart.leader", time.monotonic() - began, "s")
             await_complete(cluster, generator, "third")
             results.add("restart.complete", time.monotonic() - began, "s")
-            time.sleep(SETTLE_SECONDS)
+            time.sleep(IDLE_SECONDS)
         checks = get(cluster.leader("dc1").http, "/v1/health/state/any", 60).json()
         changed = [it for it in checks if it["ModifyIndex"] > int(health) and it["Node"].startswith("agent-")]
         results.add("restart.changed_checks", len(changed), "checks")
 
 
-def run(system: System, root: Path) -> Run:
-    print(f"== {system.name}", flush=True)
-    results, cluster = Results(), Cluster(system, root, dcs=("dc1",))
-    try:
-        cluster.start(*cluster.servers("dc1"))
-        cluster.await_converged("dc1")
-        (many if isinstance(system, WithOwnAuthority) else processes)(cluster, root, results)
-        return results.json()
-    finally:
-        cluster.stop()
+def run(system: System) -> Run:
+    Namespace()
+    with tempfile.TemporaryDirectory(prefix="agents-") as directory:
+        root = Path(directory)
+        results, cluster = Results(), Cluster(system, root, dcs=("dc1",))
+        try:
+            cluster.start(*cluster.servers("dc1"))
+            cluster.await_converged("dc1")
+            (many if isinstance(system, WithOwnAuthority) else processes)(cluster, root, results)
+            return results.json()
+        finally:
+            cluster.stop()
 
 
 if __name__ == "__main__":
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
-    Namespace()
-    runs, versions = {}, {}
-    for system in (WithOwnAuthority() if name == "many" else load(name) for name in sys.argv[1:] or ["many"]):
-        with tempfile.TemporaryDirectory(prefix="agents-") as directory:
-            runs[system.name] = [run(system, Path(directory))]
-        versions[system.name] = system.version()
-    report(runs, versions)
+    systems = [WithOwnAuthority(name) if name in AGENTS else load(name) for name in sys.argv[1:] or ["start"]]
+    with ProcessPoolExecutor(len(systems)) as pool:
+        runs = {system.name: [result] for system, result in zip(systems, pool.map(run, systems), strict=True)}
+    report(runs, {system.name: system.version() for system in systems})

@@ -9,22 +9,21 @@ DEFAULT = ("kv", "acl", "locks")
 
 # The tables in docs/reference/measurements.md. The others are only printed and saved.
 PUBLISHED = (
-    "federation-losses",
-    "failover-times",
-    "failover-drains",
-    "services-unreachable",
     "wan",
     "federation-reads",
-    "federation-latency",
     "federation-traffic",
+    "federation-losses",
+    "failover-times",
+    "services-unreachable",
+    "agents-idle",
     "agents-many",
+    "envoy",
     "growth-requests",
     "kv-requests",
+    "reads-http",
     "kv-startup",
     "services-requests",
     "snapshots",
-    "mesh-traffic",
-    "mesh-memory",
 )
 
 
@@ -70,12 +69,11 @@ def both(metric: str, variant: str = "") -> Row:
 
 def loads(block: str, patterns: str, variant: str = "") -> Table:
     """Returns a table with the rate, the latency and the CPU time of load tests."""
-    rates = ("Consul, requests/s", "Causeway, requests/s", "ratio")
-    header = ("load", *rates, "Consul, ms", "Causeway, ms", "Consul, CPU µs", "Causeway, CPU µs", "ratio")
+    header = ("load", "Consul, requests/s", "Causeway, requests/s", "ratio", "Consul, ms", "Causeway, ms", "CPU ratio")
     rows = []
     for name in patterns.split():
-        latencies = [f"<{it}{variant}:{name}.p50_ms> / <{it}{variant}:{name}.p99_ms>" for it in ("consul", "candidate")]
-        rows.append((f"`{name}`", *both(f"{name}.rps", variant), *latencies, *both(f"{name}.cpu_us", variant)))
+        latencies = both(f"{name}.p99_ms", variant)[:2]
+        rows.append((f"`{name}`", *both(f"{name}.rps", variant), *latencies, both(f"{name}.cpu_us", variant)[2]))
     return Table(block, header, rows)
 
 
@@ -99,16 +97,26 @@ def gateway(load: str, metric: str) -> Row:
     return f"<{direct}>", f"<{behind}>", f"<{behind} / {direct}>"
 
 
+# The output of the scripts has further loads and values.
+KV_LOADS = loads(
+    "kv-requests",
+    "kv_put.leader.# kv_put.client.c64 kv_get.leader.default.# kv_get.leader.consistent.c64"
+    " kv_get.follower.default.c64 kv_get.client.default.c64 cross_dc.#.leader.c64",
+)
+
 STARTUP = values(
     "kv-startup",
-    "cold_start.#",
-    "idle.#",
-    "watch.#.put_ack",
-    "watch.#.median_watcher",
-    "watch.#.last_watcher",
+    "cold_start.dc2.first_write",
+    "idle.#.cpu",
+    "idle.#.rss",
+    "watch.#.1000_watchers.last_watcher",
     "leader_kill.until_first_write",
-    "leader_kill.until_write_via_client",
-    "leader_kill.until_writes_everywhere",
+)
+
+SERVICE_LOADS = loads(
+    "services-requests",
+    "register.catalog.leader.c64 register.agent.client.c16 health.10.leader.c64 health.10.client.c64"
+    " health.1000.leader.c16 health.1000.client.c16 dns.#.client.q64",
 )
 
 TOKEN_CHECK = Table(
@@ -158,26 +166,21 @@ SNAPSHOTS = Table(
         for name, label in (
             ("save.time", "save, s"),
             ("restore.time", "restore, s"),
-            ("restore.longest_write", "longest write during the restore, s"),
-            ("restore.failed_writes", "failed writes during the restore"),
-            ("memory", "memory of a server before, MiB"),
-            ("save.peak_memory", "peak while saving, MiB"),
+            ("restore.longest_write", "longest write meanwhile, s"),
+            ("memory", "memory of a server, MiB"),
             ("restore.peak_memory", "peak while restoring, MiB"),
             ("file", "file, MB"),
         )
     ],
 )
 
-SERVICES = values(
-    "services-other", "register.#_catalog", "service_watch.#", "idle_checks.#", "cached_services.#", "catalog.#"
-)
+SERVICES = values("services-other", "service_watch.#", "idle_checks.#", "cached_services.#", "catalog.#")
 
 UNREACHABLE = Table(
     "services-unreachable",
     ("requests during the 10 seconds", "Consul", "Causeway"),
     [
         *unreachable("`?stale`", "stale"),
-        *unreachable("`?cached`", "cached"),
         *unreachable("DNS", "dns"),
         *unreachable("default consistency", "default"),
         ("time until default reads fail immediately, s (10: never)", *both("cut_off.until_known")[:2]),
@@ -194,7 +197,7 @@ REMOTE_READS = Table(
             label,
             *(f"<relayed:rtt{rtt}.{name}.{it}>" for it in ("own.rps", "dc2.rps", "own.cpu_us", "dc2.cpu_us")),
         )
-        for rtt in (0, 50, 150)
+        for rtt in (0, 150)
         for name, label in (
             ("stale.follower", "`?stale` at a follower"),
             ("stale.client", "`?stale` at a client agent"),
@@ -303,18 +306,16 @@ GATEWAY = Table(
 
 WAN_READS = (("key", "a key"), ("instances", "1,000 instances"), ("tree", "2 MB of keys"))
 
-WAN_LINES = [
-    (f"{rate}.loss{loss}", f"{label}, {loss} % loss")
-    for rate, label in (("limited", "100 Mbit/s"), ("unlimited", "no limit"))
-    for loss in (0, 1)
-]
-
 WAN = Table(
     "wan",
-    ("request", "line", "Consul", "Causeway"),
+    ("request", "loss", "Consul, 100 Mbit/s", "Causeway, 100 Mbit/s", "Consul, no limit", "Causeway, no limit"),
     [
         *(
-            (label, line, *both(f"{prefix}.{name}")[:2])
+            (
+                label,
+                f"{loss} %",
+                *(it for rate in ("limited", "unlimited") for it in both(f"{rate}.loss{loss}.{name}")[:2]),
+            )
             for name, label in (
                 ("key.p50", "a key"),
                 ("key.p99", "a key, 99th percentile"),
@@ -323,11 +324,10 @@ WAN = Table(
                 ("tree.p50", "2 MB of keys, unchanged"),
                 ("tree.changed", "2 MB of keys, changed"),
             )
-            for prefix, line in WAN_LINES
+            for loss in (0, 1)
         ),
-        ("a key, beside reads of 2 MB", "100 Mbit/s", *both("beside.key.p50")[:2]),
-        ("a key, beside reads of 2 MB, 99th percentile", "100 Mbit/s", *both("beside.key.p99")[:2]),
-        *((f"{label}, after 60 s of silence", "100 Mbit/s", *both(f"silence.{it}")[:2]) for it, label in WAN_READS),
+        ("a key beside reads of 2 MB, 99th percentile", "0 %", *both("beside.key.p99")[:2], "", ""),
+        *((f"{label}, after 60 s of silence", "0 %", *both(f"silence.{it}")[:2], "", "") for it, label in WAN_READS),
     ],
 )
 
@@ -339,21 +339,28 @@ IDLE_AGENTS = Table(
 
 MANY_AGENTS = Table(
     "agents-many",
-    ("2,000 agents", "Causeway"),
+    ("", "2,000 agents", "10,000 agents"),
     [
-        (label, f"<many:{name}>")
-        for name, label in (
-            ("start.complete", "all start at once: until the catalog is complete, s"),
-            ("start.listed", "until all have the complete member list, s"),
-            ("idle.cpu", "idle: CPU time of all servers, % of a core"),
-            ("idle.memory", "idle: memory of a server, MiB"),
-            ("idle.change", "until all blocking queries have a new value, s"),
-            ("start.elections", "elections until then"),
-            ("restart.leader", "all servers are killed and restart: until they have a leader, s"),
-            ("restart.complete", "until all agents read again and the catalog is complete, s"),
-            ("restart.elections", "further elections"),
-            ("restart.changed_checks", "checks that have changed"),
-        )
+        *(
+            (label, f"<restart:{name}>", f"<start:{name}>")
+            for name, label in (
+                ("start.complete", "all start: catalog complete, s"),
+                ("start.listed", "all have the member list, s"),
+                ("idle.cpu", "idle: all servers, % of a core"),
+                ("idle.memory", "idle: a server, MiB"),
+                ("start.elections", "elections until then"),
+            )
+        ),
+        ("all blocking queries have a new value, s", "<restart:idle.change>", ""),
+        *(
+            (label, f"<restart:restart.{name}>", "")
+            for name, label in (
+                ("leader", "all servers are killed and restart: leader, s"),
+                ("complete", "all agents read again, catalog complete, s"),
+                ("elections", "further elections"),
+                ("changed_checks", "checks that have changed"),
+            )
+        ),
     ],
 )
 
@@ -364,7 +371,7 @@ COMPARISONS = (
         minutes=5,
         programs=["consul", "wrk"],
         steps=[scenarios("kv.py", "consul candidate", "idle kv_put kv_get cross_dc watch leader_kill")],
-        tables=[loads("kv-requests", "kv_put.# kv_get.# cross_dc.#"), STARTUP],
+        tables=[KV_LOADS, STARTUP],
     ),
     Comparison(
         name="acl",
@@ -404,23 +411,22 @@ COMPARISONS = (
     ),
     Comparison(
         name="services",
-        description="services, checks, DNS, and agents without reachable servers",
-        minutes=13,
+        description="registrations, lookups, DNS, and agents without reachable servers",
+        minutes=5,
+        programs=["consul", "dnsperf", "wrk"],
+        steps=[scenarios("services.py", "candidate consul", "register health name_service cut_off")],
+        tables=[SERVICE_LOADS, UNREACHABLE],
+    ),
+    Comparison(
+        name="catalog",
+        description="watches of services, idle checks, caches, and large catalogs",
+        minutes=8,
         programs=["consul", "dnsperf", "wrk"],
         steps=[
-            scenarios(
-                "services.py",
-                "candidate consul",
-                "register health name_service service_watch idle_checks cached_services cut_off catalog",
-            ),
+            scenarios("services.py", "candidate consul", "service_watch idle_checks cached_services catalog"),
             scenarios("services.py", "ConsulCached CandidateCached", "name_service"),
         ],
-        tables=[
-            loads("services-requests", "register.# health.# dns.#"),
-            loads("services-cached-dns", "dns.#", variant="-cached"),
-            SERVICES,
-            UNREACHABLE,
-        ],
+        tables=[loads("services-cached-dns", "dns.#", variant="-cached"), SERVICES],
     ),
     Comparison(
         name="growth",
@@ -437,12 +443,16 @@ COMPARISONS = (
     ),
     Comparison(
         name="agents",
-        description="100 idle agents, and 2,000 that start at once and lose their servers",
-        minutes=11,
+        description="100 idle agents, 10,000 that start at once, and 2,000 that lose their servers",
+        minutes=16,
         programs=["consul"],
-        steps=[Step("agents.py", ["candidate", "consul", "many"])],
+        steps=[
+            Step("agents.py", ["candidate", "consul"]),
+            Step("agents.py", ["restart"]),
+            Step("agents.py", ["start"]),
+        ],
         tables=[IDLE_AGENTS, MANY_AGENTS],
-        settings={"PROCESSES": "2", "AGENTS": "100"},
+        settings={"PROCESSES": "2", "AGENTS": "100", "RESTART_AGENTS": "100"},
         examples={"MANY_AGENTS": "many_agents"},
     ),
     Comparison(
@@ -455,27 +465,35 @@ COMPARISONS = (
     ),
     Comparison(
         name="federation",
-        description="remote reads, WAN traffic, and detection of a lost datacenter",
-        minutes=40,
+        description="reads from mirrors, and their WAN traffic",
+        minutes=5,
         programs=["dnsperf", "wrk"],
-        steps=[scenarios("federation.py", "Relayed", "remote_reads mirror_traffic crowd losses")],
-        tables=[REMOTE_READS, REMOTE_LATENCY, TRAFFIC, LOSSES, LOCAL_READS],
+        steps=[scenarios("federation.py", "Relayed", "remote_reads mirror_traffic crowd")],
+        tables=[REMOTE_READS, REMOTE_LATENCY, TRAFFIC, LOCAL_READS],
         settings={"REPETITIONS": "1"},
+    ),
+    Comparison(
+        name="losses",
+        description="how fast a lost datacenter is detected, and its services fail over",
+        minutes=40,
+        programs=[],
+        steps=[scenarios("federation.py", "Relayed", "losses"), scenarios("failover.py", "Relayed", "failovers")],
+        tables=[LOSSES, FAILOVERS],
+        settings={"REPETITIONS": "1", "ROUNDS": "1", "HOWS": "cut"},
         defaults={"REPETITIONS": "20"},
     ),
     Comparison(
         name="failover",
-        description="failover, prepared queries and drains",
-        minutes=20,
+        description="the cost of failover policies, prepared queries and drains",
+        minutes=6,
         programs=["consul", "wrk"],
         steps=[
-            scenarios("failover.py", "Relayed", "policy_cost failovers"),
+            scenarios("failover.py", "Relayed", "policy_cost"),
             scenarios("failover.py", "candidate consul", "prepared_queries"),
             scenarios("failover.py", "WithPolicy", "drains"),
         ],
-        tables=[FAILOVERS, POLICY_COST, loads("failover-prepared-queries", "prepared.#"), DRAINS],
+        tables=[POLICY_COST, loads("failover-prepared-queries", "prepared.#"), DRAINS],
         settings={"REPETITIONS": "1", "ROUNDS": "1", "HOWS": "cut"},
-        defaults={"REPETITIONS": "20"},
     ),
     Comparison(
         name="gateway",

@@ -66,25 +66,18 @@ PLOTS = (
     ),
     Plot(
         "wan",
-        "Read in another datacenter: round trips of 80 ms, with 1 % loss and unlimited bandwidth",
+        "Read in another datacenter: round trips of 80 ms, with 1 % loss",
         # Of the rows with the same label, the last one counts.
         "{0}",
-        ("Consul", "Causeway"),
+        ("Consul, 100 Mbit/s", "Causeway, 100 Mbit/s"),
         rows="^(a key|a key, 99th percentile|.*changed)$",
     ),
     Plot(
-        "federation-reads",
-        "Lookups in the local and in a remote datacenter, by round-trip time of the WAN",
-        "{1}, {0}",
-        ("local, requests/s", "dc2, requests/s"),
-        rows="client agent",
-    ),
-    Plot(
-        "growth-requests",
-        "CPU time of a request in µs, by number of nodes, services and keys",
+        "agents-many",
+        "A large datacenter on two cores",
         "{0}",
-        ("1,000", "10,000", "100,000"),
-        rows="^(read a key|write a key|look up healthy.*|.* service with DNS|change a check|register .*)$",
+        ("2,000 agents", "10,000 agents"),
+        rows="^(all start|all have|idle: all)",
     ),
 )
 

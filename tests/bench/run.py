@@ -202,13 +202,15 @@ def render(comparison: Comparison, config: Config, measurements: Measurements) -
     for table in comparison.tables:
         rendered = table.render(measurements)
         noise = "" if rendered.noise is None else f", up to {rendered.noise * 100:.0f} % noise"
-        conditions = f"{hardware()}, {build}, recorded at {commit()}{noise}"
+        conditions = f"{hardware()}, {build}, code of {commit()}{noise}"
         blocks[table.block] = f"`{command}` on {conditions}:\n\n{rendered.markdown}"
     return blocks
 
 
 def commit() -> str:
-    result = subprocess.run("git rev-parse --short=8 HEAD", shell=True, cwd=ROOT, capture_output=True, text=True)
+    """Returns the last commit that has changed Rust code, so that the tables of one build name the same."""
+    command = ["git", "log", "-1", "--format=%h", "--abbrev=8", "--", "*.rs", "Cargo.lock"]
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     return result.stdout.strip() or "an unknown commit"
 
 

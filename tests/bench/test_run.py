@@ -14,7 +14,7 @@ from comparisons import COMPARISONS, SelectionError, select
 from plots import PAGE
 
 STANDARD = run.Config(Path("target/optimized/causeway"), PAGE, quick=False, flags=[], environment={})
-(FAILOVER,) = select("failover")
+(LOSSES,) = select("losses")
 (ENVOY,) = select("envoy")
 OLD_PAGE = "<!-- begin envoy -->\nold\n\n<!-- end envoy -->\n"
 TABLE = "| 1,000 proxies at one server | Causeway |\n| --- | --: |\n| memory | 1 |"
@@ -42,7 +42,7 @@ class SelectionTest(unittest.TestCase):
 class DeviationTest(unittest.TestCase):
     def test_more_runs_and_default_values_are_standard(self) -> None:
         config = replace(STANDARD, flags=["--runs", "3"], environment={"REPETITIONS": "20", "ROUNDS": "", "KEYS": "1"})
-        self.assertEqual(config.deviations(FAILOVER), [])
+        self.assertEqual(config.deviations(LOSSES), [])
 
     def test_shortened_and_unoptimised_runs_deviate(self) -> None:
         for config in (
@@ -53,7 +53,7 @@ class DeviationTest(unittest.TestCase):
             replace(STANDARD, binary=Path("target/debug/causeway")),
         ):
             with self.subTest(config):
-                self.assertEqual(len(config.deviations(FAILOVER)), 1)
+                self.assertEqual(len(config.deviations(LOSSES)), 1)
 
     def test_comparisons_list_the_settings_of_their_scripts(self) -> None:
         for comparison in COMPARISONS:

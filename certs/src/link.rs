@@ -44,6 +44,7 @@ mod connection_ids;
 mod dial;
 mod endpoint;
 mod frame;
+mod handshake_queue;
 mod heartbeat;
 mod reminders;
 mod repetition;
@@ -132,7 +133,7 @@ pub struct LinkLimits {
     /// Maximum number of connections, including handshakes. The default allows for 10,000 agents
     /// that reconnect before their old connections have timed out.
     pub connections: usize,
-    /// Maximum number of simultaneous handshakes, which take about 1 ms of CPU time each. Above an
+    /// Maximum number of handshakes that run or wait for their turn. Each takes about 1 ms of CPU time. Above an
     /// eighth of it, addresses are validated first.
     pub handshakes: usize,
     /// Maximum number of simultaneous requests per connection, including blocking queries.

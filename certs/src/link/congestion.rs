@@ -163,6 +163,20 @@ mod tests {
     }
 
     #[test]
+    fn the_window_yields_to_other_traffic_and_recovers() {
+        let mut now = tokio::time::Instant::now().into_std();
+        let mut limit = QueueLimit::new(now);
+        limit.acknowledge(now, 100, RTT);
+        for _ in 0..100 {
+            now += RTT;
+            limit.note_flight(now, limit.window as u64);
+            limit.acknowledge(now, limit.window as u64, 2 * RTT);
+        }
+        assert_eq!(limit.window, WINDOW_MIN);
+        assert!(send(&mut limit, &mut now, RTT, 10e6) <= 1.0);
+    }
+
+    #[test]
     fn short_messages_do_not_change_the_window() {
         let mut now = tokio::time::Instant::now().into_std();
         let mut limit = QueueLimit::new(now);

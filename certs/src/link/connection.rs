@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quinn::{ConnectionError, VarInt};
+use quinn::{ConnectionError, TransportErrorCode, VarInt};
 use tokio::{
     sync::{Semaphore, SetOnce, watch},
     time::{Instant, sleep_until},
@@ -372,6 +372,11 @@ pub(super) fn describe(error: &ConnectionError) -> String {
         }
         ConnectionError::ConnectionClosed(close) if is_crypto(close.error_code.into()) => {
             strip_rustls_prefix(&sanitize_reason(&close.reason)).to_owned()
+        }
+        ConnectionError::ConnectionClosed(close)
+            if close.error_code == TransportErrorCode::CONNECTION_REFUSED =>
+        {
+            "refused by the peer: it has too many connections or handshakes".to_owned()
         }
         ConnectionError::ApplicationClosed(close) => {
             format!("closed by the peer: {}", sanitize_reason(&close.reason))

@@ -36,9 +36,6 @@ const RENEWAL_SPREAD: Duration = Duration::from_secs(10);
 /// authority of the old certificate is no longer needed.
 pub const RENEWAL_DURATION_MAX: Duration = Duration::from_secs(15);
 
-/// How many times longer spread retries wait while another peer is connected.
-const CONNECTED_SPREAD_FACTOR: u32 = 4;
-
 /// Reports the result of an attempt to all waiting callers, also when it is cancelled.
 struct OutcomeReport(DialOutcome);
 
@@ -300,32 +297,9 @@ impl EndpointState {
                 };
                 // Continue after the delay or when a retry is requested.
                 let _ = timeout(wait, retry_signal).await;
-                if self.existing_connection(&to).is_none() {
-                    self.wait_for_retry().await;
-                }
             }
         };
         token.run_until_cancelled(keep_connected).await;
-    }
-
-    /// See [`super::LinkEndpoint::spread_retries`]. The loss of the last connection ends the longer wait.
-    async fn wait_for_retry(&self) {
-        let spread = self.table.lock().retry_spread;
-        if spread.is_zero() {
-            return;
-        }
-        let becomes = async |is_connected: bool, within: Duration| {
-            let (within, mut changes) =
-                (self.table.lock().jitter(within), self.changes.subscribe());
-            let changed =
-                changes.wait_for(|_| self.live_connections.load().is_empty() != is_connected);
-            timeout(within, changed).await.is_ok()
-        };
-        let turn = self.retry_turn.lock().await;
-        if becomes(true, spread).await {
-            drop(turn);
-            becomes(false, spread * CONNECTED_SPREAD_FACTOR).await;
-        }
     }
 }
 

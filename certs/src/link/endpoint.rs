@@ -39,6 +39,7 @@ use crate::{
         connection::{CloseCode, LinkConnection},
         enrolment::EnrolmentAcceptor,
         frame::{DATAGRAM_TAG_LEN, Datagram},
+        handshake_queue::HandshakeQueue,
         heartbeat::Initiator,
         reminders::OwnPayload,
         routes::{GatewayFailures, GatewayRoutes},
@@ -79,11 +80,10 @@ pub(super) struct EndpointState {
     pub(super) gateway_failures: Mutex<GatewayFailures>,
     pub(super) table: Mutex<PeerTable>,
     pub(super) timer: Arc<CoarseTimer>,
-    /// Locked while a retry waits for its time, see [`LinkEndpoint::spread_retries`].
-    pub(super) retry_turn: tokio::sync::Mutex<()>,
     pub(super) payload: Mutex<OwnPayload>,
     warnings: Mutex<WarningLimiter>,
     admission: Mutex<HandshakeAdmission>,
+    handshake_queue: HandshakeQueue,
     pub(super) changes: watch::Sender<u64>,
 }
 
@@ -126,10 +126,10 @@ impl LinkEndpoint {
             routes: ArcSwap::default(),
             gateway_failures: Mutex::default(),
             timer: Arc::default(),
-            retry_turn: Default::default(),
             payload: Mutex::default(),
             warnings: Mutex::default(),
             admission: Mutex::default(),
+            handshake_queue: HandshakeQueue::new(),
             changes: watch::Sender::new(0),
         });
         let endpoint = LinkEndpoint(Arc::clone(&shared));
@@ -257,6 +257,10 @@ impl LinkEndpoint {
         })
     }
 
+    pub fn is_connected(&self, to: &LinkTarget) -> bool {
+        matches!(self.0.existing_connection(to), Some(Ok(_)))
+    }
+
     /// Returns the number of packets and replies received on the current connection to a peer; `None`
     /// without a connection. A live peer acknowledges a request soon, even if the reply takes longer.
     pub fn packets_received(&self, to: &LinkTarget) -> Option<u64> {
@@ -282,9 +286,9 @@ impl LinkEndpoint {
         self.0.table.lock().paths()
     }
 
-    /// Lets peers that should stay connected be dialled again one at a time, each after a random part of this
-    /// time, and later while another one is connected. Thousands of agents would otherwise keep their servers from
-    /// completing any handshake. First attempts and calls do not wait.
+    /// Lets peers that have failed be dialled again one at a time, each after a random part of this time, and
+    /// later while another one is connected. Until then, calls to them fail. Thousands of agents would otherwise
+    /// keep their servers busy with refusals. After the loss of the last connection, the other peers need not wait.
     pub fn spread_retries(&self, spread: Duration) {
         self.0.table.lock().retry_spread = spread;
     }

@@ -32,6 +32,9 @@ const FAILED_PEERS_MAX: usize = 1024;
 /// Newer attempts are not restarted, because QUIC retransmits its first packet in about this time.
 const NEW_ATTEMPT_MAX: Duration = Duration::from_millis(500);
 
+/// How many times longer spread retries wait while another peer is connected.
+const CONNECTED_SPREAD_FACTOR: u32 = 8;
+
 /// Current connections by address.
 pub(super) type LiveConnections = OrdMap<SocketAddr, Arc<LinkConnection>>;
 
@@ -42,7 +45,10 @@ pub(super) struct PeerTable {
     entries: BTreeMap<SocketAddr, PeerEntry>,
     live: LiveConnections,
     backoff: DialBackoff,
+    /// See [`super::LinkEndpoint::spread_retries`].
     pub(super) retry_spread: Duration,
+    /// Time of the latest spread retry that is scheduled while no peer is connected.
+    last_retry: Option<Instant>,
     random: SmallRng,
 }
 
@@ -106,7 +112,7 @@ pub(super) enum DisplacedConnection {
 impl PeerTable {
     pub(super) fn new(backoff: DialBackoff, random: SmallRng) -> Self {
         let (entries, live) = (BTreeMap::new(), LiveConnections::new());
-        Self { entries, live, backoff, retry_spread: Duration::ZERO, random }
+        Self { entries, live, backoff, retry_spread: Duration::ZERO, last_retry: None, random }
     }
 
     pub(super) fn live(&self) -> &LiveConnections {
@@ -178,6 +184,13 @@ impl PeerTable {
         self.entries.get(&addr).is_some_and(|entry| entry.wanted.is_some())
     }
 
+    /// Tells whether this node wants a connection to a peer, or has tried to open one.
+    pub(super) fn has_dialled(&self, addr: SocketAddr) -> bool {
+        self.entries.get(&addr).is_some_and(|entry| {
+            entry.wanted.is_some() || entry.dialing.is_some() || entry.failures > 0
+        })
+    }
+
     /// Returns the connection to a peer, or registers an attempt if there is none. The caller must
     /// start a new attempt, and restart it whenever the returned signal is notified.
     pub(super) fn dial_state(
@@ -217,6 +230,7 @@ impl PeerTable {
         entry.not_before = Some(now + self.backoff.delay(entry.failures, &mut self.random));
         let since = entry.down.as_ref().map_or(now, |(since, _)| *since);
         entry.down = Some((since, reason));
+        self.spread_retry(now, addr);
         self.evict_failed();
     }
 
@@ -252,11 +266,48 @@ impl PeerTable {
         entry.failures = 0;
         entry.not_before = None;
         entry.down = None;
+        let is_first = self.live.is_empty();
         self.live.insert(connection.addr, Arc::clone(connection));
-        if is_back {
-            self.retry_now(now, &connection.peer.dc);
+        match self.retry_spread.is_zero() {
+            true if is_back => self.retry_now(now, &connection.peer.dc),
+            false if is_first => self.postpone_retries(now),
+            true | false => {}
         }
         displaced
+    }
+
+    /// Schedules the next attempt for a peer that has failed, if retries are spread.
+    fn spread_retry(&mut self, now: Instant, addr: SocketAddr) {
+        if self.retry_spread.is_zero() {
+            return;
+        }
+        let at = if self.live.is_empty() {
+            let at = self.last_retry.unwrap_or(now).max(now) + self.jitter(self.retry_spread);
+            *self.last_retry.insert(at)
+        } else {
+            now + self.jitter(self.retry_spread * CONNECTED_SPREAD_FACTOR)
+        };
+        if let Some(entry) = self.entries.get_mut(&addr) {
+            entry.not_before = entry.not_before.max(Some(at));
+        }
+    }
+
+    /// One peer is connected, so the others are no longer urgent.
+    fn postpone_retries(&mut self, now: Instant) {
+        self.last_retry = None;
+        let waiting = self.entries.iter().filter(|(_, entry)| entry.not_before.is_some());
+        for addr in waiting.map(|(addr, _)| *addr).collect::<Vec<_>>() {
+            self.spread_retry(now, addr);
+        }
+    }
+
+    /// The last connection is lost, so the other peers are urgent.
+    fn resume_retries(&mut self) {
+        for entry in self.entries.values_mut().filter(|entry| entry.dialing.is_none()) {
+            if entry.not_before.take().is_some() {
+                entry.retry_signal.notify_waiters();
+            }
+        }
     }
 
     /// Retries the other peers of a datacenter when one is reachable again. After a partition, the
@@ -302,8 +353,15 @@ impl PeerTable {
         // A client that connected to this node will use another port, and a connection that was
         // idle for half a minute is not needed.
         let unused = connection.initiator == Initiator::Remote || connection.timed_out();
-        if entry.wanted.is_none() && entry.dialing.is_none() && unused {
+        let is_wanted = entry.wanted.is_some();
+        if !is_wanted && entry.dialing.is_none() && unused {
             self.entries.remove(&connection.addr);
+        }
+        if self.live.is_empty() && !self.retry_spread.is_zero() {
+            self.resume_retries();
+        }
+        if is_wanted {
+            self.spread_retry(now, connection.addr);
         }
         self.evict_failed();
         true

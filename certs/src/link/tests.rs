@@ -4,6 +4,7 @@ mod abuse;
 mod calls;
 mod certificates;
 mod channels;
+mod crowds;
 mod enrolled_agents;
 mod enrolments;
 mod heartbeats;

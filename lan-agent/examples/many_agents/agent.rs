@@ -9,7 +9,7 @@ use api::{
 };
 use certs::{
     identity::Identity,
-    link::{self, AcceptPolicy, LinkEndpoint, sockets::KernelSockets},
+    link::{self, AcceptPolicy, LinkEndpoint},
     store::KeyStore,
 };
 use lan_agent::{
@@ -33,7 +33,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use topology::{MemberProfile, gossip::GossipConfig, hash::mix};
 
-use crate::{Failure, shared_socket::SharedSocket, unlisted::UnlistedPuller};
+use crate::{
+    Failure, link_socket::UnbatchedSockets, shared_socket::SharedSocket, unlisted::UnlistedPuller,
+};
 
 /// The default of Consul's clients.
 const WAIT: Duration = Duration::from_secs(300);
@@ -41,8 +43,7 @@ const WAIT: Duration = Duration::from_secs(300);
 /// Pause after a failed query, as in Consul's watches.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// An agent repeats its query within this time after a change. All at once would delay each other by seconds,
-/// and then take their servers for dead.
+/// An agent repeats its query within this time after a change. All at once would delay each other by seconds.
 const SPLAY_MS: u64 = 5000;
 
 /// Each one has every hundredth agent.
@@ -110,7 +111,7 @@ impl AgentStart {
             seed: None,
             limits: Default::default(),
         };
-        let (link, listener) = LinkEndpoint::bind(config, &KernelSockets)?;
+        let (link, listener) = LinkEndpoint::bind(config, &UnbatchedSockets)?;
         tokio::spawn(listener.serve(Arc::new(ClientLinkService)));
         Ok(link)
     }

@@ -10,6 +10,7 @@
 //! all have received the complete member list. It ends with its standard input.
 
 mod agent;
+mod link_socket;
 mod shared_socket;
 mod unlisted;
 

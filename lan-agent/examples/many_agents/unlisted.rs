@@ -5,7 +5,7 @@
 //! server, the agent has the list that it has received last. The engine keeps asking for the list, so its
 //! requests only pass as often as those of an agent that has it.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use api::rpc::SendFuture;
 use bytes::Bytes;
@@ -14,15 +14,12 @@ use lan_agent::{pool::StatePuller, servers::link_client::LinkStatePuller};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, time::Instant};
-use topology::MemberProfile;
+use topology::{MemberProfile, gossip::GossipConfig};
 
 use crate::agent::AgentStart;
 
 /// Servers send shorter lists without a summary.
 const MEMBERS_MIN: usize = 100;
-
-/// For each member: the interval at which the gossip engine compares complete lists of a large pool.
-const PULL_SPACING: Duration = Duration::from_millis(200);
 
 pub(crate) struct UnlistedPuller {
     link: LinkEndpoint,
@@ -63,7 +60,7 @@ impl UnlistedPuller {
     fn is_due(&self) -> bool {
         let Some(last) = self.received.lock().complete_at else { return true };
         let is_new = |state| matches!(state, PathState::Up { since } if since > last);
-        last.elapsed() > PULL_SPACING.mul_f64(self.members as f64)
+        last.elapsed() > GossipConfig::lan().pull_interval(self.members)
             || self.link.paths().into_iter().any(|path| is_new(path.state))
     }
 }

@@ -348,7 +348,7 @@ impl KeyUpdater {
         let link = &self.config.link;
         if self.unresolved == 0 {
             // After a change, thousands of agents ask: they should not open new connections for that.
-            targets.sort_by_key(|server| link.packets_received(server).is_none());
+            targets.sort_by_key(|server| !link.is_connected(server));
             targets.truncate(1);
         }
         let questions = targets.iter().take(SERVERS_ASKED).map(|server| ask_server(link, server));

@@ -73,7 +73,7 @@ const PROBING_TIME: Duration = Duration::from_secs(10);
 const PING_SPACING: Duration = Duration::from_micros(500);
 
 /// For each member of the pool: over how much time the agents spread their attempts to connect again.
-const RETRY_SPREAD_PER_MEMBER: Duration = Duration::from_millis(3);
+const RETRY_SPREAD_PER_MEMBER: Duration = Duration::from_millis(2);
 
 /// Servers complete the handshakes of this many agents within a second.
 const CROWD_MIN: usize = 300;

@@ -138,24 +138,24 @@ impl GossipEngine {
     ) -> Result<(), MalformedMessage> {
         let was_follow_up = !std::mem::take(&mut self.comparisons.unreported).is_empty();
         let summary = answer.summary.take().filter(|_| self.config.scope == PoolScope::Lan);
-        let ListSummary { members, list, is_deferred, .. } = summary.unwrap_or_default();
-        let sender = answer.entries.iter().find(|entry| entry.is_sender);
+        let sender = answer.entries.iter().find(|entry| entry.is_sender && summary.is_some());
         let server: Option<MemberProfile> = sender.map(|entry| entry.record.profile.clone());
-        let mut theirs = None;
+        let ListSummary { members, list, is_deferred, .. } = summary.unwrap_or_default();
+        let has_list = list.is_some();
         if let Some(list) = list {
             let list = inflate(&list, LIST_LEN_MAX).map_err(|_| MalformedMessage)?;
             let mut list = state::decode(&list)?;
             list.entries.append(&mut answer.entries);
-            theirs =
-                Some(list.entries.iter().map(StateEntry::fingerprint).collect::<BTreeSet<_>>());
             answer = list;
         }
+        let theirs: BTreeSet<u64> = answer.entries.iter().map(StateEntry::fingerprint).collect();
         self.comparisons.awaited = members;
         self.merge_state(answer, NodeRole::Server, out);
         if is_deferred {
             self.pulls.next = self.now + jittered(self.list_retry_interval(), &mut self.rng);
-        } else if let Some((theirs, server)) = theirs.zip(server).filter(|_| !was_follow_up) {
+        } else if let Some(server) = server.filter(|_| !was_follow_up) {
             let own = self.member_list.entries();
+            let own = own.filter(|(_, it)| has_list || it.member.profile.role == NodeRole::Server);
             let unreported = own.filter(|(_, entry)| !theirs.contains(&entry.fingerprint()));
             self.comparisons.unreported = unreported.map(|(key, _)| key.clone()).collect();
             if !self.comparisons.unreported.is_empty() {
@@ -171,8 +171,8 @@ impl GossipEngine {
     }
 
     fn summarize(&self) -> ListSummary {
-        let fingerprints = self.member_list.entries().map(|(_, entry)| entry.fingerprint());
-        let digest = fingerprints.fold(0, u64::wrapping_add);
+        let parts = self.member_list.entries().map(|(_, entry)| entry.digest_part());
+        let digest = parts.fold(0, u64::wrapping_add);
         ListSummary { members: self.member_list.len(), digest, ..ListSummary::default() }
     }
 
@@ -198,6 +198,14 @@ impl GossipEngine {
 }
 
 impl MemberEntry {
+    /// Each answer has the records of the servers. So their restart need not make all members fetch the list.
+    fn digest_part(&self) -> u64 {
+        match self.member.profile.role {
+            NodeRole::Server => fingerprint(self.member.profile.id, Stamp::first(0), false),
+            NodeRole::Client => self.fingerprint(),
+        }
+    }
+
     fn fingerprint(&self) -> u64 {
         fingerprint(self.member.profile.id, self.stamp, self.reap_at.is_some())
     }

@@ -188,7 +188,7 @@ impl GossipConfig {
     }
 
     /// Returns the interval of full state pulls for this number of members.
-    pub(crate) fn pull_interval(&self, members: usize) -> Duration {
+    pub fn pull_interval(&self, members: usize) -> Duration {
         let doublings = (members / PULL_SCALE_FROM).checked_ilog2().map_or(0, |n| n + 1);
         let members = u32::try_from(members).unwrap_or(u32::MAX);
         (self.pull_interval * (1 + doublings)).max(PULL_SPACING_MIN * members)

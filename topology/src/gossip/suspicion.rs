@@ -57,6 +57,8 @@ struct Suspicion {
     /// Moved by the pauses of this node.
     since: Duration,
     confirmed_by: BTreeSet<SocketAddr>,
+    /// Whether another process answers at the address. Further questions would only keep it from starting.
+    is_replaced: bool,
 }
 
 impl GossipEngine {
@@ -86,6 +88,9 @@ impl GossipEngine {
     /// Ends the suspicion of a process that has sent its own record.
     pub(super) fn note_answer(&mut self, member: SwimIdentity) {
         self.suspicions.own.remove(&member);
+        for (suspect, suspicion) in &mut self.suspicions.own {
+            suspicion.is_replaced |= suspect.addr == member.addr && suspect.boot < member.boot;
+        }
     }
 
     pub(super) fn note_liveness_change(&mut self, addr: SocketAddr) {
@@ -124,7 +129,8 @@ impl GossipEngine {
         if self.suspicions.own.get(&suspect).is_some_and(|it| it.incarnation >= incarnation) {
             return;
         }
-        let suspicion = Suspicion { incarnation, since: self.now, confirmed_by: BTreeSet::new() };
+        let (since, confirmed_by) = (self.now, BTreeSet::new());
+        let suspicion = Suspicion { incarnation, since, confirmed_by, is_replaced: false };
         if self.suspicions.own.insert(suspect, suspicion).is_none() {
             schedule(self.config.probe_period, TimerCause::SuspicionCheck(suspect), out);
         }
@@ -140,6 +146,9 @@ impl GossipEngine {
         if self.now >= end || !self.is_unrefuted(suspect, incarnation) {
             self.suspicions.own.remove(&suspect);
             return self.end_suspicion(suspect, incarnation, out);
+        }
+        if suspicion.is_replaced {
+            return schedule(end - self.now, TimerCause::SuspicionCheck(suspect), out);
         }
         let alive = self.member_list.others(MemberStatus::Alive).map(|it| it.profile.addr);
         let others = alive.filter(|addr| *addr != suspect.addr);

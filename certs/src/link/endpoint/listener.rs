@@ -12,7 +12,7 @@ use tokio::{
 };
 use tokio_util::sync::DropGuard;
 use topology::NodeRole;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::{EndpointState, canonical};
 use crate::{
@@ -23,6 +23,7 @@ use crate::{
         channel::tcp,
         connection::{self, CloseCode, LinkConnection, RejectedBy},
         enrolment::{EnrolmentAcceptor, EnrolmentService},
+        handshake_queue::HandshakeTurn,
         heartbeat::Initiator,
         reminders,
         transport::LinkTimeouts,
@@ -96,7 +97,12 @@ impl EndpointState {
     /// Accepts connections until the endpoint closes.
     async fn accept_connections(self: &Arc<Self>) {
         while let Some(incoming) = self.quic.accept().await {
+            let addr = canonical(incoming.remote_address());
             let from = incoming.remote_address().ip();
+            if self.must_wait(addr) && !self.handshake_queue.admit() {
+                self.refuse(incoming);
+                continue;
+            }
             let validated = incoming.remote_address_validated();
             let open = self.quic.open_connections();
             let decision = self.admission.lock().decide(&self.config.limits, open, from, validated);
@@ -109,22 +115,36 @@ impl EndpointState {
                     // Fails if the address has already been validated.
                     let _ = incoming.retry();
                 }
-                AdmissionDecision::Refuse => {
-                    let addr = SocketAddr::new(from, 0);
-                    self.count_rejection(Some(RejectionReason::Busy));
-                    self.warn_once(
-                        addr,
-                        "connection refused",
-                        "too many connections or handshakes",
-                    );
-                    incoming.refuse();
-                }
+                AdmissionDecision::Refuse => self.refuse(incoming),
             }
         }
     }
 
+    fn refuse(&self, incoming: Incoming) {
+        let (addr, reason) = (incoming.remote_address(), "too many connections or handshakes");
+        self.count_rejection(Some(RejectionReason::Busy));
+        // One warning for all addresses: a crowd would displace all other warnings.
+        if self.warnings.lock().should_log(Instant::now(), self.config.addr.ip(), reason) {
+            warn!(%addr, reason, me = %self.config.me, "connection refused");
+        }
+        incoming.refuse();
+    }
+
+    /// Only agents wait. Servers need each other for an election, and on the WAN a handshake mostly waits for the line.
+    fn must_wait(&self, addr: SocketAddr) -> bool {
+        self.config.profile == NetworkProfile::Lan && !self.table.lock().has_dialled(addr)
+    }
+
+    async fn wait_for_turn(&self, addr: SocketAddr) -> Option<HandshakeTurn<'_>> {
+        if self.must_wait(addr) {
+            return self.handshake_queue.wait().await;
+        }
+        Some(HandshakeTurn::default())
+    }
+
     async fn accept_connection(self: Arc<Self>, incoming: Incoming, handshake: HandshakeGuard) {
         let addr = canonical(incoming.remote_address());
+        let Some(turn) = self.wait_for_turn(addr).await else { return self.refuse(incoming) };
         let key_generation = self.config.keys.current().generation;
         let handshake_timeout = LinkTimeouts::new(self.config.profile).handshake;
         // A packet of a handshake that started before this node's restart can't be read.
@@ -134,7 +154,7 @@ impl EndpointState {
         };
         let Ok(connecting) = accepted else { return };
         self.table.lock().note_inbound_attempt(Instant::now(), addr);
-        let quic = match timeout(handshake_timeout, connecting).await {
+        let quic = match turn.run(timeout(handshake_timeout, connecting)).await {
             Ok(Ok(quic)) => quic,
             Ok(Err(error)) => {
                 let reason = connection::describe(&error);

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::nodes::{ECHO, HANG, LinkNode, authority, bundle, keys, network, pair, server};
 use crate::{
-    error::CallError,
-    link::{PathState, PeerPath, connection::CloseCode, heartbeat::ANSWER_TIMEOUT},
+    error::{CallError, ConnectError},
+    link::{LinkTarget, PathState, PeerPath, connection::CloseCode, heartbeat::ANSWER_TIMEOUT},
 };
 
 fn is_down(path: &PeerPath) -> bool {
@@ -290,9 +290,29 @@ async fn spread_retries_are_rare_until_the_last_connection_is_lost() {
     a.path_when(at_c, PeerPath::is_up).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(is_down(&a.path_to(at_b).unwrap()));
+    let error = a.call(&b, ECHO, b"").await.unwrap_err();
+    assert!(matches!(error, CallError::Dial(ConnectError::BackingOff { .. })), "{error}");
 
     c.endpoint.shutdown("test").await;
     let lost = Instant::now();
     a.path_when(at_b, PeerPath::is_up).await;
     assert!(lost.elapsed() < Duration::from_secs(1), "{:?}", lost.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn spread_retries_reach_each_peer_while_the_others_stay_down() {
+    const SPREAD: Duration = Duration::from_secs(10);
+    let network = network();
+    let (a, b) = pair(&network);
+    let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+    a.endpoint.spread_retries(SPREAD);
+    network.cut(at_a, at_b);
+    for addr in ["10.0.0.0:8300".parse().unwrap(), at_b, "10.0.0.9:8300".parse().unwrap()] {
+        a.endpoint.connect(&LinkTarget { addr, ..b.target() });
+    }
+    tokio::time::sleep(10 * SPREAD).await;
+    network.heal();
+    let healed = Instant::now();
+    a.path_when(at_b, PeerPath::is_up).await;
+    assert!(healed.elapsed() < 4 * SPREAD, "{:?}", healed.elapsed());
 }

@@ -595,6 +595,11 @@ impl Operation {
     pub fn is_for_primary(&self) -> bool {
         self.place() == Primary
     }
+
+    /// Returns whether the leader collects the operation for seconds before it answers.
+    pub fn is_batched(&self) -> bool {
+        matches!(self, Self::CoordinateUpdate(_))
+    }
 }
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, pin::pin, time::Duration};
 
-use api::rpc::{Answer, Operation, RpcError, RpcRequest, wire};
+use api::rpc::{Answer, RpcError, RpcRequest, wire};
 use certs::{error::CallError, link::LinkRequest};
 use futures::future::select_all;
 use tokio::time::{Instant, sleep};
@@ -192,9 +192,7 @@ impl LinkRpcClientInner {
             None => self.timer.sleep(SILENT_AFTER).await,
         }
         let responds = packets() != before;
-        // The leader collects coordinates for seconds.
-        let is_expected = request.blocking.is_some()
-            || matches!(request.operation, Operation::CoordinateUpdate(_));
+        let is_expected = request.blocking.is_some() || request.operation.is_batched();
         if !responds || !is_expected {
             self.start_probing();
         }

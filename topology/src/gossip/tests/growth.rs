@@ -10,6 +10,7 @@ use super::{
 use crate::{
     gossip::{
         GossipConfig, GossipEngine, GossipEvent, GossipInput, GossipOutput, PeerCredentials,
+        identity::SwimIdentity,
         record::{MemberRecord, Stamp},
     },
     member::{MemberProfile, NodeRole},
@@ -51,6 +52,36 @@ fn equal_lists_are_compared_in_one_packet() {
         let lens = exchange(&mut engine(1, members), &mut engine(0, members), secs(2.0));
         assert!(lens.len() == 2 && lens.iter().all(|len| *len < 1000), "{lens:?}");
     }
+}
+
+#[test]
+fn a_restarted_server_is_learned_without_the_list() {
+    let (mut client, mut server) = (engine(1, 1000), engine(0, 1000));
+    let mut restarted = GossipEngine::new(GossipConfig::lan(), member(0), 1 << 20, 1);
+    restarted.handle(secs(1.0), GossipInput::Sync(server.export()), &mut Vec::new());
+    let lens = exchange(&mut client, &mut restarted, secs(2.0));
+    assert!(lens.len() == 2 && lens.iter().all(|len| *len < 1000), "{lens:?}");
+    assert_eq!(client.member_list.known_boot(addr(0)), Some(1 << 20));
+    let lens = exchange(&mut client, &mut server, secs(2.0));
+    assert!(lens.len() == 4 && lens[2] < 1000, "a newer record is sent back: {lens:?}");
+}
+
+#[test]
+fn a_suspect_is_no_longer_asked_when_a_later_process_answers() {
+    let (mut client, mut out) = (engine(1, 100), Vec::new());
+    client.handle(secs(1.0), GossipInput::PathDown(addr(0)), &mut out);
+    let suspect = SwimIdentity { addr: addr(0), boot: 1 };
+    let asks = |client: &mut GossipEngine| {
+        let mut out = Vec::new();
+        client.check_suspicion(suspect, &mut out);
+        out.iter().any(|output| matches!(output, GossipOutput::Send { .. }))
+    };
+    assert!(asks(&mut client));
+    client.note_answer(SwimIdentity { boot: 1 << 20, ..suspect });
+    assert!(!asks(&mut client));
+    client.now = secs(60.0);
+    asks(&mut client);
+    assert_eq!(client.alive(), 99, "the new process was never admitted");
 }
 
 #[test]

@@ -67,7 +67,7 @@ impl LocalPeers {
     /// pool.
     pub(crate) fn poll_changes(&mut self) -> Vec<GossipInput> {
         // The list of all paths would include thousands of agents.
-        let is_up = |peer: &LocalPeer| self.endpoint.packets_received(&peer.target).is_some();
+        let is_up = |peer: &LocalPeer| self.endpoint.is_connected(&peer.target);
         let before = std::mem::take(&mut self.reachable);
         let connected = self.peers.iter().filter(|(_, peer)| is_up(peer));
         self.reachable = connected.map(|(name, _)| name.clone()).collect();

@@ -1,0 +1,141 @@
+//! Lets the handshakes of a datacenter take turns, so that a server completes those that it begins.
+//!
+//! When servers fail or restart, thousands of agents dial within seconds. Handshakes that share the processor all
+//! become slow, time out and are repeated, and the heartbeats of open connections fail with them. A few at a time
+//! proceed at the pace of the machine.
+//!
+//! A burst waits. If that takes too long, the queue stays short until the overload has ended, and the excess is
+//! refused before it has cost anything (after Maurer 2015, "Fail at Scale", controlled delay). These agents retry
+//! later ([`super::LinkEndpoint::spread_retries`]).
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::{Instant, timeout},
+};
+
+const TURNS: usize = 16;
+
+/// After this time, a handshake continues without its turn. Peers that stall must not stop the others.
+const TURN_TIME: Duration = Duration::from_millis(400);
+
+/// Half of the time that a peer has for its handshake.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Enough to use each turn that becomes free.
+const OVERLOADED_WAITING_MAX: usize = TURNS / 2;
+
+pub(super) struct HandshakeQueue {
+    turns: Semaphore,
+    state: Mutex<QueueState>,
+}
+
+#[derive(Default)]
+struct QueueState {
+    waiting: usize,
+    /// Extended by each refusal.
+    overloaded_until: Option<Instant>,
+}
+
+/// The default is that of a peer that need not wait.
+#[derive(Default)]
+pub(super) struct HandshakeTurn<'a>(Option<SemaphorePermit<'a>>);
+
+impl HandshakeQueue {
+    pub(super) fn new() -> Self {
+        Self { turns: Semaphore::new(TURNS), state: Mutex::default() }
+    }
+
+    /// Tells whether a further peer may wait. The caller must refuse it otherwise.
+    pub(super) fn admit(&self) -> bool {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        let is_overloaded = state.overloaded_until.is_some_and(|until| now < until);
+        let is_full = is_overloaded && state.waiting >= OVERLOADED_WAITING_MAX;
+        if is_full {
+            state.overloaded_until = Some(now + WAIT_MAX);
+        }
+        !is_full
+    }
+
+    /// Returns `None` if the handshake must be refused. Must only be cancelled when the endpoint closes.
+    pub(super) async fn wait(&self) -> Option<HandshakeTurn<'_>> {
+        self.state.lock().waiting += 1;
+        let permit = timeout(WAIT_MAX, self.turns.acquire()).await.ok().and_then(Result::ok);
+        let mut state = self.state.lock();
+        state.waiting -= 1;
+        if permit.is_none() {
+            state.overloaded_until = Some(Instant::now() + WAIT_MAX);
+        }
+        permit.map(|permit| HandshakeTurn(Some(permit)))
+    }
+}
+
+impl HandshakeTurn<'_> {
+    /// Passes the turn on when the handshake has ended or takes too long.
+    pub(super) async fn run<T>(self, handshake: impl Future<Output = T>) -> T {
+        let mut handshake = std::pin::pin!(handshake);
+        if let Ok(result) = timeout(TURN_TIME, &mut handshake).await {
+            return result;
+        }
+        drop(self.0);
+        handshake.await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// Lets a peer arrive after each `spacing`. Returns how long each one has waited, and whether it got a turn.
+    async fn arrive(peers: usize, spacing: Duration, cost: Duration) -> Vec<(Duration, bool)> {
+        let (queue, mut handshakes) = (Arc::new(HandshakeQueue::new()), Vec::new());
+        for _ in 0..peers {
+            let (queue, began) = (Arc::clone(&queue), Instant::now());
+            handshakes.push(tokio::spawn(async move {
+                let turn = if queue.admit() { queue.wait().await } else { None };
+                let Some(turn) = turn else { return (began.elapsed(), false) };
+                let waited = began.elapsed();
+                turn.run(sleep(cost)).await;
+                (waited, true)
+            }));
+            if !spacing.is_zero() {
+                sleep(spacing).await;
+            }
+        }
+        let mut results = Vec::new();
+        for handshake in handshakes {
+            results.push(handshake.await.unwrap());
+        }
+        results
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_waits_and_is_not_refused() {
+        let peers = arrive(256, Duration::ZERO, Duration::from_millis(50)).await;
+        assert!(peers.iter().all(|(_, has_turn)| *has_turn));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lasting_overload_uses_all_turns_and_refuses_the_rest_early() {
+        let peers = arrive(10_000, Duration::from_millis(2), Duration::from_millis(160)).await;
+        let served = peers.iter().filter(|(_, has_turn)| *has_turn).count();
+        assert!((1950..2100).contains(&served), "100 in each of 20 seconds: {served}");
+        let is_early = |(waited, has_turn): &(Duration, bool)| match has_turn {
+            true => *waited <= WAIT_MAX / 5,
+            false => waited.is_zero(),
+        };
+        assert_eq!(peers[1000..].iter().position(|it| !is_early(it)), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_handshakes_pass_their_turns_on() {
+        let peers = arrive(3 * TURNS, Duration::ZERO, Duration::from_secs(60)).await;
+        assert!(peers.iter().all(|(_, has_turn)| *has_turn));
+    }
+}

@@ -1,0 +1,48 @@
+//! More agents dial a server than it can accept in time.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+use topology::NodeRole;
+
+use super::nodes::{ECHO, LinkNode, authority, bundle, identity, keys, server};
+use crate::{identity::Identity, link::LinkTarget, memory_network::InMemoryNetwork};
+
+/// Makes handshakes as slow as on a busy machine.
+const RTT: Duration = Duration::from_millis(200);
+
+#[tokio::test(start_paused = true)]
+async fn the_excess_is_refused_and_other_servers_do_not_wait() {
+    let (network, ca) = (InMemoryNetwork::new(RTT / 2), authority());
+    let start = |number: u8, me: Identity| {
+        let (addr, keys) = (format!("10.0.0.{number}:8300"), keys(bundle(&ca, &me, &[&ca])));
+        LinkNode::start(&network, &addr, &me, keys, number.into())
+    };
+    let busy = start(1, server("dc1", "a"));
+    let absent = LinkTarget { addr: "10.0.0.2:8300".parse().unwrap(), ..busy.target() };
+    busy.call_target(&absent, ECHO, Bytes::new()).await.unwrap_err();
+
+    let agent = |number| start(number, identity("dc1", NodeRole::Client, &format!("c{number}")));
+    let mut calls = JoinSet::new();
+    for agent in (10..160).map(agent) {
+        let target = busy.target();
+        calls.spawn(async move { agent.call_target(&target, ECHO, Bytes::new()).await });
+    }
+    sleep(RTT).await;
+    let (other, began) = (start(2, server("dc1", "b")), Instant::now());
+    other.call(&busy, ECHO, b"").await.unwrap();
+    let (took, answers) = (began.elapsed(), calls.join_all().await);
+
+    assert!(took < 5 * RTT, "{took:?}");
+    let errors: Vec<String> =
+        answers.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
+    assert!((1..75).contains(&errors.len()), "{} calls failed", errors.len());
+    assert!(
+        errors.iter().all(|it| it.contains("too many connections or handshakes")),
+        "{errors:?}"
+    );
+}

@@ -14,7 +14,8 @@ series! {
         /// Connections closed because the peer's certificate expired or its authority is no longer
         /// trusted.
         distrusted: Counter = "causeway.certs.distrusted",
-        /// Rejected handshakes by reason.
+        /// Rejected handshakes. The reason `busy` means too many connections at once, `protocol` another protocol,
+        /// and `by_peer` that the peer rejected this node. The others describe the peer's certificate.
         refused: Counter by reason = "causeway.certs.refused",
     }
 }

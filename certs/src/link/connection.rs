@@ -165,14 +165,14 @@ impl LinkConnection {
         self.quic.close(VarInt::from_u32(close as u32), reason.as_bytes());
     }
 
-    /// Returns the reason why it was closed.
+    /// Returns the reason why it was closed. Calls can also be lost with their channel alone.
     pub(super) fn close_reason(&self) -> Arc<str> {
         if let Some(reason) = self.local_close_reason.get() {
             return Arc::clone(reason);
         }
         match self.quic.close_reason() {
             Some(error) => describe(&error).into(),
-            None => "still open".into(),
+            None => "its channel for requests was closed".into(),
         }
     }
 

@@ -222,7 +222,7 @@ impl LinkEndpoint {
     pub fn disconnect(&self, to: &LinkTarget) {
         let connection = self.0.table.lock().disconnect(to.addr);
         if let Some(connection) = connection {
-            connection.close(CloseCode::Unwanted, "no longer needed");
+            connection.close(CloseCode::Unwanted, "closed because it was unused");
         }
         self.0.notify_change();
     }
@@ -233,7 +233,12 @@ impl LinkEndpoint {
         let Some(connection) = self.0.table.lock().disconnect_when_idle(to.addr) else { return };
         let (shared, addr) = (Arc::clone(&self.0), to.addr);
         let is_kept = move || shared.table.lock().is_wanted(addr);
-        self.0.spawn(drain(connection, CloseCode::Unwanted, "no longer needed", is_kept));
+        self.0.spawn(drain(
+            connection,
+            CloseCode::Unwanted,
+            "closed because it was unused",
+            is_kept,
+        ));
     }
 
     /// Sends a datagram, which may be lost. Without a connection, the datagram is dropped and a

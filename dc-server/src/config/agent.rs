@@ -178,7 +178,7 @@ pub struct AgentConfig {
     pub raft: RaftOptions,
     pub autopilot: AutopilotOptions,
     pub leave: LeaveOptions,
-    /// Time after which failed members are removed from the LAN pool.
+    /// Time after which agents that have failed or left are forgotten, with their nodes and services.
     #[serde(serialize_with = "go_json::duration")]
     pub reconnect_timeout: Duration,
     /// Same for the WAN pool.

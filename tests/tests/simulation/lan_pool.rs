@@ -33,8 +33,8 @@ fn start_pool(seed: u64, nodes: usize) -> GossipSimulation {
     pool
 }
 
-/// Gossip reaches almost all members within seconds. The others learn the changes from their next
-/// pull of the full state, which happens within 30 s.
+/// Gossip reaches almost all members within seconds. The others notice that they have missed changes, and
+/// pull the full state early.
 const CONVERGENCE_MAX: Duration = secs(60);
 
 #[test]
@@ -66,7 +66,7 @@ fn hundreds_of_nodes_agree_after_faults_stop() {
         (0..nodes).for_each(|node| pool.set_partition(node, 0));
         pool.set_conditions(PacketConditions::GOOD);
         let took = pool.run_until(
-            CONVERGENCE_MAX,
+            seeds::size(seed, CONVERGENCE_MAX / 3, CONVERGENCE_MAX),
             "all members agree after the faults",
             GossipSimulation::check_membership,
         );

@@ -120,7 +120,7 @@ impl GossipEngine {
                     let data =
                         PacketBuilder::new(self.pool, PacketKind::Plain, &ack, len_max).finish();
                     out.push(GossipOutput::Send { to: from, data });
-                    self.note_unknown_probe();
+                    self.note_missed_updates();
                 }
                 // Behind NAT, members send from unknown addresses.
                 for record in packet.records.iter().filter_map(|bytes| MemberRecord::decode(bytes))

@@ -44,8 +44,8 @@ pub(super) const PULL_RETRY: Duration = Duration::from_secs(3);
 /// time don't fit into the gossip packets, and some members miss some of them.
 const EARLY_PULL_CHANGES: u32 = 16;
 
-/// Number of probes from unknown nodes that triggers an early pull.
-const EARLY_PULL_UNKNOWN_PROBES: u32 = 3;
+/// Number of signs of missed updates that triggers an early pull.
+const EARLY_PULL_SIGNS: u32 = 3;
 
 /// An early pull waits for at least the regular interval divided by this.
 const EARLY_PULL_DIVISOR: u32 = 6;
@@ -77,8 +77,8 @@ pub(crate) struct ForcedLeave {
 pub(crate) struct PullSchedule {
     pub(super) next: Duration,
     pub(super) last: Duration,
-    /// Probes from unknown nodes since the last pull.
-    unknown_probes: u32,
+    /// Signs of missed updates since the last pull.
+    signs: u32,
     /// Whether a full state was received; until then pulls are repeated quickly.
     pub(super) synced: bool,
     /// Whether the last pull has had no answer.
@@ -210,17 +210,18 @@ impl GossipEngine {
         }
     }
 
-    /// Counts a probe from an unknown node, which may be a member that gossip missed.
-    pub(super) fn note_unknown_probe(&mut self) {
-        self.pulls.unknown_probes += 1;
-        if self.pulls.unknown_probes == EARLY_PULL_UNKNOWN_PROBES {
+    /// Counts a sign that gossip has missed this node: a probe from an unknown node, or a suspicion that was wrong,
+    /// as after a partition.
+    pub(super) fn note_missed_updates(&mut self) {
+        self.pulls.signs += 1;
+        if self.pulls.signs == EARLY_PULL_SIGNS {
             let interval = self.pull_interval() / EARLY_PULL_DIVISOR;
             self.pulls.next = self.pulls.next.min(self.pulls.last + interval);
         }
     }
 
     fn pull_from(&mut self, from: MemberProfile, out: &mut Vec<GossipOutput>) {
-        (self.pulls.changes, self.pulls.unknown_probes, self.pulls.last) = (0, 0, self.now);
+        (self.pulls.changes, self.pulls.signs, self.pulls.last) = (0, 0, self.now);
         self.pulls.is_unanswered = true;
         let interval = match (self.pulls.synced, self.awaits_list()) {
             (false, _) => PULL_RETRY,

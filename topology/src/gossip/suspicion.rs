@@ -87,7 +87,9 @@ impl GossipEngine {
 
     /// Ends the suspicion of a process that has sent its own record.
     pub(super) fn note_answer(&mut self, member: SwimIdentity) {
-        self.suspicions.own.remove(&member);
+        if self.suspicions.own.remove(&member).is_some() {
+            self.note_missed_updates();
+        }
         for (suspect, suspicion) in &mut self.suspicions.own {
             suspicion.is_replaced |= suspect.addr == member.addr && suspect.boot < member.boot;
         }
@@ -145,6 +147,9 @@ impl GossipEngine {
         let end = suspicion.since + self.current_pause().unwrap_or_default() + timeout;
         if self.now >= end || !self.is_unrefuted(suspect, incarnation) {
             self.suspicions.own.remove(&suspect);
+            if self.swim.member(suspect.addr).is_some_and(|it| it.state() == foca::State::Alive) {
+                self.note_missed_updates();
+            }
             return self.end_suspicion(suspect, incarnation, out);
         }
         if suspicion.is_replaced {

@@ -5,9 +5,9 @@
         tests/bench/agents.py candidate consul
 
 The arguments run at the same time, each in a network namespace of its own. `candidate` and `consul` run PROCESSES
-real agents (100). `start` runs AGENTS agents of Causeway (10000) in one process: all start at once, and stay idle.
-`restart` does the same with RESTART_AGENTS (2000), wakes all their blocking queries, and then kills all servers and
-starts them again. With 10,000, these two steps overload two cores that the agents share with the servers.
+real agents (100). `large` runs AGENTS agents of Causeway (10000) in one process: all start at once and stay idle. Then
+a change wakes all their blocking queries, and all servers are killed and started again. `medium` does the same with
+MEDIUM_AGENTS (2000).
 """
 
 import contextlib
@@ -32,8 +32,8 @@ from harness.systems import Candidate, Node, System, load
 
 PROCESSES = int(os.environ.get("PROCESSES", "100"))
 AGENTS = {
-    "start": int(os.environ.get("AGENTS", "10000")),
-    "restart": int(os.environ.get("RESTART_AGENTS", "2000")),
+    "large": int(os.environ.get("AGENTS", "10000")),
+    "medium": int(os.environ.get("MEDIUM_AGENTS", "2000")),
 }
 # New agents ping each other more often for three minutes, to find their coordinates.
 SETTLE_SECONDS = sized(190, 1)
@@ -132,9 +132,9 @@ def await_catalog(cluster: Cluster, generator: Generator) -> None:
 
 
 def many(cluster: Cluster, root: Path, results: Results) -> None:
-    servers, name = cluster.servers("dc1"), cluster.system.name
+    servers, agents = cluster.servers("dc1"), AGENTS[cluster.system.name]
     cluster.await_write(cluster.leader("dc1"), "/v1/kv/watched", b"first")
-    with contextlib.closing(Generator(root, servers, AGENTS[name])) as generator:
+    with contextlib.closing(Generator(root, servers, agents)) as generator:
         generator.expect("started")
         began = time.monotonic()
         with elections(cluster, results, "start"):
@@ -145,13 +145,13 @@ def many(cluster: Cluster, root: Path, results: Results) -> None:
             results.add("start.listed", time.monotonic() - began, "s")
             results.add("idle.cpu", idle(servers)[0] * 100, "% of a core")
             results.add("idle.memory", max(memory(node.pid)[0] for node in servers) / MIB, "MiB")
-        if name == "start":
-            return
 
         began = time.monotonic()
         cluster.await_write(cluster.leader("dc1"), "/v1/kv/watched", b"second")
         generator.expect("seen second")
         results.add("idle.change", time.monotonic() - began, "s")
+        # Until the agents have repeated their queries.
+        time.sleep(IDLE_SECONDS / 3)
         health = get(cluster.leader("dc1").http, "/v1/health/state/any", 60).index
         cluster.kill(*servers)
         began = time.monotonic()
@@ -183,7 +183,7 @@ def run(system: System) -> Run:
 if __name__ == "__main__":
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
-    systems = [WithOwnAuthority(name) if name in AGENTS else load(name) for name in sys.argv[1:] or ["start"]]
+    systems = [WithOwnAuthority(name) if name in AGENTS else load(name) for name in sys.argv[1:] or ["large"]]
     with ProcessPoolExecutor(len(systems)) as pool:
         runs = {system.name: [result] for system, result in zip(systems, pool.map(run, systems), strict=True)}
     report(runs, {system.name: system.version() for system in systems})

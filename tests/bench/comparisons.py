@@ -341,26 +341,19 @@ MANY_AGENTS = Table(
     "agents-many",
     ("", "2,000 agents", "10,000 agents"),
     [
-        *(
-            (label, f"<restart:{name}>", f"<start:{name}>")
-            for name, label in (
-                ("start.complete", "all start: catalog complete, s"),
-                ("start.listed", "all have the member list, s"),
-                ("idle.cpu", "idle: all servers, % of a core"),
-                ("idle.memory", "idle: a server, MiB"),
-                ("start.elections", "elections until then"),
-            )
-        ),
-        ("all blocking queries have a new value, s", "<restart:idle.change>", ""),
-        *(
-            (label, f"<restart:restart.{name}>", "")
-            for name, label in (
-                ("leader", "all servers are killed and restart: leader, s"),
-                ("complete", "all agents read again, catalog complete, s"),
-                ("elections", "further elections"),
-                ("changed_checks", "checks that have changed"),
-            )
-        ),
+        (label, f"<medium:{name}>", f"<large:{name}>")
+        for name, label in (
+            ("start.complete", "all start: catalog complete, s"),
+            ("start.listed", "all have the member list, s"),
+            ("idle.cpu", "idle: all servers, % of a core"),
+            ("idle.memory", "idle: a server, MiB"),
+            ("start.elections", "elections until then"),
+            ("idle.change", "all blocking queries have a new value, s"),
+            ("restart.leader", "all servers are killed and restart: leader, s"),
+            ("restart.complete", "after the restart: all agents read again, s"),
+            ("restart.elections", "further elections"),
+            ("restart.changed_checks", "checks that have changed"),
+        )
     ],
 )
 
@@ -443,16 +436,16 @@ COMPARISONS = (
     ),
     Comparison(
         name="agents",
-        description="100 idle agents, 10,000 that start at once, and 2,000 that lose their servers",
-        minutes=16,
+        description="100 idle agents, and 2,000 and 10,000 that start at once and lose their servers",
+        minutes=20,
         programs=["consul"],
         steps=[
             Step("agents.py", ["candidate", "consul"]),
-            Step("agents.py", ["restart"]),
-            Step("agents.py", ["start"]),
+            Step("agents.py", ["medium"]),
+            Step("agents.py", ["large"]),
         ],
         tables=[IDLE_AGENTS, MANY_AGENTS],
-        settings={"PROCESSES": "2", "AGENTS": "100", "RESTART_AGENTS": "100"},
+        settings={"PROCESSES": "2", "AGENTS": "100", "MEDIUM_AGENTS": "100"},
         examples={"MANY_AGENTS": "many_agents"},
     ),
     Comparison(

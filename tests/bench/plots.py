@@ -77,7 +77,7 @@ PLOTS = (
         "A large datacenter on two cores",
         "{0}",
         ("2,000 agents", "10,000 agents"),
-        rows="^(all start|all have|idle: all)",
+        rows="^(all start|all have|idle: all|after the restart)",
     ),
 )
 

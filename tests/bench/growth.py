@@ -422,8 +422,10 @@ def requests(binary, directory):
 
 
 def watchers(binary, directory):
-    costs = [watch_key(binary, directory, size) for size in SIZES]
-    print_table("blocking queries for a key", SIZES, {name: [it[name] for it in costs] for name in costs[0]})
+    # A server accepts 100,000, including its own.
+    sizes = [min(size, 99_000) for size in SIZES]
+    costs = [watch_key(binary, directory, size) for size in sizes]
+    print_table("blocking queries for a key", sizes, {name: [it[name] for it in costs] for name in costs[0]})
 
 
 def agents(binary, directory):

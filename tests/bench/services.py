@@ -195,7 +195,8 @@ def cut_off(f):
         requester.stopping = True
     for kind, requester in requesters.items():
         requester.join(40)
-        during = [result for result in requester.results if suspended <= result[0] < resumed]
+        # A request may begin just before the suspension, and wait until its end.
+        during = [result for result in requester.results if suspended - result[3] <= result[0] < resumed]
         f.results.add(f"cut_off.{kind}.failed", sum(not ok for _, ok, _, _ in during), "requests")
         f.results.add(f"cut_off.{kind}.answered", sum(ok for _, ok, _, _ in during), "requests")
         f.results.add(f"cut_off.{kind}.longest", max(took for *_, took in during), "s")

@@ -10,16 +10,17 @@
 # make compose           test the image with docs/start/containers.md and with files for Consul's image; CI runs it
 # make verify            check formatting, lints, documentation, scripts and generated files; changes no file
 # make fix               format the code and apply the fixes that clippy suggests
-# make soak              run all simulations with fresh seeds for MINUTES (30)
+# make soak              run all simulations with fresh seeds for MINUTES (30); release-check runs ten
 # make seed              repeat the simulation TEST with SEED
 # make reference         write the generated pages in docs/reference
 # make add-release       record the stored data and the interface of the release COMMIT
 #
 # The parts of release-check. BINARY is the program to test; default: the one that `make test` builds.
 # make clients           test with third-party clients: py-consul, python-consul, Consul's command line, dig, HAProxy,
-#                        Traefik, Nomad, Patroni with PostgreSQL, the DNS servers of docs/use/dns.md, and the commands
+#                        Traefik, Envoy, Nomad, Patroni with PostgreSQL, the DNS servers of docs/use/dns.md, and the commands
 #                        of docs/start/three-datacenters.md with Prometheus
 # make guides            run the commands of the guides
+# make compare           send generated requests to this build, the last two releases and Consul; ONLY selects endpoints
 # make migration-test    move a datacenter from Consul to Causeway and back, with the commands of docs/start/migration.md
 # make upgrade-test      upgrade from each release under load, and open its data
 # make aws-test          test auto-join and snapshots in S3 against moto
@@ -29,7 +30,7 @@
 # make fuzz              fuzz every parser of untrusted data for FUZZ_SECONDS (60) each
 # make advisories        check the dependencies for known vulnerabilities
 #
-# make optimized         build target/optimized/causeway, for benchmarks and CPU profiles
+# make optimized         build the release, and beside it the programs that benchmarks need
 # make bench             run the comparisons in ONLY, and write their tables to docs/reference/measurements.md; ONLY=list lists them
 # make bench-NAME        the same as ONLY=NAME
 # make drills            run every drill five times on three plans for docs/reference/drill-results.md; an hour, can be resumed
@@ -46,7 +47,7 @@ export PYTHONDONTWRITEBYTECODE := 1
 
 .PHONY: demo release dist build envoy nextest check test release-check verify fmt clippy doc python generated shellcheck \
 	deny fix soak seed add-release tested static clients migration-test upgrade-test alerts containers dist-test fuzz \
-	advisories optimized bench drills screenshots guides reference compose aws-test
+	advisories optimized bench drills screenshots guides reference compose aws-test compare
 
 # Without incremental state, so that the first build is short.
 demo: export CARGO_INCREMENTAL = 0
@@ -58,9 +59,16 @@ demo:
 release optimized: export AWS_LC_SYS_NO_JITTER_ENTROPY = 0
 
 # Separate target directory: the different RUSTFLAGS would otherwise rebuild everything. CPU profiles need frame pointers.
+BUILD_RELEASE = RUSTFLAGS='-C target-feature=+crt-static -C force-frame-pointers=yes --cfg getrandom_backend="linux_getrandom"' \
+	$(CARGO) build --locked --release --target $(TARGET) --target-dir target/static
+
+# Only dc-server/src/main.rs reads the revision. Sources without a repository of their own have none.
+ifneq ($(wildcard .git),)
+release: export CAUSEWAY_REVISION = $(shell git rev-parse --short HEAD)$(shell git diff --quiet HEAD || echo +CHANGES)
+release: export CAUSEWAY_BUILD_DATE = $(shell TZ=UTC git log -1 --date=format-local:%Y-%m-%dT%H:%M:%SZ --format=%cd)
+endif
 release:
-	RUSTFLAGS='-C target-feature=+crt-static -C force-frame-pointers=yes --cfg getrandom_backend="linux_getrandom"' \
-		$(CARGO) build --locked --release --target $(TARGET) --target-dir target/static --bin causeway
+	$(BUILD_RELEASE) --bin causeway
 
 dist: release
 	rm -rf target/dist
@@ -160,13 +168,18 @@ endif
 clients: tested envoy
 	@tests/install.sh clients
 	$(if $(CONSUL),,tests/bench/get_peers.sh consul)
-	set -e; for script in run failover traefik dns_forwarding setup acl locks exec mesh consul_snapshot patroni patroni_sites nomad; do \
+	set -e; for script in run failover traefik shares dns_forwarding setup acl locks exec mesh consul_snapshot patroni patroni_sites nomad; do \
 		echo "tests/clients/$$script.sh"; tests/clients/$$script.sh $(TESTED); done
 
 guides: tested
 	@tests/install.sh clients
 	tests/get_envoy.sh
 	tests/guides.py $(TESTED)
+
+compare: tested
+	@tests/install.sh python compare
+	tests/bench/get_peers.sh consul
+	tests/compare.sh $(TESTED) --only '$(value ONLY)' $(if $(VERBOSE),--verbose)
 
 migration-test: tested
 	@tests/install.sh migration
@@ -208,20 +221,19 @@ advisories:
 	$(CARGO) fetch --locked
 	$(CARGO) deny --locked --offline check
 
-optimized:
-	RUSTFLAGS='-C force-frame-pointers=yes' \
-		$(CARGO) build --locked --profile optimized -p dc-server -p lan-agent --bin causeway --examples
+optimized: release
+	$(BUILD_RELEASE) -p lan-agent --examples
 
 bench:
 	@tests/bench/run.py --only "$(ONLY)" --check-names
 	$(if $(filter list,$(ONLY)),,$(MAKE) optimized)
-	$(if $(filter list,$(ONLY)),,tests/bench/run.py --binary target/optimized/causeway --only "$(ONLY)" $(if $(filter-out 0,$(QUICK)),--quick) -- $(BENCH_FLAGS))
+	$(if $(filter list,$(ONLY)),,tests/bench/run.py --binary $(RELEASE) --only "$(ONLY)" $(if $(filter-out 0,$(QUICK)),--quick) -- $(BENCH_FLAGS))
 
 bench-%:
 	@$(MAKE) --no-print-directory bench ONLY=$*
 
-drills: optimized envoy
-	tests/bench/drills.py target/optimized/causeway --at-once 3 $(DRILLS_FLAGS)
+drills: release envoy
+	tests/bench/drills.py $(RELEASE) --at-once 3 $(DRILLS_FLAGS)
 
 screenshots: build
 	target/debug/screenshots docs/images

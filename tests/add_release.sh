@@ -24,5 +24,6 @@ run() { ${CARGO:-cargo} nextest run --locked --workspace --no-capture "$@"; }
 trap 'rm -rf "tests/data/$release" "tests/interface/$release"' ERR
 set -o errtrace
 RECORD=$release RELEASE_BINARY=$binary run stored_data::
-RECORD=$release CAUSEWAY_BINARY=$binary run public_interface::
+# The reference describes the current version, which may have more.
+RECORD=$release CAUSEWAY_BINARY=$binary run public_interface:: -- --skip ::reference::
 echo "commit tests/data/$release and tests/interface/$release"

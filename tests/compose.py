@@ -3,7 +3,7 @@
 
     tests/compose.py BINARY [SCENARIO]...
 
-Needs Docker with Compose, curl and traefik. Builds its own images, and uses only internal networks.
+Needs root, Docker with Compose, curl and traefik. Builds its own images, and uses only internal networks.
 """
 
 import json
@@ -177,6 +177,8 @@ def without_secret(project: Project) -> None:
     enrolment = 'auto_encrypt { tls = true } ca_file = "/files/consul-agent-ca.pem"'
     services: dict[str, dict[str, object]] = {
         "dev": {},
+        "checked": {"healthcheck": {"test": ["CMD", "consul", "kv", "get", "missing"], "interval": "1s"}},
+        "interface": {"environment": {"CONSUL_BIND_INTERFACE": "eth0"}},
         "private": {"command": "agent -config-file=/files/private.hcl", "volumes": [".:/files"]},
         "waiting": {"command": ["agent", "-retry-join=127.0.0.1", "-hcl", enrolment], "volumes": [".:/files"]},
         "missing": {"command": "agent -server -bootstrap-expect=3 -client=0.0.0.0"},
@@ -184,16 +186,56 @@ def without_secret(project: Project) -> None:
     }
     start_services(project, services)
     project.expect("consul dev kv put a b", "Success")
+    project.expect("inspect checked '{{.State.Health.Status}}'", "^unhealthy")
+    project.expect("consul interface kv put a b", "Success")
     project.expect("consul private kv put a b", "Success")
     project.run("docker cp $(container private):/data/node-id node-id")
     project.expect("docker logs $(container private)", "runs as root: .*private.hcl: Permission denied")
     project.expect("docker logs $(container missing)", "CAUSEWAY_SHARED_SECRET=")
     project.expect("docker logs $(container confined)", "set 'user: consul'")
     project.expect("consul waiting health-check", "is starting")
+    project.expect("consul waiting health-check -wait=300ms", "is starting")
     project.stop("waiting")
 
 
-SCENARIOS = {it.__name__: it for it in (page, new_address, command_line, mounted, environment, without_secret)}
+def owners(project: Project) -> None:
+    """Volumes of root: of Consul with links to other files, for snapshots, and as in a pod with fsGroup."""
+    project.run("""mkdir -p client/{serf,services} linked/serf server/raft other/dir pod backups
+        echo 5d0c3a52-7f1e-4b9a-9c11-2e6f8a4b7d30 | tee client/node-id other/id && chmod 600 client/node-id other/id
+        touch {client,linked}/serf/local.snapshot client/notes server/raft/raft.db other/{file,dir/file}
+        ln -s /other/file client/cache && ln -s /other/dir client/services/dir
+        ln other/id linked/node-id && ln -s /other/dir linked/raft
+        chgrp 1000 pod && chmod 2775 pod""")
+
+    def agent(directory: str, flags: str = "") -> dict[str, object]:
+        volumes = [f"./{directory}:/consul/data", "./other:/other"]
+        return {"command": f"agent -bind=127.0.0.1 {flags}", "volumes": volumes}
+
+    def snapshots(directory: str) -> dict[str, object]:
+        # Of the agents that share a lock, only one saves snapshots.
+        command = f"snapshot agent -http-addr=pod:8500 -local-path=/backups -lock-key={directory} -service={directory}"
+        return {"command": command, "volumes": [f"./{directory}:/backups"]}
+
+    services = {
+        "client": agent("client"),
+        "linked": agent("linked"),
+        "server": agent("server", "-server"),
+        "pod": {**agent("pod", "-server -bootstrap -client=0.0.0.0"), "user": "consul"},
+        "backups": snapshots("backups"),
+        "shared": snapshots("other"),
+    }
+    start_services(project, services)
+    project.expect("docker logs $(container client)", "Node ID: '5d0c3a52")
+    project.expect("docker logs $(container linked)", "runs as root: .*no access to /consul/data/")
+    project.expect("docker logs $(container server)", "Nothing was changed")
+    project.expect("docker logs $(container shared)", "runs as root: .*no access to /backups")
+    project.expect("find backups -name '*.snap' -user 100", "snap")
+    assert "cannot make" not in project.run("docker logs $(container pod)")
+    assert "as root" not in project.run("docker logs $(container client)")
+    assert project.run("find other server client/notes ! -user 0") == ""
+
+
+SCENARIOS = {it.__name__: it for it in (page, new_address, command_line, mounted, environment, without_secret, owners)}
 
 
 def run_scenario(directory: Path) -> None:

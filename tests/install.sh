@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Installs what a group of checks needs, unless it is there. Debian packages need root; the rest goes to target/tools.
 #
-#   tests/install.sh [nextest|deny|python|test|clients|migration|alerts|containers|compose|moto|dist]...
+#   tests/install.sh [nextest|deny|python|test|clients|migration|compare|alerts|containers|compose|moto|dist]...
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=$PWD/target/tools
 PATH=$PATH:/usr/sbin:$tools/bin
 
-python_packages=(ruff==0.17.8 mypy==2.5.0 xds-protos==1.85.0)
+python_packages=(ruff==0.17.8 mypy==2.5.0 xds-protos==1.85.0 dnspython==2.9.2)
 
 # A program in PATH, or else the package itself, counts as installed.
 debian() { # [PROGRAM:]PACKAGE...
@@ -83,6 +83,7 @@ for group; do
       debian curl:curl ip:iproute2 conntrack:conntrack nft:nftables openssl:openssl
       required vault 2.0
       ;;
+    compare) debian ip:iproute2 openssl:openssl ;;
     alerts) debian prometheus:prometheus ;;
     containers) docker compose version >/dev/null 2>&1 || debian docker:docker.io docker-compose:docker-compose ;;
     compose)

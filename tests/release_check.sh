@@ -7,15 +7,15 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 binary=$1
-# These need the processors. The others mostly wait, so their groups run at the same time.
-first=(release dist advisories fuzz)
-groups=("clients" "migration-test alerts dist-test" "guides aws-test compose containers upgrade-test")
+# These need the processors. The others mostly wait, so their groups run at the same time, and soak uses what they leave.
+first=(release dist advisories fuzz compare)
+groups=("clients" "migration-test alerts dist-test" "guides aws-test compose containers upgrade-test" "soak")
 
 if [ "$(id -u)" != 0 ]; then
   echo "$0: run this as root: the checks install packages, and create network namespaces" >&2
   exit 1
 fi
-tests/install.sh nextest clients migration alerts containers compose moto dist
+tests/install.sh nextest python clients compare migration alerts containers compose moto dist
 [ -n "${CONSUL:-}" ] || tests/bench/get_peers.sh consul
 tests/get_envoy.sh
 
@@ -33,7 +33,7 @@ run() { # CHECK...: writes the seconds of each one to a file that is named after
     [ "$check" = release ] || [ -e "$dir/release.passed" ] || continue
     echo "$(date +%T) make $check >$dir/$check.log"
     began=$SECONDS result=passed
-    make "$check" BINARY="$binary" FUZZ_SECONDS=5 >"$dir/$check.log" 2>&1 || result=FAILED
+    make "$check" BINARY="$binary" FUZZ_SECONDS=5 MINUTES=10 >"$dir/$check.log" 2>&1 || result=FAILED
     echo $((SECONDS - began)) >"$dir/$check.$result"
     [ $result = passed ] || tail -n 20 "$dir/$check.log"
   done

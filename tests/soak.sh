@@ -4,14 +4,15 @@
 #
 #   tests/soak.sh MINUTES
 #
-# The first round runs all tests without processes. Every tenth one runs those that have asked for seeds, and the
-# others only those that inject random faults, whose seeds differ most.
+# The time begins after the build, and its end interrupts the current round. Most rounds run only the tests that inject
+# random faults, whose seeds differ most. The second round runs all tests without processes, and every tenth one those
+# that have asked for seeds.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 minutes=${1:-}
-[[ $minutes =~ ^[0-9]+$ ]] || {
-  echo "$0: MINUTES must be a whole number, not '$minutes'" >&2
+[[ $minutes =~ ^0*[1-9][0-9]*$ ]] || {
+  echo "$0: MINUTES must be a whole number above 0, not '$minutes'" >&2
   exit 2
 }
 dir=$PWD/target/soak/$(date +%Y%m%d-%H%M%S)
@@ -21,27 +22,41 @@ touch "$SOAK_LOG"
 unset SEED
 
 # The archive keeps the tests as they are now, so that work on the sources can go on.
-nextest() { ${CARGO:-cargo} nextest "$@"; }
 trap 'rm -rf "$dir/tests.tar.zst" "$dir/target"' EXIT
-nextest archive --locked --workspace --lib --test simulation --zstd-level=-7 --archive-file "$dir/tests.tar.zst"
+${CARGO:-cargo} nextest archive --locked --workspace --lib --test simulation --zstd-level=-7 --archive-file "$dir/tests.tar.zst"
 tests=(--archive-file "$dir/tests.tar.zst" --extract-to "$dir")
 
+random_faults='^(random_faults|operators|locks|drain|failover|forecasts|shares|primary|disk|sites|lines|rolling_restarts)::'
+# Tests that the end of the time interrupts are reported with SIGINT or SIGKILL.
+failure='^ +(FAIL|TIMEOUT|SIG(ABRT|BUS|ILL|SEGV)) '
 end=$((SECONDS + 10#$minutes * 60))
 round=0
 failed_rounds=()
-names=()
-while [ $round = 0 ] || [ $SECONDS -lt $end ]; do
+while left=$((end - SECONDS)) && [ $left -gt 0 ]; do
   round=$((round + 1))
   log=$dir/round-$round.log
-  SOAK=$((RANDOM * 32768 + RANDOM)) nextest run --profile soak --workspace-remap . "${tests[@]}" -- --exact "${names[@]}" \
-    >"$log" 2>&1 || failed_rounds+=("$log")
+  case $round in
+    1) filter=(-E "test(/$random_faults/)") ;;
+    2) filter=() ;;
+    *)
+      pattern=$random_faults
+      if [ $((round % 10)) = 0 ]; then pattern=.; fi
+      mapfile -t names < <(cut -d ' ' -f 2 "$SOAK_LOG" | sort -u | grep -E "$pattern")
+      filter=(-- --exact "${names[@]}")
+      ;;
+  esac
+  status=0 note=
+  SOAK=$((RANDOM * 32768 + RANDOM)) timeout --foreground --signal=INT "$left" \
+    "${CARGO:-cargo}" nextest run --profile soak --workspace-remap . "${tests[@]}" "${filter[@]}" >"$log" 2>&1 || status=$?
+  [ -s "$SOAK_LOG" ] || { cat "$log" && exit 1; }
+  if [ $status = 124 ]; then
+    note=" (interrupted: the time is over)"
+    grep -qE "$failure" "$log" || status=0
+  fi
+  [ $status = 0 ] || failed_rounds+=("$log")
   tests=(--binaries-metadata "$dir/target/nextest/binaries-metadata.json" --target-dir-remap "$dir/target"
     --cargo-metadata "$dir/target/nextest/cargo-metadata.json")
-  pattern='^(random_faults|operators|locks|drain|failover|forecasts|primary|disk)::'
-  if [ $((round % 10)) = 0 ]; then pattern=.; fi
-  mapfile -t names < <(cut -d ' ' -f 2 "$SOAK_LOG" | sort -u | grep -E "$pattern")
-  [ ${#names[@]} -gt 0 ] || { cat "$log" && exit 1; }
-  echo "round $round: $(grep -c ^started "$SOAK_LOG") seeds so far, $(grep -c ^failed "$SOAK_LOG") failed"
+  echo "round $round$note: $(grep -c ^started "$SOAK_LOG") seeds so far, $(grep -c ^failed "$SOAK_LOG") failed"
 done
 
 while read -r _ test seed; do
@@ -49,7 +64,7 @@ while read -r _ test seed; do
   echo "$test $seed" >>tests/seeds/regressions.txt
 done < <(grep ^failed "$SOAK_LOG")
 if [ ${#failed_rounds[@]} -gt 0 ]; then
-  grep --no-filename -E '^ +(FAIL|TIMEOUT|SIG[A-Z]+) ' "${failed_rounds[@]}" | sed 's/.*) /failed: /' | sort -u
+  grep --no-filename -E "$failure" "${failed_rounds[@]}" | sed 's/.*) /failed: /' | sort -u
   echo "the output is in $dir"
   exit 1
 fi

@@ -131,7 +131,7 @@ pub enum EnrolmentError {
 /// Why a connection to a peer can't be opened. The request was not sent.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ConnectError {
-    #[error("no response from {addr} within {after:?}")]
+    #[error("no response from {addr} over UDP within {after:?}")]
     Timeout { addr: std::net::SocketAddr, after: Duration },
     /// This node rejected the peer's certificate.
     #[error("rejected the certificate of {addr}: {reason}")]
@@ -143,6 +143,9 @@ pub enum ConnectError {
         /// Reason given by the peer.
         reason: Arc<str>,
     },
+    /// The peer speaks QUIC, but not the protocol of this link.
+    #[error("{addr} speaks another protocol: check the port")]
+    OtherProtocol { addr: std::net::SocketAddr },
     /// The peer has another identity than expected.
     #[error("{addr} is {found}, not {expected}")]
     UnexpectedPeer { addr: std::net::SocketAddr, expected: String, found: String },

@@ -10,6 +10,7 @@
 //! - [`mesh`] has the certificates of the service mesh.
 //! - [`resolver::HostResolver`] resolves host names.
 //! - [`coarse_timer::CoarseTimer`] is a cheap timeout for requests.
+//! - [`progress`] extends the deadline of a request while a long transfer advances.
 //!
 //! This is the only crate that uses rustls, tokio-rustls, rcgen or quinn. A certificate that is
 //! invalid, expired, issued by an unknown authority or has an unexpected role or datacenter ends
@@ -25,6 +26,7 @@ pub mod initial;
 pub mod link;
 pub mod local;
 pub mod mesh;
+pub mod progress;
 pub mod resolver;
 pub mod store;
 pub mod warning_limiter;

@@ -46,6 +46,7 @@ mod endpoint;
 mod frame;
 mod handshake_queue;
 mod heartbeat;
+mod probe;
 mod reminders;
 mod repetition;
 mod routes;
@@ -67,6 +68,7 @@ pub use self::{
     endpoint::{LinkEndpoint, Listener},
     enrolment::{ChannelBinding, EnrolmentPeer, EnrolmentService},
     frame::parses_frame,
+    probe::{PathMeasurement, TcpResponse},
     routes::GatewayRoutes,
     sockets::SocketFactory,
 };
@@ -87,6 +89,10 @@ pub const RARE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Longest deadline: slightly more than the longest blocking query (10 minutes plus jitter).
 pub const DEADLINE_MAX: Duration = Duration::from_secs(15 * 60);
+
+/// A blocking query that has waited this long before its server failed starts its retries afresh. A rolling restart
+/// would otherwise use up the servers one by one.
+pub const RETRIES_RENEWED_AFTER: Duration = Duration::from_secs(1);
 
 /// Configuration of an endpoint.
 #[derive(Debug, Clone)]
@@ -169,7 +175,7 @@ pub struct RequestKind(pub u16);
 #[derive(Debug, Clone)]
 pub struct LinkRequest {
     pub kind: RequestKind,
-    /// Sent to the peer as remaining time.
+    /// Sent to the peer as remaining time. A long transfer extends it ([`crate::progress`]).
     pub deadline: Instant,
     /// At most [`REQUEST_LEN_MAX`] bytes.
     pub body: Bytes,
@@ -231,7 +237,7 @@ pub struct PeerPath {
     pub state: PathState,
     /// Smoothed round-trip time of the current connection.
     pub rtt: Option<Duration>,
-    /// Number of recent heartbeats from both sides, at most 64 of each.
+    /// Number of recent heartbeats from both sides, at most 64 of each. Includes earlier connections to the same process.
     pub heartbeats: u32,
     /// Number of these that were lost or not answered.
     pub heartbeats_lost: u32,
@@ -264,5 +270,11 @@ pub enum PathState {
 impl PeerPath {
     pub fn is_up(&self) -> bool {
         matches!(self.state, PathState::Up { .. })
+    }
+
+    /// Returns how long a heartbeat has been unanswered, without the time that an unusually long round trip explains.
+    pub fn awaited_for(&self, now: Instant) -> Option<Duration> {
+        let waited = now.saturating_duration_since(self.unanswered_since?);
+        Some(waited.saturating_sub(heartbeat::excess_rtt(self.rtt.unwrap_or_default())))
     }
 }

@@ -32,5 +32,5 @@ data_dir   = "/var/lib/causeway"
 # primary_datacenter = "dc1"
 # retry_join_wan     = ["10.2.0.1", "10.3.0.1"]
 
-# The log goes to the journal. To write it to a file, which logrotate rotates, use this one:
+# The log goes to the journal. To also write it to a file, which logrotate rotates, use this one:
 # log_file = "/var/log/causeway/causeway.log"

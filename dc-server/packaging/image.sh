@@ -48,7 +48,7 @@ cat >config.json <<JSON
     ],
     "Volumes": {"/consul/data": {}},
     "ExposedPorts": {"8300/tcp": {}, "8300/udp": {}, "8301/udp": {}, "8302/udp": {}, "8500/tcp": {}, "8600/tcp": {}, "8600/udp": {}},
-    "Healthcheck": {"Test": ["CMD", "/causeway", "health-check"], "Interval": 5000000000, "StartPeriod": 300000000000}
+    "Healthcheck": {"Test": ["CMD", "/causeway", "health-check", "-wait=95s"], "Interval": 5000000000, "Timeout": 110000000000}
   },
   "rootfs": {"type": "layers", "diff_ids": ["sha256:$(sha256sum layer.tar | cut -d ' ' -f 1)"]}
 }

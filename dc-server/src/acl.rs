@@ -7,6 +7,7 @@
 //! The leader validates changes, and chooses IDs, secrets and times, before it writes them.
 //! [`crate::context::access`] enforces the records.
 
+pub mod global_logins;
 pub mod login;
 pub mod maintenance;
 pub mod read;

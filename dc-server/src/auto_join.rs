@@ -8,7 +8,10 @@ mod program;
 use std::{collections::BTreeMap, env, time::Duration};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use cli::aws::{AwsEnvironment, discovery::AwsQuery};
+use cli::{
+    aws::{AwsEnvironment, discovery::AwsQuery},
+    secret_pairs,
+};
 use futures::future::join_all;
 use serde::{Serialize, Serializer};
 use tokio::time::timeout;
@@ -50,17 +53,31 @@ impl JoinSource {
             let (key, value) = word
                 .split_once('=')
                 .context("expected key=value: put values with spaces in double quotes")?;
-            ensure!(keys.insert(key.to_owned(), value.to_owned()).is_none(), "{key} is repeated");
+            let is_new = keys.insert(key.to_owned(), value.to_owned()).is_none();
+            ensure!(is_new, "{} is repeated", secret_pairs::key_name(key));
         }
-        keys.remove("provider").context("expected provider=NAME, or exec= at the beginning")?;
+        let provider =
+            keys.remove("provider").context("expected provider=NAME, or exec= at the beginning")?;
+        ensure!(
+            provider == "aws",
+            "expected provider=NAME: separate the keys with spaces, not with commas"
+        );
         Ok(Self::Aws(AwsQuery::new(keys)?.into()))
     }
 
-    fn label(&self) -> String {
+    /// Describes the parts of the entry that have no effect.
+    pub fn warning(&self) -> Option<String> {
         match self {
+            Self::Aws(query) => query.warning(),
+            Self::Program { .. } => None,
+        }
+    }
+
+    fn label(&self) -> String {
+        secret_pairs::hide(&match self {
             Self::Aws(query) => query.label(),
             Self::Program { path, .. } => format!("exec={path}"),
-        }
+        })
     }
 
     async fn addresses(&self) -> anyhow::Result<Vec<String>> {
@@ -96,7 +113,10 @@ pub async fn discover(sources: &[JoinSource]) -> Vec<String> {
                 debug!(source, ?found, "auto-join found addresses");
                 all.extend(found.into_iter().take(ADDRESSES_MAX));
             }
-            Err(error) => warn!(source, error = format!("{error:#}"), "auto-join failed"),
+            Err(error) => {
+                let error = secret_pairs::hide(&format!("{error:#}"));
+                warn!(source, error, "auto-join failed");
+            }
         }
     }
     all
@@ -110,11 +130,14 @@ pub const OTHER_PROVIDER: &str = "only provider=aws is built in. Use a program t
 pub fn exec_line(entry: &str) -> Option<String> {
     let words = split_words(entry).ok()?;
     let provider = words.iter().find_map(|word| word.strip_prefix("provider="))?;
-    if provider == "aws" || entry.trim_start().starts_with("exec=") {
+    let is_name =
+        provider.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'));
+    if provider == "aws" || !is_name || entry.trim_start().starts_with("exec=") {
         return None;
     }
-    let shown = words.iter().map(|word| match (secret_pair(word), word.split_once('=')) {
+    let shown = words.iter().map(|word| match (secret_pairs::split(word), word.split_once('=')) {
         (Some((key, _)), _) => format!("{key}=..."),
+        (None, Some((_, "" | "="))) => "...".to_owned(),
         // The program parses the quotes again.
         (None, Some((key, value))) if value.contains([' ', '=']) => format!("'{key}={value:?}'"),
         (None, Some(_)) => word.clone(),
@@ -130,17 +153,8 @@ pub fn without_secrets(entry: &str) -> String {
 
 /// Removes the secrets among `words` from a text.
 fn hide(text: String, words: &[String]) -> String {
-    let secrets = words.iter().filter_map(|word| secret_pair(word));
+    let secrets = words.iter().filter_map(|word| secret_pairs::split(word));
     secrets.fold(text, |text, (_, secret)| text.replace(secret, "hidden"))
-}
-
-/// Splits `key=value` if the key is usual for a secret.
-fn secret_pair(word: &str) -> Option<(&str, &str)> {
-    word.split_once('=').filter(|(key, value)| {
-        let is_secret =
-            ["secret", "token", "password", "key"].iter().any(|part| key.contains(part));
-        is_secret && *key != "tag_key" && !value.is_empty()
-    })
 }
 
 /// Splits at white space outside of quotes. Within double quotes, a backslash escapes the next character.

@@ -7,7 +7,7 @@
 //!
 //! Later layers override earlier ones: defaults (other ones with `-dev`), settings from the servers
 //! (`auto_config`), files in the given order, `-hcl` fragments, the [`environment`], flags. Lists are concatenated
-//! instead, starting with those of the flags.
+//! instead, starting with those of the flags. A flag or a variable that hides another setting causes a warning ([`overrides`]).
 //!
 //! The result is a valid [`AgentConfig`] with warnings, or a list of all errors: unknown keys,
 //! invalid values and conflicting settings. Only [`load`], [`ConfigSources::read`] and [`host`] access the machine.
@@ -19,6 +19,7 @@ pub mod error;
 pub mod flags;
 pub mod host;
 pub mod keys;
+pub mod overrides;
 pub mod reload;
 
 mod build;
@@ -38,7 +39,8 @@ pub use host::HostInfo;
 
 use self::{
     flags::ConfigSources,
-    settings::{MergedSettings, SettingValue},
+    overrides::{Origin, OverriddenSetting, OverrideFinder},
+    settings::{MergedSettings, Setting, SettingValue},
 };
 use crate::data_dir::consul_client::agent_directory;
 
@@ -49,6 +51,8 @@ pub struct LoadedConfig {
     /// Settings that have no effect or were adjusted; one sentence each.
     /// [`AgentConfig::insecure_settings`] are separate.
     pub warnings: Vec<String>,
+    /// Settings that flags or variables override. Each one also has a warning.
+    pub overridden: Vec<OverriddenSetting>,
     /// What the configuration was built from, for comparison when it is reloaded.
     pub settings: MergedSettings,
     pub host: HostInfo,
@@ -72,7 +76,8 @@ pub fn expand_address(text: &str) -> Result<String, String> {
 pub fn load(sources: &ConfigSources, host: &HostInfo) -> Result<LoadedConfig, ConfigErrors> {
     let texts = sources.read()?;
     let mut loaded = build(sources, &texts, host)?;
-    let LoadedConfig { agent, .. } = &mut loaded;
+    let LoadedConfig { agent, warnings, .. } = &mut loaded;
+    warnings.extend(sources.environment.check_local_file());
     agent.data_dir = agent.data_dir.take().map(|dir| agent_directory(dir, agent.role));
     Ok(loaded)
 }
@@ -90,25 +95,31 @@ pub fn build(
     let flags = sources.check_flags();
     let (lists, single): (Vec<_>, Vec<_>) =
         flags.settings.into_iter().partition(|s| matches!(s.value, SettingValue::TextList(_)));
-    lists.into_iter().for_each(|setting| settings.merge(setting));
-    for text in sources
-        .defaults
-        .iter()
-        .chain(texts)
-        .chain(&sources.fragments)
-        .chain(&sources.environment.settings)
-    {
+    let mut overrides = OverrideFinder::default();
+    let mut merge = |layer: Vec<Setting>, origin| {
+        for setting in layer {
+            overrides.add(&setting, origin);
+            settings.merge(setting);
+        }
+    };
+    merge(lists, Origin::Process);
+    let of_servers = sources.defaults.iter().map(|text| (text, Origin::Servers));
+    let of_files = texts.iter().map(|text| (text, environment::origin(text)));
+    let of_process = sources.fragments.iter().chain(&sources.environment.settings);
+    let of_process = of_process.map(|text| (text, Origin::Process));
+    for (text, origin) in of_servers.chain(of_files).chain(of_process) {
         match text.parse() {
             Err(error) => errors.push(error.into()),
             Ok(content) => {
                 let checked = check::content(&content);
-                checked.settings.into_iter().for_each(|setting| settings.merge(setting));
+                merge(checked.settings, origin);
                 warnings.extend(checked.warnings);
                 errors.extend(checked.errors);
             }
         }
     }
-    single.into_iter().for_each(|setting| settings.merge(setting));
+    merge(single, Origin::Process);
+    warnings.extend(overrides.found.iter().map(ToString::to_string));
     warnings.extend(flags.warnings);
     errors.extend(flags.errors);
     errors.extend(settings.evaluate_templates(&host.addresses));
@@ -120,6 +131,7 @@ pub fn build(
     Ok(LoadedConfig {
         agent: agent?,
         warnings,
+        overridden: overrides.found,
         settings,
         host: host.clone(),
         digest: digest(texts),

@@ -27,6 +27,7 @@
 //! [`consul_client`].
 
 pub mod consul_client;
+pub mod ownership;
 pub mod permissions;
 
 use std::{

@@ -44,6 +44,8 @@ use api::{
         span::{RequestSpan, SpanResult},
     },
 };
+use certs::{link::RETRIES_RENEWED_AFTER, progress};
+use client::forward_proxy::ForwardProxies;
 use parking_lot::Mutex;
 use raft::{LeadershipStatus, RaftLeader, coordinates::CoordinateWriter};
 use tokio::time::{Instant, timeout_at};
@@ -117,6 +119,8 @@ pub struct Features {
     pub gossip_key: Confidential<Option<Text>>,
     /// `None` for servers that store nothing.
     pub data_dir: Option<PathBuf>,
+    /// For requests to identity providers.
+    pub proxies: ForwardProxies,
 }
 
 impl Dispatcher {
@@ -125,7 +129,7 @@ impl Dispatcher {
             features;
         let (shared, traffic) = (Arc::new(context), Arc::new(TrafficTable::default()));
         let context = || shared.clone();
-        let (replication, key_sets) = (features.acl_replication, KeySets::default());
+        let (replication, key_sets) = (features.acl_replication, KeySets::new(features.proxies));
         Arc::new(Self {
             context: context(),
             failover: Arc::new(FailoverRequests {
@@ -174,7 +178,8 @@ impl Dispatcher {
         let (span, exported) = (request.trace_id.span(), RequestSpan::operation(&request, &origin));
         // Boxed: it has some KiB, and each function that takes a future copies it.
         let answer = Box::pin(self.answer(&request, origin)).instrument(span);
-        let answer = exported.run(answer, SpanResult::of_operation).await;
+        let mut answer = exported.run(answer, SpanResult::of_operation).await;
+        self.context.explain_local_token(&request, &mut answer);
         if let (Some(dc), Ok(answer)) = (remote, &answer) {
             let usage = self.failover.failover.usage();
             usage.record_request(dc, &request.operation, answer);
@@ -194,7 +199,7 @@ impl Dispatcher {
     async fn answer(&self, request: &RpcRequest, origin: Origin) -> Result<Answer, RpcError> {
         let _guard = self.load.begin();
         let answering = pin!(self.route(request, origin));
-        let answered = timeout_at(request.deadline, answering).await;
+        let answered = progress::timeout_at(request.deadline, answering).await;
         answered.unwrap_or_else(|_| Err(deadline_error(request)))
     }
 
@@ -204,7 +209,8 @@ impl Dispatcher {
         let mut attempts = Attempts::new(request.operation.is_read_only());
         let start = request.blocking.map(|_| Instant::now());
         loop {
-            let request = &*request.retried_after(start.map_or(Duration::ZERO, |it| it.elapsed()));
+            let began = start.map_or(Duration::ZERO, |start| start.elapsed());
+            let request = &*request.retried_after(began);
             leadership.mark_unchanged();
             let leader = self.context.raft.leader();
             let context = self.route_context(request, &leader);
@@ -224,18 +230,7 @@ impl Dispatcher {
                     return answered.map_err(RetryReason::into_error);
                 }
                 Route::AsLeader | Route::Leader => {
-                    // Stop waiting for the contacted leader when it is replaced or has lost its
-                    // quorum: it may never answer.
-                    let mut status = self.context.server_status.clone();
-                    let election = self.context.raft.timing().election_time();
-                    let deposed = pin!(deposed(&mut leadership, &mut status, &leader, election));
-                    let answer = pin!(async {
-                        match route {
-                            Route::AsLeader => self.answer_here(request, AnswerRole::Leader).await,
-                            _ => Box::pin(self.context.forward_to_leader(request, &leader)).await,
-                        }
-                    });
-                    retry::answer_of_leader(request, deposed, answer).await
+                    self.ask_leader(request, &route, &leader, &mut leadership).await
                 }
                 Route::Detour => Box::pin(self.detour(request)).await,
                 // In a network partition, other servers of this datacenter may have a leader: the
@@ -252,6 +247,9 @@ impl Dispatcher {
                 Ok(answer) => return Ok(answer),
                 Err(reason) => attempts.record(reason)?,
             }
+            if start.is_some_and(|start| start.elapsed() >= began + RETRIES_RENEWED_AFTER) {
+                leader_timeout = self.leader_timeout();
+            }
             match origin {
                 // The sender decides on a retry.
                 Origin::Follower | Origin::Detour => return Err(attempts.final_error()),
@@ -267,6 +265,26 @@ impl Dispatcher {
             let waited = wait_for_change(&mut leadership, leader_timeout.min(RETRY_INTERVAL)).await;
             leader_timeout = leader_timeout.saturating_sub(waited);
         }
+    }
+
+    /// Waits for the answer of the leader until it is replaced or has lost its quorum: it may never answer.
+    async fn ask_leader(
+        &self,
+        request: &RpcRequest,
+        route: &Route,
+        leader: &Option<RaftLeader>,
+        leadership: &mut OrderedReceiver<LeadershipStatus>,
+    ) -> Result<Answer, RetryReason> {
+        let mut status = self.context.server_status.clone();
+        let election = self.context.raft.timing().election_time();
+        let deposed = pin!(deposed(leadership, &mut status, leader, election));
+        let answer = pin!(async {
+            match route {
+                Route::AsLeader => self.answer_here(request, AnswerRole::Leader).await,
+                _ => Box::pin(self.context.forward_to_leader(request, leader)).await,
+            }
+        });
+        retry::answer_of_leader(request, deposed, answer).await
     }
 
     /// Returns how long a request may still wait for a leader. The limit starts when the leader is

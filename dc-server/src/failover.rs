@@ -2,10 +2,10 @@
 //! few healthy instances, or is drained.
 //!
 //! ```text
-//!                        ┌─▶ cache ─▶ answers from the local state and the mirrors
-//! view ─▶ decision ──────┤
-//!  ▲                     └─▶ forecast, on a changed view ─▶ readiness, status of drains
-//!  └── records of the leader (progress), steps of drains
+//!                                        ┌─▶ cache ─▶ portions ─▶ answer, from the state and the mirrors
+//! view ─▶ decision: ceilings, shares ────┼─▶ moves: timeline, metrics
+//!  ▲                                     └─▶ forecast, on a changed view ─▶ readiness, status of drains
+//!  └── history, stored ceilings (progress), steps of drains
 //! ```
 //!
 //! All inputs are local: the state, the mirrors of other datacenters, and their health. A lookup
@@ -17,8 +17,11 @@
 //! it depends on changes. It differs between servers, so a blocking query returns when the index is
 //! different, not only when it is higher. Answers about the catalog have a hash instead: see `catalog`.
 
+mod answer;
 mod cache;
 mod catalog;
+pub mod ceiling;
+mod check_limit;
 pub mod decision;
 pub mod drain;
 pub(crate) mod explain;
@@ -29,10 +32,14 @@ pub(crate) mod hidden_names;
 pub mod history;
 pub mod merge;
 mod monitor;
+mod moves;
 pub mod plan;
+mod portions;
 pub mod progress;
 pub mod readiness;
+mod record;
 pub mod requests;
+mod shares;
 mod states;
 mod step;
 pub mod subject;
@@ -41,48 +48,39 @@ pub mod usage;
 pub mod view;
 
 use std::{
-    borrow::Cow,
-    net::IpAddr,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU64, AtomicUsize},
     },
     time::Duration,
 };
 
 use api::{
-    acl::Authorizer,
-    catalog::{AnswerFormat, CatalogLookup, LookupSubject, Selection, TargetSelection},
+    catalog::{CatalogLookup, LookupSubject, TargetSelection},
     config_entry::ConfigEntries,
-    failover_policy::FailoverPolicy,
-    prepared_query::QuerySpec,
+    failover_policy::{CallingAgent, FailoverPolicy},
     rpc::{Answer, AnswerMeta, AnswerOutcome, Blocking, RpcError},
 };
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use parking_lot::Mutex;
-use rand::{RngExt, SeedableRng, rngs::SmallRng};
-use state::view::{CurrentState, StateView};
-use tokio::time::Instant;
+use state::view::StateView;
+use tokio::{sync::watch, time::Instant};
 use topology::Datacenter;
 use wan_federation::Federation;
 
 use self::{
-    cache::{CachedDecision, DecisionKey},
-    decision::{Decision, Reason, shares::TargetPart},
-    history::HealthHistory,
+    cache::DecisionKey,
+    decision::Reason,
     states::RequestStates,
     step::LookupRequest,
-    subject::{FailoverSubject, query_body},
+    subject::FailoverSubject,
     usage::Usage,
-    view::{DatacenterView, FederationView},
+    view::{DatacenterView, FederationView, Observations},
 };
 use crate::{
     context::access::engine::RequestAccess,
     federation::mirror::{Mirror, Mirrors},
-    query::{
-        self, AnswerSubject, CATALOG, InstancePortion, InstanceSample, QueryEngine, VisibleChanges,
-    },
+    query::{self, QueryEngine, VisibleChanges},
 };
 
 /// Decides which datacenter answers the lookups of a server.
@@ -103,8 +101,9 @@ pub struct Failover {
     usage: Usage,
     /// When the answers for restricted tokens have last changed.
     changes: VisibleChanges,
-    /// The health of all services in the last minutes.
-    history: Mutex<HealthHistory>,
+    observations: ArcSwap<Observations>,
+    /// Counts the changes of the observations that no change of a catalog announces.
+    observations_version: watch::Sender<u64>,
     start: Instant,
     jitter: AtomicU64,
 }
@@ -114,6 +113,15 @@ pub struct Failover {
 pub struct LocalState {
     pub view: StateView,
     pub queries: Arc<QueryEngine>,
+}
+
+/// Who has sent a lookup.
+#[derive(Clone, Copy)]
+pub struct LookupCaller<'a> {
+    /// The datacenter of a client agent that uses this server as a fallback.
+    pub remote: Option<&'a Datacenter>,
+    pub agent: CallingAgent,
+    pub access: &'a RequestAccess,
 }
 
 impl Failover {
@@ -138,7 +146,8 @@ impl Failover {
             filters_len: AtomicUsize::new(0),
             usage: Usage::default(),
             changes: VisibleChanges::default(),
-            history: Mutex::default(),
+            observations: ArcSwap::default(),
+            observations_version: watch::Sender::new(0),
             start: Instant::now(),
             jitter: AtomicU64::new(seed),
         })
@@ -174,6 +183,7 @@ impl Failover {
             health: verdict.health,
         });
         FederationView::new(self.home().clone(), state, self.default.clone(), others)
+            .with_observations(self.observations.load_full())
     }
 
     fn view_for(
@@ -205,22 +215,21 @@ impl Failover {
     }
 
     /// Answers a lookup of a service or a prepared query with what the token may read, after waiting
-    /// for a change if `blocking` is set. `remote_caller` is the datacenter of a client agent that uses
-    /// this server as a fallback.
+    /// for a change if `blocking` is set.
     pub async fn answer(
         self: &Arc<Self>,
         lookup: &CatalogLookup,
-        remote_caller: Option<&Datacenter>,
-        access: &RequestAccess,
+        caller: LookupCaller<'_>,
         blocking: Option<Blocking>,
         last_contact: impl FnOnce() -> Duration,
     ) -> Result<Answer, RpcError> {
         if lookup.selection.catalog_failover {
-            let answer = Box::pin(self.answer_catalog(lookup, remote_caller, access, blocking));
+            let answer = Box::pin(self.answer_catalog(lookup, caller, blocking));
             return Ok(with_contact(answer.await?, last_contact()));
         }
-        let key = self.decision_key(lookup, remote_caller)?;
-        let request = LookupRequest { lookup, key: &key, access };
+        let key = self.decision_key(lookup, caller.remote)?;
+        let request =
+            LookupRequest { lookup, key: &key, agent: caller.agent, access: caller.access };
         if let Some(blocking) = blocking.filter(|blocking| blocking.index > 0) {
             query::check_lookup(lookup)?;
             self.wait_for_visible(request, blocking).await?;
@@ -230,12 +239,12 @@ impl Failover {
     }
 
     fn current_answer(&self, request: LookupRequest<'_>) -> Result<Answer, RpcError> {
-        let LookupRequest { lookup, key, access } = request;
+        let LookupRequest { lookup, key, .. } = request;
         let mut states = self.states();
         match self.decide_cached(&mut states, key)? {
             Some(cached) => {
-                let answer = self.build_answer(&mut states, lookup, &cached, access)?;
-                self.record_use(key, &cached);
+                let answer = self.build_answer(&mut states, request, &cached)?;
+                self.record_use(lookup, key, &cached);
                 Ok(answer)
             }
             None => {
@@ -258,31 +267,6 @@ impl Failover {
         Ok(DecisionKey { remote_caller: remote_caller.cloned(), subject })
     }
 
-    /// Returns which instances of a target are shown; `None` for all of them in the usual order.
-    /// `ordered`: they are sorted by distance.
-    fn sample(
-        &self,
-        lookup: &CatalogLookup,
-        ordered: bool,
-        portion: InstancePortion,
-    ) -> Option<InstanceSample> {
-        let LookupSubject::Query(run) = &lookup.subject else {
-            let is_all = portion == InstancePortion::default();
-            return (!is_all).then_some(InstanceSample { portion, ..InstanceSample::ALL });
-        };
-        if lookup.format == AnswerFormat::Records {
-            // The DNS interface shuffles the records itself.
-            return None;
-        }
-        let limit = if run.limit == 0 { usize::MAX } else { run.limit as usize };
-        let seed = self.jitter.fetch_add(1, Ordering::Relaxed);
-        Some(InstanceSample {
-            limit,
-            seed: (!ordered).then_some(seed),
-            portion: InstancePortion::default(),
-        })
-    }
-
     /// Waits until the index differs from the one that the client has seen.
     async fn wait_for_visible(
         self: &Arc<Self>,
@@ -293,15 +277,15 @@ impl Failover {
             return self.wait(request, blocking).await;
         }
         // Returns the index of the decision, unless the answer has changed.
-        let unchanged =
-            move |this: &Self, LookupRequest { lookup, key, access }: LookupRequest<'_>| {
-                let mut states = this.states();
-                let Some(cached) = this.decide_cached(&mut states, key)? else { return Ok(None) };
-                let is_same = cached.decision.reason == Reason::NoMirror
-                    || this.build_answer(&mut states, lookup, &cached, access)?.meta.index
-                        == blocking.index;
-                Ok(is_same.then_some(cached.index))
+        let unchanged = move |this: &Self, request: LookupRequest<'_>| {
+            let mut states = this.states();
+            let Some(cached) = this.decide_cached(&mut states, request.key)? else {
+                return Ok(None);
             };
+            let is_same = cached.decision.reason == Reason::NoMirror
+                || this.build_answer(&mut states, request, &cached)?.meta.index == blocking.index;
+            Ok(is_same.then_some(cached.index))
+        };
         let until = Instant::now() + blocking.wait;
         while Instant::now() < until {
             let Some(index) = self.run_step(request, unchanged).await? else { break };
@@ -309,94 +293,6 @@ impl Failover {
             self.wait(request, Blocking { index, wait }).await?;
         }
         Ok(())
-    }
-
-    /// Returns the parts in the answer. A query is answered by one datacenter. If several share its
-    /// lookups, it is drawn according to their parts.
-    fn answering_parts<'a>(&self, decision: &'a Decision) -> &'a [TargetPart] {
-        if decision.query.is_none() || decision.parts.len() < 2 {
-            return &decision.parts;
-        }
-        let size = |TargetPart { portion, .. }: &TargetPart| {
-            portion.limit.unwrap_or(1) * usize::from(portion.weight.unwrap_or(1))
-        };
-        let all: usize = decision.parts.iter().map(size).sum();
-        let seed = self.jitter.fetch_add(1, Ordering::Relaxed);
-        let mut drawn = SmallRng::seed_from_u64(seed).random_range(0..all.max(1));
-        let at = decision.parts.iter().position(|part| {
-            let is_drawn = drawn < size(part);
-            drawn = drawn.saturating_sub(size(part));
-            is_drawn
-        });
-        std::slice::from_ref(&decision.parts[at.unwrap_or(0)])
-    }
-
-    fn build_answer(
-        &self,
-        states: &mut RequestStates<'_>,
-        lookup: &CatalogLookup,
-        cached: &CachedDecision,
-        access: &RequestAccess,
-    ) -> Result<Answer, RpcError> {
-        let decision = &cached.decision;
-        if let Some(dc) = &cached.missing_mirror {
-            // An empty list would be wrong, and would replace a good one in caches.
-            return Err(no_mirror(dc));
-        }
-        let mut meta = AnswerMeta { index: cached.index, ..AnswerMeta::default() };
-        let access = match &decision.query {
-            Some(query) if !query.token.is_empty() => Cow::Owned(access.with_token(&query.token)?),
-            _ => Cow::Borrowed(access),
-        };
-        let mut views = Vec::new();
-        let mut bodies = Vec::with_capacity(decision.parts.len());
-        let request = match &decision.query {
-            Some(query) => locate_client(&states.local, lookup, query),
-            None => Cow::Borrowed(lookup),
-        };
-        let mut sorted = false;
-        for part in self.answering_parts(decision) {
-            let target = &decision.candidates[part.target].target;
-            let lookup = target.lookup(&request, part.is_substitute(), self.translate_wan);
-            let near = &lookup.selection.near;
-            let sample = self.sample(&request, !near.is_empty(), part.portion);
-            // Without the coordinate of the node there are no distances.
-            sorted = states.local.coordinates().get(near).is_some();
-            let dc = target.dc.as_ref().unwrap_or(&cached.caller);
-            meta.served.push(dc.clone());
-            let (found, view) = match self.mirrors.get(dc) {
-                _ if dc == self.home() => {
-                    let is_local = cached.caller == *dc;
-                    let engine = if is_local { &*self.local.queries } else { &self.exported };
-                    let found =
-                        engine.sampled_answer(&states.local, &lookup, sample, access.here())?;
-                    (found, access.here().view(&CATALOG))
-                }
-                Some(mirror) => {
-                    meta.mirrored = true;
-                    meta.last_contact = meta.last_contact.max(mirror_age(&mirror));
-                    let state = states.mirror(dc).ok_or_else(|| no_mirror(dc))?;
-                    let authorizer = access.in_datacenter(dc)?;
-                    let found =
-                        mirror.answers().sampled_answer(&state, &lookup, sample, &authorizer)?;
-                    (found, authorizer.view(&CATALOG))
-                }
-                None => return Err(no_mirror(dc)),
-            };
-            views.push(view);
-            meta.filtered |= found.meta.filtered;
-            bodies.push(found.body);
-        }
-        let mut body = merge::lists(lookup.format, bodies)?;
-        if views.iter().any(|view| *view != 0) {
-            let subject = AnswerSubject::Lookup(Box::new(lookup.clone()));
-            meta.index = self.changes.index(subject, &views, cached.version(), cached.index, &body);
-        }
-        if let Some(query) = &decision.query {
-            let dc = meta.served.first().unwrap_or(self.home());
-            body = query_body(lookup.format, query, dc, decision.failovers(), sorted, &body)?;
-        }
-        Ok(Answer { outcome: AnswerOutcome::Found, meta, body })
     }
 }
 
@@ -411,44 +307,6 @@ fn no_mirror(dc: &Datacenter) -> RpcError {
     RpcError::NoServer { dc: dc.clone(), reason: format!("no mirror of {dc} yet: retry later") }
 }
 
-/// Replaces `near = "_ip"` of the request or the query by the node that has the client's address. A
-/// client without an address of the network is on the machine of its agent.
-fn locate_client<'a>(
-    state: &CurrentState,
-    request: &'a CatalogLookup,
-    query: &QuerySpec,
-) -> Cow<'a, CatalogLookup> {
-    let Selection { near, client, .. } = &request.selection;
-    let near = if near.is_empty() { &query.selection.near } else { near };
-    let LookupSubject::Query(run) = &request.subject else { return Cow::Borrowed(request) };
-    if **near != *plan::NEAR_CLIENT {
-        return Cow::Borrowed(request);
-    }
-    let mut found = state.catalog().at_address(client);
-    let is_local = client.parse::<IpAddr>().ok().is_none_or(|address| address.is_loopback());
-    let node = found.find(|(_, instance)| instance.is_none());
-    let node = node.map(|(host, _)| &host.node().value.name);
-    let node = node.or_else(|| is_local.then_some(&run.agent));
-    let mut located = request.clone();
-    located.selection.near = node.cloned().unwrap_or_default();
-    Cow::Owned(located)
-}
-
 fn mirror_age(mirror: &Mirror) -> Duration {
     mirror.age().unwrap_or(Duration::MAX)
-}
-
-impl QueryEngine {
-    fn sampled_answer(
-        &self,
-        state: &CurrentState,
-        lookup: &CatalogLookup,
-        sample: Option<InstanceSample>,
-        authorizer: &Authorizer,
-    ) -> Result<Answer, RpcError> {
-        match sample {
-            None => self.look_up(state, lookup, authorizer),
-            Some(sample) => self.sampled(state, lookup, sample, authorizer),
-        }
-    }
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! requests      `/v1/federation`: collects status and timeline from other servers, removes datacenters
 //! status        the format of the status; timeline: that of the events. Pure functions
+//! diagnosis     tests the paths to the other servers, and says what to do
 //! mirror/       local copies of the catalogs of other datacenters
 //! primary/      promotion of the primary datacenter, replication of its records
 //! removal       removed datacenters, on disk; roster: the addresses of remote servers, on disk
@@ -10,6 +11,7 @@
 //! ```
 
 pub(crate) mod coordinates;
+mod diagnosis;
 pub mod mirror;
 pub mod primary;
 pub mod removal;

@@ -2,7 +2,7 @@
 
 use std::{env, io, process::ExitCode};
 
-use cli::{Io, StartContext};
+use cli::{Io, StartContext, account::IMAGE, release::Revision};
 use dc_server::{commands::COMMANDS, config::environment};
 
 /// Responses are built from many small allocations, which are cheaper with this allocator.
@@ -13,9 +13,7 @@ fn main() -> ExitCode {
     let mut args = env::args_os().map(|arg| arg.to_string_lossy().into_owned()).peekable();
     let program = args.next().unwrap_or_default();
     let variables = environment::variables();
-    args.next_if(|first| {
-        variables.contains_key(environment::IMAGE) && environment::is_consul(first)
-    });
+    args.next_if(|first| variables.contains_key(IMAGE) && environment::is_consul(first));
     let name = program.rsplit('/').next().unwrap_or_default();
     let start = StartContext {
         program: name.to_owned(),
@@ -24,6 +22,11 @@ fn main() -> ExitCode {
         executable: env::current_exe().unwrap_or_default(),
         working_dir: env::current_dir().unwrap_or_default(),
         commands: COMMANDS,
+        // `make release` sets these variables.
+        revision: Revision {
+            commit: option_env!("CAUSEWAY_REVISION").unwrap_or_default(),
+            date: option_env!("CAUSEWAY_BUILD_DATE").filter(|date| !date.is_empty()),
+        },
     };
     let (mut input, mut out, mut err) = (io::stdin(), io::stdout(), io::stderr());
     let io = Io::new(&mut input, &mut out, &mut err);

@@ -141,8 +141,10 @@ series! {
 
     /// Service failover.
     pub struct FailoverMetrics {
-        /// Services whose lookups are currently answered by another datacenter.
+        /// Services whose lookups have failed over, completely or in part.
         services: Gauge = "causeway.failover.services" formerly "causeway.failover.away",
+        /// The highest percentage of the lookups of one service that has moved for a reason. Only the leader knows.
+        moved: Gauge by reason = "causeway.failover.moved_percent",
         /// Services whose answers contain instances with failing checks, because of failover.max_failing.
         limited: Gauge = "causeway.failover.limited",
     }

@@ -43,12 +43,13 @@ use std::{
     time::Duration,
 };
 
+use ::client::forward_proxy::ForwardProxies;
 use certs::{
     identity::Identity,
     link::{LinkEndpoint, SocketFactory},
     store::KeyStore,
 };
-use cli::release;
+use cli::release::{self, Revision};
 use futures::future::OptionFuture;
 use lan_agent::{
     agent::{
@@ -89,6 +90,9 @@ use crate::{
     metrics,
 };
 
+/// A server that has left only leads again if others leave, too. Then its successor has probably stopped already.
+const TRANSFER_TIMEOUT_AFTER_LEAVE: Duration = Duration::from_millis(500);
+
 /// Timeout for notifying peers before the links are closed.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -105,10 +109,13 @@ pub struct Environment {
     /// The same moment on the monotonic clock.
     pub boot: Instant,
     pub process: ProcessHandles,
+    pub revision: Revision,
     /// Directory of the user's development CA.
     pub development_ca_dir: PathBuf,
     /// Address of the Docker engine for checks; `None` for the default.
     pub docker_host: Option<String>,
+    /// For requests to other systems.
+    pub proxies: ForwardProxies,
     pub join: JoinAddresses,
 }
 
@@ -197,10 +204,7 @@ impl LocalNode {
         }
         self.parts.agent.save_cache().await;
         if let Some(server) = &self.server {
-            // Otherwise, writes would wait until the other servers notice that their leader is gone.
-            if let Err(error) = server.raft.step_down().await {
-                warn!(%error, "could not transfer leadership, the other servers elect a leader");
-            }
+            step_down(server).await;
             server.raft.shutdown().await;
         }
         // Close both together: a request that arrives over one link could not be answered over the
@@ -216,6 +220,15 @@ impl LocalNode {
         }
         running.shutdown().await;
         outcome
+    }
+}
+
+/// Hands over the leadership. Otherwise, writes would wait until the other servers notice that their leader is gone.
+async fn step_down(server: &ServerAgent) {
+    let wait =
+        if server.leaving.is_cancelled() { TRANSFER_TIMEOUT_AFTER_LEAVE } else { Duration::MAX };
+    if let Ok(Err(error)) = timeout(wait, server.raft.step_down()).await {
+        warn!(%error, "could not transfer leadership, the other servers elect a leader");
     }
 }
 
@@ -301,15 +314,15 @@ fn agent_config(
     agent::Config {
         primary_dc: config.primary().clone(),
         me: me.clone(),
-        revision: release::REVISION,
-        build_date: release::BUILD_DATE,
+        revision: environment.revision.commit,
+        build_date: environment.revision.date,
         request_timeout: config.limits.rpc_client_timeout,
         drain_time: if config.is_server() { config.leave.drain_time } else { Duration::ZERO },
         remote_scripts: config.checks.remote_scripts,
         default_intention: config.mesh.default_intention,
         grpc_ports,
         translate_wan: config.translate_wan,
-        catalog_failover: config.http.catalog_failover,
+        failover: config.http.client_failover(),
         acl: config.acl.settings.clone(),
         tokens: tokens.clone(),
         cache_file: data_dir.as_ref().map(|dir| dir.path().join("cache")),
@@ -367,14 +380,17 @@ fn finish(
     tasks.push(Box::pin(local::check_metrics::run(local.clone())));
     tasks.push(Box::pin(checks::status_log::run(local.clone())));
     tasks.extend(agent_tasks(&agent, config, environment.seed));
-    let checks = services::checks(config, environment.seed, environment.docker_host.as_deref());
+    let checks = services::checks(config, environment);
     tasks.push(Box::pin(runner.run(checks, local, Arc::new(agent.clone()), stop)));
-    let watches = WatchRunner::new(agent.clone());
+    let watches = WatchRunner::new(agent.clone(), environment.proxies.clone());
     watches.set(&config.definitions.watches);
     let (settings, acceptor) =
         interface::settings(config, &identity, &environment.development_ca_dir)?;
     let connections_max = settings.connections_per_client_max.clone();
     let (http_addresses, interface) = http::bind(settings, agent.clone())?;
+    if let Some(settings) = interface::health_url(config)? {
+        tasks.push(Box::pin(http::bind(settings, agent.clone())?.1));
+    }
     let settings = dns::Config {
         listen: config.addresses.dns.clone(),
         settings: config.dns.in_domain(&config.domain),

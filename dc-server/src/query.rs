@@ -47,7 +47,11 @@ use topology::Datacenter;
 
 pub use body_cache::StateVersion;
 pub(crate) use json::session::SessionJson;
-pub use lookup::{InstancePortion, InstanceSample, count, served, service_parts};
+pub use lookup::{
+    InstanceSample, count,
+    portion::{InstancePortion, PortionWeights},
+    served, service_parts,
+};
 pub use mesh::intention_by_id;
 pub use reads::{ResponseHead, head, hides_changes, topics, version};
 pub use stored_records::{acl_index, query_permission};
@@ -314,7 +318,7 @@ impl QueryEngine {
         Some(found.into_answer(authorizer))
     }
 
-    /// Returns the body for a sample of the instances. It is only cached if it is not random.
+    /// Returns the body for a sample of the instances. It is only cached if it is the same for all callers.
     pub fn sampled(
         &self,
         state: &CurrentState,
@@ -327,8 +331,8 @@ impl QueryEngine {
             let body = lookup::body(state, self.source(), lookup, sample, &visibility)?;
             Ok::<_, RpcError>(CachedAnswer { index: 0, body, has_hidden: visibility.has_hidden() })
         };
-        let found = match (sample.seed, sample.limit) {
-            (None, usize::MAX) => {
+        let found = match (sample.seed, sample.limit, sample.portion.subset) {
+            (None, usize::MAX, None) => {
                 let view = (visibility.view(), sample.portion);
                 self.cache.get_or_encode(lookup, view, version_of(state, lookup).1, encode)
             }

@@ -13,7 +13,7 @@ groups:
           summary: "{{ $labels.dc }} is lost: {{ $value }} servers of other datacenters cannot reach it"
 
       - alert: CausewayDatacenterDegraded
-        expr: max by (dc, health) (causeway_wan_health{health=~"partial|lossy|one-way|leaderless|rejecting"}) == 1
+        expr: max by (dc, health) (causeway_wan_health{health=~"partial|lossy|slow|lagging|one-way|leaderless|rejecting"}) == 1
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -33,6 +33,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} services of {{ $labels.datacenter }} have failed over to another datacenter"
+          description: >-
+            {{ range printf "max by (reason) (causeway_failover_moved_percent{datacenter='%s'}) > 0" $labels.datacenter | query }}
+            {{- .Labels.reason }}: up to {{ .Value }} % of the lookups of a service. {{ end }}
 
       - alert: CausewayDatacenterNotReady
         expr: max by (dc) (causeway_federation_ready) == 0

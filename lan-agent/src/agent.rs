@@ -25,6 +25,7 @@ use std::{
 use api::{
     acl::{AclSettings, DefaultPolicy, Secret},
     catalog::CatalogLookup,
+    failover_policy::CallingAgent,
     rpc::{
         Answer, Blocking, Consistency, Operation, RequestId, RpcError, RpcRequest, SendFuture,
         TraceId,
@@ -35,7 +36,7 @@ use certs::coarse_timer::CoarseTimer;
 use serde_json::Value;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use topology::{Datacenter, MemberProfile, duration};
+use topology::{Datacenter, MemberProfile, duration, hash::short_hash};
 use uuid::{Builder, Uuid};
 
 use self::{
@@ -69,6 +70,16 @@ const BLOCKING_SLACK: Duration = Duration::from_secs(10);
 /// Longest duration of a graceful leave. The agent stops afterwards in any case.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Which reads of an agent's clients follow failovers and drains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientFailover {
+    /// `http_config.failover = false`: only prepared queries and lookups of the service mesh.
+    Off,
+    Lookups,
+    /// `http_config.catalog_failover`: also the lists of the catalog.
+    LookupsAndCatalog,
+}
+
 #[derive(Debug, Clone)]
 pub struct Config {
     /// This node's profile in the LAN pool.
@@ -88,8 +99,7 @@ pub struct Config {
     pub remote_scripts: bool,
     /// Whether results from other datacenters show WAN addresses (`translate_wan_addrs`).
     pub translate_wan: bool,
-    /// Whether the catalog shows the instances that answer lookups (`http_config.catalog_failover`).
-    pub catalog_failover: bool,
+    pub failover: ClientFailover,
     pub acl: AclSettings,
     /// For connections in the service mesh that match no intention.
     pub default_intention: DefaultPolicy,
@@ -172,7 +182,7 @@ impl Agent {
         })
     }
 
-    /// Sends a request and waits for the answer until its deadline.
+    /// Sends a request and waits for the answer until its deadline, or while a long one arrives.
     ///
     /// Blocking queries end immediately when the agent stops.
     ///
@@ -184,7 +194,7 @@ impl Agent {
         async move {
             tokio::select! {
                 biased;
-                answer = tokio::time::timeout_at(deadline, answer) => match answer {
+                answer = certs::progress::timeout_at(deadline, answer) => match answer {
                     Ok(answer) => self.large_bodies.add(answer?),
                     Err(_) => Err(RpcError::Deadline("no server answered in time".to_owned())),
                 },
@@ -221,7 +231,12 @@ impl Agent {
         token: Secret,
         blocking: Option<Blocking>,
     ) -> RpcRequest {
+        let agent = matches!(operation, Operation::Lookup(_)).then(|| CallingAgent {
+            seed: short_hash(self.config.me.name.as_str().as_bytes()),
+            serves_balancers: self.config.failover == ClientFailover::LookupsAndCatalog,
+        });
         RpcRequest {
+            agent: agent.unwrap_or_default(),
             dc: None,
             consistency: Consistency::Default,
             max_stale: None,
@@ -260,17 +275,19 @@ impl Agent {
             server.resign(force).await?;
         }
         let left = tokio::time::timeout(LEAVE_TIMEOUT, async {
-            let left = match self.rpc_client.server() {
+            match self.rpc_client.server() {
                 Some(server) => server.leave().await,
                 None => Ok(()),
-            };
-            self.pool.leave().await;
-            left
+            }
         })
         .await;
-        tokio::time::sleep(self.config.drain_time).await;
+        // The drain time begins with the announcement, so that a server ends within the ten seconds of `docker stop`.
+        let announcing = tokio::time::timeout(LEAVE_TIMEOUT, self.pool.leave());
+        let (announced, ()) = tokio::join!(announcing, tokio::time::sleep(self.config.drain_time));
         self.stop.cancel();
-        left.unwrap_or_else(|_| Err("graceful leave timed out".to_owned()))
+        announced
+            .and(left)
+            .unwrap_or_else(|_| Err("graceful leave timed out".to_owned()))
             .map_err(RpcError::Failed)
     }
 

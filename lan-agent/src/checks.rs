@@ -52,6 +52,7 @@ use api::{
     catalog::{CheckStatus, Text},
     definition::CheckDefinition,
 };
+use client::forward_proxy::ForwardProxies;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -83,6 +84,7 @@ pub struct Config {
     pub seed: u64,
     pub credentials: CheckCredentials,
     pub docker: DockerHost,
+    pub proxies: ForwardProxies,
 }
 
 /// Starts and stops checks. Clones share the same driver.
@@ -123,7 +125,7 @@ impl CheckRunner {
         catalog: Arc<dyn CatalogReader>,
         stop: CancellationToken,
     ) {
-        let context = ProbeContext::new(config.credentials, config.docker);
+        let context = ProbeContext::new(config.credentials, config.docker, config.proxies);
         let local_state = local.clone();
         let prepare =
             Box::new(move |check: &_| prepare(check, local_state.output_len_max(check), &context));

@@ -53,6 +53,7 @@ mod request_body;
 mod response_cache;
 mod routes;
 mod serve;
+mod serves;
 mod services;
 mod session;
 mod sign_in_limit;
@@ -63,6 +64,7 @@ mod tree_reads;
 mod txn;
 mod union;
 mod unsupported;
+mod write_params;
 
 use std::{
     net::SocketAddr,
@@ -108,9 +110,18 @@ impl AdjustableLimit {
     }
 }
 
+/// What listeners answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Endpoints {
+    All,
+    /// Only `/v1/federation/serves/:service`.
+    HealthUrl,
+}
+
 #[derive(Clone)]
 pub struct Config {
     pub listen: Vec<ListenConfig>,
+    pub endpoints: Endpoints,
     /// Further listeners for clients that cannot name a datacenter: keys, transactions and sessions belong
     /// to this one.
     pub remote: Option<(Datacenter, Vec<ListenConfig>)>,
@@ -136,6 +147,7 @@ impl Config {
         Self {
             listen: addrs.into_iter().map(ListenConfig::Http).collect(),
             connections_per_client_max: AdjustableLimit::new(CONNECTIONS_PER_CLIENT_MAX),
+            endpoints: Endpoints::All,
             remote: None,
             connections_max: None,
             rules: AccessRules::default(),

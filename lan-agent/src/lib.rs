@@ -15,7 +15,7 @@
 //! tokens/        the tokens of the agent itself, and what others permit
 //! servers/       requests to the servers: which one, over which link, and the fallback
 //! pool/          the LAN gossip pool, its keys and its events
-//! limits/, sockets/, files/, metrics
+//! limits/, sockets/, files/, programs, metrics
 //! ```
 
 pub mod agent;
@@ -28,6 +28,7 @@ pub mod limits;
 pub mod local;
 pub mod metrics;
 pub mod pool;
+pub mod programs;
 pub mod remote_exec;
 pub mod servers;
 pub mod sockets;

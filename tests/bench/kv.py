@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the scenarios of the harness itself: key/value requests, watches, idle agents and failures.
 
-    CANDIDATE=target/optimized/causeway tests/bench/kv.py --system consul --system candidate --only kv_put
+    tests/bench/kv.py --system consul --system candidate --only kv_put
 
 `--help` lists the options and the scenarios.
 """

@@ -2,7 +2,7 @@
 """Runs comparisons, and writes their tables to docs/reference/measurements.md. `make bench` calls it.
 
     tests/bench/run.py --only list
-    tests/bench/run.py --binary target/optimized/causeway --only kv,locks -- --runs 3
+    tests/bench/run.py --only kv,locks -- --runs 3
 
 Options after `--` go to the scripts that use the harness (tests/bench/kv.py --help). The raw results are saved in
 target/bench. Only a complete run with an optimised binary and the standard settings changes the page.
@@ -24,7 +24,7 @@ from pathlib import Path
 
 from comparisons import COMPARISONS, DEFAULT, PUBLISHED, Comparison, SelectionError, select
 from harness.machine import CORES
-from harness.settings import ROOT
+from harness.settings import RELEASE, ROOT
 from page import BlockError, replace_blocks, write_blocks
 from plots import PAGE, write_plots
 from tables import Measurements, MissingResultError
@@ -33,7 +33,7 @@ SCRIPTS = ROOT / "tests/bench"
 RESULTS = ROOT / "target/bench"
 
 # Cargo puts a binary into a directory with the name of its profile.
-OPTIMISED_PROFILES = ("optimized", "release")
+PROFILE = "release"
 # Options of the harness that do not change what is measured.
 NEUTRAL_FLAGS = ("--runs", "--patience", "--net", "--root", "--keep", "--out")
 
@@ -68,8 +68,8 @@ class Config:
             reasons = ["--quick shortens the run"]
         options = [flag.partition("=")[0] for flag in self.flags_for(comparison) if flag.startswith("-")]
         reasons += [f"{option} changes the measurement" for option in options if option not in NEUTRAL_FLAGS]
-        if self.binary.parent.name not in OPTIMISED_PROFILES:
-            reasons.append(f"the binary is not from Cargo's profile {' or '.join(OPTIMISED_PROFILES)}")
+        if self.binary.parent.name != PROFILE:
+            reasons.append(f"the binary is not from Cargo's profile {PROFILE}")
         return reasons
 
     def example(self, name: str) -> Path:
@@ -111,7 +111,7 @@ def main() -> int:
 def argument_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("--binary", type=Path, default=ROOT / "target/optimized/causeway", help="Measure this binary")
+    add("--binary", type=Path, default=RELEASE, help="Measure this binary")
     add("--only", default="", metavar="NAMES", help="Run these comparisons (comma-separated), or `all`; `list` them")
     add("--page", type=Path, default=PAGE, help="Write the tables to this copy of the page, also after a shortened run")
     add("--quick", action="store_true", help="Test the scripts with the smallest sizes; the figures mean nothing")
@@ -131,7 +131,7 @@ def check(chosen: Sequence[Comparison], config: Config) -> None:
     examples = [config.example(name) for comparison in chosen for name in comparison.examples.values()]
     for program in (config.binary, *examples):
         if not (program.is_file() and os.access(program, os.X_OK)):
-            hint = "`make optimized` builds the binary and its examples in target/optimized"
+            hint = "`make optimized` builds the binary and its examples"
             raise FileNotFoundError(f"cannot run {program}: it is missing or not executable; {hint}")
     if not os.access(config.page.parent, os.W_OK):
         raise PermissionError(f"cannot write {config.page}: its directory is missing or not writable")

@@ -13,7 +13,7 @@ import run
 from comparisons import COMPARISONS, SelectionError, select
 from plots import PAGE
 
-STANDARD = run.Config(Path("target/optimized/causeway"), PAGE, quick=False, flags=[], environment={})
+STANDARD = run.Config(Path("target/release/causeway"), PAGE, quick=False, flags=[], environment={})
 (LOSSES,) = select("losses")
 (ENVOY,) = select("envoy")
 OLD_PAGE = "<!-- begin envoy -->\nold\n\n<!-- end envoy -->\n"

@@ -18,6 +18,8 @@ use std::{
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 
+use crate::simulated_network::Link;
+
 /// The kind of a random fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultType {
@@ -35,6 +37,8 @@ pub enum FaultType {
     PacketLoss,
     /// Delays all packets.
     Latency,
+    /// Gives all links one of the faults of [`LineFault`].
+    BadLine,
     /// Suspends a node.
     Frozen,
     /// Kills a process, or simulates a power failure.
@@ -45,6 +49,56 @@ pub enum FaultType {
     DiskStalled,
     /// Each flush takes up to a second.
     DiskSlow,
+}
+
+/// The faults of real lines that only simulated networks have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LineFault {
+    Thin {
+        bytes_per_second: u64,
+        queue: Duration,
+    },
+    SmallMtu(usize),
+    /// With a burst of zero, each packet is lost on its own.
+    HeavyLoss {
+        percent: u8,
+        burst: Duration,
+    },
+    LongDelay(Duration),
+    Reordering {
+        percent: u8,
+    },
+}
+
+impl LineFault {
+    fn random(rng: &mut SmallRng) -> Self {
+        let millis = |rng: &mut SmallRng, max| Duration::from_millis(rng.random_range(0..max));
+        match rng.random_range(0..6) {
+            0 => Self::Thin {
+                bytes_per_second: rng.random_range(30_000..1_000_000),
+                queue: Duration::from_millis(50) + millis(rng, 5_000),
+            },
+            1 => Self::SmallMtu(rng.random_range(1228..1480)),
+            2 => Self::HeavyLoss { percent: rng.random_range(25..=90), burst: Duration::ZERO },
+            3 => Self::HeavyLoss { percent: rng.random_range(5..=60), burst: millis(rng, 2_000) },
+            4 => Self::LongDelay(millis(rng, 2_500)),
+            _ => Self::Reordering { percent: rng.random_range(1..=50) },
+        }
+    }
+
+    /// Returns the link with this fault.
+    pub fn apply(self, link: Link) -> Link {
+        let fraction = |percent: u8| f64::from(percent) / 100.0;
+        match self {
+            Self::Thin { bytes_per_second, queue } => {
+                Link { bandwidth: Some(bytes_per_second), queue, ..link }
+            }
+            Self::SmallMtu(mtu) => Link { mtu, ..link },
+            Self::HeavyLoss { percent, burst } => Link { loss: fraction(percent), burst, ..link },
+            Self::LongDelay(delay) => link.with_latency(link.latency + delay),
+            Self::Reordering { percent } => Link { reordering: fraction(percent), ..link },
+        }
+    }
 }
 
 /// Parameters of a random schedule.
@@ -82,6 +136,7 @@ pub enum FaultEffect {
     PacketLoss(u8),
     /// Additional latency.
     Latency(Duration),
+    BadLine(LineFault),
     /// Additional time for each flush.
     SlowDisk(FaultTarget, Duration),
     AllServersCrashed,
@@ -112,6 +167,7 @@ pub struct ActiveFaults {
     pub loss_percent: u8,
     /// Additional latency of packets.
     pub delay: Duration,
+    pub line_faults: BTreeSet<LineFault>,
     pub frozen: BTreeSet<usize>,
     /// Crashed nodes.
     pub down: BTreeSet<usize>,
@@ -193,6 +249,7 @@ fn random_fault(kind: FaultType, config: &ScheduleConfig<'_>, rng: &mut SmallRng
         FaultType::Latency => {
             FaultEffect::Latency(Duration::from_millis(rng.random_range(20..400)))
         }
+        FaultType::BadLine => FaultEffect::BadLine(LineFault::random(rng)),
         FaultType::AllServersCrashed => FaultEffect::AllServersCrashed,
         FaultType::DiskSlow => {
             let delay = Duration::from_millis(rng.random_range(20..1_000));
@@ -278,6 +335,9 @@ impl ScheduleRunner {
                 faults.loss_percent = faults.loss_percent.max(*percent)
             }
             (FaultEffect::Latency(delay), _) => faults.delay = faults.delay.max(*delay),
+            (FaultEffect::BadLine(fault), _) => {
+                faults.line_faults.insert(*fault);
+            }
             (FaultEffect::AllServersCrashed, _) => faults.down.extend(0..self.schedule.servers),
             (FaultEffect::Node(FaultType::InboundCut, _), Some(node)) => {
                 faults.cut_links.extend(others(node).map(|other| (other, node)));
@@ -336,7 +396,8 @@ impl fmt::Display for FaultSchedule {
 mod tests {
     use super::*;
 
-    const ALL: [FaultType; 13] = [
+    const ALL: [FaultType; 14] = [
+        FaultType::BadLine,
         FaultType::Partition,
         FaultType::Isolated,
         FaultType::InboundCut,

@@ -251,7 +251,9 @@ impl SimulatedCluster {
             self.network.cut_one_way(&[self.nodes[*from].host], &[self.nodes[*to].host]);
         }
         let link = Link::LAN.with_loss(f64::from(faults.loss_percent) / 100.0);
-        self.network.set_default_link(link.with_latency(link.latency + faults.delay));
+        let link = link.with_latency(link.latency + faults.delay);
+        let link = faults.line_faults.iter().fold(link, |link, fault| fault.apply(link));
+        self.network.set_default_link(link);
         for number in 0..self.nodes.len() {
             if faults.down.contains(&number) {
                 self.crash(number);

@@ -230,9 +230,14 @@ impl SimulatedFederation {
 
     /// Starts or restarts a server.
     pub fn start(&mut self, id: ServerId) {
+        self.start_at(id, id);
+    }
+
+    /// Starts a server with the addresses of another one.
+    pub fn start_at(&mut self, id: ServerId, machine: ServerId) {
         self.boots += 1;
         let hosts = self.all_hosts();
-        self.network.heal(&[id.addr().ip()], &hosts);
+        self.network.heal(&[machine.addr().ip()], &hosts);
         let mut running = self.running.lock();
         running.entry(id.dc).or_default().insert(id.number);
         drop(running);
@@ -250,7 +255,7 @@ impl SimulatedFederation {
         let seed = self.seed ^ self.boots << 32;
         let sockets = NetworkSockets(self.network.clone());
         let lan = link::LinkConfig {
-            addr: id.link(),
+            addr: machine.link(),
             me: identity,
             keys: keys.clone(),
             accept: AcceptPolicy::Datacenter(datacenter(id.dc)),
@@ -261,8 +266,8 @@ impl SimulatedFederation {
         let (lan, listener) = LinkEndpoint::bind(lan, &sockets).expect("the address is free");
         let join_server = ServerId { dc: if id.dc == 1 { 2 } else { 1 }, number: 1 };
         let config = FederationConfig {
-            me: profile(id),
-            bind: id.addr(),
+            me: MemberProfile { addr: machine.addr(), ..profile(id) },
+            bind: machine.addr(),
             lan,
             keys,
             join: if id.number == 1 { vec![join_server.addr().to_string()] } else { Vec::new() },

@@ -1,13 +1,13 @@
 //! An in-memory packet network for simulations on a single-threaded runtime with a paused clock.
 //!
 //! ```text
-//! Socket::send -> drop (cut, loss, bandwidth) or schedule -> inbox of the receiver
-//!                                                                     | arrival time
-//! Socket::poll_packet <- in order of arrival <------------------------+
+//! Socket::send -> drop (cut, loss, MTU, queue) or schedule -> inbox of the receiver
+//!                                                                      | arrival time
+//! Socket::poll_packet <- in order of arrival <-------------------------+
 //! ```
 //!
-//! Each direction between two addresses is a separate link and delivers in order: independent
-//! jitter would reorder packets, which QUIC treats as loss. All random decisions come from one
+//! Each direction between two addresses is a separate link. Jitter does not reorder its packets, because
+//! QUIC treats that as loss; only [`Link::reordering`] does. All random decisions come from one
 //! seed. The [`Trace`] covers every packet and what happened to it, so a hash shows whether two
 //! runs are equal.
 //!
@@ -40,6 +40,15 @@ pub use socket::Socket;
 /// Maximum number of unread packets of a socket; about as many as fit into a 4 MiB socket buffer.
 pub const INBOX_PACKETS_MAX: usize = 4096;
 
+/// The longest additional delay of a reordered packet.
+pub const REORDERING_DELAY_MAX: Duration = Duration::from_millis(100);
+
+/// Sockets that ask for a free port get one above this.
+const DYNAMIC_PORT_MIN: u16 = 49_152;
+
+/// Length of the IPv4 and UDP headers.
+const HEADERS_LEN: usize = 28;
+
 /// Properties of a link.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Link {
@@ -49,9 +58,16 @@ pub struct Link {
     pub jitter: Duration,
     /// Fraction of lost packets, from 0 to 1.
     pub loss: f64,
-    /// Bytes per second; `None` means unlimited. Packets that would be queued for more than a
-    /// second are dropped.
+    /// If not zero, a loss is an outage of this length, and `loss` is the fraction of the time with outages.
+    pub burst: Duration,
+    /// Fraction of the packets that take up to [`REORDERING_DELAY_MAX`] longer, so that later ones overtake them.
+    pub reordering: f64,
+    /// Longer IPv4 packets are dropped without a notice.
+    pub mtu: usize,
+    /// Bytes per second; `None` means unlimited.
     pub bandwidth: Option<u64>,
+    /// Packets that would wait longer for their bandwidth are dropped.
+    pub queue: Duration,
 }
 
 impl Link {
@@ -60,16 +76,16 @@ impl Link {
         latency: Duration::from_micros(200),
         jitter: Duration::from_micros(100),
         loss: 0.0,
+        burst: Duration::ZERO,
+        reordering: 0.0,
+        mtu: usize::MAX,
         bandwidth: None,
+        queue: Duration::from_secs(1),
     };
 
     /// A WAN link with a round-trip time of 30 ms.
-    pub const WAN: Self = Self {
-        latency: Duration::from_millis(15),
-        jitter: Duration::from_millis(2),
-        loss: 0.0,
-        bandwidth: None,
-    };
+    pub const WAN: Self =
+        Self { latency: Duration::from_millis(15), jitter: Duration::from_millis(2), ..Self::LAN };
 
     pub fn with_loss(self, loss: f64) -> Self {
         Self { loss, ..self }
@@ -159,6 +175,8 @@ struct SharedNetwork {
     cuts: BTreeSet<(IpAddr, IpAddr)>,
     queues: BTreeMap<(IpAddr, IpAddr), LinkQueue>,
     inboxes: BTreeMap<SocketAddr, SocketInbox>,
+    /// The NAT table: maps the address of a socket to its external address.
+    translated: BTreeMap<SocketAddr, SocketAddr>,
     last_port: u16,
     serial: u64,
     trace: Trace,
@@ -170,6 +188,8 @@ struct SharedNetwork {
 struct LinkQueue {
     last_arrival: Duration,
     busy_until: Duration,
+    /// The end of the current period of [`Link::burst`], and whether its packets are lost.
+    burst: (Duration, bool),
 }
 
 /// Packets for a socket, ordered by arrival.
@@ -204,7 +224,8 @@ impl SimulatedNetwork {
             cuts: BTreeSet::new(),
             queues: BTreeMap::new(),
             inboxes: BTreeMap::new(),
-            last_port: 49_152,
+            translated: BTreeMap::new(),
+            last_port: DYNAMIC_PORT_MIN,
             serial: 0,
             trace,
             traffic: BTreeMap::new(),
@@ -284,6 +305,17 @@ impl SimulatedNetwork {
         self.shared.lock().inboxes.retain(|addr, _| addr.ip() != host);
     }
 
+    /// Gives the outgoing sockets of a host new ports, like a NAT that has lost its table. Packets to the
+    /// former ports are lost.
+    pub fn change_nat_ports(&self, host: IpAddr) {
+        let mut state = self.shared.lock();
+        let SharedNetwork { inboxes, translated, last_port, .. } = &mut *state;
+        for addr in inboxes.keys().filter(|it| it.ip() == host && it.port() > DYNAMIC_PORT_MIN) {
+            *last_port += 1;
+            translated.insert(*addr, SocketAddr::new(host, *last_port));
+        }
+    }
+
     /// Returns the summary of all packets so far.
     pub fn trace(&self) -> Trace {
         self.shared.lock().trace
@@ -343,6 +375,12 @@ impl SharedNetwork {
         let traffic = self.traffic.entry(to.port()).or_default();
         traffic.packets += 1;
         traffic.bytes += data.len() as u64;
+        let from = self.translated.get(&from).copied().unwrap_or(from);
+        let to = match self.translated.iter().find(|(_, outside)| **outside == to) {
+            Some((inside, _)) => *inside,
+            None if self.translated.contains_key(&to) => return None,
+            None => to,
+        };
         let (arrival, inbox) = (arrival?, self.inboxes.get_mut(&to)?);
         if inbox.packets.len() >= INBOX_PACKETS_MAX {
             return None;
@@ -361,20 +399,20 @@ impl SharedNetwork {
             (false, Some(link)) => *link,
             (false, None) => self.default_link,
         };
-        let lost = link.loss > 0.0 && self.rng.random_bool(link.loss);
-        if lost || self.cuts.contains(&(from, to)) {
+        let empty = LinkQueue { last_arrival: now, busy_until: now, burst: (now, false) };
+        let entry = self.queues.entry((from, to)).or_insert(empty);
+        if link.burst.is_zero() || now >= entry.burst.0 {
+            entry.burst = (now + link.burst, link.loss > 0.0 && self.rng.random_bool(link.loss));
+        }
+        if entry.burst.1 || len + HEADERS_LEN > link.mtu || self.cuts.contains(&(from, to)) {
             return None;
         }
-        let entry = self
-            .queues
-            .entry((from, to))
-            .or_insert(LinkQueue { last_arrival: now, busy_until: now });
         let sent = match link.bandwidth {
             None => now,
             Some(bandwidth) => {
                 let duration = Duration::from_nanos(len as u64 * 1_000_000_000 / bandwidth.max(1));
                 let sent = entry.busy_until.max(now) + duration;
-                if sent > now + Duration::from_secs(1) {
+                if sent > now + link.queue {
                     return None;
                 }
                 entry.busy_until = sent;
@@ -386,6 +424,9 @@ impl SharedNetwork {
             max => Duration::from_micros(self.rng.random_range(0..=max)),
         };
         entry.last_arrival = entry.last_arrival.max(sent + link.latency + jitter);
+        if link.reordering > 0.0 && self.rng.random_bool(link.reordering) {
+            return Some(entry.last_arrival + REORDERING_DELAY_MAX.mul_f64(self.rng.random()));
+        }
         Some(entry.last_arrival)
     }
 }

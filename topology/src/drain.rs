@@ -15,7 +15,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Datacenter, member::LABEL_LEN_MAX};
+use crate::{Datacenter, letter_case::is_same_name, member::LABEL_LEN_MAX};
 
 /// The longest drain in hours, unless the operator overrides it.
 pub const EXPIRES_HOURS_MAX: u64 = 72;
@@ -69,6 +69,9 @@ pub struct DatacenterDrain {
     /// Why no further steps are taken; empty: they are.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub paused: String,
+    /// Whether the pause comes from a rule that would refuse the drain. It then ends with its cause.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused_by_rule: bool,
     /// The names of the services in lower case; empty: all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
@@ -162,6 +165,7 @@ impl DatacenterDrain {
             stepped_ms: 0,
             expires_ms: None,
             paused: String::new(),
+            paused_by_rule: false,
             services: Vec::new(),
             reason: String::new(),
             by: String::new(),
@@ -192,11 +196,11 @@ impl DatacenterDrain {
 
     /// Returns whether the operator has selected a service.
     pub fn selects(&self, service: &str) -> bool {
-        self.services.is_empty() || self.services.iter().any(|it| it.eq_ignore_ascii_case(service))
+        self.services.is_empty() || self.services.iter().any(|it| is_same_name(it, service))
     }
 
     pub fn is_suspended(&self, service: &str) -> bool {
-        self.suspended.iter().any(|name| name.eq_ignore_ascii_case(service))
+        self.suspended.iter().any(|name| is_same_name(name, service))
     }
 
     /// Returns the percentage of the lookups of a service that other datacenters answer, for callers

@@ -18,7 +18,8 @@
 //! travel over connections that authenticate both sides.
 //!
 //! A lost packet is compensated by the next one, a missing profile by a request for it or by a
-//! pull. A node that was wrongly marked as failed rejoins with a higher boot number. Partitions
+//! pull. A node that was wrongly marked as failed rejoins with a higher boot number, and others check
+//! such a verdict before they accept it ([`verdicts`]). Partitions
 //! heal because members keep contacting failed ones. Malformed messages are counted and ignored.
 //! The engine reads no clock and uses only its seed for random choices, so equal inputs give equal
 //! outputs.
@@ -46,6 +47,7 @@ mod state;
 mod suspicion;
 mod swim;
 mod timers;
+mod verdicts;
 
 #[cfg(test)]
 mod tests;
@@ -69,6 +71,7 @@ use self::{
     record::{LeaveState, MemberRecord, Stamp},
     suspicion::Suspicions,
     swim::{Swim, SwimEffect, SwimTimer},
+    verdicts::Verdicts,
 };
 pub use self::{
     admission::{JoinRejection, NotJoined, PeerCredentials},
@@ -200,6 +203,8 @@ enum TimerCause {
     SuspicionCheck(SwimIdentity),
     /// A member that others suspect had time to answer this node.
     VerificationTimeout(SocketAddr),
+    /// A member that others have marked as failed had time to answer this node.
+    VerdictCheck(SwimIdentity),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -217,6 +222,7 @@ pub struct GossipEngine {
     now: Duration,
     swim: Swim,
     suspicions: Suspicions,
+    verdicts: Verdicts,
     member_list: MemberList,
     broadcast_queue: BroadcastQueue,
     /// Whether a [`TimerCause::Broadcast`] timer is scheduled.
@@ -262,6 +268,7 @@ impl GossipEngine {
             now: Duration::ZERO,
             swim,
             suspicions: Suspicions::default(),
+            verdicts: Verdicts::default(),
             member_list,
             broadcast_queue: BroadcastQueue::default(),
             broadcast_scheduled: false,
@@ -372,6 +379,7 @@ impl GossipEngine {
             }
             TimerCause::SuspicionCheck(suspect) => self.check_suspicion(suspect, out),
             TimerCause::VerificationTimeout(suspect) => self.end_verification(suspect, out),
+            TimerCause::VerdictCheck(member) => self.continue_verdict(member, out),
             TimerCause::LeaveBroadcast { rounds } => self.announce_leave(rounds, out),
         }
     }
@@ -466,6 +474,7 @@ impl GossipEngine {
             return;
         }
         self.note_liveness_change(identity.addr);
+        self.verdicts.forget(identity.addr);
         if let Some(key) = self.member_list.set_liveness(identity, active) {
             self.update_status(&key, out);
         }

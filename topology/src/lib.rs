@@ -13,6 +13,7 @@ pub mod duration;
 pub mod gateway;
 pub mod gossip;
 pub mod hash;
+pub mod letter_case;
 pub mod link;
 pub mod map;
 pub mod member;

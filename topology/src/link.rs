@@ -1,4 +1,4 @@
-//! Network impairments between two datacenters: latency, jitter, loss and bandwidth. Used by
+//! Network impairments between two datacenters: latency, jitter, loss, bandwidth and MTU. Used by
 //! topology plans, drills and the relay that applies them.
 
 use std::{fmt, time::Duration};
@@ -11,8 +11,11 @@ use crate::{
 /// Longest latency: more than a satellite link between any two places on Earth.
 pub const LATENCY_MAX: Duration = Duration::from_secs(5);
 
+/// QUIC needs packets of this length with IPv4. A link with a smaller MTU is as good as cut.
+const MTU_MIN: f64 = 1228.0;
+
 /// Keys that describe a link in a document.
-pub const LINK_KEYS: [&str; 5] = ["latency", "jitter", "loss", "bandwidth", "cut"];
+pub const LINK_KEYS: [&str; 6] = ["latency", "jitter", "loss", "bandwidth", "mtu", "cut"];
 
 /// Impairments of one direction of a link. The default is none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -25,6 +28,8 @@ pub struct LinkQuality {
     pub lost_per_million: u32,
     /// Bandwidth limit; `None` is unlimited.
     pub bits_per_second: Option<u64>,
+    /// Longer IP packets are lost without a notice; `None` is unlimited.
+    pub mtu: Option<u16>,
     /// Whether all packets are lost.
     pub cut: bool,
 }
@@ -36,6 +41,7 @@ impl LinkQuality {
         jitter: Duration::ZERO,
         lost_per_million: 0,
         bits_per_second: None,
+        mtu: None,
         cut: true,
     };
 
@@ -50,6 +56,7 @@ impl LinkQuality {
     pub fn with_overrides(self, section: &DocumentSection<'_, '_>) -> Result<Self, DocumentError> {
         let times = Duration::ZERO..=LATENCY_MAX;
         let loss = section.number("loss", 0.0..=100.0)?;
+        let mtu = section.number("mtu", MTU_MIN..=u16::MAX.into())?;
         let bandwidth = section.optional_text("bandwidth")?;
         let bandwidth = bandwidth.map(|text| {
             let expected = "must be a rate such as 512kbit, 100mbit or 1gbit";
@@ -60,6 +67,7 @@ impl LinkQuality {
             jitter: section.duration("jitter", times)?.unwrap_or(self.jitter),
             lost_per_million: loss.map_or(self.lost_per_million, |loss| (loss * 10_000.0) as u32),
             bits_per_second: bandwidth.transpose()?.or(self.bits_per_second),
+            mtu: mtu.map(|mtu| mtu as u16).or(self.mtu),
             cut: if section.has("cut") { section.flag("cut")? } else { self.cut },
         })
     }
@@ -104,6 +112,7 @@ impl fmt::Display for LinkQuality {
             parts.push(format!("{} % loss", f64::from(self.lost_per_million) / 10_000.0));
         }
         parts.extend(self.bits_per_second.map(format_rate));
+        parts.extend(self.mtu.map(|mtu| format!("MTU {mtu}")));
         f.write_str(if parts.is_empty() { "direct".to_owned() } else { parts.join(", ") }.as_str())
     }
 }
@@ -122,6 +131,7 @@ mod tests {
     fn link_quality_is_displayed() {
         let text = "latency = '40ms'\njitter = '2ms'\nloss = 0.5\nbandwidth = '100mbit'";
         assert_eq!(read(text).unwrap().to_string(), "40ms +2ms, 0.5 % loss, 100mbit");
+        assert_eq!(read("mtu = 1280").unwrap().to_string(), "MTU 1280");
         assert_eq!(read("").unwrap().to_string(), "direct");
         assert_eq!(read("cut = true").unwrap(), LinkQuality::CUT);
     }

@@ -61,7 +61,9 @@ use crate::{
         seeds::Seeds,
     },
     protocol::{FULL_STATE, envelope::Envelope},
-    routing::{detour::Detours, ranking::ServerReachability, state::FederationState},
+    routing::{
+        detour::Detours, ranking::ServerReachability, state::FederationState, table::RemoteServer,
+    },
 };
 
 /// Timeout for joining through one address.
@@ -282,16 +284,17 @@ impl Federation {
     /// of this datacenter.
     pub fn servers_with_tag(&self, tag: &str) -> Vec<(Datacenter, NodeName, SocketAddr)> {
         let (members, table) = (self.members(), self.0.state.table.load());
-        let has_tag = |addr: SocketAddr| {
-            let at = |member: &&PoolMember| member.profile.addr == addr;
-            members.iter().find(at).is_some_and(|member| member.profile.tags.contains_key(tag))
+        let has_tag = |server: &&RemoteServer| {
+            let mut profiles = members.iter().map(|member| &member.profile);
+            profiles
+                .any(|it| it.dc == server.dc && it.name == server.name && it.tags.contains_key(tag))
         };
         let known = table.by_distance().into_iter();
         let there = known.filter(|(_, remote)| {
             !matches!(remote.verdict.health, DatacenterHealth::Lost | DatacenterHealth::Left)
         });
         let servers = there.flat_map(|(dc, remote)| {
-            let servers = remote.servers.iter().filter(|server| has_tag(server.addr));
+            let servers = remote.servers.iter().filter(has_tag);
             servers.take(2).map(|it| (dc.clone(), it.name.clone(), it.addr))
         });
         servers.collect()
@@ -300,6 +303,11 @@ impl Federation {
     /// Returns the gateways of a server in the WAN pool; empty if it is reached directly.
     pub fn gateways_of(&self, addr: SocketAddr) -> Vec<SocketAddr> {
         self.0.endpoint.gateways(addr).map(|gateways| gateways.to_vec()).unwrap_or_default()
+    }
+
+    /// Returns the link to the servers of other datacenters.
+    pub fn link(&self) -> &LinkEndpoint {
+        &self.0.endpoint
     }
 
     /// Returns whether a datacenter is marked as lost.

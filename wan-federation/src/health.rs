@@ -33,6 +33,7 @@ pub mod matrix;
 pub mod report;
 pub mod timeline;
 
+mod round_trip;
 mod tally;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -64,15 +65,21 @@ pub const LEADERLESS_RECOVERY_MIN: Duration = Duration::from_secs(5);
 /// A normal WAN may lose 2 % in each direction, which is 4 % of heartbeats and their responses.
 pub const LOSSY_PERCENT_MIN: u32 = 10;
 
-/// The datacenter is no longer lossy below this percentage.
-pub const LOSSY_PERCENT_CLEARED: u32 = 5;
+/// The datacenter is no longer lossy below this percentage: twice that of a normal WAN, so that it recovers there.
+pub const LOSSY_PERCENT_CLEARED: u32 = 8;
 
-/// The minimum number of heartbeats for a meaningful percentage: at 4 % loss, 10 of 100 are lost
-/// once in 200 times.
+/// The percentage refers to at least this many heartbeats; missing ones count as received. At 4 % loss, 10 of 100
+/// are lost once in 200 times.
 pub const LOSSY_HEARTBEATS_MIN: u32 = 100;
 
-/// How long the loss must last. Losses caused by a short failure are over by then.
-pub const LOSSY_AFTER: Duration = Duration::from_secs(5);
+/// How long a loss or a long round trip must last. The effects of a short failure are over by then.
+pub const BAD_LINE_AFTER: Duration = Duration::from_secs(5);
+
+/// From this age, the mirror of a datacenter is behind. Normally it is about a second old.
+pub const MIRROR_LAG_MIN: Duration = Duration::from_secs(30);
+
+/// How long a mirror may be behind while its datacenter is reachable and has a leader: the time to catch up after an outage.
+pub const LAGGING_AFTER: Duration = Duration::from_secs(10);
 
 /// What operators see instead of the health of a reachable datacenter that rejects this one, for example
 /// because this one was removed from the federation.
@@ -100,6 +107,10 @@ pub enum Degradation {
     Partial,
     /// Many heartbeats are lost.
     Lossy,
+    /// The round trip to all servers takes far longer than usual.
+    Slow,
+    /// The local mirror of its data is behind.
+    Lagging,
     /// No reachable server knows a leader.
     Leaderless,
     /// Its servers try to connect but can't be reached: packets get through in one direction only.
@@ -107,11 +118,13 @@ pub enum Degradation {
 }
 
 impl DatacenterHealth {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 10] = [
         DatacenterHealth::Healthy,
         DatacenterHealth::Degraded(Degradation::Unseen),
         DatacenterHealth::Degraded(Degradation::Partial),
         DatacenterHealth::Degraded(Degradation::Lossy),
+        DatacenterHealth::Degraded(Degradation::Slow),
+        DatacenterHealth::Degraded(Degradation::Lagging),
         DatacenterHealth::Degraded(Degradation::Leaderless),
         DatacenterHealth::Degraded(Degradation::OneWay),
         DatacenterHealth::Lost,
@@ -125,6 +138,8 @@ impl DatacenterHealth {
             DatacenterHealth::Degraded(Degradation::Unseen) => "unseen",
             DatacenterHealth::Degraded(Degradation::Partial) => "partial",
             DatacenterHealth::Degraded(Degradation::Lossy) => "lossy",
+            DatacenterHealth::Degraded(Degradation::Slow) => "slow",
+            DatacenterHealth::Degraded(Degradation::Lagging) => "lagging",
             DatacenterHealth::Degraded(Degradation::Leaderless) => "leaderless",
             DatacenterHealth::Degraded(Degradation::OneWay) => "one-way",
             DatacenterHealth::Lost => "lost",
@@ -227,6 +242,8 @@ pub struct DatacenterObservations {
     /// The number of available observers, including this server.
     pub observers: usize,
     pub servers: BTreeMap<NodeName, ObservedServer>,
+    /// How far this server's mirror of the datacenter is behind.
+    pub mirror_lag: Duration,
 }
 
 /// A change of a datacenter's health.

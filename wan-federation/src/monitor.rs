@@ -114,8 +114,8 @@ pub struct PathReport {
 pub(crate) struct MonitorInput<'a> {
     /// The members of the WAN pool.
     pub(crate) members: &'a [PoolMember],
-    /// By the address of the server.
-    pub(crate) reports: &'a BTreeMap<SocketAddr, PathReport>,
+    /// By server, because another one may have taken over an address.
+    pub(crate) reports: &'a BTreeMap<ServerKey, PathReport>,
     /// The reachable local peers.
     pub(crate) peers: &'a BTreeSet<NodeName>,
 }
@@ -160,6 +160,8 @@ pub(crate) struct DatacenterMonitor {
     datacenters: BTreeMap<Datacenter, DatacenterState>,
     pub(crate) collector: MatrixCollector,
     pub(crate) sender: ObservationSender,
+    /// How far the local mirrors are behind.
+    pub(crate) mirror_lags: BTreeMap<Datacenter, Duration>,
     event_detector: EventDetector,
 }
 
@@ -175,6 +177,7 @@ impl DatacenterMonitor {
             datacenters: BTreeMap::new(),
             collector: MatrixCollector::new(me.dc.clone(), me.name.clone()),
             sender: ObservationSender::new(boot),
+            mirror_lags: BTreeMap::new(),
             event_detector: EventDetector::default(),
         }
     }
@@ -198,7 +201,7 @@ impl DatacenterMonitor {
         self.assign_paces(now, input.peers);
         for (key, tracked) in &mut self.servers {
             let peer_observation = self.peers.best_observation(key);
-            tracked.update(now, input.reports.get(&tracked.addr), peer_observation);
+            tracked.update(now, input.reports.get(key), peer_observation);
         }
         let seen = self.own_observations(now);
         let changes = self.evaluate(now, &seen);
@@ -253,6 +256,7 @@ impl DatacenterMonitor {
                 *tracked = TrackedServer::new(now, addr);
             }
             tracked.left = matches!(member.status, MemberStatus::Left | MemberStatus::Leaving);
+            tracked.is_alive = member.is_alive();
         }
         self.datacenters.retain(|dc, _| known.iter().any(|(known, _)| known == dc));
         for (dc, _) in &known {
@@ -291,7 +295,10 @@ impl DatacenterMonitor {
         let wanted_path = |(key, tracked): (&ServerKey, &TrackedServer)| {
             (tracked.addr, WantedPath { server: key.clone(), pace: tracked.pace })
         };
-        self.monitored().map(wanted_path).collect()
+        // Of two servers with the same address, the last one counts.
+        let (alive, failed): (Vec<_>, Vec<_>) =
+            self.monitored().partition(|(_, tracked)| tracked.is_alive);
+        failed.into_iter().chain(alive).map(wanted_path).collect()
     }
 
     /// Returns this server's own observations.
@@ -321,6 +328,7 @@ impl DatacenterMonitor {
         for (key, tracked) in &self.servers {
             let observations = datacenters.entry(&key.0).or_default();
             observations.observers = observers;
+            observations.mirror_lag = self.mirror_lags.get(&key.0).copied().unwrap_or_default();
             let server = health::ObservedServer {
                 left: tracked.left,
                 observations: self.observations_of(now, key, own),

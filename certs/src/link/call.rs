@@ -1,13 +1,14 @@
 //! Client side of a call: writes the request to a new stream and reads the reply.
 //!
 //! A cancelled call resets its stream, so that the peer does not execute a truncated request and
-//! stops working on it.
+//! stops working on it. A call outlasts its deadline while its transfer advances ([`crate::progress`]).
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use quinn::{ReadError, RecvStream, SendStream, VarInt, WriteError};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::{
     error::CallError,
@@ -18,6 +19,7 @@ use crate::{
         endpoint::EndpointState,
         frame::{HEADER_LEN, RequestHeader, STATUS_LEN},
     },
+    progress::{self, Progress},
 };
 
 /// Stream error code of a cancelled call.
@@ -42,6 +44,35 @@ impl Drop for RequestStream {
     }
 }
 
+/// The progress of the calls that have streams of their own, by stream. The peer reports it in datagrams.
+#[derive(Debug, Default)]
+pub(super) struct StreamCalls(Mutex<BTreeMap<u64, Progress>>);
+
+/// Removes a call from [`StreamCalls`] on drop.
+struct StreamCall<'a> {
+    calls: &'a StreamCalls,
+    stream: u64,
+}
+
+impl StreamCalls {
+    pub(super) fn record_progress(&self, stream: u64) {
+        if let Some(progress) = self.0.lock().get(&stream) {
+            progress.record();
+        }
+    }
+
+    fn add(&self, stream: u64) -> StreamCall<'_> {
+        self.0.lock().insert(stream, Progress::current());
+        StreamCall { calls: self, stream }
+    }
+}
+
+impl Drop for StreamCall<'_> {
+    fn drop(&mut self) {
+        self.calls.0.lock().remove(&self.stream);
+    }
+}
+
 /// Sends a request and waits for its reply until the deadline.
 pub(super) async fn call(
     shared: &Arc<EndpointState>,
@@ -55,7 +86,9 @@ pub(super) async fn call(
     let _busy = connection.begin_call();
     let mut sent = false;
     let deadline = request.deadline;
-    let exchanged = timeout_at(deadline, exchange(shared, connection, request, &mut sent)).await;
+    let exchanged =
+        progress::timeout_at(deadline, pin!(exchange(shared, connection, request, &mut sent)))
+            .await;
     exchanged.unwrap_or(Err(CallError::Deadline { sent }))
 }
 
@@ -109,6 +142,7 @@ async fn exchange_on_stream(
 ) -> Result<Result<Bytes, ReplyError>, CallError> {
     let lost = |sent| CallError::ConnectionLost { reason: connection.close_reason(), sent };
     let (send, mut receive) = connection.quic.open_bi().await.map_err(|_| lost(false))?;
+    let _call = connection.stream_calls.add(send.id().into());
     let mut outgoing = RequestStream { stream: send, complete: false };
     *sent = true;
     match outgoing.stream.write_all_chunks(&mut [header.encode(), body]).await {
@@ -164,11 +198,13 @@ pub(super) async fn read_to_end(
     receive: &mut RecvStream,
     len_max: usize,
 ) -> Result<Bytes, ReadStreamError> {
-    let mut body = BodyBuffer::default();
+    let (mut body, progress) = (BodyBuffer::default(), Progress::current());
     while let Some(chunk) =
         receive.read_chunk(usize::MAX, true).await.map_err(ReadStreamError::Read)?
     {
-        body.push(chunk.bytes);
+        if body.push(chunk.bytes) {
+            progress.record();
+        }
         if body.len() > len_max {
             return Err(ReadStreamError::TooLong);
         }
@@ -192,16 +228,19 @@ impl BodyBuffer {
         self.first.first().or_else(|| self.rest.first()).copied()
     }
 
-    pub(super) fn push(&mut self, chunk: Bytes) {
+    /// Returns whether the chunk advances the transfer ([`crate::progress`]).
+    pub(super) fn push(&mut self, chunk: Bytes) -> bool {
+        let is_step = progress::is_step(self.len(), self.len() + chunk.len());
         if self.len() == 0 {
             self.first = chunk;
-            return;
+            return is_step;
         }
         if self.rest.is_empty() {
             self.rest.reserve((self.first.len() + chunk.len()).next_power_of_two());
             self.rest.put(std::mem::take(&mut self.first));
         }
         self.rest.put(chunk);
+        is_step
     }
 
     pub(super) fn take_header(&mut self) -> Result<RequestHeader, impl std::error::Error + use<>> {

@@ -102,7 +102,7 @@ pub(super) fn peer_chain(quic: &quinn::Connection) -> Vec<CertificateDer<'static
 }
 
 /// Returns when the next certificate of a chain expires, in seconds since 1970.
-fn next_expiry(keys: &KeyStore, chain: &[CertificateDer<'_>]) -> Option<i64> {
+pub(super) fn next_expiry(keys: &KeyStore, chain: &[CertificateDer<'_>]) -> Option<i64> {
     let now = keys.clock().now().unix_timestamp();
     let ends = chain.iter().filter_map(|der| CertificateValidity::from_der(der).ok());
     ends.map(|validity| validity.not_after.unix_timestamp()).filter(|end| *end >= now).min()

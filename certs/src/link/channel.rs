@@ -6,13 +6,13 @@
 //!   | -- hello ---------------------------------> |   a peer of an earlier version rejects the stream
 //!   | <---------------------------------- hello - |
 //!   | -- request 1 -- request 2 ----------------> |
-//!   | <------------------- reply 2 -- reply 1 --- |   in any order, long ones in parts
+//!   | <------------------- reply 2 -- reply 1 --- |   in any order; long ones in parts, or on another stream
 //!   | -- cancel 3 ------------------------------> |
 //! ```
 //!
 //! Each channel belongs to a connection, which proves that the peer is alive and still trusted. It ends
 //! with the connection, and its calls fail as if they had streams of their own. In a LAN it is a TLS
-//! connection over TCP ([`tcp`]). On the WAN, and where TCP is blocked, it is a stream of the QUIC
+//! connection over TCP ([`tcp`]). On the WAN, and where TCP is blocked or keeps failing, it is a stream of the QUIC
 //! connection; there are several, so that a lost packet delays only a part of the calls. Calls use streams
 //! of their own until a channel is open, if their request is long, or if the peer does not support
 //! channels. Client agents only open one when they call often: it costs a handshake and a file of the server.
@@ -20,6 +20,7 @@
 pub(super) mod driver;
 pub(super) mod frame;
 pub(super) mod inbound;
+pub(super) mod long_reply;
 pub(super) mod tcp;
 
 use std::{
@@ -46,16 +47,19 @@ use tracing::debug;
 
 use self::{
     driver::{Driver, FrameHandler, Outbox},
-    frame::{HELLO_LEN, InvalidFrame, REQUEST_LEN_MAX, decode_hello, encode_hello},
+    frame::{HELLO_LEN, InvalidFrame, PartKind, REQUEST_LEN_MAX, decode_hello, encode_hello},
 };
-use crate::link::{
-    NetworkProfile, REPLY_LEN_MAX,
-    call::{BodyBuffer, ReplyError, decode_reply},
-    connection::LinkConnection,
-    endpoint::EndpointState,
-    frame::RequestHeader,
-    repetition::Repeater,
-    transport::LinkTimeouts,
+use crate::{
+    link::{
+        NetworkProfile, REPLY_LEN_MAX,
+        call::{BodyBuffer, ReplyError, decode_reply},
+        connection::LinkConnection,
+        endpoint::EndpointState,
+        frame::RequestHeader,
+        repetition::Repeater,
+        transport::LinkTimeouts,
+    },
+    progress::Progress,
 };
 
 /// Number of channels of a QUIC connection.
@@ -63,6 +67,12 @@ const QUIC_CHANNELS: usize = 4;
 
 /// Time between the end of a channel and the next one.
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
+
+/// A channel over TCP that ends within this time has failed early.
+const TCP_STABLE_AFTER: Duration = Duration::from_secs(60);
+
+/// After this many early failures in a row, the path treats TCP worse than UDP, and the connection carries the channels.
+const TCP_FAILURES_MAX: u32 = 3;
 
 /// Maximum number of calls that wait for their replies. Further ones get streams of their own.
 const CALLS_MAX: usize = 4096;
@@ -87,7 +97,8 @@ pub(super) struct CallChannels {
 pub(super) struct CallChannel {
     outbox: Arc<Outbox>,
     calls: Mutex<PendingCalls>,
-    /// `None` over TCP.
+    /// Both are `None` over TCP.
+    stream: Option<quinn::StreamId>,
     repeater: Option<Repeater>,
 }
 
@@ -101,6 +112,7 @@ struct PendingCalls {
 #[derive(Debug)]
 struct PendingCall {
     received: BodyBuffer,
+    progress: Progress,
     reply: oneshot::Sender<Result<Bytes, ReplyError>>,
 }
 
@@ -165,9 +177,25 @@ impl CallChannels {
 
 /// Keeps channels open. Ends if the peer does not support them.
 async fn maintain(shared: &Arc<EndpointState>, connection: &Arc<LinkConnection>) {
+    let mut tcp_failures = 0;
     loop {
-        let ended = match tcp::connect(shared, connection).await {
-            Some(stream) => run_all(connection, vec![(stream, None)]).await,
+        let began = Instant::now();
+        let tcp = if tcp_failures < TCP_FAILURES_MAX {
+            tcp::connect(shared, connection).await
+        } else {
+            None
+        };
+        let ended = match tcp {
+            Some(stream) => {
+                let ended = run_all(connection, vec![(stream, None)]).await;
+                tcp_failures =
+                    if began.elapsed() < TCP_STABLE_AFTER { tcp_failures + 1 } else { 1 };
+                if tcp_failures == TCP_FAILURES_MAX {
+                    let what = "TCP connections to a server keep failing, using UDP instead: check firewalls and the MTU of the path";
+                    shared.warn_once(connection.addr, what, &ended.to_string());
+                }
+                ended
+            }
             None => run_quic(shared, connection).await,
         };
         connection.channels.open.store(Arc::default());
@@ -180,7 +208,7 @@ async fn maintain(shared: &Arc<EndpointState>, connection: &Arc<LinkConnection>)
 }
 
 async fn run_quic(shared: &EndpointState, connection: &Arc<LinkConnection>) -> OpenError {
-    let within = LinkTimeouts::new(shared.config.profile).handshake;
+    let within = LinkTimeouts::new(shared.config.profile).late_handshake;
     let mut streams = Vec::new();
     for _ in 0..QUIC_CHANNELS {
         let opened = async {
@@ -206,7 +234,8 @@ async fn run_all<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     for (stream, id) in streams {
         let outbox = Arc::default();
         let repeater = id.map(|id| Repeater::new(connection, id, &outbox));
-        let channel = Arc::new(CallChannel { outbox, calls: Mutex::default(), repeater });
+        let channel =
+            Arc::new(CallChannel { outbox, calls: Mutex::default(), stream: id, repeater });
         let replies = Replies { channel: Arc::clone(&channel), connection: Arc::clone(connection) };
         drivers.spawn(Driver::new(stream, replies, Arc::clone(&channel.outbox)));
         channels.push(channel);
@@ -263,7 +292,8 @@ impl PendingCalls {
         }
         let id = self.next_id;
         self.next_id = id.wrapping_add(1);
-        self.pending.insert(id, PendingCall { received: BodyBuffer::default(), reply });
+        let (received, progress) = (BodyBuffer::default(), Progress::current());
+        self.pending.insert(id, PendingCall { received, progress, reply });
         Some(id)
     }
 }
@@ -279,7 +309,7 @@ impl Drop for CallGuard<'_> {
 impl FrameHandler for Replies {
     fn handle(&mut self, id: u32, frame: &[u8]) -> Result<(), InvalidFrame> {
         self.connection.count_reply();
-        let (more, part) = frame::decode_part(frame)?;
+        let (kind, part) = frame::decode_part(frame)?;
         let mut calls = self.channel.calls.lock();
         // Replies to cancelled calls are ignored.
         let Some(call) = calls.pending.get_mut(&id) else { return Ok(()) };
@@ -294,8 +324,13 @@ impl FrameHandler for Replies {
             return Ok(());
         }
         // A copy, because stored replies would otherwise keep the whole buffer.
-        call.received.push(Bytes::copy_from_slice(part));
-        if !more && let Some(call) = calls.pending.remove(&id) {
+        let is_step = call.received.push(Bytes::copy_from_slice(part));
+        if kind == PartKind::Advancing || (is_step && kind == PartKind::More) {
+            call.progress.record();
+        }
+        if kind == PartKind::Last
+            && let Some(call) = calls.pending.remove(&id)
+        {
             drop(calls);
             // Fails if the call was cancelled in this moment.
             let _ = call.reply.send(decode_reply(call.received.finish()));

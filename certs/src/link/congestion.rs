@@ -5,7 +5,8 @@
 //! all calls and heartbeats would wait behind it. [`QueueLimit`] therefore follows the delay, as FAST TCP does
 //! (Wei, Jin, Low, Hegde 2006).
 //!
-//! It yields to other traffic that fills the queue, but not below [`WINDOW_MIN`].
+//! It yields to other traffic that fills the queue. Below [`WINDOW_FAIR`] it only does so if the queue is long or
+//! overflows: on a thin line, that window alone is a queue of seconds.
 
 use std::{
     any::Any,
@@ -17,9 +18,14 @@ use quinn::congestion::{BbrConfig, Controller, ControllerFactory};
 use quinn_proto::RttEstimator;
 
 /// 25 Mbit/s with a round trip of 80 ms.
-const WINDOW_MIN: f64 = (256 << 10) as f64;
+const WINDOW_FAIR: f64 = (256 << 10) as f64;
 
-const WINDOW_START: f64 = 4.0 * WINDOW_MIN;
+/// Six packets: enough to detect a loss without a timeout.
+const WINDOW_MIN: f64 = (8 << 10) as f64;
+
+/// The first window leaves before anything is known about the line. At 200 kbit/s it delays the heartbeats of all
+/// connections by 1.3 s, which they tolerate. Without a queue, it reaches [`WINDOW_FAIR`] in three round trips.
+const WINDOW_START: f64 = (32 << 10) as f64;
 
 /// The queue may add this share to the round-trip time.
 const QUEUE_SHARE: f64 = 0.125;
@@ -27,8 +33,14 @@ const QUEUE_SHARE: f64 = 0.125;
 /// Busy processes cause shorter delays, too.
 const QUEUE_MIN: Duration = Duration::from_millis(10);
 
+/// The queue that a window below [`WINDOW_FAIR`] tolerates.
+const QUEUE_MAX: Duration = Duration::from_millis(100);
+
 /// Without a queue, the window grows by a quarter in each round trip.
 const GAIN: f64 = 2.0;
+
+/// The window shrinks by at most this share of the acknowledged bytes. The rest lets heartbeats pass.
+const SHRINK_MAX: f64 = 0.75;
 
 /// The delay only says something about the window if at least this share of it is in flight.
 const USED_SHARE_MIN: f64 = 0.25;
@@ -51,7 +63,11 @@ struct QueueLimit {
     period_end: Instant,
     /// Of the last period, and of this one.
     shortest: [Duration; 2],
+    /// Never forgotten, so that a standing queue does not become the normal state.
+    shortest_ever: Duration,
     latest: Duration,
+    /// Until when no long queue is tolerated, because it has overflowed.
+    careful_until: Instant,
 }
 
 impl ControllerFactory for WanCongestion {
@@ -68,7 +84,9 @@ impl QueueLimit {
             used_until: now,
             period_end: now + PERIOD,
             shortest: [Duration::MAX; 2],
+            shortest_ever: Duration::MAX,
             latest: Duration::ZERO,
+            careful_until: now,
         }
     }
 
@@ -78,12 +96,33 @@ impl QueueLimit {
             (self.shortest, self.period_end) = ([self.shortest[1], rtt], now + PERIOD);
         }
         (self.shortest[1], self.latest) = (self.shortest[1].min(rtt), rtt);
+        self.shortest_ever = self.shortest_ever.min(rtt);
         if now < self.used_until && !rtt.is_zero() {
-            let shortest = self.shortest[0].min(self.shortest[1]);
-            let target = shortest + shortest.mul_f64(QUEUE_SHARE).max(QUEUE_MIN);
-            let change = (GAIN * (target.div_duration_f64(rtt) - 1.0)).clamp(-0.5, 1.0);
+            let change =
+                (GAIN * (self.target(now).div_duration_f64(rtt) - 1.0)).clamp(-SHRINK_MAX, 1.0);
             self.window = (self.window + bytes as f64 * change).max(WINDOW_MIN);
         }
+    }
+
+    /// A loss only says something if there is a queue: then it has probably overflowed.
+    fn lose(&mut self, now: Instant, bytes: u64) {
+        if self.latest > self.with_short_queue() {
+            self.window = (self.window - bytes as f64).max(WINDOW_MIN);
+            self.careful_until = now + PERIOD;
+        }
+    }
+
+    /// Returns the round-trip time at which the window stays as it is.
+    fn target(&self, now: Instant) -> Duration {
+        if self.window < WINDOW_FAIR && now >= self.careful_until {
+            return self.with_short_queue().max(self.shortest_ever + QUEUE_MAX);
+        }
+        self.with_short_queue()
+    }
+
+    fn with_short_queue(&self) -> Duration {
+        let shortest = self.shortest[0].min(self.shortest[1]).min(self.latest);
+        shortest + shortest.mul_f64(QUEUE_SHARE).max(QUEUE_MIN)
     }
 
     fn note_flight(&mut self, now: Instant, bytes: u64) {
@@ -110,6 +149,7 @@ impl Controller for LimitedBbr {
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, persistent: bool, lost: u64) {
         self.bbr.on_congestion_event(now, sent, persistent, lost);
+        self.limit.lose(now, lost);
     }
 
     fn on_mtu_update(&mut self, mtu: u16) {
@@ -170,9 +210,11 @@ mod tests {
         for _ in 0..100 {
             now += RTT;
             limit.note_flight(now, limit.window as u64);
-            limit.acknowledge(now, limit.window as u64, 2 * RTT);
+            for _ in 0..100 {
+                limit.acknowledge(now, limit.window as u64 / 100, 2 * RTT);
+            }
         }
-        assert_eq!(limit.window, WINDOW_MIN);
+        assert!((0.99..1.01).contains(&(limit.window / WINDOW_FAIR)), "{}", limit.window);
         assert!(send(&mut limit, &mut now, RTT, 10e6) <= 1.0);
     }
 

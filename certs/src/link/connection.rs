@@ -25,13 +25,15 @@ use crate::{
     identity::Identity,
     link::{
         HEARTBEAT_PAYLOAD_LEN_MAX, HeartbeatRate, RARE_HEARTBEAT_INTERVAL,
+        call::StreamCalls,
         certificate_monitor::{CertificateCheck, CertificateMonitor},
-        channel::CallChannels,
+        channel::{CallChannels, long_reply},
         endpoint::EndpointState,
         frame::{Datagram, HeartbeatFrame},
         heartbeat::{
             HeartbeatActions, HeartbeatMonitor, HeartbeatSchedule, Initiator, PathFailure,
         },
+        probe::{self, EchoReply},
         repetition::Repetitions,
         serve, transport,
     },
@@ -92,6 +94,7 @@ pub(super) struct LinkConnection {
     /// Number of calls in both directions.
     active_calls: AtomicUsize,
     pub(super) channels: CallChannels,
+    pub(super) stream_calls: StreamCalls,
     pub(super) repetitions: Repetitions,
     /// Ends the peer's channel over TCP.
     pub(super) tcp_channel: Mutex<CancellationToken>,
@@ -134,6 +137,7 @@ impl LinkConnection {
             peer_requests_renewal: AtomicBool::new(false),
             active_calls: AtomicUsize::new(0),
             channels: CallChannels::default(),
+            stream_calls: StreamCalls::default(),
             repetitions: Repetitions::default(),
             tcp_channel: Mutex::default(),
             replies: AtomicU64::new(0),
@@ -199,6 +203,7 @@ impl LinkConnection {
 pub(super) async fn run(shared: Arc<EndpointState>, connection: Arc<LinkConnection>) {
     tokio::join!(
         accept_streams(&shared, &connection),
+        long_reply::accept(&connection),
         receive_datagrams(&shared, &connection),
         run_heartbeats(&shared, &connection),
     );
@@ -243,11 +248,18 @@ async fn receive_datagrams(shared: &Arc<EndpointState>, connection: &Arc<LinkCon
             (Some(Datagram::Repeated { stream, frame }), _) => {
                 connection.repetitions.receive(stream, frame);
             }
+            (Some(Datagram::Advancing { stream }), _) => {
+                connection.stream_calls.record_progress(stream)
+            }
+            (Some(Datagram::Echo { number }), _) => {
+                let clock = probe::micros(shared.config.keys.clock().now());
+                connection.send(&Datagram::EchoReply(EchoReply { number, clock }));
+            }
             (Some(Datagram::Renew), Initiator::Local) => {
                 connection.peer_requests_renewal.store(true, Ordering::Relaxed);
             }
             // Not valid from this side, or a datagram of a later version.
-            (Some(Datagram::Renew) | None, _) => {}
+            (Some(Datagram::Renew | Datagram::EchoReply(_)) | None, _) => {}
         }
     }
 }
@@ -345,11 +357,14 @@ fn check_heartbeat(
     rate: HeartbeatRate,
 ) -> Result<HeartbeatActions, PathFailure> {
     let proven = connection.instance.initialized();
+    let rate = connection.heartbeat.lock().pings.adjust(rate);
     let schedule =
         HeartbeatSchedule::new(shared.config.profile, connection.initiator, rate, proven);
     let (stats, now) = (connection.quic.stats(), Instant::now());
     connection.repetitions.note_losses(stats.path.lost_packets, now);
-    connection.heartbeat.lock().check(now, stats.udp_rx.datagrams, schedule, stats.path.rtt)
+    let mut heartbeat = connection.heartbeat.lock();
+    heartbeat.note_received_bytes(now, stats.udp_rx.bytes);
+    heartbeat.check(now, stats.udp_rx.datagrams, schedule, stats.path.rtt)
 }
 
 /// Returns a heartbeat of this node.
@@ -376,7 +391,8 @@ pub(super) fn describe(error: &ConnectionError) -> String {
         ConnectionError::ConnectionClosed(close)
             if close.error_code == TransportErrorCode::CONNECTION_REFUSED =>
         {
-            "refused by the peer: it has too many connections or handshakes".to_owned()
+            "refused by the peer: it is stopping, or has too many connections or handshakes"
+                .to_owned()
         }
         ConnectionError::ApplicationClosed(close) => {
             format!("closed by the peer: {}", sanitize_reason(&close.reason))
@@ -404,6 +420,11 @@ pub(super) fn rejected_by(error: &ConnectionError) -> Option<RejectedBy> {
         }
         _ => None,
     }
+}
+
+/// Tells whether the peer has answered with the TLS alert `no_application_protocol`.
+pub(super) fn is_other_protocol(error: &ConnectionError) -> bool {
+    matches!(error, ConnectionError::ConnectionClosed(close) if close.error_code == TransportErrorCode::crypto(120))
 }
 
 /// Returns the reason of a rejected handshake, unless the certificate verifier has already counted

@@ -134,15 +134,36 @@ impl EndpointState {
 
     /// Opens a connection and waits for the first heartbeat of the peer.
     async fn establish(self: &Arc<Self>, to: &LinkTarget) -> Result<(), ConnectError> {
-        let within = LinkTimeouts::new(self.config.profile).handshake;
-        let addr = to.addr;
+        let LinkTimeouts { handshake: within, late_handshake, .. } =
+            LinkTimeouts::new(self.config.profile);
+        let mut handshake = Box::pin(Arc::clone(self).handshake_within(to.clone(), late_handshake));
+        if let Ok(result) = timeout(within, &mut handshake).await {
+            return result;
+        }
+        let (shared, addr, mut changes) = (Arc::clone(self), to.addr, self.changes.subscribe());
+        self.spawn(async move {
+            // A connection that completes is used like one that the peer has dialled.
+            tokio::select! {
+                biased;
+                _ = handshake => {}
+                _ = changes.wait_for(|_| shared.live_connections.load().contains_key(&addr)) => {}
+            }
+        });
+        Err(ConnectError::Timeout { addr, after: within })
+    }
+
+    async fn handshake_within(
+        self: Arc<Self>,
+        to: LinkTarget,
+        within: Duration,
+    ) -> Result<(), ConnectError> {
         let mut made = None;
-        let result = timeout(within, self.handshake(to, &mut made)).await;
+        let result = timeout(within, self.handshake(&to, &mut made)).await;
         result.unwrap_or_else(|_| {
             if let Some(connection) = made {
                 connection.close(CloseCode::Refused, "the handshake took too long");
             }
-            Err(ConnectError::Timeout { addr, after: within })
+            Err(ConnectError::Timeout { addr: to.addr, after: within })
         })
     }
 
@@ -176,7 +197,7 @@ impl EndpointState {
 
     /// Dials a peer directly or through its gateways. If a gateway does not respond in time, the
     /// next one is tried in parallel.
-    async fn connect_quic(
+    pub(super) async fn connect_quic(
         self: &Arc<Self>,
         to: &LinkTarget,
         client: quinn::ClientConfig,
@@ -232,11 +253,23 @@ impl EndpointState {
         connecting.await.map_err(|error| self.dial_error(to, &error))
     }
 
-    fn dial_error(&self, to: &LinkTarget, error: &quinn::ConnectionError) -> ConnectError {
+    pub(super) fn dial_error(
+        &self,
+        to: &LinkTarget,
+        error: &quinn::ConnectionError,
+    ) -> ConnectError {
         let addr = to.addr;
         let reason: Arc<str> = connection::describe(error).into();
         self.count_rejection(connection::uncounted_rejection(error));
         match connection::rejected_by(error) {
+            Some(_) if connection::is_other_protocol(error) => {
+                self.warn_once(
+                    addr,
+                    "a dialled peer speaks another protocol: check the port",
+                    &reason,
+                );
+                ConnectError::OtherProtocol { addr }
+            }
             Some(RejectedBy::ThisNode) => {
                 self.warn_once(addr, "rejected the certificate of a dialled peer", &reason);
                 ConnectError::PeerRejected { addr, reason }

@@ -8,6 +8,9 @@
 //!            3 renew: the sender has replaced the certificate that it showed
 //!            4 rare: like a ping; asks for or agrees to rare pings, or reports a new payload
 //!            5 repeated | stream u64 | a frame of the channel on that stream
+//!            6 advancing | stream u64: the call on that stream waits for a transfer that advances
+//!            7 echo | number u64: a test packet
+//!            8 echo reply | number u64 | clock i64 (microseconds since 1970)
 //! ```
 //!
 //! Numbers are big-endian. Unknown datagrams are ignored, so that later versions can add some.
@@ -16,7 +19,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::link::{DEADLINE_MAX, RequestKind, channel};
+use crate::link::{DEADLINE_MAX, RequestKind, channel, probe::EchoReply};
 
 const VERSION: u8 = 1;
 
@@ -35,6 +38,9 @@ const APPLICATION: u8 = 2;
 const RENEW: u8 = 3;
 const RARE: u8 = 4;
 const REPEATED: u8 = 5;
+const ADVANCING: u8 = 6;
+const ECHO: u8 = 7;
+const ECHO_REPLY: u8 = 8;
 
 /// Length of the tag before an application datagram.
 pub(super) const DATAGRAM_TAG_LEN: usize = 1;
@@ -62,6 +68,9 @@ pub(super) enum Datagram {
     Renew,
     Rare(HeartbeatFrame),
     Repeated { stream: u64, frame: Bytes },
+    Advancing { stream: u64 },
+    Echo { number: u64 },
+    EchoReply(EchoReply),
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -117,6 +126,15 @@ impl Datagram {
             Datagram::Repeated { stream, frame } => {
                 [&[REPEATED], stream.to_be_bytes().as_slice(), frame].concat().into()
             }
+            Datagram::Advancing { stream } => {
+                [&[ADVANCING], stream.to_be_bytes().as_slice()].concat().into()
+            }
+            Datagram::Echo { number } => [&[ECHO], number.to_be_bytes().as_slice()].concat().into(),
+            Datagram::EchoReply(EchoReply { number, clock }) => {
+                [&[ECHO_REPLY], number.to_be_bytes().as_slice(), &clock.to_be_bytes()]
+                    .concat()
+                    .into()
+            }
             Datagram::Renew => Bytes::from_static(&[RENEW]),
         }
     }
@@ -129,6 +147,12 @@ impl Datagram {
             RARE => HeartbeatFrame::decode(data).map(Datagram::Rare),
             APPLICATION => Some(Datagram::Application(data)),
             REPEATED => Some(Datagram::Repeated { stream: data.try_get_u64().ok()?, frame: data }),
+            ADVANCING if data.len() == 8 => Some(Datagram::Advancing { stream: data.get_u64() }),
+            ECHO if data.len() == 8 => Some(Datagram::Echo { number: data.get_u64() }),
+            ECHO_REPLY if data.len() == 16 => Some(Datagram::EchoReply(EchoReply {
+                number: data.get_u64(),
+                clock: data.get_i64(),
+            })),
             RENEW if data.is_empty() => Some(Datagram::Renew),
             _ => None,
         }
@@ -188,7 +212,7 @@ mod tests {
 
     #[test]
     fn short_and_unknown_datagrams_are_ignored() {
-        for bytes in [&[][..], &[0, 1], &[1; 16], &[7, 1, 2, 3]] {
+        for bytes in [&[][..], &[0, 1], &[1; 16], &[7, 1, 2, 3], &[99, 1]] {
             assert_eq!(Datagram::decode(Bytes::copy_from_slice(bytes)), None, "{bytes:?}");
         }
     }

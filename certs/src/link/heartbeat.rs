@@ -16,7 +16,7 @@
 //! losses are necessary to close a working connection; this happens about once a day for a hundred
 //! idle connections. If packets arrive but no heartbeats, the peer's process hangs, and the timeout
 //! is longer. In a LAN, the accepting side only checks for silence. Delays of this node itself do
-//! not count.
+//! not count, nor does the time that an answer waits behind a long transfer or on a very slow path.
 
 mod window;
 
@@ -53,6 +53,15 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A check that is later than this was delayed by this node, for example by suspension or overload.
 const LOCAL_DELAY_MIN: Duration = Duration::from_millis(500);
 
+/// The timeouts allow for this round-trip time. A longer one extends them.
+const RTT_EXPECTED_MAX: Duration = Duration::from_millis(300);
+
+/// If this many bytes arrive between two checks, a long transfer is under way: at least 130 kbit/s.
+const TRANSFER_LEN_MIN: u64 = 4 << 10;
+
+/// From this loss, a connection is pinged at the fast rate. A datacenter can only be lossy above it.
+const FAST_FROM_PERCENT: u32 = 7;
+
 /// Which side dialled the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Initiator {
@@ -85,11 +94,17 @@ pub(super) struct HeartbeatMonitor {
     /// Time of the last packet of any kind, and the number of packets.
     last_packet: Instant,
     packets_received: u64,
-    /// Recently received pings of both sides.
-    own_pings: LossWindow,
-    peer_pings: LossWindow,
+    bytes_received: u64,
+    pub(super) pings: RecentPings,
     /// Payload of the peer's last heartbeat.
     pub(super) payload: Bytes,
+}
+
+/// Which of the recent pings of both sides were received.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct RecentPings {
+    own: LossWindow,
+    peer: LossWindow,
 }
 
 /// Result of a check.
@@ -105,7 +120,9 @@ pub(super) struct HeartbeatActions {
 pub(super) enum PathFailure {
     #[error("no packet for {0:.1?}")]
     Silent(Duration),
-    #[error("no heartbeat for {0:.1?} although packets arrive: the process of the peer hangs")]
+    #[error(
+        "no heartbeat for {0:.1?} although packets arrive: the peer hangs, or most packets are lost"
+    )]
     Unanswered(Duration),
 }
 
@@ -158,6 +175,32 @@ impl HeartbeatRate {
     }
 }
 
+/// Returns how much longer than usual an answer takes with this round-trip time.
+pub(super) fn excess_rtt(rtt: Duration) -> Duration {
+    rtt.saturating_sub(RTT_EXPECTED_MAX)
+}
+
+impl RecentPings {
+    /// Returns the number of pings, and how many of them were lost.
+    pub(super) fn counts(&self) -> (u32, u32) {
+        let ((own, own_lost), (peer, peer_lost)) = (self.own.counts(), self.peer.counts());
+        (own + peer, own_lost + peer_lost)
+    }
+
+    /// Returns the rate to use instead of `wanted`. Fast pings show sooner that a lossy line is normal again.
+    pub(super) fn adjust(&self, wanted: HeartbeatRate) -> HeartbeatRate {
+        let (count, lost) = self.counts();
+        let is_lossy = lost * 100 >= FAST_FROM_PERCENT * count.max(window::LEN);
+        if wanted == HeartbeatRate::Normal && is_lossy { HeartbeatRate::Fast } else { wanted }
+    }
+
+    /// Adds the pings of the previous connection. A line that loses many packets also loses its connections.
+    pub(super) fn inherit(&mut self, earlier: &Self) {
+        self.own.inherit(&earlier.own);
+        self.peer.inherit(&earlier.peer);
+    }
+}
+
 impl HeartbeatMonitor {
     pub(super) fn new(now: Instant) -> Self {
         Self {
@@ -170,8 +213,8 @@ impl HeartbeatMonitor {
             last_peer_ping: None,
             last_packet: now,
             packets_received: 0,
-            own_pings: LossWindow::default(),
-            peer_pings: LossWindow::default(),
+            bytes_received: 0,
+            pings: RecentPings::default(),
             payload: Bytes::new(),
         }
     }
@@ -192,7 +235,7 @@ impl HeartbeatMonitor {
         }
         let mut actions = HeartbeatActions { ping: None, next_check: now + IDLE_CHECK_INTERVAL };
         if let Some(interval) = schedule.ping_interval {
-            let failure_at = self.check_answer(now)?;
+            let failure_at = self.check_answer(now, excess_rtt(rtt))?;
             let grace = (rtt * 2 + ANSWER_GRACE.0 / 2).clamp(ANSWER_GRACE.0, ANSWER_GRACE.1);
             if now >= self.next_ping(interval, grace, schedule.defers_to_peer) {
                 self.pings_sent += 1;
@@ -217,7 +260,8 @@ impl HeartbeatMonitor {
         // Ignore answers to pings that were never sent.
         if heartbeat.seq <= self.pings_sent {
             self.unanswered_since = None;
-            self.own_pings.receive(heartbeat.seq);
+            self.pings.own.receive(heartbeat.seq);
+            self.pings.peer.note_opposite_ping();
         }
         self.receive(now, heartbeat)
     }
@@ -227,17 +271,20 @@ impl HeartbeatMonitor {
         // Ignore sequence numbers that are impossible after this time.
         let possible = now.duration_since(self.started).as_millis() as u64 / 10 + 10;
         if heartbeat.seq <= possible {
-            self.peer_pings.receive(heartbeat.seq);
+            self.pings.peer.receive(heartbeat.seq);
+            self.pings.own.note_opposite_ping();
         }
         self.last_peer_ping = Some(now);
         self.receive(now, heartbeat)
     }
 
-    /// Returns the number of recent pings of both sides, and how many of them were lost.
-    pub(super) fn counts(&self) -> (u32, u32) {
-        let ((own, our_lost), (peer, their_lost)) =
-            (self.own_pings.counts(), self.peer_pings.counts());
-        (own + peer, our_lost + their_lost)
+    /// Takes the total number of received bytes, before each check. The data of a long transfer shows that the peer
+    /// is alive, while its heartbeats wait behind that data.
+    pub(super) fn note_received_bytes(&mut self, now: Instant, bytes: u64) {
+        let before = std::mem::replace(&mut self.bytes_received, bytes);
+        if self.unanswered_since.is_some() && bytes - before >= TRANSFER_LEN_MIN {
+            (self.last_heard, self.unanswered_since) = (now, Some(now));
+        }
     }
 
     /// Returns whether the payload has changed.
@@ -266,10 +313,11 @@ impl HeartbeatMonitor {
     }
 
     /// Returns when the connection fails unless something is received.
-    fn check_answer(&self, now: Instant) -> Result<Option<Instant>, PathFailure> {
+    fn check_answer(&self, now: Instant, excess: Duration) -> Result<Option<Instant>, PathFailure> {
         let Some(first_unanswered) = self.unanswered_since else { return Ok(None) };
-        let silence_timeout = first_unanswered.max(self.last_packet) + ANSWER_TIMEOUT;
-        self.check_timeouts(now, silence_timeout, first_unanswered + HANG_TIMEOUT).map(Some)
+        let expected = first_unanswered + excess;
+        let silence_timeout = expected.max(self.last_packet) + ANSWER_TIMEOUT;
+        self.check_timeouts(now, silence_timeout, expected + HANG_TIMEOUT).map(Some)
     }
 
     /// The same for a peer that sends pings.

@@ -1,9 +1,9 @@
 //! Server side of a call: reads the request, calls the service and writes the reply.
 //!
 //! Each step has a timeout, so that slow streams are closed. The call is cancelled when the caller
-//! stops waiting.
+//! stops waiting. A long request may outlast its deadline while it arrives ([`crate::progress`]).
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream};
@@ -13,30 +13,30 @@ use tokio::{
 };
 use tracing::debug;
 
-use crate::link::{
-    LinkRequest, REQUEST_LEN_MAX, ServiceRejection,
-    call::{BodyBuffer, CANCELLED},
-    channel,
-    connection::{ActiveCall, LinkConnection},
-    endpoint::EndpointState,
-    frame::{HEADER_LEN, STATUS_LEN, STATUS_OK},
-    transport::LinkTimeouts,
+use crate::{
+    link::{
+        LinkRequest, REQUEST_LEN_MAX, ServiceRejection,
+        call::{BodyBuffer, CANCELLED},
+        channel,
+        connection::{ActiveCall, LinkConnection},
+        endpoint::EndpointState,
+        frame::{Datagram, HEADER_LEN, RequestHeader, STATUS_LEN, STATUS_OK},
+        transport::LinkTimeouts,
+    },
+    progress::{self, EXTENSION_MAX, Progress},
 };
 
-/// Maximum time for receiving a body: 16 MiB at half a megabyte per second.
+/// Maximum time in which a body does not advance, however late its deadline is.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longest body whose number is only limited by the number of streams.
 const SMALL_BODY_LEN: usize = 64 << 10;
 
+/// A longer reply keeps a thin line busy for a noticeable time.
+pub(super) const SHORT_REPLY_LEN_MAX: usize = 16 << 10;
+
 /// Longest reason of a rejection.
 const MESSAGE_LEN_MAX: usize = 4 << 10;
-
-/// A received request with its permit for a large body.
-struct InboundRequest {
-    request: LinkRequest,
-    _large: Option<OwnedSemaphorePermit>,
-}
 
 /// The first bytes of a stream.
 struct StreamStart {
@@ -61,44 +61,52 @@ pub(super) async fn serve(
     mut send: SendStream,
     mut receive: RecvStream,
 ) {
-    let incoming = match read_start(&shared, &mut receive).await {
+    let mut start = match read_start(&shared, &mut receive).await {
         Ok(start) if start.body.first_byte() == Some(channel::frame::VERSION) => {
             // Each of its requests is counted.
             drop(busy);
             let (id, stream) = (send.id(), tokio::io::join(receive, send));
             return channel::inbound::serve(&shared, connection, stream, Some(id)).await;
         }
-        Ok(start) => read_request(start, &connection, &mut receive).await,
-        Err(error) => Err(error),
+        Ok(start) => start,
+        Err(error) => return refuse(&shared, &mut send, error).await,
     };
-    let incoming = match incoming {
-        Ok(incoming) => incoming,
-        Err(ReadRequestError::Reject(rejection)) => {
-            // The reply must arrive before the stream is stopped.
-            let within = Instant::now() + LinkTimeouts::new(shared.config.profile).header;
-            write_reply(&mut send, Err(rejection), within).await;
-            return;
-        }
-        Err(ReadRequestError::Gone) => {
-            abandon(&mut send);
-            return;
-        }
+    let RequestHeader { kind, time_left } = match start.body.take_header() {
+        Ok(header) => header,
+        Err(error) => return refuse(&shared, &mut send, malformed(&error.to_string())).await,
     };
-    let deadline = incoming.request.deadline;
-    let answering = async {
-        let service = shared.service.wait().await.upgrade()?;
-        let peer = Arc::clone(&connection.peer);
-        Some(service.call(peer, connection.addr, incoming.request).await)
-    };
-    let stopped = send.stopped();
+    let (deadline, progress) = (start.began + time_left, Progress::default());
+    let answering = pin!(async {
+        let (body, _large) = read_body(start, &connection, &mut receive).await?;
+        let service = shared.service.wait().await.upgrade().ok_or(ReadRequestError::Gone)?;
+        // After a long transfer, the service still needs some time.
+        let deadline = progress.stalls_at().map_or(deadline, |at| at.max(deadline));
+        let request = LinkRequest { kind, deadline, body };
+        Ok(service.call(Arc::clone(&connection.peer), connection.addr, request).await)
+    });
+    let advancing = Datagram::Advancing { stream: send.id().into() };
     let answer = tokio::select! {
         biased;
-        answer = timeout_at(deadline, answering) => answer.ok().flatten(),
-        _ = stopped => None,
+        answer = progress.timeout_at(deadline, answering) => answer.unwrap_or(Err(ReadRequestError::Gone)),
+        _ = send.stopped() => Err(ReadRequestError::Gone),
+        () = progress.report(deadline, || connection.send(&advancing)) => Err(ReadRequestError::Gone),
     };
     match answer {
-        Some(answer) => write_reply(&mut send, answer, deadline).await,
-        None => abandon(&mut send),
+        // Only the caller sees whether the reply advances. It stops the stream otherwise.
+        Ok(answer) => write_reply(&mut send, answer, deadline + EXTENSION_MAX).await,
+        Err(error) => refuse(&shared, &mut send, error).await,
+    }
+}
+
+/// Ends a stream whose request gets no answer.
+async fn refuse(shared: &EndpointState, send: &mut SendStream, error: ReadRequestError) {
+    match error {
+        ReadRequestError::Reject(rejection) => {
+            // The reply must arrive before the stream is stopped.
+            let within = Instant::now() + LinkTimeouts::new(shared.config.profile).header;
+            write_reply(send, Err(rejection), within).await;
+        }
+        ReadRequestError::Gone => abandon(send),
     }
 }
 
@@ -125,30 +133,31 @@ async fn read_start(
     }
 }
 
-async fn read_request(
+/// Reads the rest of a request. A large body comes with a permit, which counts it until it is dropped.
+async fn read_body(
     start: StreamStart,
     connection: &LinkConnection,
     receive: &mut RecvStream,
-) -> Result<InboundRequest, ReadRequestError> {
+) -> Result<(Bytes, Option<OwnedSemaphorePermit>), ReadRequestError> {
     let StreamStart { began, mut body, mut ended } = start;
-    let header = body.take_header().map_err(|error| malformed(&error.to_string()))?;
-    let deadline = began + header.time_left;
-    let body_until = deadline.min(began + BODY_TIMEOUT);
-    let mut large = None;
+    let (mut until, mut large) = (began + BODY_TIMEOUT, None);
     while !ended {
         if large.is_none() && body.len() > SMALL_BODY_LEN {
             let permit = Arc::clone(&connection.large_bodies).acquire_owned();
-            let permit =
-                timeout_at(body_until, permit).await.map_err(|_| ReadRequestError::Gone)?;
+            let permit = timeout_at(until, permit).await.map_err(|_| ReadRequestError::Gone)?;
             large = Some(permit.map_err(|_| ReadRequestError::Gone)?);
         }
-        ended = read_more(receive, &mut body, body_until).await?;
+        let before = body.len();
+        ended = read_more(receive, &mut body, until).await?;
         if body.len() > REQUEST_LEN_MAX {
             return Err(ReadRequestError::Reject(ServiceRejection::too_large(REQUEST_LEN_MAX)));
         }
+        if progress::is_step(before, body.len()) {
+            Progress::current().record();
+            until = Instant::now() + BODY_TIMEOUT;
+        }
     }
-    let request = LinkRequest { kind: header.kind, deadline, body: body.finish() };
-    Ok(InboundRequest { request, _large: large })
+    Ok((body.finish(), large))
 }
 
 /// Reads the next chunk. Returns whether the stream has ended.
@@ -177,12 +186,17 @@ pub(super) async fn write_reply(
     until: Instant,
 ) {
     let (status, body) = encode_reply(answer);
+    let is_long = body.len() > SHORT_REPLY_LEN_MAX;
     let mut parts = [Bytes::copy_from_slice(&status), body];
     match timeout_at(until, send.write_all_chunks(&mut parts)).await {
         // Fails only if the caller has cancelled.
         Ok(Ok(())) => drop(send.finish()),
-        Ok(Err(error)) => debug!(%error, "caller cancelled the request"),
-        Err(_) => abandon(send),
+        Ok(Err(error)) => return debug!(%error, "caller cancelled the request"),
+        Err(_) => return abandon(send),
+    }
+    // QUIC would send the rest of a finished stream to a caller that has cancelled.
+    if is_long && let Ok(Some(_)) = send.stopped().await {
+        abandon(send);
     }
 }
 

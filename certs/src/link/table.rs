@@ -20,8 +20,10 @@ use crate::{
     error::ConnectError,
     identity::Identity,
     link::{
-        ExpectedPeer, HeartbeatRate, LinkTarget, PathState, PeerPath, backoff::DialBackoff,
-        connection::LinkConnection, heartbeat::Initiator,
+        ExpectedPeer, HeartbeatRate, LinkTarget, PathState, PeerPath,
+        backoff::DialBackoff,
+        connection::LinkConnection,
+        heartbeat::{Initiator, RecentPings},
     },
 };
 
@@ -90,7 +92,8 @@ struct PeerSnapshot {
     last_heard: Option<Instant>,
     heartbeat_payload: Bytes,
     unanswered_since: Option<Instant>,
-    heartbeat_counts: (u32, u32),
+    instance: Option<u64>,
+    pings: RecentPings,
 }
 
 /// A connection or the attempt to open one.
@@ -260,6 +263,11 @@ impl PeerTable {
             }
         };
         entry.spare = None;
+        let previous = entry.live.as_ref().map(|up| PeerSnapshot::from_connection(&up.connection));
+        let previous = previous.as_ref().unwrap_or(&entry.last_state);
+        if previous.instance == Some(instance) {
+            connection.heartbeat.lock().pings.inherit(&previous.pings);
+        }
         let is_back = entry.live.is_none() && entry.wanted.is_some();
         connection.heartbeat_rate.send_replace(entry.heartbeat_rate);
         entry.live = Some(ActiveConnection { since, instance, connection: Arc::clone(connection) });
@@ -427,7 +435,8 @@ impl PeerSnapshot {
             last_heard: Some(heartbeat.last_heard),
             unanswered_since: heartbeat.unanswered_since,
             heartbeat_payload: heartbeat.payload.clone(),
-            heartbeat_counts: heartbeat.counts(),
+            instance: connection.instance.get().copied(),
+            pings: heartbeat.pings,
         }
     }
 }
@@ -452,7 +461,7 @@ impl PeerEntry {
             }
             (None, None, None) => return None,
         };
-        let (heartbeats, heartbeats_lost) = last.heartbeat_counts;
+        let (heartbeats, heartbeats_lost) = last.pings.counts();
         Some(PeerPath {
             peer: last.peer,
             addr,

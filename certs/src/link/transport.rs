@@ -32,6 +32,9 @@ use crate::{
 /// Initial limit for the streams of a peer. It is raised on demand, because streams use memory.
 pub(super) const STREAMS_START: u32 = 128;
 
+/// The number of streams for long replies on the WAN. Further replies use their channels.
+const LONG_REPLIES_MAX: u32 = 32;
+
 /// Flow control window of a stream in bytes: 16 MiB allow 160 MB/s at 100 ms.
 const STREAM_WINDOW_LEN: u32 = 16 << 20;
 
@@ -61,6 +64,8 @@ pub(super) struct LinkTimeouts {
     pub(super) initial_rtt: Duration,
     /// Includes the first heartbeat.
     pub(super) handshake: Duration,
+    /// A handshake that has timed out continues until then, so that a very slow path connects at last.
+    pub(super) late_handshake: Duration,
     /// Time for receiving the header of a request after its stream was opened.
     pub(super) header: Duration,
 }
@@ -72,6 +77,7 @@ impl LinkTimeouts {
                 idle: RARE_HEARTBEAT_INTERVAL * 2,
                 initial_rtt: Duration::from_millis(50),
                 handshake: Duration::from_secs(2),
+                late_handshake: Duration::from_secs(2),
                 header: Duration::from_secs(2),
             },
             NetworkProfile::Wan => Self {
@@ -80,6 +86,8 @@ impl LinkTimeouts {
                 idle: Duration::from_secs(30),
                 initial_rtt: Duration::from_millis(200),
                 handshake: Duration::from_secs(4),
+                // Two round trips of 5 s, and a lost packet.
+                late_handshake: Duration::from_secs(12),
                 header: Duration::from_secs(5),
             },
         }
@@ -110,6 +118,7 @@ pub(super) fn transport(profile: NetworkProfile) -> TransportConfig {
     if profile == NetworkProfile::Wan {
         // With 0.1 % packet loss and 110 ms, Cubic drops to 0.6 MiB/s; BBR reaches 17 MiB/s.
         transport.congestion_controller_factory(Arc::new(WanCongestion));
+        transport.max_concurrent_uni_streams(LONG_REPLIES_MAX.into());
     } else {
         let mut discovery = MtuDiscoveryConfig::default();
         discovery.minimum_change(LAN_MTU_STEP);
@@ -127,7 +136,7 @@ pub(super) fn server(config: &LinkConfig) -> Result<ServerConfig, rustls::Error>
     server
         .transport_config(Arc::new(transport(config.profile)))
         // Peers can change to another gateway, or get a new port from a NAT.
-        .migration(config.profile == NetworkProfile::Wan)
+        .migration(true)
         .max_incoming(INCOMING_MAX)
         .incoming_buffer_size(INCOMING_BUFFER_LEN)
         .incoming_buffer_size_total(INCOMING_BUFFER_LEN * INCOMING_MAX as u64);

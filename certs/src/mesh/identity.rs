@@ -38,7 +38,12 @@ pub enum ServiceIdentityError {
 impl ServiceIdentity {
     /// Returns the end of the IDs of a service.
     pub fn service_path(service: &str) -> String {
-        format!("/svc/{}", utf8_percent_encode(service, ESCAPED))
+        format!("/svc/{}", Self::encode_name(service))
+    }
+
+    /// Returns the name of a service as its IDs contain it.
+    pub fn encode_name(service: &str) -> String {
+        utf8_percent_encode(service, ESCAPED).to_string()
     }
 
     /// Reads the identity from a certificate in DER form, without verifying the certificate.

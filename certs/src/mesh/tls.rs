@@ -22,6 +22,7 @@ use rustls::{
 use time::OffsetDateTime;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector, client, server};
+use topology::letter_case::is_same_name;
 
 use super::identity::ServiceIdentity;
 use crate::{
@@ -260,7 +261,8 @@ impl MeshTls {
         let rule: Box<ServerRule> = Box::new(move |leaf, intermediates, _name, now| {
             verify_chain(&provider, &roots, leaf, intermediates, now)?;
             let found = ServiceIdentity::from_certificate(leaf).map_err(rejection)?;
-            if found.service == service && found.dc.as_str().eq_ignore_ascii_case(&dc) {
+            if is_same_name(&found.service, &service) && found.dc.as_str().eq_ignore_ascii_case(&dc)
+            {
                 return Ok(());
             }
             Err(rejection(OtherService { found, service: service.clone(), dc: dc.clone() }))

@@ -25,6 +25,9 @@ use crate::{
 /// Certificates are public, so a shorter secret could be guessed offline.
 const SECRET_LEN_MIN: usize = 32;
 
+/// Bytes in a full line of `openssl rand -base64` and of `base64`, which break longer output into lines.
+const FULL_LINE_LENS: [usize; 2] = [48, 57];
+
 /// A change of the secret needs two.
 const SECRETS_MAX: usize = 4;
 
@@ -60,9 +63,8 @@ pub struct SecretKeys {
 impl SharedSecrets {
     /// Parses secrets in base64, separated by commas or white space.
     pub fn parse(text: &str) -> Result<Self, CertError> {
-        let words = text.split(',').flat_map(str::split_whitespace);
-        let secrets: Result<Vec<_>, _> = words.map(|word| STANDARD.decode(word)).collect();
-        let reason = match secrets {
+        let parts: Result<Vec<_>, _> = text.split(',').map(decode_lines).collect();
+        let reason = match parts.map(|parts| parts.concat()) {
             Err(_) => "is not base64".to_owned(),
             Ok(secrets) if secrets.is_empty() => "is empty".to_owned(),
             Ok(secrets) if secrets.len() > SECRETS_MAX => {
@@ -109,6 +111,21 @@ impl SecretKeys {
         authorities.extend(derived.iter().map(|it| it.certificate_pem().to_owned()));
         Ok(PemBundle { authorities, ..own })
     }
+}
+
+/// Decodes a secret from each word. A word that is too short for a secret continues a full line before it.
+fn decode_lines(text: &str) -> Result<Vec<Vec<u8>>, base64::DecodeError> {
+    let mut secrets: Vec<Vec<u8>> = Vec::new();
+    for word in text.split_whitespace() {
+        let bytes = STANDARD.decode(word)?;
+        match secrets.last_mut() {
+            Some(line) if bytes.len() < SECRET_LEN_MIN && FULL_LINE_LENS.contains(&line.len()) => {
+                line.extend(bytes);
+            }
+            _ => secrets.push(bytes),
+        }
+    }
+    Ok(secrets)
 }
 
 fn derive_authority(secret: &[u8]) -> Result<Authority, CertError> {
@@ -193,6 +210,18 @@ mod tests {
         ] {
             tokio::time::advance(std::time::Duration::from_hours(24 * days)).await;
             assert_eq!(store.reload().unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn line_break_within_a_secret_is_ignored() {
+        let long = STANDARD.encode([1; 64]);
+        for width in [64, 76] {
+            let (line, rest) = long.split_at(width);
+            let parsed = SharedSecrets::parse(&format!("{line}\n{rest}\n")).unwrap();
+            assert_eq!(parsed.0, [[1; 64]]);
+            assert!(SharedSecrets::parse(&format!("{line},{rest}")).is_err());
+            assert_eq!(SharedSecrets::parse(&format!("{line}\n{line}")).unwrap().0.len(), 2);
         }
     }
 

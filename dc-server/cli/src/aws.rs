@@ -12,6 +12,7 @@ pub mod discovery;
 pub(crate) mod http;
 pub(crate) mod xml;
 
+mod endpoint;
 mod metadata;
 mod signature;
 
@@ -52,17 +53,8 @@ impl AwsEnvironment {
         self.get("AWS_REGION").or(self.get("AWS_DEFAULT_REGION"))
     }
 
-    /// Returns the URL of a service.
-    pub(crate) fn endpoint(&self, configured: Option<&str>, service: &str, region: &str) -> String {
-        let own = self.get(&format!("AWS_ENDPOINT_URL_{}", service.to_ascii_uppercase()));
-        match configured.or(own).or(self.get("AWS_ENDPOINT_URL")) {
-            Some(url) if url.contains("://") => url.to_owned(),
-            Some(host) => format!("https://{host}"),
-            None if region.starts_with("cn-") => {
-                format!("https://{service}.{region}.amazonaws.com.cn")
-            }
-            None => format!("https://{service}.{region}.amazonaws.com"),
-        }
+    fn is_true(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 }
 

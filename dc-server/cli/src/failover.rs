@@ -4,6 +4,7 @@ use std::io::Write;
 
 use lan_agent::telemetry::log::escape::escape;
 use serde_json::{Value, json};
+use topology::letter_case::is_same_name;
 
 use super::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
@@ -49,15 +50,15 @@ pub(super) const RETURN: CliCommand = CliCommand {
            instances are healthy. If the service was made smaller, its present size counts.\n\n    \
            $ % failover return web\n    \
            $ % failover return -all",
-    flags: flags! { "all" => "Let all services of all datacenters return." },
+    flags: flags! { "all" => "Apply to all datacenters. Without a service, let all services return." },
     ..CliCommand::for_agent(permit_return)
 };
 
 fn permit_return(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let service = match (call.args.positional.first(), call.args.is_set("all")) {
         (Some(service), false) => service,
-        (None, true) => return permit_all(call),
-        _ => {
+        (service, true) => return permit_everywhere(call, service.cloned()),
+        (None, false) => {
             return Err(anyhow::anyhow!(usage_error(
                 "Either a service or -all must be specified."
             )));
@@ -71,12 +72,14 @@ fn permit_return(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     })
 }
 
-fn permit_all(call: &mut Invocation<'_>) -> anyhow::Result<()> {
+fn permit_everywhere(call: &mut Invocation<'_>, service: Option<String>) -> anyhow::Result<()> {
+    let end = service.map(|service| format!("/{service}")).unwrap_or_default();
     let mut client = call.client()?;
     let all = client.get("/v1/catalog/datacenters", &[]);
     let all: Vec<String> = all.read_json("Error retrieving the datacenters")?;
     for dc in all {
-        let answer = client.put("/v1/federation/failover/return", &[("dc", &dc)], "");
+        let answer =
+            client.put(&format!("/v1/federation/failover/return{end}"), &[("dc", &dc)], "");
         match answer.read_success(format!("Error returning the lookups of {dc}")) {
             Ok(true) => {
                 call.print(format!("{dc}: lookups return when enough instances are healthy"))?
@@ -94,13 +97,13 @@ fn permit_all(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 pub(super) const STATUS: CliCommand = CliCommand {
     name: "failover status",
     about: "List the services that have moved",
-    help: "Lists for all datacenters the services whose lookups have moved or wait for their\n\
-           return, with the reason.\n\n    $ % failover status",
+    help: "Lists for all datacenters the services whose lookups have moved, wait for their\n\
+           return or find no instance, with the shares and the reason.\n\n    $ % failover status",
     flags: flags! { "service=name" => "Show only this service.", FORMAT },
     ..CliCommand::for_agent(status)
 };
 
-/// The reasons of lookups that have moved.
+/// The reasons of lookups that have moved, for servers that name no ceilings.
 const MOVED: [(&str, &str); 5] = [
     ("unreachable", "a datacenter or its mesh gateways cannot be reached"),
     ("too-few-healthy", "too few healthy instances"),
@@ -111,31 +114,56 @@ const MOVED: [(&str, &str); 5] = [
 
 fn status(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
-    let report = fetch_report(call, &mut client, "")?;
-    let mut rows = vec![row(["Service", "Callers", "Answered by", "Reason"])];
+    // Servers without a leader answer lookups, too.
+    let report = fetch_report(call, &mut client, &[("stale", "")])?;
+    let mut rows = vec![row(["Service", "Callers", "Answered by", "Moved", "Reason"])];
     let mut moved = Vec::new();
     for service in list(&report, "Services") {
         let name = text(service, "Service");
+        if list(service, "Callers").is_empty() && list(service, "Lookups").is_empty() {
+            let reason = "unavailable: only runs in lost datacenters";
+            rows.push(row([name, EMPTY_CELL, EMPTY_CELL, EMPTY_CELL, reason]));
+        }
         for caller in list(service, "Callers").iter().chain(list(service, "Lookups")) {
-            let reason =
-                MOVED.iter().find(|(key, _)| *key == text(caller, "Reason")).map(|it| it.1);
-            let reasons = reason.into_iter().chain(caller["PendingReturn"]["Text"].as_str());
-            let (dc, reasons) = (text(caller, "Datacenter"), Vec::from_iter(reasons).join("; "));
+            let reasons = reasons(caller).join("; ");
             if !reasons.is_empty() {
-                let now = format_shares(name, caller, "Now");
-                rows.push(row([&lookup_name(name, caller), dc, &now, &reasons]));
+                let (dc, now) = (text(caller, "Datacenter"), format_shares(name, caller, "Now"));
+                let size = caller["Moved"]
+                    .as_u64()
+                    .filter(|it| *it > 0)
+                    .map_or(EMPTY_CELL.to_owned(), |it| format!("{it} %"));
+                rows.push(row([&lookup_name(name, caller), dc, &now, &size, &reasons]));
                 let mut entry = caller.clone();
                 entry["Service"] = name.into();
                 moved.push(entry);
             }
         }
     }
-    match (call.wants_json()?, moved.is_empty()) {
+    match (call.wants_json()?, rows.len() == 1) {
         (true, _) => call.print_json(&json!(moved))?,
         (false, true) => call.print("No service has moved")?,
         (false, false) => call.print(columns(&rows))?,
     }
+    for dc in list(&report, "Lost").iter().filter_map(Value::as_str) {
+        writeln!(call.io.err, "{dc} is lost, lookups there are unknown")?;
+    }
     print_gaps(call, &client, &report)
+}
+
+/// Returns why a lookup has moved or has no instances; nothing if it is answered as usual.
+fn reasons(caller: &Value) -> Vec<&str> {
+    let mut reasons = Vec::from_iter(list(caller, "Ceilings").iter().map(|it| text(it, "Text")));
+    if reasons.is_empty() {
+        reasons.extend(MOVED.iter().find(|(key, _)| *key == text(caller, "Reason")).map(|it| it.1));
+    }
+    if list(caller, "Now").is_empty() {
+        reasons.insert(
+            0,
+            if reasons.is_empty() { "unavailable: no healthy instance" } else { "unavailable" },
+        );
+    }
+    reasons.extend(caller["PendingReturn"]["Text"].as_str());
+    reasons
 }
 
 /// Says which lookups a report does not cover.
@@ -183,7 +211,10 @@ fn explain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     };
     let reports: Vec<Value> = losses
         .iter()
-        .map(|lost| fetch_report(call, &mut client, lost))
+        .map(|lost| {
+            let lose = (!lost.is_empty()).then_some(("lose", &**lost));
+            fetch_report(call, &mut client, lose.as_slice())
+        })
         .collect::<Result<_, _>>()?;
     if call.wants_json()? {
         let each = call.args.value("lose") == Some("*");
@@ -210,10 +241,9 @@ fn explain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 fn fetch_report(
     call: &Invocation<'_>,
     client: &mut ApiClient,
-    lost: &str,
+    parameters: &[(&str, &str)],
 ) -> anyhow::Result<Value> {
-    let mut query = vec![("lose", lost)];
-    query.retain(|(_, lost)| !lost.is_empty());
+    let mut query = parameters.to_vec();
     query.extend(call.args.parameters(&["service", "overload"]));
     client.get("/v1/federation/failover", &query).read_json("Error explaining the failover")
 }
@@ -272,16 +302,18 @@ fn service_rows(service: &Value) -> Vec<Vec<String>> {
     rows.collect()
 }
 
-/// Formats instance counts, for example `3 in dc1, 1 in dc2`. Proxies of other services have their name.
+/// Formats instance counts, for example `3 in dc1 (90 %), 1 in dc2 (10 %)`. Proxies of other services have their name.
 fn format_shares(service: &str, caller: &Value, field: &str) -> String {
     let shares = list(caller, field).iter().map(|share| {
         let proxies = if share["Instances"] == 1 { "proxy" } else { "proxies" };
         let unit = match text(share, "Service") {
             _ if caller["Proxies"] != true => String::new(),
-            own if own.eq_ignore_ascii_case(service) => format!(" {proxies}"),
+            own if is_same_name(own, service) => format!(" {proxies}"),
             other => format!(" {proxies} of {other}"),
         };
-        format!("{}{unit} in {}", share["Instances"], text(share, "Datacenter"))
+        let percent = share["Share"].as_u64().filter(|percent| *percent < 100);
+        let percent = percent.map(|percent| format!(" ({percent} %)")).unwrap_or_default();
+        format!("{}{unit} in {}{percent}", share["Instances"], text(share, "Datacenter"))
     });
     let shares: Vec<String> = shares.collect();
     if shares.is_empty() { EMPTY_CELL.to_owned() } else { shares.join(", ") }

@@ -1,15 +1,21 @@
 //! `federation`: inspect and manage WAN federation.
 
+pub(super) mod diagnose;
 pub(super) mod drain;
 pub(super) mod ready;
 pub(super) mod status;
 pub(super) mod timeline;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
+use hyper::StatusCode;
 use serde_json::Value;
 use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::format_description};
 
-use super::{ArgumentCount, CliCommand, Invocation, response::ReadResponse, usage_error};
+use super::{
+    ApiClient, ArgumentCount, CliCommand, Invocation,
+    response::{ReadResponse, text},
+    usage_error,
+};
 
 const DATE_AND_TIME: &[BorrowedFormatItem<'_>] =
     format_description!("[year]-[month]-[day] [hour]:[minute]:[second] UTC");
@@ -24,8 +30,10 @@ pub(super) const PROMOTE: CliCommand = CliCommand {
            returns.\n\n    $ % federation promote dc2\n\n\
            Hand over from a primary that is still reachable. It first stops accepting changes, so\n\
            that none is lost:\n\n    \
-           $ % federation promote -force dc2",
+           $ % federation promote -force dc2\n\n\
+           The command first lists what does not move to the new primary, such as auth methods.",
     flags: flags! {
+        "dry-run" => "Only list what would not move to the datacenter.",
         "force" => "Replace the current primary even if it is reachable.",
     },
     ..CliCommand::for_agent(promote)
@@ -33,13 +41,38 @@ pub(super) const PROMOTE: CliCommand = CliCommand {
 
 fn promote(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let dc = datacenter(call)?;
-    call.client()?
+    let mut client = call.client()?;
+    let left = left_behind(&mut client, dc);
+    if call.args.is_set("dry-run") {
+        return call.print(left?.unwrap_or_else(|| format!("Everything would move to {dc}.")));
+    }
+    // The primary may be lost, so nothing here prevents the promotion.
+    if let Some(text) = left.unwrap_or_else(|error| Some(error.to_string())) {
+        call.print(format!("{text}\n"))?;
+    }
+    client
         .put(&format!("/v1/federation/promote/{dc}"), &call.args.switches(&["force"]), "")
         .read_body("Error promoting the datacenter")?;
     call.print(format!(
         "{dc} is now the primary datacenter for configuration entries and ACLs.\n\
          Running servers follow it. Set primary_datacenter = {dc:?} in the configuration of new servers."
     ))
+}
+
+/// Describes what does not move to a primary datacenter; `None` if there is nothing.
+fn left_behind(client: &mut ApiClient, dc: &str) -> anyhow::Result<Option<String>> {
+    let failed = format!("Could not check what does not move to {dc}");
+    let response = client.get(&format!("/v1/federation/promote/{dc}"), &[]);
+    if response.as_ref().is_ok_and(|response| response.status == StatusCode::METHOD_NOT_ALLOWED) {
+        bail!(
+            "{failed}: the agent runs a version before 0.4.0. Servers of these versions issue global \
+             tokens for logins only in the primary datacenter"
+        );
+    }
+    let findings: Vec<Value> = response.read_json(failed)?;
+    let lines: Vec<String> =
+        findings.iter().map(|it| format!("\n  - {}", text(it, "Text"))).collect();
+    Ok((!lines.is_empty()).then(|| format!("What does not move to {dc}:{}", lines.concat())))
 }
 
 pub(super) const REMOVE: CliCommand = CliCommand {

@@ -224,8 +224,11 @@ pub fn check_argument_count(
 ) -> Result<(), FlagError> {
     let Some(extra) = args.get(expected.max()) else { return Ok(()) };
     let found = args.len();
-    let hint = hint(flags, expected, extra);
-    Err(FlagError::TooManyArguments { expected, found, extra: extra.clone(), hint })
+    // Without its quotes, a text for auto-join becomes several arguments.
+    let extra =
+        if extra.starts_with('-') { extra.clone() } else { crate::secret_pairs::hide(extra) };
+    let hint = hint(flags, expected, &extra);
+    Err(FlagError::TooManyArguments { expected, found, extra, hint })
 }
 
 /// Suggests a correction for an extra argument.

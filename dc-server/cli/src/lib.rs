@@ -11,6 +11,7 @@
 #[macro_use]
 pub mod flags;
 
+pub mod account;
 pub mod api_client;
 pub mod aws;
 pub mod config_text;
@@ -18,6 +19,7 @@ pub mod interrupt;
 pub mod logging;
 pub mod output;
 pub mod release;
+pub mod secret_pairs;
 pub mod settings_file;
 pub mod snapshot;
 pub mod table;
@@ -95,6 +97,7 @@ const COMMANDS: &[&CliCommand] = &[
     &failover::RETURN,
     &failover::STATUS,
     &federation::ready::ACCEPT,
+    &federation::diagnose::COMMAND,
     &federation::drain::DRAIN,
     &federation::PROMOTE,
     &federation::ready::COMMAND,
@@ -228,7 +231,7 @@ impl CliCommand {
         name: &'static str,
         about: &'static str,
         help: fn(&[String]) -> String,
-        run: fn(Vec<String>, PathBuf) -> CommandFuture,
+        run: fn(Vec<String>, StartContext) -> CommandFuture,
     ) -> Self {
         let run = CommandRunner::LongRunning(LongRunning { help, run });
         let (flags, arguments) = (Vec::new as fn() -> Vec<Flag>, ArgumentCount::None);
@@ -240,7 +243,7 @@ impl CliCommand {
         name: &'static str,
         about: &'static str,
         help: fn(&[String]) -> String,
-        run: fn(Vec<String>, PathBuf) -> CommandFuture,
+        run: fn(Vec<String>, StartContext) -> CommandFuture,
     ) -> Self {
         Self {
             run: CommandRunner::LongRunningSingleThread(LongRunning { help, run }),
@@ -281,8 +284,8 @@ pub enum CommandRunner {
 pub struct LongRunning {
     /// Returns the help. The arguments can name a subcommand.
     help: fn(&[String]) -> String,
-    /// Receives the arguments and the path of the executable.
-    run: fn(Vec<String>, PathBuf) -> CommandFuture,
+    /// Receives the arguments after the name of the command.
+    run: fn(Vec<String>, StartContext) -> CommandFuture,
 }
 
 /// Standard streams of a command.
@@ -312,6 +315,7 @@ pub struct StartContext {
     pub working_dir: PathBuf,
     /// Commands in addition to those of this crate.
     pub commands: &'static [&'static CliCommand],
+    pub revision: release::Revision,
 }
 
 /// Command invocation with parsed arguments.
@@ -322,6 +326,7 @@ pub struct Invocation<'a> {
     pub env: &'a BTreeMap<String, String>,
     /// Directory for created files; empty: current directory.
     pub working_dir: &'a Path,
+    pub revision: release::Revision,
     pub io: Io<'a>,
     /// Exit code if there is no error.
     pub exit_code: u8,
@@ -492,7 +497,7 @@ fn dispatch(start: &StartContext, io: &mut Io<'_>) -> anyhow::Result<ExitCode> {
         }
     };
     let runtime = runtime::start(builder)?;
-    let outcome = runtime.block_on(run(args.to_vec(), start.executable.clone()));
+    let outcome = runtime.block_on(run(args.to_vec(), start.clone()));
     runtime.shutdown_timeout(THREAD_SHUTDOWN_TIMEOUT);
     outcome
 }
@@ -526,6 +531,7 @@ fn run_one_shot(
         args: &args,
         env: &start.env,
         working_dir: &start.working_dir,
+        revision: start.revision,
         io: Io::new(&mut *io.input, io.out.raw(), io.err.raw()),
         exit_code: 0,
     };

@@ -1,4 +1,4 @@
-//! Logging as text or JSON lines, to standard output or a file, to syslog, and to clients of
+//! Logging as text or JSON lines, to standard output, to a file, to syslog, and to clients of
 //! `/v1/agent/monitor`. Text from requests stays on its line ([`lines`]). Logging never blocks the caller. Ended spans of requests take the same way to
 //! the exporter of traces.
 
@@ -9,8 +9,11 @@ mod syslog;
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
+    fs,
     io::{self, IsTerminal},
+    os::unix::fs::MetadataExt,
     panic,
+    path::Path,
     process::ExitCode,
     thread,
     time::Duration,
@@ -20,7 +23,7 @@ use api::rpc::span::ENDED_SPANS;
 use lan_agent::telemetry::log::{
     file::LogFileConfig,
     output::{NonBlockingOutput, OutputTarget},
-    syslog::SyslogConfig,
+    syslog::{SyslogConfig, SyslogSender},
 };
 use serde::{Serialize, Serializer};
 use tracing::{Level as Severity, level_filters::LevelFilter};
@@ -40,7 +43,7 @@ pub struct LogOptions {
     pub level: tracing::Level,
     /// JSON lines instead of text.
     pub json: bool,
-    /// `None`: standard output.
+    /// In addition to standard output.
     #[serde(serialize_with = "file_path")]
     pub file: Option<LogFileConfig>,
 }
@@ -82,7 +85,7 @@ pub struct Logging {
     pub streams: LogStreams,
     /// Spans of requests.
     pub spans: SpanExport,
-    log: NonBlockingOutput,
+    file: Option<NonBlockingOutput>,
     stdout: NonBlockingOutput,
     stderr: NonBlockingOutput,
     syslog: Option<NonBlockingOutput>,
@@ -95,7 +98,9 @@ impl Logging {
 
     /// Reopens the log file after it was rotated.
     pub fn reopen(&self) {
-        self.log.reopen();
+        if let Some(file) = &self.file {
+            file.reopen();
+        }
     }
 
     /// Prints the error, if there is one, and returns the exit code.
@@ -112,7 +117,7 @@ impl Logging {
 
 impl Drop for Logging {
     fn drop(&mut self) {
-        for output in [&self.log, &self.stdout, &self.stderr].into_iter().chain(&self.syslog) {
+        for output in self.file.iter().chain([&self.stdout, &self.stderr]).chain(&self.syslog) {
             output.flush_within(FLUSH_TIMEOUT);
         }
     }
@@ -130,36 +135,47 @@ pub fn start_with_syslog(
 ) -> anyhow::Result<Logging> {
     let stdout = NonBlockingOutput::start(OutputTarget::Stdout)?;
     let stderr = NonBlockingOutput::start(OutputTarget::Stderr)?;
-    let (log, colours) = match &config.file {
-        None => (stdout.clone(), io::stdout().is_terminal()),
-        Some(config) => {
-            let file = OutputTarget::file(config.clone()).map_err(|error| {
-                anyhow::anyhow!("cannot open the log file {}: {error}", config.path.display())
-            })?;
-            (NonBlockingOutput::start(file)?, false)
-        }
-    };
+    let file = config.file.as_ref().map(open_file).transpose()?;
     let (filter, handle) = reload::Layer::new(filter_for(config.level));
-    let writer = log.clone();
-    let mut layer = format_layer(config.json, colours, move || writer.clone());
-    let syslog =
-        daemon.cloned().map(OutputTarget::Syslog).map(NonBlockingOutput::start).transpose()?;
+    let mut outputs = Vec::new();
+    if !config.file.as_ref().is_some_and(|file| is_stdout(&file.path)) {
+        let (writer, colours) = (stdout.clone(), io::stdout().is_terminal());
+        outputs.push(format_layer(config.json, colours, move || writer.clone()));
+    }
+    if let Some(writer) = file.clone() {
+        outputs.push(format_layer(config.json, false, move || writer.clone()));
+    }
+    let syslog = daemon.cloned().map(SyslogSender::new).map(OutputTarget::Syslog);
+    let syslog = syslog.map(NonBlockingOutput::start).transpose()?;
     if let Some((output, daemon)) = syslog.clone().zip(daemon) {
         let lines = SyslogLines { output, facility: daemon.facility };
-        layer = Box::new(layer.and_then(format_layer(config.json, false, lines)));
+        outputs.push(format_layer(config.json, false, lines));
     }
     let (streams, mut layers) = LogStreams::new();
     let (spans, span_layer) = SpanExport::new();
-    layers.extend([Box::new(layer.with_filter(filter)), span_layer]);
+    layers.extend([Box::new(outputs.with_filter(filter)), span_layer]);
     tracing_subscriber::registry().with(layers).try_init()?;
     log_panics(stderr.clone());
     if let Some(daemon) = daemon
-        && let Err(error) = daemon.connect()
+        && let Err(error) = daemon.check()
     {
         let socket = daemon.socket.display();
         tracing::warn!(%socket, %error, "cannot reach syslog: start its daemon, or set syslog_socket");
     }
-    Ok(Logging { level: LevelHandle(handle), streams, spans, log, stdout, stderr, syslog })
+    Ok(Logging { level: LevelHandle(handle), streams, spans, file, stdout, stderr, syslog })
+}
+
+fn open_file(config: &LogFileConfig) -> anyhow::Result<NonBlockingOutput> {
+    let file = OutputTarget::file(config.clone()).map_err(|error| {
+        anyhow::anyhow!("cannot open the log file {}: {error}", config.path.display())
+    })?;
+    Ok(NonBlockingOutput::start(file)?)
+}
+
+/// Returns whether a file receives standard output, and so would get each line twice.
+fn is_stdout(path: &Path) -> bool {
+    let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+    identity(path).is_some_and(|file| Some(file) == identity(Path::new("/proc/self/fd/1")))
 }
 
 /// Logs panics, and writes them to standard error without blocking.

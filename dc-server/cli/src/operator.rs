@@ -68,6 +68,8 @@ struct RaftPeer {
     site: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     witness: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    lacks_site: bool,
 }
 
 fn list_peers(call: &mut Invocation<'_>) -> anyhow::Result<()> {
@@ -98,7 +100,8 @@ fn list_peers(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
     if servers.iter().any(|server| server.site.is_some()) {
         let sites = servers.iter().map(|server| {
-            let site = server.site.as_deref().unwrap_or("-");
+            let none = if server.lacks_site { "- (cannot vote: set site)" } else { "-" };
+            let site = server.site.as_deref().unwrap_or(none);
             if server.witness { format!("{site} (witness)") } else { site.to_owned() }
         });
         for (row, site) in rows.iter_mut().zip(std::iter::once("Site".to_owned()).chain(sites)) {

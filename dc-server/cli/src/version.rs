@@ -4,7 +4,7 @@ use lan_agent::agent::CONSUL_VERSION;
 use serde_json::json;
 
 use super::{CliCommand, FORMAT, Invocation};
-use crate::release::{BUILD_DATE, REVISION, VERSION};
+use crate::release::{Revision, VERSION};
 
 pub(super) const COMMAND: CliCommand = CliCommand {
     name: "version",
@@ -16,22 +16,23 @@ pub(super) const COMMAND: CliCommand = CliCommand {
 };
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
+    let Revision { commit, date } = call.revision;
     if call.wants_json()? {
         let mut shown = json!({
             "Version": VERSION,
             "ConsulVersion": CONSUL_VERSION,
-            "Revision": REVISION,
+            "Revision": commit,
             "Prerelease": "",
         });
-        if let Some(date) = BUILD_DATE {
+        if let Some(date) = date {
             shown["BuildDate"] = date.into();
         }
         return call.print_json(&shown);
     }
     call.print(format!("Causeway v{VERSION}"))?;
     call.print(format!("Compatible with Consul v{CONSUL_VERSION}"))?;
-    if let Some(date) = BUILD_DATE {
-        call.print(format!("Revision {REVISION}"))?;
+    if let Some(date) = date {
+        call.print(format!("Revision {commit}"))?;
         call.print(format!("Build Date {date}"))?;
     }
     Ok(())

@@ -2,12 +2,15 @@
 
 use std::{
     io::Write,
-    process::{Command as Program, Stdio},
+    process::{Command, Stdio},
 };
 
 use anyhow::{Context, anyhow, ensure};
 use hyper::StatusCode;
-use lan_agent::watches::{WatchProgress, WatchTarget, definition::read_view};
+use lan_agent::{
+    programs,
+    watches::{WatchProgress, WatchTarget, definition::read_view},
+};
 use serde_json::{Map, Value};
 use topology::boolean;
 
@@ -134,13 +137,13 @@ fn run_handler(call: &mut Invocation<'_>, index: u64, value: &Value) -> anyhow::
     let mut program = match call.args.value("shell") {
         Some("false") => {
             let (name, rest) = args.split_first().unwrap_or((&args[0], &[]));
-            let mut program = Program::new(name);
+            let mut program: Command = programs::command(name);
             program.args(rest);
             program
         }
         _ => {
             let shell = call.env.get("SHELL").filter(|shell| !shell.is_empty());
-            let mut program = Program::new(shell.map_or("/bin/sh", String::as_str));
+            let mut program: Command = programs::command(shell.map_or("/bin/sh", String::as_str));
             program.arg("-c").arg(args.join(" "));
             program
         }

@@ -109,7 +109,7 @@ pub struct HealthSpan {
     pub of: String,
     pub from_seconds: f64,
     pub to_seconds: f64,
-    /// `healthy`, `lossy`, `leaderless`, `one-way`, `partial`, `unseen`, `lost` or `left`.
+    /// `healthy`, `lagging`, `slow`, `lossy`, `leaderless`, `one-way`, `partial`, `unseen`, `lost` or `left`.
     pub health: String,
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use openraft::Snapshot;
+use openraft::{Snapshot, raft::VoteRequest};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
 
@@ -11,11 +11,13 @@ use super::{
     OpenRaft,
     election_pace::ElectionPace,
     freshness::StateFreshness,
+    known_commit::KnownCommit,
     leader_contact::LeaderContact,
     network::{
         APPEND, AppendMessage, PRE_VOTE, SNAPSHOT, TRANSFER, VOTE,
         messages::{AppendResponse, VoteMessage},
     },
+    protocol::TypeConfig,
     snapshot::receive::{ChunkResponse, SnapshotChunk, SnapshotReceiver, TransferProgress},
 };
 
@@ -38,6 +40,8 @@ pub enum RaftMessageError {
     /// This server has just restarted, and may have granted a lease to a leader before.
     #[error("this server has just restarted and does not vote yet")]
     JustStarted,
+    #[error("the candidate lacks committed entries")]
+    OutdatedCandidate,
     #[error("Raft has stopped on this server: {0}")]
     Stopped(String),
 }
@@ -50,6 +54,7 @@ pub(super) struct InboundMessages {
     pub(super) leader_contact: LeaderContact,
     pub(super) freshness: StateFreshness,
     pub(super) pace: ElectionPace,
+    pub(super) known_commit: KnownCommit,
     pub(super) receiver: Arc<SnapshotReceiver>,
     /// When any lease that was granted before the restart has expired.
     pub(super) votes_from: Instant,
@@ -75,6 +80,21 @@ impl InboundMessages {
         }
     }
 
+    /// Reads a request for a vote. If this server's own log has the committed entries, openraft decides: its
+    /// response tells the candidate the current term.
+    fn read_candidacy(
+        &self,
+        kind: u16,
+        body: &[u8],
+    ) -> Result<VoteRequest<TypeConfig>, RaftMessageError> {
+        let request = VoteRequest::from(self.read::<VoteMessage>(kind, body)?);
+        let has_caught_up = self.known_commit.is_in_log(self.raft.metrics().borrow().last_applied);
+        if !has_caught_up && !self.known_commit.is_in_log(request.last_log_id) {
+            return Err(RaftMessageError::OutdatedCandidate);
+        }
+        Ok(request)
+    }
+
     pub(super) async fn handle(&self, kind: u16, body: Bytes) -> Result<Bytes, RaftMessageError> {
         match kind {
             APPEND => self.append(&body).await,
@@ -82,11 +102,11 @@ impl InboundMessages {
                 Err(RaftMessageError::JustStarted)
             }
             VOTE => {
-                let request = self.read::<VoteMessage>(kind, &body)?.into();
+                let request = self.read_candidacy(kind, &body)?;
                 encode_response(&self.raft.vote(request).await.map_err(stopped)?)
             }
             PRE_VOTE => {
-                let request = self.read::<VoteMessage>(kind, &body)?.into();
+                let request = self.read_candidacy(kind, &body)?;
                 encode_response(&self.raft.pre_vote(request).await.map_err(stopped)?)
             }
             SNAPSHOT => self.snapshot(self.read(kind, &body)?).await,
@@ -105,7 +125,9 @@ impl InboundMessages {
         let (leader, sent_us, lacks_quorum) =
             (append.leader(), append.sent_us, append.lacks_quorum);
         let sent = self.freshness.estimate_sent(leader, sent_us, received);
-        let result = self.raft.append_entries(append.into_request()).await.map_err(|fatal| {
+        let request = append.into_request();
+        let leader_commit = request.leader_commit;
+        let result = self.raft.append_entries(request).await.map_err(|fatal| {
             // This server does not participate, but can still forward requests to the leader.
             self.leader_contact.record(leader.1, received, lacks_quorum);
             stopped(fatal)
@@ -114,6 +136,7 @@ impl InboundMessages {
         if !matches!(answer, AppendResponse::HigherVote(_)) {
             self.leader_contact.record(leader.1, received, lacks_quorum);
             self.pace.resume();
+            self.known_commit.record(leader_commit);
             if let Some(committed) = committed {
                 self.freshness.record(sent, committed);
             }

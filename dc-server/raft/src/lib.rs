@@ -10,7 +10,8 @@
 //! says why, and the last state can still be read. The server participates again as soon as its
 //! storage works ([`supervisor`]). If the outcome of a write is unknown
 //! ([`RaftError::OutcomeUnknown`]), it may only be repeated with the same request ID. A leader that
-//! was isolated or suspended for longer than its lease refuses reads and writes immediately. A
+//! was isolated or suspended for longer than its lease refuses reads and writes immediately, unless its
+//! clock stood still as well, as in a paused virtual machine: only [`ReadConsistency::Index`] needs no clock. A
 //! restarted server does not know whether it had granted a lease to a leader, so it neither votes
 //! nor starts an election until such a lease has expired.
 
@@ -21,6 +22,7 @@ mod election_pace;
 mod freshness;
 mod health;
 mod inbound;
+mod known_commit;
 mod leader_contact;
 mod log;
 mod membership;

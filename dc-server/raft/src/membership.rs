@@ -9,7 +9,7 @@ use std::{
 use openraft::{
     ChangeMembers,
     async_runtime::watch::WatchReceiver,
-    errors::{ClientWriteError, RaftError as OpenRaftError},
+    errors::{ChangeMembershipError, ClientWriteError, RaftError as OpenRaftError},
 };
 use parking_lot::{Mutex, MutexGuard};
 use state::{LogCommand, WriteOp, command::support::CommandGroup};
@@ -170,6 +170,10 @@ impl Raft {
                     .zip(forward.leader_node.map(|peer| peer.addr))
                     .filter(|(id, _)| *id != self.id),
             },
+            // Autopilot and an operator have made a change at the same time. The caller decides again.
+            ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
+                RaftError::NotLeader { leader: None }
+            }
             ClientWriteError::LogEntryDiscarded(_) => RaftError::OutcomeUnknown,
             other => RaftError::Refused(other.to_string()),
         }

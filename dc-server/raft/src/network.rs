@@ -31,12 +31,14 @@ use openraft::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use state::command::support::CommandGroup;
 use tokio::time::{Duration, Instant};
+use tracing::warn;
 
 use self::messages::{AppendResponse, VoteMessage};
 use super::{
     disk::{entry_size, size_limit},
     election_pace::ElectionPace,
     freshness::StateFreshness,
+    known_commit::KnownCommit,
     protocol::{LogEntry, LogId, RaftNode, TypeConfig, Vote},
     snapshot::{
         SnapshotFile, SnapshotStore, StoredSnapshot,
@@ -88,8 +90,8 @@ pub enum RaftTransportError {
     Refused(String),
 }
 
-/// Sends messages to other servers. Dropping a call cancels it. A call without a response fails at
-/// its deadline.
+/// Sends messages to other servers. Dropping a call cancels it. A call without a response must fail at
+/// its deadline, unless its message is still being transferred.
 pub trait RaftTransport: Send + Sync + 'static {
     /// Returns the current name and address of server `id`. `logged` is the entry in the Raft
     /// membership, which may be outdated.
@@ -162,6 +164,11 @@ impl LocalLeader {
         !is_sure || leader_commit < metrics.last_applied
     }
 
+    /// Returns the last entry that a follower has acknowledged to this leader.
+    fn acknowledged_by(&self, id: u64) -> Option<LogId> {
+        *self.metrics.get()?.borrow_watched().replication.as_ref()?.get(&id)?
+    }
+
     /// Returns whether no quorum has responded for so long that this server no longer calls itself the
     /// leader. openraft goes on sending messages then.
     fn lacks_quorum(&self) -> bool {
@@ -181,6 +188,7 @@ pub struct RaftNetwork {
     pub(super) store: SnapshotStore,
     pub(super) local_leader: LocalLeader,
     pub(super) pace: ElectionPace,
+    pub(super) known_commit: KnownCommit,
 }
 
 /// A connection to one server.
@@ -264,12 +272,21 @@ impl PeerConnection {
         let peer = transport.locate(self.id, &self.peer);
         let body = encode(message, self.id).map_err(|e| unreachable_at(&peer, e))?;
         let deadline = Instant::now() + timeout;
-        let call = transport.call(self.id, &peer, kind, body.into(), deadline);
-        let answer = match tokio::time::timeout_at(deadline, call).await {
-            Ok(answer) => answer.map_err(|error| unreachable_at(&peer, error))?,
-            Err(_) => return Err(unreachable_at(&peer, "no response before the deadline")),
-        };
+        let answer = transport.call(self.id, &peer, kind, body.into(), deadline).await;
+        let answer = answer.map_err(|error| unreachable_at(&peer, error))?;
         rmp_serde::from_slice(&answer).map_err(|error| unreachable_at(&peer, error))
+    }
+
+    /// Asks for a vote or a pre-vote, unless this server lacks committed entries.
+    async fn request_vote(
+        &self,
+        kind: u16,
+        rpc: VoteRequest<TypeConfig>,
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
+        if !self.network.known_commit.is_in_log(rpc.last_log_id) {
+            return Err(unreachable_at(&self.peer, "this server lacks committed entries").into());
+        }
+        Ok(self.call(kind, &VoteMessage::from(rpc), STORE_TIMEOUT).await?)
     }
 
     async fn send_snapshot(
@@ -321,7 +338,12 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let unsure = self.network.local_leader.is_uncertain(rpc.leader_commit);
         let message =
             AppendMessage::new(rpc, sent_us, unsure, self.network.local_leader.lacks_quorum());
+        let acknowledged = self.network.local_leader.acknowledged_by(self.id);
         let response: AppendResponse = self.call(APPEND, &message, timeout).await?;
+        if matches!(response, AppendResponse::Conflict) && previous <= acknowledged {
+            let (server, index) = (&self.peer.name, acknowledged.map(|id| id.index));
+            warn!(%server, index, "a server has lost log entries that it had acknowledged; sending them again. Check whether its disk was reverted, or ignores flushes");
+        }
         let invalid = || unreachable_at(&self.peer, "conflict before the first entry").into();
         response.into_result(previous, last).ok_or_else(invalid)
     }
@@ -343,7 +365,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         _option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         let started = Instant::now();
-        let response = self.call(VOTE, &VoteMessage::from(rpc), STORE_TIMEOUT).await?;
+        let response = self.request_vote(VOTE, rpc).await?;
         self.network.pace.record_vote(started);
         Ok(response)
     }
@@ -356,7 +378,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         if self.network.pace.is_paused() {
             return Err(unreachable_at(&self.peer, "a slow election is in progress").into());
         }
-        Ok(self.call(PRE_VOTE, &VoteMessage::from(rpc), STORE_TIMEOUT).await?)
+        self.request_vote(PRE_VOTE, rpc).await
     }
 
     async fn full_snapshot(

@@ -22,6 +22,7 @@ use super::{
     freshness::StateFreshness,
     health::RunHealth,
     inbound::InboundMessages,
+    known_commit::KnownCommit,
     leader_contact::LeaderContact,
     log::{FlushProgress, LogStore},
     network::{self, LocalLeader, RaftNetwork, RaftTransport},
@@ -84,8 +85,14 @@ impl RaftRun {
         let local_leader = LocalLeader::new(timing, metrics.clone(), freshness.clone());
         let (transport, pace) = (transport.clone(), ElectionPace::new(config.seed));
         log.pace = Some(pace.clone());
-        let network =
-            RaftNetwork { transport, store: store.clone(), local_leader, pace: pace.clone() };
+        let known_commit = KnownCommit::default();
+        let network = RaftNetwork {
+            transport,
+            store: store.clone(),
+            local_leader,
+            pace: pace.clone(),
+            known_commit: known_commit.clone(),
+        };
         let mut openraft_config = timing.openraft_config()?;
         // A server that has never voted or written cannot have granted a lease.
         let may_have_lease = stored.vote.is_some() || stored.last.is_some();
@@ -103,20 +110,17 @@ impl RaftRun {
         let metrics = raft.metrics();
         let (compacted, run_health) = (compactor.run(raft.clone()), health.clone());
         tokio::spawn(async move { run_health.unless_ended(compacted).await });
-        let delay = if may_have_lease { timing.follower_lease() } else { Duration::ZERO };
-        let votes_from = Instant::now() + delay;
+        let votes_from = delay_elections(&raft, may_have_lease.then(|| timing.follower_lease()));
         let inbound = InboundMessages {
             id: config.id,
             raft: raft.clone(),
             leader_contact: leader_contact.clone(),
             freshness: freshness.clone(),
             pace,
+            known_commit,
             receiver: Arc::new(SnapshotReceiver::new(store)),
             votes_from,
         };
-        if may_have_lease {
-            tokio::spawn(enable_elections_at(raft.clone(), votes_from));
-        }
         Ok(Self {
             raft,
             metrics,
@@ -160,8 +164,13 @@ impl RaftRun {
     }
 }
 
-/// Allows a restarted server to start elections.
-async fn enable_elections_at(raft: OpenRaft, from: Instant) {
-    sleep_until(from).await;
-    raft.runtime_config().elect(true);
+/// Allows a restarted server to start elections after a lease that it may have granted. Returns that time.
+fn delay_elections(raft: &OpenRaft, lease: Option<Duration>) -> Instant {
+    let Some(lease) = lease else { return Instant::now() };
+    let (raft, from) = (raft.clone(), Instant::now() + lease);
+    tokio::spawn(async move {
+        sleep_until(from).await;
+        raft.runtime_config().elect(true);
+    });
+    from
 }

@@ -6,6 +6,7 @@ mod coordinates;
 mod disks;
 mod faults;
 mod members;
+mod older_disks;
 mod slow_disks;
 
 use std::time::Duration;

@@ -78,6 +78,8 @@ impl RaftTiming {
             enable_pre_vote: Some(true),
             // A restarted leader would start an election without a pre-vote, and depose its successor.
             enable_leader_restore: Some(false),
+            // A follower that returns with an older disk gets the entries again. See `known_commit`.
+            allow_log_reversion: Some(true),
             install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
             // See `compaction`.
             snapshot_policy: SnapshotPolicy::Never,

@@ -166,7 +166,9 @@ pub async fn verify(
     }
     match &method.provider {
         IdentityProvider::Jwt(issuer) => issuer.verify(token, now, key_sets, deadline).await,
-        IdentityProvider::Kubernetes(cluster) => cluster.verify(token, deadline).await,
+        IdentityProvider::Kubernetes(cluster) => {
+            cluster.verify(token, key_sets.proxies(), deadline).await
+        }
     }
 }
 

@@ -7,15 +7,16 @@ use api::{
     catalog::Text,
     rpc::{
         Answer, AnswerMeta, AnswerOutcome, Operation, RequestId, RpcError, RpcRequest,
-        acl::{AclRead, AclScope, AclSelect, AclWrite, Confidential, TemplatedPolicyRead},
+        acl::{AclKind, AclRead, AclScope, AclSelect, AclWrite, Confidential, TemplatedPolicyRead},
     },
 };
 use bytes::Bytes;
-use state::{ApplyResult, ReplicatedState, acl::AclRecordId};
+use state::{ApplyResult, ReplicatedState, WriteOp, acl::AclRecordId};
 use topology::Primary;
 
 use crate::{
     acl::{
+        global_logins::GlobalLogins,
         login::{self, KeySets, LoginContext},
         read::{self, ReadContext},
         replication_status::ReplicationStatus,
@@ -137,12 +138,35 @@ impl AclRequests {
         let op = match self.prepare(request, change, cx).await? {
             Prepared::Write(op) => op,
             Prepared::ForPrimary(operation) => {
-                let request = RpcRequest { operation, ..request.clone() };
-                return self.context.forward_to_primary(&request, primary).await;
+                // With the name of this datacenter, the primary would send a logout back.
+                let request =
+                    RpcRequest { operation, dc: Some(primary.clone()), ..request.clone() };
+                let answer = self.context.forward_to_primary(&request, primary).await?;
+                if request.operation == Operation::AclLogout {
+                    GlobalLogins { context: &self.context, request: &request }
+                        .wait_for_logout()
+                        .await;
+                }
+                return Ok(answer);
             }
             Prepared::Absent => return Ok(record_answer(0, None)),
             Prepared::Existing(id) => return Ok(self.written_record(&id, false)),
         };
+        let logins = GlobalLogins { context: &self.context, request };
+        match (&op, change) {
+            _ if is_primary => {}
+            (WriteOp::AclSet { definition, .. }, AclChange::Login(_))
+                if definition.as_token().is_some_and(|token| !token.local) =>
+            {
+                return Ok(record_answer(0, logins.create_token(definition).await?));
+            }
+            (WriteOp::AclDelete { .. }, AclChange::Record(deleted))
+                if deleted.kind == AclKind::AuthMethod =>
+            {
+                logins.delete_tokens(&deleted.id).await;
+            }
+            _ => {}
+        }
         // In the primary datacenter, logins and logouts may also change global tokens.
         let epoch = self.context.write_epoch(&request.operation)?.or(is_primary.then_some(epoch));
         let applied = self.context.write(request, &op, epoch).await?;
@@ -238,7 +262,7 @@ mod tests {
         acl::Secret,
         acl_record::{AclDefinition, Token},
     };
-    use state::{ChangeSet, LogCommand, WriteOp, record_table::RecordKey};
+    use state::{ChangeSet, LogCommand, record_table::RecordKey};
     use uuid::Uuid;
 
     use super::*;

@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
+use lan_agent::programs;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
@@ -31,7 +32,7 @@ impl Drop for RunningProgram {
 }
 
 pub(super) async fn addresses(path: &str, args: &[String]) -> anyhow::Result<Vec<String>> {
-    let mut command = Command::new(path);
+    let mut command: Command = programs::command(path);
     command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut program =
         RunningProgram(command.process_group(0).spawn().context("cannot start the program")?);

@@ -146,13 +146,19 @@ pub fn plan(
         return (obsolete.map(|id| MembershipChange::Remove(*id)))
             .or_else(|| new_or_changed(peers, pool))
             .or(hand_over)
-            .or_else(|| sites::plan(&candidates).map(MembershipChange::SetVoters));
+            .or_else(|| {
+                sites::plan(&candidates, min_quorum(settings)).map(MembershipChange::SetVoters)
+            });
     }
     replaced_or_left(leader.id, peers, pool)
         .or_else(|| new_or_changed(peers, pool))
         .or_else(|| promotable(settings, peers, pool))
         .or_else(|| new_read_replica(leader.id, peers, pool))
         .or_else(|| failed_server(settings, leader, peers, pool))
+}
+
+fn min_quorum(settings: &AutopilotSettings) -> usize {
+    usize::try_from(settings.min_quorum).unwrap_or(usize::MAX)
 }
 
 /// Returns whether a member left, or its name now belongs to another live server, because its disk was
@@ -262,7 +268,7 @@ fn failed_server(
     let dead: Vec<u64> = peers.voters.iter().copied().filter(is_dead).collect();
     let minority = peers.voters.len().saturating_sub(1) / 2;
     let remaining = peers.voters.len().saturating_sub(dead.len());
-    let remaining_min = usize::try_from(settings.min_quorum).unwrap_or(usize::MAX).max(1);
+    let remaining_min = min_quorum(settings).max(1);
     match dead.iter().find(|id| peers.can_spare(**id, leader.id)) {
         Some(id) if dead.len() <= minority && remaining >= remaining_min => {
             Some(MembershipChange::Remove(*id))

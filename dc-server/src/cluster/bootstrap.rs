@@ -92,6 +92,7 @@ fn voters_in_sites(servers: &[&LanServer], expect: usize) -> Result<BTreeSet<u64
         site: server.node.site.clone(),
         status: Candidacy::Spare,
         responds: true,
+        is_stable: true,
     };
     sites::at_most(&Vec::from_iter(servers.iter().map(spare)), expect).ok_or_else(|| {
         let sites = servers.iter().filter_map(|server| server.node.site.clone());

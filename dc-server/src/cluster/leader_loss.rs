@@ -12,6 +12,7 @@ use lan_agent::{
 };
 use raft::Raft;
 use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
 use topology::{NodeName, NodeRole, PoolMember, site};
 use tracing::{info, warn};
 
@@ -19,12 +20,18 @@ use tracing::{info, warn};
 /// starting, too.
 const REPORTED_AFTER_START: Duration = Duration::from_secs(10);
 
+/// The bootstrap knows the cause, and logs it with the quoted message.
+const NOT_CREATED: &str = "the servers have not created a cluster, usually because they replace lost ones under other \
+    names: see 'no new cluster is created' in the logs of the servers";
+
 /// Logs until Raft stops. `expect` is the number of servers that bootstrap the cluster, if this server
-/// is one of them. `port` is the one of its link.
+/// is one of them. `port` is the one of its link. A server that is `leaving` reports nothing: the leader
+/// no longer contacts it.
 pub(crate) async fn run(
     raft: Raft,
     pool: LanPool,
     mut status: OrderedReceiver<ServerStatus>,
+    leaving: CancellationToken,
     expect: Option<usize>,
     port: u16,
 ) {
@@ -43,6 +50,7 @@ pub(crate) async fn run(
             true => status.changed().await,
             false => match timeout_at(report_at, status.changed()).await {
                 Ok(changed) => changed,
+                Err(_) if leaving.is_cancelled() => status.changed().await,
                 Err(_) => {
                     is_reported = true;
                     let voters = raft.servers().into_iter().filter(|server| server.voter);
@@ -83,11 +91,12 @@ fn reason(
             Some(expect) => {
                 let sites = servers.clone().filter_map(|it| it.profile.site()).collect();
                 let joined = servers.count();
-                site::too_few(&sites).filter(|_| joined >= expect).unwrap_or_else(|| {
-                    format!(
+                if joined < expect {
+                    return format!(
                         "{joined} of {expect} servers (bootstrap_expect) have joined the LAN pool"
-                    )
-                })
+                    );
+                }
+                site::too_few(&sites).unwrap_or_else(|| NOT_CREATED.to_owned())
             }
             None => "this server waits until the leader of an existing cluster adds it".to_owned(),
         },
@@ -140,6 +149,8 @@ mod tests {
         assert!(found(Alive, Failed).ends_with("check for slow disks, and check UDP port 7300"));
         let waiting = reason(1, &BTreeMap::new(), &[server(1, Alive)], Some(3), 7300);
         assert!(waiting.starts_with("1 of 3 servers (bootstrap_expect)"), "{waiting}");
+        let complete = [1, 2, 3].map(|id| server(id, Alive));
+        assert_eq!(reason(1, &BTreeMap::new(), &complete, Some(3), 7300), NOT_CREATED);
         let removed = reason(4, &voters, &[1, 2, 3].map(|id| server(id, Alive)), None, 7300);
         assert!(removed.contains("it was removed"), "{removed}");
     }

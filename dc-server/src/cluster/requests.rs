@@ -24,6 +24,9 @@ use super::{
 };
 use crate::context::{Context, json, retry::RetryReason};
 
+/// A new leader has heard from all running servers after this time, also from distant ones.
+const FIRST_CONTACT_MAX: Duration = Duration::from_secs(1);
+
 pub(crate) struct ClusterRequests {
     pub(crate) context: Arc<Context>,
     pub(crate) autopilot: AutopilotHandle,
@@ -85,7 +88,13 @@ impl ClusterRequests {
     async fn remove_server(&self, server: RaftServer, force: bool) -> Result<Answer, RetryReason> {
         let raft = &self.context.raft;
         raft.confirm_leadership(ReadConsistency::Lease).await?;
+        if raft.voter_sets().len() > 1 {
+            // The voters are only known when the joint change is complete.
+            return Err(RetryReason::LeaderChanged);
+        }
         let voters = match self.voters_without(&server).transpose() {
+            // The spare that replaces the previous leader may not have responded yet.
+            Err(_) if !force && self.is_new_leader() => return Err(RetryReason::LeaderChanged),
             Err(violation) if !force => {
                 let (name, dc) = (&server.name, &self.context.home);
                 let text = format!(
@@ -103,6 +112,11 @@ impl ClusterRequests {
         raft.remove_by_operator(server.id, voters).await?;
         warn!(server = %server.name, address = %server.addr, "server removed from the Raft cluster by an operator");
         Ok(Answer::plain(""))
+    }
+
+    fn is_new_leader(&self) -> bool {
+        let since = self.autopilot.health().and_then(|health| health.observed_since());
+        since.is_none_or(|since| since.elapsed() < FIRST_CONTACT_MAX)
     }
 
     /// Returns the voters that replace the present ones, or how they would violate the rule for sites. `None`

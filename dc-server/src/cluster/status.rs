@@ -10,6 +10,7 @@ use topology::{
     duration::{self, millis},
 };
 
+use super::autopilot::sites;
 use crate::context::json;
 
 /// `/v1/operator/raft/configuration` in Consul's format.
@@ -34,6 +35,9 @@ struct RaftServerView {
     site: Option<Site>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     witness: bool,
+    /// Whether it cannot become a voter, because the other servers have sites and this one has none.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    lacks_site: bool,
 }
 
 /// The version that Consul's clients expect.
@@ -111,8 +115,10 @@ pub fn id_of(server: &RaftServer, members: &[PoolMember]) -> String {
 
 /// Returns the Raft configuration with the node IDs from the LAN pool.
 pub fn configuration(raft: &Raft, members: &[PoolMember]) -> Answer {
-    let servers = raft.servers().into_iter().map(|server| RaftServerView {
-        id: id_of(&server, members),
+    let servers = raft.servers();
+    let lacking = sites::lacking_site(&servers, members);
+    let servers = servers.iter().map(|server| RaftServerView {
+        id: id_of(server, members),
         node: server.name.to_string(),
         address: server.addr.to_string(),
         leader: server.leader,
@@ -120,6 +126,7 @@ pub fn configuration(raft: &Raft, members: &[PoolMember]) -> Answer {
         voter: server.voter,
         site: server.logged.site.clone(),
         witness: server.logged.is_witness,
+        lacks_site: lacking.contains(&server),
     });
     json(&RaftConfigurationView { servers: servers.collect(), index: 0 })
 }

@@ -83,6 +83,8 @@ pub struct LeaderTasks {
     delay: String,
     /// How the voters violated the rule for sites at the last check as the leader.
     violation: Option<String>,
+    /// The servers that could not vote for lack of a site, at the last check as the leader.
+    lacking_site: BTreeSet<NodeName>,
     /// When a transfer to a better leader has last failed.
     failed_transfer: Option<Instant>,
     /// The servers in the LAN pool at the last check, and those that were removed from it.
@@ -123,6 +125,7 @@ impl LeaderTasks {
             agreement: agreement.clone(),
             delay: String::new(),
             violation: None,
+            lacking_site: BTreeSet::new(),
             failed_transfer: None,
             servers: BTreeMap::new(),
             statuses: BTreeMap::new(),
@@ -307,13 +310,7 @@ impl LeaderTasks {
             let _retry_later = attempt("membership", self.change(change)).await;
             return;
         }
-        let violation = site_violation(&self.raft);
-        match &violation {
-            _ if violation == self.violation => {}
-            Some(reason) => warn!(reason, "the datacenter does not survive the loss of every site"),
-            None => info!("every site has fewer than half of the voters again"),
-        }
-        self.violation = violation;
+        self.report_sites();
         if self.failed_transfer.is_none_or(|when| when.elapsed() >= TRANSFER_PAUSE)
             && let Some(better) = sites::better_leader(leader.id, peers, &drained)
         {
@@ -321,6 +318,24 @@ impl LeaderTasks {
             let result = attempt("transfer to a better leader", transfer).await;
             self.failed_transfer = result.is_err().then(Instant::now);
         }
+    }
+
+    /// Logs each problem with the sites of the servers once.
+    fn report_sites(&mut self) {
+        let violation = site_violation(&self.raft);
+        match &violation {
+            _ if violation == self.violation => {}
+            Some(reason) => warn!(reason, "the datacenter does not survive the loss of every site"),
+            None => info!("every site has fewer than half of the voters again"),
+        }
+        self.violation = violation;
+        let servers = self.raft.servers();
+        let lacking = sites::lacking_site(&servers, &self.pool.members());
+        let lacking: BTreeSet<NodeName> = lacking.iter().map(|it| it.name.clone()).collect();
+        for server in lacking.difference(&self.lacking_site) {
+            warn!(%server, "server cannot become a voter, because it has no site: set site and restart it");
+        }
+        self.lacking_site = lacking;
     }
 
     /// Updates the catalog from the LAN pool, after changes and at regular intervals.

@@ -19,10 +19,12 @@ use anyhow::Context;
 use certs::link::sockets::KernelSockets;
 use cli::{
     CliCommand,
+    account::is_trial,
     flags::{self, ArgumentCount},
     logging::{self, Logging},
-    release,
+    release::{self, Revision},
 };
+use client::forward_proxy::ForwardProxies;
 use drills::processes::process::{PARENT_PIPE, allow_parent_to_trace, request_parent_death_signal};
 use lan_agent::{
     agent::process::{self, ProcessHandles, ReloadRequests, ReloadResult},
@@ -41,7 +43,7 @@ use uuid::Uuid;
 
 use self::{pid_file::PidFile, systemd::ServiceManager};
 use crate::{
-    commands::{gossip_key, health_check},
+    commands::{gossip_key, health_check::HealthResponder},
     config::{
         self, HostInfo, LoadedConfig, agent::addresses::AdvertisedEndpoint,
         environment::EnvironmentSources, flags::ConfigSources,
@@ -77,12 +79,10 @@ Options:
 /// unless the disk does not respond.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(super) const COMMAND: CliCommand = CliCommand::long_running(
-    "agent",
-    "Run a server or a client agent",
-    help,
-    |args, _executable| Box::pin(async move { run(&args).await }),
-);
+pub(super) const COMMAND: CliCommand =
+    CliCommand::long_running("agent", "Run a server or a client agent", help, |args, start| {
+        Box::pin(async move { run(&args, start.revision).await })
+    });
 
 fn help(_args: &[String]) -> String {
     format!("{USAGE}{}", flags::help(&config::flags::all()))
@@ -98,7 +98,7 @@ enum StopReason {
     Stopped,
 }
 
-pub(super) async fn run(args: &[String]) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(args: &[String], revision: Revision) -> anyhow::Result<ExitCode> {
     let all = config::flags::all();
     let args = flags::parse(&all, ArgumentCount::None, args)?;
     if args.help {
@@ -106,7 +106,8 @@ pub(super) async fn run(args: &[String]) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let mut sources = ConfigSources::from_args(&args)?;
-    sources.environment = EnvironmentSources::new(&config::environment::variables());
+    let variables = config::environment::variables();
+    sources.environment = EnvironmentSources::new(&variables);
     if env::args_os().take(2).any(config::environment::is_consul) {
         // As in Consul's image, `consul agent` only reads the files that it names.
         sources.environment.config_dir.take_if(|dir| !sources.paths.contains(dir));
@@ -116,10 +117,10 @@ pub(super) async fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     sources.fragments.extend(otel.settings);
     let mut loaded = config::load(&sources, &HostInfo::detect())?;
     loaded.warnings.extend(otel.warnings);
-    if let Some(code) = account::trial(&loaded) {
-        return Ok(code);
+    if is_trial(&variables) {
+        return account::check_access(&loaded).map(|()| ExitCode::SUCCESS);
     }
-    if let Err(reason) = account::leave_root(&sources, &loaded.agent) {
+    if let Err(reason) = account::leave_root(&variables, &sources, &loaded.agent) {
         loaded.warnings.push(format!("the agent runs as root: {reason:#}"));
     }
     limits::ignore_file_size_signal()?;
@@ -134,7 +135,7 @@ pub(super) async fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     if let Err(reason) = metrics {
         warn!(%reason, "could not start metrics");
     }
-    let outcome = serve(sources, loaded, registry, &logging).await;
+    let outcome = serve(sources, loaded, registry, &logging, revision).await;
     Ok(logging.finish(outcome))
 }
 
@@ -144,11 +145,12 @@ async fn serve(
     loaded: LoadedConfig,
     registry: MetricsRegistry,
     logging: &Logging,
+    revision: Revision,
 ) -> anyhow::Result<()> {
     // By default, this signal would end the agent while it starts.
     let hangup = signal(SignalKind::hangup())?;
     let mut signals = StopSignals::new()?;
-    let health_check = health_check::bind();
+    let health_check = HealthResponder::start();
     for warning in &loaded.warnings {
         warn!("{warning}");
     }
@@ -166,12 +168,18 @@ async fn serve(
     if let Some(dir) = &config.data_dir {
         permissions::restrict(dir, config.data_dir_access());
     }
-    let _exporters = telemetry::start(&config, &registry, &logging.spans)?;
     let (reloads, requests) = process::reload_channel();
     let process = ProcessHandles { registry, reloads, log: Arc::new(logging.streams.clone()) };
-    let starting = node::start(&config, environment(&config, process));
+    let environment = environment(&config, process, revision);
+    let _exporters = telemetry::start(
+        &config,
+        &environment.process.registry,
+        &logging.spans,
+        &environment.proxies,
+    )?;
+    let starting = node::start(&config, environment);
     let Some(node) = signals.unless_stopped(starting).await? else { return Ok(()) };
-    let _health_check = AbortOnDropHandle::new(tokio::spawn(health_check));
+    health_check.report_started();
     logging.print(&banner(&config, &node));
     let _pid_file = config.pid_file.as_deref().map(PidFile::write).transpose()?;
     let changes = auto_reload::watch(&sources, &loaded);
@@ -319,7 +327,11 @@ pub(super) async fn parent_exited() {
     let _closed = parent_closed.await;
 }
 
-fn environment(config: &config::AgentConfig, process: ProcessHandles) -> Environment {
+fn environment(
+    config: &config::AgentConfig,
+    process: ProcessHandles,
+    revision: Revision,
+) -> Environment {
     let now = OffsetDateTime::now_utc();
     Environment {
         sockets: Arc::new(KernelSockets),
@@ -328,8 +340,10 @@ fn environment(config: &config::AgentConfig, process: ProcessHandles) -> Environ
         boot: Instant::now(),
         boot_ms: u64::try_from(now.unix_timestamp_nanos() / 1_000_000).unwrap_or_default(),
         process,
+        revision,
         join: JoinAddresses::new(config),
         development_ca_dir: development_ca_dir(),
+        proxies: ForwardProxies::from_variables(|name| env::var_os(name)?.into_string().ok()),
         docker_host: env::var_os("DOCKER_HOST")
             .and_then(|host| host.into_string().ok())
             .filter(|host| !host.is_empty()),
@@ -359,7 +373,7 @@ fn banner(config: &config::AgentConfig, node: &LocalNode) -> String {
     let listeners = node.http_addresses().iter().map(ToString::to_string);
     let dns = node.dns().addresses().iter().map(|addr| format!("dns://{addr}"));
     let listeners: Vec<String> = listeners.chain(dns).collect();
-    let revision = match release::REVISION {
+    let revision = match node.agent().config.revision {
         "" => String::new(),
         revision => format!("          Revision: '{revision}'\n"),
     };

@@ -54,7 +54,7 @@ pub(super) const COMMAND: CliCommand = CliCommand::long_running_single_thread(
     "demo-service",
     "Run a small HTTP service that reports its datacenter",
     help,
-    |args, _executable| Box::pin(async move { run(&args).await }),
+    |args, _start| Box::pin(async move { run(&args).await }),
 );
 
 fn help(_args: &[String]) -> String {

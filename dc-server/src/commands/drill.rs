@@ -128,7 +128,7 @@ pub(super) const COMMAND: CliCommand = CliCommand::long_running(
     "drill",
     "Inject faults into a test federation and check the recovery",
     help,
-    |args, executable| Box::pin(async move { run(&args, executable).await }),
+    |args, start| Box::pin(async move { run(&args, start.executable).await }),
 );
 
 fn help(_args: &[String]) -> String {

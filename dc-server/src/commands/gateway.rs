@@ -70,7 +70,7 @@ pub(super) const COMMAND: CliCommand = CliCommand::long_running_single_thread(
     "gateway",
     "Run a gateway for the servers of a datacenter",
     help,
-    |args, _executable| Box::pin(async move { run(&args).await }),
+    |args, _start| Box::pin(async move { run(&args).await }),
 );
 
 fn help(_args: &[String]) -> String {

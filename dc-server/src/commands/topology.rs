@@ -78,7 +78,7 @@ pub(super) const COMMAND: CliCommand = CliCommand::long_running(
     "topology",
     "Run a test federation on this machine",
     help,
-    |args, executable| Box::pin(async move { run(&args, executable).await }),
+    |args, start| Box::pin(async move { run(&args, start.executable).await }),
 );
 
 /// Returns the help with the flags of a subcommand.

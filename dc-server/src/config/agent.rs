@@ -253,10 +253,13 @@ impl AgentConfig {
         self.tls.link.clone().or(issued)
     }
 
-    /// Returns why the agent does not start if it needs a certificate and has none.
+    /// Returns why the agent does not start if it needs a certificate and has none. A development server that
+    /// joins no other agents needs none.
     pub fn missing_certificate(&self) -> Option<String> {
         let has_keys = self.agent_certificate().is_some() || self.tls.shared_secret.is_some();
-        let address = self.reachable_address().filter(|_| !has_keys)?;
+        let is_alone =
+            self.dev && self.is_server() && self.join.is_empty() && self.join_wan.is_empty();
+        let address = self.reachable_address().filter(|_| !has_keys && !is_alone)?;
         Some(format!(
             "no certificates configured, but {address} is reachable from other machines: create them with 'causeway tls ca \
              create' and 'causeway tls cert create -{} -dc {}', and set them in tls {{ defaults {{ ca_file, cert_file, \
@@ -268,7 +271,7 @@ impl AgentConfig {
     }
 
     /// Returns an address of RPC or gossip that other machines may reach.
-    fn reachable_address(&self) -> Option<IpAddr> {
+    pub fn reachable_address(&self) -> Option<IpAddr> {
         let segments = self.segments.iter().map(|segment| segment.endpoint(&self.addresses));
         self.addresses.endpoints().chain(segments).find_map(|endpoint| endpoint.reachable_address())
     }

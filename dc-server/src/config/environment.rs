@@ -9,17 +9,20 @@
 
 use std::{
     collections::BTreeMap,
-    env,
+    env, fs,
     path::{Path, PathBuf},
 };
 
-use cli::config_text::{self, ConfigFormat, ConfigTextError, SourceText};
+use cli::{
+    account::IMAGE,
+    config_text::{self, ConfigFormat, ConfigTextError, SourceText},
+};
 use serde_json::{Value, json};
 
-use super::{error::ConfigError, flags::ConfigSources, host::HostInfo};
+use super::{error::ConfigError, flags::ConfigSources, host::HostInfo, overrides::Origin};
 
-/// Set by the container image.
-pub const IMAGE: &str = "CAUSEWAY_IMAGE";
+const LOCAL_CONFIG: &str = "CONSUL_LOCAL_CONFIG";
+const DATA_DIR: &str = "CONSUL_DATA_DIR";
 
 /// What follows `CONSUL_` in the variables that the agent or other commands read everywhere.
 const USED: &str = "LOCAL_CONFIG BIND_INTERFACE CLIENT_INTERFACE INTRO_TOKEN CACERT CAPATH CLIENT_CERT CLIENT_KEY \
@@ -72,9 +75,9 @@ impl EnvironmentSources {
         let interfaces = ["CONSUL_BIND_INTERFACE", "CONSUL_CLIENT_INTERFACE"];
         Self {
             config_dir: directory("CONSUL_CONFIG_DIR", "/consul/config"),
-            data_dir: directory("CONSUL_DATA_DIR", "/consul/data"),
-            local_config: get("CONSUL_LOCAL_CONFIG")
-                .map(|body| SourceText::new("CONSUL_LOCAL_CONFIG", body.to_owned())),
+            data_dir: directory(DATA_DIR, "/consul/data"),
+            local_config: get(LOCAL_CONFIG)
+                .map(|body| SourceText::new(LOCAL_CONFIG, body.to_owned())),
             interfaces: interfaces
                 .iter()
                 .filter_map(|it| Some((*it, get(it)?.to_owned())))
@@ -85,6 +88,24 @@ impl EnvironmentSources {
                 format!("environment variables have no effect: {names}. Remove them, or {advice}")
             }),
         }
+    }
+
+    /// Returns the file that `CONSUL_LOCAL_CONFIG` stands for.
+    fn local_file(&self) -> Option<PathBuf> {
+        self.local_config.as_ref().and(self.config_dir.as_ref()).map(|dir| dir.join("local.json"))
+    }
+
+    /// Returns a warning if that file exists, and has another content.
+    pub(super) fn check_local_file(&self) -> Option<String> {
+        let file = self.local_file()?;
+        let differs =
+            fs::read_to_string(&file).ok()?.trim() != self.local_config.as_ref()?.body.trim();
+        differs.then(|| {
+            format!(
+                "{} has no effect, because {LOCAL_CONFIG} replaces it: rename the file",
+                file.display()
+            )
+        })
     }
 
     pub(super) fn check_interfaces(&self, host: &HostInfo) -> Result<(), ConfigError> {
@@ -130,8 +151,7 @@ impl ConfigSources {
     /// Reads all texts that precede the values of `-hcl`.
     pub fn read(&self) -> Result<Vec<SourceText>, ConfigTextError> {
         let EnvironmentSources { config_dir, data_dir, local_config, .. } = &self.environment;
-        let local_file =
-            local_config.as_ref().and(config_dir.as_ref()).map(|dir| dir.join("local.json"));
+        let local_file = self.environment.local_file();
         // The command line can name the directory again, or files in it.
         let is_included =
             |path: &&PathBuf| [config_dir, &local_file].iter().any(|it| it.as_ref() == Some(*path));
@@ -148,11 +168,20 @@ impl ConfigSources {
             texts.partition_point(|text| Some(Path::new(&text.name)) < local_file.as_deref());
         texts.splice(position..position, local_config.clone());
         let data_dir = data_dir.as_ref().filter(|_| !self.dev);
-        let data_dir = data_dir.map(|dir| source("CONSUL_DATA_DIR", &json!({ "data_dir": dir })));
+        let data_dir = data_dir.map(|dir| source(DATA_DIR, &json!({ "data_dir": dir })));
         let position = if is_named { 0 } else { texts.len() };
         texts.splice(position..position, data_dir);
         texts.extend(named);
         Ok(texts)
+    }
+}
+
+/// Returns where a text of [`ConfigSources::read`] comes from.
+pub(super) fn origin(text: &SourceText) -> Origin {
+    match text.name.as_str() {
+        LOCAL_CONFIG => Origin::Process,
+        DATA_DIR => Origin::Image,
+        _ => Origin::File,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use cli::config_text::ConfigTextError;
+use cli::{config_text::ConfigTextError, secret_pairs};
 
 use crate::auto_join::JoinSource;
 
@@ -33,8 +33,12 @@ pub enum ConfigError {
     Rule(String),
 }
 
-fn without_credentials(value: &str) -> &str {
-    if JoinSource::is_source(value) { "a text for auto-join" } else { value }
+fn without_credentials(value: &str) -> String {
+    if JoinSource::is_source(value) {
+        "a text for auto-join".to_owned()
+    } else {
+        secret_pairs::hide(value)
+    }
 }
 
 fn did_you_mean(nearest: &Option<&'static str>) -> String {

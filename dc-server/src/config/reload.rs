@@ -2,12 +2,13 @@
 //!
 //! Compares the values of keys after all layers are merged. A value that a flag overrides, or that
 //! is written differently, is not a change. Keys that require a restart keep their initial values,
-//! and are reported as long as they differ from them.
+//! and are reported as long as they differ from them. A new value that a flag or a variable overrides is reported once.
 
 use super::{
     LoadedConfig,
     agent::AgentConfig,
     build,
+    error::ConfigError,
     keys::{ChangeEffect, ConfigKey},
 };
 
@@ -20,6 +21,28 @@ pub struct ReloadPlan {
     pub changed: Vec<&'static str>,
     /// Keys that differ from their initial values and take effect after a restart.
     pub needs_restart: Vec<&'static str>,
+}
+
+/// Returns a warning for each setting that has changed, but that a flag or a variable overrides.
+///
+/// Fails for the shared secret: the operator must not believe that the previous one is no longer accepted.
+pub fn check_overrides(
+    last: &LoadedConfig,
+    new: &LoadedConfig,
+) -> Result<Vec<String>, ConfigError> {
+    let mut warnings = Vec::new();
+    for setting in &new.overridden {
+        if last.overridden.iter().any(|known| known.is_same_setting(setting)) {
+            continue;
+        }
+        if setting.key.starts_with("tls.shared_secret") {
+            return Err(ConfigError::Rule(format!(
+                "{setting}. The previous secret is still accepted"
+            )));
+        }
+        warnings.push(setting.to_string());
+    }
+    Ok(warnings)
 }
 
 /// Determines what a new configuration changes. `started` is the configuration at startup, `last` the active one with
@@ -96,6 +119,17 @@ mod tests {
         assert!(plan.needs_restart.is_empty(), "the flag takes precedence: {plan:?}");
         let plan = planned("", "disable_update_check = true");
         assert!(plan.needs_restart.is_empty(), "ignored keys never require a restart: {plan:?}");
+    }
+
+    #[test]
+    fn change_that_a_flag_overrides_is_reported_once() {
+        let changed = loaded("log_json = false");
+        let warnings = check_overrides(&loaded(""), &changed).unwrap();
+        assert!(
+            warnings.concat().contains("log_json has no effect, because -log-json"),
+            "{warnings:?}"
+        );
+        assert!(check_overrides(&changed, &loaded("\nlog_json = false")).unwrap().is_empty());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod acl;
 mod addresses;
+mod auto_join;
 mod documentation;
 mod enrolment;
 mod federation;
@@ -111,6 +112,15 @@ fn flags_override_files_and_later_files_override_earlier_ones() {
 }
 
 #[test]
+fn only_a_single_development_server_needs_no_certificate() {
+    let needs_one = |body| agent(&["-dev", "-bind=10.9.8.7"], body).missing_certificate().is_some();
+    assert!(!needs_one(""));
+    for body in ["retry_join = [\"a\"]", "retry_join_wan = [\"a\"]", "server = false"] {
+        assert!(needs_one(body), "{body}");
+    }
+}
+
+#[test]
 fn hcl_fragments_override_files() {
     let agent = built(&["-dev", "-hcl", "datacenter = \"c\""], &[("a.hcl", "datacenter = \"a\"")]);
     assert_eq!(agent.unwrap().agent.datacenter.as_str(), "c");
@@ -210,6 +220,12 @@ fn shared_files_in_the_data_directory_are_detected() {
     ] {
         assert_eq!(agent(&["-data-dir=/d"], body).data_dir_access(), access, "{body}");
     }
+}
+
+#[test]
+fn raft_prevote_disabled_is_accepted_with_a_warning() {
+    let loaded = built(&["-dev"], &[("a.hcl", "raft_prevote_disabled = true")]).unwrap();
+    assert!(loaded.warnings.concat().contains("raft_prevote_disabled"));
 }
 
 #[test]

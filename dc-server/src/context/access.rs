@@ -10,8 +10,8 @@ pub mod engine;
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use api::{
-    acl::{Access, AclSettings, Authorizer, Permission, Resource, Secret},
-    rpc::{Answer, Operation, Requirement, RpcError, RpcRequest},
+    acl::{ANONYMOUS_HINT, Access, AclSettings, Authorizer, Permission, Resource, Secret},
+    rpc::{Answer, AnswerOutcome, Operation, Requirement, RpcError, RpcRequest},
 };
 use state::primary::ReplicatedRecords;
 use tokio::time::sleep;
@@ -140,12 +140,42 @@ impl Context {
     /// Returns a request as other datacenters may see it: a local token, which they do not know, is
     /// replaced by the anonymous one.
     pub(crate) fn without_local_token<'a>(&self, request: &'a RpcRequest) -> Cow<'a, RpcRequest> {
-        let (engine, home) = (&self.acl, &self.home);
-        let authorizer = engine.authorizer(&request.token, home);
-        match authorizer.is_some_and(|authorizer| authorizer.token().is_local) {
+        match self.has_local_token(request) {
             true => Cow::Owned(RpcRequest { token: Secret::default(), ..request.clone() }),
             false => Cow::Borrowed(request),
         }
+    }
+
+    /// Corrects the denial of a request whose local token counted as the anonymous one. The datacenter
+    /// that has denied it cannot know that.
+    pub(crate) fn explain_local_token(
+        &self,
+        request: &RpcRequest,
+        answer: &mut Result<Answer, RpcError>,
+    ) {
+        let explained = |text: &str| {
+            let hint = format!(
+                "The token of the request is local to {}, so it counts as anonymous in other \
+                 datacenters: use a global token",
+                self.home
+            );
+            text.replace(ANONYMOUS_HINT, &hint)
+        };
+        match answer {
+            Err(RpcError::Denied(text)) if self.has_local_token(request) => *text = explained(text),
+            // A transaction lists the denials of its operations.
+            Ok(Answer { outcome: AnswerOutcome::Conflict, body, .. })
+                if self.has_local_token(request) =>
+            {
+                *body = explained(&String::from_utf8_lossy(body)).into();
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+
+    fn has_local_token(&self, request: &RpcRequest) -> bool {
+        let authorizer = self.acl.authorizer(&request.token, &self.home);
+        authorizer.is_some_and(|authorizer| authorizer.token().is_local)
     }
 }
 

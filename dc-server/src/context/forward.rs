@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use api::rpc::{
-    Answer, Consistency, Operation, RpcError, RpcRequest,
-    wire::{BodyDigest, decode_reply, encode_remote_request, encode_request},
+use api::{
+    acl::Authorizer,
+    rpc::{
+        Answer, Consistency, Operation, RpcError, RpcRequest,
+        wire::{BodyDigest, decode_reply, encode_remote_request, encode_request},
+    },
 };
 use certs::{
     error::CallError,
@@ -36,6 +39,12 @@ pub(crate) const GATHER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Pause between two attempts while a request is held.
 const HOLD_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A longer reply is decoded on another thread, because inflating it would delay heartbeats.
+const INFLATED_AT_ONCE_MAX: usize = 128 << 10;
+
+/// By how much deflating shortens a list of instances.
+const DEFLATE_RATIO: usize = 30;
 
 impl Context {
     pub(crate) async fn forward_to_leader(
@@ -91,7 +100,14 @@ impl Context {
                 }
                 forwarded => forwarded,
             };
-        let answer = result_of(request, forwarded, federation)?;
+        let answer = match forwarded {
+            Ok(forwarded) if forwarded.answer.len() > INFLATED_AT_ONCE_MAX => {
+                let (len, decode) = (forwarded.answer.len(), move || decode_answer(forwarded));
+                Box::pin(self.queries.run(&Authorizer::unrestricted(), len * DEFLATE_RATIO, decode))
+                    .await?
+            }
+            forwarded => result_of(request, forwarded, federation)?,
+        };
         Ok(self.remote_bodies.complete(&dc, request, known.as_deref(), answer))
     }
 

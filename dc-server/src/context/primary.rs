@@ -74,6 +74,13 @@ impl PrimaryHandle {
         promoted.unwrap_or_else(|| Primary { epoch: 0, dc: self.configured.clone() })
     }
 
+    /// Tells whether a datacenter is the current primary, the one before it, or the configured one.
+    pub fn is_or_was(&self, dc: &Datacenter) -> bool {
+        *dc == self.configured
+            || *dc == self.current().dc
+            || self.state.load().primary().former() == Some(dc)
+    }
+
     /// Completes at the next promotion after a known one.
     pub async fn replaced(&self, known: &Primary) {
         while self.current() == *known {

@@ -23,6 +23,9 @@ pub struct StretchedDatacenter {
     pub sites: BTreeSet<Site>,
     /// `None` while none of its servers is reachable.
     pub layout: Option<VoterLayout>,
+    /// Whether it is the datacenter of this server. Then the layout only tells which voters this server
+    /// reaches, not whether they reach each other.
+    pub is_local: bool,
 }
 
 /// Returns the voters by their sites; during a joint change, the new ones. The leader knows which of them
@@ -85,11 +88,17 @@ impl Context {
         }
         let report = federation.report().await.ok();
         let stretched = |(name, sites): (Datacenter, _)| {
-            let layout = match name == self.home {
+            let is_local = name == self.home;
+            let layout = match is_local {
                 true => Some(self.voter_layout()),
                 false => (report.as_ref()).and_then(|it| it.datacenters.get(&name)?.voter_layout()),
             };
-            StretchedDatacenter { name, sites, layout: layout.filter(|it| !it.is_empty()) }
+            StretchedDatacenter {
+                name,
+                sites,
+                layout: layout.filter(|it| !it.is_empty()),
+                is_local,
+            }
         };
         sites.into_iter().map(stretched).collect()
     }

@@ -76,12 +76,17 @@ pub fn agent_directory(data_dir: PathBuf, role: NodeRole) -> PathBuf {
     }
 }
 
+/// Returns the configured directory if the agent only uses a subdirectory of it.
+pub(super) fn directory_of_consul(agent_dir: &Path) -> Option<&Path> {
+    let is_for_agent =
+        |dir: &&Path| agent_directory(dir.to_path_buf(), NodeRole::Client) == agent_dir;
+    agent_dir.parent().filter(is_for_agent)
+}
+
 /// Copies the state of Consul to the directory of the agent, if there is any that it does not have yet. `now` is
 /// the Unix time in seconds.
 pub fn take_over(agent_dir: &Path, now: i64) -> Result<(), DataDirError> {
-    let is_for_agent =
-        |dir: &&Path| agent_directory(dir.to_path_buf(), NodeRole::Client) == agent_dir;
-    let Some(consul) = agent_dir.parent().filter(is_for_agent) else { return Ok(()) };
+    let Some(consul) = directory_of_consul(agent_dir) else { return Ok(()) };
     let read = |path: PathBuf| {
         files::read(&path, FILE_LEN_MAX).map_err(|source| io_error("read", &path, source))
     };

@@ -3,7 +3,7 @@
 //! Directories have mode 0700 and files 0600. Earlier versions created files that everyone could
 //! read; their permissions are corrected at startup. If other accounts need access to the
 //! directory itself, because it contains a socket, a log file or other foreign files, its mode is
-//! not changed.
+//! not changed. The same holds if it belongs to another account, like a volume in a pod with `fsGroup`.
 
 use std::{
     fs::{self, Permissions},
@@ -72,7 +72,11 @@ pub fn restrict(dir: &Path, access: DataDirAccess) {
         return;
     }
     let restricted = contains_only_agent_files(dir).and_then(|only| match access {
-        DataDirAccess::AgentOnly if only => set_mode(dir, PRIVATE_DIR_MODE),
+        DataDirAccess::AgentOnly if only => match set_mode(dir, PRIVATE_DIR_MODE) {
+            // Only the owner can change the mode. The files are private nevertheless.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => Ok(()),
+            result => result,
+        },
         DataDirAccess::AgentOnly | DataDirAccess::AgentAndOthers => Ok(()),
     });
     let all = AGENT_FILES.iter().map(|name| restrict_recursively(&dir.join(name), DEPTH_MAX));

@@ -22,6 +22,7 @@ use crate::{
     },
     federation::{
         coordinates,
+        primary::left_behind,
         requests::{
             FederationRead::{Status, Timeline},
             datacenters, fallback_servers,
@@ -34,6 +35,14 @@ use crate::{
 pub(super) enum AnswerRole {
     Leader,
     AnyServer,
+}
+
+/// An authorized request.
+#[derive(Clone, Copy)]
+struct Call<'a> {
+    request: &'a RpcRequest,
+    token: &'a Arc<Authorizer>,
+    has_no_state: bool,
 }
 
 enum Handler<'a> {
@@ -61,7 +70,7 @@ impl Dispatcher {
         let authorizer = self.context.authorize(request, home)?;
         // Before its first contact with a leader, a server only answers what needs no replicated state.
         let has_no_state = role == AnswerRole::AnyServer && !raft.ever_contacted();
-        match self.handler(request, &authorizer, has_no_state)? {
+        match self.handler(Call { request, token: &authorizer, has_no_state })? {
             Ready(answer) => Ok(answer),
             Read(wanted) => self.read(request, wanted, &authorizer, role).await,
             Write => Box::pin(self.write_state(request, &authorizer)).await,
@@ -69,12 +78,8 @@ impl Dispatcher {
         }
     }
 
-    fn handler<'a>(
-        &'a self,
-        request: &'a RpcRequest,
-        token: &'a Arc<Authorizer>,
-        has_no_state: bool,
-    ) -> Result<Handler<'a>, RpcError> {
+    fn handler<'a>(&'a self, call: Call<'a>) -> Result<Handler<'a>, RpcError> {
+        let Call { request, token, has_no_state } = call;
         let Self { acl, cluster, failover, federation, mesh, sessions, snapshots, .. } = self;
         let Context { home, raft, pool, federation: wan, .. } = &*self.context;
         let gather = |wanted| run(federation.read(request, token, wanted));
@@ -89,6 +94,7 @@ impl Dispatcher {
             Op::CoordinateDatacenters => Ready(coordinates::answer(home, wan.as_ref())),
             Op::FederationStatus => gather(Status),
             Op::FederationTimeline { about, scope } => gather(Timeline(about.as_ref(), *scope)),
+            Op::FederationDiagnose { addresses } => run(federation.diagnose(request, addresses)),
             Op::FederationRemove { dc, mode } => run(federation.remove_datacenter(dc, *mode)),
             Op::RemoteUsage { scope } => run(failover.answer_usage(request, *scope)),
             Op::DrainStatus => run(failover.drain_status(request, token)),
@@ -128,6 +134,8 @@ impl Dispatcher {
             Op::Feed(feed) => Read(StateRead::Feed(feed)),
             Op::FederationPromote { force } => change_primary(Promote { force: *force }),
             Op::FederationStepDown { epoch, dc } => change_primary(step_down(*epoch, dc)),
+            Op::PromotionCheck => run(left_behind::answer(&self.context, token)),
+            Op::PrimaryHoldings { primary } => run(left_behind::holdings(&self.context, primary)),
             Op::FailoverExplain(explain) => Read(StateRead::Explain(explain)),
             Op::FailoverReturn { service } => run(failover.permit_return(service)),
             Op::Readiness { dc } => run(failover.readiness(request, dc.as_ref(), token)),

@@ -12,13 +12,14 @@ use api::{
     },
 };
 use lan_agent::servers::fallback::FallbackServers;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use topology::Datacenter;
 use tracing::debug;
 
 use super::{Dispatcher, route::Origin};
 use crate::{
-    context::access::PermittedAnswer,
+    context::{access::PermittedAnswer, forward::deadline_error},
+    failover::LookupCaller,
     federation::mirror::policy::{MIRROR_FALLBACK_TIMEOUT, MirrorUse, may_use_mirror},
 };
 
@@ -36,7 +37,9 @@ impl Dispatcher {
         let deadline =
             if request.blocking.is_some() { request.deadline } else { fallback_deadline };
         let limited = RpcRequest { deadline, ..request.clone() };
-        let error = match self.context.forward(&limited, dc.clone()).await {
+        // This deadline also ends a transfer that advances: the mirror answers sooner.
+        let answered = timeout_at(deadline, self.context.forward(&limited, dc.clone())).await;
+        let error = match answered.unwrap_or_else(|_| Err(deadline_error(request))) {
             Err(error) if may_use_mirror(&error) => error,
             answered => return answered,
         };
@@ -102,7 +105,9 @@ impl Dispatcher {
         let (failover, age) = (&self.failover.failover, || mirror.age().unwrap_or(Duration::MAX));
         let read = async |authorizer: &Arc<Authorizer>, blocking| {
             let access = self.context.request_access(request, authorizer);
-            failover.answer(lookup, Some(caller), &access, blocking, age).await
+            let caller =
+                LookupCaller { remote: Some(caller), agent: request.agent, access: &access };
+            failover.answer(lookup, caller, blocking, age).await
         };
         let (home, authorizer) =
             (&self.context.home, self.context.authorize(request, &self.context.home)?);

@@ -1,6 +1,6 @@
 //! The server side of an agent: Raft, the federation, and direct access to both.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use api::{
     acl::{Authorizer, Secret},
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use certs::{
     identity::Identity,
     link::{LinkRequest, RequestKind, ServiceRejection},
+    progress,
 };
 use lan_agent::{
     agent::REQUEST_TIMEOUT,
@@ -24,8 +25,9 @@ use lan_agent::{
 use raft::Raft;
 use tokio::{
     sync::watch,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, timeout},
 };
+use tokio_util::sync::CancellationToken;
 use topology::{
     Datacenter, MemberProfile, MemberStatus, NodeRole, PoolMember, drain::DatacenterDrain,
 };
@@ -50,13 +52,22 @@ pub struct ServerAgent {
     pub federation: Option<Federation>,
     pub pool: LanPool,
     pub server_status: OrderedReceiver<ServerStatus>,
+    /// Cancelled when this server begins to leave the datacenter.
+    pub leaving: CancellationToken,
 }
 
 impl ServerAgent {
     pub fn new(dispatch: Arc<Dispatcher>) -> Self {
         let Context { raft, federation, pool, server_status, .. } = &*dispatch.context;
         let (raft, federation, pool) = (raft.clone(), federation.clone(), pool.clone());
-        Self { raft, federation, pool, server_status: server_status.clone(), dispatch }
+        Self {
+            raft,
+            federation,
+            pool,
+            server_status: server_status.clone(),
+            leaving: CancellationToken::new(),
+            dispatch,
+        }
     }
 }
 
@@ -160,6 +171,7 @@ impl ServerControl for ServerAgent {
     fn leave(&self) -> SendFuture<Result<(), String>> {
         let server = self.clone();
         Box::pin(async move {
+            server.leaving.cancel();
             let handed_over = server.raft.step_down().await;
             if let Some(federation) = &server.federation {
                 federation.leave().await.map_err(|error| error.to_string())?;
@@ -261,7 +273,8 @@ impl FederationHandler for FederationService {
             let answering =
                 dispatch.answer_fallback_client(&from.dc, &request.body, request.deadline);
             let late = |_| Err(RpcError::Deadline("no answer before the deadline".to_owned()));
-            let answered = timeout_at(request.deadline, answering).await.unwrap_or_else(late);
+            let answered =
+                progress::timeout_at(request.deadline, pin!(answering)).await.unwrap_or_else(late);
             Ok(replies.encode(answered).await)
         })
     }
@@ -283,6 +296,10 @@ impl FederationHandler for FederationService {
 
     fn drains(&self) -> Vec<DatacenterDrain> {
         self.server.raft.view().load().drains().all().cloned().collect()
+    }
+
+    fn mirror_lags(&self) -> BTreeMap<Datacenter, Duration> {
+        self.server.dispatch.mirrors().lags()
     }
 
     fn lan_servers(&self) -> Vec<MemberProfile> {

@@ -4,10 +4,10 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use api::{
     acl::Authorizer,
-    catalog::CatalogLookup,
+    catalog::{CatalogLookup, LookupSubject},
     rpc::{
-        Answer, AnswerMeta, Consistency, FailoverExplain, FeedRequest, Operation, RpcError,
-        RpcRequest, TxnOp,
+        Answer, AnswerMeta, Blocking, Consistency, FailoverExplain, FeedRequest, Operation,
+        RpcError, RpcRequest, TxnOp,
     },
 };
 use raft::ReadConsistency;
@@ -17,6 +17,7 @@ use crate::{
     acl::requests::AclQuery,
     cluster::status,
     context::{Context, access::PermittedAnswer, retry::RetryReason},
+    failover::LookupCaller,
     federation::mirror,
     query::blocking,
 };
@@ -99,9 +100,12 @@ impl Dispatcher {
             StateRead::Lookup(lookup)
                 if self.failover.may_fail_over(request, lookup, authorizer) =>
             {
-                let (failover, access) =
-                    (&self.failover.failover, self.context.request_access(request, authorizer));
-                Box::pin(failover.answer(lookup, None, &access, blocking, contact)).await?
+                Box::pin(self.fail_over(request, lookup, authorizer, blocking)).await?
+            }
+            StateRead::Lookup(
+                lookup @ CatalogLookup { subject: LookupSubject::Health { .. }, .. },
+            ) if blocking.is_some() => {
+                Box::pin(self.wait_without_policy(request, lookup, authorizer, blocking)).await?
             }
             StateRead::Txn(ops) if !authorizer.is_unrestricted() => {
                 let (last_contact, state) = (contact(), view.load());
@@ -124,6 +128,40 @@ impl Dispatcher {
                     .await?
             }
         })
+    }
+
+    async fn fail_over(
+        &self,
+        request: &RpcRequest,
+        lookup: &CatalogLookup,
+        authorizer: &Arc<Authorizer>,
+        blocking: Option<Blocking>,
+    ) -> Result<Answer, RpcError> {
+        let access = self.context.request_access(request, authorizer);
+        let caller = LookupCaller { remote: None, agent: request.agent, access: &access };
+        let contact = || self.context.raft.last_contact();
+        self.failover.failover.answer(lookup, caller, blocking, contact).await
+    }
+
+    /// Answers a blocking lookup of a service that has no policy. Its first policy ends the wait, too.
+    async fn wait_without_policy(
+        &self,
+        request: &RpcRequest,
+        lookup: &CatalogLookup,
+        authorizer: &Arc<Authorizer>,
+        blocking: Option<Blocking>,
+    ) -> Result<Answer, RpcError> {
+        let Context { raft, queries, .. } = &*self.context;
+        let (seed, contact) = (self.context.next_seed(), || raft.last_contact());
+        let operation = &request.operation;
+        tokio::select! {
+            biased;
+            () = self.failover.wait_for_policy(request, lookup, authorizer) => {}
+            answer = blocking::answer(raft.view(), queries, operation, authorizer, blocking, seed, contact) => {
+                return answer;
+            }
+        }
+        Box::pin(self.fail_over(request, lookup, authorizer, None)).await
     }
 }
 

@@ -8,7 +8,11 @@ use std::{
     time::Duration,
 };
 
-use api::rpc::RpcError;
+use api::{
+    catalog::{CatalogLookup, LookupSubject},
+    failover_policy::FAILOVER_INDEX_MIN,
+    rpc::RpcError,
+};
 use foldhash::fast::RandomState;
 use imbl::{GenericHashMap, shared_ptr::DefaultSharedPtr};
 use state::{catalog::CatalogPart, view::CurrentState};
@@ -57,8 +61,8 @@ pub(super) struct CachedDecision {
     rules: RulesVersion,
     /// The version is `None` if there is no mirror of the datacenter.
     versions: Vec<(Datacenter, CatalogPart, Option<StateVersion>)>,
-    /// When its use is recorded next, in seconds since the start of the server.
-    record_at: AtomicU64,
+    /// When its use without and with `passing` is recorded next, in seconds since the start of the server.
+    record_at: [AtomicU64; 2],
 }
 
 /// Versions of everything but the instances.
@@ -71,6 +75,7 @@ struct RulesVersion {
     /// Index of the service's recorded failover; 0 if there is none.
     failover: u64,
     drains: u64,
+    observations: u64,
 }
 
 impl CachedDecision {
@@ -109,16 +114,28 @@ impl Failover {
     }
 
     /// Records a lookup that has instances, if the forecast of its service does not cover it.
-    pub(super) fn record_use(&self, key: &DecisionKey, cached: &CachedDecision) {
-        if key.remote_caller.is_some() || !key.subject.needs_own_forecast() {
+    pub(super) fn record_use(
+        &self,
+        lookup: &CatalogLookup,
+        key: &DecisionKey,
+        cached: &CachedDecision,
+    ) {
+        let decision = &cached.decision;
+        let requested = decision.candidates[0].status.count;
+        // Only the requested instances may answer with warnings.
+        let passing = matches!(lookup.subject, LookupSubject::Health { passing: true, .. })
+            && requested.available > requested.healthy;
+        if key.remote_caller.is_some() || !(passing || key.subject.needs_own_forecast()) {
             return;
         }
-        let (now, decision) = (self.start.elapsed().as_secs(), &cached.decision);
-        if now >= cached.record_at.load(Relaxed)
+        let (now, record_at) =
+            (self.start.elapsed().as_secs(), &cached.record_at[usize::from(passing)]);
+        if now >= record_at.load(Relaxed)
             && decision.candidates.iter().any(|it| it.status.count.total > 0)
         {
-            cached.record_at.store(now + RECORD_INTERVAL.as_secs(), Relaxed);
-            self.usage.record_lookup(&decision.plan.targets[0].service, &key.subject);
+            record_at.store(now + RECORD_INTERVAL.as_secs(), Relaxed);
+            let subject = key.subject.clone().with_passing(passing);
+            self.usage.record_lookup(&decision.plan.targets[0].service, &subject);
         }
     }
 
@@ -145,6 +162,7 @@ impl Failover {
             rules: key.subject.rules_index(state),
             failover: stored.map_or(0, |stored| stored.modify_index),
             drains: state.drains().index(),
+            observations: *self.observations_version.borrow(),
         }
     }
 }
@@ -164,15 +182,17 @@ fn with_versions(
     });
     let versions: Vec<_> = versions.collect();
     let sum = versions.iter().flat_map(|it| it.2).map(|version| version.index).sum::<u64>();
+    let sum = sum + FAILOVER_INDEX_MIN;
     let is_same = |it: &CachedDecision| {
         it.versions == versions
             && it.decision.targets().eq(decision.targets())
+            && it.decision.ignores_checks() == decision.ignores_checks()
             && it.decision.query == decision.query
     };
     let index = match before {
         Some(it) if is_same(it) => it.index,
         Some(it) => sum.max(it.index + 1),
-        None => sum.max(1),
+        None => sum,
     };
     let reachable = decision.candidates.iter().filter(|it| it.status.reachable);
     let missing =
@@ -184,6 +204,6 @@ fn with_versions(
         index,
         rules,
         versions,
-        record_at: AtomicU64::new(0),
+        record_at: Default::default(),
     }
 }

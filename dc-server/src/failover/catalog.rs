@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep};
 use topology::{Datacenter, hash::hash};
 
 use super::{
-    Failover,
+    Failover, LookupCaller,
+    answer::ServedTarget,
     cache::{CachedDecision, DecisionKey},
-    decision::shares::TargetPart,
     merge, mirror_age, no_mirror,
     view::FederationView,
 };
@@ -44,23 +44,22 @@ impl Failover {
     pub(super) async fn answer_catalog(
         &self,
         request: &CatalogLookup,
-        remote_caller: Option<&Datacenter>,
-        access: &RequestAccess,
+        caller: LookupCaller<'_>,
         blocking: Option<Blocking>,
     ) -> Result<Answer, RpcError> {
         query::check_lookup(request)?;
         let Some(blocking) = blocking.filter(|blocking| blocking.index > 0) else {
-            return self.read_catalog(request, remote_caller, access).await;
+            return self.read_catalog(request, caller).await;
         };
         let (_permit, until) = (self.local.queries.blocking_permit()?, self.wait_end(blocking));
         loop {
             let changes = match &request.subject {
                 LookupSubject::Service(name) => {
-                    self.watch_changes(&self.health_lookup(name, request, remote_caller)?.1)?
+                    self.watch_changes(&self.health_lookup(name, request, caller.remote)?.1)?
                 }
                 _ => self.watch_catalogs(),
             };
-            let answer = self.read_catalog(request, remote_caller, access).await?;
+            let answer = self.read_catalog(request, caller).await?;
             if answer.meta.index != blocking.index || Instant::now() >= until {
                 return Ok(answer);
             }
@@ -72,9 +71,9 @@ impl Failover {
     async fn read_catalog(
         &self,
         request: &CatalogLookup,
-        remote_caller: Option<&Datacenter>,
-        access: &RequestAccess,
+        caller: LookupCaller<'_>,
     ) -> Result<Answer, RpcError> {
+        let LookupCaller { remote: remote_caller, agent, access } = caller;
         let mut states = self.states();
         let view = self.view_for(&mut states, remote_caller)?;
         let (names, is_list) = match &request.subject {
@@ -89,10 +88,13 @@ impl Failover {
             match &cached.missing_mirror {
                 Some(_) if is_list => continue,
                 Some(dc) => return Err(no_mirror(dc)),
-                None => self.record_use(&key, &cached),
+                None => self.record_use(&lookup, &key, &cached),
             }
             if !cached.decision.is_unchanged(&name) {
-                catalog.moved.insert(name, self.served_parts(&view, &lookup, &cached, access)?);
+                let served = self.served_targets(&mut states, &lookup, agent, &cached);
+                let parts =
+                    served.iter().map(|it| self.served_part(&view, &lookup, &cached, it, access));
+                catalog.moved.insert(name, parts.collect::<Result<_, _>>()?);
             }
         }
         self.encode(catalog, request).await
@@ -118,24 +120,17 @@ impl Failover {
         Ok((lookup, key))
     }
 
-    fn served_parts(
+    fn served_part(
         &self,
         view: &FederationView,
         lookup: &CatalogLookup,
         cached: &CachedDecision,
+        &ServedTarget { target, dc, portion, .. }: &ServedTarget<'_>,
         access: &RequestAccess,
-    ) -> Result<Vec<ServedPart>, RpcError> {
-        let served = |part: &TargetPart| {
-            let target = &cached.decision.candidates[part.target].target;
-            Ok(ServedPart {
-                catalog: visible_catalog(view, target.datacenter(view), access)?,
-                lookup: target
-                    .lookup(lookup, part.is_substitute(), self.translate_wan)
-                    .into_owned(),
-                portion: part.portion,
-            })
-        };
-        cached.decision.parts.iter().map(served).collect()
+    ) -> Result<ServedPart, RpcError> {
+        let wan = target.shows_wan(&lookup.selection, dc, self.translate_wan);
+        let lookup = target.lookup(lookup, cached.decision.has_substitutes(), wan).into_owned();
+        Ok(ServedPart { catalog: visible_catalog(view, dc, access)?, lookup, portion })
     }
 
     async fn encode(

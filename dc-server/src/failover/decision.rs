@@ -1,7 +1,7 @@
 //! The one decision: who answers a lookup, with which share, and why. A pure function.
 //!
 //! ```text
-//! subject ─▶ plan: policy, targets ─▶ status of each target ─▶ shares ─▶ parts, reason
+//! subject ─▶ plan: policy, targets ─▶ status of each target ─▶ ceilings ─▶ shares, reason
 //!              ▲                        ▲
 //!              └──── FederationView ────┘
 //! ```
@@ -13,25 +13,26 @@
 //! others. If the instances that answer have no healthy one with the tags, it is made again for the
 //! instances that have them.
 
-pub mod shares;
-
 use api::{
-    catalog::Text, failover_policy::InstanceCount, gateway_mode::GatewayMode,
-    prepared_query::QuerySpec, rpc::RpcError,
+    catalog::{Text, fold},
+    failover_policy::{FailoverPolicy, InstanceCount},
+    gateway_mode::GatewayMode,
+    prepared_query::QuerySpec,
+    rpc::RpcError,
 };
 use serde::{Deserialize, Serialize};
-use state::failovers::ServiceFailover;
+use state::failovers::{ServiceFailover, StoredCeiling};
 use topology::Datacenter;
-use wan_federation::DatacenterHealth;
+use wan_federation::{DatacenterHealth, health::Degradation};
 
-use self::shares::{ActiveFailover, Grade, TargetPart, TargetStatus, choose, grade};
 use super::{
+    ceiling::{Ceiling, TargetStatus, ceilings},
     plan::{FailoverPlan, FailoverTarget, gateway_lookup, plan_subject},
-    progress::is_recovering,
+    record::stored_ceiling,
+    shares::{self, EPSILON, divide, intact_share, percent},
     subject::{FailoverSubject, InstanceFilter},
     view::FederationView,
 };
-use crate::query::InstancePortion;
 
 #[derive(Debug, Clone)]
 pub struct Decision {
@@ -40,9 +41,13 @@ pub struct Decision {
     pub query: Option<QuerySpec>,
     /// The targets that mattered, in order of preference, with the instances that match the lookup.
     pub candidates: Vec<Candidate>,
-    /// The candidates that answer.
+    /// The candidates that answer. If none can, the requested target answers with its failed instances.
     pub parts: Vec<TargetPart>,
     pub reason: Reason,
+    /// The percentage of the lookups that other targets answer than usual.
+    pub moved: u8,
+    /// The positions of the candidates whose ceilings move lookups, with these ceilings.
+    pub limited: Vec<(usize, Ceiling)>,
     /// How many targets of the plan were read. The others do not affect the decision.
     pub targets_read: usize,
 }
@@ -54,6 +59,16 @@ pub struct Candidate {
     /// The name in records and messages.
     pub name: Text,
     pub status: TargetStatus,
+    pub stored: Option<StoredCeiling>,
+}
+
+/// A candidate that answers.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct TargetPart {
+    /// Its position among the candidates.
+    pub target: usize,
+    /// Above 0, and at most 1.
+    pub share: f64,
 }
 
 /// Why these instances answer, from the most to the least ordinary reason.
@@ -75,7 +90,9 @@ pub enum Reason {
     /// A preferred target has instances, but its datacenter is lost or lacks mesh gateways.
     #[display("a preferred datacenter or its mesh gateways cannot be reached")]
     Unreachable,
-    /// Lookups have left a target that is sufficient again, and have not all returned.
+    #[display("a preferred datacenter is lossy, slow or has no leader")]
+    Degraded,
+    /// The stored ceiling of a target is lower than its present one.
     #[display("lookups have not returned to the preferred datacenter yet")]
     Waiting,
     #[display("a datacenter is drained")]
@@ -108,11 +125,14 @@ pub struct AnsweringInstances {
     pub datacenter: Datacenter,
     /// Differs from the requested service if a resolver names another one.
     pub service: Text,
-    /// Number of instances that a lookup returns, at least 1.
+    /// Number of instances that get lookups, at least 1. A single answer may have fewer.
     pub instances: usize,
     /// The sum of their weights; 0 if a server of version 0.1 has answered.
     #[serde(default)]
     pub weight: u64,
+    /// Their percentage of the lookups; `None` from servers before 0.4, and behind routers and splitters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share: Option<u8>,
 }
 
 /// Decides who answers a lookup; `None` if it is a query that does not exist.
@@ -130,22 +150,26 @@ pub fn decide(
         record: service.and_then(|it| view.failover(&it.name)),
         is_standby: service.is_some_and(|it| it.target.standby),
     };
-    let (mut candidates, mut parts, mut reason) = whole.run()?;
+    let (mut candidates, mut outcome) = whole.run()?;
     let mut targets_read = candidates.len();
     if filter.is_some() {
         for Candidate { target, status, .. } in &mut candidates {
             status.count = view.count(target.datacenter(view), &target.count_lookup(filter))?;
         }
-        let has_match = |part: &TargetPart| {
-            let TargetStatus { count, reachable, .. } = candidates[part.target].status;
-            reachable && (count.healthy > 0 || (part.portion.ignores_checks && count.failing > 0))
-        };
-        if !parts.iter().any(has_match) {
-            (candidates, parts, reason) = Evaluation { filter, record: None, ..whole }.run()?;
+        let ignores_checks = outcome.reason == Reason::ChecksIgnored;
+        outcome.parts.retain(|part| {
+            let status = candidates[part.target].status;
+            status.is_usable() || (ignores_checks && status.count.failing > 0)
+        });
+        let sum: f64 = outcome.parts.iter().map(|part| part.share).sum();
+        outcome.parts.iter_mut().for_each(|part| part.share /= sum);
+        if outcome.parts.is_empty() {
+            (candidates, outcome) = Evaluation { filter, record: None, ..whole }.run()?;
             targets_read = targets_read.max(candidates.len());
         }
     }
-    Ok(Some(Decision { plan, query, candidates, parts, reason, targets_read }))
+    let Outcome { parts, reason, moved, limited } = outcome;
+    Ok(Some(Decision { plan, query, candidates, parts, reason, moved, limited, targets_read }))
 }
 
 /// Returns all targets of a plan with their status, in order of preference.
@@ -155,35 +179,46 @@ pub fn candidates(
     record: Option<&ServiceFailover>,
 ) -> Result<Vec<Candidate>, RpcError> {
     let evaluation = Evaluation { view, plan, filter: None, record, is_standby: false };
-    evaluation.with_substitutes(evaluation.candidate(&plan.targets[0])?)
+    plan.targets.iter().map(|target| evaluation.candidate(target)).collect()
 }
 
 impl Decision {
-    /// Returns the targets that answer, each with a part of its instances.
-    pub fn targets(&self) -> impl Iterator<Item = (&FailoverTarget, InstancePortion)> {
-        self.parts.iter().map(|part| (&self.candidates[part.target].target, part.portion))
+    /// Returns the targets that answer, with their shares.
+    pub fn targets(&self) -> impl Iterator<Item = (&FailoverTarget, f64)> {
+        self.parts.iter().map(|part| (&self.candidates[part.target].target, part.share))
     }
 
-    /// Returns the instances that clients can use. As in [`FailoverTarget::lookup`], substitutes must
-    /// pass all checks, and the requested instances must not be critical.
-    pub fn answering(&self, view: &FederationView) -> Vec<AnsweringInstances> {
-        let group = |part @ TargetPart { target: at, portion }: &TargetPart| {
-            let Candidate { target, status, .. } = &self.candidates[*at];
+    /// Returns whether the instances that answer replace the requested ones, or share their lookups. Then they
+    /// must pass all checks.
+    pub fn has_substitutes(&self) -> bool {
+        self.parts.iter().any(|part| part.target != 0)
+    }
+
+    /// Returns whether the requested instances answer even if their checks fail.
+    pub fn ignores_checks(&self) -> bool {
+        self.reason == Reason::ChecksIgnored && !self.has_substitutes()
+    }
+
+    /// Returns the instances that clients can use. The requested instances may have warnings, unless the
+    /// clients ask for `passing` ones.
+    pub fn answering(&self, view: &FederationView, passing: bool) -> Vec<AnsweringInstances> {
+        let group = |part: &TargetPart| {
+            let Candidate { target, status, .. } = &self.candidates[part.target];
             let count = status.count;
-            let is_plain = !part.is_substitute() && !target.only_passing;
             // A query has its own rule for checks, which `healthy` follows.
-            let (all, weight) = match is_plain && self.query.is_none() {
-                true => (count.available, count.available_weight),
-                false => (count.healthy, count.healthy_weight),
+            let only_healthy =
+                passing || target.only_passing || self.has_substitutes() || self.query.is_some();
+            let (all, weight) = match only_healthy && !self.ignores_checks() {
+                true => (count.healthy, count.healthy_weight),
+                false => (count.available, count.available_weight),
             };
-            let limit = portion.limit.filter(|_| self.query.is_none()).unwrap_or(usize::MAX);
-            let ignored = if portion.ignores_checks { count.failing } else { 0 };
-            let instances = (all + ignored).min(limit);
+            let instances = all + if self.ignores_checks() { count.failing } else { 0 };
             (status.reachable && instances > 0).then(|| AnsweringInstances {
                 datacenter: target.datacenter(view).clone(),
                 service: target.service.clone(),
                 instances,
                 weight: weight * instances as u64 / all.max(1) as u64,
+                share: Some(percent(part.share)),
             })
         };
         self.parts.iter().filter_map(group).collect()
@@ -191,23 +226,47 @@ impl Decision {
 
     /// Returns whether all local instances of this service answer, as without a policy.
     pub fn is_unchanged(&self, service: &str) -> bool {
-        self.parts == [TargetPart::all(0)] && self.candidates[0].target.is_all_of(service)
+        let is_requested = self.parts == [TargetPart::REQUESTED] && !self.ignores_checks();
+        is_requested && self.candidates[0].target.is_all_of(service)
     }
 
-    /// Returns the number of reachable targets before the one that answers, or of all substitutes.
-    pub fn failovers(&self) -> usize {
-        let is_healthy = |at: &usize| self.candidates[*at].status.is_usable();
-        let Some(at) = self.parts.iter().map(|part| part.target).filter(is_healthy).min() else {
+    /// Returns the number of reachable targets before one that answers, or of all substitutes if it has no
+    /// instance.
+    pub fn failovers(&self, answering: usize) -> usize {
+        if !self.candidates[answering].status.is_usable() {
             return self.candidates.len() - 1;
-        };
-        self.candidates[..at].iter().filter(|it| it.status.reachable).count()
+        }
+        self.candidates[..answering].iter().filter(|it| it.status.reachable).count()
     }
+}
+
+impl Reason {
+    /// Describes why the ceiling of a target in this datacenter is below 1.
+    pub fn about(self, dc: &Datacenter) -> String {
+        match self {
+            Reason::Drained => format!("{dc} is drained"),
+            Reason::Unreachable => format!("{dc} cannot be reached"),
+            Reason::TooFewHealthy => format!("{dc} has too few healthy instances"),
+            Reason::Degraded => format!("{dc} is lossy, slow or has no leader"),
+            _ => format!("lookups have not returned to {dc} yet"),
+        }
+    }
+}
+
+impl TargetPart {
+    const REQUESTED: Self = Self { target: 0, share: 1.0 };
 }
 
 impl AnsweringInstances {
     /// Returns the sum of their weights, as far as it is known.
     pub fn capacity(&self) -> f64 {
         (if self.weight == 0 { self.instances as u64 } else { self.weight }) as f64
+    }
+
+    /// Returns their part of the lookups that `all` groups answer, from 0 to 1.
+    pub fn share_among(&self, all: &[Self]) -> f64 {
+        let size = |group: &Self| group.share.map_or_else(|| group.capacity(), f64::from);
+        size(self) / all.iter().map(size).sum::<f64>()
     }
 }
 
@@ -223,51 +282,119 @@ struct Evaluation<'a> {
     is_standby: bool,
 }
 
-impl Evaluation<'_> {
-    fn run(self) -> Result<(Vec<Candidate>, Vec<TargetPart>, Reason), RpcError> {
-        let policy = &self.plan.policy;
-        let requested = self.candidate(&self.plan.targets[0])?;
-        let is_settled = self.record.is_none() && !self.is_standby;
-        if is_settled && shares::answers_alone(policy, &requested.status) {
-            return Ok((vec![requested], vec![TargetPart::all(0)], Reason::Requested));
-        }
-        let candidates = self.with_substitutes(requested)?;
-        let mut statuses: Vec<TargetStatus> = candidates.iter().map(|it| it.status).collect();
-        let active = self.active_failover(&candidates);
-        let mut parts = choose(policy, &statuses, active.as_ref());
-        let reason = self.reason(&candidates, &parts, active.as_ref());
-        if self.is_standby {
-            parts.iter().for_each(|part| statuses[part.target].fail());
-            parts = choose(policy, &statuses, active.as_ref());
-            parts.retain(|part| statuses[part.target].is_usable());
-        }
-        Ok((candidates, parts, reason))
+/// The fields of [`Decision`] that an [`Evaluation`] determines.
+struct Outcome {
+    parts: Vec<TargetPart>,
+    reason: Reason,
+    moved: u8,
+    limited: Vec<(usize, Ceiling)>,
+}
+
+impl Outcome {
+    fn requested(reason: Reason) -> Self {
+        Self { parts: vec![TargetPart::REQUESTED], reason, moved: 0, limited: Vec::new() }
     }
 
-    /// Adds the other targets. Those in degraded datacenters come last. Unreachable ones keep their
-    /// place, so that the leader records that lookups have left them.
-    fn with_substitutes(self, requested: Candidate) -> Result<Vec<Candidate>, RpcError> {
-        let mut candidates = vec![requested];
-        for target in &self.plan.targets[1..] {
-            candidates.push(self.candidate(target)?);
+    fn of(policy: &FailoverPolicy, statuses: &[TargetStatus]) -> Self {
+        let shares = divide(policy, statuses);
+        let mut limited = Vec::from_iter(ceilings(policy, statuses).into_iter().enumerate());
+        limited.retain(|(at, ceiling)| {
+            ceiling.value() < 1.0 && intact_share(policy, statuses, *at) > shares[*at] + EPSILON
+        });
+        let moved = percent(shares::moved(policy, statuses, &shares));
+        let parts = shares.into_iter().enumerate().filter(|(_, share)| *share > 0.0);
+        let mut parts = Vec::from_iter(parts.map(|(target, share)| TargetPart { target, share }));
+        match &mut *parts {
+            [] => parts.push(TargetPart::REQUESTED),
+            [only] => only.share = 1.0,
+            _ => {}
         }
-        candidates[1..].sort_by_key(|it| it.status.reachable && it.status.is_degraded);
-        Ok(candidates)
+        Self { parts, reason: Reason::Requested, moved, limited }
+    }
+}
+
+impl Evaluation<'_> {
+    fn run(self) -> Result<(Vec<Candidate>, Outcome), RpcError> {
+        let policy = &self.plan.policy;
+        let requested = self.candidate(&self.plan.targets[0])?;
+        let TargetStatus { reachable, drained, is_degraded, count, .. } = requested.status;
+        // The instances of a drained datacenter fail because they are stopped.
+        let ignores_checks =
+            self.record.is_some_and(|it| it.ignores_checks && it.target == requested.name)
+                && reachable
+                && drained == 0
+                && count.healthy + count.failing > 0;
+        let answers_alone = policy.weights.is_empty()
+            && !is_degraded
+            && Ceiling::of(policy, &requested.status).value() == 1.0;
+        if (ignores_checks || answers_alone) && !self.is_standby {
+            let reason = if ignores_checks { Reason::ChecksIgnored } else { Reason::Requested };
+            return Ok((vec![requested], Outcome::requested(reason)));
+        }
+        let others = self.plan.targets[1..].iter().map(|target| self.candidate(target));
+        let candidates =
+            [Ok(requested)].into_iter().chain(others).collect::<Result<Vec<_>, _>>()?;
+        let mut statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
+        let mut outcome = Outcome::of(policy, &statuses);
+        outcome.reason = self.reason(&candidates, &outcome);
+        if self.is_standby {
+            outcome.parts.iter().for_each(|it| statuses[it.target] = statuses[it.target].failed());
+            outcome.parts = Outcome::of(policy, &statuses).parts;
+            outcome.parts.retain(|part| statuses[part.target].is_usable());
+        }
+        Ok((candidates, outcome))
     }
 
     fn candidate(self, target: &FailoverTarget) -> Result<Candidate, RpcError> {
         let Self { view, plan: FailoverPlan { policy, .. }, .. } = self;
         let (dc, name) = (target.datacenter(view), target.name(view.home()));
         let (count, health) = (view.count(dc, &target.count_lookup(self.filter))?, view.health(dc));
+        let stored = self.record.and_then(|record| stored_ceiling(record, &name, count));
         let status = TargetStatus {
             count,
+            normal: self.normal(target, count, stored.as_ref())?,
             reachable: health.accepts_requests() && self.has_gateways(dc)?,
-            is_degraded: health != DatacenterHealth::Healthy,
+            // Missing servers or an old mirror are not missing instances.
+            is_degraded: matches!(
+                health,
+                DatacenterHealth::Degraded(
+                    Degradation::Lossy | Degradation::Slow | Degradation::Leaderless
+                )
+            ),
             drained: view.drained_percent(dc, &target.service),
             weight: policy.weights.get(dc).copied().unwrap_or(0),
-            is_recovering: is_recovering(policy, self.record, &name, count.healthy),
+            stored: stored.as_ref().map(|stored| stored.percent),
         };
-        Ok(Candidate { target: target.clone(), name, status })
+        Ok(Candidate { target: target.clone(), name, status, stored })
+    }
+
+    /// Returns the normal capacity of the instances that `count` is about.
+    fn normal(
+        self,
+        target: &FailoverTarget,
+        count: InstanceCount,
+        stored: Option<&StoredCeiling>,
+    ) -> Result<u64, RpcError> {
+        let dc = target.datacenter(self.view);
+        if target.selection.connect {
+            // The history and the record are about the service. The same part of its proxies is missing.
+            let mut service = target.clone();
+            service.selection.connect = false;
+            let instances = self.view.count(dc, &service.count_lookup(self.filter))?;
+            let scaled = self.normal(&service, instances, stored)? * count.total_weight;
+            let scaled = scaled.checked_div(instances.total_weight);
+            return Ok(scaled.unwrap_or(count.total_weight).max(count.healthy_weight));
+        }
+        let (history, service) = (self.view.history(), fold(&target.service));
+        let is_intact = count.healthy == count.total && count.total > 0;
+        let settled = history.get(dc, &service).filter(|_| is_intact).map(|it| it.settled_size());
+        let stored = stored.map(|stored| stored.normal.min(settled.unwrap_or(u64::MAX)));
+        // The history is about all instances of a service, and a restart forgets it.
+        let is_whole = self.filter.is_none() && target.selection == Default::default();
+        let normal =
+            stored.or_else(|| history.normal(dc, &service).filter(|_| is_whole)).unwrap_or(0);
+        // If nothing else is known, the registered instances are expected.
+        Ok(if normal == 0 { count.total_weight } else { normal.max(count.healthy_weight) })
     }
 
     /// Returns whether the mesh gateways work that callers need to reach a datacenter.
@@ -285,61 +412,33 @@ impl Evaluation<'_> {
         })
     }
 
-    fn active_failover(self, candidates: &[Candidate]) -> Option<ActiveFailover> {
-        let ServiceFailover { target, returning, ignores_checks, .. } = self.record?;
-        let position = |name: &Text| candidates.iter().position(|it| it.name == *name);
-        Some(ActiveFailover {
-            target: position(target)?,
-            returning: returning.as_ref().and_then(|it| Some((position(&it.target)?, it.percent))),
-            ignores_checks: *ignores_checks,
-        })
-    }
-
-    fn reason(
-        self,
-        candidates: &[Candidate],
-        parts: &[TargetPart],
-        active: Option<&ActiveFailover>,
-    ) -> Reason {
+    fn reason(self, candidates: &[Candidate], Outcome { parts, limited, .. }: &Outcome) -> Reason {
         let (view, policy) = (self.view, &self.plan.policy);
-        let statuses = || candidates.iter().map(|it| it.status);
-        let is_sufficient = |status: TargetStatus| grade(policy, &status) == Grade::Sufficient;
         let answering = || parts.iter().map(|part| candidates[part.target].status);
-        let requested = candidates[0].status;
         let lacks_mirror = |it: &Candidate| {
             it.status.reachable && view.state(it.target.datacenter(view)).is_none()
         };
-        if parts.iter().any(|part| part.portion.ignores_checks) {
-            return Reason::ChecksIgnored;
-        }
         if answering().all(|it| it.count.available == 0) && candidates.iter().any(lacks_mirror) {
             return Reason::NoMirror;
         }
+        let is_requested = *parts == [TargetPart::REQUESTED];
         let has_stayed = answering().any(|it| it.drained == 100);
-        if has_stayed && statuses().any(|it| it.drained == 0 && is_sufficient(it)) {
+        let waits = |it: &Candidate| it.status.drained == 0 && it.status.is_sufficient(policy);
+        if has_stayed && candidates.iter().any(waits) {
             return Reason::Waiting;
         }
-        if has_stayed || (parts == [TargetPart::all(0)] && !is_sufficient(requested)) {
+        if has_stayed || (is_requested && !candidates[0].status.is_sufficient(policy)) {
             let is_alone = candidates.iter().all(|it| it.target.dc == candidates[0].target.dc);
             return if is_alone { Reason::NoPolicy } else { Reason::NoSubstitute };
         }
-        let undrained: Vec<_> = statuses().map(|it| TargetStatus { drained: 0, ..it }).collect();
-        let left = active.map_or(0, |active| active.target);
-        let preferred = || statuses().take(parts.iter().map(|it| it.target).max().unwrap_or(0));
-        match requested.count {
-            _ if choose(policy, &undrained, active) != parts => Reason::Drained,
-            _ if statuses().any(|it| shares::has_lost_weight(policy, &it)) => Reason::TooFewHealthy,
-            _ if parts == [TargetPart::all(0)] => Reason::Requested,
-            _ if statuses().take(left).any(is_sufficient) => Reason::Waiting,
-            _ if self.record.is_none()
-                && preferred().any(|it| !it.reachable && it.count.healthy > 0) =>
-            {
-                Reason::Unreachable
-            }
-            InstanceCount { total: 0, .. } if self.record.is_none() => Reason::NotRegistered,
-            _ if is_sufficient(requested) && !policy.weights.is_empty() => Reason::Weights,
+        let mut reasons = limited.iter().map(|(_, ceiling)| ceiling.reason());
+        let drained = reasons.clone().find(|reason| *reason == Reason::Drained);
+        drained.or_else(|| reasons.next()).unwrap_or(match candidates[0].status {
+            _ if is_requested => Reason::Requested,
+            requested if requested.count.total == 0 => Reason::NotRegistered,
+            requested if requested.is_sufficient(policy) => Reason::Weights,
             _ => Reason::TooFewHealthy,
-        }
+        })
     }
 }
 

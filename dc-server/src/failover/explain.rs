@@ -111,16 +111,17 @@ impl FailoverRequests {
         );
         let (local, mut filtered) = local?;
         let (mut callers, mut lost) = (vec![local], lost.clone());
-        let (mut unknown, mut silent) = (Vec::new(), Vec::new());
+        let (mut unknown, mut silent, mut disconnected) = (Vec::new(), Vec::new(), Vec::new());
         for (datacenter, answer) in answers {
             match answer.and_then(|answer| Ok((decode(&answer)?, answer.meta.filtered))) {
                 Ok((remote, is_filtered)) => {
                     filtered |= is_filtered;
                     callers.push(remote);
                 }
-                // A lost datacenter has no clients to report on.
-                Err(_) if self.is_lost(&datacenter) && lost.contains(&datacenter) => {}
-                Err(_) if self.is_lost(&datacenter) => lost.push(datacenter),
+                Err(_) if self.is_lost(&datacenter) => {
+                    lost.extend((!lost.contains(&datacenter)).then(|| datacenter.clone()));
+                    disconnected.push(datacenter);
+                }
                 Err(_) if lost.contains(&datacenter) => silent.push(datacenter),
                 Err(error) => {
                     unknown.push(UnreachableDatacenter { datacenter, reason: error.to_string() })
@@ -142,7 +143,7 @@ impl FailoverRequests {
             });
             let overload = f64::from(overload_percent) / 100.0;
             let report = report(&lost, overload, &callers, &available, unknown);
-            Ok((FailoverReport { silent, ..report }, filtered))
+            Ok((FailoverReport { silent, disconnected, ..report }, filtered))
         };
         self.context.queries.run(&client, cost, combine).await
     }

@@ -13,12 +13,21 @@ use topology::Datacenter;
 use wan_federation::DatacenterHealth;
 
 use super::{
+    ceiling::TargetStatus,
+    decision::Candidate,
+    plan::FailoverTarget,
     subject::{FailoverSubject, InstanceFilter, ServiceSubject},
     view::{DatacenterView, FederationView},
 };
 
 pub(super) fn dc(number: usize) -> Datacenter {
     format!("dc{number}").parse().unwrap()
+}
+
+/// The target `web` in a datacenter.
+pub(super) fn candidate(number: usize, status: TargetStatus) -> Candidate {
+    let target = FailoverTarget { dc: Some(dc(number)), ..FailoverTarget::local("web".into()) };
+    Candidate { name: target.name(&dc(1)), target, status, stored: None }
 }
 
 pub(super) fn tagged(service: &str, tag: &str) -> FailoverSubject {

@@ -6,6 +6,7 @@
 //! contacted datacenter   forecasts of all datacenters, available instances ─▶ report
 //! ```
 
+mod pending_return;
 pub mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,16 +15,16 @@ use api::{
     catalog::{TargetSelection, Text},
     config_entry::{ConfigEntries, SERVICE_ROUTER, SERVICE_SPLITTER},
     discovery_chain::{ChainRequest, ChainTarget, Route, compile::compile},
-    failover_policy::ReturnMode,
     rpc::RpcError,
 };
 use serde::{Deserialize, Serialize};
-use topology::Datacenter;
+use topology::{Datacenter, letter_case::is_same_name};
 
+pub use self::pending_return::PendingReturn;
 use super::{
     decision::{AnsweringInstances, Decision, Reason, decide},
     plan::FailoverTarget,
-    progress::required_healthy,
+    shares::percent,
     subject::FailoverSubject,
     view::FederationView,
 };
@@ -68,6 +69,12 @@ pub struct Answers {
     /// Why they do.
     #[serde(default)]
     pub reason: Reason,
+    /// The percentage of the lookups that other targets answer than usual.
+    #[serde(default)]
+    pub moved: u8,
+    /// The causes of that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ceilings: Vec<TargetCeiling>,
     /// Set if lookups have left a better target, and the leader has recorded that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_return: Option<PendingReturn>,
@@ -89,14 +96,15 @@ pub struct DrainedAnswer {
     pub reason: Reason,
 }
 
-/// The return of lookups to the targets that they have left.
+/// A target that gets fewer lookups than usual.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct PendingReturn {
-    /// What it waits for.
+pub struct TargetCeiling {
+    pub datacenter: Datacenter,
+    /// The percentage of its usual lookups that it accepts.
+    pub percent: u8,
+    pub reason: Reason,
     pub text: String,
-    /// The datacenters that lookups have left, and that have too few healthy instances.
-    pub incomplete: Vec<Datacenter>,
 }
 
 /// The sum of the weights of the instances without a critical check, by service and datacenter.
@@ -124,7 +132,7 @@ pub fn forecast(
         // The query or the subset may have been deleted.
         let Ok(Some(mut lookup)) = views.subject(subject) else { continue };
         let whole = services.get(&lookup.service.to_lowercase());
-        let is_wanted = service.is_none_or(|it| it.eq_ignore_ascii_case(&lookup.service));
+        let is_wanted = service.is_none_or(|it| is_same_name(it, &lookup.service));
         if is_wanted && whole.is_none_or(|it| it.answers.places() != lookup.answers.places()) {
             lookup.service = whole.map_or(lookup.service, |whole| whole.service.clone());
             lookup.answers.lookup = subject.to_string();
@@ -169,12 +177,14 @@ impl DatacenterForecast {
             if !is_visible(home, &forecast.service) {
                 return false;
             }
-            let Answers { now, then, drained, pending_return, .. } = &mut forecast.answers;
+            let Answers { now, then, drained, ceilings, pending_return, .. } =
+                &mut forecast.answers;
             let drained = drained.as_mut().map(|it| &mut it.instances);
             for groups in [now, then].into_iter().chain(drained) {
                 groups.retain(|it| is_visible(&it.datacenter, &it.service));
             }
             let service = &forecast.service;
+            ceilings.retain(|it| is_visible(&it.datacenter, service));
             pending_return.take_if(|it| !it.incomplete.iter().all(|dc| is_visible(dc, service)));
             forecast.has_instances()
         };
@@ -202,6 +212,11 @@ impl Answers {
 
     pub fn uses(&self, dc: &Datacenter) -> bool {
         self.now.iter().any(|group| group.datacenter == *dc)
+    }
+
+    /// Returns whether a drain has moved lookups away from a datacenter.
+    pub fn has_left(&self, dc: &Datacenter) -> bool {
+        self.ceilings.iter().any(|it| it.datacenter == *dc && it.reason == Reason::Drained)
     }
 
     /// Returns the datacenters that answer in each view.
@@ -258,6 +273,8 @@ impl Views<'_> {
             policy: targets.values().any(|it| it.policy),
             now: add_up(targets.values().flat_map(|target| &target.now)),
             reason: targets.values().map(|it| it.reason).max().unwrap_or_default(),
+            moved: targets.values().map(|it| it.moved).max().unwrap_or(0),
+            ceilings: targets.values().flat_map(|it| it.ceilings.clone()).collect(),
             pending_return: targets.values().find_map(|it| it.pending_return.clone()),
             then: if routes.iter().any(would_fail) { Vec::new() } else { then },
             drained: drained().map(|it| it.reason).max().map(|reason| DrainedAnswer {
@@ -274,15 +291,18 @@ impl Views<'_> {
         let Some(decision) = decide(view, subject)? else { return Ok(None) };
         let named = subject.as_service().map(|it| &it.name);
         let service = named.unwrap_or(&decision.plan.targets[0].service).clone();
-        let now = decision.answering(view);
+        let passing = subject.as_service().is_some_and(|it| it.passing);
+        let now = decision.answering(view, passing);
         let (mut then, mut drained) = (now.clone(), None);
         if let Some((lost, assumed)) = &self.changed {
             // The clients are lost with their datacenter.
             let decision =
                 decide(lost, subject)?.filter(|_| lost.health(lost.home()).accepts_requests());
-            then = decision.map(|it| it.answering(lost)).unwrap_or_default();
-            drained = decide(assumed, subject)?
-                .map(|it| DrainedAnswer { instances: it.answering(assumed), reason: it.reason });
+            then = decision.map(|it| it.answering(lost, passing)).unwrap_or_default();
+            drained = decide(assumed, subject)?.map(|it| DrainedAnswer {
+                instances: it.answering(assumed, passing),
+                reason: it.reason,
+            });
         }
         let has_resolver = view.rules().config_entries().resolver(&service).is_some();
         let answers = Answers {
@@ -293,7 +313,9 @@ impl Views<'_> {
             },
             now,
             reason: decision.reason,
-            pending_return: named.and_then(|name| pending_return(view, name, &decision)),
+            moved: decision.moved,
+            ceilings: target_ceilings(view, &decision),
+            pending_return: PendingReturn::of(view, &decision),
             then,
             drained,
             proxies: subject.is_connect(),
@@ -306,44 +328,13 @@ impl Views<'_> {
     }
 }
 
-/// Returns what the recorded failover of a service waits for.
-fn pending_return(
-    view: &FederationView,
-    name: &Text,
-    decision: &Decision,
-) -> Option<PendingReturn> {
-    let (record, policy) = (view.failover(name)?, &decision.plan.policy);
-    let has_left = |name: &Text| record.left.iter().any(|(left, _)| left == name);
-    let (mut incomplete, mut shortage, mut is_ready) = (Vec::new(), None, false);
-    for left in decision.candidates.iter().filter(|it| has_left(&it.name)) {
-        let (dc, count) = (left.target.datacenter(view), left.status.count);
-        let required = required_healthy(policy, record, &left.name, count);
-        if left.status.reachable && count.healthy >= required {
-            is_ready = true;
-            continue;
-        }
-        incomplete.push(dc.clone());
-        shortage.get_or_insert_with(|| match left.status.reachable {
-            true => format!(
-                "waits for {required} healthy instances in {dc}, which has {}",
-                count.healthy
-            ),
-            false => format!("waits until {dc} is reachable"),
-        });
-    }
-    let is_drained =
-        decision.candidates.iter().any(|it| has_left(&it.name) && it.status.drained == 100);
-    let text = match (&record.returning, shortage) {
-        (Some(_), _) if is_drained => "waits for the end of the drain".to_owned(),
-        (Some(returning), _) => format!("{} % have returned", returning.percent),
-        (None, Some(shortage)) if !is_ready => shortage,
-        _ if !is_ready => "waits for a datacenter that its policy does not name now".to_owned(),
-        _ if policy.returns == ReturnMode::Manual && !record.may_return => {
-            "waits for an operator (causeway failover return)".to_owned()
-        }
-        _ => "waits for the end of the hold-down time".to_owned(),
-    };
-    Some(PendingReturn { text, incomplete })
+fn target_ceilings(view: &FederationView, decision: &Decision) -> Vec<TargetCeiling> {
+    let limited = decision.limited.iter().map(|(at, ceiling)| {
+        let (dc, reason) = (decision.candidates[*at].target.datacenter(view), ceiling.reason());
+        let percent = percent(ceiling.value());
+        TargetCeiling { datacenter: dc.clone(), percent, reason, text: reason.about(dc) }
+    });
+    limited.collect()
 }
 
 /// Returns the routes that proxies follow; none without a router or a splitter.
@@ -361,7 +352,7 @@ fn routes(view: &FederationView, service: &Text) -> Vec<Route> {
 fn add_up<'a>(groups: impl Iterator<Item = &'a AnsweringInstances>) -> Vec<AnsweringInstances> {
     let mut sums = BTreeMap::new();
     for group in groups {
-        let empty = || AnsweringInstances { instances: 0, weight: 0, ..group.clone() };
+        let empty = || AnsweringInstances { instances: 0, weight: 0, share: None, ..group.clone() };
         let sum = sums.entry((&group.service, &group.datacenter)).or_insert_with(empty);
         sum.instances += group.instances;
         sum.weight += group.weight;

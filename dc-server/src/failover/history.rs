@@ -1,46 +1,71 @@
-//! How many healthy instances each service has had in the last minutes, in all datacenters.
+//! The normal capacity of each service in each datacenter, as a sum of weights. Every server follows it.
 //!
-//! When lookups leave a target, this is the number that it had before, even if its instances failed one
-//! after the other. Every server follows it, because each may become the leader.
+//! - When a server first sees a service, its registered instances are the normal capacity.
+//! - It follows a larger healthy capacity when that has lasted as long as the previous one, at most for
+//!   [`SETTLING_TIME`]. So neither starting instances nor the surge of a blue-green deployment count.
+//! - It follows a smaller registered size after the settling time. So it survives the failure of instances, and
+//!   their deregistration until a scheduler has replaced them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
 use api::failover_policy::InstanceCount;
+use imbl::OrdMap;
 use state::{
     catalog::{Catalog, FoldedKey},
     view::CurrentState,
 };
 use topology::Datacenter;
 
-/// The highest numbers of the current and the last period are kept. Long enough for a failure that
-/// spreads, short enough for a service that was made smaller.
-const PERIOD: Duration = Duration::from_secs(5 * 60);
+/// Longer than most deployments pause, and than a scheduler needs to replace instances.
+pub const SETTLING_TIME: Duration = Duration::from_secs(10 * 60);
 
-#[derive(Debug, Default)]
+/// The highest numbers are kept for the current period, and for enough earlier ones to cover the settling time.
+const PERIODS: usize = 6;
+const PERIOD: Duration = Duration::from_secs(SETTLING_TIME.as_secs() / (PERIODS as u64 - 1));
+
+/// Cheap to clone.
+#[derive(Debug, Clone, Default)]
 pub struct HealthHistory {
-    services: HashMap<FoldedKey, BTreeMap<Datacenter, RecentHealth>>,
+    services: OrdMap<(FoldedKey, Datacenter), RecentHealth>,
+    /// The time of the last update.
+    now: Duration,
+}
+
+/// Keeps a [`HealthHistory`] up to date.
+#[derive(Debug, Default)]
+pub struct HistoryWriter {
+    pub history: HealthHistory,
     /// The catalogs at the last update, with their lineages.
     catalogs: BTreeMap<Datacenter, (u64, Catalog)>,
     period_began: Duration,
 }
 
-#[derive(Debug, Clone, Copy, Default)]
-struct RecentHealth {
-    now: InstanceCount,
-    /// The highest number of healthy instances in the current period and in the last one.
-    highest: [usize; 2],
+#[derive(Debug, Clone, Copy)]
+pub struct RecentHealth {
+    count: InstanceCount,
+    /// When the healthy capacity has last changed.
+    changed_at: Duration,
+    /// The normal capacity at that time, and since when it was normal.
+    normal: (u64, Duration),
+    /// The lowest healthy capacity in each period, the current one first. Unknown ones have 0.
+    lowest: [u64; PERIODS],
+    /// The highest registered capacity in each period. Unknown ones have the maximum.
+    registered: [u64; PERIODS],
+    /// The highest number of healthy instances in each period.
+    healthy: [usize; PERIODS],
 }
 
-impl HealthHistory {
+impl HistoryWriter {
     /// Counts the instances of all services that have changed, and adds these services to `changed`.
     pub fn update(
         &mut self,
         dc: &Datacenter,
         state: &CurrentState,
         count: impl Fn(&FoldedKey) -> InstanceCount,
+        now: Duration,
         changed: &mut BTreeSet<FoldedKey>,
     ) {
         let empty = Catalog::default();
@@ -50,41 +75,58 @@ impl HealthHistory {
             return;
         }
         for service in state.catalog().changed_services(before) {
-            let datacenters = self.services.entry(service.clone()).or_default();
-            let health = datacenters.entry(dc.clone()).or_default();
-            health.now = count(service);
-            health.highest[0] = health.highest[0].max(health.now.healthy);
+            let entry = self.history.services.entry((service.clone(), dc.clone()));
+            let count = count(service);
+            entry.or_insert_with(|| RecentHealth::new(count, now)).update(count, now);
             changed.insert(service.clone());
         }
         self.catalogs.insert(dc.clone(), (state.lineage(), state.catalog().clone()));
     }
 
-    /// Forgets numbers that are too old.
-    pub fn expire(&mut self, now: Duration) {
+    /// Forgets numbers that are too old. Returns the services whose settled size has changed. Call it before the
+    /// updates.
+    pub fn expire(&mut self, now: Duration) -> BTreeSet<FoldedKey> {
+        let mut changed = BTreeSet::new();
+        self.history.now = now;
         if now < self.period_began + PERIOD {
-            return;
+            return changed;
         }
         self.period_began = now;
-        self.services.retain(|_, datacenters| {
-            datacenters.retain(|_, health| {
-                health.highest = [health.now.healthy, health.highest[0]];
-                health.now.total > 0 || health.highest[1] > 0
-            });
-            !datacenters.is_empty()
-        });
+        for (key, mut health) in std::mem::take(&mut self.history.services) {
+            let before = health.settled_size();
+            health.begin_period();
+            if health.settled_size() != before {
+                changed.insert(key.0.clone());
+            }
+            if health.settled_size() > 0 {
+                self.history.services.insert(key, health);
+            }
+        }
+        changed
     }
 
-    /// Returns the highest number of healthy instances in the last minutes.
-    pub fn healthy_before(&self, dc: &Datacenter, service: &FoldedKey) -> usize {
-        let health = self.services.get(service).and_then(|datacenters| datacenters.get(dc));
-        health.map_or(0, RecentHealth::healthy_before)
+    /// Accepts a smaller size of a service, because an operator says so. Returns whether it is smaller.
+    pub fn accept_size(&mut self, dc: &Datacenter, service: &FoldedKey, size: u64) -> bool {
+        let health = self.history.services.get_mut(&(service.clone(), dc.clone()));
+        let Some(health) = health.filter(|health| size < health.normal.0) else { return false };
+        health.normal.0 = size;
+        true
+    }
+}
+
+impl HealthHistory {
+    pub fn get(&self, dc: &Datacenter, service: &FoldedKey) -> Option<&RecentHealth> {
+        self.services.get(&(service.clone(), dc.clone()))
+    }
+
+    /// Returns the normal capacity of a service; `None` if this server has not seen it yet.
+    pub fn normal(&self, dc: &Datacenter, service: &FoldedKey) -> Option<u64> {
+        self.get(dc, service).map(|health| health.normal_at(self.now).0)
     }
 
     /// Returns the present numbers of instances, by service and datacenter.
     pub fn counts(&self) -> impl Iterator<Item = (&FoldedKey, &Datacenter, InstanceCount)> {
-        self.services.iter().flat_map(|(service, datacenters)| {
-            datacenters.iter().map(move |(dc, health)| (service, dc, health.now))
-        })
+        self.services.iter().map(|((service, dc), health)| (service, dc, health.count))
     }
 
     /// Returns the percentage of the instances that count which health checks alone have
@@ -95,70 +137,146 @@ impl HealthHistory {
         recorded: impl Fn(&Datacenter, &FoldedKey) -> usize,
     ) -> usize {
         let (mut failing, mut all) = (0, 0);
-        for (service, datacenters) in &self.services {
-            for (dc, health) in datacenters.iter().filter(|(dc, _)| counts(dc, service)) {
-                let before = health.healthy_before().max(recorded(dc, service));
-                all += before;
-                failing += before.saturating_sub(health.now.healthy).min(health.now.failing);
-            }
+        for ((service, dc), health) in self.services.iter().filter(|(it, _)| counts(&it.1, &it.0)) {
+            let before = health.healthy_before().max(recorded(dc, service));
+            all += before;
+            failing += before.saturating_sub(health.count.healthy).min(health.count.failing);
         }
         failing * 100 / all.max(1)
     }
 }
 
 impl RecentHealth {
-    fn healthy_before(&self) -> usize {
-        self.highest[0].max(self.highest[1])
+    fn new(count: InstanceCount, now: Duration) -> Self {
+        let mut registered = [u64::MAX; PERIODS];
+        registered[0] = 0;
+        let (normal, lowest, healthy) = ((count.total_weight, now), [0; PERIODS], [0; PERIODS]);
+        Self { count, changed_at: now, normal, lowest, registered, healthy }
+    }
+
+    /// Returns the highest registered capacity within the settling time.
+    pub fn settled_size(&self) -> u64 {
+        self.registered.into_iter().max().unwrap_or(0)
+    }
+
+    /// Returns the highest number of healthy instances within the settling time.
+    pub fn healthy_before(&self) -> usize {
+        self.healthy.into_iter().max().unwrap_or(0)
+    }
+
+    fn normal_at(&self, now: Duration) -> (u64, Duration) {
+        let (normal, since) = self.normal;
+        let required = self.changed_at.saturating_sub(since).min(SETTLING_TIME);
+        let has_lasted = normal == 0 || now >= self.changed_at + required;
+        match self.count.healthy_weight {
+            larger if larger > normal && has_lasted => (larger, self.changed_at),
+            _ => self.normal,
+        }
+    }
+
+    fn update(&mut self, count: InstanceCount, now: Duration) {
+        if count.healthy_weight != self.count.healthy_weight {
+            (self.normal, self.changed_at) = (self.normal_at(now), now);
+        }
+        self.count = count;
+        self.lowest[0] = self.lowest[0].min(count.healthy_weight);
+        self.registered[0] = self.registered[0].max(count.total_weight);
+        self.healthy[0] = self.healthy[0].max(count.healthy);
+    }
+
+    fn begin_period(&mut self) {
+        // A service that has grown may never keep one size for long.
+        let lasting = self.lowest.into_iter().min().unwrap_or(0);
+        self.lowest.rotate_right(1);
+        self.registered.rotate_right(1);
+        self.healthy.rotate_right(1);
+        let InstanceCount { healthy, healthy_weight, total_weight, .. } = self.count;
+        (self.lowest[0], self.registered[0], self.healthy[0]) =
+            (healthy_weight, total_weight, healthy);
+        self.normal.0 = self.normal.0.max(lasting).min(self.settled_size());
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use api::catalog::{CatalogService, Registration};
-    use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, view::StateView};
-
     use super::*;
 
+    fn count(healthy: usize, total: usize) -> InstanceCount {
+        let (healthy_weight, total_weight) = (healthy as u64, total as u64);
+        let failing = total - healthy;
+        InstanceCount {
+            healthy,
+            failing,
+            total,
+            healthy_weight,
+            total_weight,
+            ..Default::default()
+        }
+    }
+
+    /// Takes the minute of each change, with the healthy and the registered instances.
+    fn normal_at(minute: u64, changes: &[(u64, usize, usize)]) -> u64 {
+        let mut health = RecentHealth::new(count(changes[0].1, changes[0].2), Duration::ZERO);
+        for now in 0..=minute {
+            if now % (PERIOD.as_secs() / 60) == 0 {
+                health.begin_period();
+            }
+            for (_, healthy, total) in changes.iter().filter(|change| change.0 == now) {
+                health.update(count(*healthy, *total), Duration::from_secs(60 * now));
+            }
+        }
+        health.normal_at(Duration::from_secs(60 * minute)).0
+    }
+
     #[test]
-    fn the_number_before_a_failure_is_remembered_for_some_minutes() {
-        let view = StateView::default();
-        let mut state = ReplicatedState::default();
-        let mut registration = Registration::default();
-        registration.node.name = "n1".into();
-        registration.service = Some(CatalogService {
-            id: "web".into(),
-            name: "Web".into(),
-            ..CatalogService::default()
-        });
-        let command = LogCommand::new(None, &WriteOp::Register(Arc::new(registration)));
-        let mut register = || {
-            state.apply(state.applied() + 1, &command, &mut ChangeSet::default()).unwrap();
-            view.publish(state.clone());
+    fn failed_instances_count_as_long_as_they_are_registered() {
+        assert_eq!(normal_at(600, &[(0, 10, 10), (30, 1, 10)]), 10);
+    }
+
+    #[test]
+    fn deregistered_instances_count_for_the_settling_time() {
+        let changes = [(0, 10, 10), (30, 1, 1)];
+        assert_eq!([39, 42].map(|minute| normal_at(minute, &changes)), [10, 1]);
+    }
+
+    #[test]
+    fn a_size_that_keeps_changing_settles_too() {
+        let small =
+            (30..60).map(|minute| (minute, 5 + minute as usize % 2, 5 + minute as usize % 2));
+        assert_eq!(normal_at(50, &Vec::from_iter([(0, 20, 20)].into_iter().chain(small))), 6);
+    }
+
+    #[test]
+    fn a_blue_green_deployment_changes_nothing() {
+        let changes = [(0, 10, 10), (30, 10, 20), (31, 20, 20), (35, 10, 20), (55, 10, 10)];
+        assert_eq!([30, 34, 35, 54, 55].map(|minute| normal_at(minute, &changes)), [10; 5]);
+    }
+
+    #[test]
+    fn a_restarted_server_counts_instances_that_have_failed_before() {
+        assert_eq!(normal_at(600, &[(0, 6, 10)]), 10);
+    }
+
+    #[test]
+    fn a_larger_size_becomes_normal_although_an_instance_flaps() {
+        let large = (30..60).map(|minute| (minute, 19 + minute as usize % 2, 20));
+        assert_eq!(normal_at(50, &Vec::from_iter([(0, 10, 10)].into_iter().chain(large))), 19);
+    }
+
+    #[test]
+    fn a_larger_size_that_lasts_becomes_normal() {
+        assert_eq!(normal_at(45, &[(0, 10, 10), (30, 20, 20), (45, 10, 10)]), 20);
+    }
+
+    #[test]
+    fn only_instances_that_were_healthy_count_as_removed_by_checks() {
+        let percent = |counts: &[InstanceCount]| {
+            let mut health = RecentHealth::new(counts[0], Duration::ZERO);
+            counts.iter().for_each(|count| health.update(*count, Duration::ZERO));
+            let services = OrdMap::unit(("web".into(), "dc1".parse().unwrap()), health);
+            HealthHistory { services, now: Duration::ZERO }.failing_percent(|_, _| true, |_, _| 0)
         };
-        let (mut history, dc) = (HealthHistory::default(), "dc1".parse().unwrap());
-        let update = |history: &mut HealthHistory, healthy| {
-            let count = |_: &FoldedKey| InstanceCount {
-                healthy,
-                failing: 4 - healthy,
-                total: 4,
-                ..InstanceCount::default()
-            };
-            let mut changed = BTreeSet::new();
-            history.update(&dc, &view.load(), count, &mut changed);
-            (changed.len(), history.healthy_before(&dc, &"web".into()))
-        };
-        register();
-        assert_eq!(update(&mut history, 4), (1, 4));
-        assert_eq!(update(&mut history, 0), (0, 4), "nothing has changed");
-        assert_eq!(history.failing_percent(|_, _| true, |_, _| 0), 0);
-        history.catalogs.clear();
-        assert_eq!(update(&mut history, 1), (1, 4));
-        assert_eq!(history.failing_percent(|_, _| true, |_, _| 0), 75);
-        history.expire(PERIOD);
-        assert_eq!(history.healthy_before(&dc, &"web".into()), 4);
-        history.expire(2 * PERIOD);
-        assert_eq!(history.healthy_before(&dc, &"web".into()), 1);
+        assert_eq!(percent(&[count(1, 4)]), 0);
+        assert_eq!(percent(&[count(4, 4), count(1, 4)]), 75);
     }
 }

@@ -25,7 +25,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct ChangeWatcher {
     changed: Vec<BoxFuture<'static, ()>>,
-    federation_changes: Option<watch::Receiver<u64>>,
     /// When to check again even without a notification.
     retry_at: Option<Instant>,
     /// Keeps the registrations alive.
@@ -38,18 +37,16 @@ impl ChangeWatcher {
         self.watches.push(watch);
     }
 
+    fn add_version(&mut self, mut version: watch::Receiver<u64>) {
+        version.mark_unchanged();
+        self.changed.push(Box::pin(async move { drop(version.changed().await) }));
+    }
+
     /// Waits for the first change, or until the given time.
-    pub(super) async fn wait(mut self, until: Instant) {
-        let federation_changes = async {
-            match &mut self.federation_changes {
-                Some(changes) => drop(changes.changed().await),
-                None => std::future::pending().await,
-            }
-        };
+    pub(super) async fn wait(self, until: Instant) {
         let until = self.retry_at.map_or(until, |retry_at| retry_at.min(until));
         tokio::select! {
             _ = select_all(self.changed) => {}
-            () = federation_changes => {}
             () = tokio::time::sleep_until(until) => {}
         }
     }
@@ -115,9 +112,11 @@ impl Failover {
     }
 
     fn watch_rules(&self, topics: Vec<WatchTopic>) -> ChangeWatcher {
-        let mut federation_changes = self.federation.as_ref().map(Federation::changes);
-        federation_changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
-        let mut watcher = ChangeWatcher { federation_changes, ..ChangeWatcher::default() };
+        let mut watcher = ChangeWatcher::default();
+        let federation = self.federation.as_ref().map(Federation::changes);
+        for version in federation.into_iter().chain([self.observations_version.subscribe()]) {
+            watcher.add_version(version);
+        }
         watcher.add(self.local.view.watches().watch(topics));
         watcher
     }

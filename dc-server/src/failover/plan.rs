@@ -21,7 +21,7 @@ use state::{
     catalog::{Catalog, CatalogPart, kind_group},
     config_entries::ConfigEntryTable,
 };
-use topology::Datacenter;
+use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{
     subject::{FailoverSubject, InstanceFilter, ServiceSubject},
@@ -236,16 +236,27 @@ impl FailoverTarget {
         }
     }
 
-    /// Converts a lookup or the run of a query to a lookup of this target. With `wan`, instances in
-    /// other datacenters are shown with their WAN addresses. Substitutes must pass all checks,
-    /// unless a query says otherwise.
+    /// Tells whether the instances of this target, which are in `dc`, are shown with their WAN addresses.
+    /// `translate_wan` is the setting of this server, which applies to agents without it.
+    pub fn shows_wan(&self, request: &Selection, dc: &Datacenter, translate_wan: bool) -> bool {
+        match &request.wan_outside_of {
+            Some(own) => own != dc,
+            None => request.wan || (self.dc.is_some() && translate_wan),
+        }
+    }
+
+    /// Converts a lookup or the run of a query to a lookup of this target. With `wan`, instances are
+    /// shown with their WAN addresses. Substitutes must pass all checks, unless a query says otherwise.
     pub fn lookup<'a>(
         &self,
         request: &'a CatalogLookup,
         is_substitute: bool,
         wan: bool,
     ) -> Cow<'a, CatalogLookup> {
-        if !is_substitute && self.is_plain_lookup_of(&request.subject) {
+        if !is_substitute
+            && wan == request.selection.wan
+            && self.is_plain_lookup_of(&request.subject)
+        {
             return Cow::Borrowed(request);
         }
         let mut lookup = request.clone();
@@ -253,7 +264,6 @@ impl FailoverTarget {
         if let LookupSubject::Query(run) = &request.subject {
             lookup.subject =
                 LookupSubject::Health { service: self.service.clone(), passing: false };
-            let wan = request.selection.wan || (self.dc.is_some() && wan);
             let near = self.near(run, &request.selection.near);
             lookup.selection = Selection { near, wan, ..self.selection.clone() };
             return Cow::Owned(lookup);
@@ -263,7 +273,7 @@ impl FailoverTarget {
             *passing |= is_substitute || self.only_passing;
         }
         let selection = &mut lookup.selection;
-        selection.wan |= self.dc.is_some() && wan;
+        selection.wan = wan;
         selection.filter = both_filters(&selection.filter, &self.selection.filter);
         Cow::Owned(lookup)
     }
@@ -276,7 +286,7 @@ impl FailoverTarget {
     /// Tells whether it has all local instances of a service, and no others.
     pub fn is_all_of(&self, service: &str) -> bool {
         let is_whole = !self.only_passing && self.selection.filter.is_empty();
-        self.dc.is_none() && is_whole && service.eq_ignore_ascii_case(&self.service)
+        self.dc.is_none() && is_whole && is_same_name(service, &self.service)
     }
 
     /// Returns the lookup that counts the target's instances, or those that match a filter.

@@ -1,276 +1,208 @@
-//! Decides how the failover of a service continues: when lookups leave a target for longer than a
-//! moment, and how they return. Pure functions, called by the leader ([`crate::failover::task`]).
+//! Decides on the stored ceilings of a service's targets. Pure functions, called by the leader
+//! ([`super::task`]).
 //!
 //! ```text
-//! too few instances ──▶ another target answers
-//!                            │  enough instances again: 80 % of those before the failover
-//!                            ▼
-//!                       hold-down time ──▶ lookups return in steps ──▶ done
+//! damage ──▶ the ceiling falls at once
+//!                 │ return_healthy is met again
+//!                 ▼
+//!            permission, if the return is manual ──▶ hold-down time ──▶ ten steps ──▶ removed at 100 %
 //! ```
 //!
-//! If the instances become too few again, all lookups leave immediately, and the hold-down time starts
-//! again. If a service was made smaller in the meantime, all its instances are enough after a while.
+//! A ceiling is only stored if it moves lookups. A drain is only stored for a target that has lost instances,
+//! because it returns in steps of its own. If a target fails again soon after a return, its next hold-down
+//! time is twice as long.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use api::{
     catalog::Text,
-    failover_policy::{FailoverPolicy, InstanceCount, ReturnMode},
+    failover_policy::{FailoverPolicy, ReturnMode},
 };
-use state::failovers::{ReturningLookups, ServiceFailover};
+use state::failovers::StoredCeiling;
 
-use super::decision::{
-    Candidate,
-    shares::{Grade, TargetStatus, grade},
+use super::{
+    ceiling::{Ceiling, TargetStatus, ceilings},
+    decision::Candidate,
+    shares::{EPSILON, divide, intact_share},
 };
 
-/// Number of steps in which lookups return.
-const STEPS: u32 = 10;
+/// How much a ceiling rises in one step, in percent.
+const STEP_PERCENT: u8 = 10;
 
-/// How long the number of instances must be unchanged, and all of them healthy, until it counts as the
-/// new size of the service. Longer than most deployments pause.
-const SIZE_SETTLED: Duration = Duration::from_secs(10 * 60);
+/// The hold-down time doubles at most this often.
+const RELAPSES_MAX: u8 = 3;
 
-/// How often to check whether a person has permitted the return.
-const PERMISSION_CHECK: Duration = Duration::from_secs(1);
+/// A failure within this many hold-down times after a return is a relapse.
+const PROBATION_FACTOR: u32 = 10;
 
-/// A target with its name in the record of the failover.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NamedTarget {
-    pub name: Text,
-    pub status: TargetStatus,
-    /// The highest number of healthy instances in the last minutes.
-    pub healthy_before: u32,
-}
-
-/// What the leader remembers of a service between two checks.
+/// What the leader remembers of a service between two checks. A new leader begins the hold-down time again.
 #[derive(Debug, Clone, Default)]
 pub struct ProgressMemory {
-    /// The better target that is ready, when its lookups begin to return, and the steps that were taken
-    /// until then.
-    ready: Option<(Text, Duration, u32)>,
-    /// The last number of instances of the better target, and since when.
-    size: Option<(InstanceCount, Duration)>,
-    /// When to check the service again although nothing has changed.
-    pub next_check: Option<Duration>,
+    /// When the ceiling of each target rises next.
+    next_steps: BTreeMap<Text, Duration>,
+    /// For targets whose lookups have returned: until when a failure is a relapse, and their relapses so far.
+    probations: BTreeMap<Text, (Duration, u8)>,
 }
 
 impl ProgressMemory {
-    fn check_at(&mut self, at: Duration) {
-        self.next_check = Some(self.next_check.map_or(at, |known| known.min(at)));
+    /// Returns when to check the service again although nothing has changed; `None` if nothing is remembered.
+    pub fn next_check(&self) -> Option<Duration> {
+        let probations = self.probations.values().map(|(end, _)| end);
+        self.next_steps.values().chain(probations).min().copied()
     }
 }
 
-/// Returns the failover of a service at time `now`; `None` if the requested target answers, which is
-/// the first one. There is at least one target.
+/// Returns the stored ceilings at the time `now`. The first candidate is the requested target.
 pub fn advance(
     policy: &FailoverPolicy,
-    targets: &[NamedTarget],
-    known: Option<&ServiceFailover>,
+    candidates: &[Candidate],
     memory: &mut ProgressMemory,
     now: Duration,
-) -> Option<ServiceFailover> {
-    if let Some(known) = known.filter(|known| known.ignores_checks) {
-        let has_ended = known.may_return || is_ready(policy, &targets[0], known, memory, now);
-        return (!has_ended).then(|| known.clone());
+) -> Vec<StoredCeiling> {
+    memory.probations.retain(|_, (end, _)| *end > now);
+    let mut timers = Timers { policy, due: std::mem::take(&mut memory.next_steps), memory, now };
+    let mut statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
+    let present = candidates.iter().zip(ceilings(policy, &statuses));
+    let followed = present.map(|(candidate, ceiling)| timers.follow(candidate, &ceiling));
+    let (mut next, setbacks): (Vec<_>, Vec<_>) = followed.unzip();
+    for (status, stored) in statuses.iter_mut().zip(&next) {
+        *status = status.with_stored(stored.as_ref());
     }
-    if policy.spill {
-        return None;
-    }
-    let is_sufficient = |target: &&NamedTarget| grade(policy, &target.status) == Grade::Sufficient;
-    let Some(first) = targets.iter().find(is_sufficient) else { return known.cloned() };
-    // A drained target may be stopped in part. Its lookups then return as after a failure.
-    let is_complete = |NamedTarget { status, healthy_before, .. }: &&NamedTarget| {
-        let is_stopped =
-            status.drained > 0 && is_short(policy, status.count.healthy, *healthy_before);
-        !status.is_recovering && !is_stopped
-    };
-    let current = known.and_then(|known| targets.iter().find(|it| it.name == known.target));
-    // The target after a drained one already has its lookups. Their return continues from there.
-    if let Some((known, stopped)) =
-        known.zip(current.filter(|it| it.status.drained == 100 && !is_sufficient(it)))
-    {
-        let later = targets.iter().skip_while(|it| it.name != stopped.name).filter(is_sufficient);
-        if let Some(successor) = later.filter(|it| it.status.drained == 0).find(is_complete) {
-            let left = leave(targets, successor, Some(known), &mut ProgressMemory::default())?;
-            let (returning, may_return) = (known.returning.clone(), known.may_return);
-            memory.check_at(now + PERMISSION_CHECK);
-            return Some(ServiceFailover { returning, may_return, ..left });
+    for (at, candidate) in candidates.iter().enumerate() {
+        let Some(mut stored) = next[at].take() else { continue };
+        let shares = divide(policy, &statuses);
+        // If its lookups are forced on targets that wait for an operator, they leave them without one.
+        stored.may_return |= setbacks[at] && are_all_waiting(policy, candidates, &shares, at);
+        let is_new = candidate.stored.is_none();
+        next[at] = is_needed(policy, &statuses, &shares, at, &stored, is_new).then_some(stored);
+        statuses[at] = statuses[at].with_stored(next[at].as_ref());
+        if next[at].is_none() {
+            timers.memory.next_steps.remove(&candidate.name);
         }
     }
-    let Some((known, current)) = known.zip(current.filter(is_sufficient)) else {
-        return match targets.iter().filter(is_sufficient).find(is_complete) {
-            Some(best) => leave(targets, best, known, memory),
-            // The few instances that are back answer until a target is complete.
-            None => known.cloned(),
-        };
+    next.into_iter().flatten().collect()
+}
+
+/// Returns the hold-down time of a target.
+pub fn hold_down(policy: &FailoverPolicy, stored: &StoredCeiling) -> Duration {
+    policy.hold_down.saturating_mul(1 << stored.relapses.min(RELAPSES_MAX))
+}
+
+pub fn needs_permission(policy: &FailoverPolicy, stored: &StoredCeiling) -> bool {
+    policy.returns == ReturnMode::Manual && !stored.may_return
+}
+
+/// Returns the ceiling of a target after an operator has permitted the return. If a service was made smaller or
+/// removed in a reachable datacenter, its present size counts.
+pub fn permit_return(Candidate { stored, status, .. }: &Candidate) -> Option<StoredCeiling> {
+    let stored = stored.clone()?;
+    let registered = if status.reachable { status.count.total_weight } else { u64::MAX };
+    let normal = stored.normal.min(registered);
+    Some(StoredCeiling { normal, may_return: true, relapses: 0, ..stored })
+}
+
+/// Returns whether all targets that answer instead of the target `at` wait for an operator.
+fn are_all_waiting(
+    policy: &FailoverPolicy,
+    candidates: &[Candidate],
+    shares: &[f64],
+    at: usize,
+) -> bool {
+    let mut others =
+        (0..shares.len()).filter(|other| *other != at && shares[*other] > 0.0).peekable();
+    let waits = |other: usize| {
+        candidates[other].stored.as_ref().is_some_and(|it| needs_permission(policy, it))
     };
-    // Without a complete one, the first may be complete because the service was made smaller.
-    let best =
-        better_than(targets, current).filter(is_sufficient).find(is_complete).unwrap_or(first);
-    // The order of preference may have changed.
-    if best.name == current.name {
-        memory.ready = None;
-        // A target that is only less preferred than before is no reason for a record.
-        let is_missed = |name: &Text| match targets.iter().find(|it| it.name == *name) {
-            Some(it) => it.status.is_degraded || !is_sufficient(&it) || !is_complete(&it),
-            None => !known.may_return,
-        };
-        let left = known.left.iter().filter(|(name, _)| is_missed(name)).cloned().collect();
-        return record(targets, ServiceFailover { returning: None, left, ..known.clone() });
-    }
-    let percent = returned_percent(policy, best, known, memory, now);
-    if percent < 100 {
-        let returning = ReturningLookups { target: best.name.clone(), percent };
-        let returning = Some(returning).filter(|_| percent > 0);
-        return Some(ServiceFailover { returning, ..known.clone() });
-    }
-    *memory = ProgressMemory::default();
-    let is_better = |name: &Text| better_than(targets, best).any(|it| it.name == *name);
-    let left = known.left.iter().filter(|(name, _)| is_better(name)).cloned().collect();
-    record(targets, ServiceFailover { target: best.name.clone(), left, ..Default::default() })
+    others.peek().is_some() && others.all(waits)
 }
 
-fn better_than<'a>(
-    targets: &'a [NamedTarget],
-    target: &'a NamedTarget,
-) -> impl Iterator<Item = &'a NamedTarget> {
-    targets.iter().take_while(|it| it.name != target.name)
+/// Returns whether the ceiling of the target `at` is worth a record. `statuses` have the new ceilings.
+fn is_needed(
+    policy: &FailoverPolicy,
+    statuses: &[TargetStatus],
+    shares: &[f64],
+    at: usize,
+    stored: &StoredCeiling,
+    is_new: bool,
+) -> bool {
+    let usual = intact_share(policy, statuses, at);
+    let moves_lookups = usual > shares[at] + EPSILON && shares.iter().any(|share| *share > 0.0);
+    // A target may have to answer although it waits. It then keeps its lookups only if it is fit to.
+    let waits = !statuses[at].is_complete(policy) || needs_permission(policy, stored);
+    // A lost datacenter may have lost its place among the nearest ones.
+    let has_had_lookups = usual > 0.0 || (!statuses[at].reachable && shares[0] < 1.0 - EPSILON);
+    moves_lookups || (!is_new && waits && has_had_lookups)
 }
 
-/// Returns `None` if there is nothing to return to.
-fn record(targets: &[NamedTarget], failover: ServiceFailover) -> Option<ServiceFailover> {
-    Some(failover).filter(|it| it.target != targets[0].name && !it.left.is_empty())
+struct Timers<'a> {
+    policy: &'a FailoverPolicy,
+    /// The next steps from the last check. Only the steps of ceilings that may still rise remain.
+    due: BTreeMap<Text, Duration>,
+    memory: &'a mut ProgressMemory,
+    now: Duration,
 }
 
-/// Lookups move to the best target at once, because the previous one has too few instances.
-fn leave(
-    targets: &[NamedTarget],
-    best: &NamedTarget,
-    known: Option<&ServiceFailover>,
-    memory: &mut ProgressMemory,
-) -> Option<ServiceFailover> {
-    memory.ready = None;
-    let mut left = known.map(|known| known.left.clone()).unwrap_or_default();
-    left.retain(|(name, _)| *name != best.name);
-    // Lookups have not left a datacenter in which the service does not run.
-    let has_existed = |it: &&NamedTarget| it.healthy_before > 0 || it.status.count.total > 0;
-    for target in better_than(targets, best).filter(has_existed) {
-        if !left.iter().any(|(name, _)| *name == target.name) {
-            left.push((target.name.clone(), target.healthy_before));
+impl Timers<'_> {
+    /// Lowers or raises the stored ceiling of a target towards the present one. Also returns whether this is a
+    /// setback: the target has just failed, for the first time or during its return.
+    fn follow(
+        &mut self,
+        candidate: &Candidate,
+        present: &Ceiling,
+    ) -> (Option<StoredCeiling>, bool) {
+        let Candidate { name, status, stored, .. } = candidate;
+        let is_complete = status.is_complete(self.policy);
+        let limit =
+            if is_complete { present.damage() } else { present.damage().min(present.drain) };
+        let limit = (limit * 100.0 - EPSILON).ceil() as u8;
+        let unlimited =
+            || StoredCeiling { target: name.clone(), percent: 100, ..Default::default() };
+        let mut next = stored.clone().unwrap_or_else(unlimited);
+        let (falls, is_returning) =
+            (limit < next.percent, next.is_rising || self.due.contains_key(name));
+        let is_setback =
+            if is_returning { falls || !is_complete } else { falls && stored.is_none() };
+        if is_setback {
+            next.may_return = false;
+            next.relapses = (next.relapses + u8::from(next.is_rising)).min(RELAPSES_MAX);
         }
+        if falls {
+            (next.percent, next.normal) = (limit, status.normal);
+            let probation = self.memory.probations.get(name);
+            next.relapses = probation.map_or(next.relapses, |(_, it)| (it + 1).min(RELAPSES_MAX));
+        }
+        if limit > next.percent && is_complete {
+            next = self.raise(next, limit);
+        } else {
+            next.is_rising = false;
+        }
+        ((next.percent < 100).then_some(next), is_setback)
     }
-    record(targets, ServiceFailover { target: best.name.clone(), left, ..Default::default() })
-}
 
-/// Returns the percentage of the lookups that `better` answers again.
-fn returned_percent(
-    policy: &FailoverPolicy,
-    better: &NamedTarget,
-    known: &ServiceFailover,
-    memory: &mut ProgressMemory,
-    now: Duration,
-) -> u8 {
-    if !is_ready(policy, better, known, memory, now) {
-        memory.ready = None;
-        return 0;
+    /// Takes the steps that are due, up to `limit`.
+    fn raise(&mut self, mut stored: StoredCeiling, limit: u8) -> StoredCeiling {
+        let Self { policy, now, .. } = *self;
+        if needs_permission(policy, &stored) {
+            return stored;
+        }
+        let step = policy.return_over() / u32::from(100 / STEP_PERCENT);
+        let wait = if stored.is_rising { step } else { hold_down(policy, &stored) };
+        let first = now.saturating_add(wait);
+        // An operator may have reset the relapses.
+        let mut due = self.due.get(&stored.target).map_or(first, |due| first.min(*due));
+        while due <= now && stored.percent < limit {
+            stored.percent = (stored.percent + STEP_PERCENT).min(limit);
+            stored.is_rising = true;
+            due = due.saturating_add(step);
+        }
+        if stored.percent < limit {
+            self.memory.next_steps.insert(stored.target.clone(), due);
+        } else {
+            let end = now.saturating_add(policy.hold_down.saturating_mul(PROBATION_FACTOR));
+            self.memory.probations.insert(stored.target.clone(), (end, stored.relapses));
+        }
+        stored
     }
-    if policy.returns == ReturnMode::Manual && !known.may_return {
-        memory.ready = None;
-        memory.check_at(now + PERMISSION_CHECK);
-        return 0;
-    }
-    let step = policy.return_over() / STEPS;
-    let (begins, taken) = match &memory.ready {
-        Some((name, begins, taken)) if *name == better.name => (*begins, *taken),
-        // Another leader has begun.
-        _ => match known.returning.as_ref().filter(|returning| returning.target == better.name) {
-            Some(returning) => (now, u32::from(returning.percent) * STEPS / 100),
-            None => (now + policy.hold_down, 1),
-        },
-    };
-    memory.ready = Some((better.name.clone(), begins, taken));
-    let Some(elapsed) = now.checked_sub(begins) else {
-        memory.check_at(begins);
-        return 0;
-    };
-    memory.check_at(now + step);
-    let later = elapsed.as_millis().checked_div(step.as_millis()).unwrap_or(u128::from(STEPS));
-    let steps = u128::from(taken) + later;
-    (steps.min(u128::from(STEPS)) * 100 / u128::from(STEPS)) as u8
-}
-
-/// Returns whether lookups have left a target, and most of its instances are not back yet.
-pub fn is_recovering(
-    policy: &FailoverPolicy,
-    known: Option<&ServiceFailover>,
-    name: &Text,
-    healthy: usize,
-) -> bool {
-    let left = known.and_then(|known| known.left.iter().find(|(left, _)| left == name));
-    left.is_some_and(|(_, before)| is_short(policy, healthy, *before))
-}
-
-fn is_short(policy: &FailoverPolicy, healthy: usize, before: u32) -> bool {
-    healthy * 100 < before as usize * usize::from(policy.return_healthy.0)
-}
-
-/// Returns how many instances of a target must be healthy for lookups to return.
-pub fn required_healthy(
-    policy: &FailoverPolicy,
-    known: &ServiceFailover,
-    name: &Text,
-    count: InstanceCount,
-) -> usize {
-    let before = known.left.iter().find(|(left, _)| left == name).map_or(0, |it| it.1);
-    // Without an earlier number, the registered instances are those that are expected.
-    let expected = if before == 0 { count.total } else { before as usize };
-    let required = (expected * usize::from(policy.return_healthy.0)).div_ceil(100);
-    required.max(policy.min_healthy.missing(InstanceCount { healthy: 0, ..count }))
-}
-
-/// Returns the record after an operator has permitted the return. If a service was made smaller, its
-/// present size counts. Nothing returns to a reachable target from which it was removed.
-pub fn permit_return(known: &ServiceFailover, targets: &[Candidate]) -> ServiceFailover {
-    let resize = |(name, before): &(Text, u32)| {
-        let status = targets.iter().find(|it| it.name == *name).map(|it| it.status);
-        let size = match status {
-            Some(status) if status.count.total > 0 => {
-                u32::try_from(status.count.total).map_or(*before, |total| total.min(*before))
-            }
-            Some(status) if status.reachable && !known.ignores_checks => return None,
-            _ => *before,
-        };
-        Some((name.clone(), size))
-    };
-    ServiceFailover {
-        may_return: true,
-        left: known.left.iter().filter_map(resize).collect(),
-        ..known.clone()
-    }
-}
-
-/// Returns whether a target has enough healthy instances for lookups to return.
-fn is_ready(
-    policy: &FailoverPolicy,
-    target: &NamedTarget,
-    known: &ServiceFailover,
-    memory: &mut ProgressMemory,
-    now: Duration,
-) -> bool {
-    let count = target.status.count;
-    let since = match memory.size {
-        Some((size, since)) if size == count => since,
-        _ => now,
-    };
-    memory.size = Some((count, since));
-    let required = required_healthy(policy, known, &target.name, count);
-    let is_settled = count.healthy == count.total && now >= since + SIZE_SETTLED;
-    let is_ready = count.healthy >= required || is_settled;
-    if !is_ready && now < since + SIZE_SETTLED {
-        memory.check_at(since + SIZE_SETTLED);
-    }
-    is_ready
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ use topology::{
     Datacenter,
     drain::{AcceptedFinding, PracticeResult},
     duration,
+    letter_case::is_same_name,
 };
 
 use super::{
@@ -172,10 +173,10 @@ pub struct ReadinessFacts<'a> {
 
 /// Returns everything that is to be known before a datacenter is lost, the worst first.
 pub fn findings(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
-    let mut findings = match facts.as_stretched() {
-        Some(stretched) => majority::without_each_site(stretched),
-        None => findings_without_datacenter(facts),
-    };
+    let mut findings = facts.as_stretched().map(majority::without_each_site).unwrap_or_default();
+    if !facts.is_about_sites() {
+        findings.extend(findings_without_datacenter(facts));
+    }
     for finding in &mut findings {
         finding.accepted =
             is_accepted(&facts.accepted, finding.rule, &finding.subject).map(Into::into);
@@ -192,14 +193,26 @@ impl ReadinessFacts<'_> {
         let own = self.stretched.iter().find(|it| it.name == *self.dc)?;
         self.others.iter().any(|other| own.sites.contains(&other.name)).then_some(own)
     }
+
+    /// Returns whether only the loss of single sites matters. Instances have no site, so the instances of a
+    /// datacenter may all be lost together, wherever its servers stand.
+    fn is_about_sites(&self) -> bool {
+        self.as_stretched().is_some() && !self.has_services(self.dc)
+    }
+
+    fn has_services(&self, dc: &Datacenter) -> bool {
+        let mut services = self.weights.iter().filter(|(name, _)| !is_internal_service(name));
+        services.any(|(_, places)| places.contains_key(dc))
+    }
 }
 
 fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
-    let names = || facts.others.iter().map(|other| &other.name).chain([facts.dc]);
-    let beside = (facts.stretched.iter())
-        .filter(|it| it.name != *facts.dc && names().any(|name| it.sites.contains(name)));
-    let mut findings: Vec<Finding> =
-        beside.map(|it| majority::without_site(it, facts.dc)).collect();
+    let datacenters = facts.others.iter().map(|other| &other.name).chain([facts.dc]).collect();
+    let majority = |stretched: &StretchedDatacenter| {
+        let has_services = facts.has_services(&stretched.name);
+        majority::without_datacenter(stretched, has_services, facts.dc, &datacenters)
+    };
+    let mut findings: Vec<Finding> = facts.stretched.iter().filter_map(majority).collect();
     for service in facts.failover.services.iter().filter(|it| !is_internal_service(&it.service)) {
         let lost = lost_lookups(facts, service);
         let capacity = lost.is_empty().then(|| capacity::finding(facts, service)).flatten();
@@ -222,14 +235,14 @@ fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
 /// Returns whether a name of the form `RULE:SUBJECT` is that of a finding.
 pub fn names_finding(name: &str, rule: ReadinessRule, subject: &str) -> bool {
     let parts = name.split_once(':');
-    parts.is_some_and(|(of, about)| of == rule.as_str() && about.eq_ignore_ascii_case(subject))
+    parts.is_some_and(|(of, about)| of == rule.as_str() && is_same_name(about, subject))
 }
 
 /// Fails if no finding can have this name, which is probably misspelled.
 pub fn check_subject(name: &str, services: &BTreeSet<Text>) -> Result<(), String> {
     let (rule, Some(subject)) = parse_finding(name)? else { return Ok(()) };
     let kinds = DEPENDENCIES.map(|(_, _, subject, _)| subject);
-    let is_named = |name: &str| name.eq_ignore_ascii_case(subject);
+    let is_named = |name: &str| is_same_name(name, subject);
     match rule {
         ReadinessRule::Dependency if !kinds.into_iter().any(is_named) => {
             Err(format!("there is no dependency {subject:?}; available: {}", kinds.join(", ")))
@@ -373,7 +386,7 @@ impl ReadinessReport {
             ready: verdict(&findings),
             findings,
             state: None,
-            stretched: facts.as_stretched().is_some(),
+            stretched: facts.is_about_sites(),
             practised: None,
             new_services: 0,
             changed_policies: 0,

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use api::{
     acl::{Authorizer, Resource},
     catalog::{CatalogLookup, LookupSubject, Text, fold},
+    config_entry::SERVICE_RESOLVER,
     rpc::{Answer, RpcError, RpcRequest},
 };
 use parking_lot::Mutex;
-use state::{LogCommand, WriteOp};
+use state::{LogCommand, WriteOp, failovers::ServiceFailover, watch::WatchTopic};
 use tokio::time::Instant;
 
 use super::{
@@ -50,6 +51,24 @@ impl FailoverRequests {
         may_apply && self.failover.applies_to(lookup)
     }
 
+    /// Waits until a policy applies to a lookup. For blocking queries that have begun without one.
+    pub(crate) async fn wait_for_policy(
+        &self,
+        request: &RpcRequest,
+        lookup: &CatalogLookup,
+        authorizer: &Authorizer,
+    ) {
+        let topics = vec![WatchTopic::ConfigKind(SERVICE_RESOLVER.into())];
+        let watch = self.context.raft.view().watches().watch(topics);
+        loop {
+            let changed = watch.changed();
+            if self.may_fail_over(request, lookup, authorizer) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     /// Permits the lookups of a service to return, or of all if the name is empty.
     pub(crate) async fn permit_return(&self, service: &Text) -> Result<Answer, RpcError> {
         let (view, wanted) = (self.failover.view(), fold(service));
@@ -59,7 +78,12 @@ impl FailoverRequests {
                 && let Some((plan, _)) = plan_subject(&view, &FailoverSubject::service(name))?
             {
                 let targets = candidates(&view, &plan, Some(known))?;
-                services.push((name.clone(), permit_return(known, &targets)));
+                let ceilings: Vec<_> = targets.iter().filter_map(permit_return).collect();
+                let record = match ceilings.is_empty() && !known.ignores_checks {
+                    true => ServiceFailover::default(),
+                    false => ServiceFailover { ceilings, may_return: true, ..known.clone() },
+                };
+                services.push((name.clone(), record));
             }
         }
         for batch in services.chunks(RETURNS_BATCH_LEN) {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use api::{catalog::CatalogLookup, filter, rpc::RpcError};
+use api::{catalog::CatalogLookup, failover_policy::CallingAgent, filter, rpc::RpcError};
 
 use super::{Failover, cache::DecisionKey};
 use crate::context::access::engine::RequestAccess;
@@ -12,6 +12,7 @@ use crate::context::access::engine::RequestAccess;
 pub(super) struct LookupRequest<'a> {
     pub(super) lookup: &'a CatalogLookup,
     pub(super) key: &'a DecisionKey,
+    pub(super) agent: CallingAgent,
     pub(super) access: &'a RequestAccess,
 }
 
@@ -27,9 +28,10 @@ impl Failover {
         // Boxed: the futures of all lookups would have room for the copies.
         Box::pin(async {
             let (this, lookup) = (self.clone(), request.lookup.clone());
-            let (key, access) = (request.key.clone(), request.access.clone());
-            let work =
-                move || step(&this, LookupRequest { lookup: &lookup, key: &key, access: &access });
+            let (key, agent, access) = (request.key.clone(), request.agent, request.access.clone());
+            let work = move || {
+                step(&this, LookupRequest { lookup: &lookup, key: &key, agent, access: &access })
+            };
             self.local.queries.run_apart(request.access.here(), work).await
         })
         .await

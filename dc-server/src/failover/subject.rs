@@ -48,6 +48,9 @@ pub struct ServiceSubject {
     pub connect: bool,
     pub target: TargetSelection,
     pub filter: Option<Box<InstanceFilter>>,
+    /// Whether the caller rejects instances with warnings. Only forecasts depend on it, and no decision.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub passing: bool,
 }
 
 /// The instances that a caller selects.
@@ -67,7 +70,12 @@ impl FailoverSubject {
 
     /// The proxies of a service, or of a target of its discovery chain.
     pub fn proxies(name: &Text, target: TargetSelection) -> Self {
-        Self::Service(ServiceSubject { name: name.clone(), connect: true, target, filter: None })
+        Self::Service(ServiceSubject {
+            name: name.clone(),
+            connect: true,
+            target,
+            ..Default::default()
+        })
     }
 
     /// Returns `None` for lookups without failover. The name of a service is in lower case.
@@ -82,7 +90,13 @@ impl FailoverSubject {
                     Box::new(InstanceFilter { tags, node_meta, expression: filter.clone() })
                 });
                 let (name, target) = (fold(service), target.clone());
-                Some(Self::Service(ServiceSubject { name, connect: *connect, target, filter }))
+                Some(Self::Service(ServiceSubject {
+                    name,
+                    connect: *connect,
+                    target,
+                    filter,
+                    passing: false,
+                }))
             }
             LookupSubject::Query(run) => Some(Self::Query {
                 name: run.name.clone(),
@@ -91,6 +105,13 @@ impl FailoverSubject {
                 gateway: target.gateway,
             }),
             _ => None,
+        }
+    }
+
+    pub fn with_passing(self, passing: bool) -> Self {
+        match self {
+            Self::Service(service) => Self::Service(ServiceSubject { passing, ..service }),
+            query @ Self::Query { .. } => query,
         }
     }
 
@@ -149,7 +170,7 @@ impl FailoverSubject {
 /// Describes how it differs from a lookup of all instances, such as `tag primary`.
 impl fmt::Display for FailoverSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ServiceSubject { connect, target, filter, .. } = match self {
+        let ServiceSubject { connect, target, filter, passing, .. } = match self {
             Self::Service(service) => service,
             Self::Query { name, gateway, .. } => {
                 let shown = if Uuid::try_parse(name).is_ok() { QUERY_ID_SHOWN } else { name.len() };
@@ -168,6 +189,7 @@ impl fmt::Display for FailoverSubject {
             );
             parts.extend((!expression.is_empty()).then(|| format!("filter {expression:?}")));
         }
+        parts.extend(passing.then(|| "only passing".to_owned()));
         f.write_str(&parts.join(", "))
     }
 }

@@ -1,11 +1,11 @@
-//! The leader records which services are failed over, and lets their lookups return ([`super::progress`]).
-//! All servers follow the record, so they give the same answers, also after a restart.
+//! Every server follows the capacity of all services ([`super::history`]). The leader also stores the ceilings
+//! of their targets ([`super::progress`]), so that all servers give the same answers, also after a restart.
 //!
 //! ```text
 //! catalogs of all datacenters ──▶ changed services ──▶ progress ──▶ Raft ──▶ decisions of all servers
 //! ```
 //!
-//! A failover does not wait for this: every server leaves a target that has too few instances at once.
+//! A failover does not wait for this: on every server, lookups follow a falling ceiling at once.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,18 +13,13 @@ use std::{
     time::Duration,
 };
 
-use api::{
-    catalog::{Text, fold},
-    config_entry::SERVICE_RESOLVER,
-    failover_policy::Percentage,
-    rpc::RpcError,
-};
+use api::{catalog::fold, config_entry::SERVICE_RESOLVER, rpc::RpcError};
 use raft::Raft;
 use state::{
     LogCommand, WriteOp,
     catalog::{CatalogPart, FoldedKey},
     command::support::CommandGroup,
-    failovers::ServiceFailover,
+    failovers::{ServiceFailover, StoredCeiling},
     view::CurrentState,
     watch::WatchTopic,
 };
@@ -33,24 +28,22 @@ use tokio::{
     time::{sleep, timeout},
 };
 use topology::Datacenter;
-use tracing::{info, warn};
-use wan_federation::{
-    DatacenterHealth,
-    health::timeline::{EventSummary, TimelineEventKind, TimelineNote},
-};
+use tracing::warn;
+use wan_federation::{DatacenterHealth, Federation};
 
 use super::{
     Failover,
-    decision::{
-        Candidate, candidates, decide,
-        shares::{Grade, grade},
-    },
+    check_limit::{failing_percent, ignoring_checks},
+    decision::{Candidate, candidates},
+    history::HistoryWriter,
+    moves::MoveReporter,
     plan::{FailoverTarget, plan_subject},
-    progress::{NamedTarget, ProgressMemory, advance},
+    progress::{ProgressMemory, advance},
+    record::with_ceilings,
+    shares::divide,
     subject::FailoverSubject,
-    view::FederationView,
+    view::{FederationView, Observations},
 };
-use crate::metrics::FailoverMetrics;
 
 /// How often the services are checked without a change in this datacenter.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -68,22 +61,18 @@ const LIMIT_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of services in a command, and between two pauses for other tasks.
 const BATCH_LEN: usize = 256;
 
-/// Maximum number of changes of one check that are recorded in the timeline. If a datacenter is lost, there
-/// may be thousands, which would displace other events.
-const RECORDED_MAX: usize = 20;
-
 pub struct FailoverRecorder {
     failover: Arc<Failover>,
     raft: Raft,
+    history: HistoryWriter,
     memories: BTreeMap<FoldedKey, ProgressMemory>,
-    /// The services whose return was permitted at the last check.
-    permitted: BTreeSet<FoldedKey>,
+    /// When to check services again although nothing has changed.
+    next_checks: BTreeMap<FoldedKey, Duration>,
+    /// The index of each record at the last check.
+    records: BTreeMap<FoldedKey, u64>,
     /// What all failovers depend on, at the last check as the leader.
     checked: Option<FailoverRules>,
-    /// The percentage of the instances that health checks alone have removed, if the current check has
-    /// needed it.
-    failing_percent: Option<usize>,
-    metrics: FailoverMetrics,
+    moves: MoveReporter,
 }
 
 /// A change of these may affect every service.
@@ -92,8 +81,7 @@ struct FailoverRules {
     /// The datacenters in order of their distance, with their health and whether they have a mirror.
     datacenters: Vec<(Datacenter, DatacenterHealth, bool)>,
     resolvers_index: u64,
-    /// The datacenters whose own callers have begun to leave.
-    drained: Vec<Datacenter>,
+    drains_index: u64,
     lineage: u64,
 }
 
@@ -102,11 +90,12 @@ impl FailoverRecorder {
         Self {
             failover,
             raft,
+            history: HistoryWriter::default(),
             memories: BTreeMap::new(),
-            permitted: BTreeSet::new(),
+            next_checks: BTreeMap::new(),
+            records: BTreeMap::new(),
             checked: None,
-            failing_percent: None,
-            metrics: FailoverMetrics::resolve(),
+            moves: MoveReporter::new(),
         }
     }
 
@@ -127,19 +116,14 @@ impl FailoverRecorder {
     }
 
     async fn check(&mut self) -> Result<(), RpcError> {
-        let (view, now) = (self.failover.view(), self.failover.start.elapsed());
+        let now = self.failover.start.elapsed();
+        let (view, mut due) = self.observe(now)?;
         let state = view.rules();
-        let mut due = self.changed_services(&view);
-        self.failover.history.lock().expire(now);
-        self.failing_percent = None;
-        let (mut elsewhere, mut limited) = (0, 0);
-        for (_, failover) in state.failovers().all() {
-            *(if failover.ignores_checks { &mut limited } else { &mut elsewhere }) += 1;
-        }
-        self.metrics.services.set(f64::from(elsewhere));
-        self.metrics.limited.set(f64::from(limited));
+        self.moves.count_records(state.failovers());
         if !self.raft.is_leader() || self.raft.check_support(CommandGroup::Failover).is_err() {
             self.memories.clear();
+            self.next_checks.clear();
+            self.moves.forget();
             self.checked = None;
             return Ok(());
         }
@@ -147,32 +131,39 @@ impl FailoverRecorder {
         let rules = FailoverRules::of(&view);
         if self.checked.as_ref() != Some(&rules) {
             due.extend(view.service_names().iter().map(fold));
-            due.extend(state.failovers().all().map(|(service, _)| service.clone()));
+            due.extend(self.records.keys().cloned());
             self.checked = Some(rules);
         }
-        let is_due = |memory: &ProgressMemory| memory.next_check.is_some_and(|at| now >= at);
-        let waiting = self.memories.iter().filter(|(_, memory)| is_due(memory));
-        due.extend(waiting.map(|(service, _)| service.clone()));
-        // An operator may have permitted a return.
-        let permitted = state.failovers().all().filter(|(_, failover)| failover.may_return);
-        let permitted: BTreeSet<FoldedKey> = permitted.map(|(name, _)| name.clone()).collect();
-        due.extend(permitted.difference(&self.permitted).cloned());
-        self.permitted = permitted;
-        let mut changes = Vec::new();
-        for (position, service) in due.into_iter().enumerate() {
+        due.extend(self.next_checks.extract_if(.., |_, at| now >= *at).map(|(service, _)| service));
+        let (mut changes, mut failing) = (Vec::new(), None);
+        for (position, service) in due.iter().enumerate() {
             if position % BATCH_LEN == BATCH_LEN - 1 {
                 yield_now().await;
             }
-            if let Some(change) = self.next(&view, &service, now)? {
-                changes.push((service, change));
+            let failing = || *failing.get_or_insert_with(|| failing_percent(&view));
+            let next = self.next(&view, service, failing, now)?;
+            if next.as_ref() != view.failover(service) {
+                changes.push((service.clone(), next.unwrap_or_default()));
             }
         }
-        self.write(state, changes).await
+        for batch in changes.chunks(BATCH_LEN) {
+            let command =
+                LogCommand::new(None, &WriteOp::SetFailovers { services: batch.to_vec() });
+            self.raft.write(command).await.map_err(|error| RpcError::Failed(error.to_string()))?;
+        }
+        let changed = changes.into_iter().map(|(service, _)| service).collect();
+        self.moves.report(&self.failover, due, &changed).await
     }
 
-    /// Updates the history, and returns the services that have changed in any datacenter.
-    fn changed_services(&self, view: &FederationView) -> BTreeSet<FoldedKey> {
-        let mut changed = BTreeSet::new();
+    /// Publishes new observations. Returns the view with them, and the services whose instances or records have
+    /// changed.
+    fn observe(
+        &mut self,
+        now: Duration,
+    ) -> Result<(FederationView, BTreeSet<FoldedKey>), RpcError> {
+        let view = self.failover.view();
+        let mut changed = self.history.expire(now);
+        let mut wakes_lookups = !changed.is_empty();
         for dc in view.datacenters() {
             let Some(state) = &dc.state else { continue };
             // Counting fails only for invalid filters.
@@ -180,131 +171,98 @@ impl FailoverRecorder {
                 let lookup = FailoverTarget::local(service.clone()).count_lookup(None);
                 view.count(&dc.name, &lookup).unwrap_or_default()
             };
-            self.failover.history.lock().update(&dc.name, state, count, &mut changed);
+            self.history.update(&dc.name, state, count, now, &mut changed);
         }
-        changed
+        let table = view.rules().failovers();
+        let written =
+            table.indexes().filter(|(name, index)| self.records.get(*name) != Some(index));
+        let removed = self.records.keys().filter(|service| table.get(service).is_none());
+        for service in Vec::from_iter(written.map(|(name, _)| name).chain(removed).cloned()) {
+            match table.get(&service) {
+                Some(stored) => self.records.insert(service.clone(), stored.modify_index),
+                None => self.records.remove(&service),
+            };
+            wakes_lookups |= self.accept_sizes(&view, &service)?;
+            changed.insert(service);
+        }
+        let drains = self.failover.federation.as_ref().map(Federation::drains).unwrap_or_default();
+        wakes_lookups |= drains != self.failover.observations.load().drains;
+        let observations = Arc::new(Observations { history: self.history.history.clone(), drains });
+        self.failover.observations.store(observations.clone());
+        if wakes_lookups {
+            self.failover.observations_version.send_modify(|version| *version += 1);
+        }
+        Ok((view.with_observations(observations), changed))
     }
 
-    /// Returns the new failover of a service if it has changed. An empty one removes the record.
+    /// Lets the history follow the sizes that an operator has accepted. Returns whether any became smaller.
+    fn accept_sizes(
+        &mut self,
+        view: &FederationView,
+        service: &FoldedKey,
+    ) -> Result<bool, RpcError> {
+        let is_permitted = |it: &&ServiceFailover| it.ceilings.iter().any(|it| it.may_return);
+        let Some(record) = view.failover(service).filter(is_permitted) else { return Ok(false) };
+        let Some((plan, _)) = plan_subject(view, &FailoverSubject::service(service))? else {
+            return Ok(false);
+        };
+        let mut has_changed = false;
+        for Candidate { target, stored, .. } in candidates(view, &plan, Some(record))? {
+            if let Some(stored) = stored.filter(|stored| stored.may_return) {
+                let (dc, service) = (target.datacenter(view), fold(&target.service));
+                has_changed |= self.history.accept_size(dc, &service, stored.normal);
+            }
+        }
+        Ok(has_changed)
+    }
+
+    /// Returns the record that a service should have now.
     fn next(
         &mut self,
         view: &FederationView,
         service: &FoldedKey,
+        failing_percent: impl FnOnce() -> usize,
         now: Duration,
     ) -> Result<Option<ServiceFailover>, RpcError> {
-        let stored = view.failover(service);
+        let known = view.failover(service);
         let Some((plan, _)) = plan_subject(view, &FailoverSubject::service(service))? else {
             return Ok(None);
         };
         let (policy, targets) = (&plan.policy, &plan.targets);
-        let is_incomplete = stored.is_some_and(|known| {
-            targets.iter().all(|target| target.name(view.home()) != known.target)
+        let is_planned = |name: &_| targets.iter().any(|target| target.name(view.home()) == *name);
+        let is_incomplete = known.is_some_and(|known| {
+            targets.len() < 2
+                || !is_planned(&known.target)
                 || targets.iter().any(|target| is_unknown(view, target))
         });
         if now < MIRRORS_WAIT && is_incomplete {
-            self.memories.entry(service.clone()).or_default().next_check = Some(now);
+            self.next_checks.insert(service.clone(), now);
+            return Ok(known.cloned());
+        }
+        let mut memory = self.memories.remove(service).unwrap_or_default();
+        if targets.len() < 2 && policy.max_failing.is_none() {
             return Ok(None);
         }
-        if targets.len() < 2 && policy.max_failing.is_none() {
-            self.memories.remove(service);
-            return Ok(stored.map(|_| ServiceFailover::default()));
+        let candidates = candidates(view, &plan, known)?;
+        if let Some(record) = ignoring_checks(view, policy, &candidates[0], known, failing_percent)
+        {
+            self.next_checks.insert(service.clone(), now + LIMIT_INTERVAL);
+            return Ok(Some(record));
         }
-        let candidates = candidates(view, &plan, stored)?;
-        let named: Vec<NamedTarget> = candidates.iter().map(|it| self.named(view, it)).collect();
-        let mut memory = self.memories.remove(service).unwrap_or_default();
-        memory.next_check = None;
-        let is_limited = policy.max_failing.is_some_and(|Percentage(max)| {
-            let NamedTarget { status, healthy_before, .. } = &named[0];
-            let failing = status.count.failing;
-            let is_failing = match stored {
-                None => {
-                    let has_failed = grade(policy, status) != Grade::Sufficient;
-                    has_failed && failing > 0 && 2 * failing >= *healthy_before as usize
-                }
-                Some(known) => known.ignores_checks && status.count.healthy + failing > 0,
-            };
-            is_failing && status.drained == 0 && self.failing_percent(view) > usize::from(max)
-        });
-        if is_limited {
-            memory.next_check = Some(now + LIMIT_INTERVAL);
-        }
-        let known = stored.filter(|known| is_limited || !known.ignores_checks);
-        let next = match is_limited && known.is_none() {
-            true => Some(ServiceFailover {
-                target: named[0].name.clone(),
-                left: vec![(named[0].name.clone(), named[0].healthy_before)],
-                ignores_checks: true,
-                ..ServiceFailover::default()
-            }),
-            false => advance(policy, &named, known, &mut memory, now),
-        };
-        if memory.next_check.is_some() {
+        let mut ceilings = advance(policy, &candidates, &mut memory, now);
+        if let Some(at) = memory.next_check() {
+            self.next_checks.insert(service.clone(), at);
             self.memories.insert(service.clone(), memory);
         }
-        Ok((next.as_ref() != stored).then(|| next.unwrap_or_default()))
-    }
-
-    /// Returns the percentage of the federation's instances that health checks alone have removed. Those
-    /// in lost or drained datacenters do not count.
-    fn failing_percent(&mut self, view: &FederationView) -> usize {
-        let counts = |dc: &Datacenter, service: &FoldedKey| {
-            view.health(dc).accepts_requests() && view.drained_percent(dc, service) == 0
+        let status = |it: &Candidate| {
+            it.status.with_stored(ceilings.iter().find(|stored| stored.target == it.name))
         };
-        // The history forgets the numbers from before a long failure, and a new leader has none.
-        let recorded = |dc: &Datacenter, service: &FoldedKey| {
-            let stored = view.failover(service).filter(|it| it.ignores_checks && dc == view.home());
-            stored.and_then(|it| it.left.first()).map_or(0, |(_, before)| *before as usize)
-        };
-        let history = self.failover.history.lock();
-        *self.failing_percent.get_or_insert_with(|| history.failing_percent(counts, recorded))
-    }
-
-    fn named(&self, view: &FederationView, candidate: &Candidate) -> NamedTarget {
-        let Candidate { target, name, status } = candidate;
-        let (dc, service) = (target.datacenter(view), fold(&target.service));
-        let healthy_before = match &*target.selection.filter {
-            "" => self.failover.history.lock().healthy_before(dc, &service),
-            // The history is about all instances of the service.
-            _ => status.count.total,
-        };
-        let healthy_before = u32::try_from(healthy_before).unwrap_or(u32::MAX);
-        NamedTarget { name: name.clone(), status: *status, healthy_before }
-    }
-
-    async fn write(
-        &self,
-        before: &CurrentState,
-        changes: Vec<(FoldedKey, ServiceFailover)>,
-    ) -> Result<(), RpcError> {
-        for batch in changes.chunks(BATCH_LEN) {
-            let command =
-                LogCommand::new(None, &WriteOp::SetFailovers { services: batch.to_vec() });
-            self.raft.write(command).await.map_err(|error| RpcError::Failed(error.to_string()))?;
-        }
-        let view = self.failover.view();
-        let events = changes.iter().filter_map(|(service, failover)| {
-            let known = before.failovers().get(service).map(|stored| &stored.failover.target);
-            let text =
-                (known != Some(&failover.target)).then(|| describe(&view, service, failover))?;
-            Some((service, text?))
-        });
-        for (position, (service, text)) in events.enumerate() {
-            info!("{text}");
-            if position < RECORDED_MAX {
-                self.record(service, text).await;
-            }
-        }
-        Ok(())
-    }
-
-    /// Adds an event to the timeline.
-    async fn record(&self, service: &str, text: String) {
-        let Some(federation) = &self.failover.federation else { return };
-        let note = TimelineNote::new(self.failover.home(), TimelineEventKind::Effect, text);
-        let text = "lookups of a service have moved".to_owned();
-        let summary = Some(EventSummary { text, service: Some(service.to_owned()) });
-        // Fails only when the server stops.
-        let _stopped = federation.record(TimelineNote { summary, ..note }).await;
+        let shares = divide(policy, &Vec::from_iter(candidates.iter().map(status)));
+        // A lost datacenter may drop out of the nearest ones. Its lookups still return by the rules.
+        let is_awaited =
+            |it: &&StoredCeiling| !is_planned(&it.target) && !it.may_return && shares[0] == 0.0;
+        ceilings.extend(known.iter().flat_map(|known| &known.ceilings).filter(is_awaited).cloned());
+        Ok(with_ceilings(ceilings, &candidates, &shares))
     }
 }
 
@@ -312,22 +270,6 @@ impl FailoverRecorder {
 fn is_unknown(view: &FederationView, target: &FailoverTarget) -> bool {
     let dc = view.datacenter(target.datacenter(view));
     dc.is_none_or(|dc| dc.health.accepts_requests() && dc.state.is_none())
-}
-
-/// Describes who answers after a change of the record, for logs and the timeline.
-fn describe(view: &FederationView, service: &Text, failover: &ServiceFailover) -> Option<String> {
-    let decision = decide(view, &FailoverSubject::service(service)).ok()??;
-    let names = decision.parts.iter().map(|part| &*decision.candidates[part.target].name);
-    Some(match decision.targets().all(|(target, _)| target.dc.is_none()) {
-        _ if failover.ignores_checks => format!(
-            "lookups of {service} return instances with failing checks: health checks alone would have \
-             removed more than failover.max_failing"
-        ),
-        true if failover.target.is_empty() => {
-            format!("lookups of {service} are answered locally again")
-        }
-        _ => format!("lookups of {service} are answered by {}", Vec::from_iter(names).join(", ")),
-    })
 }
 
 /// Adds the services whose lookups are sent to one of the changed ones.
@@ -352,13 +294,12 @@ impl FailoverRules {
     fn of(view: &FederationView) -> Self {
         let state = view.rules();
         let datacenters = view.datacenters().iter();
-        let drains = state.drains().all().filter(|drain| drain.is_active() && drain.share > 50);
         Self {
             datacenters: datacenters
                 .map(|dc| (dc.name.clone(), dc.health, dc.state.is_some()))
                 .collect(),
             resolvers_index: state.config_entries().index_of_kind(SERVICE_RESOLVER),
-            drained: drains.map(|drain| drain.datacenter.clone()).collect(),
+            drains_index: state.drains().index(),
             lineage: state.lineage(),
         }
     }

@@ -18,9 +18,10 @@ use state::{
     failovers::{FailoverTable, ServiceFailover},
     view::CurrentState,
 };
-use topology::Datacenter;
+use topology::{Datacenter, drain::DatacenterDrain};
 use wan_federation::DatacenterHealth;
 
+use super::history::HealthHistory;
 use crate::query;
 
 #[derive(Debug, Clone)]
@@ -33,8 +34,17 @@ pub struct FederationView {
     default: Option<Arc<FailoverPolicy>>,
     /// Those of the callers' datacenter.
     failovers: FailoverTable,
+    observations: Arc<Observations>,
     /// Datacenters that count as completely drained, whatever their records say.
     assumed_drained: Vec<Datacenter>,
+}
+
+/// What a server knows beside its state and its mirrors.
+#[derive(Debug, Clone, Default)]
+pub struct Observations {
+    pub history: HealthHistory,
+    /// The drains that other datacenters report. Servers without a leader or with full disks cannot store them.
+    pub drains: Arc<BTreeMap<Datacenter, DatacenterDrain>>,
 }
 
 #[derive(Debug, Clone)]
@@ -60,8 +70,13 @@ impl FederationView {
             failovers: state.failovers().clone(),
             rules: state,
             default,
+            observations: Arc::default(),
             assumed_drained: Vec::new(),
         }
+    }
+
+    pub fn with_observations(self, observations: Arc<Observations>) -> Self {
+        Self { observations, ..self }
     }
 
     /// Returns the view for callers in another datacenter, whose own servers are away. Its recorded
@@ -114,6 +129,17 @@ impl FederationView {
         &self.rules
     }
 
+    pub fn history(&self) -> &HealthHistory {
+        &self.observations.history
+    }
+
+    /// Returns the latest drain of a datacenter, whether it is stored yet or not.
+    fn drain(&self, dc: &Datacenter) -> Option<&DatacenterDrain> {
+        let stored = self.rules.drains().get(dc);
+        let reported = self.observations.drains.get(dc);
+        reported.filter(|it| stored.is_none_or(|stored| it.supersedes(stored))).or(stored)
+    }
+
     pub fn default_policy(&self) -> Option<&FailoverPolicy> {
         self.default.as_deref()
     }
@@ -140,7 +166,7 @@ impl FederationView {
         if self.assumed_drained.contains(dc) {
             return 100;
         }
-        let drain = self.rules.drains().get(dc).filter(|drain| drain.is_active());
+        let drain = self.drain(dc).filter(|drain| drain.is_active());
         drain.map_or(0, |drain| drain.share_for(service, dc == self.home()))
     }
 

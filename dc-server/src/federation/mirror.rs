@@ -73,6 +73,7 @@ pub struct Mirror {
     answers: QueryEngine,
     pub(crate) settings: Arc<MirrorSettings>,
     pub(crate) start: Instant,
+    opened: Instant,
     /// When the published state was current, in microseconds after `start`, plus one. 0: nothing is
     /// published yet.
     as_of_us: AtomicU64,
@@ -103,6 +104,12 @@ impl Mirrors {
         mirrors.iter().filter_map(|(dc, mirror)| Some((dc.clone(), mirror.age()?))).collect()
     }
 
+    /// Returns how far each mirror is behind: its age, or how long it has been waiting for its first copy.
+    pub fn lags(&self) -> BTreeMap<Datacenter, Duration> {
+        let lag = |mirror: &Mirror| mirror.age().unwrap_or_else(|| mirror.opened.elapsed());
+        self.mirrors.load().iter().map(|(dc, mirror)| (dc.clone(), lag(mirror))).collect()
+    }
+
     /// Adds an empty mirror.
     pub(crate) fn open(&self, dc: &Datacenter) -> Arc<Mirror> {
         let mirror = Arc::new(Mirror {
@@ -110,6 +117,7 @@ impl Mirrors {
             answers: QueryEngine::for_mirror(dc.clone()),
             settings: self.settings.clone(),
             start: self.start,
+            opened: Instant::now(),
             as_of_us: AtomicU64::new(0),
             has_leader: AtomicBool::new(false),
             may_be_ahead: AtomicBool::new(false),

@@ -27,6 +27,7 @@ use wan_federation::{
 };
 
 use super::{
+    diagnosis,
     mirror::{MIRRORS_TAG, Mirrors},
     removal::RemovalStore,
     status::{LocalServerInfo, overview},
@@ -89,6 +90,15 @@ impl FederationRequests {
     ) -> Result<Answer, RetryReason> {
         self.context.require_federation()?;
         self.context.primary.change(request.clone(), change).await.map_err(RetryReason::from_answer)
+    }
+
+    /// Tests the paths to some addresses, or to all servers.
+    pub(crate) async fn diagnose(
+        &self,
+        request: &RpcRequest,
+        addresses: &[String],
+    ) -> Result<Answer, RpcError> {
+        diagnosis::answer(&self.context, request, addresses).await
     }
 
     /// Reads the status or the timeline. A blocking query ends when its token changes.

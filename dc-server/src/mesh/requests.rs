@@ -116,7 +116,8 @@ impl MeshRequests {
         }
     }
 
-    /// A primary that was rebuilt continues with the roots that its other datacenters have.
+    /// A primary that was rebuilt, or promoted before it had a copy, continues with the roots that the other
+    /// datacenters have.
     async fn create_ca(
         &self,
         request: &RpcRequest,
@@ -132,8 +133,9 @@ impl MeshRequests {
         let found = found.filter(|answer| answer.outcome == AnswerOutcome::Found);
         let bundles =
             found.filter_map(|answer| serde_json::from_slice::<TrustBundle>(&answer.body).ok());
+        let is_promoted = self.context.primary.current().epoch > 0;
         let (known, foreign): (Vec<_>, Vec<_>) =
-            bundles.partition(|it| it.primary == self.context.home);
+            bundles.partition(|it| is_promoted || it.primary == self.context.home);
         if let Some(TrustBundle { primary, .. }) = foreign.first() {
             warn!(%primary, "another datacenter has a mesh CA of its own, whose proxies reject those of this one: set the same primary_datacenter everywhere");
         }

@@ -71,6 +71,19 @@ pub(super) fn settings(
     Ok((settings, acceptor))
 }
 
+/// Returns the settings for `ports.serves`; `None` if it is not set. It has its own limit of connections, so
+/// that strangers cannot use up the connections of the API.
+pub(super) fn health_url(config: &config::AgentConfig) -> anyhow::Result<Option<http::Config>> {
+    const CONNECTIONS_MAX: usize = 512;
+    let listen = listeners(config, [&config.addresses.serves, &[]], None)?;
+    Ok((!listen.is_empty()).then(|| http::Config {
+        listen,
+        endpoints: http::Endpoints::HealthUrl,
+        connections_max: Some(CONNECTIONS_MAX),
+        ..http::Config::new(Vec::new())
+    }))
+}
+
 /// Opens the listeners for Envoy. Agents of version 0.1 start whatever these settings are, so a listener
 /// that is not possible is only logged.
 pub(super) fn bind_grpc(

@@ -1,7 +1,7 @@
 //! Selects the certificate for a node's links.
 //!
-//! This is the configured one, or one from the shared secret. Otherwise, a node that is only reachable from this machine uses a
-//! certificate of the user's development CA. A node that is reachable from other machines does not
+//! This is the configured one, or one from the shared secret. Otherwise, a node that is only reachable from this machine, or a
+//! single development server, uses a certificate of the user's development CA. Other nodes do not
 //! start without a certificate: all links use mutual authentication, which can't be disabled.
 
 use std::path::Path;
@@ -30,7 +30,7 @@ pub fn for_links(
             if let Some(reason) = config.missing_certificate() {
                 bail!(reason);
             }
-            if !config.dev {
+            if !config.dev || config.reachable_address().is_some() {
                 warn!(
                     directory = %development.display(),
                     "no certificates configured, using this user's development CA, which only works on this machine"

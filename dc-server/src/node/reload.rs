@@ -35,7 +35,7 @@ use crate::{
         self, ConfigErrors, HostInfo, LoadedConfig,
         agent::AgentConfig,
         flags::ConfigSources,
-        reload::{ReloadPlan, plan},
+        reload::{ReloadPlan, check_overrides, plan},
     },
     dispatch::request_rates::RequestLimiter,
 };
@@ -98,7 +98,7 @@ impl Reloader {
                     [] => info!("configuration reloaded, no settings changed"),
                     changed => info!(changed = changed.join(" "), "configuration reloaded"),
                 }
-                if let Some(warning) = reloaded.warning() {
+                for warning in reloaded.warnings() {
                     warn!("{warning}");
                 }
                 Ok(reloaded)
@@ -119,6 +119,7 @@ impl Reloader {
             config::load(&request, &HostInfo::detect())
         });
         let mut new = reading.await??;
+        let overridden = check_overrides(&self.last, &new).map_err(ConfigErrors::from)?;
         let ReloadPlan { agent, changed, needs_restart: restart } =
             plan(&self.started, &self.last, &new);
         let certificates = self.targets.prepare_certificates(&agent)?;
@@ -129,13 +130,15 @@ impl Reloader {
         self.level.set(agent.log.level);
         self.targets.apply_settings(&agent);
         let insecure = agent.insecure_settings();
-        let known = [self.last.warnings.clone(), self.last.agent.insecure_settings()].concat();
+        let known =
+            [self.last.warnings.clone(), self.last.agent.insecure_settings(), overridden.clone()]
+                .concat();
         for warning in new.warnings.iter().chain(&insecure).filter(|it| !known.contains(it)) {
             warn!("{warning}");
         }
         new.agent = agent;
         self.last = new;
-        Ok(ReloadReport { changed, restart })
+        Ok(ReloadReport { changed, restart, overridden })
     }
 }
 

@@ -82,7 +82,7 @@ pub(super) async fn start(
     let autopilot = leader_tasks::autopilot(config);
     let core = ServerCore { link, pool, raft, federation, removals, server_status, autopilot };
     let server = start_features(config, &environment, (&core, data_dir), &mut tasks);
-    let ServerCore { link, pool, raft, federation, server_status, autopilot, .. } = core;
+    let ServerCore { link, pool, raft, federation, autopilot, .. } = core;
     let (mesh, client) = (server.dispatch.mesh.clone(), Arc::new(server.clone()));
     tasks.push(Box::pin(CaRenewal { mesh, client }.run()));
     let gossip_keys = gossip_keys::task(
@@ -98,7 +98,7 @@ pub(super) async fn start(
         leader_tasks::start(config, me, &environment, leading, peers, &link, &mut tasks);
     tasks.push(Box::pin(keys.clone().watch()));
     let port = config.addresses.link.advertise.port();
-    tasks.extend(observe_raft((&raft, &pool), &server_status, bootstrap.1, port));
+    tasks.extend(observe_raft(&server, bootstrap.1, port));
     tasks.extend(
         federation.clone().map(|wan| -> BackgroundTask { Box::pin(wan::flood(wan, pool.clone())) }),
     );
@@ -110,7 +110,8 @@ pub(super) async fn start(
     }
     if let Some(issuance) = &config.issuance {
         let enrol = |listener: Listener| -> anyhow::Result<Listener> {
-            let service = enrolment::server(config, issuance, server.clone())?;
+            let service =
+                enrolment::server(config, issuance, server.clone(), &environment.proxies)?;
             Ok(listener.with_enrolment(service)?)
         };
         listeners = listeners.into_iter().map(enrol).collect::<anyhow::Result<_>>()?;
@@ -123,14 +124,10 @@ pub(super) async fn start(
 }
 
 /// Returns the tasks that report the state of Raft in metrics and in the log.
-fn observe_raft(
-    (raft, pool): (&Raft, &LanPool),
-    status: &OrderedReceiver<ServerStatus>,
-    expect: Option<usize>,
-    port: u16,
-) -> [BackgroundTask; 2] {
+fn observe_raft(server: &ServerAgent, expect: Option<usize>, port: u16) -> [BackgroundTask; 2] {
+    let ServerAgent { raft, pool, server_status, leaving, .. } = server.clone();
     let metrics = RaftMetrics::resolve().run(raft.clone(), site_violation);
-    let loss_log = leader_loss::run(raft.clone(), pool.clone(), status.clone(), expect, port);
+    let loss_log = leader_loss::run(raft, pool, server_status, leaving, expect, port);
     [Box::pin(metrics), Box::pin(loss_log)]
 }
 
@@ -177,6 +174,7 @@ fn start_features(
         mesh: config.mesh.server.clone(),
         gossip_key: gossip_keys::configured(config),
         data_dir: config.data_dir.clone(),
+        proxies: environment.proxies.clone(),
     };
     let server = ServerAgent::new(Dispatcher::new(context, features));
     tasks.extend(wan::tasks(config, environment.seed, &server, promotions, replication));

@@ -1,6 +1,6 @@
 //! Services and checks of the node, and its entry in the catalog.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::sync::Arc;
 
 use api::catalog::{CatalogNode, StrMap, Text, fold};
 use lan_agent::{
@@ -10,7 +10,7 @@ use lan_agent::{
 use state::{catalog::CatalogPart, view::StateView, watch::WatchTopic};
 use topology::MemberProfile;
 
-use super::BackgroundTask;
+use super::{BackgroundTask, Environment};
 use crate::{config, data_dir::DataDir, query::lan_segment::SEGMENT_META};
 
 /// Restores services and checks that were registered through the API, and adds those from the
@@ -39,11 +39,7 @@ pub(super) fn open(
 
 /// Returns the settings for checks. TLS checks trust the system's certificate authorities, or those
 /// of the node if `agent_tls` is set.
-pub(super) fn checks(
-    config: &config::AgentConfig,
-    seed: u64,
-    docker_host: Option<&str>,
-) -> checks::Config {
+pub(super) fn checks(config: &config::AgentConfig, environment: &Environment) -> checks::Config {
     let credentials = match config.agent_certificate() {
         Some(pem) if config.checks.agent_tls => CheckCredentials {
             authorities: pem.ca,
@@ -52,23 +48,26 @@ pub(super) fn checks(
         },
         _ => CheckCredentials::default(),
     };
-    checks::Config { seed, credentials, docker: DockerHost::parse(docker_host.unwrap_or_default()) }
+    checks::Config {
+        seed: environment.seed,
+        credentials,
+        docker: DockerHost::parse(environment.docker_host.as_deref().unwrap_or_default()),
+        proxies: environment.proxies.clone(),
+    }
 }
 
 /// Returns the node's entry in the catalog.
 fn node(config: &config::AgentConfig, me: &MemberProfile) -> CatalogNode {
-    let lan = me.addr.ip();
-    let wan = me.wan.map_or(lan, |wan| wan.ip());
+    let advertised =
+        config.addresses.tagged.iter().map(|(tag, ip)| (text(tag), text(&ip.to_string())));
     let configured =
         config.tagged_addresses.iter().map(|(tag, address)| (text(tag), text(address)));
     CatalogNode {
         name: text(me.name.as_str()),
         id: text(&me.id.to_string()),
-        address: text(&lan.to_string()),
-        // As in Consul, the configuration cannot change the LAN and WAN address.
-        tagged_addresses: configured
-            .chain([tagged("lan", lan), tagged("wan", wan)].into_iter().flatten())
-            .collect(),
+        address: text(&me.addr.ip().to_string()),
+        // As in Consul, `tagged_addresses` cannot change the advertised addresses.
+        tagged_addresses: configured.chain(advertised).collect(),
         meta: meta(config),
     }
 }
@@ -79,13 +78,6 @@ pub(super) fn meta(config: &config::AgentConfig) -> StrMap {
         config.node_meta.iter().map(|(name, value)| (text(name), text(value))).collect();
     meta.insert(text(SEGMENT_META), text(&config.segment));
     meta
-}
-
-/// Returns an address under its tag, and under the tag with the address family.
-fn tagged(tag: &str, ip: IpAddr) -> BTreeMap<Text, Text> {
-    let kind = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
-    let address = text(&ip.to_string());
-    BTreeMap::from([(text(tag), address.clone()), (text(&format!("{tag}_{kind}")), address)])
 }
 
 fn text(text: &str) -> Text {

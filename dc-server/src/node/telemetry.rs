@@ -7,6 +7,7 @@ use std::fs;
 use anyhow::Context;
 use certs::resolver::HostResolver;
 use cli::{logging::SpanExport, release};
+use client::forward_proxy::ForwardProxies;
 use lan_agent::telemetry::{
     MetricsRegistry,
     sink::{MetricsSink, SinkTransport},
@@ -28,6 +29,7 @@ pub fn start(
     config: &AgentConfig,
     registry: &MetricsRegistry,
     spans: &SpanExport,
+    proxies: &ForwardProxies,
 ) -> anyhow::Result<Exporters> {
     let resolver = HostResolver::default();
     let sinks = sinks(config).into_iter();
@@ -36,7 +38,7 @@ pub fn start(
         .map(AbortOnDropHandle::new)
         .collect();
     if let Some(options) = &config.telemetry.otlp {
-        let (queue, exporter) = traces::exporter(export_config(config, options)?);
+        let (queue, exporter) = traces::exporter(export_config(config, options, proxies)?);
         tasks.push(AbortOnDropHandle::new(tokio::spawn(exporter.run())));
         spans.start(queue);
     }
@@ -70,7 +72,11 @@ fn sinks(config: &AgentConfig) -> Vec<MetricsSink> {
     configured.collect()
 }
 
-fn export_config(config: &AgentConfig, options: &OtlpOptions) -> anyhow::Result<ExportConfig> {
+fn export_config(
+    config: &AgentConfig,
+    options: &OtlpOptions,
+    proxies: &ForwardProxies,
+) -> anyhow::Result<ExportConfig> {
     let authorities = match &options.ca_file {
         None => String::new(),
         Some(path) => fs::read(path)
@@ -91,6 +97,7 @@ fn export_config(config: &AgentConfig, options: &OtlpOptions) -> anyhow::Result<
         url: options.url.clone(),
         headers: options.headers.clone(),
         authorities,
+        proxies: proxies.clone(),
         resource: resource.map(|(name, value)| (name.to_owned(), value.into())).collect(),
         sample_ratio: options.sample_ratio,
     })

@@ -49,9 +49,11 @@ impl LinkReplies {
             && let Some(body) = self.deflated.get(&answer.body).await
         {
             answer.meta.body_digest = Some(Box::new(body.digest));
-            if body.digest == known {
+            if body.digest == known.digest {
                 answer.body = Bytes::new();
-            } else if let Some(deflated) = &body.deflated {
+            } else if let Some(deflated) = &body.deflated
+                && answer.body.len() <= known.deflated_len_max
+            {
                 answer.body = deflated.clone();
                 return self.within_limit(deflated.len(), || encode_deflated_reply(&answer)).await;
             }

@@ -5,6 +5,7 @@
 //! of the given node come first, the others follow by distance.
 
 pub(super) mod gateways;
+pub(super) mod portion;
 pub mod served;
 
 use std::{
@@ -15,7 +16,7 @@ use std::{
 use api::{
     catalog::{
         AddressMatches, AnswerFormat, CatalogLookup, CatalogService, CheckStatus, CheckView,
-        HealthCheck, LookupSubject, NodeView, Presentation, Selection, Text, fold,
+        HealthCheck, LookupSubject, NodeView, Presentation, Selection, Text, WeightScale, fold,
     },
     failover_policy::InstanceCount,
     filter::{self, Filter},
@@ -31,8 +32,9 @@ use state::{
     },
     coordinates,
 };
-use topology::{Datacenter, hash::short_hash};
+use topology::Datacenter;
 
+use self::portion::InstancePortion;
 use super::{json::catalog as json, records, summary, visibility::Visibility};
 
 /// Minimum length of a node ID prefix.
@@ -176,9 +178,11 @@ pub fn count(
             None => passes,
         };
         count.total += 1;
+        count.total_weight += u64::from(weights.passing.max(1));
         if is_healthy {
             count.healthy += 1;
-            count.healthy_weight += u64::from(weights.passing);
+            count.healthy_weight += u64::from(weights.passing.max(1));
+            count.weight_max = count.weight_max.max(weights.passing);
         }
         if !is_critical(&found) && behind != CheckStatus::Critical {
             count.available += 1;
@@ -206,47 +210,17 @@ pub struct InstanceSample {
     pub portion: InstancePortion,
 }
 
-/// The part of a service's instances that answers, while several datacenters share the lookups.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct InstancePortion {
-    /// Maximum number of instances; `None` for all.
-    pub limit: Option<usize>,
-    /// Their weights are multiplied by this number, at most 100; `None`: the same for all datacenters.
-    pub weight: Option<u8>,
-    /// Whether instances answer even if their own checks fail.
-    pub ignores_checks: bool,
-}
-
-impl InstancePortion {
-    pub const ALL: Self = Self { limit: None, weight: None, ignores_checks: false };
-
-    /// Selects the instances by a hash, so that all servers select the same, and that a smaller
-    /// portion only contains instances of a larger one.
-    fn apply(self, found: &mut Vec<PlacedInstance<'_>>) {
-        let Some(limit) = self.limit.filter(|limit| (1..found.len()).contains(limit)) else {
-            return;
-        };
-        let rank = |(host, instance): &PlacedInstance<'_>| {
-            let (node, id) = (&host.node().value.name, &instance.service().value.id);
-            short_hash(format!("{node}\0{id}").as_bytes())
-        };
-        let mut ranks: Vec<u32> = found.iter().map(rank).collect();
-        ranks.sort_unstable();
-        let last = ranks[limit - 1];
-        found.retain(|instance| rank(instance) <= last);
-    }
-}
-
 impl InstanceSample {
     /// All instances in the usual order.
     pub const ALL: Self = Self { limit: usize::MAX, seed: None, portion: InstancePortion::ALL };
 
-    fn apply(self, found: &mut Vec<PlacedInstance<'_>>) {
-        self.portion.apply(found);
+    fn apply(self, found: &mut Vec<PlacedInstance<'_>>) -> Option<WeightScale> {
+        let scale = self.portion.apply(found);
         if let Some(seed) = self.seed {
             found.shuffle(&mut SmallRng::seed_from_u64(seed));
         }
         found.truncate(self.limit);
+        scale
     }
 }
 
@@ -261,8 +235,8 @@ pub(super) fn body(
 ) -> Result<Bytes, RpcError> {
     let (catalog, CatalogLookup { subject, selection, format }) = (state.catalog(), lookup);
     let json = *format == AnswerFormat::Json;
-    let InstancePortion { weight, ignores_checks, .. } = sample.portion;
-    let shown = Presentation { wan: selection.wan, weight };
+    let InstancePortion { ignores_checks, qualifies_nodes, .. } = sample.portion;
+    let shown = Presentation { wan: selection.wan, weight: None, qualifies_nodes };
     let view = json::CatalogView { home, presentation: shown };
     let selector = RecordSelector::new(state, home, lookup, visibility)?;
     let body = match subject {
@@ -300,7 +274,8 @@ pub(super) fn body(
         LookupSubject::Health { service, passing } => {
             let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, sample.portion);
             let mut found = instances(catalog, service, &selector, is_shown);
-            sample.apply(&mut found);
+            let shown = Presentation { weight: sample.apply(&mut found), ..shown };
+            let view = json::CatalogView { presentation: shown, ..view };
             selector.with_destinations(catalog, service, &found, |found| match json {
                 true => json::health(view, found),
                 // The DNS interface omits instances with critical checks.
@@ -320,7 +295,7 @@ pub(super) fn body(
         | LookupSubject::ServiceChecks(_)
         | LookupSubject::State(_) => {
             let checks = checks(catalog, subject, &selector);
-            if json { json::checks(&checks) } else { records::checks(&checks) }
+            if json { json::checks(view, &checks) } else { records::checks(&checks) }
         }
     };
     selector.filter.check_work()?;

@@ -22,7 +22,7 @@ use state::{
     record_table::RecordKey,
     watch::WatchTopic,
 };
-use topology::{Datacenter, duration};
+use topology::{Datacenter, duration, letter_case::is_same_name};
 
 use super::visibility::Visibility;
 
@@ -190,7 +190,7 @@ fn find(entries: &ConfigEntryTable, key: &IntentionKey) -> Option<Intention> {
         IntentionKey::Id(id) => intention_by_id(entries, id),
         IntentionKey::Names { source, destination } => {
             let mut all = of_entry(entries.get(SERVICE_INTENTIONS, destination)?).into_iter();
-            all.find(|intention| intention::is_same_name(&intention.source_name, source))
+            all.find(|intention| is_same_name(&intention.source_name, source))
         }
     }
 }

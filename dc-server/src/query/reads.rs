@@ -56,10 +56,15 @@ pub fn topics(state: &ReplicatedState, operation: &Operation) -> Vec<WatchTopic>
             (None, _) => WatchTopic::ConfigEntries,
         }],
         Operation::AclRead(_) | Operation::AclReplicate => vec![WatchTopic::Acl],
-        Operation::CoordinateRead(CoordinateRead { node }) => vec![match node {
-            Some(node) => WatchTopic::Coordinate(fold(node)),
-            None => WatchTopic::Coordinates,
-        }],
+        Operation::CoordinateRead(CoordinateRead { node }) => match node.as_ref().map(fold) {
+            Some(node) => {
+                vec![
+                    WatchTopic::Coordinate(node.clone()),
+                    WatchTopic::Catalog(CatalogPart::Node(node)),
+                ]
+            }
+            None => vec![WatchTopic::Coordinates, WatchTopic::Catalog(CatalogPart::Nodes)],
+        },
         Operation::SessionRead(select) => vec![match select {
             SessionSelect::All => WatchTopic::Sessions,
             SessionSelect::Node(node) => WatchTopic::NodeSessions(fold(node)),
@@ -189,11 +194,7 @@ pub fn head(
             (state.clock().created_ms().saturating_add(state.acl().global().index()), true)
         }
         Operation::CoordinateRead(CoordinateRead { node }) => {
-            let all = state.coordinates();
-            match node {
-                Some(node) => (all.index_of(node), all.get(node).is_some()),
-                None => (all.index(), true),
-            }
+            stored_records::coordinates_head(state, node.as_ref())
         }
         Operation::MeshRead(read) => mesh::head(state, read),
         _ => (state.applied(), true),
@@ -243,6 +244,7 @@ pub(super) fn body(
         | Op::ConfigDelete { .. } | Op::ConfigRecover { .. } | Op::QuerySet { .. }
         | Op::QueryDelete { .. } | Op::StatusLeader | Op::StatusPeers | Op::Datacenters
         | Op::Segments | Op::FallbackServers | Op::FederationStatus | Op::FederationTimeline { .. }
+        | Op::FederationDiagnose { .. }
         | Op::FederationRemove { .. } | Op::FederationPromote { .. } | Op::FederationStepDown { .. }
         | Op::FailoverExplain(_) | Op::FailoverReturn { .. } | Op::Readiness { .. }
         | Op::RemoteUsage { .. } | Op::DrainStatus | Op::Drain(_) | Op::HeldLocks { .. }
@@ -252,7 +254,8 @@ pub(super) fn body(
         | Op::AclReplicationStatus | Op::AclAgentToken { .. } | Op::EventFire(_)
         | Op::RaftConfiguration | Op::RaftChange(_) | Op::Snapshot(_) | Op::Import(_)
         | Op::Keyring(_) | Op::Autopilot(_) | Op::Usage | Op::CaChange(_) | Op::SignLeaf(_)
-        | Op::IntentionChange(_) | Op::ReportTraffic(_) | Op::MeshTraffic => {
+        | Op::IntentionChange(_) | Op::ReportTraffic(_) | Op::MeshTraffic | Op::PromotionCheck
+        | Op::PrimaryHoldings { .. } => {
             return Err(RpcError::Bad("not a read of stored records".to_owned()));
         }
     })

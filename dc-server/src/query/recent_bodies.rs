@@ -5,6 +5,8 @@ use std::{collections::VecDeque, sync::Arc};
 use parking_lot::Mutex;
 
 const BODIES_MAX: usize = 64;
+
+/// For all bodies together. Beside them, there may be one body that is longer than this.
 const BYTES_MAX: usize = 32 << 20;
 
 /// With their lengths; the last used one first.
@@ -20,11 +22,14 @@ impl<T> RecentBodies<T> {
     }
 
     pub(crate) fn add(&self, body: Arc<T>, len: usize, is_replaced: impl Fn(&T) -> bool) {
-        let (mut recent, mut total) = (self.0.lock(), 0);
+        let (mut recent, mut total, mut has_oversized) = (self.0.lock(), 0, false);
         recent.retain(|(body, _)| !is_replaced(body));
         recent.push_front((body, len));
         recent.truncate(BODIES_MAX);
         recent.retain(|(_, len)| {
+            if *len > BYTES_MAX {
+                return !std::mem::replace(&mut has_oversized, true);
+            }
             total += len;
             total <= BYTES_MAX
         });
@@ -52,5 +57,15 @@ mod tests {
             }
             assert!(!has(1) && (2..=fitting).all(has));
         }
+    }
+
+    #[test]
+    fn one_oversized_body_stays_beside_the_others() {
+        let bodies = RecentBodies::default();
+        for (number, len) in [(0, 1), (1, BYTES_MAX + 1), (2, BYTES_MAX + 1), (3, 1)] {
+            bodies.add(Arc::new(number), len, |_| false);
+        }
+        let kept = [0, 1, 2, 3].map(|number| bodies.find(|it| *it == number).is_some());
+        assert_eq!(kept, [true, false, true, true]);
     }
 }

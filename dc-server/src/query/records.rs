@@ -33,16 +33,16 @@ struct InventoryRecord<'a> {
 }
 
 pub(super) fn nodes(wan: bool, nodes: &[&CatalogHost]) -> Bytes {
-    write(&nodes.iter().map(|host| host.node().value.translate_address(wan)).collect::<Vec<_>>())
+    write(&nodes.iter().map(|host| host.node().value.translate_for_dns(wan)).collect::<Vec<_>>())
 }
 
 pub(super) fn inventory(presentation: Presentation, found: Option<NodeInstances<'_>>) -> Bytes {
     write(&found.map(|NodeInstances { host, instances, .. }| {
         InventoryRecord {
-            node: host.node().value.translate_address(presentation.wan),
+            node: host.node().value.translate_for_dns(presentation.wan),
             services: instances
                 .iter()
-                .map(|instance| instance.service().value.present(presentation))
+                .map(|instance| instance.service().value.present_for_dns(presentation))
                 .collect(),
         }
     }))
@@ -81,8 +81,8 @@ fn instance<'a>(
 ) -> InstanceRecord<'a> {
     let (node, service) = (&host.node().value, &instance.service().value);
     InstanceRecord {
-        node: node.translate_address(presentation.wan),
-        service: service.present(presentation),
+        node: node.translate_for_dns(presentation.wan),
+        service: service.present_for_dns(presentation),
         checks,
         dc,
     }

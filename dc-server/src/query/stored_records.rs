@@ -8,13 +8,17 @@ use api::{
     go_json,
     prepared_query::PreparedQueryDefinition,
     rpc::{
-        RpcError, acl::AclRead, requirement::config_entry_read_permission, session::SessionSelect,
+        RpcError,
+        acl::{AclKind, AclRead},
+        requirement::config_entry_read_permission,
+        session::SessionSelect,
     },
 };
 use bytes::Bytes;
 use state::{
     ReplicatedState,
     acl::AclTable,
+    catalog::CatalogPart,
     config_entries::{ConfigEntry, ConfigEntryTable},
     coordinates::StoredCoordinate,
     prepared_queries::{PreparedQueryEntry, PreparedQueryTable},
@@ -77,6 +81,20 @@ pub(super) fn coordinates<'a>(
             let visible = all.all().filter(|stored| visibility.shows_node(&stored.node));
             Some(json::coordinates(visible.map(with_segment)))
         }
+    }
+}
+
+/// Returns the index of an answer with coordinates, and whether the node has one. The answer also has the
+/// LAN segments of the nodes, which are in the catalog.
+pub(super) fn coordinates_head(state: &ReplicatedState, node: Option<&Text>) -> (u64, bool) {
+    let (all, catalog) = (state.coordinates(), state.catalog());
+    let Some(node) = node else {
+        return (all.index().max(catalog.index_of(&CatalogPart::Nodes)), true);
+    };
+    let registered = catalog.host(node).map_or(0, |host| host.node().modify_index);
+    match all.get(node) {
+        Some(_) => (all.index_of(node).max(registered), true),
+        None => (all.index_of(node), false),
     }
 }
 
@@ -164,10 +182,14 @@ fn query_json(
     json.map_err(|error| RpcError::Failed(format!("could not encode a prepared query: {error}")))
 }
 
-/// Returns the index of an answer about access control.
+/// Returns the index of an answer about access control. Links have the current names of policies and
+/// roles, and disappear with them, so the answer also changes with these.
 pub fn acl_index(table: &AclTable, read: &AclRead) -> u64 {
-    match read.expanded {
-        true => table.index(),
-        false => table.index_of_kind(read.kind),
-    }
+    let linked: &[AclKind] = match read.kind {
+        AclKind::Token => &[AclKind::Policy, AclKind::Role],
+        AclKind::Role => &[AclKind::Policy],
+        AclKind::Policy | AclKind::AuthMethod | AclKind::BindingRule => &[],
+    };
+    let own = table.index_of_kind(read.kind);
+    linked.iter().map(|kind| table.index_of_kind(*kind)).fold(own, u64::max)
 }

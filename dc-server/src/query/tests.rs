@@ -6,6 +6,7 @@ mod consul;
 mod coordinates;
 mod filters;
 mod gateways;
+mod indexes;
 mod large;
 mod lookups;
 mod sessions;

@@ -386,10 +386,8 @@ impl AclTable {
         let is_of_method = |record: &&Arc<AclRecord>| {
             auth_method_of(&record.definition).is_some_and(|it| *fold(&it.into()) == *method)
         };
-        // Only the primary datacenter has auth methods for global tokens. Elsewhere, a global token
-        // belongs to an auth method of the primary with the same name.
-        let login = self.auth_method(method);
-        let is_global = login.is_some_and(|method| method.text("TokenLocality") == "global");
+        // Otherwise, a global token belongs to an auth method of another datacenter with the same name.
+        let is_global = self.auth_method(method).is_some_and(|method| method.has_global_tokens());
         let global = self.global.of_kind(TOKEN).filter(|_| is_global);
         let local = self.local.of_kind(BINDING_RULE).chain(self.local.of_kind(TOKEN));
         local.chain(global).filter(is_of_method).map(|record| record.key()).collect()

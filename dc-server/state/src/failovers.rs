@@ -1,7 +1,6 @@
-//! Services whose lookups have left the preferred target, for example the local datacenter, and how
-//! far they have returned to it.
+//! The ceilings of the targets that lookups of a service have left, completely or in part.
 //!
-//! The leader decides this. All servers follow it, also after a restart.
+//! The leader decides them. All servers follow them, also after a restart.
 
 use std::sync::Arc;
 
@@ -11,10 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ChangeSet, catalog::FoldedKey, range_after};
 
-/// The failover of a service.
+/// The failover of a service. Versions before 0.4 neither know nor keep `ceilings`; they follow `target`,
+/// `returning`, `left` and `may_return`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceFailover {
-    /// The target that answers. Empty: the preferred one, so that the record is removed.
+    #[serde(rename = "c", default, skip_serializing_if = "Vec::is_empty")]
+    pub ceilings: Vec<StoredCeiling>,
+    /// The first target that answers and is not in `left`. Empty: the record is removed.
     #[serde(rename = "t")]
     pub target: Text,
     /// The better target that lookups are returning to.
@@ -30,6 +32,30 @@ pub struct ServiceFailover {
     /// have removed too many instances.
     #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
     pub ignores_checks: bool,
+}
+
+/// The limit on the lookups of a target. It falls with the target's health, and only rises by the rules
+/// for a return.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoredCeiling {
+    #[serde(rename = "t")]
+    pub target: Text,
+    /// Below 100.
+    #[serde(rename = "p")]
+    pub percent: u8,
+    /// The sum of the weights of the target's healthy instances before they failed.
+    #[serde(rename = "n")]
+    pub normal: u64,
+    /// Whether the hold-down time is over, and the steps have begun.
+    #[serde(rename = "r", skip_serializing_if = "std::ops::Not::not")]
+    pub is_rising: bool,
+    /// Whether it may rise although the policy waits for an operator.
+    #[serde(rename = "a", skip_serializing_if = "std::ops::Not::not")]
+    pub may_return: bool,
+    /// How often in a row the target has failed again soon after a return.
+    #[serde(rename = "f")]
+    pub relapses: u8,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +89,11 @@ impl FailoverTable {
 
     pub fn all(&self) -> impl Iterator<Item = (&FoldedKey, &ServiceFailover)> {
         self.services.iter().map(|(service, stored)| (service, &stored.failover))
+    }
+
+    /// Returns the index of the last change of each record.
+    pub fn indexes(&self) -> impl Iterator<Item = (&FoldedKey, u64)> {
+        self.services.iter().map(|(service, stored)| (service, stored.modify_index))
     }
 
     pub(super) fn update(

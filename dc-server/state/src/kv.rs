@@ -169,8 +169,13 @@ impl KvTable {
         {
             return;
         }
+        let entry = KvEntry { value, flags, create_index, modify_index: index, lock };
+        let holders = [current.and_then(|entry| entry.session()), entry.session()];
+        if holders[0] != holders[1] {
+            touched.lock_holders.extend(holders.into_iter().flatten().cloned());
+        }
         touched.keys.push(key.clone());
-        self.insert(key, KvEntry { value, flags, create_index, modify_index: index, lock });
+        self.insert(key, entry);
         self.index = index;
     }
 
@@ -222,6 +227,7 @@ impl KvTable {
     }
 
     fn replace_with_tombstone(&mut self, index: u64, key: KvKey, touched: &mut ChangeSet) {
+        touched.lock_holders.extend(self.get(&key).and_then(|entry| entry.session()).cloned());
         self.remove(&key);
         self.insert_tombstone(key.clone(), index);
         self.index = index;

@@ -91,8 +91,10 @@ pub struct ChangeSet {
     pub queries: bool,
     /// Records of access control that were set or deleted.
     pub acl: Vec<RecordKey>,
-    /// Sessions that were created or have ended.
+    /// Sessions that were created, have ended, or have locked other keys than before.
     pub sessions: Vec<Arc<sessions::Session>>,
+    /// IDs of sessions that have acquired or lost a lock. Each command moves them to `sessions`.
+    pub lock_holders: Vec<Text>,
     /// Services whose failover has changed.
     pub failovers: Vec<catalog::FoldedKey>,
     /// Whether a datacenter is drained differently.
@@ -113,6 +115,7 @@ impl ChangeSet {
             queries,
             acl,
             sessions,
+            lock_holders,
             failovers,
             drains,
             mesh_ca,
@@ -125,6 +128,7 @@ impl ChangeSet {
         self.queries |= queries;
         self.acl.extend(acl);
         self.sessions.extend(sessions);
+        self.lock_holders.extend(lock_holders);
         self.failovers.extend(failovers);
         self.drains |= drains;
         self.mesh_ca |= mesh_ca;
@@ -281,6 +285,7 @@ impl ReplicatedState {
         let applied = self.execute_with_author(index, command, op, touched)?;
         self.catalog.link_gateways(&self.config_entries, touched);
         self.end_invalid_sessions(index, first_change, touched);
+        self.sessions.record_lock_changes(index, touched);
         let removed = self.coordinates.remove_deregistered(
             index,
             &self.catalog,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::catalog::Text;
 use serde::{Deserialize, Serialize};
-use topology::Primary;
+use topology::{Datacenter, Primary};
 
 use crate::ReplicatedState;
 
@@ -15,6 +15,8 @@ pub const RESTORED_MAX: usize = 100;
 pub struct PrimaryRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     promoted: Option<Primary>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    former: Option<Datacenter>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     restored: Vec<Text>,
     /// Whether the first copy of a table is complete. Earlier versions do not record it.
@@ -47,6 +49,11 @@ impl PrimaryRecord {
         self.promoted.as_ref()
     }
 
+    /// Returns the promoted datacenter that the primary has replaced; `None` if there was none.
+    pub fn former(&self) -> Option<&Datacenter> {
+        self.former.as_ref()
+    }
+
     /// Returns the epoch of the primary; 0 if it is the configured one.
     pub fn epoch(&self) -> u64 {
         self.promoted.as_ref().map_or(0, |primary| primary.epoch)
@@ -65,6 +72,9 @@ impl PrimaryRecord {
     /// Returns `false` if a later promotion is known.
     pub(super) fn promote(&mut self, primary: Primary) -> bool {
         if self.promoted.as_ref().is_none_or(|known| primary.supersedes(known)) {
+            if let Some(known) = self.promoted.take().filter(|known| known.dc != primary.dc) {
+                self.former = Some(known.dc);
+            }
             (self.promoted, self.restored) = (Some(primary), Vec::new());
             return true;
         }
@@ -101,6 +111,8 @@ mod tests {
         assert_eq!(record.restored().len(), 1);
         assert!(record.promote(primary(3, "dc3")));
         assert_eq!((record.promoted(), record.restored()), (Some(&primary(3, "dc3")), &[][..]));
+        assert!(record.promote(primary(4, "dc3")));
+        assert_eq!(record.former().map(Datacenter::as_str), Some("dc2"));
     }
 
     #[test]

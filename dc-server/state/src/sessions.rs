@@ -86,7 +86,8 @@ impl Session {
 }
 
 impl SessionTable {
-    /// Returns the index at which a session was last created or ended; 0 before the first one.
+    /// Returns the index at which a session was last created or ended, or acquired or lost a lock; 0
+    /// before the first one.
     pub fn index(&self) -> u64 {
         self.index
     }
@@ -188,6 +189,16 @@ impl SessionTable {
         self.index = index;
         touched.sessions.push(session.clone());
         Some(session)
+    }
+
+    /// Counts a change of the keys that a session has locked as a change of the session, because
+    /// answers about sessions list these keys.
+    pub(super) fn record_lock_changes(&mut self, index: u64, touched: &mut ChangeSet) {
+        touched.lock_holders.dedup();
+        for session in touched.lock_holders.drain(..).filter_map(|id| self.sessions.get(&id)) {
+            self.index = index;
+            touched.sessions.push(session.clone());
+        }
     }
 
     /// Returns the IDs of the sessions that the changed parts of the catalog have invalidated. May

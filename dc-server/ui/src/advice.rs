@@ -35,6 +35,8 @@ enum Problem {
     /// A site has half of the voters or more.
     Sites,
     Lossy,
+    Slow,
+    Lagging,
     Unseen,
     /// Lost after it was drained.
     SwitchedOff,
@@ -75,6 +77,8 @@ fn problem(status: &FederationStatus, dc: &DatacenterStatus) -> Option<Problem> 
         "leaderless" => Problem::Leaderless,
         "partial" => Problem::Partial,
         "lossy" => Problem::Lossy,
+        "slow" => Problem::Slow,
+        "lagging" => Problem::Lagging,
         "unseen" => Problem::Unseen,
         _ => Problem::Other,
     })
@@ -118,6 +122,8 @@ fn title(status: &FederationStatus, problem: Problem, datacenters: &[&Datacenter
         (Problem::Partial, _) => format!("Some servers of {names} are down"),
         (Problem::Sites, _) => format!("{names} would not survive the loss of every site"),
         (Problem::Lossy, _) => format!("Packets to {names} get lost"),
+        (Problem::Slow, _) => format!("Packets to {names} take far longer than usual"),
+        (Problem::Lagging, _) => format!("{own} has outdated data of {names}"),
         (Problem::Unseen, _) => {
             format!("{names} {} never reached", if one { "was" } else { "were" })
         }
@@ -151,7 +157,12 @@ fn effect(
         Problem::Sites => {
             html! { "None now. If the largest site is lost, writes and locks stop, and the latest writes may be gone." }
         }
-        Problem::Lossy => html! { "Requests to " (names) " take longer, and some may fail." },
+        Problem::Lossy | Problem::Slow => {
+            html! { "Requests to " (names) " take longer, and some may fail." }
+        }
+        Problem::Lagging => {
+            html! { "Lookups that fail over to " (names) " may return instances that no longer exist." }
+        }
         Problem::Rejecting | Problem::Unseen => html! { "Requests to " (names) " fail." },
         Problem::Other => html! { "Requests to " (names) " may fail." },
     }
@@ -197,7 +208,13 @@ fn action(
             b { "Give every site fewer than half of the voters." }
             @for dc in datacenters { " " (dc.name) ": " (dc.site_problem.as_deref().unwrap_or_default()) "." }
         },
-        Problem::Lossy => html! { b { "Check the network between " (own) " and " (names) "." } },
+        Problem::Lossy | Problem::Slow => {
+            html! { b { "Check the network between " (own) " and " (names) "." } }
+        }
+        Problem::Lagging => html! {
+            b { "Check the bandwidth between " (own) " and " (names) "." }
+            " If it is too low for the mirrored keys, remove prefixes from " code { "federation.mirror_kv" } "."
+        },
         Problem::Unseen => html! {
             b { "Check the addresses that the servers of " (names) " advertise, firewalls (UDP port 8302) and certificates." }
         },
@@ -295,6 +312,8 @@ mod tests {
             "rejecting",
             "partial",
             "lossy",
+            "slow",
+            "lagging",
             "leaderless",
             "one-way",
             "unseen",

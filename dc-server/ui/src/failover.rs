@@ -60,6 +60,7 @@ pub(crate) struct Answering {
     pub(crate) datacenter: String,
     pub(crate) service: String,
     pub(crate) instances: usize,
+    share: Option<u8>,
 }
 
 /// What happens to lookups, from best to worst.
@@ -156,6 +157,7 @@ pub(crate) fn answering(groups: &[Answering], service: &str) -> Markup {
         @for (nth, group) in groups.iter().enumerate() {
             @if nth > 0 { ", " }
             (group.instances) " in " (group.datacenter)
+            @if let Some(share @ ..100) = group.share { " (" (share) " %)" }
             @if group.service != service { " (" (group.service) ")" }
         }
     }

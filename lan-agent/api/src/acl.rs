@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::Text;
 
-pub use authorizer::{Authorizer, UNCHECKED_TOKEN};
+pub use authorizer::{ANONYMOUS_HINT, Authorizer, UNCHECKED_TOKEN};
 pub use permission::{Access, Name, Permission, Resource};
 pub use rule_set::{Rule, RuleName, RuleSet};
 pub use settings::{AclSettings, DefaultPolicy, DownPolicy};

@@ -189,6 +189,11 @@ impl PartialEq for AclDefinition {
 impl Eq for AclDefinition {}
 
 impl LoginRecord {
+    /// Returns whether this is an auth method whose logins get global tokens.
+    pub fn has_global_tokens(&self) -> bool {
+        self.text("TokenLocality") == "global"
+    }
+
     /// Returns a text field; empty if it is missing.
     pub fn text(&self, field: &str) -> &str {
         self.0.get(field).and_then(Value::as_str).unwrap_or_default()

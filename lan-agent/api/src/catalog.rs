@@ -13,15 +13,18 @@
 mod fields;
 mod proxy;
 mod service;
+mod wan;
 
-use std::{borrow::Cow, collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use topology::Datacenter;
 
 pub use fields::{CheckView, EmptyValues, Field, FieldValue, NodeView, to_json, write_fields};
 pub use proxy::ServiceProxy;
-pub use service::{CatalogService, Presentation, ServiceAddress, ServicePort, Weights};
+pub use service::{
+    CatalogService, Presentation, ServiceAddress, ServicePort, WeightScale, Weights,
+};
 
 /// A string that is often shared between records, such as a name, a tag or an address.
 pub type Text = Arc<str>;
@@ -49,9 +52,6 @@ pub const MESH_GATEWAY: &str = "mesh-gateway";
 
 /// The kind of services that accept mesh connections for services outside of the mesh.
 pub(crate) const TERMINATING_GATEWAY: &str = "terminating-gateway";
-
-/// The tagged address used from other datacenters.
-pub const WAN_ADDRESS_TAG: &str = "wan";
 
 topology::named_enum! {
     /// From best to worst.
@@ -146,16 +146,6 @@ impl CatalogNode {
     pub fn text_len(&self) -> usize {
         let CatalogNode { name, id, address, tagged_addresses, meta } = self;
         sum([name, id, address]) + texts_len(tagged_addresses) + texts_len(meta)
-    }
-
-    /// Returns the node with its WAN address if `wan` is set and it has one.
-    pub fn translate_address(&self, wan: bool) -> Cow<'_, CatalogNode> {
-        match self.tagged_addresses.get(WAN_ADDRESS_TAG) {
-            Some(address) if wan && !address.is_empty() => {
-                Cow::Owned(CatalogNode { address: address.clone(), ..self.clone() })
-            }
-            _ => Cow::Borrowed(self),
-        }
     }
 }
 
@@ -410,6 +400,10 @@ pub struct Selection {
     /// Whether to return WAN addresses.
     #[serde(rename = "wan", default, skip_serializing_if = "std::ops::Not::not")]
     pub wan: bool,
+    /// The datacenter of an agent with `translate_wan_addrs`. After a failover, the instances of all
+    /// others have their WAN addresses, whatever `wan` says.
+    #[serde(rename = "wo", default, skip_serializing_if = "Option::is_none")]
+    pub wan_outside_of: Option<Datacenter>,
 }
 
 impl Selection {

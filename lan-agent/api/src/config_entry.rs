@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use topology::letter_case::is_same_name;
 
 pub use resolution::ServiceTarget;
 pub use resolver::{ResolverFailover, ResolverTarget, ServiceResolver, ServiceSubset};
@@ -131,7 +132,7 @@ pub trait ConfigEntries {
 
 impl ConfigEntries for Vec<ConfigEntryDefinition> {
     fn entry(&self, kind: &str, name: &str) -> Option<&ConfigEntryDefinition> {
-        self.iter().find(|it| *it.kind == *kind && intention::is_same_name(&it.name, name))
+        self.iter().find(|it| *it.kind == *kind && is_same_name(&it.name, name))
     }
 }
 

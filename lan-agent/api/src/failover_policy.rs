@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 use topology::Datacenter;
 
@@ -10,6 +10,10 @@ use crate::go_json;
 
 /// Default hold-down time. Longer than the restart of a service or a short failure of a check.
 pub const HOLD_DOWN: Duration = Duration::from_secs(30);
+
+/// The indexes of answers with failover begin here, far above any index of Raft. So a blocking query notices
+/// when a service gets its first policy, or loses its last one.
+pub const FAILOVER_INDEX_MIN: u64 = 1 << 40;
 
 topology::named_enum! {
     /// When lookups return to a target that has enough healthy instances again.
@@ -71,6 +75,19 @@ pub struct FailoverPolicy {
     pub max_failing: Option<Percentage>,
 }
 
+/// The agent that sends a lookup. If several datacenters share the lookups, it decides which of their
+/// instances are in the answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CallingAgent {
+    /// A hash of its name.
+    #[serde(rename = "s")]
+    pub seed: u32,
+    /// Whether its clients are load balancers that read the catalog (`http_config.catalog_failover`).
+    #[serde(rename = "b", skip_serializing_if = "std::ops::Not::not")]
+    pub serves_balancers: bool,
+}
+
 /// The datacenters that may answer instead of the local one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -94,6 +111,10 @@ pub struct InstanceCount {
     pub healthy_weight: u64,
     /// The sum of the weights of the available instances.
     pub available_weight: u64,
+    /// The sum of the weights of all instances, if they were healthy.
+    pub total_weight: u64,
+    /// The highest weight of a healthy instance.
+    pub weight_max: u16,
 }
 
 /// Required number of healthy instances.
@@ -154,16 +175,16 @@ impl MinHealthy {
         Percentage::parse(value.as_str()?).map(|percent| MinHealthy::Percent(percent.0))
     }
 
-    /// Returns the number of missing healthy instances; 0 if there are enough. At least one is
-    /// always required.
-    pub fn missing(self, count: InstanceCount) -> usize {
-        let required = match self {
-            MinHealthy::Instances(required) => required as usize,
+    /// Returns how much of the minimum is healthy: 1 or more if the instances are enough. A percentage
+    /// refers to the `normal` sum of weights.
+    pub fn fulfilment(self, count: InstanceCount, normal: u64) -> f64 {
+        let (healthy, required) = match self {
+            MinHealthy::Instances(required) => (count.healthy as u64, u64::from(required)),
             MinHealthy::Percent(percent) => {
-                (count.total * usize::from(percent)).div_ceil(100).max(1)
+                (count.healthy_weight * 100, normal * u64::from(percent))
             }
         };
-        required.saturating_sub(count.healthy)
+        healthy as f64 / required.max(1) as f64
     }
 }
 
@@ -178,13 +199,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_counts_the_instances_up_to_the_minimum() {
-        let missing = |min: MinHealthy, healthy, total| {
-            min.missing(InstanceCount { healthy, total, ..InstanceCount::default() })
+    fn a_number_counts_instances_and_a_percentage_counts_weights() {
+        let count = InstanceCount {
+            healthy: 1,
+            total: 3,
+            healthy_weight: 4,
+            total_weight: 8,
+            ..InstanceCount::default()
         };
         let (two, half) = (MinHealthy::Instances(2), MinHealthy::Percent(50));
-        assert_eq!((missing(two, 0, 9), missing(two, 2, 9)), (2, 0));
-        assert_eq!((missing(half, 1, 3), missing(half, 2, 3), missing(half, 0, 0)), (1, 0, 1));
+        assert_eq!([two, half].map(|min| min.fulfilment(count, 8)), [0.5, 1.0]);
+        assert_eq!([two, half].map(|min| min.fulfilment(count, 32)), [0.5, 0.25]);
+        assert_eq!(half.fulfilment(InstanceCount::default(), 0), 0.0);
         assert_eq!((two.to_string(), half.to_string()), ("2".to_owned(), "50%".to_owned()));
     }
 }

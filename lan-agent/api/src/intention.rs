@@ -16,8 +16,11 @@ pub mod condition;
 pub mod entry;
 pub mod permission;
 
+use std::cmp::Reverse;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use topology::letter_case::is_same_name;
 
 use self::{
     condition::Condition,
@@ -103,7 +106,10 @@ pub fn decide<'a>(
     default: DefaultPolicy,
 ) -> Decision<'a> {
     let matching = intentions.iter().filter(|it| it.matches(source, destination));
-    let intention = matching.max_by_key(|it| precedence(&it.source_name, &it.destination_name));
+    // Among several spellings of the source, the first one in the order of `sort` decides, as in Envoy.
+    let intention = matching.min_by_key(|&it| {
+        (Reverse(precedence(&it.source_name, &it.destination_name)), &it.source_name)
+    });
     let is_allowed = match intention {
         Some(intention) => intention.action == Some(IntentionAction::Allow),
         None => default == DefaultPolicy::Allow,
@@ -138,10 +144,6 @@ pub fn sort(intentions: &mut [Intention]) {
 /// Tells whether the source or the destination of an intention includes a service.
 pub fn covers(name: &str, service: &str) -> bool {
     name == WILDCARD || is_same_name(name, service)
-}
-
-pub fn is_same_name(a: &str, b: &str) -> bool {
-    a.chars().flat_map(char::to_lowercase).eq(b.chars().flat_map(char::to_lowercase))
 }
 
 fn precedence(source: &str, destination: &str) -> u8 {

@@ -2,15 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use topology::letter_case::is_same_name;
 
 use crate::{
     catalog::Text,
     config_entry::{ConfigEntryDefinition, SERVICE_INTENTIONS},
     error::RpcError,
-    intention::{
-        entry::{IntentionSource, NAMESPACE, ServiceIntentions},
-        is_same_name,
-    },
+    intention::entry::{IntentionSource, NAMESPACE, ServiceIntentions},
     json_record::{
         FieldError,
         FieldType::{self, Any, Ignored, OnlyDefault, TextMap, Unsupported},

@@ -14,6 +14,7 @@
 pub mod limits;
 
 mod schema;
+pub mod spelling;
 pub mod timeout;
 mod value;
 
@@ -24,6 +25,7 @@ use serde_json::{Map, Value};
 pub use schema::{FieldType, ObjectSchema, normalize};
 pub use value::{FromJson, JsonField};
 
+use self::spelling::normalized;
 use crate::catalog::Text;
 
 /// Where a record comes from, which determines what is accepted.
@@ -35,7 +37,7 @@ pub enum RecordFormat {
     /// A configuration file. Durations need a unit, HCL blocks are lists of one object, and a single
     /// value is a list of one.
     File,
-    /// The API of the catalog. Unknown fields are ignored.
+    /// The API of the catalog. Unknown fields are ignored, unless they are mistakes ([`spelling`]).
     Catalog,
     /// Configuration entries and records of access control. Like Consul, converts texts, numbers
     /// and booleans to the type of their field, and single values to lists.
@@ -87,6 +89,8 @@ pub struct RecordFields<'a> {
     remaining: BTreeMap<String, (&'a str, &'a Value)>,
     /// A name that is there in another spelling too.
     repeated: Option<&'a str>,
+    /// The names that were taken, each followed by a space.
+    taken: String,
     format: RecordFormat,
 }
 
@@ -120,14 +124,14 @@ impl<'a> RecordFields<'a> {
         self.get(name)
     }
 
-    /// Takes a name or an ID; empty if it is missing.
+    /// Takes a name; empty if it is missing.
     pub fn name(&mut self, name: &str) -> Result<Text, FieldError> {
         self.take(name, |value| value.text(limits::NAME_LEN_MAX))
     }
 
-    /// Takes a text that may be very long; empty if it is missing.
-    pub fn document(&mut self, name: &str) -> Result<Text, FieldError> {
-        self.take(name, |value| value.text(limits::DOCUMENT_LEN_MAX))
+    /// Takes a text that identifies a node, an instance or a check; empty if it is missing.
+    pub fn id(&mut self, name: &str) -> Result<Text, FieldError> {
+        self.take(name, |value| value.text(limits::ID_LEN_MAX))
     }
 
     /// Takes an object; `None` if it is missing.
@@ -140,12 +144,16 @@ impl<'a> RecordFields<'a> {
         name: &str,
         read: impl FnOnce(JsonField<'a>) -> Result<T, FieldError>,
     ) -> Result<T, FieldError> {
+        self.taken.extend([name, " "]);
         let (written, json) = self.remaining.remove(name).unwrap_or((name, &Value::Null));
         read(JsonField { json, format: self.format }).map_err(|error| error.in_field(written))
     }
 
     /// Rejects the fields that were not taken, except for the `ignored` ones.
     pub fn finish(mut self, ignored: &[&str]) -> Result<(), FieldError> {
+        if self.format == RecordFormat::Catalog {
+            return self.reject_mistakes(ignored, spelling::CATALOG_FIELDS);
+        }
         self.remaining.retain(|name, _| !ignored.contains(&name.as_str()));
         match self.unknown().first() {
             None => Ok(()),
@@ -153,16 +161,20 @@ impl<'a> RecordFields<'a> {
         }
     }
 
-    /// Returns the names of the fields that were not taken. In the catalog, they are ignored.
-    pub fn unknown(self) -> Vec<&'a str> {
-        match self.format {
-            RecordFormat::Catalog => Vec::new(),
-            _ => self.remaining.into_values().map(|(written, _)| written).collect(),
+    /// Like [`RecordFields::finish`], but rejects only [mistakes](spelling). `known` has the names of this
+    /// object that need not be taken, and `misplaced` names that belong elsewhere.
+    pub fn reject_mistakes(self, known: &[&str], misplaced: &[&str]) -> Result<(), FieldError> {
+        for (name, (written, value)) in &self.remaining {
+            if !known.contains(&name.as_str()) {
+                let own = self.taken.split_whitespace().chain(known.iter().copied());
+                spelling::check_unknown(written, value, own, misplaced)?;
+            }
         }
+        Ok(())
     }
-}
 
-/// Returns a name in lower case and without underscores, so that all spellings are equal.
-fn normalized(name: &str) -> String {
-    name.chars().filter(|c| *c != '_').flat_map(char::to_lowercase).collect()
+    /// Returns the names of the fields that were not taken.
+    pub fn unknown(self) -> Vec<&'a str> {
+        self.remaining.into_values().map(|(written, _)| written).collect()
+    }
 }

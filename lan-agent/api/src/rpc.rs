@@ -35,6 +35,7 @@ use topology::Datacenter;
 use uuid::Uuid;
 
 pub use crate::error::RpcError;
+use crate::failover_policy::CallingAgent;
 pub use feed::FeedRequest;
 pub use operation::{FailoverExplain, Operation, Place};
 pub use requirement::Requirement;
@@ -107,6 +108,8 @@ pub struct RpcRequest {
     /// Prevents a repeated write from being applied twice.
     pub request_id: RequestId,
     pub author: import::Author,
+    /// Only set for lookups.
+    pub agent: CallingAgent,
     /// Each hop transmits only the remaining time.
     pub deadline: Instant,
     pub operation: Operation,
@@ -124,6 +127,7 @@ impl RpcRequest {
             trace_id: TraceId(id),
             request_id: RequestId(id),
             author: import::Author::default(),
+            agent: CallingAgent::default(),
             deadline,
             operation,
         }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use certs::https;
@@ -14,9 +14,11 @@ use hyper::{
     header::{self, HeaderValue},
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use tokio::time::{Instant, timeout_at};
 
 use crate::{
     exchange::{HttpConnection, HttpReply, RequestBody, body_error, full_body, with_causes},
+    forward_proxy::{ForwardProxies, Forwarding},
     response::{ApiResponse, StreamingResponse},
     target::{AgentTarget, InProcessHandler, SettingLookup},
     token,
@@ -33,6 +35,7 @@ const PATH: &AsciiSet =
 
 pub struct AgentConnection {
     target: AgentTarget,
+    proxies: ForwardProxies,
     headers: HeaderMap,
     /// Read again when the agent rejects the token.
     token_file: Option<String>,
@@ -40,10 +43,12 @@ pub struct AgentConnection {
     query: Vec<(&'static str, String)>,
     /// `None` while not connected.
     open: Option<HttpConnection>,
+    /// Set if the last connection was opened to a proxy.
+    forwarding: Option<Forwarding>,
 }
 
 pub struct ConnectionConfig<'a> {
-    /// The address and the TLS settings.
+    /// The address, the TLS settings and the proxies.
     pub setting: SettingLookup<'a>,
     /// `None`: anonymous.
     pub token: Option<HeaderValue>,
@@ -86,23 +91,33 @@ impl AgentConnection {
         if let Some(token) = token {
             headers.insert(token::HEADER, token);
         }
-        Ok(Self { target, headers, token_file, query, open: None })
+        let proxies = ForwardProxies::from_variables(|name| setting("", name));
+        Ok(Self { target, proxies, headers, token_file, query, open: None, forwarding: None })
     }
 
     /// For simulations, which have no sockets. Requests have no token.
     pub fn in_process(api: InProcessHandler) -> Self {
-        let (target, headers) = (AgentTarget::InProcess(api), HeaderMap::new());
-        Self { target, headers, token_file: None, query: Vec::new(), open: None }
+        Self {
+            target: AgentTarget::InProcess(api),
+            proxies: ForwardProxies::default(),
+            headers: HeaderMap::new(),
+            token_file: None,
+            query: Vec::new(),
+            open: None,
+            forwarding: None,
+        }
     }
 
     /// Creates another connection with the same settings.
     pub fn another(&self) -> Self {
         Self {
             target: self.target.clone(),
+            proxies: self.proxies.clone(),
             headers: self.headers.clone(),
             token_file: self.token_file.clone(),
             query: self.query.clone(),
             open: None,
+            forwarding: None,
         }
     }
 
@@ -149,16 +164,17 @@ impl AgentConnection {
         request: Request<RequestBody>,
         timeout: Duration,
     ) -> anyhow::Result<ApiResponse> {
+        let deadline = Instant::now() + timeout;
         let exchange = async {
             if let AgentTarget::InProcess(api) = &self.target {
                 let (head, body) = api(request).await?.into_parts();
                 let hint = token::hint(&self.headers);
                 return Ok(ApiResponse { status: head.status, headers: head.headers, body, hint });
             }
-            let reply = self.send_head(request).await?;
+            let reply = self.send_head(request, deadline).await?;
             self.read(reply).await
         };
-        let response = tokio::time::timeout(timeout, exchange).await;
+        let response = timeout_at(deadline, exchange).await;
         response
             .unwrap_or_else(|_| Err(timeout_error(timeout)))
             .map_err(|error| call.failed(&error))
@@ -172,7 +188,8 @@ impl AgentConnection {
         timeout: Duration,
     ) -> anyhow::Result<StreamingResponse> {
         let (call, request) = self.prepare(request)?;
-        let head = tokio::time::timeout(timeout, self.send_head(request)).await;
+        let deadline = Instant::now() + timeout;
+        let head = timeout_at(deadline, self.send_head(request, deadline)).await;
         let head = head.unwrap_or_else(|_| Err(timeout_error(timeout)));
         let reply = head.map_err(|error| call.failed(&error))?;
         if reply.head.status.is_success() {
@@ -197,14 +214,36 @@ impl AgentConnection {
     }
 
     /// Returns the response, whose body may still arrive.
-    async fn send_head(&mut self, request: Request<RequestBody>) -> anyhow::Result<HttpReply> {
+    async fn send_head(
+        &mut self,
+        mut request: Request<RequestBody>,
+        deadline: Instant,
+    ) -> anyhow::Result<HttpReply> {
         let open = match self.open.take().filter(|connection| !connection.is_closed()) {
             Some(open) => open,
-            None => tokio::time::timeout(CONNECT_TIMEOUT, self.target.connect())
-                .await
-                .unwrap_or_else(|_| Err(anyhow!("could not connect within {CONNECT_TIMEOUT:?}")))?,
+            None => self.connect(deadline).await?,
         };
-        open.send(request).await.map_err(with_causes)
+        let Some(forwarding) = &self.forwarding else {
+            return open.send(request).await.map_err(with_causes);
+        };
+        forwarding.prepare(&mut request)?;
+        let reply = open.send(request).await.map_err(with_causes)?;
+        // While the agent restarts, the 403 or 404 of a proxy must not look like a lost token or session. The error
+        // also closes the connection, so the next request tries the agent again.
+        let is_from_agent = reply.head.status.is_success()
+            || reply.head.headers.keys().any(|name| name.as_str().starts_with("x-consul-"));
+        ensure!(is_from_agent, "{forwarding}, which answered with {}", reply.head.status);
+        Ok(reply)
+    }
+
+    async fn connect(&mut self, deadline: Instant) -> anyhow::Result<HttpConnection> {
+        let limit = Instant::now() + CONNECT_TIMEOUT;
+        let (open, forwarding) =
+            timeout_at(limit, self.target.connect(&self.proxies, limit.min(deadline)))
+                .await
+                .unwrap_or_else(|_| Err(anyhow!("could not connect within {CONNECT_TIMEOUT:?}")))?;
+        self.forwarding = forwarding;
+        Ok(open)
     }
 
     /// Reads the body, and keeps the connection for the next request.
@@ -261,6 +300,43 @@ fn percent_encoded(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::forward_proxy::tests::mock_proxy;
+
+    /// Sends a request to an agent that only a proxy knows. Returns the result, and what the proxy received.
+    async fn get_through_proxy(answer: &'static str) -> (anyhow::Result<ApiResponse>, String) {
+        let (proxy, received) = mock_proxy(answer).await;
+        // The label is too long for DNS, so no name server is asked.
+        let address = format!("{}.invalid:8500", "a".repeat(64));
+        let setting = |_: &str, variable: &str| match variable {
+            "CONSUL_HTTP_ADDR" => Some(address.as_str()),
+            "HTTP_PROXY" => Some(proxy.as_str()),
+            _ => None,
+        };
+        let config = ConnectionConfig {
+            setting: &setting,
+            token: None,
+            token_file: None,
+            query: Vec::new(),
+        };
+        let mut agent = AgentConnection::new(config).unwrap();
+        let response = agent.send(ApiRequest::get("/v1/kv/a", &[]), CONNECT_TIMEOUT).await;
+        (response, received.await.unwrap())
+    }
+
+    #[tokio::test]
+    async fn agent_is_reached_through_the_proxy() {
+        let (response, received) =
+            get_through_proxy("HTTP/1.1 404 -\r\nX-Consul-Index: 1\r\n\r\n").await;
+        assert_eq!(response.unwrap().status, StatusCode::NOT_FOUND);
+        assert!(received.contains("a.invalid:8500/v1/kv/a HTTP/1.1"), "{received}");
+    }
+
+    #[tokio::test]
+    async fn error_of_the_proxy_is_no_answer_of_the_agent() {
+        let (response, _) = get_through_proxy("HTTP/1.1 404 -\r\n\r\n").await;
+        let error = response.err().unwrap().to_string();
+        assert!(error.contains("dial tcp") && error.ends_with("404 Not Found"), "{error}");
+    }
 
     #[test]
     fn keys_are_percent_encoded_except_slashes() {

@@ -17,10 +17,16 @@ use certs::{
 };
 use futures::future::BoxFuture;
 use hyper::{Request, Response};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::{
+    net::{TcpStream, UnixStream},
+    time::Instant,
+};
 use topology::boolean;
 
-use crate::exchange::{HttpConnection, RequestBody, with_causes};
+use crate::{
+    exchange::{HttpConnection, RequestBody, with_causes},
+    forward_proxy::{Destination, ForwardProxies, Forwarding, RoutedStream, Traffic},
+};
 
 /// Default port of HTTP URLs.
 const HTTP_PORT: u16 = 80;
@@ -80,12 +86,21 @@ impl AgentTarget {
         }
     }
 
-    /// Connects without a timeout of its own.
-    pub(crate) async fn connect(&self) -> anyhow::Result<HttpConnection> {
+    /// Connects to the agent or to a proxy. The caller enforces the deadline.
+    pub(crate) async fn connect(
+        &self,
+        proxies: &ForwardProxies,
+        deadline: Instant,
+    ) -> anyhow::Result<(HttpConnection, Option<Forwarding>)> {
+        let mut forwarding = None;
         let connection = match self {
-            Self::Http(addr) => HttpConnection::open(dial(addr).await?).await,
+            Self::Http(addr) => {
+                let routed = route(addr, Traffic::PlainHttp, proxies, deadline).await?;
+                forwarding = routed.forwarding;
+                HttpConnection::open(routed.stream).await
+            }
             Self::Https(addr, connector) => {
-                let stream = dial(addr).await?;
+                let stream = route(addr, Traffic::Tunnelled, proxies, deadline).await?.stream;
                 let stream = connector.connect(host_of(addr), stream).await;
                 HttpConnection::open(stream.map_err(|error| tls_error(&error))?).await
             }
@@ -97,7 +112,7 @@ impl AgentTarget {
             }
             Self::InProcess(_) => bail!("responses cannot be streamed within the agent"),
         };
-        connection.map_err(with_causes)
+        Ok((connection.map_err(with_causes)?, forwarding))
     }
 }
 
@@ -186,6 +201,17 @@ fn tls_error(error: &io::Error) -> anyhow::Error {
         }
         false => anyhow!("tls: {error}"),
     }
+}
+
+async fn route(
+    addr: &str,
+    traffic: Traffic,
+    proxies: &ForwardProxies,
+    deadline: Instant,
+) -> anyhow::Result<RoutedStream> {
+    let port = addr.rsplit(':').next().unwrap_or_default().parse()?;
+    let destination = Destination { traffic, host: host_of(addr), port };
+    proxies.connect(destination, dial(addr), deadline).await.map_err(anyhow::Error::msg)
 }
 
 async fn dial(addr: &str) -> anyhow::Result<TcpStream> {

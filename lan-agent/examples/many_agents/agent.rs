@@ -170,7 +170,7 @@ impl AgentStart {
             drain_time: Duration::ZERO,
             remote_scripts: false,
             translate_wan: false,
-            catalog_failover: false,
+            failover: lan_agent::agent::ClientFailover::Lookups,
             acl: Default::default(),
             default_intention: Default::default(),
             grpc_ports: Default::default(),

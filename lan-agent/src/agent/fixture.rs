@@ -64,7 +64,7 @@ pub(crate) fn agent(
         default_intention: Default::default(),
         grpc_ports: Default::default(),
         translate_wan: false,
-        catalog_failover: false,
+        failover: super::ClientFailover::Lookups,
         acl: AclSettings::default(),
         tokens: AgentTokens::default(),
         cache_file: None,

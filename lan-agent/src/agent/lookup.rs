@@ -24,14 +24,15 @@ use std::{
 };
 
 use api::{
-    catalog::LookupSubject,
+    catalog::{LookupSubject, Selection, TargetSelection},
+    failover_policy::FAILOVER_INDEX_MIN,
     rpc::{Answer, Blocking, Consistency, RpcError, RpcRequest, TraceId},
 };
 use tokio::time::Instant;
 use topology::duration;
 
 use crate::{
-    agent::Agent,
+    agent::{Agent, ClientFailover},
     cache::{
         self, CacheKey, CachedRead,
         entry::CacheEntry,
@@ -83,12 +84,22 @@ impl Agent {
         mut request: LookupRequest,
     ) -> Result<LookupAnswer, RpcError> {
         if let CacheKey { dc, lookup: CachedRead::Catalog(lookup), .. } = &mut request.key {
-            lookup.selection.wan = dc.is_some() && self.config.translate_wan;
+            let translates = self.config.translate_wan;
+            lookup.selection.wan = translates && dc.is_some();
+            lookup.selection.wan_outside_of = translates.then(|| self.config.me.dc.clone());
         }
         match request.blocking.filter(|_| request.waits_without_servers()) {
             Some(blocking) => Box::pin(self.look_up_waiting(request, blocking)).await,
             None => self.look_up_once(request).await,
         }
+    }
+
+    /// Applies `http_config.failover = false` to a client's lookup of a service. Proxies, and clients that
+    /// name a target of a resolver, still fail over.
+    pub(crate) fn for_client(&self, selection: Selection) -> Selection {
+        let is_plain = !selection.connect && selection.target == TargetSelection::default();
+        let is_off = is_plain && self.config.failover == ClientFailover::Off;
+        Selection { no_failover: selection.no_failover || is_off, ..selection }
     }
 
     async fn look_up_once(
@@ -352,8 +363,9 @@ impl Agent {
             let is_mesh = !matches!(entry.key.lookup, CachedRead::Catalog(_));
             let is_newer = |cached: &Answer| {
                 let index = cached.meta.index;
-                index > blocking.index
-                    || (index != blocking.index && (is_mesh || !cached.meta.served.is_empty()))
+                let has_failover =
+                    blocking.index >= FAILOVER_INDEX_MIN || !cached.meta.served.is_empty();
+                index > blocking.index || (index != blocking.index && (is_mesh || has_failover))
             };
             // Without an answer, the request is no longer permitted.
             if entry.answer().is_none_or(|cached| is_newer(&cached)) {

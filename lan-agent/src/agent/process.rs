@@ -46,15 +46,23 @@ pub struct ReloadReport {
     pub changed: Vec<&'static str>,
     /// Changed keys that need a restart.
     pub restart: Vec<&'static str>,
+    /// A sentence for each changed key that a flag or a variable overrides.
+    pub overridden: Vec<String>,
 }
 
 impl ReloadReport {
-    /// Returns a message with the keys that need a restart; `None` if there are none.
-    pub fn warning(&self) -> Option<String> {
-        match self.restart.as_slice() {
+    /// Returns the messages about changes that have no effect.
+    pub fn warnings(&self) -> Vec<String> {
+        let restart = match self.restart.as_slice() {
             [] => None,
             keys => Some(format!("needs a restart: {}", keys.join(", "))),
-        }
+        };
+        restart.into_iter().chain(self.overridden.iter().cloned()).collect()
+    }
+
+    /// Returns the same messages as lines; `None` if there are none.
+    pub fn warning(&self) -> Option<String> {
+        Some(self.warnings().join("\n")).filter(|lines| !lines.is_empty())
     }
 }
 

@@ -4,19 +4,18 @@
 use std::{sync::Arc, time::Duration};
 
 use api::{catalog::CheckStatus, definition::HttpProbe};
+use client::forward_proxy::ForwardProxies;
 
 use super::{docker::DockerHost, http, prober::ProbeContext, tls::CheckCredentials};
 
 /// Sends HTTP requests. Trusts the certificate authorities of the system.
 pub(crate) struct CallbackClient(Arc<ProbeContext>);
 
-impl Default for CallbackClient {
-    fn default() -> Self {
-        Self(ProbeContext::new(CheckCredentials::default(), DockerHost::parse("")))
-    }
-}
-
 impl CallbackClient {
+    pub(crate) fn new(proxies: ForwardProxies) -> Self {
+        Self(ProbeContext::new(CheckCredentials::default(), DockerHost::parse(""), proxies))
+    }
+
     /// Sends a request; status 2xx is success. In both cases, returns a line with the request and
     /// the response, with at most `output_len_max` bytes of the body.
     pub(crate) async fn send(

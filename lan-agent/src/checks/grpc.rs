@@ -11,11 +11,15 @@
 
 use api::definition::TargetProbe;
 use bytes::Bytes;
-use client::exchange::{ExchangeError, IoStream, over_http2};
+use client::{
+    exchange::{ExchangeError, IoStream, over_http2},
+    forward_proxy::Traffic,
+};
 use hyper::{
     HeaderMap, Request, StatusCode, Version,
     header::{CONTENT_TYPE, HeaderValue, TE, USER_AGENT},
 };
+use tokio::time::Instant;
 
 use super::{CheckResult, connect::CheckTarget, http, prober::ProbeContext, tls::AlpnOffer};
 
@@ -25,9 +29,13 @@ const ANSWER_LEN_MAX: usize = 4 * 1024;
 /// Length of the header of a message: compression flag and length.
 const PREFIX_LEN: usize = 5;
 
-/// Sends one request. The caller sets the deadline.
-pub(super) async fn check(grpc: &TargetProbe, tools: &ProbeContext) -> CheckResult {
-    match query_health(grpc, tools).await {
+/// Sends one request. The caller enforces the deadline.
+pub(super) async fn check(
+    grpc: &TargetProbe,
+    tools: &ProbeContext,
+    deadline: Instant,
+) -> CheckResult {
+    match query_health(grpc, tools, deadline).await {
         Ok("SERVING") => CheckResult::passing(format!("gRPC check {}: success", grpc.target)),
         Ok(status) => {
             CheckResult::critical(format!("gRPC {} serving status: {status}", grpc.target))
@@ -36,9 +44,15 @@ pub(super) async fn check(grpc: &TargetProbe, tools: &ProbeContext) -> CheckResu
     }
 }
 
-async fn query_health(grpc: &TargetProbe, tools: &ProbeContext) -> Result<&'static str, String> {
+async fn query_health(
+    grpc: &TargetProbe,
+    tools: &ProbeContext,
+    deadline: Instant,
+) -> Result<&'static str, String> {
     let (address, service) = grpc.target.split_once('/').unwrap_or((&grpc.target, ""));
-    let (target, stream) = tools.connect(grpc, address, AlpnOffer::Http2).await?;
+    let target = CheckTarget::parse(address).map_err(|error| error.to_string())?;
+    let routed = tools.route(&target, Traffic::Tunnelled, deadline).await?;
+    let stream = tools.secure(grpc, &target, AlpnOffer::Http2, routed.stream).await?;
     let scheme = if grpc.use_tls { "https" } else { "http" };
     call(stream, scheme, &target, service).await
 }

@@ -19,7 +19,7 @@ pub(super) async fn check(h2ping: &TargetProbe, tools: &ProbeContext) -> CheckRe
 async fn connect_and_ping(h2ping: &TargetProbe, tools: &ProbeContext) -> Result<(), String> {
     let target = &h2ping.target;
     let connected = tools.connect(h2ping, target, AlpnOffer::Http2).await;
-    let (_, stream) = connected.map_err(|error| format!("Failed to dial to {target}: {error}"))?;
+    let stream = connected.map_err(|error| format!("Failed to dial to {target}: {error}"))?;
     ping(stream).await.map_err(|error| format!("HTTP2 ping failed: {error}"))
 }
 

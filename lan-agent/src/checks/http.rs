@@ -1,6 +1,6 @@
 //! Checks a server with an HTTP request: 2xx is passing, 429 warning, everything else critical.
 //!
-//! Every run opens its own connection, without a proxy, and follows redirects like a browser unless
+//! Every run opens its own connection, and follows redirects like a browser unless
 //! that is disabled. The output of the check is a line like Consul's with the request and the
 //! status, followed by the end of the body. The status decides, whatever happens to the body: a
 //! body that is too long or does not end in time is truncated.
@@ -16,7 +16,10 @@ use api::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use certs::https::HttpProtocol;
-use client::exchange::{HttpReply, over_http1, over_http2};
+use client::{
+    exchange::{HttpReply, over_http1, over_http2},
+    forward_proxy::{Forwarding, RoutedStream, Traffic},
+};
 use hyper::{
     HeaderMap, Method, Request, StatusCode, Uri, Version,
     ext::ReasonPhrase,
@@ -58,7 +61,7 @@ pub(super) async fn check(
     let deadline = Instant::now() + timeout;
     let method = if http.method.is_empty() { "GET" } else { &http.method };
     let request = format!("HTTP {method} {}", without_password(&http.url));
-    match timeout_at(deadline, send_following_redirects(http, method, tools)).await {
+    match timeout_at(deadline, send_following_redirects(http, method, tools, deadline)).await {
         Ok(Ok(mut reply)) => {
             let mut output = OutputTail::new(output_len_max);
             // The status is known: errors in the body do not matter.
@@ -66,7 +69,11 @@ pub(super) async fn check(
             let status = reply.head.status;
             let reason = reason_phrase(&reply);
             let output = output.text();
-            let text = format!("{request}: {} {reason} Output: {output}", status.as_str());
+            let route = match reply.head.extensions.get::<Forwarding>() {
+                Some(forwarding) if !status.is_success() => format!(" ({forwarding})"),
+                _ => String::new(),
+            };
+            let text = format!("{request}: {} {reason}{route} Output: {output}", status.as_str());
             CheckResult { health: health_from_status(status), output: text }
         }
         Ok(Err(reason)) => CheckResult::critical(format!("{request}: {reason}")),
@@ -101,15 +108,16 @@ async fn read_body(reply: &mut HttpReply, output: &mut OutputTail) {
     }
 }
 
-/// Sends the request and follows redirects.
+/// Sends the request and follows redirects. The caller enforces the deadline.
 pub(super) async fn send_following_redirects(
     http: &HttpProbe,
     method: &str,
     tools: &ProbeContext,
+    deadline: Instant,
 ) -> Result<HttpReply, String> {
     let mut request = PreparedRequest::new(http, method)?;
     for _ in 0..=REDIRECTS_MAX {
-        let reply = request.send(&http.tls, tools).await?;
+        let reply = request.send(&http.tls, tools, deadline).await?;
         match redirect_location(&reply).filter(|_| !http.disable_redirects) {
             None => return Ok(reply),
             Some(location) => request.redirect(reply.head.status, &location)?,
@@ -150,14 +158,18 @@ impl PreparedRequest {
         Ok(Self { url, method, header, body: Bytes::copy_from_slice(http.body.as_bytes()) })
     }
 
-    /// Sends it over a new connection.
-    async fn send(&self, tls: &CheckTlsOptions, tools: &ProbeContext) -> Result<HttpReply, String> {
-        let stream = self.url.target.connect(&tools.resolver).await;
-        let stream = stream.map_err(|error| error.to_string())?;
+    /// Sends it over a new connection. A reply that came from a proxy has its [`Forwarding`] as an extension.
+    async fn send(
+        &self,
+        tls: &CheckTlsOptions,
+        tools: &ProbeContext,
+        deadline: Instant,
+    ) -> Result<HttpReply, String> {
         if self.url.scheme == Scheme::Http {
-            let reply = over_http1(stream, self.request(Version::HTTP_11)?).await;
-            return reply.map_err(|error| error.to_string());
+            let routed = tools.route(&self.url.target, Traffic::PlainHttp, deadline).await?;
+            return self.send_plain(routed).await;
         }
+        let stream = tools.route(&self.url.target, Traffic::Tunnelled, deadline).await?.stream;
         let host = &self.url.target.host;
         let connected = tools.tls.connect(tls, AlpnOffer::Http, host, stream).await;
         let stream = connected.map_err(|error| error.to_string())?;
@@ -168,6 +180,18 @@ impl PreparedRequest {
             }
         };
         reply.map_err(|error| error.to_string())
+    }
+
+    async fn send_plain(&self, routed: RoutedStream) -> Result<HttpReply, String> {
+        let mut request = self.request(Version::HTTP_11)?;
+        let Some(forwarding) = routed.forwarding else {
+            return over_http1(routed.stream, request).await.map_err(|error| error.to_string());
+        };
+        forwarding.prepare(&mut request).map_err(|error| error.to_string())?;
+        let reply = over_http1(routed.stream, request).await;
+        let mut reply = reply.map_err(|error| format!("{forwarding}: {error}"))?;
+        reply.head.extensions.insert(forwarding);
+        Ok(reply)
     }
 
     fn request(&self, version: Version) -> Result<Request<Bytes>, String> {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{acl::Secret, definition::HttpProbe};
 use certs::store::WallClock;
-use client::exchange::ExchangeError;
+use client::{exchange::ExchangeError, forward_proxy::ForwardProxies};
 use hyper::{HeaderMap, header::RETRY_AFTER};
 use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
@@ -48,10 +48,10 @@ pub struct JsonResponse {
 
 impl JsonClient {
     /// Trusts the authorities in a PEM text or, if it is empty, those of the system.
-    pub fn new(authorities: &str) -> Self {
+    pub fn new(authorities: &str, proxies: ForwardProxies) -> Self {
         let credentials =
             CheckCredentials { authority_text: authorities.to_owned(), ..Default::default() };
-        let context = ProbeContext::new(credentials, DockerHost::parse(""));
+        let context = ProbeContext::new(credentials, DockerHost::parse(""), proxies);
         Self { context, headers: BTreeMap::new() }
     }
 
@@ -69,8 +69,13 @@ impl JsonClient {
             headers.map(|(name, value)| (name.as_str().into(), vec![value.expose().into()])),
         );
         let exchange = async {
-            let mut reply =
-                http::send_following_redirects(&http, &http.method, &self.context).await?;
+            let mut reply = http::send_following_redirects(
+                &http,
+                &http.method,
+                &self.context,
+                request.deadline,
+            )
+            .await?;
             let len_max = request.response_len_max;
             let body = reply.read(len_max).await.map_err(|error| match error {
                 ExchangeError::TooLong => format!("the response has more than {len_max} bytes"),
@@ -154,6 +159,10 @@ mod tests {
 
     const LEN_MAX: usize = 100;
 
+    fn trusting(authorities: &str) -> JsonClient {
+        JsonClient::new(authorities, ForwardProxies::default())
+    }
+
     fn get(url: &str, timeout: Duration) -> JsonRequest<'_> {
         let deadline = Instant::now() + timeout;
         JsonRequest { url, document: None, bearer_token: "", deadline, response_len_max: LEN_MAX }
@@ -177,7 +186,7 @@ mod tests {
             ..get(&url, TEST_TIMEOUT)
         };
         let headers = BTreeMap::from([("X-Tenant".to_owned(), Secret::new("a"))]);
-        let client = JsonClient::new("").with_headers(headers);
+        let client = trusting("").with_headers(headers);
         let response = client.send(request).await.unwrap();
         assert_eq!(
             response,
@@ -200,12 +209,12 @@ mod tests {
             [(200, "<html>", "not JSON (line 1, column 1)"), (200, &*long, "more than 100 bytes")]
         {
             let url = server(status, body).await;
-            let error = JsonClient::new("").send(get(&url.url("/"), TEST_TIMEOUT)).await;
+            let error = trusting("").send(get(&url.url("/"), TEST_TIMEOUT)).await;
             let error = error.unwrap_err();
             assert!(error.contains(reason), "{error}");
         }
         let web = server(502, "<html>").await;
-        let response = JsonClient::new("").send(get(&web.url("/"), TEST_TIMEOUT)).await;
+        let response = trusting("").send(get(&web.url("/"), TEST_TIMEOUT)).await;
         let expected = JsonResponse { status: 502, document: Value::Null, retry_after: None };
         assert_eq!(response.unwrap(), expected);
     }
@@ -229,7 +238,7 @@ mod tests {
     #[tokio::test]
     async fn errors_do_not_contain_the_url() {
         for url in ["http://user:s3cret@127.0.0.1:x/", "ftp://user:s3cret@127.0.0.1/"] {
-            let error = JsonClient::new("").send(get(url, TEST_TIMEOUT)).await.unwrap_err();
+            let error = trusting("").send(get(url, TEST_TIMEOUT)).await.unwrap_err();
             assert_eq!(error, "invalid URL \"...\": expected http:// or https://");
         }
     }
@@ -238,7 +247,7 @@ mod tests {
     async fn slow_responses_end_at_the_deadline() {
         let slow = canned_server(None, b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{").await;
         let url = format!("http://{}/", slow.address());
-        let error = JsonClient::new("").send(get(&url, SHORT_TIMEOUT)).await.unwrap_err();
+        let error = trusting("").send(get(&url, SHORT_TIMEOUT)).await.unwrap_err();
         assert_eq!(error, "no complete response in time");
     }
 
@@ -247,7 +256,7 @@ mod tests {
         let web = server(307, "").await;
         let url = web.url("/");
         let request = JsonRequest { bearer_token: "secret", ..get(&url, TEST_TIMEOUT) };
-        assert_eq!(JsonClient::new("").send(request).await.unwrap().status, 307);
+        assert_eq!(trusting("").send(request).await.unwrap().status, 307);
         assert_eq!(web.requests().len(), 1);
     }
 
@@ -261,8 +270,8 @@ mod tests {
             std::fs::read_to_string(&authority.credentials().authorities[0]).unwrap()
         };
         let request = || get(&url, TEST_TIMEOUT);
-        assert_eq!(JsonClient::new(&pem(&trusted)).send(request()).await.unwrap().status, 200);
-        let error = JsonClient::new(&pem(&other)).send(request()).await.unwrap_err();
+        assert_eq!(trusting(&pem(&trusted)).send(request()).await.unwrap().status, 200);
+        let error = trusting(&pem(&other)).send(request()).await.unwrap_err();
         assert!(error.contains("unknown authority"), "{error}");
     }
 }

@@ -7,8 +7,14 @@ use api::{
     definition::{CheckDefinition, HttpProbe, Probe, TargetProbe},
 };
 use certs::resolver::HostResolver;
-use client::exchange::IoStream;
-use tokio::time::timeout;
+use client::{
+    exchange::IoStream,
+    forward_proxy::{Destination, ForwardProxies, RoutedStream, Traffic},
+};
+use tokio::{
+    net::TcpStream,
+    time::{Instant, timeout},
+};
 use topology::duration;
 
 use super::{
@@ -34,6 +40,7 @@ pub(super) struct ProbeContext {
     pub(super) tls: ProbeTls,
     pub(super) resolver: HostResolver,
     docker: DockerHost,
+    proxies: ForwardProxies,
 }
 
 /// A probe that can run repeatedly, one run at a time.
@@ -77,28 +84,55 @@ enum ProbeKind {
 }
 
 impl ProbeContext {
-    pub(super) fn new(credentials: CheckCredentials, docker: DockerHost) -> Arc<Self> {
+    pub(super) fn new(
+        credentials: CheckCredentials,
+        docker: DockerHost,
+        proxies: ForwardProxies,
+    ) -> Arc<Self> {
         Arc::new(Self {
             tls: ProbeTls::new(credentials),
             resolver: HostResolver::default(),
             docker,
+            proxies,
         })
     }
 
-    /// Connects to `host:port`, with TLS if the check uses it. The caller sets the deadline.
+    /// Connects directly, or else through a forward proxy. The caller enforces the deadline.
+    pub(super) async fn route(
+        &self,
+        target: &CheckTarget,
+        traffic: Traffic,
+        deadline: Instant,
+    ) -> Result<RoutedStream, String> {
+        let destination = Destination { traffic, host: &target.host, port: target.port };
+        self.proxies.connect(destination, target.connect(&self.resolver), deadline).await
+    }
+
+    /// Connects directly to `host:port`, with TLS if the check uses it. The caller sets the deadline.
     pub(super) async fn connect(
         &self,
         check: &TargetProbe,
         address: &str,
         offer: AlpnOffer,
-    ) -> Result<(CheckTarget, Box<dyn IoStream>), String> {
+    ) -> Result<Box<dyn IoStream>, String> {
         let target = CheckTarget::parse(address).map_err(|error| error.to_string())?;
         let stream = target.connect(&self.resolver).await.map_err(|error| error.to_string())?;
+        self.secure(check, &target, offer, stream).await
+    }
+
+    /// Starts TLS if the check uses it.
+    pub(super) async fn secure(
+        &self,
+        check: &TargetProbe,
+        target: &CheckTarget,
+        offer: AlpnOffer,
+        stream: TcpStream,
+    ) -> Result<Box<dyn IoStream>, String> {
         if !check.use_tls {
-            return Ok((target, Box::new(stream)));
+            return Ok(Box::new(stream));
         }
         let connected = self.tls.connect(&check.tls, offer, &target.host, stream).await;
-        Ok((target, Box::new(connected.map_err(|error| error.to_string())?)))
+        Ok(Box::new(connected.map_err(|error| error.to_string())?))
     }
 }
 
@@ -162,7 +196,8 @@ impl ConfiguredProbe {
                 with_timeout(time_limit, &tcp.target, tcp::check(tcp, context)).await
             }
             ProbeKind::Grpc(grpc) => {
-                with_timeout(time_limit, &grpc.target, grpc::check(grpc, context)).await
+                let result = grpc::check(grpc, context, Instant::now() + time_limit);
+                with_timeout(time_limit, &grpc.target, result).await
             }
             ProbeKind::H2Ping(ping) => {
                 with_timeout(time_limit, &ping.target, h2ping::check(ping, context)).await

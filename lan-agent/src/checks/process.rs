@@ -35,7 +35,7 @@ use topology::duration;
 use tracing::warn;
 
 use super::output::OutputTail;
-use crate::limits;
+use crate::{limits, programs};
 
 /// Most bytes that a program may print: hundreds of times more than a useful output.
 const OUTPUT_READ_MAX: u64 = 16 << 20;
@@ -170,7 +170,7 @@ impl ProcessTree {
     pub(crate) fn start(program: &str, args: &[Text]) -> io::Result<(Self, Receiver)> {
         let (reader, writer) = io::pipe()?;
         let pipe = Receiver::from_owned_fd(reader.into())?;
-        let leader = Command::new(program)
+        let leader = programs::command::<Command>(program)
             .args(args.iter().map(|arg| &**arg))
             .stdin(Stdio::null())
             .stdout(writer.try_clone()?)

@@ -1,6 +1,7 @@
 //! Checks with real servers and real programs, in all kinds of failures.
 
 mod driver;
+mod forward_proxy;
 pub(super) mod net;
 pub(crate) mod process_tracker;
 
@@ -12,6 +13,7 @@ use api::{
     definition::{CheckDefinition, OUTPUT_LEN_MAX, Probe, Thresholds},
     rpc::{Answer, Blocking, RpcError, SendFuture},
 };
+use client::forward_proxy::ForwardProxies;
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -55,9 +57,14 @@ pub(super) async fn run_probe(
     credentials: &CheckCredentials,
     timeout: Duration,
 ) -> CheckResult {
-    let tools = ProbeContext::new(credentials.clone(), DockerHost::default());
+    let tools =
+        ProbeContext::new(credentials.clone(), DockerHost::default(), ForwardProxies::default());
+    run_probe_with(probe, &tools, timeout).await
+}
+
+async fn run_probe_with(probe: Probe, tools: &Arc<ProbeContext>, timeout: Duration) -> CheckResult {
     let definition = CheckDefinition { timeout, ..definition("c", probe) };
-    match prepare(&definition, OUTPUT_LEN_MAX, &tools) {
+    match prepare(&definition, OUTPUT_LEN_MAX, tools) {
         PreparedCheck::Probe(mut prober) => prober.run_once().await,
         PreparedCheck::Reported | PreparedCheck::Alias { .. } => panic!("the check has no probe"),
     }
@@ -77,6 +84,7 @@ impl CheckFixture {
                 seed: 7,
                 credentials: CheckCredentials::default(),
                 docker: DockerHost::default(),
+                proxies: ForwardProxies::default(),
             };
             tokio::spawn(runner.run(config, local, catalog, stop))
         })

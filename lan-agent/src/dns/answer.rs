@@ -29,7 +29,7 @@ use rand::rngs::SmallRng;
 use topology::Datacenter;
 
 use super::{
-    order::WeightedOrder,
+    order::{WeightedOrder, draw},
     records::{DnsInstance, DnsNode, HostAddress, HostAddresses, ReverseOwners, ServiceInstances},
     settings::{DnsSettings, Zone, seconds},
 };
@@ -94,6 +94,9 @@ pub(super) struct DnsReply {
     pub(super) authentic: bool,
     /// Whether clients with other addresses may get other answers.
     pub(super) client_specific: bool,
+    /// Set for SRV records whose weights carry shares: the number of first answers that carry the shares
+    /// without weights.
+    pub(super) drawn_len: Option<usize>,
 }
 
 impl DnsReply {
@@ -113,6 +116,20 @@ impl DnsReply {
             authentic: metadata.authentic_data,
             ..Self::code(metadata.response_code)
         }
+    }
+
+    /// Returns the reply for a client that cannot get all answers: a part of the weights would express other
+    /// shares. `None` if the weights carry no shares.
+    pub(super) fn without_weights(&self) -> Option<Self> {
+        let even = |record: &Record| match &record.data {
+            RData::SRV(srv) => {
+                let data = RData::SRV(SRV::new(PRIORITY, 1, srv.port, srv.target.clone()));
+                Record::from_rdata(record.name.clone(), record.ttl, data)
+            }
+            _ => record.clone(),
+        };
+        let answers = self.answers.iter().take(self.drawn_len?).map(even).collect();
+        Some(Self { answers, ..self.clone() })
     }
 
     fn from_catalog(answers: Vec<Record>, additionals: Vec<(usize, Record)>) -> Self {
@@ -198,6 +215,9 @@ impl AnswerContext<'_> {
             Some((_, Some(ttl))) => *ttl,
             Some((service, None)) => self.settings.ttl_of_service(service),
         };
+        if instances.has_shares {
+            return self.shared_service(instances.all.iter().filter(offers), port, ttl, random);
+        }
         let ordered = weighted_order(instances, random).filter(offers);
         match self.query.query_type {
             RecordType::SRV => self.srv_records(ordered, port, ttl),
@@ -206,6 +226,28 @@ impl AnswerContext<'_> {
                 self.answers_or_no_data(self.address_records(ordered, unique, ttl), Vec::new())
             }
         }
+    }
+
+    /// Answers with instances of several failover targets. Addresses have no weights, and a resolver asks for
+    /// many callers. So each answer has its own draw, and the shares hold for the sum of the answers.
+    fn shared_service<'i>(
+        &self,
+        instances: impl Iterator<Item = &'i DnsInstance>,
+        port: Option<&Text>,
+        ttl: u32,
+        random: &mut SmallRng,
+    ) -> DnsReply {
+        let kind = self.query.query_type;
+        let usable = instances.filter(|instance| {
+            kind == RecordType::SRV || self.addresses_of(instance).for_record_type(kind).is_some()
+        });
+        let (drawn, others) = draw(usable.collect(), |instance| instance.weight, random);
+        if kind == RecordType::SRV {
+            let drawn_len = Some(drawn.len());
+            let all = drawn.into_iter().chain(others);
+            return DnsReply { drawn_len, ..self.srv_records(all, port, ttl) };
+        }
+        self.answers_or_no_data(self.address_records(drawn.into_iter(), false, ttl), Vec::new())
     }
 
     /// `unique`: all instances have different addresses.

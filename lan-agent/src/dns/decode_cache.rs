@@ -13,7 +13,10 @@ use std::{
     },
 };
 
-use api::{catalog::CatalogLookup, rpc::RpcError};
+use api::{
+    catalog::CatalogLookup,
+    rpc::{Answer, RpcError},
+};
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use topology::Datacenter;
@@ -52,7 +55,7 @@ impl DecodeCache {
         &self,
         dc: Option<&Datacenter>,
         lookup: &CatalogLookup,
-        body: Bytes,
+        Answer { body, meta, .. }: Answer,
     ) -> Result<Arc<LookupRecords>, RpcError> {
         let mut hasher = DefaultHasher::new();
         (dc, lookup).hash(&mut hasher);
@@ -74,7 +77,8 @@ impl DecodeCache {
                 break;
             }
         }
-        let found = Arc::new(LookupRecords::read(&lookup.subject, &body)?);
+        let found =
+            Arc::new(LookupRecords::read(&lookup.subject, &body)?.with_shares(&meta.served));
         if body.len() <= BODY_LEN_MAX {
             let (dc, lookup) = (dc.cloned(), lookup.clone());
             self.swap(
@@ -139,19 +143,20 @@ mod tests {
     #[test]
     fn equal_bodies_are_decoded_once() {
         let cache = DecodeCache::default();
-        let read = |ports: &[u16]| cache.read(None, &lookup("web"), body(ports)).unwrap();
+        let read =
+            |ports: &[u16]| cache.read(None, &lookup("web"), Answer::plain(body(ports))).unwrap();
         let first = read(&[1]);
         assert!(Arc::ptr_eq(&first, &read(&[1])));
         assert!(!Arc::ptr_eq(&first, &read(&[2])));
         let dc2 = "dc2".parse().unwrap();
-        let remote = cache.read(Some(&dc2), &lookup("web"), body(&[2])).unwrap();
+        let remote = cache.read(Some(&dc2), &lookup("web"), Answer::plain(body(&[2]))).unwrap();
         assert!(!Arc::ptr_eq(&remote, &read(&[2])), "the datacenter is part of the key");
     }
 
     #[test]
     fn invalid_bodies_are_errors_and_not_cached() {
         let cache = DecodeCache::default();
-        let refused = cache.read(None, &lookup("web"), Bytes::from_static(b"junk"));
+        let refused = cache.read(None, &lookup("web"), Answer::plain("junk"));
         assert!(matches!(refused, Err(RpcError::Failed(_))));
         assert_eq!(cache.bytes.load(Ordering::Relaxed), 0);
     }
@@ -164,7 +169,7 @@ mod tests {
         let rows = [row(node("n1", "10.0.0.1"), large_service, &[])];
         let large = Bytes::from(rmp_serde::to_vec_named(&rows).unwrap());
         for number in 0..40 {
-            cache.read(None, &lookup(&number.to_string()), large.clone()).unwrap();
+            cache.read(None, &lookup(&number.to_string()), Answer::plain(large.clone())).unwrap();
         }
         assert!(cache.bytes.load(Ordering::Relaxed) <= BYTES_MAX);
         let entry_guard = cache.slots.iter().filter_map(|slot| slot.load_full());

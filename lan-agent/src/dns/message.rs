@@ -59,7 +59,7 @@ pub(super) fn encode(
     transport: Transport,
 ) -> Vec<u8> {
     let len_max = answer_len_max(request, transport);
-    let writer = MessageWriter { request, reply, settings, edns: edns(request, reply) };
+    let writer = MessageWriter { request, reply, settings, edns: edns(request, reply), len_max };
     let all = reply.answers.len();
     let limited = transport == Transport::Udp
         && len_max == PLAIN_LEN_MAX
@@ -68,7 +68,13 @@ pub(super) fn encode(
         true => (aliases(reply) + settings.udp_answer_limit.min(PLAIN_ANSWERS_MAX)).min(all),
         false => all,
     };
-    let (mut bytes, is_complete) = writer.write_fitting(count_max, len_max);
+    let (mut bytes, is_complete) = writer.write_fitting(count_max);
+    if (!is_complete || count_max < all)
+        && let Some(reply) = reply.without_weights()
+    {
+        let count_max = count_max.min(reply.answers.len());
+        (bytes, _) = MessageWriter { reply: &reply, ..writer }.write_fitting(count_max);
+    }
     if !is_complete || reply.truncated || (count_max < all && settings.enable_truncate) {
         let (at, bit) = TRUNCATED;
         bytes[at] |= bit;
@@ -87,14 +93,14 @@ struct MessageWriter<'a> {
     reply: &'a DnsReply,
     settings: &'a DnsSettings,
     edns: Option<Edns>,
+    len_max: usize,
 }
 
 impl MessageWriter<'_> {
     /// Encodes as many answers as fit; also returns whether these are all.
-    fn write_fitting(&self, count_max: usize, len_max: usize) -> (Vec<u8>, bool) {
+    fn write_fitting(&self, count_max: usize) -> (Vec<u8>, bool) {
         for extent in [Extent::All, Extent::WithoutTexts] {
-            let whole = self.write(count_max, extent);
-            if whole.len() <= len_max {
+            if let Some(whole) = self.write(count_max, extent) {
                 return (whole, true);
             }
         }
@@ -103,24 +109,23 @@ impl MessageWriter<'_> {
         let mut best = None;
         while too_many - fits > 1 {
             let middle = fits + (too_many - fits) / 2;
-            let bytes = self.write(middle, Extent::WithoutTexts);
-            match bytes.len() <= len_max {
-                true => (fits, best) = (middle, Some(bytes)),
-                false => too_many = middle,
+            match self.write(middle, Extent::WithoutTexts) {
+                Some(bytes) => (fits, best) = (middle, Some(bytes)),
+                None => too_many = middle,
             }
         }
         if let Some(best) = best {
             return (best, false);
         }
         // Clients can ask for the additional records of the only answer.
-        let first = self.write(count_max.min(1), Extent::WithoutAdditionals);
-        match first.len() <= len_max {
-            true => (first, count_max <= 1),
-            false => (self.write(0, Extent::OnlyAnswers), false),
+        if let Some(first) = self.write(count_max.min(1), Extent::WithoutAdditionals) {
+            return (first, count_max <= 1);
         }
+        (self.write(0, Extent::OnlyAnswers).unwrap_or_else(|| self.server_failure()), false)
     }
 
-    fn write(&self, answers: usize, extent: Extent) -> Vec<u8> {
+    /// Returns `None` if the message is too long.
+    fn write(&self, answers: usize, extent: Extent) -> Option<Vec<u8>> {
         let DnsReply { code, origin, authorities, additionals, .. } = self.reply;
         let mut metadata = Metadata::response_from_request(&self.request.metadata);
         metadata.authoritative = *origin == AnswerOrigin::Catalog;
@@ -152,12 +157,19 @@ impl MessageWriter<'_> {
             &mut encoder,
         );
         match written {
-            Ok(_) => bytes,
+            // At 65,535 bytes, the encoder sets TC and leaves a part of the next record in the buffer.
+            Ok(header) => {
+                (!header.metadata.truncation && bytes.len() <= self.len_max).then_some(bytes)
+            }
             Err(error) => {
                 tracing::warn!(name = %self.request.query.name, %error, "could not encode a DNS response");
-                self.request.header_only(ResponseCode::ServFail).to_vec()
+                Some(self.server_failure())
             }
         }
+    }
+
+    fn server_failure(&self) -> Vec<u8> {
+        self.request.header_only(ResponseCode::ServFail).to_vec()
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::{collections::VecDeque, ops::Range};
 
-use rand::{RngExt, rngs::SmallRng};
+use rand::{RngExt, rngs::SmallRng, seq::SliceRandom};
 
 /// Indexes from 0 on, in random order.
 pub(super) enum WeightedOrder<'a> {
@@ -62,11 +62,56 @@ impl Iterator for WeightedOrder<'_> {
     }
 }
 
+/// Draws the instances for a client that uses all of them alike, and returns them and the others. Over many
+/// draws, each instance gets the part of the requests that its weight asks for (systematic sampling, Madow 1949).
+///
+/// The weights 9, 9, 1 and 1 add up to 20, and 20 / 9 permits two places. So the first two instances are in
+/// 90 % of the draws, and the last two in 10 %.
+pub(super) fn draw<T>(
+    mut instances: Vec<T>,
+    weight: impl Fn(&T) -> u16,
+    random: &mut SmallRng,
+) -> (Vec<T>, Vec<T>) {
+    let weight = |instance: &T| u64::from(weight(instance).max(1));
+    let sum: u64 = instances.iter().map(weight).sum();
+    let Some(highest) = instances.iter().map(weight).max() else { return (instances, Vec::new()) };
+    let places = sum / highest;
+    instances.shuffle(random);
+    let mut position = random.random_range(0..sum);
+    let (mut drawn, others): (Vec<T>, Vec<T>) = instances.into_iter().partition(|instance| {
+        let end = position + weight(instance) * places;
+        position = end % sum;
+        end >= sum
+    });
+    // Heavy instances would be first too rarely or too often in the order of the draw.
+    drawn.shuffle(random);
+    (drawn, others)
+}
+
 #[cfg(test)]
 mod tests {
     use rand::SeedableRng;
 
     use super::*;
+
+    #[test]
+    fn clients_that_ignore_weights_use_drawn_instances_by_their_weights() {
+        for weights in [vec![9_u16, 1], vec![9, 9, 1, 1], vec![255, 28, 28, 100, 3], vec![4, 4]] {
+            let mut random = SmallRng::seed_from_u64(1);
+            let (mut spread, mut first) = (vec![0.0; weights.len()], vec![0.0; weights.len()]);
+            for _ in 0..4000 {
+                let all = Vec::from_iter(0..weights.len());
+                let (drawn, _) = draw(all, |at| weights[*at], &mut random);
+                drawn.iter().for_each(|at| spread[*at] += 1.0 / drawn.len() as f64 / 4000.0);
+                first[drawn[0]] += 1.0 / 4000.0;
+            }
+            let sum = f64::from(weights.iter().sum::<u16>());
+            for (at, weight) in weights.iter().enumerate() {
+                let is_near = |found: f64| (found - f64::from(*weight) / sum).abs() < 0.025;
+                assert!(is_near(spread[at]) && is_near(first[at]), "{spread:?} {first:?}");
+            }
+        }
+    }
 
     const SEED: u64 = 7;
     const ROUNDS: usize = 30_000;

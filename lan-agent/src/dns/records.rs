@@ -55,6 +55,8 @@ pub(super) struct ServiceInstances {
     pub(super) unique_addresses: bool,
     /// They are sorted by distance from the client.
     pub(super) sorted: bool,
+    /// They belong to several failover targets, and their weights carry the shares of these.
+    pub(super) has_shares: bool,
     /// For prepared queries: the service that was found, and the TTL of the query.
     pub(super) prepared_query: Option<(Text, Option<u32>)>,
 }
@@ -105,6 +107,14 @@ pub(super) enum HostAddress {
 }
 
 impl LookupRecords {
+    /// Marks instances whose weights carry the shares of several failover targets.
+    pub(super) fn with_shares(mut self, served: &[Datacenter]) -> Self {
+        if let LookupRecords::Instances(instances) = &mut self {
+            instances.has_shares = served.len() > 1;
+        }
+        self
+    }
+
     /// Decodes the body of a response.
     pub(super) fn read(subject: &LookupSubject, body: &[u8]) -> Result<Self, RpcError> {
         match subject {
@@ -159,7 +169,7 @@ impl ServiceInstances {
         let unique_addresses = all_unique(host_addresses().map(|at| &at.primary))
             && all_unique(host_addresses().filter_map(|at| at.v4))
             && all_unique(host_addresses().filter_map(|at| at.v6));
-        Self { all, equal_weights, unique_addresses, sorted: false, prepared_query: None }
+        Self { all, equal_weights, unique_addresses, ..Self::default() }
     }
 }
 

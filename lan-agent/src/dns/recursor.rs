@@ -245,13 +245,23 @@ async fn exchange_tcp(server: SocketAddr, question: &Message) -> io::Result<Mess
 }
 
 fn parse_answer(bytes: &[u8], question: &Message) -> Option<Message> {
-    let answer = Message::from_vec(bytes).ok()?;
+    let answer = parse_with_empty_records(bytes)?;
     // An error may come without the question.
     let is_error = answer.queries.is_empty() && answer.response_code != ResponseCode::NoError;
     let matches = answer.id == question.id
         && answer.message_type == MessageType::Response
         && (is_error || answer.queries == question.queries);
     matches.then_some(answer)
+}
+
+/// Records of some types, such as NULL and APL, may have no data. hickory only accepts that in updates, so the
+/// message is parsed as one. Nothing else depends on its opcode.
+fn parse_with_empty_records(bytes: &[u8]) -> Option<Message> {
+    const OPCODE_MASK: u8 = 0b0111_1000;
+    let mut bytes = bytes.to_vec();
+    let flags = bytes.get_mut(2)?;
+    *flags = (*flags & !OPCODE_MASK) | (u8::from(OpCode::Update) << OPCODE_MASK.trailing_zeros());
+    Message::from_vec(&bytes).ok()
 }
 
 #[cfg(test)]

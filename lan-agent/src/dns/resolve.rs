@@ -276,7 +276,7 @@ impl DnsResolver {
         let tags = tag.iter().cloned().collect();
         let tagged = Selection { tags, ..Selection::default() };
         let selection = match scope {
-            ServiceScope::Instances => tagged,
+            ServiceScope::Instances => self.agent.for_client(tagged),
             ServiceScope::NoFailover => Selection { no_failover: true, ..tagged },
             ServiceScope::Mesh => Selection { connect: true, ..tagged },
             ServiceScope::Ingress => tagged.for_ingress(),
@@ -320,6 +320,7 @@ fn instances(found: &LookupRecords) -> &ServiceInstances {
         equal_weights: true,
         unique_addresses: true,
         sorted: false,
+        has_shares: false,
         prepared_query: None,
     };
     match found {

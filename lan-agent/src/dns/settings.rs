@@ -8,7 +8,10 @@ use std::{collections::BTreeMap, net::SocketAddr, str::FromStr, time::Duration};
 use api::go_json;
 use hickory_proto::rr::Name;
 use serde::{Serialize, Serializer};
-use topology::duration;
+use topology::{
+    duration,
+    letter_case::{has_prefix, is_same_name},
+};
 
 use crate::cache::rules::CacheControl;
 
@@ -147,11 +150,8 @@ impl DnsSettings {
     /// prefix.
     pub(super) fn ttl_of_service(&self, service: &str) -> u32 {
         let applies = |(pattern, _): &(&String, &Duration)| match pattern.strip_suffix('*') {
-            None => service.eq_ignore_ascii_case(pattern),
-            Some(prefix) => {
-                let start = service.get(..prefix.len());
-                start.is_some_and(|start| start.eq_ignore_ascii_case(prefix))
-            }
+            None => is_same_name(service, pattern),
+            Some(prefix) => has_prefix(service, prefix),
         };
         let found = self.service_ttl.iter().filter(applies);
         let best = found.max_by_key(|(pattern, _)| (!pattern.ends_with('*'), pattern.len()));

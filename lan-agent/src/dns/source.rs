@@ -85,6 +85,6 @@ impl RecordSource {
         if settings.allow_stale && answer.meta.last_contact > settings.max_stale {
             answer = query(Consistency::Default).await?;
         }
-        self.decoded.read(dc, &lookup, answer.body)
+        self.decoded.read(dc, &lookup, answer)
     }
 }

@@ -257,7 +257,7 @@ pub(super) async fn set_agent_token(mut cx: RequestContext) -> ApiResult {
     let name = cx.path_end()?;
     let setting = "The limit for tokens is not configurable.";
     let body = cx.receive_body(TOKEN_BODY_LEN_MAX, setting).await?;
-    let NewToken { token } = go_json::decode(&body)?;
+    let NewToken { token } = go_json::decode(&body, &["token"])?;
     let Some(name) = TokenName::parse(&name) else {
         let text = format!("Token {name:?} is unknown");
         return Err(RequestError::new(StatusCode::NOT_FOUND, text));

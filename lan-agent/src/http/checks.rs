@@ -88,7 +88,8 @@ pub(super) async fn update(mut cx: RequestContext) -> ApiResult {
     let id = cx.path_end()?;
     let value = read_json(&mut cx).await?;
     let mut fields = RecordFields::new(&value, RecordFormat::Agent)?;
-    let (status, output) = (fields.text("status")?, fields.document("output")?.to_string());
+    let (status, output) = (fields.text("status")?, fields.text("output")?.to_string());
+    fields.reject_mistakes(&[], &[])?;
     let Some(health) = CheckStatus::from_name(&status) else {
         return Err(RequestError::bad_request(format!("Invalid check status: '{status}'")));
     };

@@ -137,13 +137,12 @@ impl RequestContext {
     pub(super) fn new(state: &Arc<HttpState>, request: Request<Body>) -> Self {
         let (parts, body) = request.into_parts();
         let agent = state.agent.clone();
-        let given = parts.uri.query().unwrap_or_default();
-        let mut query = QueryParams::parse(given);
+        let mut query = QueryParams::parse(parts.uri.query().unwrap_or_default());
         if let Some(RemoteDatacenter(dc)) = parts.extensions.get()
             && REMOTE_PATHS.iter().any(|path| parts.uri.path().starts_with(path))
             && query.get("dc").is_none_or(str::is_empty)
         {
-            query = QueryParams::parse(&format!("dc={dc}&{given}"));
+            query = query.with_first("dc", dc.as_str());
         }
         Self {
             trace_id: trace_id(&parts.headers).unwrap_or_else(|| agent.new_trace_id()),
@@ -381,6 +380,10 @@ impl RequestOptions {
         let invalid_stale = |text: &str| format!("Invalid max_stale value {text:?}");
         let max_stale = time(given("max_stale"), invalid_stale)?;
         let (mut dc, mut datacenters) = (None, None);
+        if given("datacenter").is_some_and(|long_form| Some(long_form) != given("dc")) {
+            let text = "Cannot specify different datacenters in ?dc and ?datacenter";
+            return Err(RequestError::bad_request(text));
+        }
         match given("dc") {
             Some(names) if DatacenterSelection::is_multiple(names) => {
                 datacenters = Some(DatacenterSelection::parse(names)?);

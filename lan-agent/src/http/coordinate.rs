@@ -20,6 +20,9 @@ use super::{
 
 const BODY_LEN_MAX: usize = 16 * 1024;
 
+/// The fields of [`CoordinateBody`], and of its coordinate.
+const FIELDS: [&str; 7] = ["datacenter", "node", "coord", "vec", "error", "adjustment", "height"];
+
 #[derive(Deserialize)]
 struct CoordinateBody {
     #[serde(default)]
@@ -46,7 +49,7 @@ pub(super) async fn datacenters(cx: RequestContext) -> ApiResult {
 pub(super) async fn update(mut cx: RequestContext) -> ApiResult {
     let setting = "The limit for coordinates is not configurable.";
     let body = cx.receive_body(BODY_LEN_MAX, setting).await?;
-    let CoordinateBody { datacenter, node, coord: coordinate } = go_json::decode(&body)?;
+    let CoordinateBody { datacenter, node, coord: coordinate } = go_json::decode(&body, &FIELDS)?;
     if node.is_empty() {
         return Err(RequestError::bad_request("Missing node name"));
     }

@@ -40,7 +40,7 @@ fn consul_settings(
     });
     let network = [
         ("AdvertiseAddrLAN", ip(&lan["advertise"])),
-        ("AdvertiseAddrWAN", ip(&wan["advertise"])),
+        ("AdvertiseAddrWAN", tagged_addresses["wan"].as_str().unwrap_or_default().into()),
         ("BindAddr", ip(&lan["bind"])),
         ("ClientAddrs", client_addresses(&http)),
         ("DNSAddrs", urls(&["tcp", "udp"], &dns)),

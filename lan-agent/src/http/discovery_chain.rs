@@ -53,7 +53,10 @@ fn add_overrides(request: &mut ChainRequest, body: &[u8]) -> Result<(), FieldErr
     if !protocol.is_empty() {
         request.protocol = Some(Protocol::parse(&protocol).map_err(FieldError::new)?);
     }
-    let mode = fields.get::<RecordFields<'_>>("overridemeshgateway")?.text("mode")?;
+    let mut gateway: RecordFields<'_> = fields.get("overridemeshgateway")?;
+    let mode = gateway.text("mode")?;
+    gateway.reject_mistakes(&[], &["overrideconnecttimeout", "overrideprotocol"])?;
+    fields.reject_mistakes(&[], &["dc", "mode"])?;
     if !mode.is_empty() {
         request.gateway_mode = Some(GatewayMode::parse(&mode).map_err(FieldError::new)?);
     }

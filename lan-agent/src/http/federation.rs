@@ -28,6 +28,12 @@ pub(super) async fn timeline(cx: RequestContext) -> ApiResult {
     Ok(ApiReply::answer(cx.read_local(operation).await?, IndexHeader::Yes))
 }
 
+/// `/v1/federation/diagnose`: tests the paths from one server to all others, or to each `address`.
+pub(super) async fn diagnose(cx: RequestContext) -> ApiResult {
+    let addresses = list(&cx.query, "address");
+    cx.answer_call(Operation::FederationDiagnose { addresses }).await
+}
+
 /// `/v1/federation/failover`: where lookups of one `service` or all are answered now, and after the
 /// loss of the datacenters in `lose`. `overload` is the load that counts as overload, as a multiple
 /// of the current one.
@@ -64,7 +70,7 @@ fn percent(times: &str) -> Option<u32> {
 /// `/v1/federation/remove/:datacenter`, with `force` or `undo`.
 pub(super) async fn remove(cx: RequestContext) -> ApiResult {
     let dc = Datacenter::new(cx.path_end()?)?;
-    let mode = match (cx.query.has("force"), cx.query.has("undo")) {
+    let mode = match (cx.query.is_true("force"), cx.query.is_true("undo")) {
         (true, true) => return Err(RequestError::bad_request("Cannot specify ?force with ?undo")),
         (true, false) => RemovalMode::Force,
         (false, true) => RemovalMode::Undo,
@@ -74,10 +80,17 @@ pub(super) async fn remove(cx: RequestContext) -> ApiResult {
     Ok(ApiReply::answer(answer, IndexHeader::No))
 }
 
+/// `/v1/federation/promote/:datacenter`: what does not move there with a promotion.
+pub(super) async fn check_promotion(cx: RequestContext) -> ApiResult {
+    let dc = Datacenter::new(cx.path_end()?)?;
+    let answer = cx.call_in(Some(dc), Operation::PromotionCheck).await?;
+    Ok(ApiReply::answer(answer, IndexHeader::No))
+}
+
 /// `/v1/federation/promote/:datacenter`, with `force`. The datacenter itself answers.
 pub(super) async fn promote(cx: RequestContext) -> ApiResult {
     let dc = Datacenter::new(cx.path_end()?)?;
-    let operation = Operation::FederationPromote { force: cx.query.has("force") };
+    let operation = Operation::FederationPromote { force: cx.query.is_true("force") };
     let answer = cx.call_in(Some(dc), operation).await?;
     Ok(ApiReply::answer(answer, IndexHeader::No))
 }
@@ -105,15 +118,15 @@ pub(super) async fn drains(cx: RequestContext) -> ApiResult {
 /// With `practice`, all lookups move at once, as after a loss.
 pub(super) async fn drain(cx: RequestContext) -> ApiResult {
     let query = &cx.query;
-    let change = if query.has("pause") {
+    let change = if query.is_true("pause") {
         DrainChange::Pause { reason: query.get("reason").unwrap_or_default().to_owned() }
-    } else if query.has("resume") {
+    } else if query.is_true("resume") {
         DrainChange::Resume
     } else if let Some(by) = duration(query, "extend")? {
         DrainChange::Extend { by }
     } else {
-        let practice = query.has("practice").then(|| list(query, "check"));
-        let is_sudden = query.has("now") || practice.is_some();
+        let practice = query.is_true("practice").then(|| list(query, "check"));
+        let is_sudden = query.is_true("now") || practice.is_some();
         let over = duration(query, "over")?.filter(|_| !is_sudden);
         DrainChange::Start(DrainOptions {
             over: over.unwrap_or(if is_sudden { Duration::ZERO } else { DRAIN_OVER }),
@@ -121,7 +134,7 @@ pub(super) async fn drain(cx: RequestContext) -> ApiResult {
             services: list(query, "services"),
             reason: query.get("reason").unwrap_or_default().to_owned(),
             overrides: list(query, "override"),
-            is_dry_run: query.has("dry-run"),
+            is_dry_run: query.is_true("dry-run"),
             practice,
         })
     };
@@ -130,7 +143,7 @@ pub(super) async fn drain(cx: RequestContext) -> ApiResult {
 
 /// `/v1/federation/return/:datacenter`: lets the lookups of a drained datacenter return.
 pub(super) async fn return_lookups(cx: RequestContext) -> ApiResult {
-    let over = cx.query.has("now").then_some(Duration::ZERO).or(duration(&cx.query, "over")?);
+    let over = cx.query.is_true("now").then_some(Duration::ZERO).or(duration(&cx.query, "over")?);
     change_drain(&cx, DrainChange::Return { over }).await
 }
 
@@ -138,7 +151,7 @@ pub(super) async fn return_lookups(cx: RequestContext) -> ApiResult {
 /// longer with `undo`.
 pub(super) async fn accept(cx: RequestContext) -> ApiResult {
     let text = |name| cx.query.get(name).unwrap_or_default().to_owned();
-    let reason = (!cx.query.has("undo")).then(|| text("reason"));
+    let reason = (!cx.query.is_true("undo")).then(|| text("reason"));
     change_drain(&cx, DrainChange::Accept { finding: text("finding"), reason }).await
 }
 

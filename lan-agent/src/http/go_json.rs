@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use api::json_record::{FieldError, RecordFields, RecordFormat, spelling::normalized};
 use serde::{
     Deserialize,
     de::{DeserializeOwned, IgnoredAny},
@@ -46,9 +47,25 @@ fn value(body: &[u8]) -> Result<Value, RequestError> {
     serde_json::from_str(&first_value(body)?).map_err(decode_error)
 }
 
-/// Decodes an object whose type accepts field names in lower case. Null counts as missing.
-pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, RequestError> {
-    serde_json::from_value(with_lowercase_names(value(body)?)).map_err(decode_error)
+/// Decodes an object, or a list of objects, whose type accepts field names in lower case. Null counts as missing.
+/// Fields that resemble one of its `names`, at any level, are rejected, and so is a datacenter, which is a parameter.
+pub(super) fn decode<T: DeserializeOwned>(body: &[u8], names: &[&str]) -> Result<T, RequestError> {
+    let value = value(body)?;
+    reject_mistakes(&value, names).map_err(decode_error)?;
+    serde_json::from_value(with_lowercase_names(value)).map_err(decode_error)
+}
+
+fn reject_mistakes(value: &Value, names: &[&str]) -> Result<(), FieldError> {
+    match value {
+        Value::Object(object) => {
+            let fields = RecordFields::of_object(object, RecordFormat::Agent);
+            fields.reject_mistakes(names, &["datacenter", "dc"])?;
+            let mut known = object.iter().filter(|(name, _)| names.contains(&&*normalized(name)));
+            known.try_for_each(|(_, inner)| reject_mistakes(inner, names))
+        }
+        Value::Array(items) => items.iter().try_for_each(|item| reject_mistakes(item, names)),
+        _ => Ok(()),
+    }
 }
 
 fn with_lowercase_names(value: Value) -> Value {
@@ -56,7 +73,7 @@ fn with_lowercase_names(value: Value) -> Value {
         Value::Object(fields) => fields
             .into_iter()
             .filter(|(_, value)| !value.is_null())
-            .map(|(name, value)| (name.to_lowercase(), with_lowercase_names(value)))
+            .map(|(name, value)| (normalized(&name), with_lowercase_names(value)))
             .collect(),
         Value::Array(values) => values.into_iter().map(with_lowercase_names).collect(),
         other => other,
@@ -96,7 +113,7 @@ mod tests {
             #[serde(default)]
             size: u8,
         }
-        let body: Body = decode(br#"{"NAME": "Web", "Size": null}"#).unwrap();
+        let body: Body = decode(br#"{"NAME": "Web", "Size": null}"#, &["name", "size"]).unwrap();
         assert_eq!((body.name.as_str(), body.size), ("Web", 0));
     }
 }

@@ -31,7 +31,8 @@ struct RequestedPermission {
 /// `acl/authorize`: tells for each permission in a list whether the token has it on this agent.
 pub(super) async fn authorize(mut cx: RequestContext) -> ApiResult {
     let body = cx.receive_body(BODY_LEN_MAX, "Ask for fewer permissions.").await?;
-    let requested: Vec<RequestedPermission> = go_json::decode(&body)?;
+    let requested: Vec<RequestedPermission> =
+        go_json::decode(&body, &["resource", "segment", "access"])?;
     if requested.len() > PERMISSIONS_MAX {
         let text = format!("More than {PERMISSIONS_MAX} permissions in one request");
         return Err(RequestError::new(StatusCode::BAD_REQUEST, text));

@@ -57,7 +57,8 @@ pub(super) async fn change(
 ) -> ApiResult {
     check_relay_factor(&cx)?;
     let setting = "A gossip key has 16, 24 or 32 bytes.";
-    let KeyBody { key } = go_json::decode(&cx.receive_body(BODY_LEN_MAX, setting).await?)?;
+    let KeyBody { key } =
+        go_json::decode(&cx.receive_body(BODY_LEN_MAX, setting).await?, &["key"])?;
     if key.is_empty() {
         return Err(RequestError::bad_request("Missing Key in the request body"));
     }

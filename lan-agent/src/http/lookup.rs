@@ -2,16 +2,15 @@
 //! cache.
 
 use api::{
-    acl::{Access, Permission, Resource},
     catalog::{
-        AnswerFormat, CatalogLookup, CheckStatus, InstanceWithChecks, LookupSubject, MESH_GATEWAY,
-        Selection, TargetSelection, Text,
+        AnswerFormat, CatalogLookup, CheckStatus, LookupSubject, MESH_GATEWAY, Selection,
+        TargetSelection, Text,
     },
     filter::{Filter, FilterSchema},
     gateway_mode::GatewayMode,
     rpc::{Operation, RpcError},
 };
-use axum::http::{HeaderName, HeaderValue, StatusCode, header::AGE};
+use axum::http::{HeaderName, HeaderValue, header::AGE};
 use topology::{Datacenter, boolean};
 
 use super::{
@@ -20,9 +19,7 @@ use super::{
     reply::{ApiReply, ApiResult, IndexHeader},
     union::{self, DatacenterSelection},
 };
-use crate::agent::lookup::LookupAnswer;
-
-const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
+use crate::agent::{ClientFailover, lookup::LookupAnswer};
 
 pub(super) const MISSING_NODE: &str = "Missing node name";
 pub(super) const MISSING_SERVICE: &str = "Missing service name";
@@ -101,7 +98,7 @@ pub(super) async fn service_health(cx: RequestContext, connect: bool) -> ApiResu
         let text = "?subset, ?prefer-dc, ?standby and ?mesh-gateway are not possible with ?dc or ?no-failover";
         return Err(RequestError::bad_request(text));
     }
-    let selection = Selection { connect, no_failover, target, ..selection };
+    let selection = cx.agent.for_client(Selection { connect, no_failover, target, ..selection });
     answer_selected(&cx, subject, selection, CachePolicy::IfRequested).await
 }
 
@@ -120,44 +117,6 @@ fn health_subject(cx: &RequestContext) -> Result<LookupSubject, RequestError> {
             .ok_or_else(|| RequestError::bad_request("Invalid value for ?passing"))?,
     };
     Ok(LookupSubject::Health { service, passing })
-}
-
-/// `/v1/federation/serves/:service`, for health checks of load balancers: 200 if lookups in this
-/// datacenter return healthy instances of this datacenter, otherwise 503.
-pub(super) async fn serves(cx: RequestContext) -> ApiResult {
-    let (service, home) = (cx.name(MISSING_SERVICE)?, &cx.agent.config.me.dc);
-    if let Some(dc) = cx.remote_datacenter()? {
-        return Err(RequestError::bad_request(format!(
-            "?dc is not possible: ask an agent of {dc}"
-        )));
-    }
-    let subject = LookupSubject::Health { service: service.clone(), passing: true };
-    let lookup =
-        CatalogLookup { subject, selection: selection(&cx), format: AnswerFormat::Records };
-    let found = cx.look_up(lookup, CachePolicy::IfRequested).await?;
-    let instances: Vec<InstanceWithChecks> = rmp_serde::from_slice(&found.answer.body)
-        .map_err(|error| RequestError::internal(format!("invalid answer: {error}")))?;
-    let is_local = |instance: &InstanceWithChecks| instance.dc.as_ref().is_none_or(|dc| dc == home);
-    let serves = instances.iter().any(is_local);
-    if !serves {
-        // A wrong token must not look like an outage.
-        cx.authorizer().await?.require(&Permission::exact(
-            Resource::Service,
-            Access::Read,
-            &service,
-        ))?;
-        if found.answer.meta.filtered {
-            let text = "Permission denied: the token may not read all instances that answer, or their nodes\n";
-            let reply = ApiReply::text(PLAIN_TEXT, text.to_owned()).with_filtered_mark();
-            return Ok(reply.with_status(StatusCode::FORBIDDEN));
-        }
-    }
-    let (status, verb) = match serves {
-        true => (StatusCode::OK, "serves"),
-        false => (StatusCode::SERVICE_UNAVAILABLE, "does not serve"),
-    };
-    let text = format!("{home} {verb} {service}\n");
-    Ok(ApiReply::text(PLAIN_TEXT, text).with_status(status))
 }
 
 /// `/v1/federation/mesh/gateways`: the mesh gateways with their checks, whatever their names are.
@@ -210,7 +169,7 @@ fn has_catalog_failover(cx: &RequestContext, lookup: &CatalogLookup) -> Result<b
         LookupSubject::Service(_) | LookupSubject::State(_) => true,
         _ => false,
     };
-    Ok(cx.agent.config.catalog_failover
+    Ok(cx.agent.config.failover == ClientFailover::LookupsAndCatalog
         && is_for_balancers
         && !cx.query.has("no-failover")
         && cx.remote_datacenter()?.is_none())
@@ -295,7 +254,7 @@ pub(super) fn near(cx: &RequestContext) -> Text {
     }
 }
 
-fn selection(cx: &RequestContext) -> Selection {
+pub(super) fn selection(cx: &RequestContext) -> Selection {
     let mut selection = Selection { near: near(cx), ..Selection::default() };
     for (name, value) in cx.query.pairs() {
         match name {

@@ -17,21 +17,34 @@ pub(super) struct QueryParams {
 }
 
 impl QueryParams {
-    /// Skips parameters that are not UTF-8.
+    /// Replaces bytes that are not UTF-8. `datacenter`, the long form of `dc`, is its default.
     pub(super) fn parse(query: &str) -> Self {
         let mut params = Self::default();
         params.text.reserve(query.len());
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let (Some(name), Some(value)) = (decode_param(name), decode_param(value)) else {
-                continue;
-            };
-            params.text.push_str(&name);
-            let name_end = params.text.len();
-            params.text.push_str(&value);
-            params.ends.push((name_end, params.text.len()));
+            params.push(&decode_param(name), &decode_param(value));
+        }
+        match params.get("datacenter") {
+            Some(dc) if params.get("dc").is_none_or(str::is_empty) => params.with_first("dc", dc),
+            _ => params,
+        }
+    }
+
+    /// Returns a copy in which this value takes precedence.
+    pub(super) fn with_first(&self, name: &str, value: &str) -> Self {
+        let mut params = Self::default();
+        for (name, value) in std::iter::once((name, value)).chain(self.pairs()) {
+            params.push(name, value);
         }
         params
+    }
+
+    fn push(&mut self, name: &str, value: &str) {
+        self.text.push_str(name);
+        let name_end = self.text.len();
+        self.text.push_str(value);
+        self.ends.push((name_end, self.text.len()));
     }
 
     pub(super) fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
@@ -71,12 +84,12 @@ pub(super) fn decode_path(path: &str) -> Option<Cow<'_, str>> {
     percent_decode_str(path).decode_utf8().ok()
 }
 
-/// The same for a part of a query string, in which a plus sign stands for a space.
-fn decode_param(text: &str) -> Option<Cow<'_, str>> {
+/// Percent-decodes a part of a query string, in which a plus sign stands for a space.
+fn decode_param(text: &str) -> Cow<'_, str> {
     if !text.bytes().any(|byte| matches!(byte, b'+' | b'%')) {
-        return Some(Cow::Borrowed(text));
+        return Cow::Borrowed(text);
     }
-    Some(Cow::Owned(decode_path(&text.replace('+', " "))?.into_owned()))
+    Cow::Owned(percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned())
 }
 
 #[cfg(test)]
@@ -89,7 +102,7 @@ mod tests {
         assert_eq!(query.get("a"), Some("1 2"));
         assert_eq!(query.get("b"), Some("x y"));
         assert!(query.has("flag"));
-        assert!(!query.has("bad"));
+        assert_eq!(query.get("bad"), Some("\u{fffd}"));
         assert_eq!(query.get("half"), Some("%2"));
     }
 }

@@ -51,7 +51,7 @@ use super::{
     profile, query,
     reply::{ApiReply, ApiResult, IndexHeader, ResponseOptions},
     rules::is_read,
-    services, session, snapshot, txn, unsupported,
+    serves, services, session, snapshot, txn, unsupported, write_params,
 };
 
 /// Headers that are added to every response.
@@ -87,6 +87,7 @@ pub(super) fn router(
         .merge(agent_endpoints())
         .merge(service_endpoints())
         .merge(mesh_endpoints())
+        .merge(health_url(serves::answer))
         .fallback(Endpoint { required: Public, handler: unsupported_endpoint })
         .with_state(state.clone());
     let table = match pages {
@@ -102,6 +103,27 @@ pub(super) fn router(
         }
         std::future::ready(response)
     }))
+}
+
+/// Creates the router for `ports.serves`.
+pub(super) fn health_url_router(state: HttpState) -> Router {
+    let not_found = (StatusCode::NOT_FOUND, "This port only has /v1/federation/serves/:service\n");
+    health_url(serves::answer_public).fallback(not_found).with_state(Arc::new(state))
+}
+
+/// Load balancers check with `GET`, `HEAD` or `OPTIONS`, so all three have the same status.
+fn health_url<F, R>(handler: F) -> Router<Arc<HttpState>>
+where
+    F: Fn(RequestContext) -> R + Copy + Send + Sync + 'static,
+    R: Future<Output = ApiResult> + Send + 'static,
+{
+    let refuse = |cx: RequestContext| {
+        std::future::ready(reject_method(&cx.parts.method, "OPTIONS,GET,HEAD"))
+    };
+    let methods = MethodFilter::GET.or(MethodFilter::HEAD).or(MethodFilter::OPTIONS);
+    let methods = on(methods, ByOperation, handler);
+    let methods = methods.fallback(Endpoint { required: Public, handler: refuse });
+    Router::new().route("/v1/federation/serves/{*service}", methods)
 }
 
 fn route(path: &str, methods: &MethodRoutes) -> Router<Arc<HttpState>> {
@@ -233,18 +255,19 @@ fn operator_endpoints() -> Router<Arc<HttpState>> {
         "/v1/snapshot" => GET ByOperation snapshot::save, PUT ByOperation snapshot::restore;
         "/v1/federation/status" => GET ByOperation |cx| cx.answer_read(Operation::FederationStatus);
         "/v1/federation/timeline" => GET ByOperation federation::timeline;
+        "/v1/federation/diagnose" => GET ByOperation federation::diagnose;
         "/v1/federation/failover" => GET ByOperation federation::failover;
         "/v1/federation/failover/return/{*service}" => PUT ByOperation federation::permit_return;
         "/v1/federation/failover/return" =>
             PUT ByOperation |cx| cx.answer_call(Operation::FailoverReturn { service: "".into() });
-        "/v1/federation/serves/{*service}" => GET ByOperation lookup::serves;
         "/v1/federation/accept/{*dc}" => PUT ByOperation federation::accept;
         "/v1/federation/readiness" => GET ByOperation federation::readiness;
         "/v1/federation/drain" => GET ByOperation federation::drains;
         "/v1/federation/drain/{*dc}" => PUT ByOperation federation::drain;
         "/v1/federation/return/{*dc}" => PUT ByOperation federation::return_lookups;
         "/v1/federation/remove/{*dc}" => PUT ByOperation federation::remove;
-        "/v1/federation/promote/{*dc}" => PUT ByOperation federation::promote;
+        "/v1/federation/promote/{*dc}" =>
+            GET ByOperation federation::check_promotion, PUT ByOperation federation::promote;
     }
 }
 
@@ -460,6 +483,7 @@ fn check_rules(state: &HttpState, cx: &RequestContext, path: &str) -> Result<(),
     state.rules.check(method, path, cx.peer())?;
     if !is_read(method) {
         state.origins.sender(&cx.parts.headers)?;
+        write_params::check_spelling(path, &cx.query)?;
     }
     access::check_enabled(&state.agent, path)
 }

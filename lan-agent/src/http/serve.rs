@@ -40,7 +40,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{debug, warn};
 
 use super::{
-    AdjustableLimit, Config,
+    AdjustableLimit, Config, Endpoints,
     activity::{ConnectionActivity, ResponseBody},
     context::{HttpState, RemoteDatacenter},
     listen::{BoundAddress, HttpBindError, HttpListener, IncomingConnection},
@@ -130,13 +130,19 @@ pub fn bind(
         listeners.push((listener, dc.cloned().map(RemoteDatacenter)));
         places.push(place);
     }
-    let Config { rules, headers, domains, pages, .. } = config;
+    let Config { rules, headers, domains, pages, endpoints, .. } = config;
     let bounds = config.bounds.capped();
     let origins = OriginRules::new(&agent, &headers, domains, &places);
     let state = HttpState::new(agent.clone(), rules, origins, bounds);
+    let (router, responses) = match endpoints {
+        Endpoints::All => {
+            (routes::router(state, headers.into(), pages), ResponseCache::new(&agent))
+        }
+        Endpoints::HealthUrl => (routes::health_url_router(state), None),
+    };
     let server = Arc::new(HttpServer {
-        router: routes::router(state, headers.into(), pages),
-        responses: ResponseCache::new(&agent),
+        router,
+        responses,
         connections: ConnectionLimiter::new(
             config.connections_max.unwrap_or_else(limits::http_connections),
             agent.metrics.http_connections.clone(),

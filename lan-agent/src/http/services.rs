@@ -5,7 +5,7 @@ use api::{
     acl::Access,
     catalog::{CatalogService, CheckStatus, NODE_MAINTENANCE, SERVICE_MAINTENANCE, Text},
     filter::FilterSchema,
-    rpc::RpcError,
+    rpc::{RpcError, operation::VALUE_LEN_MAX},
 };
 use axum::http::{HeaderName, HeaderValue, StatusCode, header::ACCEPT};
 use serde_json::{Map, Value, json};
@@ -33,7 +33,7 @@ const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash")
 const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
 
 /// Explanation in 413 responses.
-const BODY_SETTING: &str = "It is the limit for KV values (limits.kv_max_value_size).";
+const BODY_SETTING: &str = "A higher limits.kv_max_value_size raises it.";
 
 /// `GET /v1/agent/services`, with `?filter`.
 pub(super) async fn list(cx: RequestContext) -> ApiResult {
@@ -222,7 +222,7 @@ fn health_json(
 }
 
 pub(super) async fn read_json(cx: &mut RequestContext) -> Result<Value, RequestError> {
-    read_body(cx, cx.bounds.value_len_max, BODY_SETTING).await
+    read_body(cx, cx.bounds.value_len_max.max(VALUE_LEN_MAX), BODY_SETTING).await
 }
 
 fn maintenance(cx: &RequestContext) -> Result<(bool, String), RequestError> {

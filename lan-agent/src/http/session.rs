@@ -29,6 +29,10 @@ const LOCK_DELAY_DEFAULT: Duration = Duration::from_secs(15);
 /// Consul takes shorter lock delays for a number of seconds.
 const LOCK_DELAY_MIN: Duration = Duration::from_nanos(1000);
 
+/// The fields of [`SessionBody`].
+const FIELDS: [&str; 8] =
+    ["name", "node", "lockdelay", "behavior", "ttl", "checks", "nodechecks", "servicechecks"];
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct SessionBody {
@@ -74,7 +78,8 @@ pub(super) async fn create(mut cx: RequestContext) -> ApiResult {
     };
     let setting = "The limit for sessions is not configurable.";
     let body = cx.receive_body(BODY_LEN_MAX, setting).await?;
-    let body = if body.is_empty() { SessionBody::default() } else { go_json::decode(&body)? };
+    let body =
+        if body.is_empty() { SessionBody::default() } else { go_json::decode(&body, &FIELDS)? };
     cx.answer_call(Operation::SessionCreate(body.into_definition(origin)?)).await
 }
 

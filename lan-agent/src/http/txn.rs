@@ -11,6 +11,7 @@ use api::{
     wrapped_base64,
 };
 use axum::http::StatusCode;
+use bytes::Bytes;
 use serde_json::{Deserializer, Value, json};
 
 use super::{
@@ -18,6 +19,25 @@ use super::{
     error::RequestError,
     reply::{ApiReply, ApiResult},
 };
+
+/// The fields of an operation on a key, the other kinds of operations, and parameters.
+const OPERATION_FIELDS: [&str; 11] = [
+    "verb",
+    "key",
+    "value",
+    "flags",
+    "index",
+    "session",
+    "node",
+    "service",
+    "check",
+    "datacenter",
+    "dc",
+];
+
+/// Fields that clients of Consul send with a key, and that have no meaning here.
+const IGNORED_FIELDS: [&str; 6] =
+    ["createindex", "lockfence", "lockindex", "modifyindex", "namespace", "partition"];
 
 /// `PUT`: applies all operations of a JSON list or none.
 pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
@@ -72,6 +92,7 @@ fn parse(body: &[u8]) -> Result<ParsedTxn, RequestError> {
 fn operation(entry: &Value) -> Result<Option<TxnOp>, DefinitionError> {
     let mut fields = RecordFields::new(entry, RecordFormat::Agent)?;
     if let Some(kv) = fields.object("kv")? {
+        fields.reject_mistakes(&[], &OPERATION_FIELDS)?;
         return kv_operation(kv).map(Some);
     }
     if let Some(op) = definition::operation(entry)? {
@@ -86,7 +107,16 @@ fn kv_operation(mut fields: RecordFields<'_>) -> Result<TxnOp, DefinitionError> 
     let (name, key) = (fields.text("verb")?, fields.get::<String>("key")?);
     let value = wrapped_base64::decode(fields.get::<String>("value")?)
         .map_err(|error| FieldError::new(format!("illegal base64 data: {error}")))?;
-    let (value, flags) = (value.into(), fields.get("flags")?);
+    let value = Bytes::from(value);
+    let flags = fields.get("flags")?;
+    let (session, index) = (fields.text("session"), fields.get("index"));
+    // An unknown field may be meant as the missing one: without `Key`, `delete-tree` deletes all keys.
+    let sets_value = matches!(&*name, "set" | "cas" | "lock" | "unlock");
+    if key.is_empty() || (sets_value && value.is_empty()) {
+        fields.finish(&IGNORED_FIELDS)?;
+    } else {
+        fields.reject_mistakes(&[], &["datacenter", "dc"])?;
+    }
     let lock = match &*name {
         "lock" => Some(LockVerb::Acquire),
         "unlock" => Some(LockVerb::Release),
@@ -95,7 +125,7 @@ fn kv_operation(mut fields: RecordFields<'_>) -> Result<TxnOp, DefinitionError> 
     };
     let missing_key = || DefinitionError::invalid("Must provide key");
     if let Some(verb) = lock {
-        let session = fields.text("session")?;
+        let session = session?;
         return match key.is_empty() {
             true => Err(missing_key()),
             false => Ok(TxnOp::Lock(KvLock { verb, key, session, value, flags })),
@@ -106,7 +136,7 @@ fn kv_operation(mut fields: RecordFields<'_>) -> Result<TxnOp, DefinitionError> 
     if key.is_empty() && !verb.is_read_only() && verb != KvVerb::DeleteTree {
         return Err(missing_key());
     }
-    Ok(TxnOp::Kv(KvOp { verb, key, value, flags, index: fields.get("index")? }))
+    Ok(TxnOp::Kv(KvOp { verb, key, value, flags, index: index? }))
 }
 
 #[cfg(test)]
@@ -139,6 +169,32 @@ mod tests {
         let value = b"hi".as_slice().into();
         let op = KvOp { verb: KvVerb::Set, key: "a".to_owned(), value, flags: 3, index: 9 };
         assert_eq!(ops(body), [TxnOp::Kv(op)]);
+    }
+
+    #[test]
+    fn value_may_fill_the_transaction() {
+        let body =
+            json!([{ "KV": { "Verb": "set", "Key": "a", "Value": "eHh4".repeat(1 << 18) } }]);
+        let value = vec![b'x'; 3 << 18].into();
+        let op = KvOp { verb: KvVerb::Set, key: "a".to_owned(), value, flags: 0, index: 0 };
+        assert!(ops(&body.to_string()) == [TxnOp::Kv(op)]);
+    }
+
+    #[test]
+    fn misspelled_and_misplaced_fields_are_rejected() {
+        for body in [
+            r#"[{"KV":{"Verb":"set","Key":"a","Vaule":"aGk="}}]"#,
+            r#"[{"KV":{"Verb":"delete-tree","Prefix":"a/"}}]"#,
+            r#"[{"KV":{"Verb":"set","Key":"a","Val":"aGk="}}]"#,
+            r#"[{"KV":{"Verb":"cas","Key":"a"},"Index":7}]"#,
+            r#"[{"KV":{"Verb":"get","Key":"a"},"Node":{"Verb":"get"}}]"#,
+            r#"[{"Node":{"Verb":"set","Node":{"Node":"n","NodeMeta":{"a":"b"}}}}]"#,
+            r#"[{"Service":{"Verb":"set","Node":"n","Service":{"Service":"s","Tag":["a"]}}}]"#,
+            r#"[{"Check":{"Verb":"set","Check":{"Node":"n","Name":"c"},"Status":"passing"}}]"#,
+        ] {
+            let error = parse(body.as_bytes()).unwrap_err();
+            assert!(error.text.contains("unknown field"), "{body}: {}", error.text);
+        }
     }
 
     #[test]

@@ -11,14 +11,12 @@
 //! joins a call that has already started; all requests during a call share the next one. Requests
 //! that accept an older state use [`Coalescer::join_current`].
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 use api::rpc::{Answer, RpcError};
+use certs::progress::Progress;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{
-    sync::watch,
-    time::{Instant, timeout_at},
-};
+use tokio::{sync::watch, time::Instant};
 
 /// Requests wait for the current call only if it started less than this long ago. Otherwise they
 /// are sent individually.
@@ -47,6 +45,8 @@ struct InFlightCall<T> {
 #[derive(Clone)]
 pub(crate) struct PendingCall<T = Answer> {
     started: Instant,
+    /// Shared with the call before it, for which it waits.
+    progress: Progress,
     result: watch::Receiver<Option<Result<T, RpcError>>>,
 }
 
@@ -87,7 +87,7 @@ where
         if in_flight.current.started.elapsed() > self.join_window {
             return None;
         }
-        let (result, next) = PendingCall::new();
+        let (result, next) = PendingCall::new(in_flight.current.progress.clone());
         in_flight.next = Some(next.clone());
         let before = in_flight.current.clone();
         drop(calls);
@@ -96,6 +96,7 @@ where
             before.completed().await;
             // Requests from now on belong to the next call.
             current.started = Instant::now();
+            let call = current.progress.scope(call);
             coalescer.calls.lock().insert(key.clone(), InFlightCall { current, next: None });
             coalescer.run(key, call, result).await;
         });
@@ -129,10 +130,10 @@ where
     where
         F: Future<Output = Result<T, RpcError>> + Send + 'static,
     {
-        let (result, current) = PendingCall::new();
+        let (result, current) = PendingCall::new(Progress::default());
         calls.insert(key.clone(), InFlightCall { current: current.clone(), next: None });
         drop(calls);
-        tokio::spawn(self.clone().run(key.clone(), send(), result));
+        tokio::spawn(self.clone().run(key.clone(), current.progress.scope(send()), result));
         current
     }
 
@@ -153,9 +154,9 @@ where
 }
 
 impl<T: Clone> PendingCall<T> {
-    fn new() -> (ResultSender<T>, Self) {
+    fn new(progress: Progress) -> (ResultSender<T>, Self) {
         let (sender, result) = watch::channel(None);
-        (sender, Self { started: Instant::now(), result })
+        (sender, Self { started: Instant::now(), progress, result })
     }
 
     /// Returns whether the call has neither completed nor been aborted.
@@ -169,12 +170,13 @@ impl<T: Clone> PendingCall<T> {
         self.answer(deadline).await
     }
 
-    /// Waits for the result until the deadline.
+    /// Waits for the result until the deadline, or while a long one arrives.
     pub(crate) async fn answer(self, deadline: Instant) -> Result<T, RpcError> {
         let timeout = |_| Err(RpcError::Deadline("no server answered in time".to_owned()));
         let stopped = || Err(RpcError::Disconnected("this agent is stopping".to_owned()));
-        let result = async { self.completed().await.unwrap_or_else(stopped) };
-        timeout_at(deadline, result).await.unwrap_or_else(timeout)
+        let progress = self.progress.clone();
+        let result = pin!(async { self.completed().await.unwrap_or_else(stopped) });
+        progress.timeout_at(deadline, result).await.unwrap_or_else(timeout)
     }
 
     async fn completed(mut self) -> Option<Result<T, RpcError>> {

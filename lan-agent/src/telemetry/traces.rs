@@ -12,6 +12,7 @@ mod otlp;
 use std::{collections::BTreeMap, time::Duration};
 
 use api::acl::Secret;
+use client::forward_proxy::ForwardProxies;
 use serde_json::Value;
 use tokio::{
     sync::mpsc,
@@ -83,6 +84,7 @@ pub struct ExportConfig {
     pub headers: BTreeMap<String, Secret>,
     /// PEM text of the trusted authorities; empty: those of the system.
     pub authorities: String,
+    pub proxies: ForwardProxies,
     /// Attributes of the agent.
     pub resource: Vec<(String, Value)>,
     /// Part of the traces that is exported, from 0 to 1.
@@ -117,7 +119,8 @@ pub fn exporter(config: ExportConfig) -> (SpanQueue, TraceExporter) {
     let metrics = TraceMetrics::resolve();
     let (sender, spans) = mpsc::channel(QUEUE_LEN_MAX);
     let sample_ratio = config.sample_ratio;
-    let client = JsonClient::new(&config.authorities).with_headers(config.headers.clone());
+    let client = JsonClient::new(&config.authorities, config.proxies.clone())
+        .with_headers(config.headers.clone());
     let queue = SpanQueue { sender, sample_ratio, dropped: metrics.dropped.clone() };
     (queue, TraceExporter { config, client, spans, metrics })
 }
@@ -248,6 +251,7 @@ mod tests {
             url: "http://127.0.0.1:1/v1/traces".to_owned(),
             headers: BTreeMap::new(),
             authorities: String::new(),
+            proxies: ForwardProxies::default(),
             resource: Vec::new(),
             sample_ratio,
         }

@@ -6,6 +6,7 @@ use api::{
     acl::Secret,
     rpc::{Answer, AnswerOutcome, Blocking, Consistency, Operation, RpcError, RpcRequest},
 };
+use client::forward_proxy::ForwardProxies;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -33,6 +34,7 @@ pub struct WatchRunner(Arc<WatchRunnerState>);
 
 struct WatchRunnerState {
     agent: Arc<Agent>,
+    proxies: ForwardProxies,
     running: Mutex<Vec<RunningWatch>>,
 }
 
@@ -46,8 +48,8 @@ type WatchQueryResult = Result<(u64, Value), String>;
 
 impl WatchRunner {
     /// Creates a runner without watches.
-    pub fn new(agent: Arc<Agent>) -> Self {
-        Self(Arc::new(WatchRunnerState { agent, running: Mutex::default() }))
+    pub fn new(agent: Arc<Agent>, proxies: ForwardProxies) -> Self {
+        Self(Arc::new(WatchRunnerState { agent, proxies, running: Mutex::default() }))
     }
 
     /// Replaces the running watches. Their running handlers may continue until their timeout. Every
@@ -65,7 +67,8 @@ impl WatchRunner {
             if let Some(index) = previous.iter().position(continues) {
                 return previous.swap_remove(index);
             }
-            let task = tokio::spawn(run(self.0.agent.clone(), config.clone()));
+            let client = CallbackClient::new(self.0.proxies.clone());
+            let task = tokio::spawn(run(self.0.agent.clone(), config.clone(), client));
             RunningWatch { config: config.clone(), _task: AbortOnDropHandle::new(task) }
         };
         *running = watches.iter().map(start).collect();
@@ -73,8 +76,8 @@ impl WatchRunner {
 }
 
 /// Runs a watch until the agent stops.
-async fn run(agent: Arc<Agent>, watch: WatchConfig) {
-    let (watch, client) = (Arc::new(watch), Arc::new(CallbackClient::default()));
+async fn run(agent: Arc<Agent>, watch: WatchConfig, client: CallbackClient) {
+    let (watch, client) = (Arc::new(watch), Arc::new(client));
     let mut progress = WatchProgress::default();
     let kind = watch.target.kind();
     loop {

@@ -23,7 +23,7 @@ use topology::duration;
 use super::{WatchConfig, WatchHandler};
 use crate::{
     checks::{CallbackClient, OutputTail, drain, kill_tree, run_on_new_thread},
-    limits,
+    limits, programs,
 };
 
 /// Length of the output that is logged, as in Consul.
@@ -86,7 +86,7 @@ async fn run(
     let failed = |source| HandlerError::Start { program: program.clone(), source };
     let (reader, writer) = io::pipe().map_err(failed)?;
     let mut pipe = Receiver::from_owned_fd(reader.into()).map_err(failed)?;
-    let mut command = Command::new(program);
+    let mut command: Command = programs::command(program);
     command
         .args(args)
         .env("CONSUL_INDEX", event.index.to_string())
@@ -175,7 +175,7 @@ mod tests {
     async fn notify_within(timeout: Duration, script: &str) -> Result<String, HandlerError> {
         let watch = watch(WatchHandler::Shell(script.to_owned()), timeout);
         let event = WatchEvent { index: 7, line: "{\"a\":1}\n" };
-        notify_handler(&watch, &CallbackClient::default(), event).await
+        notify_handler(&watch, &CallbackClient::new(Default::default()), event).await
     }
 
     async fn notify_script(script: &str) -> Result<String, HandlerError> {
@@ -214,10 +214,11 @@ mod tests {
         assert!(error.contains("exit status: 3") && error.contains("oh no"), "{error}");
         let missing = WatchHandler::Program(vec!["/nowhere/at-all".to_owned()]);
         let event = WatchEvent { index: 7, line: "" };
-        let error = notify_handler(&watch(missing, LONG), &CallbackClient::default(), event)
-            .await
-            .unwrap_err()
-            .to_string();
+        let error =
+            notify_handler(&watch(missing, LONG), &CallbackClient::new(Default::default()), event)
+                .await
+                .unwrap_err()
+                .to_string();
         assert!(error.contains("/nowhere/at-all"), "{error}");
     }
 }

@@ -14,7 +14,7 @@ from types import ModuleType
 
 from .clients import Address
 from .machine import Command
-from .settings import PEERS, sized
+from .settings import PEERS, RELEASE, sized
 
 HTTP_PORT = 8500
 DNS_PORT = 8600
@@ -119,7 +119,7 @@ class Candidate(System):
     """Causeway. CANDIDATE is the path of its binary."""
 
     name = "candidate"
-    binary = Path(os.environ.get("CANDIDATE", "target/optimized/causeway")).resolve()
+    binary = Path(os.environ.get("CANDIDATE", RELEASE)).resolve()
 
 
 SYSTEMS: dict[str, type[System]] = {system.name: system for system in (Consul, ConsulFast, Candidate)}

@@ -17,8 +17,9 @@ use super::{binary, client::Client, namespaces::Namespace, timeouts, until};
 /// Bytes of an agent's log that a failing test prints.
 const LOG_TAIL: usize = 6_000;
 
-/// Keeps processes away from AWS and its metadata services, whatever the environment of the test is.
-const WITHOUT_AWS: [(&str, &str); 8] = [
+/// Keeps processes away from AWS, its metadata services and forward proxies, whatever the environment of the test is.
+const ISOLATION: [(&str, &str); 9] = [
+    ("NO_PROXY", "*"),
     ("AWS_EC2_METADATA_DISABLED", "true"),
     ("AWS_ENDPOINT_URL_EC2", "disabled://ec2"),
     ("AWS_ENDPOINT_URL_ECS", "disabled://ecs"),
@@ -115,7 +116,7 @@ impl AgentProcess {
             .arg(format!("-config-file={}", file.display()))
             .env("CAUSEWAY_PARENT_PIPE", "1")
             .env("HOME", &self.dir)
-            .envs(WITHOUT_AWS)
+            .envs(ISOLATION)
             .stdin(Stdio::piped())
             .stdout(log.try_clone().expect("could not duplicate the file handle"))
             .stderr(log);
@@ -262,7 +263,7 @@ impl Drop for AgentProcess {
 /// Runs a command and returns exit code, standard output and standard error.
 pub fn run(dir: &Path, http: Option<SocketAddr>, args: &[&str]) -> (Option<i32>, String, String) {
     let mut command = Command::new(binary());
-    command.args(args).current_dir(dir).env("HOME", dir).envs(WITHOUT_AWS).stdin(Stdio::null());
+    command.args(args).current_dir(dir).env("HOME", dir).envs(ISOLATION).stdin(Stdio::null());
     if let Some(http) = http {
         command.env("CONSUL_HTTP_ADDR", http.to_string());
     }

@@ -220,6 +220,11 @@ impl Cluster {
         }
     }
 
+    fn advertised_wan(&self, index: usize) -> String {
+        let configured = self.agents[index].config["advertise_addr_wan"].as_str();
+        configured.map_or_else(|| self.advertised(index).to_string(), str::to_owned)
+    }
+
     /// Starts an agent that joins the servers of its datacenter and one server of each other
     /// datacenter.
     pub fn spawn(&mut self, index: usize) {
@@ -239,7 +244,7 @@ impl Cluster {
                 let gateways = gateways.map(|all| all.iter().filter_map(Value::as_str));
                 match gateways {
                     Some(gateways) => gateways.map(str::to_owned).collect(),
-                    None => vec![self.advertised(server).to_string()],
+                    None => vec![self.advertised_wan(server)],
                 }
             };
             let wan: Vec<String> =

@@ -7,12 +7,13 @@ use api::{
     definition::{CheckDefinition, OUTPUT_LEN_MAX, SIDECAR_PORTS},
 };
 use lan_agent::{
-    agent::{self, Agent, anti_entropy, lookup},
+    agent::{self, Agent, ClientFailover, anti_entropy, lookup},
     local::{self, CheckControl, LocalServices},
 };
 use rand::RngExt;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
+use topology::MemberProfile;
 
 use super::SimulatedCluster;
 
@@ -32,7 +33,40 @@ impl SimulatedCluster {
     ///
     /// If the node does not run.
     pub fn start_agent(&mut self, number: usize, meta: StrMap) -> Arc<Agent> {
-        let me = self.profile(number);
+        let (me, seed) = (self.profile(number), self.rng.random());
+        let agent = self.new_agent(number, me, meta, ClientFailover::LookupsAndCatalog, seed);
+        self.enter(number, || {
+            tokio::spawn(anti_entropy::run(agent.clone(), seed));
+            tokio::spawn(lookup::maintain_cache(agent.clone()));
+        });
+        agent
+    }
+
+    /// Returns an agent that only answers lookups. It has its own name, but uses the links of a running node.
+    ///
+    /// # Panics
+    ///
+    /// If the node does not run, or the name is invalid.
+    pub fn lookup_agent(
+        &mut self,
+        number: usize,
+        name: &str,
+        failover: ClientFailover,
+    ) -> Arc<Agent> {
+        let me =
+            MemberProfile { name: name.parse().expect("a valid name"), ..self.profile(number) };
+        let seed = self.rng.random();
+        self.new_agent(number, me, StrMap::new(), failover, seed)
+    }
+
+    fn new_agent(
+        &self,
+        number: usize,
+        me: MemberProfile,
+        meta: StrMap,
+        failover: ClientFailover,
+        seed: u64,
+    ) -> Arc<Agent> {
         let node = CatalogNode {
             name: me.name.as_str().into(),
             id: me.id.to_string().into(),
@@ -49,7 +83,6 @@ impl SimulatedCluster {
             sidecar_ports: SIDECAR_PORTS,
             expose_ports: local::EXPOSE_PORTS,
         };
-        let seed = self.rng.random();
         let config = agent::Config {
             primary_dc: me.dc.clone(),
             me,
@@ -59,7 +92,7 @@ impl SimulatedCluster {
             drain_time: Duration::ZERO,
             remote_scripts: false,
             translate_wan: false,
-            catalog_failover: true,
+            failover,
             acl: Default::default(),
             default_intention: Default::default(),
             grpc_ports: Default::default(),
@@ -69,14 +102,10 @@ impl SimulatedCluster {
             started_ms: 1_800_000_000_000,
         };
         let (pool, client) = self.pool(number).zip(self.client(number)).expect("the node runs");
-        self.complete(number, async move {
+        self.enter(number, || {
             let local = LocalServices::new(local, None, Arc::new(NoChecks));
             let (process, stop) = (Default::default(), CancellationToken::new());
-            let agent = Agent::new(config, Value::Null, pool, client, local, process, stop);
-            tokio::spawn(anti_entropy::run(agent.clone(), seed));
-            tokio::spawn(lookup::maintain_cache(agent.clone()));
-            agent
+            Agent::new(config, Value::Null, pool, client, local, process, stop)
         })
-        .expect("the node runs")
     }
 }

@@ -24,6 +24,14 @@ impl SimulatedCluster {
         cluster
     }
 
+    /// Adds a server to dc1 that starts with the next faults. Returns its number.
+    pub fn add_server(&mut self, site: Site) -> usize {
+        let number = self.nodes.len();
+        let node = SimulatedNode::new(1, number, NodeRole::Server, self.rng.random());
+        self.nodes.push(SimulatedNode { site: Some((site, false)), ..node });
+        number
+    }
+
     /// Adds a datacenter of one server that stands in a site. Returns the number of that server.
     pub fn add_datacenter(&mut self, site: u8) -> usize {
         let number = self.nodes.len();

@@ -170,6 +170,7 @@ impl NodeStart {
             mesh: Default::default(),
             gossip_key: Confidential(self.gossip_key.clone()),
             data_dir: None,
+            proxies: Default::default(),
         };
         let dispatch = Dispatcher::new(context, features);
         let search = self.cluster_search(&link, &pool, federation.as_ref());

@@ -65,6 +65,12 @@ async fn check_scopes(dc1: &Client, dc2: &Client, global: &Token) {
         let remote = home.get(&format!("/v1/kv/open?dc={dc}&token={secret}")).await.unwrap();
         let reason = "anonymous token lacks permission 'key:read' on \"open\"";
         assert!(remote.text().contains(reason), "{}", remote.text());
+        let txn = json!([{ "KV": { "Verb": "set", "Key": "open" } }]).to_string();
+        let txn = home.put(&format!("/v1/txn?dc={dc}&token={secret}"), txn).await.unwrap();
+        let mirrored = format!("/v1/kv/open?stale&dc={dc}&token={secret}");
+        for denial in [remote, txn, home.get(&mirrored).await.unwrap()] {
+            assert!(denial.text().contains("token of the request is local"), "{}", denial.text());
+        }
         let unknown = other.get(&format!("/v1/kv/open?token={secret}")).await.unwrap();
         assert!(unknown.text().contains("ACL not found"), "{}", unknown.text());
     }

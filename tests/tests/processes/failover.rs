@@ -300,17 +300,27 @@ async fn blocking_query_wakes_when_a_datacenter_joins() {
     cluster.agents[remote].kill();
     cluster.agents[home].kill();
     cluster.run(home).await;
-    let index = until(timeouts::CHANGE, "the answer is empty", async || {
+    let mut index = until(timeouts::CHANGE, "the answer is empty", async || {
         let found = get(&client, WEB).await?;
         let is_empty = addresses(&found)?.is_empty();
         if is_empty { Ok(found.header("x-consul-index").to_owned()) } else { Err(found.text()) }
     })
     .await;
-    let waiting =
-        tokio::spawn(async move { get(&client, &format!("{WEB}&wait=300s&index={index}")).await });
+    // The index also changes without the instances, for example with the health of dc2. A client then waits again.
+    let waiting = tokio::spawn(async move {
+        loop {
+            let answer = get(&client, &format!("{WEB}&wait=300s&index={index}")).await.unwrap();
+            let found = addresses(&answer).unwrap();
+            if !found.is_empty() {
+                return found;
+            }
+            assert_ne!(answer.header("x-consul-index"), index, "the query must wait for a change");
+            index = answer.header("x-consul-index").to_owned();
+        }
+    });
     cluster.run(remote).await;
-    let answer = tokio::time::timeout(timeouts::CHANGE, waiting).await.unwrap().unwrap().unwrap();
-    assert_eq!(addresses(&answer).unwrap(), [ADDRESSES[1]]);
+    let found = tokio::time::timeout(timeouts::CHANGE, waiting).await.unwrap().unwrap();
+    assert_eq!(found, [ADDRESSES[1]]);
 }
 
 /// Runs `failover explain` for lost datacenters. Returns the exit code, the report, and the

@@ -36,6 +36,9 @@ async fn two_datacenters() -> Cluster {
     }
     cluster.agents[CLIENT].configure(json!({ "ports": { "dns": DNS, "https": -1 } }));
     cluster.launch().await;
+    // Until dc2 has its first copy of the intentions, it refuses to decide.
+    let intentions = "/v1/connect/intentions/match?by=destination&name=unused";
+    wait_for(&cluster.agents[CLIENT].client(), intentions, |_| true).await;
     cluster
 }
 

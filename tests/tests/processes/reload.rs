@@ -64,6 +64,20 @@ async fn replaced_links_and_late_certificates_cause_a_reload() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_file_and_output_get_the_same_lines() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("agent.log");
+    let cluster = start_with(json!({ "log_file": path })).await;
+    cluster.agents[0].signal("HUP");
+    cluster.agents[0].wait_for_log("configuration reloaded").await;
+    until(timeouts::CHANGE, "the line in the file", async || {
+        let text = fs::read_to_string(&path).unwrap();
+        if text.contains("configuration reloaded") { Ok(()) } else { Err(text) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn syslog_that_starts_late_gets_lines_with_their_severity() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");

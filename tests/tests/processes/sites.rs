@@ -8,6 +8,7 @@ use tests::harness::{
     cluster::{Cluster, DatacenterSpec},
     timeouts, until,
 };
+use topology::NodeRole;
 
 /// The server of dc1. Those of `global` come first.
 const LOCAL: usize = 3;
@@ -74,4 +75,31 @@ async fn the_status_says_why_servers_in_two_sites_wait() {
         status.contains("only stand in a and b").then_some(()).ok_or(status + &error)
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_without_a_site_is_named_and_leaves_without_an_alarm() {
+    let mut cluster = Cluster::plan(&[DatacenterSpec { dc: "global", servers: 3, clients: 0 }]);
+    for (index, site) in ["a", "b", "c"].into_iter().enumerate() {
+        cluster.agents[index].configure(json!({ "site": site }));
+        cluster.run(index).await;
+    }
+    let leader = cluster.leader("global", None).await;
+    let new = cluster.add("global", NodeRole::Server);
+    // It runs for long enough after its removal to miss the leader.
+    cluster.agents[new].configure(json!({ "performance": { "leave_drain_time": "3s" } }));
+    cluster.run(new).await;
+    cluster.agents[leader].wait_for_log("cannot become a voter, because it has no site").await;
+    until(timeouts::CHANGE, "list-peers says why it does not vote", async || {
+        let (_, peers, error) = cluster.agents[new].run(&["operator", "raft", "list-peers"]);
+        peers.contains("cannot vote: set site").then_some(()).ok_or(peers + &error)
+    })
+    .await;
+
+    let start = cluster.agents[new].full_log().len();
+    let (code, _, error) = cluster.agents[new].run(&["leave"]);
+    assert_eq!(code, Some(0), "{error}");
+    assert!(cluster.agents[new].wait_for_exit(timeouts::RECOVERY).await.success());
+    let log = cluster.agents[new].full_log();
+    assert!(!log[start..].contains("has no leader"), "{log}");
 }

@@ -38,6 +38,9 @@ const INSTANCES: InstanceNumber = 2;
 /// detection, mirrors and the longest hold-down.
 const CONVERGENCE_MAX: Duration = Duration::from_secs(60);
 
+/// Repeated failures add up to this many hold-down times.
+const RELAPSE_HOLD_DOWNS: u32 = 7;
+
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Behaviour of the clients that change instances.
@@ -136,7 +139,8 @@ impl FailoverSimulation {
         // Skip answers from before the change has been detected and mirrored.
         self.cluster.run(Duration::from_secs(5));
         let what = format!("{passing:?} instances pass, {running:?} run: lookups use {expected:?}");
-        self.cluster.run_until(CONVERGENCE_MAX, &what, |cluster| has_converged(cluster.now()));
+        let timeout = CONVERGENCE_MAX + RELAPSE_HOLD_DOWNS * self.hold_down;
+        self.cluster.run_until(timeout, &what, |cluster| has_converged(cluster.now()));
         let begin = self.cluster.now();
         self.cluster.run(self.hold_down + Duration::from_secs(1));
         for lookup in history.lookups_since(begin) {

@@ -35,7 +35,7 @@ const SLOW_LINK: Link = Link {
     latency: Duration::from_millis(150),
     jitter: Duration::from_millis(5),
     loss: 0.02,
-    bandwidth: None,
+    ..Link::WAN
 };
 
 async fn start_federation(seed: u64, dcs: u8, wan: Link) -> SimulatedFederation {
@@ -186,7 +186,7 @@ fn check_membership(federation: &SimulatedFederation) -> Result<(), String> {
 
 #[test]
 fn five_datacenters_agree_on_membership_after_faults_stop() {
-    for seed in seeds::of(1..2) {
+    for seed in seeds::of(1..5) {
         simulate(async move {
             let link = Link::WAN.with_latency(Duration::from_millis(40)).with_loss(0.02);
             let mut federation = start_federation(seed, 5, link).await;
@@ -214,13 +214,9 @@ fn five_datacenters_agree_on_membership_after_faults_stop() {
                 })
                 .await;
             println!("seed {seed}: all servers agreed {took:?} after the faults stopped");
-            // The heartbeats that a short cut has lost count for a minute, and can make a datacenter lossy. This
-            // link loses 4 % of the round trips, which is too close to the limit for it to recover.
-            federation.network.set_default_link(link.with_loss(0.0));
             federation
-                .wait_until(2 * CONVERGENCE_MAX, "all are healthy", SimulatedFederation::is_healthy)
+                .wait_until(CONVERGENCE_MAX, "all are healthy", SimulatedFederation::is_healthy)
                 .await;
-            federation.network.set_default_link(link);
             tokio::time::sleep(Duration::from_secs(30)).await;
             assert_eq!(check_membership(&federation), Ok(()), "a running server stays failed");
         });

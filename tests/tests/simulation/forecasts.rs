@@ -252,10 +252,13 @@ fn check_forecast(mode: GatewayMode, report: &Value, pointer: &str, facts: &Fact
         }
         let caller = own.or_else(|| list(&service["Callers"]).iter().find(is_caller));
         let predicted = caller.and_then(|it| it.pointer(pointer)).map_or(&[][..], list);
-        assert_eq!(
-            texts(predicted, "/Datacenter"),
-            *found,
-            "dc{} {name} {selects} {interface:?}: {service:#}",
+        let predicted = texts(predicted, "/Datacenter");
+        // A single balancer may get no instance of a small share. `shares` tests the sum of many.
+        let is_part =
+            matches!(interface, Catalog) && !found.is_empty() && found.is_subset(&predicted);
+        assert!(
+            is_part || predicted == *found,
+            "dc{} {name} {selects} {interface:?} finds {found:?}: {service:#}",
             dc + 1
         );
     }
@@ -323,7 +326,10 @@ fn a_datacenter_is_drained_when_it_answers_nothing() {
         }
         federation.cluster.run(SETTLING_TIME);
         let stopped = federation.look_up();
-        for (lookup, datacenters) in drained.iter().filter(|(_, it)| !it.contains(&name)) {
+        let has_left = |(_, position): &(usize, usize), datacenters: &BTreeSet<String>| {
+            !datacenters.contains(&name) && !matches!(LOOKUPS[*position].2, Catalog)
+        };
+        for (lookup, datacenters) in drained.iter().filter(|(lookup, it)| has_left(lookup, it)) {
             assert!(datacenters.is_subset(&stopped[lookup]), "{lookup:?}: {drained:?} {stopped:?}");
         }
     }

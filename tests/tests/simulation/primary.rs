@@ -23,7 +23,9 @@ use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use state::config_entries::ConfigEntry;
 use tests::{
-    rpc_store::rpc_request, simulated_cluster::SimulatedCluster, simulated_network::Clock,
+    rpc_store::rpc_request,
+    simulated_cluster::SimulatedCluster,
+    simulated_network::{Clock, Link},
 };
 use tokio::time::sleep;
 use topology::{Datacenter, Primary};
@@ -346,6 +348,32 @@ fn planned_hand_over_keeps_the_order_of_changes() {
         for (node, Versions { sent, acknowledged }) in &history.changed {
             let last = version(&entries[&changed_name(*node)]);
             assert_eq!((last, acknowledged), (*sent, sent), "the last change of client {node}");
+        }
+    }
+}
+
+/// The others learn of the hand-over while the new primary still copies the latest changes.
+#[test]
+fn planned_hand_over_right_after_writes_restores_nothing() {
+    for seed in seeds::of(0..1) {
+        let mut simulation = PrimarySimulation::new(seed);
+        let hosts = [0, 1, 2].map(|node| simulation.cluster.host(node));
+        let distant = Link::WAN.with_latency(Duration::from_millis(250));
+        simulation.cluster.network.set_link(&hosts[1..2], &[hosts[0], hosts[2]], distant);
+        simulation.cluster.run(DETECTION_MAX);
+        let client = simulation.cluster.client(0).unwrap();
+        simulation.cluster.spawn(0, async move {
+            for version in 0..40 {
+                let id = Uuid::from_u64_pair(u64::MAX - 1, version.into());
+                call(&*client, None, set_entry("busy", version), id).await.unwrap();
+                sleep(Duration::from_millis(50)).await;
+            }
+        });
+        simulation.promote(1, true).unwrap();
+        simulation.cluster.run(DETECTION_MAX);
+        for node in 0..DATACENTERS {
+            let restored = simulation.cluster.state(node).unwrap().primary().restored().to_vec();
+            assert!(restored.is_empty(), "{node}: {restored:?}");
         }
     }
 }

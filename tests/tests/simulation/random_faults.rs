@@ -45,7 +45,11 @@ pub(super) const KINDS: [FaultType; 20] = [
     FaultType::DiskSlow,
 ];
 
-fn run_schedule(seed: u64, servers: usize) -> (Trace, BTreeMap<String, Vec<RegisterCall>>) {
+fn run_schedule(
+    seed: u64,
+    servers: usize,
+    kinds: &[FaultType],
+) -> (Trace, BTreeMap<String, Vec<RegisterCall>>) {
     let mut rng = SmallRng::seed_from_u64(!seed);
     let agents = rng.random_range(1..=3);
     let config = ScheduleConfig {
@@ -54,7 +58,7 @@ fn run_schedule(seed: u64, servers: usize) -> (Trace, BTreeMap<String, Vec<Regis
         duration: Duration::from_secs(10),
         pause_max: Duration::from_millis(rng.random_range(1_000..3_000)),
         fault_max: Duration::from_secs(rng.random_range(2..10)),
-        kinds: &KINDS,
+        kinds,
     };
     let schedule = FaultSchedule::generate(seed, &config);
     let _report = schedule.print_on_failure();
@@ -71,12 +75,18 @@ fn run_schedule(seed: u64, servers: usize) -> (Trace, BTreeMap<String, Vec<Regis
 
 #[test]
 fn three_servers_stay_linearizable_under_random_faults() {
-    seeds::of(0..4).for_each(|seed| drop(run_schedule(seed, 3)));
+    seeds::of(0..4).for_each(|seed| drop(run_schedule(seed, 3, &KINDS)));
 }
 
 #[test]
 fn five_servers_stay_linearizable_under_random_faults() {
-    seeds::of(100..101).for_each(|seed| drop(run_schedule(seed, 5)));
+    seeds::of(100..101).for_each(|seed| drop(run_schedule(seed, 5, &KINDS)));
+}
+
+#[test]
+fn three_servers_stay_linearizable_on_bad_lines() {
+    let kinds = [KINDS, [FaultType::BadLine; 20]].concat();
+    seeds::of(200..202).for_each(|seed| drop(run_schedule(seed, 3, &kinds)));
 }
 
 /// Packet contents differ between runs because keys are random. This must not affect the behaviour.
@@ -84,7 +94,7 @@ fn five_servers_stay_linearizable_under_random_faults() {
 fn same_seed_gives_same_packets_and_history() {
     let mut hashes = BTreeSet::new();
     for seed in seeds::of(1000..1002) {
-        let (one, other) = (run_schedule(seed, 3), run_schedule(seed, 3));
+        let (one, other) = (run_schedule(seed, 3, &KINDS), run_schedule(seed, 3, &KINDS));
         assert_eq!(one.1, other.1, "seed {seed}: the histories differ");
         assert_eq!(one.0, other.0, "seed {seed}: the packets differ");
         let new = hashes.insert(one.0.hash);

@@ -14,7 +14,11 @@ use api::rpc::{
 };
 use parking_lot::Mutex;
 use raft::Raft;
-use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
+use rand::{
+    RngExt, SeedableRng,
+    rngs::SmallRng,
+    seq::{IndexedRandom, SliceRandom},
+};
 use serde_json::Value;
 use tests::{
     fault_schedule::ActiveFaults,
@@ -228,11 +232,11 @@ fn a_witness_hands_the_leadership_over_and_a_drain_moves_it() {
 
 #[test]
 fn the_readiness_tells_whether_writes_survive_the_loss_of_a_site() {
-    for seed in seeds::of(0..2) {
-        let mut rng = SmallRng::seed_from_u64(seed);
-        let (mut cluster, beside) = federation(&[2, 3, 4, 2, 3], None, 20, seed);
-        // One that has failed before: in the lost site, or in another one.
-        let (failed, lost) = (rng.random_range(0..2) * 3, 2 + (seed % 2) as u8);
+    for seed in seeds::of(0..3) {
+        let (mut cluster, beside) = federation(&[2, 3, 4, 3, 4], None, 20, seed);
+        // One has failed before: the only one of the lost site, the only one of another site, or one of two.
+        let (failed, lost, survives) =
+            [(0, 2, true), (0, 3, false), (4, 3, true)][seed as usize % 3];
         cluster.apply_faults(&ActiveFaults { down: [failed].into(), ..ActiveFaults::default() });
         cluster.run(SETTLE);
         let answer =
@@ -243,7 +247,7 @@ fn the_readiness_tells_whether_writes_survive_the_loss_of_a_site() {
         faults.down.insert(failed);
         cluster.apply_faults(&faults);
         let expected = if write(&mut cluster, beside[2]).is_ok() { "yes" } else { "no" };
-        assert_eq!(expected == "yes", lost == 2);
+        assert_eq!(expected == "yes", survives);
         assert_eq!(report[0]["Ready"], expected, "{report}");
     }
 }
@@ -320,7 +324,6 @@ struct VoterCheck {
     seen: BTreeSet<BTreeSet<u64>>,
     /// By Raft ID.
     sites: BTreeMap<u64, Site>,
-    count_min: usize,
 }
 
 impl VoterCheck {
@@ -341,13 +344,15 @@ impl VoterCheck {
                 let largest =
                     sites.iter().map(|site| sites.iter().filter(|it| *it == site).count()).max();
                 assert!(largest.unwrap() * 2 < sites.len(), "the voters stand in {sites:?}");
-                if self.seen.insert(voters.clone()) {
-                    assert!(voters.len() >= self.count_min, "only {} voters remain", voters.len());
-                    self.count_min = voters.len();
-                }
+                self.seen.insert(voters);
             }
         }
     }
+}
+
+/// Returns the number of voters, if there is a leader.
+fn voter_count(cluster: &SimulatedCluster) -> Option<usize> {
+    Some(cluster.with_raft(cluster.leader()?, Raft::voter_sets)?.pop()?.len())
 }
 
 #[test]
@@ -366,7 +371,9 @@ fn the_rule_holds_after_every_change_with_random_losses_and_replacements() {
         clients.check_all_nodes_serve(&mut cluster, START_MAX);
         for round in 0..seeds::size(seed, 3, 8) {
             let loss = *[Loss::Crash, Loss::Freeze, Loss::Cut].choose(&mut rng).unwrap();
-            let faults = match if round == 0 { 0 } else { rng.random_range(0..3) } {
+            let kind = if round == 0 { 0 } else { rng.random_range(0..3) };
+            let count_before = voter_count(&cluster);
+            let faults = match kind {
                 0 => ActiveFaults { down: [0].into(), ..ActiveFaults::default() },
                 1 => lose(&cluster, &site(*SITES.choose(&mut rng).unwrap()), loss),
                 _ => {
@@ -378,10 +385,136 @@ fn the_rule_holds_after_every_change_with_random_losses_and_replacements() {
             // Often the faults end in the middle of a change.
             let time = if round == 0 { 16_000 } else { rng.random_range(8_000..16_000) };
             check.run(&mut cluster, Duration::from_millis(time));
+            if let (1, Some(before), Some(after)) = (kind, count_before, voter_count(&cluster)) {
+                assert!(after >= before, "only {after} voters remain after the loss of a site");
+            }
             cluster.apply_faults(&ActiveFaults::default());
             check.run(&mut cluster, Duration::from_secs(12));
         }
         assert!(check.seen.len() > 1, "no voter was exchanged");
         clients.finish(&mut cluster);
+    }
+}
+
+/// An operator who replaces servers as the manual says, and never uses `-force`.
+struct Replacements {
+    cluster: SimulatedCluster,
+    check: VoterCheck,
+    rtt: Duration,
+}
+
+impl Replacements {
+    fn start_servers(&mut self, sites: &[u8]) {
+        for number in sites {
+            self.cluster.add_server(site(*number));
+        }
+        self.cluster.set_distance(self.rtt);
+        self.cluster.apply_faults(&ActiveFaults::default());
+        self.wait_for_running_voters();
+    }
+
+    fn leave(&mut self, server: usize) {
+        let (client, pool) =
+            (self.cluster.client(server).unwrap(), self.cluster.pool(server).unwrap());
+        let resign = self.cluster.enter(server, || client.server().unwrap().resign(false));
+        let left = self.cluster.spawn(server, async move {
+            resign.await?;
+            pool.leave().await;
+            Ok::<(), RpcError>(())
+        });
+        while left.lock().is_none() {
+            self.check.run(&mut self.cluster, TIME_SLICE);
+        }
+        assert_eq!(*left.lock(), Some(Ok(())), "server {server} leaves");
+        self.cluster.retire(server);
+    }
+
+    fn switch_off(&mut self, server: usize) {
+        self.cluster.retire(server);
+        self.wait_for_running_voters();
+    }
+
+    fn wait_for_running_voters(&mut self) {
+        let end = self.cluster.now() + 2 * SETTLE;
+        while !self.has_running_voters() {
+            let sets =
+                self.cluster.leader().and_then(|it| self.cluster.with_raft(it, Raft::voter_sets));
+            assert!(self.cluster.now() < end, "the voters stay {sets:?} of {:?}", self.check.sites);
+            self.check.run(&mut self.cluster, Duration::from_millis(100));
+        }
+    }
+
+    /// Returns whether the members of Raft are the running servers, with five voters if their sites allow that.
+    fn has_running_voters(&self) -> bool {
+        let cluster = &self.cluster;
+        let running = cluster.active_servers();
+        let members = cluster.leader().and_then(|leader| cluster.with_raft(leader, Raft::servers));
+        let members = members.unwrap_or_default();
+        let ids: BTreeSet<u64> =
+            members.iter().filter(|it| it.responsive || it.leader).map(|it| it.id).collect();
+        let is_member = |server: &usize| {
+            cluster.with_raft(*server, Raft::id).is_some_and(|id| ids.contains(&id))
+        };
+        let mut per_site: BTreeMap<&Site, usize> = BTreeMap::new();
+        for server in &running {
+            *per_site.entry(cluster.place(*server)).or_default() += 1;
+        }
+        let allows_five = per_site.values().map(|count| 2.min(*count)).sum::<usize>() >= 5;
+        members.len() == running.len()
+            && running.iter().all(is_member)
+            && (!allows_five || voter_count(cluster) == Some(5))
+    }
+}
+
+#[test]
+fn random_replacements_need_no_force_and_end_with_running_voters() {
+    for seed in seeds::of(0..2) {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let layouts: [&[u8]; 2] = [&[2, 3, 4], &[2, 3, 4, 2, 3]];
+        let idle = Arc::new(|_, _, _, _| Box::pin(std::future::pending()) as _);
+        let mut operator = Replacements {
+            cluster: SimulatedCluster::stretched(
+                super::credentials(),
+                layouts[seed as usize % 2],
+                seed,
+                idle,
+            ),
+            check: VoterCheck::default(),
+            rtt: Duration::from_millis(rng.random_range(1..=100)),
+        };
+        operator.start_servers(&[]);
+        for round in 0..seeds::size(seed, 1, 4) {
+            let mut old = operator.cluster.active_servers();
+            old.shuffle(&mut rng);
+            let staying =
+                old.split_off(if round == 0 { 3 } else { rng.random_range(1..=old.len()) });
+            // New servers start in random sites, until those that remain stand in three.
+            let mut sites =
+                BTreeSet::from_iter(staying.iter().map(|it| operator.cluster.place(*it).clone()));
+            let mut new = Vec::new();
+            while sites.len() < 3 {
+                let number = rng.random_range(2..=5);
+                if sites.insert(site(number)) || (new.len() < 3 && rng.random_bool(0.3)) {
+                    new.push(number);
+                }
+            }
+            operator.start_servers(&new);
+            // The manual says to wait until they are healthy.
+            operator.check.run(&mut operator.cluster, Duration::from_secs(2));
+            for server in old {
+                if rng.random_bool(0.6) {
+                    operator.leave(server);
+                } else {
+                    operator.switch_off(server);
+                }
+            }
+            operator.wait_for_running_voters();
+        }
+        let mut cluster = operator.cluster;
+        let running = cluster.active_servers();
+        let lost = cluster.place(*running.choose(&mut rng).unwrap()).clone();
+        let writer = running.into_iter().find(|it| *cluster.place(*it) != lost).unwrap();
+        cluster.apply_faults(&lose(&cluster, &lost, Loss::Crash));
+        assert_eq!(write(&mut cluster, writer), Ok(()), "without the site {lost}");
     }
 }

@@ -312,6 +312,32 @@ fn external_crates_are_used_only_by_their_owners() {
 }
 
 #[test]
+fn other_programs_start_without_the_secrets_of_the_agent() {
+    // These execute Causeway itself again.
+    const EXEMPT: [&str; 4] =
+        ["src/programs.rs", "cli/src/account.rs", "lock/watchdog.rs", "envoy/supervisor.rs"];
+    let mut violations = Vec::new();
+    for source in sources() {
+        let path = &source.path;
+        // Drills run tools of the machine, such as Docker.
+        let is_checked =
+            path.contains("/src/") && !path.contains("tests") && crate_of(path) != "drills";
+        if !is_checked || EXEMPT.iter().any(|file| path.ends_with(file)) {
+            continue;
+        }
+        let tests = source.test_items();
+        for position in source.occurrences("Command") {
+            let is_test = tests.iter().any(|item| item.contains(&position));
+            if source.code[position..].starts_with("Command::new") && !is_test {
+                let line = source.line(position);
+                violations.push(format!("{path}:{line}: use lan_agent::programs::command"));
+            }
+        }
+    }
+    assert_none(violations);
+}
+
+#[test]
 fn topology_is_pure() {
     let mut violations = Vec::new();
     for dep in dependencies("topology") {

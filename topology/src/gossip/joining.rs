@@ -24,6 +24,7 @@ use super::{
     record::{MemberRecord, Stamp},
     swim::{self, Swim},
     timers::jittered,
+    verdicts::Verdicts,
 };
 use crate::{
     hash::rank,
@@ -281,6 +282,7 @@ impl GossipEngine {
         self.member_list = MemberList::new(self.config.scope, self.config.reap_after, record);
         self.broadcast_queue = BroadcastQueue::default();
         self.comparisons = Comparisons::default();
+        self.verdicts = Verdicts::default();
         self.joined = false;
     }
 

@@ -312,7 +312,11 @@ impl MemberList {
         let owner = self.owners.get(&addr).cloned();
         let is_rejected =
             self.rejected.contains(&addr) || self.cluster_conflicts.contains_key(&addr);
-        if active && owner.is_none() && !is_rejected {
+        // Gossip can miss a member. The record of a restarted server must not wait for the next full state.
+        let is_outdated = |entry: &MemberEntry| {
+            entry.member.profile.role == NodeRole::Server && entry.stamp.boot < boot
+        };
+        if active && self.at(addr).is_none_or(is_outdated) && !is_rejected {
             self.unknown.insert(addr);
         } else {
             self.unknown.remove(&addr);

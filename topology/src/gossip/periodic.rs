@@ -160,7 +160,7 @@ impl GossipEngine {
         }
     }
 
-    /// Requests the profiles of members that are only known by address, unless the list will bring them.
+    /// Requests the profiles of members that are only known by address or from an earlier run, unless the list will bring them.
     fn request_missing_profiles(&mut self, out: &mut Vec<GossipOutput>) {
         if self.awaits_list() {
             return;

@@ -4,7 +4,7 @@
 //! and leave states are passed to SWIM as well. New records are spread, wrong records about this
 //! node are refuted.
 
-use std::{iter, net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, iter, net::SocketAddr, time::Duration};
 
 use super::{
     GossipEngine, GossipEvent, GossipOutput, JoinRejection,
@@ -44,15 +44,23 @@ impl GossipEngine {
         }
         let sender = swim::sender(packet.swim).map_or(from, |sender| sender.addr);
         self.note_packet(sender);
-        if !packet.swim.is_empty() {
+        let screened = swim::take_updates(packet.swim, |update| self.is_doubtful(update));
+        let message = screened.as_ref().map_or(packet.swim, |(message, _)| message);
+        if !message.is_empty() {
             let reached = matches!(packet.kind, PacketKind::Hello(_));
-            if self.swim.handle(packet.swim, reached).is_err() {
+            if self.swim.handle(message, reached).is_err() {
                 self.invalid_messages += 1;
             }
         }
         self.apply_swim_effects(PacketKind::Plain, out);
         for record in &packet.records {
             self.handle_record(sender, record, out);
+        }
+        // SWIM ignores the updates of a failed sender, too.
+        if let Some((_, verdicts)) = screened.filter(|_| self.member_list.responds(sender)) {
+            for verdict in verdicts {
+                self.check_verdict(verdict, true, out);
+            }
         }
         self.correct_outdated_sender(from, packet.swim, out);
         match packet.kind {
@@ -284,6 +292,8 @@ impl GossipEngine {
         let me = self.swim.me();
         let addrs = present.iter().chain(&departed).map(|entry| entry.record.profile.addr);
         let known = self.swim.members_at(addrs);
+        let departed_addrs: BTreeSet<SocketAddr> =
+            departed.iter().map(|entry| entry.record.profile.addr).collect();
         let updates: Vec<_> = present
             .iter()
             .chain(&departed)
@@ -296,8 +306,14 @@ impl GossipEngine {
         for entry in departed {
             self.merge_entry(entry, rebroadcast, out);
         }
+        let (verdicts, updates): (Vec<_>, Vec<_>) = updates.into_iter().partition(|update| {
+            !departed_addrs.contains(&update.id().addr) && self.is_doubtful(update)
+        });
         self.swim.apply(updates, rebroadcast);
         self.apply_swim_effects(PacketKind::Plain, out);
+        for verdict in verdicts {
+            self.check_verdict(verdict, rebroadcast, out);
+        }
         for entry in present {
             if sender == NodeRole::Server && !self.member_list.has_record(&entry.record) {
                 let duplicates = self.member_list.drop_duplicates(&entry.record);

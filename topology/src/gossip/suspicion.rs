@@ -87,6 +87,7 @@ impl GossipEngine {
 
     /// Ends the suspicion of a process that has sent its own record.
     pub(super) fn note_answer(&mut self, member: SwimIdentity) {
+        self.verdicts.note_answer(member);
         if self.suspicions.own.remove(&member).is_some() {
             self.note_missed_updates();
         }

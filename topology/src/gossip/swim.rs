@@ -203,6 +203,42 @@ pub(crate) fn sender(message: &[u8]) -> Option<SwimIdentity> {
     Some(header.src)
 }
 
+/// Removes the updates for which `is_taken` is true from a message. Returns the rest of the message and these updates;
+/// `None` if there are none, or if the message is invalid.
+pub(crate) fn take_updates(
+    message: &[u8],
+    mut is_taken: impl FnMut(&SwimMember) -> bool,
+) -> Option<(Vec<u8>, Vec<SwimMember>)> {
+    // foca's format: the header, the number of updates as a big-endian u16, and the updates.
+    let (_, after_header) =
+        postcard::take_from_bytes::<foca::Header<SwimIdentity>>(message).ok()?;
+    let (count, mut rest) = after_header.split_first_chunk()?;
+    let (mut kept, mut taken) = (Vec::new(), Vec::new());
+    for _ in 0..u16::from_be_bytes(*count) {
+        let (update, after) = postcard::take_from_bytes::<SwimMember>(rest).ok()?;
+        if is_taken(&update) {
+            taken.push(update);
+        } else {
+            kept.push(&rest[..rest.len() - after.len()]);
+        }
+        rest = after;
+    }
+    if taken.is_empty() {
+        return None;
+    }
+    let header = &message[..message.len() - after_header.len()];
+    let count = u16::try_from(kept.len()).ok()?.to_be_bytes();
+    Some(([header, &count, &kept.concat(), rest].concat(), taken))
+}
+
+/// Returns the message that tells a member that it was marked as failed.
+pub(crate) fn failure_notice(from: SwimIdentity, to: SwimIdentity) -> Vec<u8> {
+    let header =
+        foca::Header { src: from, src_incarnation: 0, dst: to, message: foca::Message::TurnUndead };
+    // Encoding plain values into memory can't fail.
+    postcard::to_stdvec(&header).unwrap_or_default()
+}
+
 pub(crate) fn new_member(
     addr: SocketAddr,
     boot: u64,

@@ -285,8 +285,8 @@ impl FederationDriver {
     /// runs what is due.
     fn check_paths(&mut self) {
         let now = self.start.elapsed();
-        let reports = self.paths.reports(|addr| self.pool.member_at(addr));
         let members = self.state.members.load_full();
+        let reports = self.paths.reports(&members);
         let peer_changes = self.local_peers.poll_changes();
         let input = MonitorInput {
             members: &members,
@@ -294,6 +294,7 @@ impl FederationDriver {
             peers: self.local_peers.reachable(),
         };
         self.monitor.collector.set_drains(self.handler.drains());
+        self.monitor.mirror_lags = self.handler.mirror_lags();
         let output = self.monitor.step(now, input);
         for change in self.paths.take_changes(&reports).into_iter().chain(peer_changes) {
             self.input(change);
@@ -334,6 +335,16 @@ impl FederationDriver {
         let pool = &self.pool;
         for host in self.seeds.due(now, |addr| pool.is_member_or_gateway(addr)) {
             self.pool.spawn(look_up_seed(self.resolver.clone(), host));
+        }
+        for (host, addr) in self.seeds.overdue(now, |addr| {
+            self.pool.is_member_or_gateway(addr) || self.paths.is_connected(addr)
+        }) {
+            let reason = self.paths.failure(addr);
+            warn!(
+                host,
+                reason,
+                "WAN join failed; retrying. Check that a server runs there, and that firewalls pass UDP in both directions: TCP is not used"
+            );
         }
         for host in self.pool.hosts_due(now) {
             self.pool.spawn(look_up_gateway(self.resolver.clone(), host));

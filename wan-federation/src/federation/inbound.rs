@@ -5,7 +5,7 @@
 //! certificate of one datacenter can't speak for another. Envelopes for other datacenters are only
 //! forwarded if the sender asks for that ([`crate::forward::relay`]).
 
-use std::{fmt, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use certs::{
@@ -61,6 +61,11 @@ pub trait FederationHandler: Send + Sync + 'static {
     /// Returns the drains that this datacenter knows. Must not block.
     fn drains(&self) -> Vec<DatacenterDrain> {
         Vec::new()
+    }
+
+    /// Returns how far the mirrors of other datacenters are behind. Must not block.
+    fn mirror_lags(&self) -> BTreeMap<Datacenter, Duration> {
+        BTreeMap::new()
     }
 
     /// Returns the servers of the LAN pool. Those with a WAN address are joined to the WAN pool.

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use certs::progress;
 use tokio::{sync::watch, time::Instant};
 use tracing::debug;
 
@@ -104,9 +105,8 @@ pub(crate) async fn attempt(
     let response = carrier.send(server, action, body, deadline);
     tokio::select! {
         biased;
-        result = response => result,
+        result = progress::timeout_at(deadline, response) => result.unwrap_or(Err(EnvelopeSendError::Deadline)),
         error = wait_for_silence(server.reachability.clone(), connect_timeout) => Err(error),
-        () = tokio::time::sleep_until(deadline) => Err(EnvelopeSendError::Deadline),
     }
 }
 

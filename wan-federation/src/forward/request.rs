@@ -2,11 +2,12 @@
 //!
 //! Reads that should be answered immediately are hedged ([`crate::routing::hedge`]): if the response is
 //! late, a second server is asked as well, and the first response is used. Blocking queries are
-//! never hedged.
+//! never hedged, nor is a long response that has begun to arrive.
 
 use std::{ops::ControlFlow, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use certs::{link::RETRIES_RENEWED_AFTER, progress::Progress};
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
@@ -167,8 +168,9 @@ impl<'a> ForwardAttempt<'a> {
         // Writes and blocking queries are not hedged.
         let hedges = hedges.filter(|_| self.envelope.read_only && !self.envelope.blocking);
         let started = Instant::now();
-        let mut next = Some(first);
+        let (mut next, mut failed) = (Some(first), Vec::new());
         while let Some(server) = next {
+            let began = Instant::now();
             self.attempts += 1;
             if let ControlFlow::Break(result) = self.ask_hedged(server, hedges, choice).await {
                 if let (Some(hedges), Ok(_)) = (hedges, &result) {
@@ -177,6 +179,11 @@ impl<'a> ForwardAttempt<'a> {
                 permit.finish(outcome_of(&result, started));
                 return ControlFlow::Break(result);
             }
+            if self.envelope.blocking && began.elapsed() >= RETRIES_RENEWED_AFTER {
+                self.remaining.append(&mut failed);
+                (self.attempts, self.failures) = (1, 1);
+            }
+            failed.push(server);
             next = self.next_server(choice);
         }
         permit.finish(match self.refused {
@@ -194,26 +201,34 @@ impl<'a> ForwardAttempt<'a> {
         choice: ServerSelection,
     ) -> AttemptStep<Bytes, NoAnswer> {
         let threshold = hedges.and_then(|hedges| Some((hedges, hedges.lock().late_after()?)));
-        let mut first = pin!(self.attempt(server, ForwardAction::Answer));
+        let first = self.attempt(server, ForwardAction::Answer);
         let Some((hedges, after)) = threshold else {
             return self.record_result(server, ForwardAction::Answer, first.await);
         };
+        let progress = Progress::current().part();
+        let mut first = pin!(progress.scope(first));
         if let Ok(result) = timeout(after, &mut first).await {
             return self.record_result(server, ForwardAction::Answer, result);
         }
-        let another = if hedges.lock().try_spend() { self.next_server(choice) } else { None };
+        let is_hedged = !progress.is_advancing() && hedges.lock().try_spend();
+        let another = if is_hedged { self.next_server(choice) } else { None };
         let Some(another) = another else {
             return self.record_result(server, ForwardAction::Answer, first.await);
         };
         let (late, dc) = (&server.name, &server.dc);
         debug!(%late, server = %another.name, %dc, "late response, trying a second server");
         self.attempts += 1;
-        let mut second = pin!(self.attempt(another, ForwardAction::Answer));
+        let mut second = Box::pin(self.attempt(another, ForwardAction::Answer));
         tokio::select! {
             biased;
             result = &mut first => {
                 self.record_result(server, ForwardAction::Answer, result)?;
                 self.record_result(another, ForwardAction::Answer, second.await)
+            }
+            () = progress.wait() => {
+                // Two copies of a long response would share the line.
+                drop(second);
+                self.record_result(server, ForwardAction::Answer, first.await)
             }
             result = &mut second => {
                 self.record_result(another, ForwardAction::Answer, result)?;

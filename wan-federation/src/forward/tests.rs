@@ -31,6 +31,8 @@ use crate::{
 enum ServerScript {
     Answer,
     Slow(Duration),
+    /// A long response that begins after this time, and then takes a minute.
+    Long(Duration),
     Hang,
     Fail(EnvelopeSendError),
     FailLate(Duration, EnvelopeSendError),
@@ -70,6 +72,14 @@ impl EnvelopeTransport for ScriptedTransport {
                 ServerScript::Answer => Ok(name),
                 ServerScript::Slow(time) => {
                     tokio::time::sleep(time).await;
+                    Ok(name)
+                }
+                ServerScript::Long(time) => {
+                    tokio::time::sleep(time).await;
+                    for _ in 0..60 {
+                        certs::progress::Progress::current().record();
+                        tokio::time::sleep(Duration::from_secs(1)).await;
+                    }
                     Ok(name)
                 }
                 ServerScript::Fail(error) => Err(error),
@@ -367,6 +377,18 @@ async fn late_read_is_hedged_and_first_response_wins() {
     let barely = slow_harness(USUAL + Duration::from_millis(5)).await;
     assert_eq!(barely.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap(), "b1");
     assert_eq!(barely.requests(), ["b1", "b2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_response_that_arrives_is_not_requested_twice() {
+    for (begin, asked) in [(Duration::ZERO, 1), (USUAL * 3, 2)] {
+        let harness = slow_harness(USUAL).await;
+        harness.script("b1", ServerScript::Long(begin));
+        // It would win if it were not cancelled.
+        harness.script("b2", ServerScript::Slow(Duration::from_secs(5)));
+        assert_eq!(harness.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap(), "b1");
+        assert_eq!(harness.requests().len(), asked);
+    }
 }
 
 #[tokio::test(start_paused = true)]

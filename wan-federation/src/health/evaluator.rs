@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use super::{
-    DatacenterHealth, DatacenterObservations, Degradation, HealthVerdict, LEADERLESS_MIN,
-    LOSSY_AFTER, PARTIAL_MIN, RECOVERY_MIN, tally::ObserverTally,
+    BAD_LINE_AFTER, DatacenterHealth, DatacenterObservations, Degradation, HealthVerdict,
+    LAGGING_AFTER, LEADERLESS_MIN, MIRROR_LAG_MIN, PARTIAL_MIN, RECOVERY_MIN,
+    round_trip::UsualRoundTrip, tally::ObserverTally,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,6 +18,11 @@ pub(crate) struct HealthEvaluator {
     partial_since: Option<Duration>,
     /// Since when the heartbeat loss has been too high.
     lossy_since: Option<Duration>,
+    /// Since when the round trip has been too long.
+    slow_since: Option<Duration>,
+    usual_rtt: UsualRoundTrip,
+    /// Since when the mirror has been behind, although it could be updated.
+    lagging_since: Option<Duration>,
     /// Since when there has been no problem.
     healthy_since: Option<Duration>,
 }
@@ -33,6 +39,9 @@ impl HealthEvaluator {
             leaderless_since: None,
             partial_since: None,
             lossy_since: None,
+            slow_since: None,
+            usual_rtt: UsualRoundTrip::new(now),
+            lagging_since: None,
             healthy_since: None,
         }
     }
@@ -49,7 +58,17 @@ impl HealthEvaluator {
     ) -> Option<HealthVerdict> {
         let tally = ObserverTally::of(observations);
         let health = self.next_health(now, &tally);
-        let evidence = tally.evidence(health);
+        let is_recovering = self.healthy_since.is_some()
+            && matches!(
+                health,
+                DatacenterHealth::Degraded(
+                    Degradation::Lossy | Degradation::Slow | Degradation::Lagging
+                )
+            );
+        let evidence = match is_recovering {
+            true => tally.describe_recovery(),
+            false => tally.evidence(health, self.usual_rtt.get()),
+        };
         if health == self.verdict.health {
             self.verdict.evidence = evidence;
             return None;
@@ -60,38 +79,68 @@ impl HealthEvaluator {
 
     fn next_health(&mut self, now: Duration, tally: &ObserverTally<'_>) -> DatacenterHealth {
         let seen = tally.health();
-        let was_lossy = self.verdict.health == DatacenterHealth::Degraded(Degradation::Lossy);
-        let leaderless =
-            duration_while(&mut self.leaderless_since, now, tally.leader_known == Some(false));
+        let is_leaderless = tally.leader_known == Some(false);
+        let leaderless = duration_while(&mut self.leaderless_since, now, is_leaderless);
         let partial = duration_while(
             &mut self.partial_since,
             now,
             seen == DatacenterHealth::Degraded(Degradation::Partial),
         );
-        let lossy = duration_while(&mut self.lossy_since, now, tally.is_lossy(was_lossy));
-        let healthy = seen == DatacenterHealth::Healthy
-            && tally.leader_known != Some(false)
-            && lossy.is_none();
-        let healthy = duration_while(&mut self.healthy_since, now, healthy);
-        let unreachable = matches!(
-            self.verdict.health,
-            DatacenterHealth::Lost | DatacenterHealth::Degraded(Degradation::OneWay)
-        );
-        match seen {
-            DatacenterHealth::Left
-            | DatacenterHealth::Lost
-            | DatacenterHealth::Degraded(Degradation::OneWay) => seen,
-            _ if unreachable && !tally.is_recovered() => self.verdict.health,
+        let bad_line = self.bad_line(now, tally);
+        let is_behind = tally.mirror_lag >= MIRROR_LAG_MIN && tally.leader_known == Some(true);
+        let is_lagging =
+            duration_while(&mut self.lagging_since, now, is_behind) >= Some(LAGGING_AFTER);
+        let is_healthy = seen == DatacenterHealth::Healthy
+            && !is_leaderless
+            && self.lossy_since.or(self.slow_since).is_none()
+            && !is_lagging;
+        let healthy = duration_while(&mut self.healthy_since, now, is_healthy);
+        match (seen, bad_line) {
+            _ if !seen.accepts_requests() => seen,
+            _ if self.is_unreachable() && !tally.is_recovered() => self.verdict.health,
             _ if leaderless > Some(LEADERLESS_MIN) => {
                 DatacenterHealth::Degraded(Degradation::Leaderless)
             }
-            DatacenterHealth::Degraded(Degradation::Partial) => self.with_servers_down(partial),
-            _ if lossy >= Some(LOSSY_AFTER) || (was_lossy && lossy.is_some()) => {
-                DatacenterHealth::Degraded(Degradation::Lossy)
+            // Before `Partial`: a line that is bad enough also loses some of its connections.
+            (_, Some(degradation)) => DatacenterHealth::Degraded(degradation),
+            (DatacenterHealth::Degraded(Degradation::Partial), None) => {
+                self.with_servers_down(partial)
             }
-            DatacenterHealth::Healthy => self.with_all_servers_up(healthy.unwrap_or_default()),
-            DatacenterHealth::Degraded(degradation) => DatacenterHealth::Degraded(degradation),
+            _ if is_lagging => DatacenterHealth::Degraded(Degradation::Lagging),
+            (DatacenterHealth::Healthy, None) => {
+                self.with_all_servers_up(healthy.unwrap_or_default())
+            }
+            (other, None) => other,
         }
+    }
+
+    fn is_unreachable(&self) -> bool {
+        matches!(
+            self.verdict.health,
+            DatacenterHealth::Lost | DatacenterHealth::Degraded(Degradation::OneWay)
+        )
+    }
+
+    /// Returns the problem of the line. It need not last if the datacenter was unreachable: a line that keeps losing
+    /// its connections would be healthy after each new one.
+    fn bad_line(&mut self, now: Duration, tally: &ObserverTally<'_>) -> Option<Degradation> {
+        let (health, was_unreachable) = (self.verdict.health, self.is_unreachable());
+        let was = |degradation| health == DatacenterHealth::Degraded(degradation);
+        if let Some(rtt) = tally.shortest_rtt {
+            self.usual_rtt.record(now, rtt);
+        }
+        let is_slow = tally
+            .shortest_rtt
+            .is_some_and(|rtt| self.usual_rtt.is_slow(rtt, was(Degradation::Slow)));
+        let is_lossy = tally.is_lossy(was(Degradation::Lossy));
+        let problems = [
+            (Degradation::Lossy, duration_while(&mut self.lossy_since, now, is_lossy)),
+            (Degradation::Slow, duration_while(&mut self.slow_since, now, is_slow)),
+        ];
+        problems.into_iter().find_map(|(degradation, lasted)| {
+            (lasted? >= BAD_LINE_AFTER || was_unreachable || was(degradation))
+                .then_some(degradation)
+        })
     }
 
     /// Returns the health if some servers are down. The others may follow, and the datacenter is
@@ -112,7 +161,11 @@ impl HealthEvaluator {
     fn with_all_servers_up(&self, well_for: Duration) -> DatacenterHealth {
         match self.verdict.health {
             DatacenterHealth::Degraded(
-                Degradation::Partial | Degradation::Leaderless | Degradation::Lossy,
+                Degradation::Partial
+                | Degradation::Leaderless
+                | Degradation::Lossy
+                | Degradation::Slow
+                | Degradation::Lagging,
             ) if well_for < RECOVERY_MIN => self.verdict.health,
             _ => DatacenterHealth::Healthy,
         }

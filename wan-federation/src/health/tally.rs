@@ -1,5 +1,7 @@
 //! Combines the observations of all observers at one moment, and describes them.
 
+use std::time::Duration;
+
 use topology::NodeName;
 
 use super::{
@@ -23,6 +25,9 @@ pub(super) struct ObserverTally<'a> {
     left: usize,
     /// Whether any server that is up knows a leader; `None` if none has reported yet.
     pub(super) leader_known: Option<bool>,
+    /// Of all connections that are up: a transfer on one of them does not make the line slow.
+    pub(super) shortest_rtt: Option<Duration>,
+    pub(super) mirror_lag: Duration,
     heartbeats: u32,
     heartbeats_lost: u32,
 }
@@ -31,11 +36,11 @@ impl<'a> ObserverTally<'a> {
     pub(super) fn of(observations: &'a DatacenterObservations) -> Self {
         let needed = observations.observers.clamp(1, OBSERVERS_MIN);
         let present = || observations.servers.iter().filter(|(_, server)| !server.left);
-        let up = || {
-            present()
-                .flat_map(|(_, server)| server.observations.values())
-                .filter(|seen| seen.path == PathStatus::Up)
-        };
+        let all = || present().flat_map(|(_, server)| server.observations.values());
+        let up = || all().filter(|seen| seen.path == PathStatus::Up);
+        // While no connection is up, the loss is that of the last ones.
+        let is_any_up = up().next().is_some();
+        let counted = || all().filter(|seen| seen.path == PathStatus::Up || !is_any_up);
         Self {
             servers: present()
                 .map(|(name, server)| (name, server, agreed_status(server, needed)))
@@ -45,8 +50,10 @@ impl<'a> ObserverTally<'a> {
                 .filter_map(|seen| seen.heartbeat.as_ref())
                 .map(|heartbeat| heartbeat.leader_known)
                 .max(),
-            heartbeats: up().map(|seen| seen.heartbeats).sum(),
-            heartbeats_lost: up().map(|seen| seen.heartbeats_lost).sum(),
+            shortest_rtt: up().filter_map(|seen| seen.rtt).min(),
+            mirror_lag: observations.mirror_lag,
+            heartbeats: counted().map(|seen| seen.heartbeats).sum(),
+            heartbeats_lost: counted().map(|seen| seen.heartbeats_lost).sum(),
         }
     }
 
@@ -91,11 +98,11 @@ impl<'a> ObserverTally<'a> {
     /// Returns whether the heartbeat loss is too high. The limit is lower if it was before.
     pub(super) fn is_lossy(&self, was: bool) -> bool {
         let bound = if was { LOSSY_PERCENT_CLEARED } else { LOSSY_PERCENT_MIN };
-        self.heartbeats >= LOSSY_HEARTBEATS_MIN && self.loss() >= bound
+        self.heartbeats_lost * 100 >= bound * self.heartbeats.max(LOSSY_HEARTBEATS_MIN)
     }
 
     /// Describes the observations that explain a health.
-    pub(super) fn evidence(&self, health: DatacenterHealth) -> String {
+    pub(super) fn evidence(&self, health: DatacenterHealth, usual_rtt: Duration) -> String {
         let (up, total) = (self.up(), self.servers.len());
         match health {
             DatacenterHealth::Left => format!("all {} servers left", self.left),
@@ -105,6 +112,15 @@ impl<'a> ObserverTally<'a> {
                 "{up} of {total} servers up, {} % of {} heartbeats lost",
                 self.loss(),
                 self.heartbeats
+            ),
+            DatacenterHealth::Degraded(Degradation::Slow) => format!(
+                "{up} of {total} servers up, a round trip takes {} ms, usually at most {} ms",
+                self.shortest_rtt.unwrap_or_default().as_millis(),
+                usual_rtt.as_millis().max(1)
+            ),
+            DatacenterHealth::Degraded(Degradation::Lagging) => format!(
+                "{up} of {total} servers up, but the mirror is {} s behind: the line may be too thin for the changes, or the datacenter was rebuilt",
+                self.mirror_lag.as_secs()
             ),
             DatacenterHealth::Degraded(Degradation::Leaderless)
                 if self.leader_known == Some(true) =>
@@ -133,6 +149,15 @@ impl<'a> ObserverTally<'a> {
                 self.describe_down_servers()
             }
         }
+    }
+
+    /// Describes a line that has only just become normal.
+    pub(super) fn describe_recovery(&self) -> String {
+        format!(
+            "{} of {} servers up, normal again, waiting until this lasts",
+            self.up(),
+            self.servers.len()
+        )
     }
 
     fn all(&self, status: AgreedStatus) -> bool {

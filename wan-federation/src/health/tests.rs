@@ -3,8 +3,8 @@
 //!
 //! Each line of a script has a time in milliseconds, then the observations of a1, a2 and a3 for the
 //! servers b1, b2 and b3: `U` up, `D` down, `?` unknown, `-` not observing. A lower-case `u` is a
-//! server that is up and knows no leader, `l` one with every eighth heartbeat lost, `k` one that is
-//! down and tries to connect. The output shows the health when it changes.
+//! server that is up and knows no leader, `l` one with every eighth heartbeat lost, `s` one with a round trip of 4 s, `k` one that is
+//! down and tries to connect, `d` one that is down after such losses. The output shows the health when it changes.
 
 use std::fmt::Write;
 
@@ -35,8 +35,8 @@ impl ObservationHistory {
             observations.observers += 1;
             for (server, sign) in row.chars().enumerate() {
                 let path = match sign {
-                    'U' | 'u' | 'l' => PathStatus::Up,
-                    'D' | 'k' => PathStatus::Down,
+                    'U' | 'u' | 'l' | 's' => PathStatus::Up,
+                    'D' | 'd' | 'k' => PathStatus::Down,
                     _ => PathStatus::Unknown,
                 };
                 let entry = self.since.entry((observer, server)).or_insert((path, now));
@@ -53,10 +53,10 @@ impl ObservationHistory {
                         String::new()
                     },
                     inbound_attempt: sign == 'k',
+                    rtt: Some(Duration::from_millis(if sign == 's' { 4000 } else { 30 })),
                     heartbeats: 64,
-                    heartbeats_lost: if sign == 'l' { 8 } else { 2 },
+                    heartbeats_lost: if matches!(sign, 'l' | 'd') { 8 } else { 2 },
                     heartbeat: (path == PathStatus::Up).then_some(heartbeat),
-                    ..Observation::UNKNOWN
                 };
                 let name = node(&format!("b{}", server + 1));
                 let observer = node(&format!("a{}", observer + 1));
@@ -301,7 +301,7 @@ fn persistent_packet_loss_is_lossy_until_gone_for_a_second() {
          3000  lll lll lll
          7900  UUU UUU UUU
          10000 lll lll lll
-         20000 lUU lUU lUU
+         20000 llU llU llU
          25000 UUU UUU UUU
          30000 UUU UUU UUU",
         expect![[r#"
@@ -310,6 +310,60 @@ fn persistent_packet_loss_is_lossy_until_gone_for_a_second() {
             26000 healthy: 3 of 3 servers up
         "#]],
     );
+}
+
+#[test]
+fn a_lossy_line_does_not_look_better_when_it_loses_connections() {
+    play(
+        "0     lll lll lll
+         6000  ldl ldl ldl
+         9000  ddd ddd ddd
+         12000 lll lll lll
+         20000 lll lll lll",
+        expect![[r#"
+            0 healthy: 3 of 3 servers up
+            5000 lossy: 3 of 3 servers up, 12 % of 576 heartbeats lost
+            9400 lost: 3 of 3 servers down: b1, b2, b3 (no heartbeat; seen by a1, a2, a3)
+            13000 lossy: 3 of 3 servers up, 12 % of 576 heartbeats lost
+        "#]],
+    );
+}
+
+#[test]
+fn a_long_round_trip_on_all_connections_is_slow() {
+    play(
+        "0     UUU UUU UUU
+         3000  sss sss ssU
+         10000 sss sss sss
+         20000 UUU UUU UUU
+         25000 UUU UUU UUU",
+        expect![[r#"
+            0 healthy: 3 of 3 servers up
+            15000 slow: 3 of 3 servers up, a round trip takes 4000 ms, usually at most 30 ms
+            21000 healthy: 3 of 3 servers up
+        "#]],
+    );
+}
+
+#[test]
+fn a_mirror_has_time_to_catch_up_after_an_outage() {
+    let (mut history, mut evaluator) =
+        (ObservationHistory::default(), HealthEvaluator::new(Duration::ZERO));
+    let mut health = |second: u64, row: &str, lag_secs: u64| {
+        let now = Duration::from_secs(second);
+        let view = history.view(now, &[row; 3]);
+        evaluator.evaluate(
+            now,
+            &DatacenterObservations { mirror_lag: Duration::from_secs(lag_secs), ..view },
+        );
+        evaluator.verdict().health.as_str()
+    };
+    assert_eq!(
+        [health(0, "DDD", 0), health(60, "DDD", 60), health(61, "UUU", 61)][1..],
+        ["lost"; 2]
+    );
+    assert_eq!([health(70, "UUU", 70), health(71, "UUU", 71)], ["healthy", "lagging"]);
+    assert_eq!([health(72, "UUU", 1), health(73, "UUU", 1)], ["lagging", "healthy"]);
 }
 
 #[test]

@@ -18,7 +18,7 @@ use crate::{
         timeline::{TimelineEventKind, TimelineNote},
     },
     routing::{
-        limiter::{DatacenterLimiters, RequestLimiter},
+        limiter::RequestLimiter,
         table::{RemoteDatacenter, RoutingTable},
     },
 };
@@ -65,7 +65,7 @@ impl EventDetector {
         for (dc, remote) in &table.remotes {
             let last = self.datacenters.entry(dc.clone()).or_default();
             last.leader(dc, remote, &mut events);
-            last.limiters(now, dc, &remote.limiters, &mut events);
+            last.limiters(now, dc, remote, &mut events);
         }
         events
     }
@@ -118,7 +118,7 @@ impl LastReported {
         &mut self,
         now: Duration,
         dc: &Datacenter,
-        limiters: &DatacenterLimiters,
+        RemoteDatacenter { limiters, verdict, .. }: &RemoteDatacenter,
         events: &mut Vec<TimelineNote>,
     ) {
         let is_open = limiters.direct.is_open();
@@ -131,9 +131,12 @@ impl LastReported {
             };
             events.push(TimelineNote::new(dc, TimelineEventKind::Effect, text));
         }
-        if let Some(text) =
-            self.detours.step(now, limiters.detours.admitted(), DetourActivity::REMOTE_TEXTS)
-        {
+        let texts = if verdict.health.accepts_requests() {
+            DetourActivity::REMOTE_TEXTS
+        } else {
+            DetourActivity::UNREACHABLE_TEXTS
+        };
+        if let Some(text) = self.detours.step(now, limiters.detours.admitted(), texts) {
             events.push(TimelineNote::new(dc, TimelineEventKind::Effect, text));
         }
     }
@@ -142,6 +145,8 @@ impl LastReported {
 impl DetourActivity {
     const REMOTE_TEXTS: [&str; 2] =
         ["requests are sent through other datacenters", "requests are sent directly again"];
+    const UNREACHABLE_TEXTS: [&str; 2] =
+        [Self::REMOTE_TEXTS[0], "requests are no longer sent through other datacenters"];
     const LOCAL_TEXTS: [&str; 2] = [
         "requests to the local leader are sent through other datacenters",
         "requests reach the local leader directly again",
@@ -197,6 +202,7 @@ fn health_change(change: &HealthChange, events: &mut Vec<TimelineNote>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::routing::limiter::DatacenterLimiters;
     use crate::{
         health::HealthVerdict,
         protocol::heartbeat::Heartbeat,

@@ -63,7 +63,7 @@ struct MonitorHarness {
     wake: Arc<Notify>,
     members: Vec<PoolMember>,
     peers: BTreeSet<NodeName>,
-    reports: BTreeMap<SocketAddr, PathReport>,
+    reports: BTreeMap<ServerKey, PathReport>,
 }
 
 impl MonitorHarness {
@@ -78,7 +78,7 @@ impl MonitorHarness {
             wake,
             members: names('a', own).chain(names('b', remote)).map(member).collect(),
             peers: peers.map(|peer| peer.parse().unwrap()).collect(),
-            reports: names('b', remote).map(|name| (addr(&name), connected())).collect(),
+            reports: names('b', remote).map(|name| (key(&name), connected())).collect(),
         }
     }
 
@@ -268,7 +268,7 @@ fn server_monitored_by_peers_is_known_by_their_observations() {
     let output = a1.step(Duration::ZERO);
     let other =
         (1..=5).map(|n| format!("b{n}")).find(|name| pace(&output, name).is_none()).unwrap();
-    a1.reports.remove(&addr(&other));
+    a1.reports.remove(&key(&other));
     let received = |a1: &mut MonitorHarness, now, path| {
         let heartbeat = Some(Heartbeat { is_leader: true, ..Heartbeat::default() });
         let rtt = Some(SECOND / 20);

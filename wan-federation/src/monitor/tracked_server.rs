@@ -15,6 +15,8 @@ use crate::{
 pub(super) struct TrackedServer {
     pub(super) addr: SocketAddr,
     pub(super) left: bool,
+    /// According to gossip.
+    pub(super) is_alive: bool,
     /// How closely it is monitored.
     pub(super) pace: HeartbeatRate,
     /// The state of this server's own connection; unknown while it is not monitored.
@@ -36,6 +38,7 @@ impl TrackedServer {
         Self {
             addr,
             left: false,
+            is_alive: false,
             pace: HeartbeatRate::Off,
             path: PathStatus::Unknown,
             since: now,

@@ -3,7 +3,8 @@
 //! Pure: returns what is due; the driver resolves the names and joins. An entry is skipped while
 //! one of its addresses belongs to an alive member. All others are retried, first quickly, because
 //! datacenters are often started together, then at the configured interval. This continues after
-//! the server has joined: the datacenter behind an entry may be started later.
+//! the server has joined: the datacenter behind an entry may be started later. An entry at which nothing responds is
+//! reported.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -12,6 +13,11 @@ pub const DEFAULT_PORT: u16 = 8302;
 
 /// The first retry interval; doubled up to the configured one.
 const RETRY_MIN: Duration = Duration::from_secs(1);
+
+/// How long an entry must not respond to be reported: longer than a restart, and than the slowest handshake.
+const REPORT_AFTER: Duration = Duration::from_secs(15);
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The maximum number of entries. Operators configure a handful.
 pub const SEEDS_MAX: usize = 64;
@@ -28,6 +34,8 @@ struct SeedEntry {
     addrs: Vec<SocketAddr>,
     due: Duration,
     wait: Duration,
+    /// When to report it; `None` if it has responded since the last attempt.
+    report_at: Option<Duration>,
 }
 
 impl Seeds {
@@ -41,6 +49,7 @@ impl Seeds {
                 addrs: Vec::new(),
                 due: Duration::ZERO,
                 wait: RETRY_MIN.min(interval),
+                report_at: None,
             })
             .collect();
         Self { interval, entries }
@@ -57,13 +66,37 @@ impl Seeds {
             if entry.addrs.iter().any(|addr| alive(*addr)) {
                 entry.wait = RETRY_MIN.min(self.interval);
                 entry.due = now + self.interval;
+                entry.report_at = None;
                 continue;
             }
             entry.due = now + entry.wait;
             entry.wait = (entry.wait * 2).min(self.interval);
+            entry.report_at.get_or_insert(now + REPORT_AFTER);
             due.push(entry.host.clone());
         }
         due
+    }
+
+    /// Returns the entries to report now, each with one of its addresses. Must be called often, because a connection
+    /// to an address that is not a member's does not last.
+    pub fn overdue(
+        &mut self,
+        now: Duration,
+        responds: impl Fn(SocketAddr) -> bool,
+    ) -> Vec<(String, SocketAddr)> {
+        let mut overdue = Vec::new();
+        for entry in &mut self.entries {
+            let (Some(report_at), Some(first)) = (entry.report_at, entry.addrs.first()) else {
+                continue;
+            };
+            if entry.addrs.iter().any(|addr| responds(*addr)) {
+                entry.report_at = None;
+            } else if now >= report_at {
+                entry.report_at = Some(now + REPORT_INTERVAL);
+                overdue.push((entry.host.clone(), *first));
+            }
+        }
+        overdue
     }
 
     /// Updates the addresses of an entry.
@@ -131,5 +164,16 @@ mod tests {
         seeds.resolved("10.0.0.1:8302", &["10.0.0.1:8302".parse().unwrap()]);
         assert!(seeds.due(SECOND, |_| true).is_empty());
         assert_eq!(seeds.due(SECOND * 4, |_| false).len(), 1);
+    }
+
+    #[test]
+    fn an_entry_is_reported_while_nothing_responds() {
+        let mut seeds = seeds();
+        seeds.resolved("10.0.0.1:8302", &["10.0.0.1:8302".parse().unwrap()]);
+        let is_reported = |second: &u32| {
+            seeds.due(SECOND * *second, |_| false);
+            !seeds.overdue(SECOND * *second, |_| *second >= 400).is_empty()
+        };
+        assert_eq!((0..1000).filter(is_reported).collect::<Vec<_>>(), [15, 315]);
     }
 }

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Numbers are big-endian, and the length does not include itself and the ID. A reply is complete when
-//! `more` is 0. An empty part says that the peer is still working on the request.
+//! `more` is 0. An empty part says that the peer is still working on the request; with `more` = 2, that it
+//! waits for a transfer that advances. Versions before 0.4 treat 2 like 1.
 
 use std::time::Duration;
 
@@ -48,6 +49,15 @@ pub(super) enum RequestFrame<'a> {
     Cancel,
 }
 
+/// The field `more` of a part of a reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PartKind {
+    Last = 0,
+    More = 1,
+    /// See [`crate::progress`].
+    Advancing = 2,
+}
+
 pub(in crate::link) fn encode_hello(instance: u64) -> [u8; HELLO_LEN] {
     let mut hello = [VERSION; HELLO_LEN];
     hello[1..].copy_from_slice(&instance.to_be_bytes());
@@ -82,9 +92,9 @@ pub(super) fn put_part(to: &mut BytesMut, id: u32, status: &[u8], rest: &mut Byt
 }
 
 /// Appends an empty part that others will follow.
-pub(super) fn put_progress(to: &mut BytesMut, id: u32) {
+pub(super) fn put_progress(to: &mut BytesMut, id: u32, kind: PartKind) {
     put_header(to, id, 1);
-    to.put_u8(1);
+    to.put_u8(kind as u8);
 }
 
 fn put_header(to: &mut BytesMut, id: u32, len: usize) {
@@ -121,10 +131,14 @@ pub(super) fn decode_request(mut frame: &[u8]) -> Result<RequestFrame<'_>, Inval
     Ok(RequestFrame::Call(RequestHeader { kind: RequestKind(kind), time_left }, frame))
 }
 
-/// Returns whether more parts follow, and this one.
-pub(super) fn decode_part(frame: &[u8]) -> Result<(bool, &[u8]), InvalidFrame> {
+pub(super) fn decode_part(frame: &[u8]) -> Result<(PartKind, &[u8]), InvalidFrame> {
     let (more, part) = frame.split_first().ok_or(InvalidFrame)?;
-    Ok((*more != 0, part))
+    let kind = match more {
+        0 => PartKind::Last,
+        2 => PartKind::Advancing,
+        _ => PartKind::More,
+    };
+    Ok((kind, part))
 }
 
 /// Tells whether bytes start with a valid request or reply. For fuzz tests.
@@ -152,7 +166,7 @@ mod tests {
         assert_eq!(frames.split()[..], [0, 0, 0, 2, 0, 0, 0, 5, 0, 0]);
         put_part(&mut frames, 5, &[0, 0], &mut Bytes::from_static(b"ab"));
         assert_eq!(frames.split()[..], [0, 0, 0, 5, 0, 0, 0, 5, 0, 0, 0, b'a', b'b']);
-        put_progress(&mut frames, 5);
+        put_progress(&mut frames, 5, PartKind::More);
         assert_eq!(frames.split()[..], [0, 0, 0, 1, 0, 0, 0, 5, 1]);
     }
 
@@ -176,7 +190,8 @@ mod tests {
         let mut parts = Vec::new();
         while let Some((_, len)) = next_frame(&frames).unwrap() {
             let frame = take_frame(&mut frames, len);
-            let (more, part) = decode_part(&frame).unwrap();
+            let (kind, part) = decode_part(&frame).unwrap();
+            let more = kind != PartKind::Last;
             parts.push((more, part.len()));
         }
         assert_eq!(parts, [(true, PART_LEN_MAX + 2), (false, 1)]);

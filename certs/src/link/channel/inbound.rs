@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    pin::pin,
     sync::{Arc, Weak},
     task::{Context, Poll, Waker},
     time::Duration,
@@ -12,12 +13,13 @@ use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     sync::oneshot,
-    time::{Instant, timeout_at},
+    time::Instant,
 };
 
 use super::{
     driver::{Driver, FrameHandler, Outbox},
-    frame::{self, InvalidFrame, RequestFrame},
+    frame::{self, InvalidFrame, PartKind, RequestFrame},
+    long_reply,
 };
 use crate::{
     coarse_timer::CoarseTimer,
@@ -29,6 +31,7 @@ use crate::{
         repetition::Repeater,
         serve::encode_reply,
     },
+    progress::Progress,
 };
 
 /// After this time, the caller gets an empty part of the reply: the request is still in progress.
@@ -55,7 +58,9 @@ struct Requests {
 
 struct ReplySender {
     outbox: Arc<Outbox>,
-    /// `None` over TCP.
+    connection: Arc<LinkConnection>,
+    /// Both are `None` over TCP.
+    stream: Option<quinn::StreamId>,
     repeater: Option<Repeater>,
 }
 
@@ -63,6 +68,7 @@ struct RunningRequest {
     id: u32,
     deadline: Instant,
     answer: ReplyFuture,
+    progress: Progress,
     replies: Arc<ReplySender>,
     running: RunningRequests,
     timer: Arc<CoarseTimer>,
@@ -89,7 +95,12 @@ pub(in crate::link) async fn serve(
     let requests = Requests {
         connection: Arc::clone(&connection),
         service,
-        replies: Arc::new(ReplySender { outbox: Arc::clone(&outbox), repeater }),
+        replies: Arc::new(ReplySender {
+            outbox: Arc::clone(&outbox),
+            connection: Arc::clone(&connection),
+            stream: id,
+            repeater,
+        }),
         next_id: 0,
         ahead: BTreeSet::new(),
         running: RunningRequests::default(),
@@ -142,13 +153,15 @@ impl Requests {
         let mut answer = service.call(peer, self.connection.addr, request);
         // Most reads are answered without waiting, and need no task.
         let mut cx = Context::from_waker(Waker::noop());
-        if let Poll::Ready(answer) = answer.as_mut().poll(&mut cx) {
+        let progress = Progress::default();
+        if let Poll::Ready(answer) = progress.enter(|| answer.as_mut().poll(&mut cx)) {
             self.replies.send(id, answer);
             return Ok(());
         }
         let (replies, running) = (Arc::clone(&self.replies), Arc::clone(&self.running));
         let timer = Arc::clone(&self.timer);
-        let request = RunningRequest { id, deadline, answer, replies, running, timer, _busy: busy };
+        let request =
+            RunningRequest { id, deadline, answer, progress, replies, running, timer, _busy: busy };
         let (cancel, cancelled) = oneshot::channel();
         let mut running = self.running.lock();
         if running.len() >= self.running_max || running.insert(id, cancel).is_some() {
@@ -170,24 +183,22 @@ impl Drop for Requests {
 
 impl RunningRequest {
     async fn run(self, cancelled: oneshot::Receiver<()>) {
-        let Self { id, deadline, mut answer, replies, running, timer, _busy } = self;
-        let answer = async {
-            tokio::select! {
-                biased;
-                answer = &mut answer => return answer,
-                () = timer.sleep(PROGRESS_AFTER) => {}
-            }
-            replies.outbox.push(|frames| frame::put_progress(frames, id));
-            answer.await
-        };
+        let Self { id, deadline, answer, progress, replies, running, timer, _busy } = self;
+        let report = |kind| replies.outbox.push(|frames| frame::put_progress(frames, id, kind));
+        let reporting = pin!(async {
+            timer.sleep(PROGRESS_AFTER).await;
+            report(PartKind::More);
+            progress.report(deadline, || report(PartKind::Advancing)).await;
+        });
         tokio::select! {
             biased;
-            answer = timeout_at(deadline, answer) => match answer {
+            answer = progress.timeout_at(deadline, answer) => match answer {
                 Ok(answer) => replies.send(id, answer),
                 // An empty reply: the caller has stopped waiting, too.
                 Err(_) => replies.outbox.push_reply(id, &[], Bytes::new()),
             },
             _ = cancelled => {}
+            () = reporting => {}
         }
         running.lock().remove(&id);
     }
@@ -195,6 +206,11 @@ impl RunningRequest {
 
 impl ReplySender {
     fn send(&self, id: u32, answer: Result<Bytes, ServiceRejection>) {
+        if let (Some(channel), Ok(body)) = (self.stream, &answer)
+            && long_reply::send(&self.connection, channel, id, body)
+        {
+            return;
+        }
         let (status, body) = encode_reply(answer);
         if let Some(repeater) = &self.repeater {
             let put = |frames: &mut _| frame::put_part(frames, id, &status, &mut body.clone());

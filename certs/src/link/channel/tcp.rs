@@ -43,6 +43,10 @@ const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(2));
 
+/// With IPv4, these segments make packets of 1228 bytes, which every path must carry for QUIC. Larger ones would be lost
+/// on tunnels that drop them without a notice. Both directions use the lower limit of the two sides.
+const SEGMENT_LEN_MAX: u32 = 1188;
+
 /// Pause after a connection could not be accepted, for example because of too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -60,6 +64,9 @@ pub(in crate::link) fn listen(config: &LinkConfig, link: SocketAddr) -> Option<T
 fn socket(addr: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
+    if !addr.ip().is_loopback() {
+        SockRef::from(&socket).set_tcp_mss(SEGMENT_LEN_MAX)?;
+    }
     socket.bind(addr)?;
     Ok(socket)
 }
@@ -92,16 +99,20 @@ async fn dial(
     let mut tls = transport::client_tls(&shared.config.keys, &expect).map_err(io::Error::other)?;
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
     let name = ServerName::try_from(expect.server_name()).map_err(io::Error::other)?;
-    // Packets come from the address of this node, as on the link.
-    let local = match (shared.config.addr.ip(), link.addr.ip()) {
-        (IpAddr::V6(_), IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
-        (local, _) => local,
-    };
-    let stream = socket(SocketAddr::new(local, 0))?.connect(link.addr).await?;
+    let stream = open(&shared.config, link.addr).await?;
     configure(&stream)?;
     let mut stream = TlsConnector::from(Arc::new(tls)).connect(name, stream).await?;
     super::greet(&mut stream, shared.instance).await.map_err(io::Error::other)?;
     Ok(stream)
+}
+
+/// Connects from the address of this node, like the link.
+pub(in crate::link) async fn open(config: &LinkConfig, to: SocketAddr) -> io::Result<TcpStream> {
+    let local = match (config.addr.ip(), to.ip()) {
+        (IpAddr::V6(_), IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
+        (local, _) => local,
+    };
+    socket(SocketAddr::new(local, 0))?.connect(to).await
 }
 
 fn configure(stream: &TcpStream) -> io::Result<()> {

@@ -146,7 +146,7 @@ impl EndpointState {
         let addr = canonical(incoming.remote_address());
         let Some(turn) = self.wait_for_turn(addr).await else { return self.refuse(incoming) };
         let key_generation = self.config.keys.current().generation;
-        let handshake_timeout = LinkTimeouts::new(self.config.profile).handshake;
+        let handshake_timeout = LinkTimeouts::new(self.config.profile).late_handshake;
         // A packet of a handshake that started before this node's restart can't be read.
         let accepted = match self.enrolment.get() {
             Some(enrolment) => enrolment.accept(&self.config, incoming),

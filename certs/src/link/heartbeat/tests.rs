@@ -60,7 +60,7 @@ fn a_path_is_pinged_at_the_configured_rate() {
     {
         let mut path = TestPath::new(wan(Initiator::Local, rate), MILLI * 20);
         assert_eq!(path.run(SECOND * 10, true).unwrap().len(), count, "{rate:?}");
-        assert_eq!(path.monitor.counts(), (count as u32, 0));
+        assert_eq!(path.monitor.pings.counts(), (count as u32, 0));
         assert_eq!(path.monitor.unanswered_since, None);
     }
 }
@@ -86,7 +86,7 @@ fn an_answer_before_the_timeout_keeps_the_path() {
     path.monitor.receive_pong(path.now, &heartbeat(3));
     path.run(SECOND * 10, true).unwrap();
     // The first two were lost, and later ones may be lost, too.
-    let (count, lost) = path.monitor.counts();
+    let (count, lost) = path.monitor.pings.counts();
     assert!(count > 8 && (2..8).contains(&lost), "{count} {lost}");
 }
 
@@ -170,9 +170,9 @@ fn unsolicited_pongs_are_ignored() {
     path.run(MILLI * 10, false).unwrap();
     path.monitor.receive_pong(path.now, &heartbeat(99));
     assert!(path.monitor.unanswered_since.is_some());
-    assert_eq!(path.monitor.counts(), (0, 0));
+    assert_eq!(path.monitor.pings.counts(), (0, 0));
     path.monitor.receive_ping(path.now, &heartbeat(1_000_000));
-    assert_eq!(path.monitor.counts(), (0, 0));
+    assert_eq!(path.monitor.pings.counts(), (0, 0));
 }
 
 #[test]

@@ -6,11 +6,18 @@
 /// Number of tracked pings: a minute at the normal rate, 20 s at the fast rate.
 pub(super) const LEN: u32 = u64::BITS;
 
+/// After this many pings in the other direction alone, the pings of this direction are forgotten.
+const IDLE_MAX: u32 = 16;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct LossWindow {
     newest: u64,
     /// Bit `n` tells whether the ping `newest - n` was received.
     arrived: u64,
+    /// The number of pings in the window, at most [`LEN`]. Includes pings of earlier connections.
+    len: u32,
+    /// The number of pings that were received in the other direction since the last one in this direction.
+    idle: u32,
 }
 
 impl LossWindow {
@@ -20,15 +27,32 @@ impl LossWindow {
             let ahead = u32::try_from(number - self.newest).unwrap_or(LEN);
             self.arrived = self.arrived.checked_shl(ahead).unwrap_or(0);
             self.newest = number;
+            self.len = self.len.saturating_add(ahead).min(LEN);
         }
+        self.idle = 0;
         let age = u32::try_from(self.newest - number).unwrap_or(LEN);
         self.arrived |= 1_u64.checked_shl(age).unwrap_or(0);
     }
 
+    /// Adds the pings of the previous connection. Must be called at most once.
+    pub(super) fn inherit(&mut self, earlier: &Self) {
+        let newer = u32::try_from(self.newest).unwrap_or(LEN);
+        self.arrived |= earlier.arrived.checked_shl(newer).unwrap_or(0);
+        self.len = (self.len + earlier.len).min(LEN);
+    }
+
+    /// Notes a ping in the other direction. A side stops pinging while its peer does, and its losses must not count for ever.
+    pub(super) fn note_opposite_ping(&mut self) {
+        self.idle = self.idle.saturating_add(1);
+        if self.idle >= IDLE_MAX {
+            self.len = 0;
+        }
+    }
+
     /// Returns the number of pings, and how many of them were lost.
     pub(super) fn counts(&self) -> (u32, u32) {
-        let count = u32::try_from(self.newest).unwrap_or(LEN).min(LEN);
-        (count, count - self.arrived.count_ones().min(count))
+        let counted = u64::MAX.checked_shr(LEN - self.len).unwrap_or(0);
+        (self.len, (counted & !self.arrived).count_ones())
     }
 }
 
@@ -61,5 +85,25 @@ mod tests {
     #[test]
     fn duplicates_count_once() {
         assert_eq!(window_of([1, 2, 2, 2, 3]).counts(), (3, 0));
+    }
+
+    #[test]
+    fn losses_of_the_previous_connection_count_until_they_are_old() {
+        let mut window = window_of([2]);
+        window.inherit(&window_of([1, 5]));
+        assert_eq!(window.counts(), (7, 4));
+        (3..=64).for_each(|number| window.receive(number));
+        assert_eq!(window.counts(), (64, 1));
+    }
+
+    #[test]
+    fn losses_of_a_side_that_has_stopped_pinging_are_forgotten() {
+        let mut window = window_of([1, 5]);
+        (1..IDLE_MAX).for_each(|_| window.note_opposite_ping());
+        assert_eq!(window.counts(), (5, 3));
+        window.note_opposite_ping();
+        assert_eq!(window.counts(), (0, 0));
+        window.receive(7);
+        assert_eq!(window.counts(), (2, 1));
     }
 }

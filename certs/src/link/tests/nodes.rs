@@ -31,6 +31,7 @@ use crate::{
         ServiceRejection, SocketFactory,
     },
     memory_network::InMemoryNetwork,
+    progress::Progress,
     store::{KeyStore, PemBundle, WallClock},
 };
 
@@ -38,6 +39,10 @@ pub(super) const ECHO: RequestKind = RequestKind(1);
 pub(super) const HANG: RequestKind = RequestKind(2);
 pub(super) const REJECT: RequestKind = RequestKind(3);
 pub(super) const LENGTH: RequestKind = RequestKind(4);
+/// Answers with as many bytes as the request names.
+pub(super) const LONG_REPLY: RequestKind = RequestKind(5);
+/// Waits for a transfer of another node, which advances for a minute and then stalls unless the request is empty.
+pub(super) const FORWARD: RequestKind = RequestKind(6);
 
 pub(super) const DAYS: u32 = 365;
 
@@ -119,6 +124,20 @@ impl PeerService for ScriptedService {
             match request.kind {
                 ECHO => Ok(request.body),
                 LENGTH => Ok(Bytes::from(request.body.len().to_string())),
+                LONG_REPLY => {
+                    Ok(vec![7; String::from_utf8_lossy(&request.body).parse().unwrap()].into())
+                }
+                FORWARD => {
+                    for _ in 0..60 {
+                        Progress::current().record();
+                        tokio::time::sleep(Duration::from_secs(1)).await;
+                    }
+                    if request.body.is_empty() {
+                        Ok(request.body)
+                    } else {
+                        std::future::pending().await
+                    }
+                }
                 HANG => {
                     let _guard = guard;
                     std::future::pending().await

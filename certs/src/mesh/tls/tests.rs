@@ -61,6 +61,14 @@ async fn the_server_learns_the_source_and_speaks_the_offered_protocol() {
 }
 
 #[tokio::test]
+async fn a_client_accepts_its_destination_in_any_letter_case() {
+    let root = root();
+    let (web, server) = (service("web", &root, &root), service("Übersicht", &root, &root));
+    let wanted = Destination { service: "üBERSICHT", ..DB };
+    meet(&web, wanted, MeshProtocol::Confirmed, &server).await.0.unwrap();
+}
+
+#[tokio::test]
 async fn a_client_rejects_another_service_and_another_datacenter() {
     let root = root();
     let (web, db) = (service("web", &root, &root), service("db", &root, &root));

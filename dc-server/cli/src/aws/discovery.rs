@@ -4,13 +4,13 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use serde_json::{Value, json};
 
 use super::{
     AwsClient, AwsEnvironment, credentials::Credentials, http::AwsRequest, metadata, xml::Element,
 };
-use crate::response::list;
+use crate::{response::list, secret_pairs};
 
 /// Entries per request, the limit of ECS.
 const PAGE_LEN: usize = 100;
@@ -26,6 +26,8 @@ pub struct AwsQuery {
     region: Option<String>,
     endpoint: Option<String>,
     credentials: Option<Credentials>,
+    /// Names that can be printed.
+    unknown_keys: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +60,7 @@ impl AwsQuery {
             Some(_) => bail!("addr_type must be private_v4, public_v4 or public_v6"),
         };
         let tasks = AwsService::Ecs { cluster: take("ecs_cluster"), family: take("ecs_family") };
-        let query = Self {
+        Ok(Self {
             service: match take("service").as_deref() {
                 None | Some("ec2") => AwsService::Ec2(address),
                 Some("ecs") if address == AddressType::PrivateV4 => tasks,
@@ -71,14 +73,19 @@ impl AwsQuery {
             credentials: Credentials::from_parts(
                 ["access_key_id", "secret_access_key", "session_token"].map(take),
             )?,
-        };
-        // The name of an unknown key could be a part of a secret.
-        ensure!(
-            keys.is_empty(),
-            "provider=aws has an unknown key: use tag_key, tag_value, region, addr_type, endpoint, \
-             access_key_id, secret_access_key, session_token, service, ecs_cluster and ecs_family"
-        );
-        Ok(query)
+            unknown_keys: keys.keys().map(|key| secret_pairs::key_name(key).to_owned()).collect(),
+        })
+    }
+
+    /// Returns a warning if there are unknown keys, which have no effect, as in Consul.
+    pub fn warning(&self) -> Option<String> {
+        let unknown = self.unknown_keys.join(", ");
+        (!self.unknown_keys.is_empty()).then(|| {
+            format!(
+                "provider=aws ignores an unknown key ({unknown}): use tag_key, tag_value, region, addr_type, \
+                 endpoint, access_key_id, secret_access_key, session_token, service, ecs_cluster and ecs_family"
+            )
+        })
     }
 
     /// Describes the query without its credentials.

@@ -8,14 +8,17 @@ use certs::{
     https::{ConnectorConfig, HttpProtocol, HttpsConnector, ServerVerification, system_ca_file},
     store::WallClock,
 };
-use client::exchange::{body_error, over_http1, with_causes};
+use client::{
+    exchange::{body_error, over_http1, with_causes},
+    forward_proxy::{Destination, ForwardProxies, RoutedStream, Traffic},
+};
 use hyper::{HeaderMap, Request, StatusCode, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rand::{TryRng, rngs::SysRng};
 use serde_json::Value;
 use tokio::{
     net::TcpStream,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::{AwsEnvironment, xml::Element};
@@ -53,6 +56,8 @@ pub(crate) struct AwsRequest {
     pub(crate) headers: Vec<(&'static str, String)>,
     pub(crate) body: Bytes,
     pub(crate) timeout: Duration,
+    /// False for metadata services, at whatever address.
+    pub(super) may_use_proxy: bool,
 }
 
 pub(crate) struct AwsResponse {
@@ -76,6 +81,7 @@ impl AwsRequest {
             headers: vec![("host", host)],
             body: Bytes::new(),
             timeout: REQUEST_TIMEOUT,
+            may_use_proxy: true,
         })
     }
 
@@ -112,10 +118,12 @@ impl AwsRequest {
         if matches!(self.method, "PUT" | "POST") {
             request = request.header("content-length", self.body.len());
         }
-        let request = request.body(self.body.clone())?;
+        let mut request = request.body(self.body.clone())?;
         let exchange = async {
-            let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect((host, port))).await;
-            let stream = stream.map_err(|_| anyhow!("no connection in {CONNECT_TIMEOUT:?}"))??;
+            let RoutedStream { stream, forwarding } = self.connect(environment, port).await?;
+            if let Some(forwarding) = forwarding {
+                forwarding.prepare(&mut request)?;
+            }
             let mut reply = match &tls {
                 Some(tls) => over_http1(tls.connect(host, stream).await?, request).await,
                 None => over_http1(stream, request).await,
@@ -129,6 +137,24 @@ impl AwsRequest {
         response
             .unwrap_or_else(|_| Err(anyhow!("no response in {:?}", self.timeout)))
             .with_context(|| format!("{host}:{port}"))
+    }
+
+    async fn connect(
+        &self,
+        environment: &AwsEnvironment,
+        port: u16,
+    ) -> anyhow::Result<RoutedStream> {
+        let proxies = ForwardProxies::from_variables(|name| {
+            environment.get(name).filter(|_| self.may_use_proxy)
+        });
+        let traffic = if self.uses_tls() { Traffic::Tunnelled } else { Traffic::PlainHttp };
+        let destination = Destination { traffic, host: self.host(), port };
+        let direct = TcpStream::connect((destination.host, port));
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
+        let routed = timeout_at(deadline, proxies.connect(destination, direct, deadline)).await;
+        routed
+            .map_err(|_| anyhow!("no connection in {CONNECT_TIMEOUT:?}"))?
+            .map_err(anyhow::Error::msg)
     }
 }
 

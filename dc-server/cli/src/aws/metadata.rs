@@ -10,8 +10,6 @@ use super::{
     http::{AwsRequest, send_with_retries},
 };
 
-const INSTANCE_SERVICE: &str = "http://169.254.169.254";
-
 /// The services of ECS, and of EKS for IPv4 and IPv6.
 const CONTAINER_HOSTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "fd00:ec2::23"];
 
@@ -22,7 +20,7 @@ pub(super) async fn region(environment: &AwsEnvironment) -> anyhow::Result<Strin
     let Some(url) = environment.get("ECS_CONTAINER_METADATA_URI_V4") else {
         return read_instance(environment, "placement/region").await;
     };
-    let request = AwsRequest::new("GET", &format!("{url}/task"))?;
+    let request = local_request("GET", &format!("{url}/task"))?;
     let task: Value = serde_json::from_str(&read(environment, request, None).await?)?;
     let region = task["TaskARN"].as_str().and_then(|arn| arn.split(':').nth(3));
     Ok(region.context("the metadata of the task has no ARN")?.to_owned())
@@ -47,7 +45,7 @@ pub(super) async fn container_role(
     url: &str,
     token: Option<&str>,
 ) -> anyhow::Result<Value> {
-    let request = AwsRequest::new("GET", url)?;
+    let request = local_request("GET", url)?;
     ensure!(
         request.uses_tls() || is_local(request.host()),
         "{} is another machine: use HTTPS",
@@ -64,13 +62,10 @@ pub(super) fn is_local(host: &str) -> bool {
 }
 
 async fn read_instance(environment: &AwsEnvironment, path: &str) -> anyhow::Result<String> {
-    let is_true = |name| environment.get(name).is_some_and(|it| it.eq_ignore_ascii_case("true"));
-    ensure!(!is_true("AWS_EC2_METADATA_DISABLED"), "AWS_EC2_METADATA_DISABLED is set");
-    let service = environment.get("AWS_EC2_METADATA_SERVICE_ENDPOINT").unwrap_or(INSTANCE_SERVICE);
-    let service = service.trim_end_matches('/');
-    let mut session = AwsRequest::new("PUT", &format!("{service}/latest/api/token"))?;
+    ensure!(!environment.is_true("AWS_EC2_METADATA_DISABLED"), "AWS_EC2_METADATA_DISABLED is set");
+    let service = environment.metadata_endpoint();
+    let mut session = local_request("PUT", &format!("{service}/latest/api/token"))?;
     session.headers.push(("x-aws-ec2-metadata-token-ttl-seconds", "60".to_owned()));
-    session.timeout = TIMEOUT;
     let token = match session.send(environment).await {
         Ok(response) if response.status.is_success() => Some(response.body),
         Ok(response) if !matches!(response.status.as_u16(), 403..=405) => {
@@ -80,10 +75,10 @@ async fn read_instance(environment: &AwsEnvironment, path: &str) -> anyhow::Resu
         _ => None,
     };
     ensure!(
-        token.is_some() || !is_true("AWS_EC2_METADATA_V1_DISABLED"),
+        token.is_some() || !environment.is_true("AWS_EC2_METADATA_V1_DISABLED"),
         "the metadata service issued no token"
     );
-    let request = AwsRequest::new("GET", &format!("{service}/latest/meta-data/{path}"))?;
+    let request = local_request("GET", &format!("{service}/latest/meta-data/{path}"))?;
     let header = token.as_deref().map(|token| ("x-aws-ec2-metadata-token", token));
     read(environment, request, header).await.context(match token {
         Some(_) => "metadata service",
@@ -91,12 +86,15 @@ async fn read_instance(environment: &AwsEnvironment, path: &str) -> anyhow::Resu
     })
 }
 
+fn local_request(method: &'static str, url: &str) -> anyhow::Result<AwsRequest> {
+    Ok(AwsRequest { timeout: TIMEOUT, may_use_proxy: false, ..AwsRequest::new(method, url)? })
+}
+
 async fn read(
     environment: &AwsEnvironment,
     mut request: AwsRequest,
     token: Option<(&'static str, &str)>,
 ) -> anyhow::Result<String> {
-    request.timeout = TIMEOUT;
     request.headers.extend(token.map(|(header, token)| (header, token.to_owned())));
     let response =
         send_with_retries(environment, || request.clone(), token.map(|(_, token)| token));

@@ -235,3 +235,19 @@ fn only_this_machine_provides_credentials_without_tls() {
         [true, true, false, false]
     );
 }
+
+#[tokio::test]
+async fn proxy_is_asked_for_services_but_not_for_metadata() {
+    let mut aws = MockAws::start(&[(200, &page("", "")), (200, "session"), (200, "north")]).await;
+    // The label is too long for DNS, so no name server is asked.
+    let url = format!("http://{}.invalid", "a".repeat(64));
+    aws.set("HTTP_PROXY", aws.url.clone());
+    aws.set("AWS_ENDPOINT_URL", &url);
+    assert_eq!(aws.discover(KEYS).await, "[]");
+    aws.assert_request(0, &format!("post {url}/ http/1.1"));
+
+    aws.set("AWS_EC2_METADATA_SERVICE_ENDPOINT", &url);
+    aws.set("AWS_EC2_METADATA_V1_DISABLED", "true");
+    assert!(metadata::region(&aws.environment).await.is_err());
+    assert_eq!(aws.requests.lock().len(), 1);
+}

@@ -118,7 +118,8 @@ fn wait(call: &mut Invocation<'_>, client: &mut ApiClient, dc: &str) -> anyhow::
         }
         let drain = drain.with_context(|| format!("{dc} has no drain"))?;
         let (state, is_paused) = (text(drain, "State"), !text(drain, "Paused").is_empty());
-        let is_over = is_paused || !matches!(state, "planned" | "draining");
+        let is_over =
+            is_paused || drain["CutOff"] == true || !matches!(state, "planned" | "draining");
         let progress = json!([state, drain["Share"], drain["Remaining"], drain["Unknown"]]);
         match call.wants_json()? {
             true if is_over => call.print_json(drain)?,
@@ -126,7 +127,7 @@ fn wait(call: &mut Invocation<'_>, client: &mut ApiClient, dc: &str) -> anyhow::
             _ => {}
         }
         if is_over {
-            call.exit_code = if state == "drained" { 0 } else { REFUSED };
+            call.exit_code = if state == "drained" && !is_paused { 0 } else { REFUSED };
             return Ok(());
         }
         printed = progress;
@@ -196,23 +197,46 @@ pub(super) fn describe_active(drains: &[Value]) -> String {
     if active.is_empty() { "No datacenter is drained".to_owned() } else { active.join("\n\n") }
 }
 
-fn describe(drain: &Value) -> String {
-    let (dc, state, share) = (text(drain, "Datacenter"), text(drain, "State"), &drain["Share"]);
+/// Returns the first line of a status, such as `dc2: draining, 40 % of its lookups are answered by ...`.
+fn headline(drain: &Value) -> String {
+    let (dc, share) = (text(drain, "Datacenter"), &drain["Share"]);
     let kind = if drain.get("Practice").is_some() { " (practice)" } else { "" };
     let remaining = drain["RemainingCount"].as_u64().unwrap_or_default();
-    let progress = match (state, remaining) {
-        ("drained", 1..) => "except for accepted lookups".to_owned(),
-        ("draining", 1..) => "all steps are taken, but it still answers lookups".to_owned(),
-        ("draining", 0) if *share == 100 => "all steps are taken, but not confirmed".to_owned(),
-        _ => format!("{share} % of its lookups are answered by other datacenters"),
+    let (state, progress) = match (text(drain, "State"), remaining) {
+        _ if drain["CutOff"] == true => {
+            ("unconfirmed", "it cannot be reached, and may still answer its own callers")
+        }
+        (_, 0) if drain["Unconfirmed"] == true => {
+            ("unconfirmed", "all steps are taken, but not all datacenters have answered")
+        }
+        ("drained", 1..) => ("drained", "except for accepted lookups"),
+        ("draining", 1..) => ("draining", "all steps are taken, but it still answers lookups"),
+        ("draining", 0) if *share == 100 => ("draining", "all steps are taken, but not confirmed"),
+        (state, _) => {
+            return format!(
+                "{dc}: {state}{kind}, {share} % of its lookups are answered by other datacenters"
+            );
+        }
     };
-    let mut lines = vec![format!("{dc}: {state}{kind}, {progress}")];
+    format!("{dc}: {state}{kind}, {progress}")
+}
+
+fn describe(drain: &Value) -> String {
+    let (state, remaining) =
+        (text(drain, "State"), drain["RemainingCount"].as_u64().unwrap_or_default());
+    let mut lines = vec![headline(drain)];
     let mut add = |label: &str, value: String| {
         if !value.is_empty() {
             lines.push(format!("  {label}: {}", escape(&value)));
         }
     };
     add("paused", text(drain, "Paused").to_owned());
+    if drain["PausedByRule"] == true {
+        add(
+            "continues",
+            "when the cause is gone, or if you repeat the drain with -override=RULE".to_owned(),
+        );
+    }
     let led = list(drain, "LeaderOf").iter().filter_map(Value::as_str);
     add("still has the leader of", led.collect::<Vec<_>>().join(", "));
     let listed = list(drain, "Remaining").iter().take(REMAINING_MAX);

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::drain;
+use super::{drain, left_behind};
 use crate::{
     CliCommand, FORMAT, Invocation,
     response::{ReadResponse, list, text},
@@ -49,6 +49,12 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
     if !status["Primary"].is_null() {
         call.print(format!("\n{}", primary(&status)))?;
+    }
+    if let Some(dc) = promoted_primary(&status) {
+        let left = left_behind(&mut client, dc);
+        if let Some(text) = left.unwrap_or_else(|error| Some(error.to_string())) {
+            call.print(text)?;
+        }
     }
     if !list(&status, "InDrain").is_empty() {
         call.print(format!("\n{}", drain::describe_active(&drain::drains(&mut client)?)))?;
@@ -119,6 +125,15 @@ fn primary(status: &Value) -> String {
         false => format!("\nChanges that only {home} had, restored there: {}", restored.join(", ")),
     };
     format!("Primary datacenter: {dc} ({epoch}){restored}")
+}
+
+/// Returns the primary datacenter if it was promoted, and can be asked.
+fn promoted_primary(status: &Value) -> Option<&str> {
+    let dc = text(&status["Primary"], "Datacenter");
+    let is_gone = list(status, "Datacenters")
+        .iter()
+        .any(|it| text(it, "Name") == dc && matches!(text(it, "Health"), "lost" | "left"));
+    (status["Primary"]["Epoch"].as_u64() > Some(0) && !is_gone).then_some(dc)
 }
 
 /// Lists the kinds of routes to a datacenter whose circuit breakers are open.

@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use lan_agent::programs;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 use tokio::{
     process::{Child, Command},
@@ -56,12 +57,12 @@ impl LockChild {
         let uses_terminal = spec.pass_stdin && io::stdin().is_terminal();
         let mut command = match (&spec.shell, spec.args.split_first()) {
             (Some(shell), _) => {
-                let mut command = Command::new(shell);
+                let mut command: Command = programs::command(shell);
                 command.arg("-c").arg(spec.args.join(" "));
                 command
             }
             (None, Some((program, args))) => {
-                let mut command = Command::new(program);
+                let mut command: Command = programs::command(program);
                 command.args(args);
                 command
             }

@@ -147,6 +147,7 @@ mod tests {
             url: "http://127.0.0.1:1".to_owned(),
             headers: BTreeMap::new(),
             authorities: String::new(),
+            proxies: Default::default(),
             resource: Vec::new(),
             sample_ratio: 0.0,
         });

@@ -9,6 +9,7 @@
 //! Of all agents with the same lock key, only the holder of the lock saves snapshots. It gives the
 //! lock to another one after several failures in sequence, for example because its disk is full.
 
+mod account;
 mod config_files;
 mod names;
 mod registration;
@@ -32,7 +33,7 @@ use self::{
     storage::Storage,
 };
 use super::super::{CliCommand, Invocation, interrupt::Interrupt, lock::task::run_locked};
-use crate::{api_client::ApiClient, logging};
+use crate::{account::is_trial, api_client::ApiClient, logging};
 
 pub(crate) const COMMAND: CliCommand = CliCommand {
     name: "snapshot agent",
@@ -60,6 +61,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut args = call.args.clone();
     config_files::apply(&mut args)?;
     let settings = Settings::new(&args, call.env)?;
+    let left_root = account::leave_root(&args, call.env, &settings);
     let storage = Storage::open(&settings.storage)?;
     let datacenter = args.text("datacenter").map(str::to_owned);
     let (_, source) = ApiClient::new(&args, call.env)?.into_parts();
@@ -70,7 +72,13 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         args = args.without(&["datacenter"]);
     }
     let (runtime, agent) = ApiClient::new(&args, call.env)?.into_parts();
+    if is_trial(call.env) {
+        return account::check_access(&args, call.env, &settings);
+    }
     let _logging = logging::start(&settings.log)?;
+    if let Err(reason) = left_root {
+        warn!("the snapshot agent runs as root: {reason:#}");
+    }
     let connections = Connections { agent, source };
     runtime.block_on(async {
         match settings.interval {

@@ -107,15 +107,20 @@ fn failover_status_lists_only_lookups_that_have_moved() {
     let report = r#"{"Services":[{"Service":"web","Callers":[
         {"Datacenter":"dc1","Reason":"requested","Now":[{"Datacenter":"dc1","Instances":3}]},
         {"Datacenter":"dc2","Reason":"waiting","Now":[{"Datacenter":"dc1","Instances":3}],
-         "PendingReturn":{"Text":"waits for an operator"}}]}]}"#;
+         "PendingReturn":{"Text":"waits for an operator"}},
+        {"Datacenter":"dc3","Reason":"degraded","Moved":25,"Ceilings":[{"Text":"dc2 is lossy"}],
+         "Now":[{"Datacenter":"dc2","Instances":3,"Share":75},{"Datacenter":"dc1","Instances":1,"Share":25}]},
+        {"Datacenter":"dc4","Reason":"no-policy","Now":[]}]}]}"#;
     assert_exchange(
         &["failover", "status"],
         &[(200, report)],
         "",
         expect![[r#"
-        > GET /v1/federation/failover
-        Service  Callers  Answered by  Reason
-        web      dc2      3 in dc1     not returned yet; waits for an operator
+        > GET /v1/federation/failover?stale
+        Service  Callers  Answered by                       Moved  Reason
+        web      dc2      3 in dc1                          -      not returned yet; waits for an operator
+        web      dc3      3 in dc2 (75 %), 1 in dc1 (25 %)  25 %   dc2 is lossy
+        web      dc4      -                                 -      unavailable: no healthy instance
         = 0"#]],
     );
 }

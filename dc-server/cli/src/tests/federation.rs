@@ -130,16 +130,19 @@ fn json_output_and_errors_are_passed_through() {
     );
 }
 
+const LEFT_BEHIND: &str = r#"[{"Kind":"auth-method","Text":"auth method pods stays in dc1"}]"#;
+
 #[test]
 fn status_prints_the_primary_and_what_was_restored_there() {
     let status = r#"{"Datacenter":"dc1","Server":"a1","Datacenters":[],"Matrix":[],
         "Primary":{"Datacenter":"dc2","Epoch":1,"Restored":["service-resolver/web","acl-policy/ops"]}}"#;
     assert_exchange(
         &["federation", "status"],
-        &[(200, status)],
+        &[(200, status), (200, LEFT_BEHIND)],
         "",
         expect![[r#"
             > GET /v1/federation/status
+            > GET /v1/federation/promote/dc2
             As seen by a1 in dc1:
 
             Datacenter  Health  For  RTT  Leader  Up  Mirror  Breaker  Requests  Evidence
@@ -148,6 +151,8 @@ fn status_prints_the_primary_and_what_was_restored_there() {
 
             Primary datacenter: dc2 (promotion 1)
             Changes that only dc1 had, restored there: service-resolver/web, acl-policy/ops
+            What does not move to dc2:
+              - auth method pods stays in dc1
             = 0"#]],
     );
 }
@@ -163,6 +168,7 @@ fn federation_help_lists_subcommands() {
             ! 
             ! Subcommands:
             !     accept       Accept that something fails with a datacenter
+            !     diagnose     Test the network paths to the other servers
             !     drain        Move the lookups of a datacenter to others
             !     promote      Make a datacenter the primary one
             !     ready        Show whether a datacenter can be lost now
@@ -362,22 +368,57 @@ fn datacenter_can_be_removed_and_readmitted() {
 fn promotion_names_the_new_primary_and_what_is_left_to_do() {
     assert_exchange(
         &["federation", "promote", "-force", "dc2"],
-        &[(200, "true")],
+        &[(200, LEFT_BEHIND), (200, "true")],
         "",
         expect![[r#"
+            > GET /v1/federation/promote/dc2
             > PUT /v1/federation/promote/dc2?force=1
+            What does not move to dc2:
+              - auth method pods stays in dc1
+
             dc2 is now the primary datacenter for configuration entries and ACLs.
             Running servers follow it. Set primary_datacenter = "dc2" in the configuration of new servers.
             = 0"#]],
     );
     assert_exchange(
         &["federation", "promote", "dc2"],
-        &[(500, "the primary datacenter dc1 is unreachable")],
+        &[(200, "[]"), (500, "the primary datacenter dc1 is unreachable")],
         "",
         expect![[r#"
+            > GET /v1/federation/promote/dc2
             > PUT /v1/federation/promote/dc2
             ! Error promoting the datacenter: Unexpected response code: 500 (the primary datacenter dc1 is unreachable)
             = 1"#]],
+    );
+}
+
+#[test]
+fn failed_check_does_not_prevent_a_promotion() {
+    assert_exchange(
+        &["federation", "promote", "dc2"],
+        &[(405, "method GET not allowed"), (200, "true")],
+        "",
+        expect![[r#"
+            > GET /v1/federation/promote/dc2
+            > PUT /v1/federation/promote/dc2
+            Could not check what does not move to dc2: the agent runs a version before 0.4.0. Servers of these versions issue global tokens for logins only in the primary datacenter
+
+            dc2 is now the primary datacenter for configuration entries and ACLs.
+            Running servers follow it. Set primary_datacenter = "dc2" in the configuration of new servers.
+            = 0"#]],
+    );
+}
+
+#[test]
+fn dry_run_promotes_nothing() {
+    assert_exchange(
+        &["federation", "promote", "-dry-run", "-force", "dc2"],
+        &[(200, "[]")],
+        "",
+        expect![[r#"
+            > GET /v1/federation/promote/dc2
+            Everything would move to dc2.
+            = 0"#]],
     );
 }
 

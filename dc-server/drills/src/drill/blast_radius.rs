@@ -94,6 +94,7 @@ pub fn of_link_fault(
     if !quality.cut && quality.lost_per_million < FAILING_LOSS_PER_MILLION {
         return affected;
     }
+    affected.is_lossy = !quality.cut && quality.lost_per_million < 1_000_000;
     let datacenters = |labels: &BTreeSet<String>| -> BTreeSet<Datacenter> {
         let is_affected =
             |dc: &Datacenter| labels.iter().any(|label| datacenter_of(label) == dc.as_str());

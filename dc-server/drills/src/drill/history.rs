@@ -102,6 +102,8 @@ pub struct AffectedTargets {
     pub leaderless: BTreeMap<Datacenter, Option<Duration>>,
     /// Links between datacenters that drop all packets in at least one direction.
     pub cut_links: BTreeSet<(Datacenter, Datacenter)>,
+    /// Whether `cut_links` drop only some packets. Requests may fail, but no datacenter has to be marked as lost.
+    pub is_lossy: bool,
     /// Datacenters that may be marked as lost, or mark others as lost.
     pub lost: BTreeSet<Datacenter>,
     /// Datacenters that lost their stored keys.

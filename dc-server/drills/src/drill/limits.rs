@@ -114,10 +114,11 @@ fn lost_requests(history: &DrillHistory) -> Vec<LimitResult> {
     for operation in &history.operations {
         let RecordedOperation { via, to, start, end, .. } = operation;
         let fault = history.faults.iter().find(|fault| {
-            let AffectedTargets { lost, cut_links, .. } = &fault.affected;
+            let AffectedTargets { lost, cut_links, is_lossy, .. } = &fault.affected;
             let cleared_at = fault.cleared_at.unwrap_or(history.ended);
             let is_lost = lost.contains(to) && !lost.contains(&via.dc);
             let is_cut = cut_links.contains(&(via.dc.clone(), to.clone()))
+                && !is_lossy
                 && !waits_behind_detour(history, operation);
             (is_lost || is_cut) && *start >= fault.injected_at && *end <= cleared_at
         });

@@ -61,7 +61,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 const SNAPSHOT_THRESHOLD: u32 = 256;
 
 /// Built-in drills: name and text, in the order of `causeway drill all`.
-const EMBEDDED: [(&str, &str); 31] = [
+const EMBEDDED: [(&str, &str); 34] = [
     ("lose-leader", include_str!("../../definitions/lose-leader.toml")),
     ("lose-server", include_str!("../../definitions/lose-server.toml")),
     ("lose-datacenter", include_str!("../../definitions/lose-datacenter.toml")),
@@ -77,6 +77,9 @@ const EMBEDDED: [(&str, &str); 31] = [
     ("one-way-wan", include_str!("../../definitions/one-way-wan.toml")),
     ("slow-wan", include_str!("../../definitions/slow-wan.toml")),
     ("lossy-wan", include_str!("../../definitions/lossy-wan.toml")),
+    ("thin-wan", include_str!("../../definitions/thin-wan.toml")),
+    ("small-mtu", include_str!("../../definitions/small-mtu.toml")),
+    ("heavy-loss", include_str!("../../definitions/heavy-loss.toml")),
     ("leaderless-datacenter", include_str!("../../definitions/leaderless-datacenter.toml")),
     ("full-disk", include_str!("../../definitions/full-disk.toml")),
     ("stall-disk", include_str!("../../definitions/stall-disk.toml")),
@@ -312,7 +315,8 @@ impl DrillStep {
 }
 
 /// Health values that servers report.
-const HEALTH_VALUES: [&str; 6] = ["healthy", "lost", "leaderless", "one-way", "partial", "lossy"];
+const HEALTH_VALUES: [&str; 8] =
+    ["healthy", "lost", "leaderless", "one-way", "partial", "lossy", "slow", "lagging"];
 
 impl Expectation {
     fn parse(

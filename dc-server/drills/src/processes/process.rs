@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use lan_agent::programs;
 use parking_lot::Mutex;
 use rustix::process::{
     PTracer, Pid, Resource, Rlimit, Signal, getppid, getrlimit, kill_process, prlimit,
@@ -91,7 +92,7 @@ pub struct ChildProcess {
 
 impl ChildProcess {
     pub fn spawn(binary: &Path, program: &ProgramSpec) -> io::Result<Self> {
-        let mut command = Command::new(binary);
+        let mut command: Command = programs::command(binary);
         command.args(&program.arguments);
         command.env(PARENT_PIPE, "1").stdin(Stdio::piped());
         Self::start(command, None, program)

@@ -74,6 +74,15 @@ impl MemoryDisk {
         }
     }
 
+    /// Returns a separate disk with the present contents, like a snapshot of a virtual machine.
+    pub fn copy(&self) -> Self {
+        Self {
+            log: self.log.copy(),
+            snapshots: self.snapshots.copy(),
+            ..Self::new(self.timing.lock().latency)
+        }
+    }
+
     /// Loses any part of the data that is not durable.
     pub fn crash(&self) {
         self.log.fail_power();

@@ -65,6 +65,16 @@ struct FileImage {
 }
 
 impl MemoryDirectory {
+    /// Returns a separate directory with the present contents.
+    pub(super) fn copy(&self) -> Self {
+        let mut state = self.state.lock();
+        let copy = Self::new(state.rng.random());
+        let mut copied = copy.state.lock();
+        (copied.newest, copied.created) = (state.newest.clone(), state.created);
+        drop(copied);
+        copy
+    }
+
     pub(super) fn new(seed: u64) -> Self {
         let state = DirectoryState {
             newest: DirectoryImage::default(),

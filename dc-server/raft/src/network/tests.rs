@@ -55,6 +55,7 @@ async fn sent(send: impl AsyncFnOnce(&mut PeerConnection)) -> (u16, Bytes) {
         store: SnapshotStore::new(Arc::new(MemoryDisk::default()), 0),
         local_leader: LocalLeader::default(),
         pace: ElectionPace::new(0),
+        known_commit: KnownCommit::default(),
     };
     let mut connection = network.new_client(1, &peer()).await;
     send(&mut connection).await;

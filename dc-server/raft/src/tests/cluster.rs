@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 use state::{
     ApplyResult, LogCommand, ReplicatedState, command::support::CommandGroup, fixtures::set_key,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 use topology::NodeName;
 
 use crate::{
     Config, Raft, RaftError, ReadConsistency,
     disk::{Disk, FlushLatency, MemoryDisk},
-    network::{RaftTransport, RaftTransportError},
+    network::{APPEND, AppendMessage, RaftTransport, RaftTransportError},
     protocol::RaftNode,
 };
 
@@ -32,6 +32,8 @@ pub(crate) struct TestNetwork {
 struct TestNetworkState {
     servers: BTreeMap<u64, Raft>,
     isolated: BTreeSet<u64>,
+    /// A server whose heartbeats arrive, but not its entries.
+    loses_entries: Option<u64>,
     /// Servers of a version that only knows the oldest commands.
     outdated: BTreeSet<u64>,
     /// The servers that now have the addresses of lost ones.
@@ -57,20 +59,30 @@ impl RaftTransport for TestTransport {
         _: &RaftNode,
         kind: u16,
         body: Bytes,
-        _: Instant,
+        deadline: Instant,
     ) -> SendFuture<Result<Bytes, RaftTransportError>> {
         let (network, sender) = (self.network.clone(), self.sender);
         let successor = network.inner.lock().address_successors.get(&id).copied();
         let receiver = successor.unwrap_or(id);
-        Box::pin(async move {
+        let call = async move {
             sleep(Duration::from_micros(500 + body.len() as u64 / THROUGHPUT)).await;
             let server = network.reach(sender, receiver)?;
+            if network.inner.lock().loses_entries == Some(sender) && has_entries(kind, &body) {
+                return Err(RaftTransportError::NoResponse("lost".to_owned()));
+            }
             let answer = server.handle(kind, body).await;
             sleep(Duration::from_micros(500)).await;
             network.reach(sender, receiver)?;
             answer.map_err(|rejected| RaftTransportError::Refused(rejected.to_string()))
-        })
+        };
+        let late = |_| Err(RaftTransportError::NoResponse("the deadline has passed".to_owned()));
+        Box::pin(async move { timeout_at(deadline, call).await.unwrap_or_else(late) })
     }
+}
+
+fn has_entries(kind: u16, body: &[u8]) -> bool {
+    kind == APPEND
+        && !rmp_serde::from_slice::<AppendMessage>(body).unwrap().into_request().entries.is_empty()
 }
 
 impl TestNetwork {
@@ -182,6 +194,11 @@ impl RaftTestCluster {
 
     pub(crate) fn heal(&mut self) {
         self.network.inner.lock().isolated.clear();
+    }
+
+    /// Lets the heartbeats of a server arrive, but not its entries.
+    pub(crate) fn drop_entries_of(&mut self, id: Option<u64>) {
+        self.network.inner.lock().loses_entries = id;
     }
 
     /// Sets which servers have a version that only knows the oldest commands.

@@ -27,7 +27,7 @@ pub struct AuthMethod {
 pub enum TokenLocality {
     /// In the datacenter of the login.
     Local,
-    /// In all datacenters. Only possible in the primary one.
+    /// In all datacenters. Only the primary one creates such auth methods, and keeps them after a promotion.
     Global,
 }
 

@@ -10,6 +10,7 @@ use api::{
     acl::Secret,
     json_record::{FieldType, ObjectSchema, normalize},
 };
+use client::forward_proxy::ForwardProxies;
 use lan_agent::checks::{JsonClient, JsonRequest, truncate_output};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -82,12 +83,13 @@ impl KubernetesCluster {
     pub(super) async fn verify(
         &self,
         token: &str,
+        proxies: &ForwardProxies,
         deadline: Instant,
     ) -> Result<VerifiedIdentity, LoginError> {
         if jsonwebtoken::decode_header(token).is_err() {
             return Err(LoginError::Rejected("it is not a signed JWT".to_owned()));
         }
-        let client = JsonClient::new(&self.authorities);
+        let client = JsonClient::new(&self.authorities, proxies.clone());
         let api = ApiServer { cluster: self, client, token, deadline };
         let review = json!({
             "apiVersion": "authentication.k8s.io/v1",

@@ -33,7 +33,10 @@ pub(super) fn prepare_auth_method(
         let text = format!("Invalid Auth Method: {:?} already exists", method.name);
         return Err(RpcError::Bad(text));
     }
-    if method.locality == TokenLocality::Global && !cx.is_primary {
+    // A former primary keeps its auth methods, and must be able to replace their keys.
+    let stored = existing.and_then(AclDefinition::as_login_record);
+    let was_global = stored.is_some_and(|stored| stored.has_global_tokens());
+    if method.locality == TokenLocality::Global && !cx.is_primary && !was_global {
         let text = "Invalid Auth Method: TokenLocality 'global' can only be used in the primary datacenter";
         return Err(RpcError::Bad(text.to_owned()));
     }

@@ -46,6 +46,9 @@ pub(super) fn prepare(
         (_, Some((definition, original))) => update(definition, original, fields, cx)?,
         (_, None) => {
             let given = TokenFields::parse(fields)?;
+            if !given.token.local && !cx.is_primary {
+                return Err(bad("Cannot upsert global tokens within this datacenter"));
+            }
             if change.verb == AclVerb::Import {
                 import(&change.id, given.token, cx)?
             } else if given.token.auth_method.is_empty() {
@@ -58,7 +61,8 @@ pub(super) fn prepare(
     Ok(AclDefinition::token(token))
 }
 
-/// Returns the command that creates the token of a login. `token` is JSON like that of a client.
+/// Returns the command that creates the token of a login. `token` is JSON like that of a client. Outside
+/// the primary datacenter, the command for a global token belongs to [`crate::acl::global_logins`].
 pub fn prepare_login(
     token: Value,
     cx: WriteContext<'_>,
@@ -130,9 +134,6 @@ fn create(
     random: &mut StdRng,
 ) -> Result<Token, RpcError> {
     let TokenFields { token, ttl, .. } = given;
-    if !token.local && !cx.is_primary {
-        return Err(bad("Cannot upsert global tokens within this datacenter"));
-    }
     let mut id = |given: &str, field: &str| -> Result<Text, RpcError> {
         match given {
             "" => Ok(new_id(random).to_string().into()),
@@ -148,9 +149,6 @@ fn create(
 
 /// Creates a token of another cluster with its IDs, its auth method, and the rest of its lifetime.
 fn import(id: &Text, token: Token, cx: WriteContext<'_>) -> Result<Token, RpcError> {
-    if !token.local && !cx.is_primary {
-        return Err(bad("Cannot upsert global tokens within this datacenter"));
-    }
     if token.is_expired(cx.now_ms) {
         return Err(bad("ExpirationTime cannot be before CreateTime"));
     }

@@ -82,6 +82,11 @@ impl ClusterHealth {
         self.servers.iter().find(|it| it.server.id == id)
     }
 
+    /// Returns since when the leader has observed the servers.
+    pub fn observed_since(&self) -> Option<Instant> {
+        self.servers.iter().map(|it| it.since).min()
+    }
+
     /// Returns whether all servers are healthy.
     pub fn is_healthy(&self) -> bool {
         self.servers.iter().all(|it| it.healthy)

@@ -84,6 +84,7 @@ fn plan_json(plan: &TopologyPlan) -> Value {
             "jitter_ms": quality.jitter.as_secs_f64() * 1000.0,
             "lost_per_million": quality.lost_per_million,
             "bits_per_second": quality.bits_per_second,
+            "mtu": quality.mtu,
             "cut": quality.cut,
         })
     });

@@ -46,10 +46,10 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
         "advertise-wan=address",
         "Address that other datacenters use to reach this node. The default is -advertise.",
     ),
-    ignored("advertise_addr_ipv4", Text, NOT_IMPLEMENTED),
-    ignored("advertise_addr_ipv6", Text, NOT_IMPLEMENTED),
-    ignored("advertise_addr_wan_ipv4", Text, NOT_IMPLEMENTED),
-    ignored("advertise_addr_wan_ipv6", Text, NOT_IMPLEMENTED),
+    used("advertise_addr_ipv4", Text).templates(),
+    used("advertise_addr_ipv6", Text).templates(),
+    used("advertise_addr_wan_ipv4", Text).templates(),
+    used("advertise_addr_wan_ipv6", Text).templates(),
     ignored("advertise_reconnect_timeout", Time, NOT_IMPLEMENTED),
     used("serf_lan", Text)
         .templates()
@@ -66,6 +66,7 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("addresses.https", Text).templates(),
     used("addresses.remote_http", Text).templates(),
     used("addresses.remote_https", Text).templates(),
+    used("addresses.serves", Text).templates(),
     used("addresses.dns", Text).templates(),
     used("addresses.grpc", Text).templates(),
     used("addresses.grpc_tls", Text).templates(),
@@ -78,6 +79,7 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     ),
     used("ports.remote_http", Port),
     used("ports.remote_https", Port),
+    used("ports.serves", Port),
     used("ports.dns", Port)
         .default_integer(8600)
         .flag("dns-port=port", "DNS port (UDP and TCP). The default is 8600; -1 disables it."),
@@ -131,11 +133,16 @@ pub struct AgentAddresses {
     pub server_port: u16,
     /// Gossip and RPC between datacenters; `None` on clients and if disabled.
     pub wan: Option<AdvertisedEndpoint>,
+    /// What the catalog shows under the tags `lan` and `wan`, and under those of the families, such as `wan_ipv6`.
+    #[serde(skip)]
+    pub tagged: BTreeMap<String, IpAddr>,
     pub http: Vec<ListenAddress>,
     pub https: Vec<ListenAddress>,
     /// The HTTP API again, with keys, transactions and sessions of `http_config.remote_datacenter`.
     pub remote_http: Vec<ListenAddress>,
     pub remote_https: Vec<ListenAddress>,
+    /// Only the health URL for outside load balancers.
+    pub serves: Vec<ListenAddress>,
     /// For Envoy.
     pub grpc: Vec<ListenAddress>,
     pub grpc_tls: Vec<ListenAddress>,
@@ -228,12 +235,14 @@ impl<'a> ConfigBuilder<'a> {
             wan: wan_port
                 .filter(|_| self.role == NodeRole::Server)
                 .map(|port| endpoint(wan, advertise_wan, port)),
+            tagged: self.tagged_addresses(advertise, advertise_wan),
             http: self.listeners("addresses.http", http_port),
             https: self.listeners("addresses.https", https_port),
             remote_http: self
                 .further_listeners("addresses.remote_http", self.port("ports.remote_http")),
             remote_https: self
                 .further_listeners("addresses.remote_https", self.port("ports.remote_https")),
+            serves: self.further_listeners("addresses.serves", self.port("ports.serves")),
             grpc: self.further_listeners("addresses.grpc", grpc_port),
             grpc_tls: self.further_listeners("addresses.grpc_tls", self.port("ports.grpc_tls")),
             dns: self.dns_listeners(dns_port),
@@ -294,11 +303,35 @@ impl<'a> ConfigBuilder<'a> {
         }
     }
 
+    fn tagged_addresses(&mut self, lan: IpAddr, wan: IpAddr) -> BTreeMap<String, IpAddr> {
+        let mut tagged = BTreeMap::new();
+        for (tag, key, main) in [("lan", "advertise_addr", lan), ("wan", "advertise_addr_wan", wan)]
+        {
+            tagged.insert(tag.to_owned(), main);
+            for (family, is_ipv4) in [("ipv4", true), ("ipv6", false)] {
+                let configured = self.family_address(&format!("{key}_{family}"), is_ipv4);
+                let address = configured.or((main.is_ipv4() == is_ipv4).then_some(main));
+                tagged.extend(address.map(|address| (format!("{tag}_{family}"), address)));
+            }
+        }
+        tagged
+    }
+
+    /// An invalid value is only a warning, because released versions start with it.
+    fn family_address(&mut self, path: &str, is_ipv4: bool) -> Option<IpAddr> {
+        let text = self.text(path)?;
+        let address = parse_ip(text).filter(|ip| ip.is_ipv4() == is_ipv4 && !ip.is_unspecified());
+        if address.is_none() {
+            let family = if is_ipv4 { "IPv4" } else { "IPv6" };
+            self.warnings.push(format!(
+                "{path} is ignored: replace {text:?} by an {family} address of this node"
+            ));
+        }
+        address
+    }
+
     fn ip(&mut self, path: &str, text: &str) -> Option<IpAddr> {
-        let address = text.trim();
-        let address =
-            address.strip_prefix('[').and_then(|b| b.strip_suffix(']')).unwrap_or(address);
-        if let Ok(addr) = address.parse() {
+        if let Some(addr) = parse_ip(text) {
             return Some(addr);
         }
         self.add_bad_value(path, "an IP address", format!("{text:?}"));
@@ -380,6 +413,7 @@ impl<'a> ConfigBuilder<'a> {
         all_tcp.extend(tcp("ports.https", &addresses.https));
         all_tcp.extend(tcp("ports.remote_http", &addresses.remote_http));
         all_tcp.extend(tcp("ports.remote_https", &addresses.remote_https));
+        all_tcp.extend(tcp("ports.serves", &addresses.serves));
         all_tcp.extend(dns);
         for listeners in [udp, all_tcp] {
             let mut used: BTreeMap<u16, (&str, IpAddr)> = BTreeMap::new();
@@ -402,6 +436,11 @@ impl<'a> ConfigBuilder<'a> {
             }
         }
     }
+}
+
+fn parse_ip(text: &str) -> Option<IpAddr> {
+    let text = text.trim();
+    text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text).parse().ok()
 }
 
 fn endpoint(bind: IpAddr, advertise: IpAddr, port: u16) -> AdvertisedEndpoint {

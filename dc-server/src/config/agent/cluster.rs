@@ -212,13 +212,24 @@ impl ConfigBuilder<'_> {
 
     /// Splits a list into addresses and sources of addresses.
     pub(super) fn join_entries(&mut self, path: &str) -> (Vec<String>, Vec<JoinSource>) {
-        let (entries, addresses): (Vec<_>, _) =
+        let (entries, others): (Vec<_>, Vec<_>) =
             self.texts(path).into_iter().partition(|it| JoinSource::is_source(it));
+        // As addresses, they would be logged with their credentials.
+        let (pairs, addresses): (Vec<_>, _) = others.into_iter().partition(|it| it.contains('='));
         let mut sources = Vec::new();
         for entry in entries {
             match JoinSource::parse(&entry) {
                 Ok(source) => sources.push(source),
                 Err(error) => self.add_rule_violation(format!("{path}: {error}")),
+            }
+        }
+        let misplaced = (!pairs.is_empty()).then(|| {
+            "an entry with key=value is ignored: write all keys into one text that begins with provider=aws".to_owned()
+        });
+        for warning in sources.iter().filter_map(JoinSource::warning).chain(misplaced) {
+            let warning = format!("{path}: {warning}");
+            if !self.warnings.contains(&warning) {
+                self.warnings.push(warning);
             }
         }
         (addresses, sources)

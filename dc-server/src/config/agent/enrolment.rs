@@ -143,7 +143,9 @@ impl ConfigBuilder<'_> {
             }
             (false, true) if self.has_shared_secret() => {
                 self.add_rule_violation(
-                    "auto_config.enabled and a shared secret are mutually exclusive",
+                    "auto_config.enabled and a shared secret are mutually exclusive: remove the secret \
+                     (CAUSEWAY_SHARED_SECRET or tls.shared_secret) from this agent, or remove \
+                     auto_config and set retry_join, encrypt and the ACL tokens yourself",
                 );
                 None
             }
@@ -207,10 +209,16 @@ impl ConfigBuilder<'_> {
         Some(ca)
     }
 
-    fn intro_token(&self) -> Option<IntroToken> {
+    fn intro_token(&mut self) -> Option<IntroToken> {
         let file = self.path("auto_config.intro_token_file").map(IntroToken::File);
         let text = self.text("auto_config.intro_token");
         // As in Consul, the text takes precedence.
+        if text.is_some() && file.is_some() {
+            self.warnings.push(format!(
+                "auto_config.intro_token_file has no effect, because {} sets the token",
+                self.location("auto_config.intro_token")
+            ));
+        }
         text.map(|text| IntroToken::Text(Secret::new(text))).or(file)
     }
 

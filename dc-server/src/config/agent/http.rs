@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use hyper::header::{HeaderName, HeaderValue};
+use lan_agent::agent::ClientFailover;
 use lan_agent::http::{network::Network, rules::HEAD_LEN_MAX};
 use serde::Serialize;
 use topology::Datacenter;
@@ -28,6 +29,7 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     ),
     used("http_config.max_header_bytes", Integer),
     used("http_config.catalog_failover", Bool),
+    used("http_config.failover", Bool),
     used("http_config.remote_datacenter", Text),
     ignored("http_config.use_cache", Bool, NOT_IMPLEMENTED),
     ignored("http_config.read_timeout", Time, FIXED_HTTP_TIMEOUTS),
@@ -57,10 +59,22 @@ pub struct HttpOptions {
     pub allow_write_http_from: Vec<Network>,
     /// Bytes. Smaller request headers are always accepted, headers of twice the size never.
     pub max_header_bytes: usize,
+    /// Whether lookups follow failovers and drains.
+    pub failover: bool,
     /// Whether the catalog shows the instances that answer lookups, instead of the registered ones.
     pub catalog_failover: bool,
     /// Whose keys, transactions and sessions the listeners `remote_http` and `remote_https` serve.
     pub remote_datacenter: Option<Datacenter>,
+}
+
+impl HttpOptions {
+    pub fn client_failover(&self) -> ClientFailover {
+        match (self.failover, self.catalog_failover) {
+            (false, _) => ClientFailover::Off,
+            (true, false) => ClientFailover::Lookups,
+            (true, true) => ClientFailover::LookupsAndCatalog,
+        }
+    }
 }
 
 impl ConfigBuilder<'_> {
@@ -90,9 +104,21 @@ impl ConfigBuilder<'_> {
             block_endpoints: self.texts("http_config.block_endpoints"),
             allow_write_http_from,
             max_header_bytes: self.head_len(),
+            failover: self.has_failover(),
             catalog_failover: self.bool("http_config.catalog_failover"),
             remote_datacenter: self.remote_datacenter(),
         }
+    }
+
+    fn has_failover(&mut self) -> bool {
+        const PATH: &str = "http_config.failover";
+        let is_off = self.value(PATH).is_some() && !self.bool(PATH);
+        if is_off && self.bool("http_config.catalog_failover") {
+            self.add_rule_violation(format!(
+                "http_config.catalog_failover has no effect with {PATH} = false: remove one"
+            ));
+        }
+        !is_off
     }
 
     fn remote_datacenter(&mut self) -> Option<Datacenter> {

@@ -74,7 +74,7 @@ pub struct RequestLimits {
     pub http_max_conns_per_client: u32,
     #[serde(serialize_with = "go_json::duration")]
     pub https_handshake_timeout: Duration,
-    /// Timeout of requests to servers, except for blocking queries.
+    /// Timeout of requests to servers, except for blocking queries and long transfers that advance.
     #[serde(serialize_with = "go_json::duration")]
     pub rpc_client_timeout: Duration,
     /// In bytes.

@@ -23,7 +23,8 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
         "Log level: trace, debug, info, warn or err. The default is info.",
     ),
     used("log_json", Bool).flag("log-json", "Log in JSON format."),
-    used("log_file", Text).flag("log-file=path", "Log to a file, or to consul.log in a directory."),
+    used("log_file", Text)
+        .flag("log-file=path", "Also log to a file, or to consul.log in a directory."),
     used("log_rotate_bytes", Integer)
         .flag("log-rotate-bytes=bytes", "Size at which the log file is rotated."),
     used("log_rotate_duration", Time)

@@ -5,7 +5,7 @@ use std::fs;
 use base64::{Engine, prelude::BASE64_STANDARD};
 
 use super::*;
-use crate::config::{self, HostInfo, LoadedConfig};
+use crate::config::{self, HostInfo, LoadedConfig, reload::check_overrides};
 
 fn load(variables: &[(&str, &str)], paths: &[PathBuf]) -> Result<LoadedConfig, String> {
     let variables = variables.iter().map(|(name, value)| (name.to_string(), value.to_string()));
@@ -84,6 +84,59 @@ fn shared_secret_is_explicit_and_insecure() {
     assert!(agent.missing_certificate().is_none() && agent.enrolment.is_none());
     assert!(agent.insecure_settings().concat().contains("can act as any node"));
     assert!(!agent.to_redacted_json().to_string().contains(&secret));
+}
+
+#[test]
+fn overridden_settings_are_reported_without_their_values() {
+    let dir = tempfile::tempdir().unwrap();
+    let body = r#"data_dir = "/own" bind_addr = "10.0.0.1" node_meta { a = "s3cr3t" b = "2" } domain = "same"
+        auto_config { intro_token = "s3cr3t" } retry_join = ["a"] log_level = "info""#;
+    fs::write(dir.path().join("a.hcl"), body).unwrap();
+    fs::write(dir.path().join("b.hcl"), r#"log_level = "warn""#).unwrap();
+    let loaded = load(
+        &[
+            (IMAGE, "1"),
+            ("CONSUL_CONFIG_DIR", dir.path().to_str().unwrap()),
+            (LOCAL_CONFIG, r#"{"node_meta": {"a": "1"}, "domain": "same", "retry_join": ["b"]}"#),
+            ("CONSUL_BIND_INTERFACE", "eth1"),
+            ("CONSUL_INTRO_TOKEN", "t"),
+        ],
+        &[],
+    )
+    .unwrap();
+    let keys: Vec<_> = loaded.overridden.iter().map(|setting| setting.key).collect();
+    assert_eq!(keys, ["node_meta", "data_dir", "bind_addr", "auto_config.intro_token"]);
+    let shown = format!("{:?} {:?}", loaded.warnings, loaded.overridden);
+    assert!(shown.contains("bind_addr has no effect, because CONSUL_BIND_INTERFACE"), "{shown}");
+    assert!(!shown.contains("s3cr3t"), "{shown}");
+}
+
+#[test]
+fn replaced_local_file_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let variables =
+        [(IMAGE, "1"), ("CONSUL_CONFIG_DIR", dir.path().to_str().unwrap()), (LOCAL_CONFIG, "{}")];
+    let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let environment = EnvironmentSources::new(&variables.into());
+    for (body, is_reported) in [("{}\n", false), (r#"{"server": true}"#, true)] {
+        fs::write(dir.path().join("local.json"), body).unwrap();
+        assert_eq!(environment.check_local_file().is_some(), is_reported, "{body}");
+    }
+}
+
+#[test]
+fn reload_fails_if_a_variable_hides_a_new_secret() {
+    let [old, new] = [1, 2].map(|byte| BASE64_STANDARD.encode([byte; 32]));
+    let with_setting = |secret: &str| {
+        let body = format!("tls {{ shared_secret = {secret:?} }}");
+        local(&body, &[("CAUSEWAY_SHARED_SECRET", &old)]).unwrap()
+    };
+    let (same, hidden) = (with_setting(&old), with_setting(&new));
+    assert!(same.overridden.is_empty(), "{:?}", same.warnings);
+    assert!(hidden.warnings.concat().contains("CAUSEWAY_SHARED_SECRET overrides it"));
+    let error = check_overrides(&same, &hidden).unwrap_err().to_string();
+    assert!(error.ends_with("still accepted") && !error.contains(&new), "{error}");
+    assert!(check_overrides(&hidden, &hidden).is_ok(), "other settings remain reloadable");
 }
 
 #[test]

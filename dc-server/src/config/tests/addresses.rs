@@ -83,6 +83,18 @@ fn wan_has_separate_addresses() {
 }
 
 #[test]
+fn a_client_agent_advertises_its_wan_address_and_both_families() {
+    let body = r#"advertise_addr_wan = "192.0.2.1" advertise_addr_ipv6 = "fd00::1"
+                  advertise_addr_wan_ipv6 = "2001:db8::1" advertise_addr_wan_ipv4 = "::1""#;
+    let loaded = built(&["-data-dir=/d"], &[("a.hcl", body)]).unwrap();
+    expect![[r#"{"lan": 10.9.8.7, "lan_ipv4": 10.9.8.7, "lan_ipv6": fd00::1, "wan": 192.0.2.1, "wan_ipv4": 192.0.2.1, "wan_ipv6": 2001:db8::1}"#]]
+        .assert_eq(&format!("{:?}", loaded.agent.addresses.tagged));
+    let warning =
+        r#"advertise_addr_wan_ipv4 is ignored: replace "::1" by an IPv4 address of this node"#;
+    assert_eq!(loaded.warnings, [warning]);
+}
+
+#[test]
 fn multiple_private_addresses_warn_and_none_fails() {
     let several = HostInfo {
         addresses: vec!["10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap()],

@@ -26,7 +26,7 @@ fn through(gateway: GatewayMode) -> FailoverSubject {
 /// Returns the instances that answer, such as `2 in dc1`, and the reason.
 fn answer(view: &FederationView, subject: &FailoverSubject) -> (String, Reason) {
     let decision = decide(view, subject).unwrap().unwrap();
-    let groups = decision.answering(view).into_iter();
+    let groups = decision.answering(view, false).into_iter();
     let groups: Vec<_> =
         groups.map(|it| format!("{} in {}", it.instances, it.datacenter)).collect();
     (groups.join(", "), decision.reason)
@@ -53,6 +53,39 @@ fn the_reason_says_why_lookups_move_or_stay() {
     federation.policy = None;
     let drained = federation.views()[0].assume_drained(&[dc(1)]);
     assert_eq!(answer(&drained, &web()), ("2 in dc1".into(), Reason::NoPolicy));
+}
+
+#[test]
+fn only_a_lossy_or_leaderless_datacenter_loses_lookups() {
+    let complete = federation("web", &[0, 5, 5]).views().remove(0);
+    let with = |degradation| {
+        let mut others = complete.datacenters()[1..].to_vec();
+        others[0].health = DatacenterHealth::Degraded(degradation);
+        let view = FederationView::new(dc(1), Arc::default(), Some(Arc::default()), others);
+        answer(&view, &web())
+    };
+    assert_eq!(with(Degradation::Partial), ("5 in dc2".into(), Reason::NotRegistered));
+    for degradation in [Degradation::Lossy, Degradation::Slow, Degradation::Leaderless] {
+        assert_eq!(with(degradation), ("5 in dc3".into(), Reason::Degraded));
+    }
+}
+
+#[test]
+fn an_empty_list_of_datacenters_exempts_a_service_from_the_default_policy() {
+    let mut federation = federation("web", &[0, 3]);
+    federation.resolver("web", &json!({ "*": { "Datacenters": [] } }));
+    assert_eq!(answer(&federation.views()[0], &web()), (String::new(), Reason::NoPolicy));
+}
+
+#[test]
+fn a_resolver_can_turn_the_hold_down_and_the_steps_off() {
+    let mut federation = federation("web", &[1, 1]);
+    federation.resolver(
+        "web",
+        &json!({ "*": { "Datacenters": ["dc2"], "HoldDown": "0s", "ReturnOver": "0s" } }),
+    );
+    let policy = decide(&federation.views()[0], &web()).unwrap().unwrap().plan.policy;
+    assert!(policy.hold_down.is_zero() && policy.return_over.is_some_and(|time| time.is_zero()));
 }
 
 #[test]
@@ -114,7 +147,7 @@ proptest! {
             federation.register(dc, "web", "wanted", *passing, *critical);
         }
         let view = federation.views()[0].assume_lost(&[dc(lost)]).assume_drained(&[dc(drained)]);
-        let found = decide(&view, &tagged("web", "wanted")).unwrap().unwrap().answering(&view);
+        let found = decide(&view, &tagged("web", "wanted")).unwrap().unwrap().answering(&view, false);
         let healthy = (1..).zip(&counts).filter(|(at, it)| *at != lost && it[1] > 0);
         let healthy: Vec<Datacenter> = healthy.map(|(at, _)| dc(at)).collect();
         prop_assert_eq!(found.is_empty(), healthy.is_empty());

@@ -1,12 +1,14 @@
-//! Which findings of readiness forbid a drain. Pure functions.
+//! Which findings of readiness forbid a drain, at its start and while it runs. Pure functions.
 
-use topology::Datacenter;
+use api::catalog::Text;
+use topology::{Datacenter, drain::DatacenterDrain, letter_case::is_same_name};
 
 use crate::failover::{
     decision::Reason,
     forecast::report::CallerReport,
     readiness::{
         Finding, Readiness, ReadinessFacts, ReadinessRule, describe_lookups, findings, is_accepted,
+        names_finding,
     },
     usage::is_internal_service,
 };
@@ -19,7 +21,7 @@ const DRAINED_USE_MIN: u8 = 50;
 /// its other users are not affected.
 pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Finding> {
     let is_drained = |name: &str| {
-        services.is_empty() || services.iter().any(|service| service.eq_ignore_ascii_case(name))
+        services.is_empty() || services.iter().any(|service| is_same_name(service, name))
     };
     let mut objections: Vec<Finding> = Vec::new();
     for mut finding in findings(facts).into_iter().filter(|it| it.accepted.is_none()) {
@@ -29,8 +31,10 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
                 let is_low = finding.use_max.is_some_and(|max| max < DRAINED_USE_MIN);
                 is_drained(&finding.subject) && (finding.answer == Readiness::No || is_low)
             }
-            ReadinessRule::Unreachable | ReadinessRule::Datacenter | ReadinessRule::Primary => true,
-            ReadinessRule::Majority => finding.answer != Readiness::Yes,
+            ReadinessRule::Unreachable | ReadinessRule::Datacenter => true,
+            // A drain of single services switches no server off.
+            ReadinessRule::Primary => services.is_empty(),
+            ReadinessRule::Majority => services.is_empty() && finding.answer != Readiness::Yes,
             ReadinessRule::Dependency | ReadinessRule::Certificate | ReadinessRule::Expiry => false,
         };
         if finding.rule == ReadinessRule::Primary {
@@ -56,6 +60,11 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
     objections
 }
 
+/// Returns whether one of the names, each `RULE` or `RULE:SUBJECT`, covers an objection.
+pub fn is_overridden(overrides: &[String], Finding { rule, subject, .. }: &Finding) -> bool {
+    overrides.iter().any(|name| name == rule.as_str() || names_finding(name, *rule, subject))
+}
+
 /// Returns why a drained datacenter would still answer a lookup.
 fn reason_to_stay(dc: &Datacenter, caller: &CallerReport) -> Option<Reason> {
     let answers = &caller.answers;
@@ -63,5 +72,49 @@ fn reason_to_stay(dc: &Datacenter, caller: &CallerReport) -> Option<Reason> {
         Some(it) => it.instances.iter().any(|group| group.datacenter == *dc).then_some(it.reason),
         // Servers of version 0.2 only tell whether there is a policy.
         None => (answers.uses(dc) && !answers.policy).then_some(Reason::NoPolicy),
+    }
+}
+
+/// Whether a running drain would be refused now.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum RuleCheck {
+    #[default]
+    Unknown,
+    Passed,
+    Refused(String),
+}
+
+/// Follows the objections to a drain while it runs. It begins again with each request of an operator.
+#[derive(Debug, Default)]
+pub struct ObjectionWatch {
+    /// The objections of the last check; `None` before the first one.
+    last: Option<Vec<Finding>>,
+    /// The services that lacked capacity at the first check. An operator who resumes a drain accepts that.
+    accepted: Vec<Text>,
+    pub result: RuleCheck,
+}
+
+impl ObjectionWatch {
+    /// Takes the objections of a check. One counts if the last check had it too, so that a single lost answer
+    /// pauses nothing.
+    pub fn update(&mut self, drain: &DatacenterDrain, mut found: Vec<Finding>) {
+        let is_capacity = |finding: &Finding| finding.rule == ReadinessRule::Capacity;
+        if self.last.is_none() && !drain.paused_by_rule {
+            self.accepted
+                .extend(found.iter().filter(|it| is_capacity(it)).map(|it| it.subject.clone()));
+        }
+        found.retain(|finding| !(is_capacity(finding) && self.accepted.contains(&finding.subject)));
+        let name = |it: &Finding| format!("rule {}: {}: ", it.rule.as_str(), it.subject);
+        let last = Vec::from_iter(self.last.iter().flatten().map(name));
+        match found.iter().find(|finding| last.contains(&name(finding))) {
+            // The text may contain figures that change with each check.
+            Some(finding) if drain.paused.starts_with(&name(finding)) => {
+                self.result = RuleCheck::Refused(drain.paused.clone());
+            }
+            Some(finding) => self.result = RuleCheck::Refused(name(finding) + &finding.text),
+            None if found.is_empty() => self.result = RuleCheck::Passed,
+            None => {}
+        }
+        self.last = Some(found);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A step is only taken while the instances that receive the lookups still pass. Otherwise a drain
 //! pauses until a person resumes it, and a practice ends at once. If most of them fail, the lookups of their
-//! service use the drained datacenter again.
+//! service use the drained datacenter again. A drain also pauses for as long as a rule would refuse it.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,7 +16,7 @@ use topology::{
     duration::{self, millis},
 };
 
-use super::receivers::Shortage;
+use super::{objections::RuleCheck, receivers::Shortage};
 use crate::failover::readiness::{ReadinessRule, parse_finding};
 
 /// How long lookups take to return after a practice.
@@ -37,6 +37,7 @@ pub struct DrainFacts {
     pub shortages: Vec<Shortage>,
     /// Why other datacenters are needed now: one of them is lost.
     pub emergency: Option<String>,
+    pub rules: RuleCheck,
     /// A lookup that the loss of the datacenter would leave without instances.
     pub stranded_lookup: Option<String>,
     /// Whether the datacenter has left the federation. It may only be switched off, so a return waits.
@@ -86,22 +87,15 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
             };
             may_return(drain, facts).then(|| returning(ended, over_ms))
         }
+        _ if drain.paused_by_rule => follow_objection(drain, facts, now_ms),
         _ if !drain.paused.is_empty() => None,
-        DrainState::Draining | DrainState::Returning if !is_due => None,
-        DrainState::Planned | DrainState::Draining => {
-            let next = stepped(drain, now_ms);
-            let is_overridden = has_overridden(drain, ReadinessRule::Datacenter);
-            let emergency = facts.emergency.as_ref().filter(|_| !is_overridden);
-            if let Some(reason) = emergency.or(facts.shortages.first().map(|it| &it.text)) {
-                return Some(DatacenterDrain { paused: reason.clone(), ..next });
-            }
-            let share = match drain.over_ms {
-                0 => 100,
-                _ => (drain.share + STEP_PERCENT).min(100),
-            };
-            let state = if share == 100 { DrainState::Drained } else { DrainState::Draining };
-            Some(DatacenterDrain { state, share, ..next })
+        DrainState::Planned | DrainState::Draining | DrainState::Drained
+            if matches!(facts.rules, RuleCheck::Refused(_)) =>
+        {
+            follow_objection(drain, facts, now_ms)
         }
+        DrainState::Draining | DrainState::Returning if !is_due => None,
+        DrainState::Planned | DrainState::Draining => Some(step(drain, facts, now_ms)),
         DrainState::Returning if may_return(drain, facts) => {
             let share = match drain.over_ms {
                 0 => 0,
@@ -112,6 +106,37 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
         }
         DrainState::Drained | DrainState::Returning | DrainState::Returned => None,
     }
+}
+
+/// Moves more lookups, or pauses the drain if the other datacenters cannot take them.
+fn step(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> DatacenterDrain {
+    let next = stepped(drain, now_ms);
+    let is_overridden = has_overridden(drain, ReadinessRule::Datacenter);
+    let emergency = facts.emergency.as_ref().filter(|_| !is_overridden);
+    if let Some(reason) = emergency.or(facts.shortages.first().map(|it| &it.text)) {
+        return DatacenterDrain { paused: reason.clone(), ..next };
+    }
+    let share = if drain.over_ms == 0 { 100 } else { (drain.share + STEP_PERCENT).min(100) };
+    let state = if share == 100 { DrainState::Drained } else { DrainState::Draining };
+    DatacenterDrain { state, share, ..next }
+}
+
+/// Pauses a drain with the present objection, or ends the pause if there is none.
+fn follow_objection(
+    drain: &DatacenterDrain,
+    facts: &DrainFacts,
+    now_ms: u64,
+) -> Option<DatacenterDrain> {
+    let (paused_by_rule, paused) = match &facts.rules {
+        RuleCheck::Unknown => return None,
+        RuleCheck::Passed => (false, String::new()),
+        RuleCheck::Refused(objection) => (true, objection.clone()),
+    };
+    (paused != drain.paused).then(|| DatacenterDrain {
+        paused,
+        paused_by_rule,
+        ..stepped(drain, now_ms)
+    })
 }
 
 fn may_return(drain: &DatacenterDrain, facts: &DrainFacts) -> bool {
@@ -187,6 +212,7 @@ pub fn apply(
                 state: if is_returning { DrainState::Draining } else { drain.state },
                 expires_ms: Some(end),
                 paused: drain.paused.clone(),
+                paused_by_rule: drain.paused_by_rule,
                 stepped_ms: drain.stepped_ms,
                 ..next
             })
@@ -241,6 +267,7 @@ fn start(
         stepped_ms: now_ms,
         expires_ms: expires.map(|after| now_ms.saturating_add(millis(after))),
         paused: String::new(),
+        paused_by_rule: false,
         services,
         reason: reason.clone(),
         by: by.to_owned(),
@@ -266,11 +293,11 @@ fn accept(
     reason: Option<&str>,
     now_ms: u64,
 ) -> Result<DatacenterDrain, String> {
-    use ReadinessRule::{Capacity, Dependency, Nowhere};
+    use ReadinessRule::{Capacity, Dependency, Majority, Nowhere};
     let finding = finding.to_lowercase();
-    let (Nowhere | Capacity | Dependency, Some(_)) = parse_finding(&finding)? else {
+    let (Nowhere | Capacity | Dependency | Majority, Some(_)) = parse_finding(&finding)? else {
         return Err(
-            "name a finding as nowhere:SERVICE, capacity:SERVICE or dependency:KIND".to_owned()
+            "name a finding as nowhere:SERVICE, capacity:SERVICE, dependency:KIND or majority:DATACENTER".to_owned()
         );
     };
     let count = drain.accepted.len();
@@ -315,7 +342,8 @@ pub fn check_expiry(expires: Option<Duration>) -> Result<(), String> {
 /// Returns the next version of the drain. A pause ends with any change.
 fn stepped(drain: &DatacenterDrain, now_ms: u64) -> DatacenterDrain {
     let version = drain.version + 1;
-    DatacenterDrain { version, stepped_ms: now_ms, paused: String::new(), ..drain.clone() }
+    let (paused, paused_by_rule) = (String::new(), false);
+    DatacenterDrain { version, stepped_ms: now_ms, paused, paused_by_rule, ..drain.clone() }
 }
 
 fn returning(drain: DatacenterDrain, over_ms: u64) -> DatacenterDrain {
@@ -362,7 +390,11 @@ impl DrainFacts {
         let shortage = self.shortages.first().map(|it| it.text.clone());
         let failure = self.failed_check.clone().or(shortage).or(stranded);
         let interrupted = emergency.map(|reason| (PracticeOutcome::Interrupted, reason));
-        interrupted.or(failure.map(|reason| (PracticeOutcome::Failed, reason)))
+        let refused = match &self.rules {
+            RuleCheck::Refused(reason) => Some((PracticeOutcome::Interrupted, reason.clone())),
+            RuleCheck::Unknown | RuleCheck::Passed => None,
+        };
+        interrupted.or(failure.map(|reason| (PracticeOutcome::Failed, reason))).or(refused)
     }
 }
 

@@ -62,8 +62,21 @@ pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<Remain
 }
 
 /// Returns whether it is known that only accepted lookups remain.
-pub fn is_drained(remaining: &[RemainingLookup], report: &FailoverReport) -> bool {
-    remaining.iter().all(|lookup| lookup.accepted) && report.missing().next().is_none()
+pub fn is_drained(
+    drain: &DatacenterDrain,
+    remaining: &[RemainingLookup],
+    report: &FailoverReport,
+) -> bool {
+    remaining.iter().all(|lookup| lookup.accepted) && unconfirmed_by(drain, report).next().is_none()
+}
+
+/// Returns the datacenters that must confirm a drain, and have not answered. The drained datacenter must, even
+/// if it is lost: it may only be cut off.
+pub fn unconfirmed_by<'a>(
+    drain: &'a DatacenterDrain,
+    report: &'a FailoverReport,
+) -> impl Iterator<Item = &'a Datacenter> {
+    report.missing().chain(report.disconnected.iter().filter(|dc| **dc == drain.datacenter))
 }
 
 /// Returns the other datacenters whose leader stands in the site that a drain empties. Their autopilot moves it.
@@ -87,7 +100,9 @@ pub fn leaders_in_site(
 pub fn health_obstacle(dc: &Datacenter, health: DatacenterHealth) -> Option<String> {
     match health {
         DatacenterHealth::Healthy
-        | DatacenterHealth::Degraded(Degradation::Partial | Degradation::Lossy) => None,
+        | DatacenterHealth::Degraded(
+            Degradation::Partial | Degradation::Lossy | Degradation::Slow,
+        ) => None,
         DatacenterHealth::Left => Some(format!("{dc} has left; use -now if it will not be back")),
         _ => Some(format!("{dc} is {health}")),
     }
@@ -137,11 +152,20 @@ mod tests {
         let callers = [forecast(&federation.views()[1], None, &[], &[dc(2)]).unwrap()];
         let report = report(&[dc(2)], 2.0, &callers, &AvailableWeights::new(), Vec::new());
         let overrides = vec!["nowhere:web".to_owned(), "nowhere:batch".to_owned()];
-        let found =
-            remaining(&DatacenterDrain { overrides, ..DatacenterDrain::new(dc(2)) }, &report);
+        let drain = DatacenterDrain { overrides, ..DatacenterDrain::new(dc(2)) };
+        let found = remaining(&drain, &report);
         let accepted: Vec<_> = found.iter().map(|it| (&*it.service, it.accepted)).collect();
         assert_eq!(accepted, [("web", false), ("batch", true)]);
-        assert!(!is_drained(&found, &report));
+        assert!(!is_drained(&drain, &found, &report));
+    }
+
+    #[test]
+    fn only_the_drained_datacenter_must_confirm_although_it_is_lost() {
+        let mut report = report(&[dc(2)], 2.0, &[], &AvailableWeights::new(), Vec::new());
+        report.disconnected = vec![dc(3)];
+        assert!(is_drained(&DatacenterDrain::new(dc(2)), &[], &report));
+        report.disconnected = vec![dc(2)];
+        assert!(!is_drained(&DatacenterDrain::new(dc(2)), &[], &report));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use api::{
     acl::Authorizer,
     rpc::{
-        Answer, Operation, RpcError, RpcRequest,
+        Answer, Consistency, Operation, RpcError, RpcRequest,
         drain::{DrainChange, DrainOptions, DrainRequest},
     },
 };
@@ -13,14 +13,20 @@ use serde::Serialize;
 use topology::{
     Datacenter,
     drain::{DatacenterDrain, DrainState, Practice, PracticeOutcome, PracticeResult},
+    letter_case::is_same_name,
 };
 use tracing::warn;
 
 use super::status::DrainStatus;
 use crate::failover::{
-    drain::{self, objections::objections, progress},
+    drain::{
+        self,
+        objections::{is_overridden, objections},
+        progress,
+    },
+    forecast::report::FailoverReport,
     hidden_names::hide_in_findings,
-    readiness::{Finding, Readiness, ReadinessRule, check_subject, names_finding, parse_finding},
+    readiness::{Finding, Readiness, ReadinessRule, check_subject, parse_finding},
     requests::FailoverRequests,
 };
 
@@ -50,7 +56,7 @@ impl FailoverRequests {
         let (mut objections, mut is_refused, mut is_dry_run) = (Vec::new(), false, false);
         if let DrainChange::Start(options) = change {
             objections = self.drain_objections(request, dc, options).await?;
-            is_refused = !objections.iter().all(|it| is_overridden(options, it));
+            is_refused = !objections.iter().all(|it| is_overridden(&options.overrides, it));
             is_dry_run = options.is_dry_run;
         }
         let (access, overridden) =
@@ -98,7 +104,7 @@ impl FailoverRequests {
         let gathered = self.gather_readiness(request, dc, facts).await?;
         let exists = |name: &String| {
             let mut known = gathered.failover.services.iter();
-            known.any(|it| it.service.eq_ignore_ascii_case(name))
+            known.any(|it| is_same_name(&it.service, name))
         };
         if let Some(unknown) = options.services.iter().find(|name| !exists(name)) {
             return Err(RpcError::Bad(format!("there is no service {unknown:?}")));
@@ -113,6 +119,22 @@ impl FailoverRequests {
         Ok(found)
     }
 
+    /// Returns who answers the lookups of a drained datacenter, and what would refuse its drain now. Servers
+    /// without a leader answer, too.
+    pub(super) async fn examine_drain(
+        &self,
+        drain: &DatacenterDrain,
+    ) -> Result<(FailoverReport, Vec<Finding>), RpcError> {
+        let request = self.context.internal_request(Operation::DrainStatus);
+        let request = RpcRequest { consistency: Consistency::Stale, ..request };
+        let facts = self.federation_facts(&request).await?;
+        let gathered = self.gather_readiness(&request, &drain.datacenter, facts).await?;
+        let facts = self.readiness_facts(&drain.datacenter, &gathered);
+        let mut found = objections(&facts, &drain.services);
+        found.retain(|finding| !is_overridden(&drain.overrides, finding));
+        Ok((gathered.failover, found))
+    }
+
     /// Starts a practice that is due, or records why it cannot start.
     pub(super) async fn start_scheduled_practice(
         &self,
@@ -122,7 +144,7 @@ impl FailoverRequests {
         let request = self.context.internal_request(Operation::DrainStatus);
         let obstacle = match self.drain_objections(&request, &dc, &options).await {
             Ok(found) => {
-                let first = found.iter().find(|it| !is_overridden(&options, it));
+                let first = found.iter().find(|it| !is_overridden(&options.overrides, it));
                 first.map(|it| format!("{}: {}", it.subject, it.text))
             }
             Err(RpcError::Bad(reason)) => Some(reason),
@@ -159,13 +181,6 @@ impl FailoverRequests {
         let owners: BTreeSet<String> = checks.map(|(owner, _)| owner).collect();
         practice.owners = (owners.len() <= CHECK_OWNERS_MAX).then(|| owners.into_iter().collect());
     }
-}
-
-fn is_overridden(options: &DrainOptions, Finding { rule, subject, .. }: &Finding) -> bool {
-    options
-        .overrides
-        .iter()
-        .any(|name| name == rule.as_str() || names_finding(name, *rule, subject))
 }
 
 /// Describes a request for the timeline: a text, and its details.

@@ -22,7 +22,7 @@ use crate::{
             progress::waits_for_instances,
             remaining::{
                 RemainingLookup, health_obstacle, instances_obstacle, is_drained, leaders_in_site,
-                remaining,
+                remaining, unconfirmed_by,
             },
         },
         forecast::report::FailoverReport,
@@ -60,6 +60,12 @@ pub(crate) struct DrainStatus {
     /// New connections or requests per second, from the same reports.
     #[serde(skip_serializing_if = "Option::is_none")]
     rate: Option<f64>,
+    /// Whether all steps are taken, but a datacenter has not confirmed that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    unconfirmed: bool,
+    /// Whether the reason is that the drained datacenter is lost.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    cut_off: bool,
     /// The datacenters that did not answer.
     unknown: Vec<Datacenter>,
 }
@@ -79,10 +85,7 @@ impl FailoverRequests {
     }
 
     /// Asks all datacenters who answers their lookups. Servers without a leader answer lookups, too.
-    pub(crate) async fn stale_loss_report(
-        &self,
-        dc: &Datacenter,
-    ) -> Result<FailoverReport, RpcError> {
+    async fn stale_loss_report(&self, dc: &Datacenter) -> Result<FailoverReport, RpcError> {
         let request = self.context.internal_request(Operation::DrainStatus);
         self.loss_report(&RpcRequest { consistency: Consistency::Stale, ..request }, dc).await
     }
@@ -147,6 +150,8 @@ impl DrainStatus {
             last_lookup_ms: ages.min().copied(),
             open_connections: traffic.map(|traffic| traffic.open_connections),
             rate: traffic.map(Traffic::rate),
+            unconfirmed: false,
+            cut_off: false,
             unknown: unknown.collect(),
             drain,
         }
@@ -158,12 +163,15 @@ impl DrainStatus {
             return;
         }
         self.remaining = report.map(|report| remaining(&self.drain, report)).unwrap_or_default();
-        if !report.is_some_and(|report| is_drained(&self.remaining, report))
+        if !report.is_some_and(|report| is_drained(&self.drain, &self.remaining, report))
             || !self.leader_of.is_empty()
         {
             self.drain.state = DrainState::Draining;
         }
-        self.unknown.extend(report.into_iter().flat_map(FailoverReport::missing).cloned());
+        self.unconfirmed = report.is_none_or(|it| unconfirmed_by(&self.drain, it).next().is_some());
+        self.cut_off = report.is_some_and(|it| it.disconnected.contains(&self.drain.datacenter));
+        self.unknown
+            .extend(report.into_iter().flat_map(|it| unconfirmed_by(&self.drain, it)).cloned());
         self.unknown.sort();
         self.unknown.dedup();
         self.remaining_count = self.remaining.len();

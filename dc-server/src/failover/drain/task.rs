@@ -18,6 +18,7 @@ use tracing::{info, warn};
 use wan_federation::{DatacenterHealth, Federation};
 
 use super::{
+    objections::{ObjectionWatch, RuleCheck},
     progress::{DrainFacts, next},
     receivers::ReceiverWatch,
     remaining::{health_obstacle, instances_obstacle, is_drained, remaining},
@@ -62,6 +63,7 @@ struct DrainMemory {
     receivers: ReceiverWatch,
     /// Whether the services of the datacenter had enough instances in the last forecast.
     has_instances: bool,
+    objections: ObjectionWatch,
     stranded_lookup: Option<String>,
     /// Whether the timeline says that the datacenter is drained; `None` if it says neither.
     is_reported_drained: Option<bool>,
@@ -170,6 +172,7 @@ impl DrainCoordinator {
         let (dc, health) = (&drain.datacenter, view.health(&drain.datacenter));
         if memory.version != drain.version {
             memory.receivers.reset();
+            memory.objections = ObjectionWatch::default();
             memory.stranded_lookup = None;
         }
         if health_obstacle(dc, health).is_some() {
@@ -185,13 +188,20 @@ impl DrainCoordinator {
                 None => Some(format!("there is no check {name}")),
                 Some(CheckStatus::Passing | CheckStatus::Warning) => None,
             });
+        let shortages = memory.receivers.update(dc, view.history().counts());
+        // After the last step, there is no step left that a shortage could hold up.
+        let rules = match shortages.first().filter(|_| drain.state == DrainState::Drained) {
+            Some(shortage) => RuleCheck::Refused(shortage.text.clone()),
+            None => memory.objections.result.clone(),
+        };
         DrainFacts {
             is_healthy: health_obstacle(dc, health).is_none(),
             has_instances: memory.has_instances,
             is_lost: health == DatacenterHealth::Lost,
             is_gone: health == DatacenterHealth::Left && self.requests.failover.knows_federation(),
-            shortages: memory.receivers.update(dc, self.requests.failover.history.lock().counts()),
+            shortages,
             emergency: lost.map(|it| format!("{} is lost", it.name)),
+            rules,
             stranded_lookup: memory.stranded_lookup.clone(),
             failed_check,
             catalog_index: view.catalog_version(dc),
@@ -207,10 +217,11 @@ impl DrainCoordinator {
             let followed: Vec<Datacenter> = memories.lock().keys().cloned().collect();
             for drain in followed.iter().filter_map(|dc| state.drains().get(dc)) {
                 let dc = &drain.datacenter;
-                let event = match self.requests.stale_loss_report(dc).await {
-                    Ok(report) => {
-                        memories.lock().get_mut(dc).and_then(|it| it.update(drain, &report))
-                    }
+                let event = match self.requests.examine_drain(drain).await {
+                    Ok((report, objections)) => memories.lock().get_mut(dc).and_then(|memory| {
+                        memory.objections.update(drain, objections);
+                        memory.update(drain, &report)
+                    }),
                     Err(error) => {
                         warn!(%dc, %error, "could not find out what a drained datacenter answers");
                         continue;
@@ -226,7 +237,7 @@ impl DrainCoordinator {
         }
     }
 
-    /// Logs a step, and records changes of the state in the timeline.
+    /// Records a step in the log and in the timeline.
     async fn report(&self, before: &DatacenterDrain, next: &DatacenterDrain) {
         let DatacenterDrain { datacenter: dc, state, share, paused, .. } = next;
         info!(%dc, %state, share, paused, "drain continues");
@@ -235,7 +246,10 @@ impl DrainCoordinator {
                 (format!("practice {}", result.outcome), &*result.reason)
             }
             (_, false) => (format!("drain paused at {share} %"), &**paused),
-            _ if before.state == *state => return,
+            _ if before.state == *state && before.share == *share => {
+                ("drain continues".to_owned(), "")
+            }
+            _ if before.state == *state => (format!("drain at {share} %"), ""),
             _ => {
                 let text = match state {
                     DrainState::Planned | DrainState::Draining => "drain begins",
@@ -272,7 +286,7 @@ impl DrainMemory {
         let (is_drained, text) = match (open().next(), remaining.len()) {
             (Some(_), _) if is_spreading && self.is_reported_drained.is_none() => return None,
             (Some(_), _) => (false, format!("still answers {} lookups", open().count())),
-            _ if !is_drained(&remaining, report) => return None,
+            _ if !is_drained(drain, &remaining, report) => return None,
             (None, 0) => (true, "all lookups are answered by other datacenters".to_owned()),
             (None, count) => (true, format!("drained, except for {count} accepted lookups")),
         };

@@ -29,6 +29,9 @@ pub struct FailoverReport {
     /// Datacenters that are assumed to be lost and have not answered, although they are not lost.
     #[serde(skip)]
     pub silent: Vec<Datacenter>,
+    /// Datacenters that are lost now. If they are only cut off, they still answer their own callers.
+    #[serde(skip)]
+    pub disconnected: Vec<Datacenter>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -124,6 +127,7 @@ pub fn report(
         unknown,
         no_majority: Vec::new(),
         silent: Vec::new(),
+        disconnected: Vec::new(),
     }
 }
 
@@ -189,16 +193,15 @@ fn load(callers: &[CallerReport]) -> Option<f64> {
     Some(then / now)
 }
 
-/// Returns the highest load of an instance, in datacenters per unit of weight. Each datacenter spreads
-/// its requests over all instances that answer it, according to their weights.
+/// Returns the highest load of an instance, in datacenters per unit of weight. Each datacenter divides
+/// its requests by the shares, and within a target by the weights.
 fn highest_load<'a>(callers: impl Iterator<Item = &'a [AnsweringInstances]>) -> Option<f64> {
     let mut loads: BTreeMap<(&Datacenter, &Text), (f64, f64)> = BTreeMap::new();
     for groups in callers {
-        let all: f64 = groups.iter().map(AnsweringInstances::capacity).sum();
         for group in groups {
             let (load, capacity) =
                 loads.entry((&group.datacenter, &group.service)).or_insert((0.0, 0.0));
-            *load += group.capacity() / all;
+            *load += group.share_among(groups);
             *capacity = capacity.max(group.capacity());
         }
     }

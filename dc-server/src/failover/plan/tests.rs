@@ -113,7 +113,29 @@ fn a_lookup_is_converted_for_the_target() {
     assert_eq!(&*lookup.selection.filter, "(Node.Node == n) and (Service.Port == 1)");
     assert!(lookup.selection.wan);
     let own = FailoverTarget { dc: None, selection: Selection::default(), ..target };
-    assert_eq!(own.lookup(&request, false, true).selection, request.selection);
+    assert_eq!(own.lookup(&request, false, false).selection, request.selection);
+}
+
+#[test]
+fn wan_addresses_are_shown_outside_of_the_datacenter_of_the_agent() {
+    let [dc1, dc2]: [Datacenter; 2] = ["dc1", "dc2"].map(|dc| dc.parse().unwrap());
+    let plain = Selection::default();
+    let own = FailoverTarget {
+        dc: None,
+        service: "web".into(),
+        selection: plain.clone(),
+        only_passing: false,
+    };
+    let other = FailoverTarget { dc: Some(dc2.clone()), ..own.clone() };
+    let shown = |request: &Selection, translate_wan| {
+        [(&own, &dc1), (&other, &dc2)]
+            .map(|(target, dc)| target.shows_wan(request, dc, translate_wan))
+    };
+    assert_eq!((shown(&plain, false), shown(&plain, true)), ([false, false], [false, true]));
+    let of_dc1 = Selection { wan_outside_of: Some(dc1.clone()), ..Selection::default() };
+    assert_eq!(shown(&of_dc1, false), [false, true]);
+    let of_dc2 = Selection { wan: true, wan_outside_of: Some(dc2.clone()), ..Selection::default() };
+    assert_eq!(shown(&of_dc2, true), [true, false]);
 }
 
 #[test]
@@ -137,7 +159,8 @@ fn a_query_tries_the_nearest_datacenters_before_the_listed_ones() {
         selection,
         format: AnswerFormat::Json,
     };
-    let own = targets[0].lookup(&request(Selection::default()), false, true).into_owned().selection;
+    let own =
+        targets[0].lookup(&request(Selection::default()), false, false).into_owned().selection;
     assert_eq!((&*own.near, own.wan, own.tags.len()), ("n1", false, 1));
     assert_eq!(&*targets[0].lookup(&request(near("n7")), false, true).selection.near, "n7");
     assert_eq!(&*targets[0].lookup(&request(near("_ip")), false, true).selection.near, "");

@@ -1,88 +1,151 @@
-//! How failovers begin and end, at given times.
+//! How ceilings fall and rise, at given times.
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::failover::plan::FailoverTarget;
+use crate::failover::{
+    fixture::{candidate, dc},
+    shares::{
+        percent,
+        tests::{any_damage, any_federation, sized},
+    },
+};
 
-const HOLD: Duration = Duration::from_secs(30);
-
-fn seconds(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
-}
-
-fn target(name: &str, healthy: usize, total: usize, before: u32) -> NamedTarget {
-    let count = InstanceCount { healthy, total, ..InstanceCount::default() };
-    let status = TargetStatus { count, reachable: true, ..TargetStatus::default() };
-    NamedTarget { name: name.into(), status, healthy_before: before }
-}
-
-/// A service with 30 instances in each datacenter before anything fails.
+/// A leader, and a service that normally has 30 instances in each datacenter.
 struct Timeline {
     policy: FailoverPolicy,
     memory: ProgressMemory,
-    known: Option<ServiceFailover>,
+    stored: Vec<StoredCeiling>,
+    statuses: Vec<TargetStatus>,
 }
 
 impl Timeline {
     fn new(policy: FailoverPolicy) -> Self {
-        Self { policy, memory: ProgressMemory::default(), known: None }
+        let (memory, stored, statuses) = Default::default();
+        Self { policy, memory, stored, statuses }
     }
 
-    /// Returns who answers, and what percentage has returned, given the healthy instances of `dc1` and
-    /// `dc2` at a time in seconds.
-    fn at(&mut self, now: u64, healthy: [usize; 2]) -> (String, u8) {
-        let targets = [target("dc1", healthy[0], 30, 30), target("dc2", healthy[1], 30, 30)];
-        self.advance(now, &targets)
+    fn manual() -> Self {
+        Self::new(FailoverPolicy { returns: ReturnMode::Manual, ..FailoverPolicy::default() })
     }
 
-    fn advance(&mut self, now: u64, targets: &[NamedTarget]) -> (String, u8) {
-        let known = self.known.take();
-        self.memory.next_check = None;
-        self.known = advance(&self.policy, targets, known.as_ref(), &mut self.memory, seconds(now));
-        match &self.known {
-            None => ("dc1".to_owned(), 100),
-            Some(known) => {
-                let percent = known.returning.as_ref().map_or(0, |returning| returning.percent);
-                (known.target.to_string(), percent)
-            }
-        }
+    /// Returns the percentages of the targets, given their healthy instances at a time in seconds.
+    fn at<const N: usize>(&mut self, now: u64, healthy: [usize; N]) -> Vec<u8> {
+        self.advance(now, &healthy.map(|healthy| sized(healthy, 30, 1)))
     }
-}
 
-fn away(percent: u8) -> (String, u8) {
-    ("dc2".to_owned(), percent)
-}
+    fn advance(&mut self, now: u64, statuses: &[TargetStatus]) -> Vec<u8> {
+        self.statuses = statuses.to_vec();
+        let (candidates, now) = (self.candidates(), Duration::from_secs(now));
+        self.stored = advance(&self.policy, &candidates, &mut self.memory, now);
+        let statuses = Vec::from_iter(self.candidates().iter().map(|it| it.status));
+        divide(&self.policy, &statuses).into_iter().map(percent).collect()
+    }
 
-fn local() -> (String, u8) {
-    ("dc1".to_owned(), 100)
+    fn candidates(&self) -> Vec<Candidate> {
+        let with_record = |(number, status): (usize, &TargetStatus)| {
+            let plain = candidate(number, *status);
+            let stored = self.stored.iter().find(|it| it.target == plain.name).cloned();
+            let normal = stored.as_ref().map_or(status.normal, |stored| stored.normal);
+            let status = TargetStatus { normal, ..status.with_stored(stored.as_ref()) };
+            Candidate { status, stored, ..plain }
+        };
+        (1..).zip(&self.statuses).map(with_record).collect()
+    }
+
+    fn permit(&mut self) {
+        self.stored = self.candidates().iter().filter_map(permit_return).collect();
+    }
 }
 
 #[test]
 fn lookups_return_in_steps_when_most_instances_are_back() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
-    assert_eq!(timeline.at(0, [30, 30]), local());
-    assert_eq!(timeline.at(1, [0, 30]), away(0));
-    assert_eq!(timeline.at(100, [1, 30]), away(0), "1 of 30 is not enough");
-    assert_eq!(timeline.at(200, [24, 30]), away(0));
-    assert_eq!(timeline.memory.next_check, Some(seconds(230)));
-    assert_eq!(timeline.at(229, [24, 30]), away(0));
-    assert_eq!(timeline.at(230, [24, 30]), away(10));
-    assert_eq!(timeline.at(245, [25, 30]), away(60));
-    assert_eq!(timeline.at(257, [25, 30]), local());
-    assert_eq!(timeline.known, None);
+    assert_eq!(timeline.at(0, [30, 30]), [100, 0]);
+    assert_eq!(timeline.at(1, [0, 30]), [0, 100]);
+    assert_eq!(timeline.at(100, [1, 30]), [0, 100], "1 of 30 is not enough");
+    assert_eq!(timeline.at(200, [24, 30]), [0, 100]);
+    assert_eq!(timeline.memory.next_check(), Some(Duration::from_secs(230)));
+    assert_eq!(timeline.at(229, [24, 30]), [0, 100]);
+    assert_eq!(timeline.at(230, [24, 30]), [10, 90]);
+    assert_eq!(timeline.at(245, [25, 30]), [60, 40]);
+    assert_eq!(timeline.at(257, [25, 30]), [100, 0]);
+    assert_eq!(timeline.stored, []);
 }
 
 #[test]
-fn another_failure_restarts_the_hold_down_time() {
+fn a_partial_failover_returns_by_the_same_rules() {
+    let mut timeline = Timeline::manual();
+    timeline.policy.by_capacity = true;
+    assert_eq!(timeline.at(0, [18, 30]), [75, 25]);
+    assert_eq!(timeline.at(1000, [30, 30]), [75, 25]);
+    timeline.permit();
+    assert_eq!(timeline.at(1001, [30, 30]), [75, 25]);
+    assert_eq!(timeline.at(1031, [30, 30]), [85, 15]);
+}
+
+#[test]
+fn a_weighted_target_returns_by_the_same_rules() {
+    let mut timeline =
+        Timeline::new(FailoverPolicy { weights: [(dc(1), 1)].into(), ..Default::default() });
+    let mut at = |now, healthy| {
+        let with = |healthy, weight| TargetStatus { weight, ..sized(healthy, 30, 1) };
+        timeline.advance(now, &[with(30, 10), with(healthy, 90)])[1]
+    };
+    assert_eq!([at(0, 0), at(1, 30), at(31, 30), at(60, 30)], [0, 0, 9, 90]);
+}
+
+#[test]
+fn with_spill_lookups_return_to_a_target_that_is_always_below_the_minimum() {
+    let min_healthy = api::failover_policy::MinHealthy::Instances(4);
+    let mut timeline =
+        Timeline::new(FailoverPolicy { spill: true, min_healthy, ..Default::default() });
+    let mut at = |now, healthy| timeline.advance(now, &[sized(healthy, 2, 1), sized(30, 30, 1)])[0];
+    assert_eq!([at(0, 2), at(1, 0), at(2, 2), at(100, 2)], [50, 0, 0, 50]);
+    assert_eq!(timeline.stored, []);
+}
+
+#[test]
+fn each_failure_soon_after_a_return_doubles_the_hold_down_time() {
+    let mut timeline = Timeline::new(FailoverPolicy::default());
+    let mut now = 0;
+    for (pause, expected) in [(1, 30), (1, 60), (299, 120), (1, 240), (1, 240), (301, 30)] {
+        now += pause;
+        timeline.at(now, [0, 30]);
+        let recovered = now;
+        while timeline.at(now, [30, 30])[0] == 0 {
+            now += 1;
+        }
+        assert_eq!(now - recovered, expected);
+        now += 27;
+        assert_eq!(timeline.at(now, [30, 30]), [100, 0]);
+    }
+}
+
+#[test]
+fn a_failure_during_the_return_is_a_relapse() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
     timeline.at(0, [0, 30]);
     timeline.at(10, [30, 30]);
-    assert_eq!(timeline.at(41, [30, 30]), away(10));
-    assert_eq!(timeline.at(42, [3, 30]), away(0));
-    assert_eq!(timeline.at(43, [30, 30]), away(0));
-    assert_eq!(timeline.at(72, [30, 30]), away(0));
-    assert_eq!(timeline.at(73, [30, 30]), away(10));
+    assert_eq!(timeline.at(55, [30, 30]), [60, 40]);
+    assert_eq!(timeline.at(56, [6, 30]), [25, 75]);
+    timeline.at(57, [30, 30]);
+    assert_eq!(timeline.at(116, [30, 30]), [25, 75]);
+    assert_eq!(timeline.at(117, [30, 30]), [35, 65]);
+}
+
+#[test]
+fn instances_that_fail_one_by_one_during_the_return_cancel_the_permission() {
+    for failure_at in [20, 45] {
+        let mut timeline = Timeline::manual();
+        timeline.at(0, [0, 30]);
+        timeline.permit();
+        timeline.at(1, [30, 30]);
+        timeline.at(failure_at, [30, 30]);
+        (0..30).rev().for_each(|healthy| drop(timeline.at(failure_at, [healthy, 30])));
+        timeline.at(50, [30, 30]);
+        assert_eq!(timeline.at(1000, [30, 30]), [0, 100]);
+    }
 }
 
 #[test]
@@ -90,89 +153,45 @@ fn a_new_leader_continues_the_return() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
     timeline.at(0, [0, 30]);
     timeline.at(10, [30, 30]);
-    assert_eq!(timeline.at(55, [30, 30]), away(60));
+    assert_eq!(timeline.at(55, [30, 30]), [60, 40]);
     timeline.memory = ProgressMemory::default();
-    assert_eq!(timeline.at(2, [30, 30]), away(60), "its clock has just started");
-    assert_eq!(timeline.at(5, [30, 30]), away(70));
-    timeline.memory = ProgressMemory::default();
-    timeline.known.as_mut().unwrap().returning = None;
-    assert_eq!(timeline.at(6, [30, 30]), away(0), "the hold-down time begins again");
+    assert_eq!(timeline.at(2, [30, 30]), [60, 40], "its clock has just started");
+    assert_eq!(timeline.at(5, [30, 30]), [70, 30]);
 }
 
 #[test]
-fn lookups_return_at_once_if_the_other_target_fails() {
+fn a_complete_target_keeps_the_lookups_that_it_had_to_take_back() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
     timeline.at(0, [0, 30]);
-    assert_eq!(timeline.at(1, [2, 30]), away(0));
-    assert_eq!(timeline.at(2, [2, 0]), local());
+    assert_eq!(timeline.at(1, [30, 0]), [100, 0]);
+    assert_eq!(timeline.stored, []);
 }
 
 #[test]
-fn a_manual_return_waits_for_a_person() {
-    let policy = FailoverPolicy { returns: ReturnMode::Manual, ..FailoverPolicy::default() };
-    let mut timeline = Timeline::new(policy);
+fn a_short_failure_of_the_substitute_does_not_end_a_manual_return() {
+    let mut timeline = Timeline::manual();
     timeline.at(0, [0, 30]);
-    assert_eq!(timeline.at(1000, [30, 30]), away(0));
-    assert!(timeline.memory.next_check.is_some());
-    timeline.known.as_mut().unwrap().may_return = true;
-    timeline.at(1001, [30, 30]);
-    assert_eq!(timeline.at(1031, [30, 30]), away(10));
+    assert_eq!(timeline.at(100, [30, 30]), [0, 100]);
+    assert_eq!(timeline.at(101, [30, 0]), [100, 0]);
+    assert_eq!(timeline.at(106, [30, 30]), [100, 0]);
+    timeline.at(110, [30, 0]);
+    timeline.at(115, [30, 30]);
+    assert_eq!(timeline.at(200, [30, 30]), [0, 100]);
+    assert_eq!(timeline.at(1000, [30, 30]), [0, 100]);
 }
 
 #[test]
-fn a_smaller_service_is_complete_after_a_while() {
-    let mut timeline = Timeline::new(FailoverPolicy::default());
-    let smaller = [target("dc1", 10, 10, 30), target("dc2", 30, 30, 30)];
-    timeline.at(0, [0, 30]);
-    assert_eq!(timeline.advance(100, &smaller), away(0));
-    let settled = 100 + SIZE_SETTLED.as_secs();
-    assert_eq!(timeline.memory.next_check, Some(seconds(settled)));
-    assert_eq!(timeline.advance(settled, &smaller), away(0));
-    assert_eq!(timeline.advance(settled + 30, &smaller), away(10));
-}
-
-#[test]
-fn a_permitted_return_ends_the_failover_of_a_service_that_was_removed() {
-    let mut timeline = Timeline::new(FailoverPolicy::default());
-    let removed = [target("dc1", 0, 0, 30), target("dc2", 30, 30, 30)];
-    assert_eq!(timeline.advance(0, &removed), away(0));
-    let candidates = removed.clone().map(|NamedTarget { name, status, .. }| Candidate {
-        target: FailoverTarget::local("web".into()),
-        name,
-        status,
-    });
-    timeline.known = timeline.known.take().map(|known| permit_return(&known, &candidates));
-    timeline.advance(1, &removed);
-    assert_eq!(timeline.known, None);
-}
-
-#[test]
-fn stopping_a_drained_substitute_does_not_shorten_the_hold_down() {
-    let targets = |own, drained| {
-        let mut substitute = target("dc2", drained, 30, 30);
-        substitute.status.drained = if own == 0 { 0 } else { 100 };
-        [target("dc1", own, 30, 30), substitute, target("dc3", 30, 30, 30)]
-    };
-    let mut timeline = Timeline::new(FailoverPolicy::default());
-    assert_eq!(timeline.advance(0, &targets(0, 30)), away(0));
-    assert_eq!(timeline.advance(1, &targets(30, 30)), away(0));
-    assert_eq!(timeline.advance(10, &targets(30, 0)), ("dc3".to_owned(), 0));
-    assert_eq!(timeline.advance(31, &targets(30, 0)), ("dc3".to_owned(), 10));
-}
-
-#[test]
-fn ignored_checks_count_again_when_instances_recover() {
-    let mut timeline = Timeline::new(FailoverPolicy::default());
-    timeline.known = Some(ServiceFailover {
-        target: "dc1".into(),
-        left: vec![("dc1".into(), 30)],
-        ignores_checks: true,
-        ..ServiceFailover::default()
-    });
-    timeline.at(0, [3, 30]);
-    assert!(timeline.known.is_some());
-    timeline.at(1, [24, 30]);
-    assert_eq!(timeline.known, None);
+fn a_permitted_return_accepts_a_smaller_or_removed_service() {
+    for (size, expected) in [(5, [100, 0]), (0, [0, 100])] {
+        let mut timeline = Timeline::new(FailoverPolicy::default());
+        timeline.at(0, [0, 30]);
+        let smaller = [sized(size, size, 1), sized(30, 30, 1)];
+        assert_eq!(timeline.advance(100, &smaller), [0, 100]);
+        timeline.permit();
+        timeline.advance(101, &smaller);
+        assert_eq!(timeline.advance(200, &smaller), expected);
+        assert_eq!(timeline.stored, []);
+    }
 }
 
 #[test]
@@ -181,107 +200,92 @@ fn without_a_pause_all_lookups_return_after_the_hold_down_time() {
     let mut timeline = Timeline::new(policy);
     timeline.at(0, [0, 30]);
     timeline.at(1, [30, 30]);
-    assert_eq!(timeline.at(HOLD.as_secs(), [30, 30]), away(0));
-    assert_eq!(timeline.at(HOLD.as_secs() + 1, [30, 30]), local());
+    assert_eq!(timeline.at(30, [30, 30]), [0, 100]);
+    assert_eq!(timeline.at(31, [30, 30]), [100, 0]);
 }
 
 #[test]
 fn a_second_failure_does_not_lead_to_the_few_instances_that_are_back() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
-    let mut at = |now, healthy: [usize; 3]| {
-        let names = ["dc1", "dc2", "dc3"];
-        let mut targets: Vec<NamedTarget> = names
-            .iter()
-            .zip(healthy)
-            .map(|(name, healthy)| target(name, healthy, 30, 30))
-            .collect();
-        for target in &mut targets {
-            let (name, healthy) = (&target.name, target.status.count.healthy);
-            let is_recovering =
-                is_recovering(&timeline.policy, timeline.known.as_ref(), name, healthy);
-            target.status.is_recovering = is_recovering;
-        }
-        timeline.advance(now, &targets).0
-    };
-    assert_eq!(at(0, [0, 30, 30]), "dc2");
-    assert_eq!(at(1, [1, 30, 30]), "dc2");
-    assert_eq!(at(2, [1, 0, 30]), "dc3");
-    assert_eq!(at(3, [1, 0, 0]), "dc3", "the record stays until a target is complete");
-    assert_eq!(at(100, [30, 0, 0]), "dc1");
+    assert_eq!(timeline.at(0, [0, 30, 30]), [0, 100, 0]);
+    assert_eq!(timeline.at(2, [1, 0, 30]), [0, 0, 100]);
+    assert_eq!(timeline.at(3, [1, 0, 0]), [100, 0, 0]);
+    timeline.at(4, [1, 0, 30]);
+    assert_eq!(timeline.at(100, [1, 0, 30]), [0, 0, 100]);
 }
 
 #[test]
-fn a_service_that_only_runs_elsewhere_has_not_failed_over() {
+fn only_ceilings_that_move_lookups_are_stored() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
-    let elsewhere = target("dc2", 30, 30, 30);
-    assert_eq!(timeline.advance(0, &[target("dc1", 0, 0, 0), elsewhere.clone()]), local());
-    assert_eq!(timeline.advance(0, &[target("dc1", 0, 1, 0), elsewhere]), away(0));
-}
-
-#[test]
-fn callers_without_local_instances_return_by_the_same_rules() {
-    let mut timeline = Timeline::new(FailoverPolicy::default());
-    let mut at = |now, healthy| {
-        let targets =
-            [target("dc1", 0, 0, 0), target("dc2", healthy, 30, 30), target("dc3", 30, 30, 30)];
-        timeline.advance(now, &targets);
-        timeline.known.as_ref().map(|known| known.target.to_string())
-    };
-    assert_eq!(at(0, 30), None);
-    for (now, healthy) in [(1, 0), (100, 1), (200, 30), (229, 30)] {
-        assert_eq!(at(now, healthy).as_deref(), Some("dc3"), "{healthy} at {now}");
+    for statuses in [[30, 0], [1, 30], [0, 0]].map(|all| all.map(|it| sized(it, 30, 1))) {
+        timeline.advance(0, &statuses);
+        assert_eq!(timeline.stored, [], "{statuses:?}");
     }
-    assert_eq!(at(260, 30), None);
+    timeline.advance(0, &[sized(0, 0, 1), sized(30, 30, 1)]);
+    assert_eq!(timeline.stored, [], "the service only runs in dc2");
 }
 
 #[test]
 fn instances_that_are_stopped_during_a_drain_must_be_back_first() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
     let mut at = |now, healthy, drained| {
-        let mut targets = [target("dc1", healthy, healthy, 30), target("dc2", 30, 30, 30)];
-        targets[0].status.drained = drained;
-        timeline.advance(now, &targets)
+        let preferred = TargetStatus { drained, ..sized(healthy, 30, 1) };
+        (timeline.advance(now, &[preferred, sized(30, 30, 1)])[0], timeline.stored.len())
     };
-    assert_eq!(at(0, 30, 100), local(), "the drain alone moves the lookups");
-    assert_eq!(at(1, 3, 100), away(0));
-    assert_eq!(at(100, 3, 0), away(0));
-    at(200, 30, 0);
-    assert_eq!(at(260, 30, 0), local());
+    assert_eq!(at(0, 30, 100), (0, 0), "the drain alone moves the lookups");
+    assert_eq!(at(1, 3, 100), (0, 1));
+    assert_eq!(at(100, 3, 0), (0, 1));
+    assert_eq!(at(200, 30, 0), (0, 1));
+    assert_eq!(at(260, 30, 0), (100, 0));
+}
+
+#[test]
+fn stopping_a_drained_substitute_does_not_shorten_the_hold_down() {
+    let mut timeline = Timeline::new(FailoverPolicy::default());
+    let mut at = |now, own, substitute, drained| {
+        let substitute = TargetStatus { drained, ..sized(substitute, 30, 1) };
+        timeline.advance(now, &[sized(own, 30, 1), substitute, sized(30, 30, 1)])
+    };
+    assert_eq!(at(0, 0, 30, 0), [0, 100, 0]);
+    assert_eq!(at(1, 30, 30, 100), [0, 0, 100]);
+    assert_eq!(at(10, 30, 0, 100), [0, 0, 100]);
+    assert_eq!(at(31, 30, 0, 100), [10, 0, 90]);
 }
 
 proptest! {
-    /// With `is_remote`, the callers have no instances, and `dc1` is their first choice.
+    /// One target fails and recovers again and again, while the others can take its lookups.
     #[test]
-    fn lookups_only_return_after_the_hold_down_time_and_in_steps(
-        changes in proptest::collection::vec(
-            (1..25_u64, prop_oneof![1 => Just(0), 1 => 0..24_usize, 6 => 24..=30_usize]),
-            1..40,
-        ),
-        (is_manual, is_remote, was_drained) in any::<(bool, bool, bool)>(),
+    fn no_share_returns_faster_than_the_policy_permits(
+        (policy, mut intact) in any_federation(),
+        (at, is_manual) in (0..4_usize, any::<bool>()),
+        events in proptest::collection::vec((1..80_u64, proptest::option::of(any_damage())), 1..12),
     ) {
+        intact.iter_mut().for_each(|it| *it = TargetStatus { weight: it.weight, ..sized(30, 30, 1) });
         let returns = if is_manual { ReturnMode::Manual } else { ReturnMode::Auto };
-        let mut timeline = Timeline::new(FailoverPolicy { returns, ..FailoverPolicy::default() });
-        let targets = |healthy, drained| {
-            let mut preferred = target("dc1", healthy, 30, 30);
-            preferred.status.drained = drained;
-            let callers = is_remote.then(|| target("dc0", 0, 0, 0));
-            Vec::from_iter(callers.into_iter().chain([preferred, target("dc2", 30, 30, 30)]))
-        };
-        // Lookups leave a drained datacenter for good when a part of its instances stops.
-        let first = if was_drained { targets(5, 100) } else { targets(0, 0) };
-        prop_assert_eq!(timeline.advance(0, &first), away(0));
-        let (mut now, mut ready_since) = (0, None);
-        for (pause, healthy) in changes {
-            now += pause;
-            ready_since = (healthy >= 24).then(|| ready_since.unwrap_or(now));
-            let returning = ready_since.and_then(|since| (now - since).checked_sub(HOLD.as_secs()));
-            let steps = returning.filter(|_| !is_manual).map_or(0, |time| 1 + time / 3);
-            let found = timeline.advance(now, &targets(healthy, 0));
-            if steps >= 10 {
-                prop_assert_eq!(found, local());
-                break;
+        let (at, mut timeline) = (at % intact.len(), Timeline::new(FailoverPolicy { returns, ..policy }));
+        let usual = timeline.advance(0, &intact);
+        let (mut now, mut share, mut fell_at) = (0, usual[at], 0);
+        for (seconds, damage) in events {
+            let mut statuses = intact.clone();
+            damage.into_iter().for_each(|damage| damage.apply(&mut statuses[at]));
+            // A drain has steps of its own.
+            statuses[at].drained = 0;
+            for _ in 0..seconds {
+                now += 1;
+                let next = timeline.advance(now, &statuses)[at];
+                fell_at = if next < share { now } else { fell_at };
+                // Stored ceilings are whole percentages.
+                if next > share + 1 {
+                    prop_assert!(!is_manual && now - fell_at >= 30, "{share} to {next} at {now}");
+                    prop_assert!(next - share <= STEP_PERCENT + 1, "{share} to {next} at {now}");
+                }
+                share = next;
             }
-            prop_assert_eq!(found, away(steps as u8 * 10));
         }
+        timeline.advance(now, &intact);
+        timeline.permit();
+        timeline.advance(now, &intact);
+        prop_assert_eq!(timeline.advance(now + 60, &intact), usual);
+        prop_assert_eq!(timeline.stored, []);
     }
 }

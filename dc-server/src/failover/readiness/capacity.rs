@@ -10,7 +10,10 @@ use api::catalog::fold;
 use topology::Datacenter;
 
 use super::{Finding, Readiness, ReadinessFacts, ReadinessRule};
-use crate::failover::{decision::AnsweringInstances, forecast::report::ServiceReport};
+use crate::failover::{
+    decision::AnsweringInstances,
+    forecast::report::{CallerReport, ServiceReport},
+};
 
 /// A datacenter that would get load.
 struct Receiver<'a> {
@@ -62,17 +65,27 @@ fn receivers<'a>(
 ) -> Option<Vec<Receiver<'a>>> {
     let weights: &BTreeMap<Datacenter, u64> = facts.weights.get(&service.service)?;
     let here = *weights.get(facts.dc)? as f64;
-    let users: Vec<_> = service.callers.iter().filter(|it| it.answers.uses(facts.dc)).collect();
+    let is_user = |it: &&CallerReport| it.answers.uses(facts.dc) || it.answers.has_left(facts.dc);
+    let users: Vec<_> = service.callers.iter().filter(is_user).collect();
     let mut receivers = Vec::new();
     for caller in &users {
         let drained = caller.answers.drained.as_ref().map_or(&[][..], |it| &it.instances);
         let groups = if caller.datacenter == *facts.dc { drained } else { &caller.answers.then };
-        let groups = || groups.iter().filter(|group| group.datacenter != *facts.dc);
-        let all: f64 = groups().map(AnsweringInstances::capacity).sum();
+        // Receivers keep the share that they have now, so only the increase is load that moves. After a drain, it has moved.
+        let now = if caller.answers.uses(facts.dc) { &*caller.answers.now } else { &[] };
+        let increase = |group: &AnsweringInstances| {
+            let is_same = |it: &&AnsweringInstances| {
+                it.datacenter == group.datacenter && it.service == group.service
+            };
+            let before = now.iter().find(is_same).map_or(0.0, |it| it.share_among(now));
+            (group.share_among(groups) - before).max(0.0)
+        };
+        let groups = || groups.iter().filter(|it| it.datacenter != *facts.dc && increase(it) > 0.0);
+        let all: f64 = groups().map(increase).sum();
         for group in groups() {
             let weight = facts.weights.get(&group.service).and_then(|it| it.get(&group.datacenter));
             let capacity = weight.map_or(group.capacity(), |weight| *weight as f64).max(1.0);
-            let added = here * group.capacity() / all / capacity;
+            let added = here * increase(group) / all / capacity;
             receivers.push(Receiver { dc: &group.datacenter, added });
         }
     }

@@ -1,38 +1,50 @@
 //! Whether a datacenter whose servers stand in several sites keeps its majority without one of them.
+//!
+//! Only its name tells beside which datacenter a site is. A site with another name may be a third place,
+//! an availability zone, or a typing error.
+
+use std::collections::BTreeSet;
 
 use topology::{
-    Site,
+    Datacenter, Site,
     site::{SITES_MIN, TOO_FEW_SITES},
 };
 
 use super::{Finding, Readiness, ReadinessRule};
 use crate::context::stretched::StretchedDatacenter;
 
-pub(super) fn without_site(dc: &StretchedDatacenter, site: &Site) -> Finding {
-    let (answer, text) = match &dc.layout {
-        // A mistyped site would hide a dependency.
-        _ if !dc.sites.contains(site) => {
-            let sites = Vec::from_iter(dc.sites.iter().map(Site::as_str)).join(", ");
-            (Readiness::Yes, format!("has no server with the site {site}, only with {sites}"))
-        }
-        None if dc.sites.len() < SITES_MIN => {
-            (Readiness::Unknown, format!("none of its servers reports its voters; {TOO_FEW_SITES}"))
-        }
-        None => (Readiness::Unknown, "none of its servers reports its voters".to_owned()),
-        Some(layout) => {
-            let (remaining, is_majority) = layout.remaining_without(std::slice::from_ref(site));
-            let (answer, verb) =
-                if is_majority { (Readiness::Yes, "keeps") } else { (Readiness::No, "loses") };
-            let all = layout.voters();
-            (
-                answer,
-                format!(
-                    "{verb} its majority without the site {site}: {remaining} of {all} voters remain"
-                ),
-            )
-        }
-    };
-    Finding::new(answer, ReadinessRule::Majority, dc.name.as_str(), &text)
+/// Returns what the loss of a datacenter means for the majority of `dc`, if they may share a site.
+///
+/// Sites that are named after none of the `datacenters` are taken for availability zones if `dc` has
+/// services. Otherwise any of them may be beside the lost datacenter.
+pub(super) fn without_datacenter(
+    dc: &StretchedDatacenter,
+    has_services: bool,
+    lost: &Datacenter,
+    datacenters: &BTreeSet<&Datacenter>,
+) -> Option<Finding> {
+    if dc.sites.contains(lost) {
+        return (dc.name != *lost).then(|| without_site(dc, lost));
+    }
+    let unplaced =
+        Vec::from_iter(dc.sites.iter().filter(|site| !datacenters.contains(site)).cloned());
+    let is_beside_others = unplaced.len() < dc.sites.len();
+    if has_services || unplaced.is_empty() {
+        let text = format!("has no server with the site {lost}, only with {}", names(&dc.sites));
+        let finding = finding(dc, Readiness::Yes, &text);
+        return (is_beside_others && dc.name != *lost).then_some(finding);
+    }
+    let remains = dc.layout.as_ref().is_some_and(|layout| layout.remaining_without(&unplaced).1);
+    let unplaced = names(&unplaced);
+    if remains {
+        let text = format!("has no site {lost}, and keeps its majority without {unplaced}");
+        return Some(keeps_majority(dc, &text));
+    }
+    let text = format!(
+        "its majority may depend on {unplaced}, and no datacenter has such a name: name each site after the \
+         datacenter beside it"
+    );
+    Some(finding(dc, Readiness::Unknown, &text))
 }
 
 pub(super) fn without_each_site(dc: &StretchedDatacenter) -> Vec<Finding> {
@@ -41,16 +53,109 @@ pub(super) fn without_each_site(dc: &StretchedDatacenter) -> Vec<Finding> {
     findings
 }
 
+fn without_site(dc: &StretchedDatacenter, site: &Site) -> Finding {
+    let Some(layout) = &dc.layout else {
+        let mut text = "none of its servers reports its voters".to_owned();
+        if dc.sites.len() < SITES_MIN {
+            text = format!("{text}; {TOO_FEW_SITES}");
+        }
+        return finding(dc, Readiness::Unknown, &text);
+    };
+    let (remaining, is_majority) = layout.remaining_without(std::slice::from_ref(site));
+    let all = layout.voters();
+    let text = format!("its majority without the site {site}: {remaining} of {all} voters remain");
+    if is_majority {
+        keeps_majority(dc, &format!("keeps {text}"))
+    } else {
+        finding(dc, Readiness::No, &format!("loses {text}"))
+    }
+}
+
+/// States the condition that a server of the datacenter itself cannot check.
+fn keeps_majority(dc: &StretchedDatacenter, text: &str) -> Finding {
+    const CONDITION: &str = "if the other sites reach each other (ask in another datacenter)";
+    let text = if dc.is_local { format!("{CONDITION}, it {text}") } else { text.to_owned() };
+    finding(dc, Readiness::Yes, &text)
+}
+
+fn finding(dc: &StretchedDatacenter, answer: Readiness, text: &str) -> Finding {
+    Finding::new(answer, ReadinessRule::Majority, dc.name.as_str(), text)
+}
+
+fn names<'a>(sites: impl IntoIterator<Item = &'a Site>) -> String {
+    Vec::from_iter(sites.into_iter().map(Site::as_str)).join(", ")
+}
+
 #[cfg(test)]
 mod tests {
+    use topology::site::{Voter, VoterLayout};
+
     use super::*;
+
+    fn name(name: &str) -> Site {
+        Site::new(name).unwrap()
+    }
+
+    /// Takes the site of each voter. A voter with `!` has failed.
+    fn global(voters: &str) -> StretchedDatacenter {
+        let parse = |voter: &str| (name(voter.trim_end_matches('!')), !voter.ends_with('!'));
+        let voters = Vec::from_iter(voters.split(' ').map(parse));
+        let layout = VoterLayout::new(voters.iter().map(|(site, is_available)| Voter {
+            site: Some(site),
+            is_available: *is_available,
+            is_leader: false,
+        }));
+        let sites = voters.into_iter().map(|(site, _)| site).collect();
+        StretchedDatacenter { name: name("global"), sites, layout: Some(layout), is_local: false }
+    }
+
+    fn loss(dc: &StretchedDatacenter, has_services: bool, lost: &str) -> Option<Finding> {
+        let datacenters = ["dc1", "dc2", "dc3", "global"].map(name);
+        without_datacenter(dc, has_services, &name(lost), &datacenters.iter().collect())
+    }
+
+    fn answer(voters: &str, lost: &str) -> Option<Readiness> {
+        loss(&global(voters), false, lost).map(|finding| finding.answer)
+    }
 
     #[test]
     fn a_missing_site_and_too_few_sites_are_named() {
-        let name = |name: &str| Site::new(name).unwrap();
-        let sites = ["dc-1", "dc2"].map(name).into();
-        let global = StretchedDatacenter { name: name("global"), sites, layout: None };
-        assert!(without_site(&global, &name("dc1")).text.ends_with("only with dc-1, dc2"));
-        assert!(without_site(&global, &name("dc2")).text.ends_with(TOO_FEW_SITES));
+        let global = StretchedDatacenter { layout: None, ..global("dc1 dc2") };
+        assert!(loss(&global, false, "dc3").unwrap().text.ends_with("only with dc1, dc2"));
+        assert!(loss(&global, false, "dc2").unwrap().text.ends_with(TOO_FEW_SITES));
+    }
+
+    #[test]
+    fn the_answer_is_unknown_if_it_depends_on_sites_without_a_datacenter() {
+        for (voters, lost) in [
+            ("east west north", "dc1"),
+            ("east west north", "global"),
+            ("dc-1 dc2! dc3", "dc1"),
+            ("dc-1 dc2 office", "dc1"),
+        ] {
+            assert_eq!(answer(voters, lost), Some(Readiness::Unknown), "{voters}");
+        }
+    }
+
+    #[test]
+    fn a_witness_in_a_third_place_leaves_no_doubt() {
+        for lost in ["dc1", "dc2", "dc3"] {
+            assert_eq!(answer("dc1 dc2 office", lost), Some(Readiness::Yes), "{lost}");
+        }
+        assert_eq!(answer("dc1 dc2 office!", "dc1"), Some(Readiness::No));
+    }
+
+    #[test]
+    fn the_zones_of_a_datacenter_with_services_are_no_finding() {
+        assert_eq!(loss(&global("zone-a zone-b zone-c"), true, "dc1"), None);
+    }
+
+    #[test]
+    fn its_own_server_states_what_it_cannot_check() {
+        let local = StretchedDatacenter { is_local: true, ..global("dc1 dc2 dc3") };
+        let findings = without_each_site(&local);
+        assert!(
+            findings.iter().all(|it| it.text.starts_with("if the other sites reach each other"))
+        );
     }
 }

@@ -17,6 +17,9 @@ struct Federation {
     measured: Option<u8>,
     accepted: Vec<AcceptedFinding>,
     others: Vec<OtherDatacenter>,
+    is_primary: bool,
+    drained: Vec<Datacenter>,
+    stretched: Vec<StretchedDatacenter>,
 }
 
 impl Federation {
@@ -32,12 +35,23 @@ impl Federation {
             data_age: Some(Duration::from_secs(1)),
             usage: Ok(Arc::default()),
         }];
-        Self { federation, used: Vec::new(), measured: None, accepted: Vec::new(), others }
+        Self {
+            federation,
+            used: Vec::new(),
+            measured: None,
+            accepted: Vec::new(),
+            others,
+            is_primary: false,
+            drained: Vec::new(),
+            stretched: Vec::new(),
+        }
     }
 
     fn evaluate<T>(&self, read: impl Fn(&ReadinessFacts<'_>) -> T) -> T {
         let (views, lost) = (self.federation.views(), [dc(2)]);
-        let callers = views.iter().map(|view| forecast(view, None, &self.used, &lost).unwrap());
+        let callers = views.iter().map(|view| {
+            forecast(&view.assume_drained(&self.drained), None, &self.used, &lost).unwrap()
+        });
         let weights = available_weights(&views[0], None).unwrap();
         let measured = self.measured.map(|percent| ("web".into(), [(dc(2), percent)].into()));
         read(&ReadinessFacts {
@@ -48,8 +62,8 @@ impl Federation {
             traffic: Default::default(),
             others: &self.others,
             data_age_max: Duration::from_secs(10),
-            is_primary: false,
-            stretched: &[],
+            is_primary: self.is_primary,
+            stretched: &self.stretched,
             accepted: self.accepted.clone(),
         })
     }
@@ -141,6 +155,36 @@ fn a_used_tag_must_keep_instances() {
     federation.used.push(tagged("web", "primary"));
     let text = "lookups from dc1 (tag primary) only find instances in dc2".to_owned();
     assert_eq!(federation.readiness(), (Readiness::No, text));
+}
+
+#[test]
+fn a_drain_of_single_services_is_permitted_in_the_primary_datacenter() {
+    let federation = Federation { is_primary: true, ..Federation::new([3, 3]) };
+    assert_eq!(federation.objections(), [ReadinessRule::Primary]);
+    assert_eq!(federation.evaluate(|facts| objections(facts, &["web".to_owned()])), []);
+}
+
+#[test]
+fn the_capacity_is_checked_after_the_last_step_of_a_drain() {
+    let federation = Federation { drained: vec![dc(2)], ..Federation::new([1, 10]) };
+    assert_eq!(federation.objections(), [ReadinessRule::Capacity]);
+}
+
+#[test]
+fn a_witness_beside_another_datacenter_hides_no_service() {
+    let sites = ["zone-a", "zone-b", "dc1"].map(|site| site.parse().unwrap()).into();
+    let stretched = vec![StretchedDatacenter { name: dc(2), sites, layout: None, is_local: false }];
+    let federation = Federation { stretched, ..Federation::new([0, 3]) };
+    assert_eq!(federation.readiness().1, "runs only in dc2, serves lookups in dc1");
+}
+
+#[test]
+fn only_the_increase_of_a_share_is_load_that_moves() {
+    let mut federation = Federation::new([10, 10, 1000]);
+    let weights = [(dc(2), 50), (dc(3), 50)].into();
+    federation.federation.policy.as_mut().unwrap().weights = weights;
+    federation.measured = Some(40);
+    assert_eq!(federation.readiness().1, "uses 40 % of its capacity; dc1 would use 80 %");
 }
 
 #[test]

@@ -26,6 +26,9 @@ use topology::duration;
 /// Approximate size of a page of records: a few thousand nodes.
 pub const PAGE_LEN: usize = 1024 * 1024;
 
+/// The same for keys. Each batch also has the latest changes of the catalog, which wait for one page at most.
+const KEYS_PAGE_LEN: usize = 256 * 1024;
+
 /// Largest accepted batch: a page, the largest records that can end it, and the indexes of all
 /// services.
 const BATCH_LEN_MAX: u64 = 256 * 1024 * 1024;
@@ -89,7 +92,7 @@ impl ReplicationBatch {
         if from > newest.version() || kv.index > state.kv().index() {
             return Self { created_ms, behind: true, ..Self::default() };
         }
-        let kv = state.kv().diff(&feed.prefixes, kv, len_aim);
+        let kv = state.kv().diff(&feed.prefixes, kv, len_aim.min(KEYS_PAGE_LEN));
         let known = feed.gateways.map(|index| if same_datacenter { index } else { 0 });
         let gateways = has_newer_links(newest, known).then(|| newest.gateways().clone());
         let batch = |since, version, after, catalog| Self {

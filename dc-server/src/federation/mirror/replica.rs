@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Only complete states are published: they equal the state of the source at the versions that they
-//! claim. If a batch does not match, the last complete state is kept and a full copy is requested.
+//! claim. A complete catalog does not wait for keys that are still arriving. If a batch does not match, the last complete state is kept and a full copy is requested.
 
 use std::time::Duration;
 
@@ -78,6 +78,8 @@ pub enum BatchOutcome {
     Unchanged { as_of: Duration },
     /// The next batch is available immediately.
     More,
+    /// The same, and [`Replica::state`] has a new catalog with the previous keys.
+    NewCatalog,
     /// There is a new state: [`Replica::state`].
     Complete { as_of: Duration, wake: WakeScope },
     /// The responding server has an older state than the replica.
@@ -219,12 +221,30 @@ impl Replica {
         }
         let more = update.page.is_some() || kv_target.is_some();
         if more || update.state.progress.index < update.kv_target {
+            let has_new_catalog = more && self.adopt_catalog(&update);
             self.pending = Some(update);
-            return Ok(if more { BatchOutcome::More } else { BatchOutcome::Behind });
+            return Ok(match (has_new_catalog, more) {
+                (true, _) => BatchOutcome::NewCatalog,
+                (false, true) => BatchOutcome::More,
+                (false, false) => BatchOutcome::Behind,
+            });
         }
         (self.needs_full_copy, self.rolled_back) = (false, false);
         self.complete = update.state;
         Ok(BatchOutcome::Complete { as_of: update.as_of, wake: update.wake })
+    }
+
+    /// Takes over the catalog of an update that only lacks keys. Returns whether it is a new one.
+    fn adopt_catalog(&mut self, update: &PendingUpdate) -> bool {
+        let (new, complete) = (&update.state, &mut self.complete);
+        let is_newer = new.catalog.version() > complete.catalog.version()
+            || new.gateways.index() > complete.gateways.index();
+        let continues = new.created_ms == complete.created_ms && !self.needs_full_copy;
+        let is_adopted = update.page.is_none() && continues && is_newer;
+        if is_adopted {
+            (complete.catalog, complete.gateways) = (new.catalog.clone(), new.gateways.clone());
+        }
+        is_adopted
     }
 
     /// Returns the pending update that a batch belongs to.

@@ -36,7 +36,7 @@ use crate::context::Context;
 /// How long a response waits for changes: the maximum age of a mirror while nothing changes.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// Time limit of a response, in addition to the wait.
+/// Time for a response to begin, in addition to the wait. It may take longer to arrive ([`certs::progress`]).
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Minimum time between two requests. Changes during this time arrive together.
@@ -168,7 +168,7 @@ impl MirrorTask {
         loop {
             let started = Instant::now();
             let delay = match self.pull(started).await {
-                Ok(BatchOutcome::More) => Duration::ZERO,
+                Ok(BatchOutcome::More | BatchOutcome::NewCatalog) => Duration::ZERO,
                 Ok(BatchOutcome::Complete { .. }) if self.replica.is_complete() => {
                     PULL_INTERVAL_MIN
                 }
@@ -223,7 +223,11 @@ impl MirrorTask {
             BatchOutcome::Complete { as_of, wake, .. } => {
                 self.publish(Some(std::mem::take(wake)), direct, (*as_of, has_leader));
             }
-            BatchOutcome::More | BatchOutcome::Behind => {}
+            // The age stays that of the keys.
+            BatchOutcome::NewCatalog if self.rebuilt_since.is_none() => {
+                self.mirror.publish(self.replica.state(), WakeScope::All);
+            }
+            BatchOutcome::NewCatalog | BatchOutcome::More | BatchOutcome::Behind => {}
         }
         Ok(outcome)
     }

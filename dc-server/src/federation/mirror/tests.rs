@@ -163,7 +163,12 @@ proptest! {
                     let batch = source.batch_for(server, &replica.next_request(), len);
                     let taken = replica.apply(batch, Default::default());
                     prop_assert!(taken.is_ok(), "{:?}", taken);
-                    if let Ok(BatchOutcome::Complete { wake, .. }) = taken {
+                    let wake = match taken {
+                        Ok(BatchOutcome::Complete { wake, .. }) => Some(wake),
+                        Ok(BatchOutcome::NewCatalog) => Some(WakeScope::All),
+                        _ => None,
+                    };
+                    if let Some(wake) = wake {
                         let state = replica.state();
                         // A server that has applied nothing belongs to no datacenter.
                         if state.clock().created_ms() == 0 {
@@ -192,7 +197,7 @@ proptest! {
             match replica.apply(batch, Default::default()).unwrap() {
                 BatchOutcome::Complete { .. } => last = replica.state(),
                 BatchOutcome::Unchanged { .. } => break,
-                BatchOutcome::More | BatchOutcome::Behind => {}
+                BatchOutcome::NewCatalog | BatchOutcome::More | BatchOutcome::Behind => {}
             }
         }
         prop_assert!(replica.is_complete());
@@ -226,6 +231,30 @@ fn a_server_without_the_older_version_sends_everything() {
     assert_eq!((difference.since, difference.version), (1, 2));
     assert_eq!((everything.since, everything.version), (0, 2));
     assert!(difference.encode().len() < everything.encode().len());
+}
+
+#[test]
+fn changes_of_the_catalog_do_not_wait_for_keys() {
+    let (mut source, mut replica) = (SourceDatacenter::new(1_000_000), Replica::new(prefixes()));
+    let mut pull = |source: &mut SourceDatacenter| {
+        source.apply(0, usize::MAX);
+        let batch = source.batch_for(0, &replica.next_request(), PAGE_LEN);
+        (replica.apply(batch, Default::default()).unwrap(), replica.state())
+    };
+    source.write(&register("a"));
+    pull(&mut source);
+    for number in 0..6 {
+        source.write(&state::fixtures::set_key(
+            format!("a/{number}"),
+            bytes::Bytes::from(vec![7; 500_000]),
+        ));
+    }
+    assert!(matches!(pull(&mut source).0, BatchOutcome::More));
+    source.write(&register("b"));
+    let (outcome, state) = pull(&mut source);
+    assert!(matches!(outcome, BatchOutcome::NewCatalog), "{outcome:?}");
+    assert_eq!(state.catalog(), source.servers[0].state.catalog());
+    assert_eq!(kv_lines(state.kv(), &prefixes()).len(), 0);
 }
 
 #[test]

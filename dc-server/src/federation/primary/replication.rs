@@ -176,7 +176,7 @@ pub(crate) fn log_recovery(operation: &Operation, op: &WriteOp) {
         (Operation::ConfigRecover { from, .. }, WriteOp::ConfigReplicate(changes)) => {
             (from, changes.len(), ConfigEntryDefinition::RECORDS)
         }
-        (Operation::AclRecover { from, .. }, WriteOp::AclReplicate(changes)) => {
+        (Operation::AclRecover { from, for_logins: false, .. }, WriteOp::AclReplicate(changes)) => {
             (from, changes.len(), AclDefinition::RECORDS)
         }
         _ => return,

@@ -1,7 +1,8 @@
 //! Promotes this datacenter to the primary one, and follows the promotion of others.
 //!
 //! ```text
-//! planned:  promote ─▶ new primary ──step down──▶ current primary: accepts no more writes
+//! planned:  promote ─▶ new primary ◀──mesh CA──── current primary
+//!                      new primary ──step down──▶ current primary: accepts no more writes
 //!                      new primary ◀──all changes── current primary
 //!                      new primary: accepts writes
 //! lost:     promote ─▶ new primary: accepts writes
@@ -13,7 +14,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::rpc::{Answer, Operation, RequestId, RpcError, RpcRequest};
+use api::{
+    mesh_ca::TrustBundle,
+    rpc::{Answer, Operation, RequestId, RpcError, RpcRequest, mesh::MeshRead},
+};
 use lan_agent::servers::rpc_client::RpcClient;
 use raft::{RaftError, ReadConsistency};
 use state::{ApplyResult, LogCommand, WriteOp};
@@ -30,12 +34,15 @@ use wan_federation::{
 
 use super::{PromotionStep, check_promotion, replication};
 use crate::context::{
-    Context,
+    Context, decode,
     primary::{POLL_INTERVAL, PrimaryChange, PromotionRequest},
 };
 
 /// Timeout for each step of a hand-over. The client's request lasts longer.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum wait for the latest change of the mesh CA, before a hand-over begins.
+const MESH_CA_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Changes the primary datacenter while this server is the leader.
 pub struct PromotionTask {
@@ -91,6 +98,9 @@ impl PromotionTask {
             PromotionStep::Done => Ok(true),
             PromotionStep::Replace => self.adopt(&next, id).await,
             PromotionStep::HandOver => {
+                if timeout(MESH_CA_TIMEOUT, self.wait_for_mesh_ca(&current)).await.is_err() {
+                    warn!(primary = %current.dc, "replacing the primary datacenter without its latest change of the mesh CA");
+                }
                 if let Err(error) = self.ask_to_step_down(&current, &next, request).await {
                     warn!(primary = %current.dc, %error, "replacing the primary datacenter without its consent: it may accept writes until it notices");
                 }
@@ -102,6 +112,24 @@ impl PromotionTask {
         }
         let other = primary.current().dc;
         Err(RpcError::Failed(format!("{other} was promoted to the primary datacenter meanwhile")))
+    }
+
+    /// Waits until this datacenter has the roots and settings of the primary's mesh CA. That needs an
+    /// intermediate, which the primary no longer signs after it has stepped down.
+    async fn wait_for_mesh_ca(&self, current: &Primary) {
+        loop {
+            let read = self.context.internal_request(Operation::MeshRead(MeshRead::TrustBundle));
+            let answer = self.context.forward(&read, current.dc.clone()).await;
+            // The primary has no CA, or cannot be asked.
+            let Ok(bundle) = answer.and_then(|answer| decode::<TrustBundle>(&answer)) else {
+                return;
+            };
+            let own = self.context.raft.view().load().mesh_ca().get().cloned();
+            if own.is_some_and(|own| own.bundle == bundle) {
+                return;
+            }
+            sleep(MESH_CA_TIMEOUT / 10).await;
+        }
     }
 
     async fn ask_to_step_down(

@@ -15,6 +15,7 @@ use certs::{
     enroll::{EnrolmentClaim, EnrolmentDecision, EnrolmentPolicy, EnrolmentServer, IssuerConfig},
     store::WallClock,
 };
+use client::forward_proxy::ForwardProxies;
 use lan_agent::servers::rpc_client::ServerControl;
 use rand::{RngExt, rngs::SmallRng};
 use serde_json::{Value, json};
@@ -99,11 +100,12 @@ pub fn server(
     config: &AgentConfig,
     issuance: &CertificateIssuance,
     backend: impl EnrolmentBackend,
+    proxies: &ForwardProxies,
 ) -> anyhow::Result<EnrolmentServer> {
     let policy = CredentialPolicy {
         backend: Box::new(backend),
         auto_encrypt: issuance.auto_encrypt,
-        jwt: issuance.authorization.as_ref().map(JwtVerifier::new).transpose()?,
+        jwt: issuance.authorization.as_ref().map(|it| JwtVerifier::new(it, proxies)).transpose()?,
         acl_enabled: config.acl.settings.enabled,
         settings: shared_settings(config),
     };
@@ -213,7 +215,7 @@ struct JwtVerifier {
 }
 
 impl JwtVerifier {
-    fn new(authorization: &JwtAuthorization) -> anyhow::Result<Self> {
+    fn new(authorization: &JwtAuthorization, proxies: &ForwardProxies) -> anyhow::Result<Self> {
         const SETTINGS: &str = "auto_config.authorization.static";
         let method = json!({ "Type": "jwt", "Config": authorization.settings });
         let method = AuthMethod::parse(&method).with_context(|| format!("invalid {SETTINGS}"))?;
@@ -223,7 +225,7 @@ impl JwtVerifier {
                 .with_context(|| format!("invalid {SETTINGS}.claim_assertions: {assertion}"))?;
         }
         let assertions = authorization.claim_assertions.clone();
-        Ok(Self { method, assertions, key_sets: KeySets::default() })
+        Ok(Self { method, assertions, key_sets: KeySets::new(proxies.clone()) })
     }
 
     /// Checks a JWT and whether its claims permit the name of the agent.

@@ -144,7 +144,7 @@ impl Scenario {
             CertificateIssuance { ca: vec![ca.clone()], ca_key_file, auto_encrypt, authorization };
         let keys = [gossip_key, FORMER_KEY].into_iter().filter(|_| !gossip_key.is_empty());
         let backend = TestBackend(acls, keys.map(Text::from).collect());
-        let issuer = server(&config, &issuance, backend).unwrap();
+        let issuer = server(&config, &issuance, backend, &Default::default()).unwrap();
         let listener = listener.with_enrolment(issuer).unwrap();
         let serving = tokio::spawn(listener.serve(Arc::new(ClientLinkService)));
         let servers = vec![endpoint.local_addr().to_string()];
@@ -312,8 +312,14 @@ fn invalid_settings_for_jwts_are_rejected_at_startup() {
             auto_encrypt: false,
             authorization,
         };
-        let error =
-            server(&config, &issuance, TestBackend(Acls::Disabled, Vec::new())).err().unwrap();
+        let error = server(
+            &config,
+            &issuance,
+            TestBackend(Acls::Disabled, Vec::new()),
+            &Default::default(),
+        )
+        .err()
+        .unwrap();
         assert!(format!("{error:#}").contains(expected), "{error:#}");
     }
 }

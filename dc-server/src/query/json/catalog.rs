@@ -3,7 +3,7 @@
 //! Missing values are `null` for maps of nodes and services, `[]` for tags, and `{}` for an
 //! instance's metadata in `catalog/service`. Empty tagged addresses of services are omitted.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use api::{
     catalog::{
@@ -32,6 +32,23 @@ pub(in crate::query) struct CatalogView<'a> {
     /// The datacenter that the catalog belongs to.
     pub(in crate::query) home: &'a Datacenter,
     pub(in crate::query) presentation: Presentation,
+}
+
+impl CatalogView<'_> {
+    fn node<'n>(&self, node: &'n CatalogNode) -> Cow<'n, CatalogNode> {
+        let mut shown = node.translate_address(self.presentation.wan);
+        if self.presentation.qualifies_nodes {
+            shown.to_mut().name = self.node_name(&node.name).as_ref().into();
+        }
+        shown
+    }
+
+    fn node_name<'n>(&self, name: &'n str) -> Cow<'n, str> {
+        match self.presentation.qualifies_nodes {
+            true => Cow::Owned(format!("{name}.{}", self.home)),
+            false => Cow::Borrowed(name),
+        }
+    }
 }
 
 /// `catalog/nodes`.
@@ -108,14 +125,14 @@ pub(in crate::query) fn health(view: CatalogView<'_>, found: &[PlacedInstance<'_
         service(out, view, instance.service(), EmptyValues::NullMaps);
         out.extend_from_slice(b",\"Checks\":");
         let checks = checks_at(&(*host, *instance));
-        list(out, checks, |out, record| check_of(out, host, record));
+        list(out, checks, |out, record| check_of(out, view, host, record));
         out.push(b'}');
     })
 }
 
 /// `health/node`, `health/checks`, `health/state`.
-pub(in crate::query) fn checks(checks: &[PlacedCheck<'_>]) -> Bytes {
-    rows(checks, RECORD_LEN, |out, (host, record)| check_of(out, host, record))
+pub(in crate::query) fn checks(view: CatalogView<'_>, checks: &[PlacedCheck<'_>]) -> Bytes {
+    rows(checks, RECORD_LEN, |out, (host, record)| check_of(out, view, host, record))
 }
 
 /// A record in the results of a transaction, without the closing brace of the outer object. Empty
@@ -140,7 +157,7 @@ pub(super) fn found(out: &mut Vec<u8>, home: &Datacenter, found: &TxnCatalogResu
 }
 
 fn node(out: &mut Vec<u8>, view: CatalogView<'_>, record: &IndexedRecord<CatalogNode>) {
-    let node = record.value.translate_address(view.presentation.wan);
+    let node = view.node(&record.value);
     out.push(b'{');
     let node = NodeView { datacenter: view.home.as_str(), node: &node };
     write_fields(out, "", &node.fields(), EmptyValues::NullMaps);
@@ -165,7 +182,7 @@ fn service_node(
     node: &CatalogNode,
     record: &IndexedRecord<CatalogService>,
 ) {
-    let node = node.translate_address(view.presentation.wan);
+    let node = view.node(node);
     let service = record.value.present(view.presentation);
     let mut fields = NodeView { datacenter: view.home.as_str(), node: &node }.fields();
     for field in fields.iter_mut().filter(|field| field.name == "Meta") {
@@ -190,8 +207,15 @@ fn service_node(
     put_indexes(out, record.create_index, record.modify_index);
 }
 
-fn check_of(out: &mut Vec<u8>, host: &CatalogHost, record: &IndexedRecord<HealthCheck>) {
-    check(out, shown_check(host, &record.value), record, EmptyValues::NullMaps);
+fn check_of(
+    out: &mut Vec<u8>,
+    view: CatalogView<'_>,
+    host: &CatalogHost,
+    record: &IndexedRecord<HealthCheck>,
+) {
+    let shown = shown_check(host, &record.value);
+    let node = view.node_name(shown.node);
+    check(out, CheckView { node: &node, ..shown }, record, EmptyValues::NullMaps);
 }
 
 fn check(

@@ -9,11 +9,12 @@ use api::{
     catalog::{CheckStatus, Selection, Text, fold},
     config_entry::{INGRESS_GATEWAY, TERMINATING_GATEWAY},
     go_json,
-    intention::{WILDCARD, is_same_name},
+    intention::WILDCARD,
 };
 use bytes::Bytes;
 use serde_json::json;
 use state::catalog::{Catalog, CatalogHost, CatalogInstance, connect_group};
+use topology::letter_case::is_same_name;
 
 use super::{PlacedInstance, RecordSelector, ServiceTags, checks_at};
 use crate::query::visibility::Visibility;

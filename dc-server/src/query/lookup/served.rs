@@ -13,7 +13,7 @@ use api::{
 };
 use bytes::Bytes;
 use state::{catalog::FoldedKey, view::CurrentState};
-use topology::Datacenter;
+use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{
     InstancePortion, PlacedCheck, PlacedInstance, RecordSelector, ServiceTags, checks, has_meta,
@@ -54,9 +54,9 @@ pub struct ServedBody {
 /// A [`ServedPart`] with its visible instances that match a request.
 struct FoundPart<'a> {
     name: &'a Text,
-    part: &'a ServedPart,
     instances: Vec<PlacedInstance<'a>>,
     selector: RecordSelector<'a>,
+    view: json::CatalogView<'a>,
 }
 
 impl ServedCatalog {
@@ -73,9 +73,9 @@ impl ServedCatalog {
         let found = found.collect::<Result<Vec<_>, _>>()?;
         let moved: BTreeSet<FoldedKey> = self.moved.keys().map(fold).collect();
         let stays = |name: &str| !moved.contains(&fold(&name.into()));
+        let view = json::CatalogView { home: dc, presentation: Presentation::default() };
         let parts = match &request.subject {
             LookupSubject::Service(name) if stays(name) => {
-                let view = json::CatalogView { home: dc, presentation: Presentation::default() };
                 vec![json::instances(view, &instances(state.catalog(), name, &selector, |_| true))]
             }
             LookupSubject::Service(_) => found.iter().map(FoundPart::instances_body).collect(),
@@ -88,8 +88,9 @@ impl ServedCatalog {
             subject => {
                 let mut local = checks(state.catalog(), subject, &selector);
                 local.retain(|(_, check)| stays(&check.value.service_name));
-                let remote = found.iter().map(|part| json::checks(&part.checks(subject)));
-                [json::checks(&local)].into_iter().chain(remote).collect()
+                let remote =
+                    found.iter().map(|part| json::checks(part.view, &part.checks(subject)));
+                [json::checks(view, &local)].into_iter().chain(remote).collect()
             }
         };
         let selectors = found.iter().map(|part| &part.selector);
@@ -113,10 +114,15 @@ impl ServedPart {
             let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, self.portion);
             found = instances(state.catalog(), service, &selector, is_shown);
             selector.filter.check_work()?;
-            self.portion.apply(&mut found);
         }
+        let presentation = Presentation {
+            wan: self.lookup.selection.wan,
+            weight: self.portion.apply(&mut found),
+            qualifies_nodes: self.portion.qualifies_nodes,
+        };
+        let view = json::CatalogView { home: dc, presentation };
         let selector = RecordSelector::new(state, dc, request, visibility)?;
-        Ok(FoundPart { name, part: self, instances: found, selector })
+        Ok(FoundPart { name, instances: found, selector, view })
     }
 }
 
@@ -129,16 +135,13 @@ impl<'a> FoundPart<'a> {
     }
 
     fn instances_body(&self) -> Bytes {
-        let ServedPart { catalog, lookup, portion } = self.part;
-        let presentation = Presentation { wan: lookup.selection.wan, weight: portion.weight };
-        let view = json::CatalogView { home: &catalog.dc, presentation };
-        json::instances(view, &Vec::from_iter(self.selected()))
+        json::instances(self.view, &Vec::from_iter(self.selected()))
     }
 
     /// Leaves out instances of another service: its tags define routes, which must not exist twice.
     fn add_tags(&self, names: &mut ServiceTags<'a>) {
         let services = self.selected().map(|(_, instance)| &instance.service().value);
-        for service in services.filter(|it| it.name.eq_ignore_ascii_case(self.name)) {
+        for service in services.filter(|it| is_same_name(&it.name, self.name)) {
             names.entry(self.name).or_default().extend(&service.tags);
         }
     }
@@ -156,7 +159,7 @@ impl<'a> FoundPart<'a> {
                 _ => true,
             };
             is_in_state
-                && check.value.service_name.eq_ignore_ascii_case(self.name)
+                && is_same_name(&check.value.service_name, self.name)
                 && visibility.shows_check(placed)
                 && has_meta(host, selection)
                 && filter.matches(&shown_check(host, &check.value))

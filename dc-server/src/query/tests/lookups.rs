@@ -18,7 +18,10 @@ use state::{
     watch::{WatchRegistry, WatchTopic},
 };
 
-use super::super::{QueryEngine, head, topics};
+use super::{
+    super::{QueryEngine, head, topics},
+    indexes::AppliedCommand,
+};
 
 fn answers() -> QueryEngine {
     QueryEngine::new("dc1".parse().unwrap())
@@ -344,11 +347,7 @@ proptest! {
             for ((operation, now), before) in lookups.iter().zip(&now).zip(&before) {
                 prop_assert_eq!(&now.body, &super::lookup_body(&state, operation));
                 prop_assert_eq!(now.meta.index, head(&state, operation, &Authorizer::unrestricted()).index);
-                prop_assert!(now.meta.index >= before.meta.index, "{:?} after {:?}", operation, op);
-                if now.body != before.body {
-                    prop_assert_eq!(now.meta.index, index, "{:?} after {:?}", operation, op);
-                    prop_assert!(is_woken(&was, operation, &touched), "{:?} after {:?}", operation, op);
-                }
+                AppliedCommand { op, index, was: &was, touched: &touched }.check(operation, before, now);
             }
             before = now;
         }

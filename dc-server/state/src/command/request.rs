@@ -77,6 +77,7 @@ impl WriteOp {
             | Op::RaftConfiguration | Op::RaftChange(_) | Op::Snapshot(_) | Op::Keyring(_)
             | Op::Autopilot(_) | Op::Usage | Op::MeshRead(_) | Op::CaChange(_) | Op::SignLeaf(_)
             | Op::IntentionChange(_) | Op::ReportTraffic(_) | Op::MeshTraffic
+            | Op::PromotionCheck | Op::PrimaryHoldings { .. } | Op::FederationDiagnose { .. }
             | Op::Import(ImportRequest::Authorship) => None,
         })
     }

@@ -17,6 +17,9 @@ use crate::{
 /// Begins a denial that says nothing about the token. It has the status of all denials, so proxies look for this text.
 pub const UNCHECKED_TOKEN: &str = "Permission denied: no server can check this token";
 
+/// Ends a denial for the anonymous token. Servers replace it if the request had a local token.
+pub const ANONYMOUS_HINT: &str = "It applies to requests without a token";
+
 /// The combined rules of a token's policies and the default policy.
 #[derive(Debug, Clone)]
 pub struct Authorizer {
@@ -116,7 +119,7 @@ impl Authorizer {
         }
         RpcError::Denied(match self.token.is_anonymous() {
             true => format!(
-                "Permission denied: anonymous token lacks permission {permission}. It applies to requests without a token"
+                "Permission denied: anonymous token lacks permission {permission}. {ANONYMOUS_HINT}"
             ),
             false => format!(
                 "Permission denied: token with AccessorID '{accessor}' lacks permission {permission}"

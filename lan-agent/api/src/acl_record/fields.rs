@@ -8,8 +8,8 @@ use crate::{
     error::RpcError,
     json_record::{
         FieldType::{
-            Bool, Document, Duration, Ignored, Name, Object, ObjectList, OnlyDefault, Opaque, Text,
-            TextList, Time, Unsupported,
+            Bool, Duration, Ignored, Name, Object, ObjectList, OnlyDefault, Opaque, Text, TextList,
+            Time, Unsupported,
         },
         ObjectSchema, normalize,
     },
@@ -55,7 +55,7 @@ pub const POLICY: ObjectSchema = &[
     ("ID", Name),
     ("Name", Name),
     ("Description", Text),
-    ("Rules", Document),
+    ("Rules", Text),
     ("Datacenters", TextList),
 ];
 

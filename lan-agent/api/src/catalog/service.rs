@@ -5,8 +5,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CONNECT_PROXY, Field, FieldValue, ServiceProxy, StrMap, TERMINATING_GATEWAY, Text,
-    WAN_ADDRESS_TAG, is_empty, sum, texts_len,
+    CONNECT_PROXY, Field, FieldValue, ServiceProxy, StrMap, TERMINATING_GATEWAY, Text, is_empty,
+    sum, texts_len,
 };
 
 /// Most bytes of one instance that its checks may repeat in answers.
@@ -90,8 +90,27 @@ pub struct Weights {
 pub struct Presentation {
     /// Whether to show WAN addresses.
     pub wan: bool,
-    /// Multiplies the weights, so that they express parts of the lookups.
-    pub weight: Option<u8>,
+    /// Changes the weights, so that they express shares of the lookups.
+    pub weight: Option<WeightScale>,
+    /// Whether nodes are shown as `NODE.DATACENTER`.
+    pub qualifies_nodes: bool,
+}
+
+/// Converts a registered weight: it is raised to `floor`, multiplied by `factor`, rounded to at least 1,
+/// and multiplied by `unit`.
+#[derive(Debug, Clone, Copy)]
+pub struct WeightScale {
+    pub floor: f64,
+    pub factor: f64,
+    pub unit: u16,
+}
+
+impl WeightScale {
+    /// A weight of 0 stays 0.
+    pub fn apply(self, weight: u16) -> u16 {
+        let units = (f64::from(weight).max(self.floor) * self.factor).round().max(1.0) as u16;
+        if weight == 0 { 0 } else { units.saturating_mul(self.unit) }
+    }
 }
 
 impl Default for Weights {
@@ -178,18 +197,12 @@ impl CatalogService {
 
     /// Returns the service as it is shown. It keeps its address if it has no WAN address.
     pub fn present(&self, presentation: Presentation) -> Cow<'_, CatalogService> {
-        let Presentation { wan, weight } = presentation;
-        let mut shown = match self.tagged_addresses.get(WAN_ADDRESS_TAG) {
-            Some(ServiceAddress { address, port }) if wan && !address.is_empty() => {
-                let port = if *port == 0 { self.port } else { *port };
-                Cow::Owned(CatalogService { address: address.clone(), port, ..self.clone() })
-            }
-            _ => Cow::Borrowed(self),
-        };
-        if let Some(percent) = weight {
-            let scale = |weight: u16| weight.saturating_mul(u16::from(percent));
+        let Presentation { wan, weight, .. } = presentation;
+        let mut shown = if wan { self.with_wan_address() } else { Cow::Borrowed(self) };
+        if let Some(scale) = weight {
             let Weights { passing, warning } = self.weights;
-            shown.to_mut().weights = Weights { passing: scale(passing), warning: scale(warning) };
+            shown.to_mut().weights =
+                Weights { passing: scale.apply(passing), warning: scale.apply(warning) };
         }
         shown
     }

@@ -2,9 +2,9 @@
 
 use crate::json_record::{
     FieldType::{
-        Any, Bool, Document, Duration, Flag, Ignored, Name, Number, Object, ObjectList, ObjectMap,
-        OnlyDefault, Opaque, OpaqueWith, Percent, SmallNumber, SmallNumberList, Text, TextList,
-        TextMap, TextOr, Time, Timeout, Unsupported,
+        Any, Bool, Duration, Flag, Ignored, KeptDuration, KeptTextList, Name, Number, Object,
+        ObjectList, ObjectMap, OnlyDefault, Opaque, OpaqueWith, Percent, SmallNumber,
+        SmallNumberList, Text, TextList, TextMap, TextOr, Time, Timeout, Unsupported,
     },
     ObjectSchema,
 };
@@ -40,16 +40,16 @@ const FAILOVER: ObjectSchema = &[
     ("Service", Name),
     ("ServiceSubset", Name),
     ("SamenessGroup", OnlyDefault(SAMENESS_GROUPS)),
-    ("Datacenters", TextList),
+    ("Datacenters", KeptTextList),
     ("Targets", ObjectList(TARGET)),
     ("Policy", Object(&[("Mode", Text), ("Regions", TextList)])),
     ("MinHealthy", Any),
     ("Spill", Bool),
     ("ByCapacity", Bool),
-    ("HoldDown", Duration),
+    ("HoldDown", KeptDuration),
     ("Return", Text),
     ("ReturnHealthy", Text),
-    ("ReturnOver", Duration),
+    ("ReturnOver", KeptDuration),
     ("Weights", Opaque),
 ];
 
@@ -176,8 +176,8 @@ pub(super) const SERVICE_DEFAULTS: ObjectSchema = &[
 const UPSTREAM: ObjectSchema = &[
     ("Name", Name),
     ("Peer", Unsupported(PEERS)),
-    ("EnvoyListenerJSON", Document),
-    ("EnvoyClusterJSON", Document),
+    ("EnvoyListenerJSON", Text),
+    ("EnvoyClusterJSON", Text),
     ("Protocol", Text),
     ("ConnectTimeoutMs", Number),
     ("Limits", Object(LIMITS)),

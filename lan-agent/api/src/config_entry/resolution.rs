@@ -1,10 +1,10 @@
 //! Follows the redirects and default subsets of resolvers. Lookups and discovery chains share this,
 //! so that they arrive at the same instances.
 
-use topology::Datacenter;
+use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{ConfigEntries, ResolverTarget, ServiceResolver};
-use crate::{catalog::Text, intention::is_same_name, json_record::FieldError};
+use crate::{catalog::Text, json_record::FieldError};
 
 /// Maximum number of redirects, in case they form a loop.
 const REDIRECTS_MAX: usize = 32;

@@ -48,7 +48,7 @@ pub struct ResolverTarget {
 /// Where lookups go when a service has too few healthy instances.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ResolverFailover {
-    /// In order of preference, at least one.
+    /// In order of preference, at least one. With an empty list of datacenters, it is the service itself.
     pub targets: Vec<ResolverTarget>,
     /// When and how they are used.
     pub policy: FailoverPolicy,

@@ -92,7 +92,8 @@ fn check_failover(
     if subset != ANY_SUBSET {
         check_defined(subset, resolver)?;
     }
-    let has = |field: &str| entry.get(field).is_some();
+    let is_empty = |value: &Value| value.as_array().is_some_and(Vec::is_empty);
+    let has = |field: &str| entry.get(field).is_some_and(|value| !is_empty(value));
     let sources = ["Service", "ServiceSubset", "Datacenters"];
     if has("Targets") {
         if let Some(field) = sources.into_iter().find(|field| has(field)) {
@@ -101,8 +102,9 @@ fn check_failover(
             return Err(FieldError::new(reason).in_field(field));
         }
     } else if !sources.into_iter().any(has) {
-        let reason = "no target: set Targets, Service, ServiceSubset or Datacenters";
-        return Err(FieldError::new(reason));
+        let reason = "no target: set Targets, Service, ServiceSubset or Datacenters. \
+                      Datacenters = [] turns the failover off";
+        return entry.get("Datacenters").map(drop).ok_or_else(|| FieldError::new(reason));
     }
     let Some(failover) = resolver.failovers().find(|(of, _)| ***of == *subset) else {
         return Ok(());

@@ -303,9 +303,9 @@ pub(super) fn read_for_service(
 
 /// Parses a check; `None` if the definition is empty.
 fn read(mut fields: RecordFields<'_>) -> Result<Option<CheckDefinition>, DefinitionError> {
-    let id = fields.text("checkid")?;
-    let id = if id.is_empty() { fields.text("id")? } else { id };
-    let (name, notes) = (fields.text("name")?, fields.text("notes")?);
+    let id = fields.id("checkid")?;
+    let id = if id.is_empty() { fields.id("id")? } else { id };
+    let (name, notes) = (fields.id("name")?, fields.text("notes")?);
     let service_id = fields.text("serviceid")?;
     let status = status(&mut fields)?;
     let (interval, ttl) = (fields.get("interval")?, fields.get("ttl")?);

@@ -15,28 +15,52 @@ use crate::{
 
 /// Parses an operation; `None` if it is not about the catalog.
 pub(super) fn read(mut fields: RecordFields<'_>) -> Result<Option<CatalogOp>, DefinitionError> {
-    let (verb, record, mut inner) = if let Some(mut outer) = fields.object("node")? {
-        let (verb, mut inner) = (verb("Node", &mut outer)?, outer.get("node")?);
-        let node = node(&mut inner, "meta")?;
-        if !verb.is_read_only() {
-            check_node(&node)?;
-        }
-        (verb, CatalogRecord::Node(node), inner)
-    } else if let Some(mut outer) = fields.object("service")? {
-        let (verb, mut inner) = (verb("Service", &mut outer)?, outer.get("service")?);
-        let service = service(&mut inner)?;
-        if matches!(verb, CatalogVerb::Set | CatalogVerb::Cas) {
-            check_service(&service)?;
-        }
-        (verb, CatalogRecord::Service(outer.text("node")?, service), inner)
-    } else if let Some(mut outer) = fields.object("check")? {
-        let (verb, mut inner) = (verb("Check", &mut outer)?, outer.get("check")?);
-        let (node, check) = check(&mut inner)?;
-        (verb, CatalogRecord::Check(node, check), inner)
+    let op = if let Some(outer) = fields.object("node")? {
+        read_node(outer)?
+    } else if let Some(outer) = fields.object("service")? {
+        read_service(outer)?
+    } else if let Some(outer) = fields.object("check")? {
+        read_check(outer)?
     } else {
         return Ok(None);
     };
-    Ok(Some(CatalogOp { verb, record, index: inner.get("modifyindex")? }))
+    fields.finish(&["kv"])?;
+    Ok(Some(op))
+}
+
+fn read_node(mut outer: RecordFields<'_>) -> Result<CatalogOp, DefinitionError> {
+    let verb = verb("Node", &mut outer)?;
+    let mut inner: RecordFields<'_> = outer.get("node")?;
+    outer.finish(&[])?;
+    let index = inner.get("modifyindex")?;
+    let node = node(&mut inner, "meta")?;
+    inner.finish(&["datacenter"])?;
+    if !verb.is_read_only() {
+        check_node(&node)?;
+    }
+    Ok(CatalogOp { verb, record: CatalogRecord::Node(node), index })
+}
+
+fn read_service(mut outer: RecordFields<'_>) -> Result<CatalogOp, DefinitionError> {
+    let verb = verb("Service", &mut outer)?;
+    let node = outer.id("node")?;
+    let mut inner: RecordFields<'_> = outer.get("service")?;
+    outer.finish(&[])?;
+    let index = inner.get("modifyindex")?;
+    let service = service(inner)?;
+    if matches!(verb, CatalogVerb::Set | CatalogVerb::Cas) {
+        check_service(&service)?;
+    }
+    Ok(CatalogOp { verb, record: CatalogRecord::Service(node, service), index })
+}
+
+fn read_check(mut outer: RecordFields<'_>) -> Result<CatalogOp, DefinitionError> {
+    let verb = verb("Check", &mut outer)?;
+    let mut inner: RecordFields<'_> = outer.get("check")?;
+    outer.finish(&[])?;
+    let index = inner.get("modifyindex")?;
+    let (node, check) = check(inner)?;
+    Ok(CatalogOp { verb, record: CatalogRecord::Check(node, check), index })
 }
 
 fn verb(of: &str, fields: &mut RecordFields<'_>) -> Result<CatalogVerb, DefinitionError> {

@@ -1,8 +1,8 @@
 //! Parses registrations that go directly to the catalog, without the agent of the node.
 //!
-//! Names, IDs and the address are required, with Consul's error messages. Unlike Consul, unknown
-//! fields are ignored in a registration, so that clients of later versions work. In a
-//! deregistration they are rejected, because a misspelled `ServiceID` would remove the whole node.
+//! Names, IDs and the address are required, with Consul's error messages. Unlike Consul, a registration
+//! ignores unknown fields unless they are mistakes, so that clients of later versions work. A
+//! deregistration rejects all of them, because without its `ServiceID` it would remove the whole node.
 
 use std::net::IpAddr;
 
@@ -19,7 +19,8 @@ use crate::{
 };
 
 /// Fields of Consul that have no meaning in a deregistration.
-const IGNORED_FIELDS: &[&str] = &["address", "namespace", "partition", "peername", "token"];
+const IGNORED_FIELDS: &[&str] =
+    &["address", "namespace", "partition", "peername", "token", "writerequest"];
 
 /// The fields of check definitions.
 const DEFINITION: ObjectSchema = &[
@@ -60,12 +61,13 @@ pub(super) fn read(mut fields: RecordFields<'_>) -> Result<(Text, Registration),
     if node.address.is_empty() && !skip_node_update {
         return Err(DefinitionError::invalid("Must provide address if SkipNodeUpdate is not set"));
     }
-    let service = fields.object("service")?.map(|mut fields| service(&mut fields)).transpose()?;
+    let service = fields.object("service")?.map(service).transpose()?;
     service.iter().try_for_each(check_service)?;
     let mut list: Vec<RecordFields<'_>> = fields.get("checks")?;
     list.extend(fields.object("check")?);
-    let checks = list.into_iter().map(|mut fields| {
-        let (named, check) = check(&mut fields)?;
+    fields.finish(&[])?;
+    let checks = list.into_iter().map(|fields| {
+        let (named, check) = check(fields)?;
         if !named.is_empty() && named != node.name {
             let (named, name) = (&*named, &*node.name);
             return Err(DefinitionError::invalid(format!(
@@ -103,7 +105,7 @@ pub(super) fn node(
     meta: &str,
 ) -> Result<CatalogNode, DefinitionError> {
     Ok(CatalogNode {
-        name: fields.text("node")?,
+        name: fields.id("node")?,
         id: fields.text("id")?,
         address: fields.text("address")?,
         tagged_addresses: fields.get("taggedaddresses")?,
@@ -122,8 +124,11 @@ pub(super) fn check_node(node: &CatalogNode) -> Result<(), DefinitionError> {
     Ok(())
 }
 
-pub(super) fn service(fields: &mut RecordFields<'_>) -> Result<CatalogService, DefinitionError> {
-    Ok(read_parts(fields, "service", "")?.service)
+pub(super) fn service(mut fields: RecordFields<'_>) -> Result<CatalogService, DefinitionError> {
+    let service = read_parts(&mut fields, "service", "")?.service;
+    // Answers have these fields, and clients send them back.
+    fields.finish(&["datacenter", "node"])?;
+    Ok(service)
 }
 
 /// Rejects a service that cannot be registered.
@@ -138,9 +143,9 @@ pub(super) fn check_service(service: &CatalogService) -> Result<(), DefinitionEr
 }
 
 /// Parses a check and the name of its node.
-pub(super) fn check(fields: &mut RecordFields<'_>) -> Result<(Text, HealthCheck), DefinitionError> {
-    let node = fields.text("node")?;
-    let (id, name) = (fields.text("checkid")?, fields.text("name")?);
+pub(super) fn check(mut fields: RecordFields<'_>) -> Result<(Text, HealthCheck), DefinitionError> {
+    let node = fields.id("node")?;
+    let (id, name) = (fields.id("checkid")?, fields.id("name")?);
     let id = if id.is_empty() { name.clone() } else { id };
     if id.is_empty() {
         return Err(FieldError::new("a check needs a CheckID or a Name").into());
@@ -164,7 +169,7 @@ pub(super) fn check(fields: &mut RecordFields<'_>) -> Result<(Text, HealthCheck)
         name,
         status,
         notes: fields.text("notes")?,
-        output: fields.document("output")?,
+        output: fields.text("output")?,
         service_id: fields.text("serviceid")?,
         service_name: Text::default(),
         kind: if given_type.is_empty() { kind.into() } else { given_type },
@@ -173,6 +178,7 @@ pub(super) fn check(fields: &mut RecordFields<'_>) -> Result<(Text, HealthCheck)
         interval: fields.name("interval").unwrap_or_default(),
         timeout: fields.name("timeout").unwrap_or_default(),
     };
+    fields.finish(&["servicename", "servicetags"])?;
     Ok((node, check))
 }
 

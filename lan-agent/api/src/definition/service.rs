@@ -111,12 +111,13 @@ pub(super) fn read_parts<'a>(
     name_field: &str,
     default_kind: &str,
 ) -> Result<ServiceParts<'a>, DefinitionError> {
-    let (id, name) = (fields.text("id")?, fields.name(name_field)?);
+    let (id, name) = (fields.id("id")?, fields.name(name_field)?);
     let kind = fields.text("kind")?;
     let kind = if kind.is_empty() { default_kind.into() } else { kind };
     let proxy = proxy::read(fields, &kind)?;
     let mut connect: RecordFields<'_> = fields.get("connect")?;
     let (connect_native, sidecar) = (connect.get("native")?, connect.object("sidecarservice")?);
+    connect.reject_mistakes(&[], &["check", "checks", "port", "proxy", "upstreams"])?;
     let ports = ports(fields)?;
     let service = CatalogService {
         id: if id.is_empty() { name.clone() } else { id },
@@ -199,6 +200,7 @@ fn default_port(port: u16, ports: &[ServicePort]) -> Result<u16, DefinitionError
 fn weights(fields: &mut RecordFields<'_>) -> Result<Weights, DefinitionError> {
     let Some(mut inner) = fields.object("weights")? else { return Ok(Weights::default()) };
     let (passing, warning) = (inner.get("passing"), inner.get::<Option<u16>>("warning"));
+    inner.finish(&[])?;
     if fields.format() == RecordFormat::Catalog {
         return Ok(match (passing, warning) {
             (Ok(Some(passing @ 1..)), Ok(warning)) => {
@@ -208,7 +210,6 @@ fn weights(fields: &mut RecordFields<'_>) -> Result<Weights, DefinitionError> {
         });
     }
     let (passing, warning) = (passing?, warning?);
-    inner.finish(&[])?;
     if passing == Some(0) {
         return Err(DefinitionError::invalid("Invalid Weights: Passing must be greater than 0"));
     }

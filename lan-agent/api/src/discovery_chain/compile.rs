@@ -9,7 +9,7 @@ use std::{
 
 use serde::Deserialize;
 use serde_json::Value;
-use topology::{Datacenter, duration};
+use topology::{Datacenter, duration, letter_case::is_same_name};
 
 use super::{
     ChainEdge, ChainFailover, ChainNode, ChainRequest, ChainSplit, ChainTarget, DiscoveryChain,
@@ -24,7 +24,6 @@ use crate::{
     },
     gateway_mode::GatewayMode,
     http_route::{RouteDestination, ServiceRoute, ServiceSplit},
-    intention::is_same_name,
     json_record::{FieldError, timeout},
 };
 

@@ -1,24 +1,23 @@
-//! Limits of all fields of records, far above real use. Only new records are checked: stored ones always
-//! open.
+//! Limits of fields, far above real use. Only new records are checked: stored ones always open.
+//!
+//! Other texts, lists and maps are only limited by the size of their request. A further limit would reject what
+//! released versions accept, which `make compare` reports.
 
 use serde_json::Value;
 
 use super::FieldError;
 
-/// Names and IDs, which become parts of certificates, URLs and regular expressions.
+/// Names, which become parts of certificates, URLs and regular expressions.
 pub const NAME_LEN_MAX: usize = 512;
 
-/// All other texts, also in lists and maps.
-pub const TEXT_LEN_MAX: usize = 64 * 1024;
+/// What identifies a node, an instance or a check. Answers repeat it, and no URL can name a longer one.
+pub const ID_LEN_MAX: usize = 64 * 1024;
 
-/// Rules of policies, output of checks, embedded configuration.
-pub const DOCUMENT_LEN_MAX: usize = 512 * 1024;
-
-/// Items of a list or a map.
-pub const ITEMS_MAX: usize = 10_000;
+/// Objects in a list, such as checks. A server applies all of them before the next write.
+pub const RECORDS_MAX: usize = 10_000;
 
 /// Levels of a value that is not interpreted. Answers add further ones, and parsers stop at 128.
-pub const DEPTH_MAX: usize = 32;
+pub const DEPTH_MAX: usize = 100;
 
 pub(super) fn check_len(text: &str, len_max: usize) -> Result<(), FieldError> {
     if text.len() > len_max {
@@ -38,17 +37,14 @@ pub(crate) fn check_count(count: usize, count_max: usize) -> Result<(), FieldErr
 pub(super) fn check_opaque(value: &Value) -> Result<(), FieldError> {
     let mut pending = vec![(value, 0)];
     while let Some((value, depth)) = pending.pop() {
-        let before = pending.len();
         match value {
-            Value::String(text) => check_len(text, DOCUMENT_LEN_MAX)?,
             Value::Array(_) | Value::Object(_) if depth == DEPTH_MAX => {
                 return Err(FieldError::new(format!("more than {DEPTH_MAX} levels")));
             }
             Value::Array(items) => pending.extend(items.iter().map(|item| (item, depth + 1))),
             Value::Object(fields) => pending.extend(fields.values().map(|it| (it, depth + 1))),
-            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
         }
-        check_count(pending.len() - before, ITEMS_MAX)?;
     }
     Ok(())
 }
@@ -68,41 +64,36 @@ mod tests {
     /// Returns values of a field that exceed one of its limits by `excess`.
     fn large_values(field_type: FieldType, excess: usize) -> Vec<Value> {
         let text = |len: usize| json!("a".repeat(len + excess));
-        let list = |item: Value| json!(vec![item; ITEMS_MAX + excess]);
-        let map = |item: Value| {
-            Value::from_iter((0..ITEMS_MAX + excess).map(|n| (n.to_string(), item.clone())))
-        };
         let nested = (0..DEPTH_MAX + excess).fold(json!(1), |inner, _| json!({ "a": inner }));
         match field_type {
             FieldType::Name => vec![text(NAME_LEN_MAX)],
-            FieldType::Text | FieldType::TextOr(_) | FieldType::Time => vec![text(TEXT_LEN_MAX)],
-            FieldType::Document => vec![text(DOCUMENT_LEN_MAX)],
-            FieldType::TextList => vec![json!([text(TEXT_LEN_MAX)]), list(json!("a"))],
-            FieldType::TextMap => vec![json!({ "a": text(TEXT_LEN_MAX) }), map(json!("a"))],
-            FieldType::TextLists => vec![json!({ "a": list(json!("a")) }), map(json!([]))],
-            FieldType::SmallNumberList => vec![list(json!(1))],
-            FieldType::Any | FieldType::Opaque | FieldType::OpaqueWith(_) => {
-                vec![nested, json!({ "a": text(DOCUMENT_LEN_MAX) }), json!({ "a": list(json!(1)) })]
-            }
+            FieldType::Any | FieldType::Opaque | FieldType::OpaqueWith(_) => vec![nested],
             FieldType::Object(schema) | FieldType::FixedObject(schema) => {
                 large_records(schema, excess)
             }
             FieldType::ObjectList(schema) => {
                 let items = large_records(schema, excess).into_iter().map(|item| json!([item]));
-                items.chain([list(json!({}))]).collect()
+                items.chain([json!(vec![json!({}); RECORDS_MAX + excess])]).collect()
             }
             FieldType::ObjectMap(schema) => {
-                let items =
-                    large_records(schema, excess).into_iter().map(|item| json!({ "a": item }));
-                items.chain([map(json!({}))]).collect()
+                large_records(schema, excess).into_iter().map(|item| json!({ "a": item })).collect()
             }
-            FieldType::Bool
+            FieldType::Text
+            | FieldType::TextOr(_)
+            | FieldType::Time
+            | FieldType::TextList
+            | FieldType::KeptTextList
+            | FieldType::TextMap
+            | FieldType::TextLists
+            | FieldType::SmallNumberList
+            | FieldType::Bool
             | FieldType::Flag
             | FieldType::FixedFlag
             | FieldType::Number
             | FieldType::SmallNumber
             | FieldType::Percent
             | FieldType::Duration
+            | FieldType::KeptDuration
             | FieldType::Timeout
             | FieldType::Nanoseconds
             | FieldType::Unsupported(_)

@@ -18,15 +18,16 @@ pub type ObjectSchema = &'static [(&'static str, FieldType)];
 
 #[derive(Debug, Clone, Copy)]
 pub enum FieldType {
-    /// A name or an ID. It has a lower [limit](super::limits) than a text, and a document a higher one.
+    /// A name or an ID. Unlike other texts, it has a [limit](super::limits).
     Name,
     Text,
-    Document,
     /// A text that Consul stores as a time.
     Time,
     /// With a default.
     TextOr(&'static str),
     TextList,
+    /// Stored as given, also if it is empty.
+    KeptTextList,
     TextMap,
     /// Lists of texts by name.
     TextLists,
@@ -45,6 +46,8 @@ pub enum FieldType {
     Percent,
     /// Stored as text, such as `10s`.
     Duration,
+    /// The same, also if it is 0.
+    KeptDuration,
     /// Like [`FieldType::Duration`], but it may be negative, which turns the timeout off.
     Timeout,
     /// A duration, stored as a number.
@@ -117,7 +120,6 @@ impl FieldType {
         Ok(match self {
             FieldType::Name => filled(value.text(limits::NAME_LEN_MAX)?),
             FieldType::Text | FieldType::Time => filled(Text::from_json(value)?),
-            FieldType::Document => filled(value.text(limits::DOCUMENT_LEN_MAX)?),
             FieldType::TextOr(default) => {
                 filled(Text::from_json(value)?).or_else(|| Some(default.into()))
             }
@@ -153,6 +155,9 @@ impl FieldType {
             }
             FieldType::Ignored => None,
             _ if value.json.is_null() => None,
+            FieldType::KeptTextList => Some(json!(Vec::<Text>::from_json(value)?)),
+            FieldType::KeptDuration if value.json == "" => None,
+            FieldType::KeptDuration => Some(duration::format(Duration::from_json(value)?).into()),
             FieldType::Bool => Some(bool::from_json(value)?.into()),
             FieldType::Number => Some(u64::from_json(value)?.into()),
             FieldType::Any => limits::check_opaque(value.json).map(|()| Some(value.any()))?,

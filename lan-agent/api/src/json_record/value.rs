@@ -7,7 +7,7 @@ use topology::{boolean, duration};
 
 use super::{
     FieldError, RecordFields, RecordFormat,
-    limits::{ITEMS_MAX, TEXT_LEN_MAX, check_count, check_len},
+    limits::{RECORDS_MAX, check_count, check_len},
 };
 use crate::catalog::Text;
 
@@ -85,7 +85,8 @@ impl<'a> JsonField<'a> {
         match self.json {
             Value::Null => Ok(Vec::new()),
             Value::Array(items) => {
-                self.limit(check_count(items.len(), ITEMS_MAX))?;
+                let records = items.iter().filter(|item| item.is_object()).count();
+                self.limit(check_count(records, RECORDS_MAX))?;
                 let items = items.iter().enumerate();
                 let item = |(at, json)| {
                     read(Self { json, ..self }).map_err(|error: FieldError| error.in_item(at))
@@ -115,10 +116,8 @@ impl<'a> JsonField<'a> {
             _ => None,
         };
         let objects = objects.ok_or_else(|| self.mismatch("an object"))?;
-        self.limit(check_count(objects.iter().map(|object| object.len()).sum(), ITEMS_MAX))?;
         let mut entries = BTreeMap::new();
         for (name, json) in objects.into_iter().flatten() {
-            self.limit(check_len(name, TEXT_LEN_MAX))?;
             let entry = read(Self { json, ..self }).map_err(|error| error.in_key(name))?;
             if entries.insert(name.as_str().into(), entry).is_some() {
                 return Err(FieldError::new("set twice").in_key(name));
@@ -147,7 +146,7 @@ impl<'a> JsonField<'a> {
 
 impl FromJson<'_> for Text {
     fn from_json(value: JsonField<'_>) -> Result<Self, FieldError> {
-        value.text(TEXT_LEN_MAX)
+        value.text(usize::MAX)
     }
 }
 

@@ -104,6 +104,31 @@ fn field_names_ignore_case_and_unknown_fields_are_ignored() {
 }
 
 #[test]
+fn misspelled_and_misplaced_fields_are_rejected() {
+    for (query, field) in [
+        (json!({ "Service": { "Service": "web" }, "Failover": { "NearestN": 3 } }), "Failover"),
+        (json!({ "Service": { "Service": "db", "Tag": "primary" } }), "Tag"),
+        (json!({ "Service": { "Service": "db", "NearestN": 3 } }), "NearestN"),
+        (json!({ "Service": { "Service": "db", "SamenessGroup": "all" } }), "SamenessGroup"),
+    ] {
+        let Err(RpcError::Bad(text)) = PreparedQueryDefinition::parse(&query.to_string(), true)
+        else {
+            panic!("{query} is not rejected as invalid");
+        };
+        assert!(text.contains(&format!("unknown field {field:?}")), "{text}");
+    }
+}
+
+#[test]
+fn fields_of_current_consul_are_accepted() {
+    let service = json!({
+        "Service": "web", "only_passing": true, "SamenessGroup": "", "Peer": "", "Namespace": "default",
+    });
+    let definition = read(&json!({ "Name": "q", "Service": service, "CreateIndex": 7 })).unwrap();
+    assert_eq!(definition.spec().selection.worst_status, Some(CheckStatus::Passing));
+}
+
+#[test]
 fn queries_have_consuls_json_format() {
     let definition = read(&json!({ "Name": "q", "Service": { "Service": "web" } })).unwrap();
     let json: Value = serde_json::from_str(&definition.to_json("id", 3, 4).unwrap()).unwrap();

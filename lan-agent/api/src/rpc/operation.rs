@@ -127,7 +127,7 @@ operations! {
     /// Sets a key. Returns `true`, or `false` if the comparison failed.
     4 KvPut {
         key: String,
-        /// Together with the key at most [`WRITE_LEN_MAX`] bytes.
+        /// At most [`WRITE_LEN_MAX`] bytes.
         value: Bytes,
         /// Application-defined.
         #[serde(default)]
@@ -332,6 +332,12 @@ operations! {
         effect: Read, place: AnyServer, priority: Internal,
         needs: whole(Resource::Operator, Access::Read);
 
+    /// `/v1/federation/diagnose`: tests the paths from the answering server to all others, or else
+    /// to these addresses. Choosing where a server connects to needs more than reading.
+    47 FederationDiagnose { addresses: Vec<String> } =>
+        effect: Read, place: AnyServer, priority: Normal,
+        needs: whole(Resource::Operator, if addresses.is_empty() { Access::Read } else { Access::Write });
+
     /// `/v1/federation/remove`: removes a datacenter from the federation, or readmits it. Returns
     /// `true`. Spreads by gossip.
     22 FederationRemove {
@@ -361,6 +367,19 @@ operations! {
         dc: Datacenter,
     } =>
         effect: Write, place: Leader, priority: Internal, needs: Server;
+
+    /// `/v1/federation/promote`: lists what does not move to the datacenter that answers when it is
+    /// promoted, as JSON.
+    45 PromotionCheck =>
+        effect: Read, place: AnyServer, priority: Normal,
+        needs: whole(Resource::Operator, Access::Read);
+
+    /// Returns what the datacenter that answers has, and a primary would need. Used only by servers.
+    46 PrimaryHoldings {
+        /// The datacenter that is or becomes the primary.
+        primary: Datacenter,
+    } =>
+        effect: Read, place: AnyServer, priority: Internal, needs: Server;
 
     /// `/v1/federation/failover`: where lookups are answered now, and where after the loss of
     /// datacenters.
@@ -481,6 +500,9 @@ operations! {
         from: Datacenter,
         /// The changes in the format of the servers; at most [`WRITE_LEN_MAX`] bytes.
         changes: Confidential<Bytes>,
+        /// Nothing was lost: an auth method of a former primary creates or deletes global tokens.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        for_logins: bool,
     } =>
         effect: Write, place: Primary, priority: Internal, needs: Server, len: changes.len();
 

@@ -11,8 +11,9 @@
 //! keep their text. Servers report invalid bytes as [`RpcError::Bad`], clients as
 //! [`RpcError::Failed`]. Decoding never panics.
 //!
-//! A request to another datacenter may name the body that its sender has. A long body is then left out
-//! if it is that one, and may be deflated otherwise. Versions before 0.3 ignore this.
+//! A request to another datacenter may carry the digest of the answer that its sender has cached. The reply
+//! omits a long body with the same digest, and may deflate any other long body. Versions before 0.3 ignore the digest,
+//! and version 0.3 inflates at most 4 MiB.
 
 mod error_head;
 mod reply;
@@ -33,7 +34,7 @@ use super::{
     span::{self, SpanContext},
     union::DATACENTERS_MAX,
 };
-use crate::acl::Secret;
+use crate::{acl::Secret, failover_policy::CallingAgent};
 
 pub(super) use reply::microseconds;
 pub use reply::{BodyDigest, DEFLATED_LEN_MAX, decode_reply, encode_deflated_reply, encode_reply};
@@ -70,12 +71,26 @@ struct RequestHead<'a> {
     request: RequestId,
     #[serde(default, skip_serializing_if = "Author::is_user")]
     author: Author,
+    #[serde(default, skip_serializing_if = "crate::go_json::is_default")]
+    agent: CallingAgent,
     deadline_ms: u64,
     /// Only while the sender exports traces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     span: Option<SpanContext>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     known_body: Option<BodyDigest>,
+    /// The longest body that the sender inflates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    inflates: Option<usize>,
+}
+
+/// How the reply to a request of another datacenter may be shortened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KnownBody {
+    /// The body that the sender has.
+    pub digest: BodyDigest,
+    /// The longest body that may be deflated.
+    pub deflated_len_max: usize,
 }
 
 /// Encodes a request. The deadline is transmitted as the time remaining at `now`.
@@ -101,9 +116,11 @@ pub fn encode_remote_request(
         trace: request.trace_id,
         request: request.request_id,
         author: request.author,
+        agent: request.agent,
         deadline_ms: millis(left),
         span: SpanContext::current(),
         known_body,
+        inflates: known_body.map(|_| DEFLATED_LEN_MAX),
     };
     let mut out = encode_head(&head, OPERATION_LEN_USUAL + request.operation.content_len());
     request.operation.encode(&mut out);
@@ -142,6 +159,7 @@ pub fn decode_request(bytes: &[u8], now: Instant) -> Result<RpcRequest, RpcError
         trace_id: head.trace,
         request_id: head.request,
         author: head.author,
+        agent: head.agent,
         deadline: now + left,
         operation,
     })
@@ -154,12 +172,24 @@ pub fn sender_span(bytes: &[u8]) -> Option<SpanContext> {
 }
 
 /// Returns what [`encode_remote_request`] has added.
-pub fn known_body(bytes: &[u8]) -> Option<BodyDigest> {
-    read::<RequestHead<'_>>(split_head(bytes)?.0, "request").ok()?.known_body
+pub fn known_body(bytes: &[u8]) -> Option<KnownBody> {
+    /// The limit of version 0.3, which does not name it.
+    const INFLATES_DEFAULT: usize = 4 << 20;
+    let head: RequestHead<'_> = read(split_head(bytes)?.0, "request").ok()?;
+    Some(KnownBody {
+        digest: head.known_body?,
+        deflated_len_max: head.inflates.unwrap_or(INFLATES_DEFAULT),
+    })
 }
 
 /// Applies the limits that are not configurable to operations received over a link.
 fn check_limits(operation: Operation) -> Result<Operation, RpcError> {
+    /// The longest URL. A value of the maximum size still needs room for its key.
+    const KEY_ROOM: usize = 64 * 1024;
+    let len_max = match operation {
+        Operation::KvPut { .. } | Operation::KvLock(_) => WRITE_LEN_MAX + KEY_ROOM,
+        _ => WRITE_LEN_MAX,
+    };
     let exceeded = match &operation {
         Operation::Txn { ops } if ops.len() > TXN_OPS_MAX => {
             let count = ops.len();
@@ -183,9 +213,9 @@ fn check_limits(operation: Operation) -> Result<Operation, RpcError> {
             let len = body.len();
             format!("A body of {len} bytes is too large, max size: {ACL_BODY_LEN_MAX} bytes")
         }
-        operation if operation.content_len() > WRITE_LEN_MAX => {
+        operation if operation.content_len() > len_max => {
             let len = operation.content_len();
-            format!("A write of {len} bytes is too large, max size: {WRITE_LEN_MAX} bytes")
+            format!("A write of {len} bytes is too large, max size: {len_max} bytes")
         }
         _ => return Ok(operation),
     };

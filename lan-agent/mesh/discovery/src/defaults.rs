@@ -7,10 +7,10 @@ use api::{
     catalog::CONNECT_PROXY,
     config_entry::{GLOBAL, MESH, PROXY_DEFAULTS, SERVICE_DEFAULTS, mesh::MeshSettings},
     gateway_mode::GatewayMode,
-    intention::is_same_name,
     protocol::Protocol,
 };
 use serde_json::{Map, Value};
+use topology::letter_case::is_same_name;
 use tracing::error;
 
 use crate::{

@@ -46,7 +46,7 @@ pub enum InstanceKind {
     Native,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct HostPort {
     /// A name or an IP address.
     #[serde(rename = "Address")]
@@ -379,9 +379,14 @@ impl HealthEntry {
             (service.address, None)
         };
         let addr = HostPort { host, port: service.port };
-        let wan_addr = service.tagged_addresses.and_then(|mut tagged| tagged.remove("wan"));
-        let wan_addr = wan_addr.or(wan_host.map(|host| HostPort { host, port: service.port }));
-        let wan_addr = wan_addr.unwrap_or_else(|| addr.clone());
+        let tagged = service.tagged_addresses.and_then(|mut tagged| tagged.remove("wan"));
+        let HostPort { host: tagged_host, port: tagged_port } = tagged.unwrap_or_default();
+        let wan_host =
+            [Some(tagged_host), wan_host].into_iter().flatten().find(|it| !it.is_empty());
+        let wan_addr = HostPort {
+            host: wan_host.unwrap_or_else(|| addr.host.clone()),
+            port: if tagged_port == 0 { addr.port } else { tagged_port },
+        };
         Instance { service: name, dc: node.datacenter, kind, addr, wan_addr, weight }
     }
 
@@ -477,5 +482,14 @@ mod tests {
             addrs(json!({ "Port": 1, "TaggedAddresses": tagged })),
             "10.0.0.1:1 gw.example:443"
         );
+        for (host, port, expected) in
+            [("gw.example", 0, "gw.example:1"), ("", 443, "192.0.2.1:443")]
+        {
+            let tagged = json!({ "wan": { "Address": host, "Port": port } });
+            assert_eq!(
+                addrs(json!({ "Port": 1, "TaggedAddresses": tagged })),
+                format!("10.0.0.1:1 {expected}")
+            );
+        }
     }
 }

@@ -7,6 +7,7 @@ use api::{
     acl::DefaultPolicy,
     intention::{Intention, WILDCARD, decide},
 };
+use topology::letter_case::comparable;
 use tracing::{error, info};
 
 use crate::{
@@ -73,7 +74,8 @@ impl Rules {
         let wildcard = self.intentions.iter().position(|it| *it.source_name == *WILDCARD);
         let (named, rest) = self.intentions.split_at(wildcard.unwrap_or(self.intentions.len()));
         let mut seen = BTreeSet::new();
-        let named = named.iter().filter(|it| seen.insert(it.source_name.to_lowercase()));
+        let named =
+            named.iter().filter(|it| seen.insert(String::from_iter(comparable(&it.source_name))));
         (named.collect(), rest.first())
     }
 

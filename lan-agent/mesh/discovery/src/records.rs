@@ -8,7 +8,7 @@ use std::{
 
 use api::{catalog::CONNECT_PROXY, config_entry::effects, json_record::timeout::NO_TIMEOUT};
 use serde_json::Value;
-use topology::Datacenter;
+use topology::{Datacenter, letter_case::is_same_name};
 use tracing::warn;
 
 use crate::{
@@ -99,12 +99,12 @@ pub fn watch_registration(agent: &AgentApi, id: &str) -> Watched<Value> {
 /// Returns the IDs of the proxies of the service with this ID. `services` are those of its agent.
 pub fn sidecars_of(services: BTreeMap<String, Value>, id: &str) -> anyhow::Result<Vec<String>> {
     // The owner of any service can register a proxy that names this ID.
-    let similar = services.iter().find(|(other, _)| other.eq_ignore_ascii_case(id));
+    let similar = services.iter().find(|(other, _)| is_same_name(other, id));
     let own = services.get(id).or(similar.map(|(_, it)| it));
     let name = own.and_then(|it| text(&it["Service"])).map(str::to_owned);
     let is_sidecar = |it: &Value| {
         let is = |field: &str, expected: &str| {
-            text(&it["Proxy"][field]).is_some_and(|found| found.eq_ignore_ascii_case(expected))
+            text(&it["Proxy"][field]).is_some_and(|found| is_same_name(found, expected))
         };
         it["Kind"] == CONNECT_PROXY
             && is("DestinationServiceID", id)

@@ -24,6 +24,7 @@ mod listener;
 mod matcher;
 mod rbac;
 mod route;
+mod spellings;
 mod tls;
 mod upstream;
 

@@ -1,5 +1,7 @@
 //! Truncation of answers.
 
+mod second_parser;
+
 use std::net::Ipv4Addr;
 
 use hickory_proto::{

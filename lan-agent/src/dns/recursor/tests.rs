@@ -30,6 +30,8 @@ enum RecursorBehaviour {
     RefuseEdns,
     /// Sets AD if the question has DO, AD and CD.
     EchoDnssec,
+    /// Adds a record without data.
+    AddEmptyRecord,
 }
 
 /// A recursor that counts its queries.
@@ -47,6 +49,10 @@ fn answer_to(bytes: &[u8], last: u8) -> Message {
     let data = RData::A(A(Ipv4Addr::new(10, 0, 0, last)));
     answer.add_answer(Record::from_rdata(owner, 60, data));
     answer
+}
+
+fn empty_record() -> Record {
+    Record::from_rdata(Name::root(), 60, RData::Update0(RecordType::NULL))
 }
 
 /// Binds a port that is free for both protocols.
@@ -75,6 +81,7 @@ async fn server(behaviour: RecursorBehaviour) -> FakeRecursor {
                 RecursorBehaviour::Answer(last) => answer = answer_to(&buffer[..len], last),
                 RecursorBehaviour::Fail => answer.metadata.response_code = ResponseCode::ServFail,
                 RecursorBehaviour::Ignore => continue,
+                RecursorBehaviour::AddEmptyRecord => _ = answer.add_answer(empty_record()),
                 RecursorBehaviour::WrongIdFirst => {
                     let mut other = answer_to(&buffer[..len], 66);
                     other.metadata.id ^= 1;
@@ -264,4 +271,11 @@ async fn unresponsive_recursors_use_a_limited_number_of_sockets() {
     let waited_for_recursor = took.iter().filter(|took| **took >= settings.timeout).count();
     assert!(waited_for_recursor >= 4, "{waited_for_recursor}");
     assert_eq!(recursor.questions.available_permits(), QUESTIONS_MAX);
+}
+
+#[tokio::test]
+async fn a_record_without_data_is_passed_on() {
+    let server = server(RecursorBehaviour::AddEmptyRecord).await;
+    let reply = reply(&recursor(), &recursors(&[&server]), Transport::Udp).await.unwrap();
+    assert_eq!(reply.answers[1..], [empty_record()]);
 }

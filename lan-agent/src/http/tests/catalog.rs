@@ -268,6 +268,7 @@ async fn deregistration_names_its_target() {
             DeregistrationTarget::Service("web".into()),
         ),
         (r#"{"node":"n1","service_id":"web"}"#, DeregistrationTarget::Service("web".into())),
+        (r#"{"Node":"n1","WriteRequest":{"Token":"t"}}"#, DeregistrationTarget::Node),
         (r#"{"Node":"n1","CheckID":"k"}"#, DeregistrationTarget::Check("k".into())),
     ] {
         let got = rig.client.send("PUT", "/v1/catalog/deregister", &[], body).await;

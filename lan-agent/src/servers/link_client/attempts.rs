@@ -3,7 +3,10 @@
 use std::{net::SocketAddr, pin::pin, time::Duration};
 
 use api::rpc::{Answer, RpcError, RpcRequest, wire};
-use certs::{error::CallError, link::LinkRequest};
+use certs::{
+    error::CallError,
+    link::{LinkRequest, RETRIES_RENEWED_AFTER},
+};
 use futures::future::select_all;
 use tokio::time::{Instant, sleep};
 use topology::Datacenter;
@@ -53,6 +56,8 @@ pub(super) enum WriteEffect {
 pub(super) struct RequestAttempts {
     is_read_only: bool,
     tried: Vec<SocketAddr>,
+    /// The tried servers whose attempts have ended.
+    ended: Vec<SocketAddr>,
     /// Whether no server is left to try.
     exhausted: bool,
     effect: WriteEffect,
@@ -106,6 +111,10 @@ impl LinkRpcClientInner {
                     self.apply_changes(changes).await;
                 }
             }
+            if request.blocking.is_some() && began.elapsed() >= RETRIES_RENEWED_AFTER {
+                attempts.forget_ended();
+            }
+            attempts.ended.push(server.link);
             next = self.next_server(&mut attempts);
         }
     }
@@ -270,6 +279,7 @@ impl RequestAttempts {
         Self {
             is_read_only: request.operation.is_read_only(),
             tried: Vec::new(),
+            ended: Vec::new(),
             exhausted: false,
             effect: WriteEffect::None,
             last_error: None,
@@ -278,6 +288,13 @@ impl RequestAttempts {
 
     fn can_retry(&self) -> bool {
         !self.exhausted && self.tried.len() < ATTEMPTS_MAX
+    }
+
+    /// Makes the servers of earlier attempts available again.
+    fn forget_ended(&mut self) {
+        let ended = std::mem::take(&mut self.ended);
+        self.tried.retain(|server| !ended.contains(server));
+        self.exhausted = false;
     }
 
     fn record(&mut self, effect: WriteEffect) {

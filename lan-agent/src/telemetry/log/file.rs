@@ -47,13 +47,22 @@ pub struct LogFile {
     created: SystemTime,
 }
 
+impl LogFileConfig {
+    /// Returns the path of the file, also if a directory is configured.
+    pub fn file_path(&self) -> PathBuf {
+        let is_directory = self.path.as_os_str().as_encoded_bytes().ends_with(b"/");
+        if is_directory || self.path.is_dir() {
+            self.path.join(DEFAULT_NAME)
+        } else {
+            self.path.clone()
+        }
+    }
+}
+
 impl LogFile {
     /// Opens the file, and creates it and its directory if needed.
     pub fn open(mut config: LogFileConfig) -> io::Result<Self> {
-        let is_directory = config.path.as_os_str().as_encoded_bytes().ends_with(b"/");
-        if is_directory || config.path.is_dir() {
-            config.path.push(DEFAULT_NAME);
-        }
+        config.path = config.file_path();
         if let Some(directory) = config.path.parent() {
             fs::create_dir_all(directory)?;
         }

@@ -22,7 +22,7 @@ use tracing::error;
 
 use super::{
     file::{LogFile, LogFileConfig},
-    syslog::SyslogConfig,
+    syslog::SyslogSender,
 };
 
 /// Maximum bytes in the queue: a few seconds of logging at level `debug`.
@@ -44,7 +44,7 @@ pub enum OutputTarget {
     Stdout,
     Stderr,
     File(LogFile),
-    Syslog(SyslogConfig),
+    Syslog(SyslogSender),
 }
 
 /// Handle to a queue of text to write. Clones share the queue.

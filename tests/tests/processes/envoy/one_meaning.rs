@@ -24,7 +24,7 @@ const SEGMENTS: [&str; 21] = [
     "a%20b", "a|b", "a%7cb", "a{b", "a%7Bb", "a^b",
 ];
 const VALUES: [&str; 5] = ["x", "X", "xy", "y", ""];
-const SOURCES: [&str; 4] = ["web", "Web2", "web.v2", "web-v2"];
+const SOURCES: [&str; 6] = ["web", "Web2", "web.v2", "web-v2", "übersicht", "\u{212a}afka"];
 
 fn pick<'a>(rng: &mut SmallRng, texts: &[&'a str]) -> &'a str {
     texts.choose(rng).unwrap()
@@ -61,13 +61,17 @@ fn permission(rng: &mut SmallRng) -> Value {
     json!({ "Action": action(rng), "HTTP": http })
 }
 
+fn percent_encoded(text: &str) -> String {
+    text.bytes().map(|byte| format!("%{byte:02X}")).collect()
+}
+
 /// Returns a request for [`call`], and the same as parameters of a check.
 fn request(rng: &mut SmallRng) -> (String, String) {
     let method = pick(rng, &["GET", "PUT"]);
     let path: String =
         (0..rng.random_range(1..4)).flat_map(|_| ["/", pick(rng, &SEGMENTS)]).collect();
     let path = path + pick(rng, &["", "", "?q"]);
-    let encoded: String = path.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    let encoded = percent_encoded(&path);
     let mut texts = (format!("{method} {path}"), format!("method={method}&path={encoded}"));
     for _ in 0..rng.random_range(0..3) {
         let value = pick(rng, &VALUES);
@@ -155,8 +159,8 @@ async fn check_and_both_proxies_decide_alike_about_names() {
     for seed in seeds::of(0..8) {
         let mut rng = SmallRng::seed_from_u64(seed);
         for destination in ["envoy", "built-in", "*"] {
-            let names = ["WEB", "web2", "web.v2", "web-v2", "we", "*"];
-            let count = rng.random_range(1..4);
+            let names = ["WEB", "web2", "web.v2", "web-v2", "we", "Übersicht", "kafka", "*"];
+            let count = rng.random_range(1..6);
             let chosen = Vec::from_iter(names.sample(&mut rng, count).copied());
             let sources =
                 chosen.iter().map(|name| json!({ "Name": name, "Action": action(&mut rng) }));
@@ -165,7 +169,7 @@ async fn check_and_both_proxies_decide_alike_about_names() {
         }
         let pairs = SOURCES.iter().flat_map(|source| [(source, "envoy"), (source, "built-in")]);
         for (port, (source, destination)) in (9200..).zip(pairs) {
-            let query = format!("source={source}&destination={destination}");
+            let query = format!("source={}&destination={destination}", percent_encoded(source));
             let expected = is_allowed(&checks, &query).await;
             until(timeouts::CHANGE, &format!("{query} is {expected}"), async || {
                 let connected = EchoClient::connect(at(agent, port)).await.map(drop);

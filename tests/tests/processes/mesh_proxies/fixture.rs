@@ -70,15 +70,19 @@ impl ProxyProcess {
     pub(crate) fn spawn(agent: &AgentProcess, args: &str) -> Self {
         let log = agent.dir.join(format!("proxy-{}.log", uuid::Uuid::new_v4()));
         let file = File::create(&log).unwrap();
-        let child = Command::new(binary())
+        let mut command = Command::new(binary());
+        command
             .arg("connect")
             .args(args.split_whitespace())
             .env("CONSUL_HTTP_ADDR", agent.http_addr().to_string())
             .env("CAUSEWAY_PARENT_PIPE", "1")
             .stdin(Stdio::piped())
             .stdout(file.try_clone().unwrap())
-            .stderr(file)
-            .spawn();
+            .stderr(file);
+        let child = match &agent.namespace {
+            Some(namespace) => namespace.run_inside(|| command.spawn()),
+            None => command.spawn(),
+        };
         Self { child: child.unwrap(), log }
     }
 

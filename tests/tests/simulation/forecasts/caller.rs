@@ -12,11 +12,11 @@ use discovery::{
     watch::Watched,
 };
 use hickory_proto::{
-    op::{Message, Query, ResponseCode},
+    op::{Edns, Message, Query, ResponseCode},
     rr::{Name, RData, RecordType},
 };
 use hyper::Method;
-use lan_agent::{dns, http::in_process};
+use lan_agent::{agent::ClientFailover, dns, http::in_process};
 use serde_json::Value;
 use tests::simulated_cluster::SimulatedCluster;
 use xds::agent_source::AgentSource;
@@ -40,6 +40,8 @@ pub(super) enum Interface {
 #[derive(Clone)]
 pub(super) struct Caller {
     api: Arc<AgentConnection>,
+    /// An agent with `catalog_failover`.
+    catalog: Arc<AgentConnection>,
     dns: dns::DnsHandle,
     /// Those of the service `db` and of the query `near-db`, for the built-in proxy and for Envoy.
     upstreams: [[Watched<Endpoints>; 2]; 2],
@@ -52,10 +54,12 @@ pub(super) fn address(dc: usize, number: usize) -> Ipv4Addr {
 
 impl Caller {
     pub(super) fn start(cluster: &mut SimulatedCluster, dc: usize, mode: GatewayMode) -> Self {
-        let agent = cluster.start_agent(dc, Default::default());
+        let agent = cluster.lookup_agent(dc, &format!("caller{dc}"), ClientFailover::Lookups);
+        let balancer = cluster.start_agent(dc, Default::default());
         cluster.enter(dc, || {
             let config = dns::Config { listen: Vec::new(), settings: Default::default() };
             let api = Arc::new(in_process::connect(agent.clone()));
+            let catalog = Arc::new(in_process::connect(balancer));
             let envoy = AgentSource { agent: agent.clone(), token: Default::default() };
             let (dns, _) = dns::bind(config, agent).unwrap();
             let proxies = [AgentApi::new(AgentConnection::another(&api)), AgentApi::new(envoy)];
@@ -69,7 +73,7 @@ impl Caller {
                             .watch(proxy, query.watch(proxy))
                     })
                 });
-            Self { api, dns, upstreams }
+            Self { api, catalog, dns, upstreams }
         })
     }
 
@@ -80,8 +84,11 @@ impl Caller {
                 let answer = self.get(path, &[parameter, ("passing", "")]).await;
                 texts(list(answer.get("Nodes").unwrap_or(&answer)), "/Node/Datacenter")
             }
+            // Addresses are drawn by the shares, but SRV records name all instances.
             Interface::Dns(name) => self.resolve(name).await,
-            Interface::Catalog => self.read_catalog(service).await,
+            Interface::Catalog => {
+                Self { api: self.catalog.clone(), ..self }.read_catalog(service).await
+            }
             Interface::Upstream(subject) => {
                 let [built_in, envoy] = &self.upstreams[usize::from(subject != Subject::Mesh)];
                 let endpoints = built_in.get().await;
@@ -111,7 +118,10 @@ impl Caller {
 
     async fn resolve(&self, name: &str) -> BTreeSet<String> {
         let mut question = Message::query();
-        question.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
+        question.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::SRV));
+        let mut edns = Edns::new();
+        edns.set_max_payload(8192);
+        question.set_edns(edns);
         let question = question.to_vec().unwrap();
         let answer = self.dns.answer(&question, Ipv4Addr::LOCALHOST.into()).await.unwrap();
         let answer = Message::from_vec(&answer).unwrap();
@@ -120,6 +130,6 @@ impl Caller {
             RData::A(address) => datacenter_name(address.0.octets()[2].into()).to_string(),
             other => panic!("{name}: {other:?}"),
         };
-        answer.answers.iter().map(|record| datacenter(&record.data)).collect()
+        answer.additionals.iter().map(|record| datacenter(&record.data)).collect()
     }
 }

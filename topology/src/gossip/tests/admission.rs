@@ -239,8 +239,8 @@ fn a_rebuilt_server_replaces_the_former_one_although_its_clock_is_behind() {
         net.boot_as(rebuilt.clone(), 1_000);
         net.input(addr(2), GossipInput::Join(vec![addr(0)]));
         wait_until_converged(&mut net, 20.0);
-        // Its record may arrive after the first sign of life, and rarely only with the next full state.
-        net.run(secs(60.0));
+        // Its record may arrive after the first sign of life.
+        net.run(secs(5.0));
         for (at, engine) in net.engines() {
             let known = engine.members().find(|member| member.profile.name == rebuilt.name);
             assert_eq!(

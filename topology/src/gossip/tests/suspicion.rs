@@ -71,3 +71,26 @@ fn gossip_monitors_servers_until_one_restarts_or_the_node_hears_nothing() {
     net.wait_for(secs(3.1), |net| !monitors(net));
     net.wait_for(secs(300.0), |net| net.engine(addr(9)).alive() == 1);
 }
+
+/// Pools above 64 members compare digests instead of lists.
+#[test]
+fn returning_members_make_no_healthy_one_fail() {
+    for seed in seeds::of(1..4) {
+        for (members, away_secs) in [(10, 5.5), (10, 14.0), (60, 90.0), (70, 90.0)] {
+            let mut net = pool(seed, members);
+            let away = members - 5..members;
+            for round in 0..2 {
+                net.partition(away.clone().map(addr));
+                net.run(secs(away_secs + f64::from(round)));
+                net.heal();
+                net.run(secs(10.0));
+                wait_until_converged(&mut net, 120.0);
+            }
+            let is_healthy = |at| !away.clone().any(|number| addr(number) == at);
+            let wrong = net.events.iter().find(|(_, by, event)| {
+                matches!(event, GossipEvent::Failed(it) if is_healthy(*by) && is_healthy(it.profile.addr))
+            });
+            assert_eq!(wrong, None, "{members} members, away for {away_secs} s");
+        }
+    }
+}

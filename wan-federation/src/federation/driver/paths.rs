@@ -6,11 +6,12 @@ use std::{
     time::Duration,
 };
 
-use certs::link::{self, LinkEndpoint, LinkTarget, PathState};
-use topology::{PoolMember, gossip::GossipInput};
+use certs::link::{self, ExpectedPeer, LinkEndpoint, LinkTarget, PathState};
+use tokio::time::Instant;
+use topology::{MemberProfile, PoolMember, gossip::GossipInput};
 
 use crate::{
-    monitor::{LinkState, PathReport, WantedPath},
+    monitor::{LinkState, PathReport, WantedPath, assignment::ServerKey},
     pool,
     protocol::heartbeat::Heartbeat,
 };
@@ -35,24 +36,42 @@ impl WanPaths {
         self.endpoint.clone()
     }
 
-    /// Returns the state of the connections to members. Ignores connections to other servers at a
-    /// member's address.
-    pub(crate) fn reports<'a>(
-        &self,
-        member_at: impl Fn(SocketAddr) -> Option<&'a PoolMember>,
-    ) -> BTreeMap<SocketAddr, PathReport> {
-        let paths = self.endpoint.paths().into_iter();
-        paths.filter_map(|path| Some((path.addr, report(&path, member_at(path.addr)?)))).collect()
+    /// Tells whether any server is connected at an address.
+    pub(crate) fn is_connected(&self, addr: SocketAddr) -> bool {
+        self.endpoint.is_connected(&LinkTarget { addr, expect: ExpectedPeer::any_server() })
+    }
+
+    /// Returns why the last attempt to connect to an address has failed.
+    pub(crate) fn failure(&self, addr: SocketAddr) -> Option<String> {
+        match self.endpoint.paths().into_iter().find(|path| path.addr == addr)?.state {
+            PathState::Down { reason, .. } | PathState::Dialing { after: Some((_, reason)) } => {
+                Some(reason.to_string())
+            }
+            PathState::Up { .. } | PathState::Dialing { after: None } => None,
+        }
+    }
+
+    /// Returns the state of the connection to each member that this server has tried to reach.
+    pub(crate) fn reports(&self, members: &[PoolMember]) -> BTreeMap<ServerKey, PathReport> {
+        let paths: BTreeMap<_, _> =
+            self.endpoint.paths().into_iter().map(|path| (path.addr, path)).collect();
+        let of_member = |PoolMember { profile, .. }: &PoolMember| {
+            let path = paths.get(&profile.addr)?;
+            Some(((profile.dc.clone(), profile.name.clone()), report(path, profile)))
+        };
+        members.iter().filter_map(of_member).collect()
     }
 
     /// Returns connections that opened or closed since the last call, as inputs for the pool.
     pub(crate) fn take_changes(
         &mut self,
-        reports: &BTreeMap<SocketAddr, PathReport>,
+        reports: &BTreeMap<ServerKey, PathReport>,
     ) -> Vec<GossipInput> {
-        let is_up =
-            |addr: &SocketAddr| reports.get(addr).is_some_and(|it| it.link == LinkState::Up);
-        let up: BTreeSet<SocketAddr> = self.wanted.keys().copied().filter(is_up).collect();
+        let is_up = |path: &WantedPath| {
+            reports.get(&path.server).is_some_and(|it| it.link == LinkState::Up)
+        };
+        let up = self.wanted.iter().filter(|(_, path)| is_up(path));
+        let up: BTreeSet<SocketAddr> = up.map(|(addr, _)| *addr).collect();
         let closed = self.up.difference(&up).filter(|addr| self.wanted.contains_key(addr));
         let opened = up.difference(&self.up).copied().map(GossipInput::PathUp);
         let changes = closed.copied().map(GossipInput::PathDown).chain(opened).collect();
@@ -98,25 +117,27 @@ fn has_inbound_attempt(path: &link::PeerPath) -> bool {
     })
 }
 
-fn report(path: &link::PeerPath, member: &PoolMember) -> PathReport {
-    let expected = pool::expect(&member.profile);
-    let link = match (&path.state, &path.peer) {
-        (PathState::Up { .. }, Some(peer)) if !expected.matches(peer) => {
+fn report(path: &link::PeerPath, member: &MemberProfile) -> PathReport {
+    let other_peer = path.peer.as_ref().filter(|peer| !pool::expect(member).matches(peer));
+    let link = match (&path.state, other_peer) {
+        (PathState::Up { .. }, Some(peer)) => {
             LinkState::Down { reason: format!("its address belongs to {peer}") }
         }
-        (PathState::Up { .. }, _) => LinkState::Up,
+        (PathState::Up { .. }, None) => LinkState::Up,
         (PathState::Dialing { after: None }, _) => LinkState::Dialing,
         (PathState::Dialing { after: Some((_, reason)) }, _)
         | (PathState::Down { reason, .. }, _) => LinkState::Down { reason: reason.to_string() },
     };
+    // What the link knows about another server at this address says nothing about the member.
+    let own = Some(path).filter(|_| other_peer.is_none());
     PathReport {
-        inbound_attempt: link != LinkState::Up && has_inbound_attempt(path),
+        inbound_attempt: link != LinkState::Up && own.is_some_and(has_inbound_attempt),
         link,
         silent_for: path.last_heard.map_or(Duration::ZERO, |at| at.elapsed()),
-        awaited_for: path.unanswered_since.map(|at| at.elapsed()),
+        awaited_for: path.awaited_for(Instant::now()),
         rtt: path.rtt,
-        heartbeats: path.heartbeats,
-        heartbeats_lost: path.heartbeats_lost,
-        heartbeat: Heartbeat::decode(&path.heartbeat_payload),
+        heartbeats: own.map_or(0, |path| path.heartbeats),
+        heartbeats_lost: own.map_or(0, |path| path.heartbeats_lost),
+        heartbeat: own.and_then(|path| Heartbeat::decode(&path.heartbeat_payload)),
     }
 }

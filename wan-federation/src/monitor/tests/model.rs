@@ -345,8 +345,11 @@ impl MonitorSimulation {
             if now < observer.next_check {
                 continue;
             }
-            let paths = observer.paths.iter();
-            let reports = paths.map(|(addr, path)| (*addr, path.report(now, network))).collect();
+            let report = |PoolMember { profile, .. }: &PoolMember| {
+                let path = observer.paths.get(&profile.addr)?;
+                Some(((profile.dc.clone(), profile.name.clone()), path.report(now, network)))
+            };
+            let reports = self.members.iter().filter_map(report).collect();
             let input =
                 MonitorInput { members: &self.members, reports: &reports, peers: &observer.peers };
             let output = observer.monitor.step(now, input);

@@ -48,7 +48,9 @@ impl DrillRunner<'_> {
             match kind.lookups {
                 LookupEffect::Drain => is_selected.any(|it| it),
                 LookupEffect::Maintenance => is_selected.all(|it| it),
-                LookupEffect::Loss => affected.lost.contains(*dc) || all.iter().all(is_cut),
+                LookupEffect::Loss => {
+                    affected.lost.contains(*dc) || (!affected.is_lossy && all.iter().all(is_cut))
+                }
                 LookupEffect::Brief => false,
             }
         };

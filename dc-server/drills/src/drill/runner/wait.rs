@@ -68,7 +68,8 @@ impl DrillRunner<'_> {
         let mut shown = Instant::now();
         let (met, missing) = loop {
             let missing = match self.check(&state, since).await {
-                Ok(at) => break (Some(at), String::new()),
+                // The state may be older than the fault.
+                Ok(at) => break (Some(at.max(since)), String::new()),
                 Err(missing) => missing.join(", "),
             };
             if Instant::now() >= deadline {

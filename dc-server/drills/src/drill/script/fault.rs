@@ -89,7 +89,7 @@ impl DrillFault {
         section.check_keys(&keys.into_iter().chain(link::LINK_KEYS).collect::<Vec<_>>())?;
         let quality = LinkQuality::default().with_overrides(section)?;
         if quality == LinkQuality::default() {
-            let reason = "has no effect: add cut = true, latency, jitter, loss or bandwidth";
+            let reason = "has no effect: add cut = true, latency, jitter, loss, bandwidth or mtu";
             return Err(section.error("break", reason));
         }
         let both = section.has("between");

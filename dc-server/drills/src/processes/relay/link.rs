@@ -70,7 +70,8 @@ impl SimulatedLink {
         let random = self.rng.next_u64();
         let (loss, jitter) = (random >> 32, random & u64::from(u32::MAX));
         let is_lost = (loss * 1_000_000) >> 32 < u64::from(self.quality.lost_per_million);
-        if self.quality.cut || is_lost || self.in_flight == IN_FLIGHT_MAX {
+        let is_too_long = self.quality.mtu.is_some_and(|mtu| len + HEADERS_LEN > mtu.into());
+        if self.quality.cut || is_lost || is_too_long || self.in_flight == IN_FLIGHT_MAX {
             return PacketFate::Dropped;
         }
         let Some(carried) = self.transmit(now, len) else { return PacketFate::Dropped };
@@ -158,6 +159,13 @@ mod tests {
     }
 
     #[test]
+    fn packets_above_the_mtu_are_dropped() {
+        let mut link = link(1, LinkQuality { mtu: Some(1280), ..LinkQuality::default() });
+        assert_eq!(link.send(Duration::ZERO, 1252), PacketFate::Immediate);
+        assert_eq!(link.send(Duration::ZERO, 1253), PacketFate::Dropped);
+    }
+
+    #[test]
     fn loss_rate_matches_the_configuration() {
         let lost = decisions(link(2, lossy(100_000)), 10_000)
             .iter()
@@ -226,7 +234,7 @@ mod tests {
                 jitter: Duration::from_millis(jitter),
                 lost_per_million,
                 bits_per_second: rate,
-                cut: false,
+                ..LinkQuality::default()
             };
             let once = decisions(link(seed, quality), 300);
             prop_assert_eq!(&once, &decisions(link(seed, quality), 300));

@@ -7,8 +7,18 @@ use maud::{Markup, html};
 use crate::report::{DrillReport, HealthSpan, page::axis::Axis};
 
 /// From good to bad, which is also the order of the colours.
-const HEALTH_ORDER: [&str; 8] =
-    ["healthy", "lossy", "leaderless", "one-way", "partial", "unseen", "lost", "left"];
+const HEALTH_ORDER: [&str; 10] = [
+    "healthy",
+    "lagging",
+    "slow",
+    "lossy",
+    "leaderless",
+    "one-way",
+    "partial",
+    "unseen",
+    "lost",
+    "left",
+];
 
 /// Number of characters that fit into a bar of full width on a phone.
 const LETTERS_MAX: f64 = 30.0;

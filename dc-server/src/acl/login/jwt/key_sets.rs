@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use client::forward_proxy::ForwardProxies;
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -49,7 +50,10 @@ pub(super) enum KeySetLocation {
 
 /// The published keys of all issuers. Shared by all logins of a server.
 #[derive(Default)]
-pub struct KeySets(Mutex<BTreeMap<KeySetSource, CachedKeySet>>);
+pub struct KeySets {
+    cached: Mutex<BTreeMap<KeySetSource, CachedKeySet>>,
+    proxies: ForwardProxies,
+}
 
 type Keys = Arc<[VerificationKey]>;
 type Fetch = Shared<BoxFuture<'static, Result<Keys, String>>>;
@@ -63,6 +67,15 @@ struct CachedKeySet {
 }
 
 impl KeySets {
+    pub fn new(proxies: ForwardProxies) -> Self {
+        Self { cached: Mutex::default(), proxies }
+    }
+
+    /// Returns the proxies for all requests to identity providers.
+    pub(in crate::acl::login) fn proxies(&self) -> &ForwardProxies {
+        &self.proxies
+    }
+
     /// Returns keys that are not older than `age_max`.
     pub(super) async fn get(
         &self,
@@ -71,7 +84,7 @@ impl KeySets {
         deadline: Instant,
     ) -> Result<Keys, LoginError> {
         let (requested_at, fetch) = {
-            let mut cached = self.0.lock();
+            let mut cached = self.cached.lock();
             if cached.len() >= SOURCES_MAX && !cached.contains_key(source) {
                 cached.clear();
             }
@@ -80,14 +93,14 @@ impl KeySets {
                 Some((requested_at, keys)) if requested_at.elapsed() < age_max => {
                     return Ok(keys.clone());
                 }
-                _ => cached.current_fetch(source),
+                _ => cached.current_fetch(source, &self.proxies),
             }
         };
         let failed = |reason| LoginError::Unavailable(format!("keys of the issuer: {reason}"));
         let fetched = timeout_at(deadline, fetch).await;
         let keys =
             fetched.unwrap_or_else(|_| Err("no response in time".to_owned())).map_err(failed)?;
-        if let Some(cached) = self.0.lock().get_mut(source) {
+        if let Some(cached) = self.cached.lock().get_mut(source) {
             cached.latest = Some((requested_at, keys.clone()));
         }
         Ok(keys)
@@ -96,7 +109,11 @@ impl KeySets {
 
 impl CachedKeySet {
     /// Returns the request that is running, or sends a new one.
-    fn current_fetch(&mut self, source: &KeySetSource) -> (Instant, Fetch) {
+    fn current_fetch(
+        &mut self,
+        source: &KeySetSource,
+        proxies: &ForwardProxies,
+    ) -> (Instant, Fetch) {
         // A request only makes progress while a login waits for it.
         let is_running = |(sent_at, fetch): &(Instant, Fetch)| {
             fetch.peek().is_none() && sent_at.elapsed() < FETCH_TIMEOUT
@@ -104,16 +121,17 @@ impl CachedKeySet {
         match &self.fetch {
             Some(fetch) if is_running(fetch) => fetch.clone(),
             _ => {
-                let fetch = (Instant::now(), fetch(source.clone()).boxed().shared());
+                let fetch =
+                    (Instant::now(), fetch(source.clone(), proxies.clone()).boxed().shared());
                 self.fetch.insert(fetch).clone()
             }
         }
     }
 }
 
-async fn fetch(source: KeySetSource) -> Result<Keys, String> {
+async fn fetch(source: KeySetSource, proxies: ForwardProxies) -> Result<Keys, String> {
     let deadline = Instant::now() + FETCH_TIMEOUT;
-    let client = JsonClient::new(&source.authorities);
+    let client = JsonClient::new(&source.authorities, proxies);
     let url = match source.location {
         KeySetLocation::Url(url) => url,
         KeySetLocation::Discovery(issuer) => {

@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context, bail};
 use cli::flags::{Flag, ParsedArgs};
 use drills::processes::process::PARENT_PIPE;
-use lan_agent::agent::mesh::envoy_support::ENVOY_VERSIONS;
+use lan_agent::{agent::mesh::envoy_support::ENVOY_VERSIONS, programs};
 use rustix::{
     fs::{MemfdFlags, memfd_create},
     process::{Signal, set_parent_process_death_signal},
@@ -39,13 +39,14 @@ pub(super) fn prepare(
     }
     let program = args.text("envoy-binary").unwrap_or("envoy");
     if !args.is_set("ignore-envoy-compatibility") {
-        let output = Command::new(program).arg("--version").stdin(Stdio::null()).output();
+        let output =
+            programs::command::<Command>(program).arg("--version").stdin(Stdio::null()).output();
         let output = output.with_context(|| {
             format!("cannot run {program}: install Envoy, or set -envoy-binary")
         })?;
         check_version(&String::from_utf8_lossy(&output.stdout))?;
     }
-    let mut envoy = Command::new(program);
+    let mut envoy: Command = programs::command(program);
     let is_chosen = |arg: &String| HOT_RESTART_OPTIONS.iter().any(|option| arg.starts_with(option));
     if !args.positional.iter().any(is_chosen) {
         envoy.arg(HOT_RESTART_OPTIONS[0]);

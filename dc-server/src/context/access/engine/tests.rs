@@ -143,6 +143,7 @@ async fn forecasts_contain_only_instances_that_are_readable_in_their_datacenter(
         datacenter: dc(datacenter),
         service: service.into(),
         instances: 1,
+        share: None,
         weight: 0,
     };
     let forecast = |service: &str, registered, now: Vec<_>| ServiceForecast {

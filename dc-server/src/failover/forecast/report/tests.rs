@@ -14,6 +14,7 @@ fn instances(service: &str, instances: &[(usize, usize)]) -> Vec<AnsweringInstan
         service: service.into(),
         instances: *instances,
         weight: 0,
+        share: None,
     };
     instances.iter().map(group).collect()
 }

@@ -9,6 +9,7 @@ use api::rpc::{Answer, Blocking, Consistency, Operation, RpcError, RpcRequest};
 use lan_agent::servers::rpc_client::RpcClient;
 use raft::{RaftError, ReadConsistency};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use serde_json::Value;
 use state::{LogCommand, WriteOp, record_table::changes::RecordChanges};
 use tokio::{
     task::spawn_blocking,
@@ -22,7 +23,9 @@ use super::{
     table::{Comparison, ReplicatedTable},
 };
 use crate::{
-    acl::replication_status::ReplicationStatus, context::Context, metrics::ReplicationMetrics,
+    acl::replication_status::ReplicationStatus,
+    context::{Context, decode},
+    metrics::ReplicationMetrics,
 };
 
 /// Wait time of the blocking query.
@@ -36,6 +39,9 @@ const REQUEST_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// most every 8 seconds. So a secondary datacenter never uses more than about 8 Mbit/s of the WAN,
 /// and small tables are still replicated at once.
 const TRANSFER_RATE: usize = 1024 * 1024;
+
+/// Maximum wait for a promoted datacenter to copy the changes of the former primary, which has a shorter limit.
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Size above which a response is compared on a separate thread, because it takes milliseconds.
 const LARGE_LEN: usize = 256 * 1024;
@@ -137,6 +143,9 @@ impl<'a> PrimaryFollower<'a> {
 
     /// Fetches the whole table once and applies the differences. Returns the size of the response.
     async fn sync(&mut self) -> Result<usize, ReplicationError> {
+        if !self.is_recorded && self.context.primary.epoch > 0 {
+            self.wait_for_take_over().await?;
+        }
         let Response { comparison, index, len } = self.fetch().await?;
         let Comparison { plan: SyncPlan { pull, push }, acl_indexes } = comparison;
         self.restore_primary(&push).await?;
@@ -168,6 +177,23 @@ impl<'a> PrimaryFollower<'a> {
         self.metrics.failing.set(0.0);
         self.metrics.lag.set(0.0);
         Ok(len)
+    }
+
+    /// Waits until a promoted datacenter no longer replicates from another one. Others learn of a hand-over
+    /// while it still copies the latest changes, and would take these for lost.
+    async fn wait_for_take_over(&self) -> Result<(), RpcError> {
+        let (dc, until) = (&self.context.primary.dc, Instant::now() + TAKE_OVER_TIMEOUT);
+        while Instant::now() < until {
+            let request = self.request(Operation::AclReplicationStatus, None);
+            let answer = self.context.server.forward(&request, dc.clone()).await;
+            // Earlier versions reject the request. The next request reports all other failures.
+            let status = answer.and_then(|answer| decode::<Value>(&answer));
+            if !status.is_ok_and(|status| status["SourceDatacenter"] != "") {
+                return Ok(());
+            }
+            sleep(REQUEST_INTERVAL_MIN).await;
+        }
+        Err(RpcError::NotPrimary(format!("{dc} was promoted, but has not taken over yet")))
     }
 
     /// Fetches the table when it has changed, and compares it with the one of this datacenter.
@@ -214,8 +240,11 @@ impl<'a> PrimaryFollower<'a> {
             let response = client.call(request).await;
             response.map_err(|error| ReplicationError::NotRecovered { changes, error })?;
         }
-        super::report_restored(server, &primary.dc, batches.names()).await;
-        self.metrics.recovered.increment(changes as u64);
+        // After a promotion, the changes went to another datacenter than the one that lacked them.
+        if server.primary.current() == *primary {
+            super::report_restored(server, &primary.dc, batches.names()).await;
+            self.metrics.recovered.increment(changes as u64);
+        }
         Ok(())
     }
 

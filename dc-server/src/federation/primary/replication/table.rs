@@ -83,7 +83,9 @@ impl ReplicatedTable {
         let changes = changes.encode();
         match self {
             ReplicatedTable::ConfigEntries => Operation::ConfigRecover { from, changes },
-            ReplicatedTable::Acl => Operation::AclRecover { from, changes: changes.into() },
+            ReplicatedTable::Acl => {
+                Operation::AclRecover { from, changes: changes.into(), for_logins: false }
+            }
         }
     }
 

@@ -10,8 +10,8 @@ use topology::deflate::inflate;
 use super::{encode_head, error_head::ErrorHead, split_head};
 use crate::rpc::{Answer, AnswerMeta, AnswerOutcome, RpcError};
 
-/// Longest body that may be deflated. Inflating it takes a few milliseconds.
-pub const DEFLATED_LEN_MAX: usize = 4 << 20;
+/// Longest body that may be deflated: as long as the longest reply of a link.
+pub const DEFLATED_LEN_MAX: usize = 256 << 20;
 
 /// The SHA-256 of a body.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

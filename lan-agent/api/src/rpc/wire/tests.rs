@@ -38,6 +38,7 @@ fn request(operation: Operation) -> RpcRequest {
         trace_id: TraceId(Uuid::from_u128(1)),
         request_id: RequestId(Uuid::from_u128(2)),
         author: Default::default(),
+        agent: Default::default(),
         deadline: now() + Duration::from_secs(10),
         operation,
     }
@@ -46,14 +47,15 @@ fn request(operation: Operation) -> RpcRequest {
 #[test]
 fn a_remote_request_names_a_body_and_may_get_a_deflated_one() {
     let (read, digest) = (request(Operation::StatusPeers), Some(BodyDigest::of(b"body")));
-    assert_eq!(known_body(&encode_remote_request(&read, now(), digest)), digest);
+    let known = known_body(&encode_remote_request(&read, now(), digest)).unwrap();
+    assert_eq!((Some(known.digest), known.deflated_len_max), (digest, DEFLATED_LEN_MAX));
     assert_eq!(known_body(&encode_request(&read, now())), None);
 
     let reply = |len| {
         let body = topology::deflate::deflate(&vec![7; len]);
         decode_reply(encode_deflated_reply(&Answer::plain(body)))
     };
-    assert_eq!(reply(10_000), Ok(Answer::plain(vec![7; 10_000])));
+    assert!(reply(5 << 20) == Ok(Answer::plain(vec![7; 5 << 20])));
     assert!(matches!(reply(DEFLATED_LEN_MAX + 1), Err(RpcError::Failed(_))));
 }
 
@@ -459,7 +461,7 @@ fn acl_operations() -> Vec<Operation> {
         Operation::AclAgentToken { node: "n1".into() },
         Operation::AclResolve,
         Operation::AclReplicate,
-        Operation::AclRecover { from, changes },
+        Operation::AclRecover { from, changes, for_logins: false },
         Operation::AclReplicationStatus,
     ]
 }
@@ -624,7 +626,7 @@ fn unknown_errors_keep_their_text_and_effect() {
 
 #[test]
 fn operations_over_their_limits_are_too_large() {
-    let value = Bytes::from(vec![0; operation::WRITE_LEN_MAX]);
+    let value = Bytes::from(vec![0; operation::WRITE_LEN_MAX + 64 * 1024]);
     let half = value.slice(..operation::WRITE_LEN_MAX / 2);
     let (key, empty) = ("k".to_owned(), Bytes::new());
     let op = KvOp { verb: KvVerb::Get, key: key.clone(), value: empty, flags: 0, index: 0 };
@@ -644,6 +646,13 @@ fn operations_over_their_limits_are_too_large() {
         let error = decode_request(&bytes, now()).unwrap_err();
         assert!(matches!(error, RpcError::TooLarge(_)), "{error}");
     }
+}
+
+#[test]
+fn key_does_not_count_towards_the_largest_value() {
+    let value = Bytes::from(vec![0; operation::WRITE_LEN_MAX]);
+    let put = Operation::KvPut { key: "k".repeat(60_000), value, flags: 0, cas: None };
+    assert!(decode_request(&encode_request(&request(put), now()), now()).is_ok());
 }
 
 #[test]
@@ -860,6 +869,7 @@ proptest! {
             trace_id: TraceId(Uuid::from_u128(ids.0)),
             request_id: RequestId(Uuid::from_u128(ids.1)),
             author: Default::default(),
+        agent: Default::default(),
             deadline: began + Duration::from_millis(left_ms),
             operation,
         };

@@ -11,10 +11,14 @@ use api::{
     intention::{Intention, IntentionAction},
     json_record::limits::NAME_LEN_MAX,
 };
-use certs::mesh::{identity::ServiceIdentity, tls::source_hint};
+use certs::mesh::tls::source_hint;
 use discovery::intentions::Rules;
 
-use super::{matcher, tls};
+use super::{
+    matcher,
+    spellings::{self, DOT, DOTTED_I},
+    tls,
+};
 use crate::messages::StringMatcher;
 
 /// The rest of a name. With all of Unicode, the program of a regular expression is ten times as large.
@@ -35,7 +39,7 @@ pub(super) fn by_hint(rules: &Rules) -> BTreeMap<String, Vec<StringMatcher>> {
     for Intention { source_name, .. } in
         rules.by_source().0.into_iter().filter(is_allowed).take(OWN_CHAINS_MAX)
     {
-        let identity = tls::identities(&tls::name_pattern(source_name), None);
+        let identity = tls::identities(&spellings::pattern(source_name), None);
         sources.entry(source_hint(source_name)).or_default().push(identity);
     }
     sources
@@ -49,12 +53,11 @@ pub(super) fn matchers(rules: &Rules) -> Vec<StringMatcher> {
     let named = named.into_iter().filter(|it| it.source_name.len() <= NAME_LEN_MAX);
     let (allowed, denied): (Vec<_>, Vec<_>) = named.partition(|it| is_allowed(it));
     let patterns = if others.map_or(rules.default == DefaultPolicy::Allow, is_allowed) {
-        let prefix = ServiceIdentity::service_path("");
-        let path = |it: &Intention| ServiceIdentity::service_path(&it.source_name).to_lowercase();
-        let paths: BTreeSet<_> = denied.into_iter().map(path).collect();
-        all_except(&Vec::from_iter(paths.iter().map(|path| &path.as_bytes()[prefix.len()..])))
+        let names: BTreeSet<_> =
+            denied.iter().map(|it| spellings::letters(&it.source_name)).collect();
+        all_except(&Vec::from_iter(names))
     } else {
-        let names: Vec<_> = allowed.iter().map(|it| tls::name_pattern(&it.source_name)).collect();
+        let names: Vec<_> = allowed.iter().map(|it| spellings::pattern(&it.source_name)).collect();
         names.chunks(NAMES_MAX).map(|names| format!("(?:{})", names.join("|"))).collect()
     };
     if patterns.is_empty() {
@@ -63,54 +66,61 @@ pub(super) fn matchers(rules: &Rules) -> Vec<StringMatcher> {
     patterns.iter().map(|names| tls::identities(names, None)).collect()
 }
 
-/// Returns regular expressions for all other names, in any case. RE2 has no negation: a name differs
-/// from these at its first character, or in its rest. `names` are sorted, in lower case and ASCII.
-fn all_except(names: &[&[u8]]) -> Vec<String> {
-    let (mut patterns, mut pending) =
-        (Vec::new(), vec![(String::new(), Branch { names, depth: 0 })]);
+/// Returns regular expressions for all other names, in any spelling. RE2 has no negation: a name differs
+/// from these at its first letter, or in its rest. `names` are sorted lists of [`spellings::letters`].
+fn all_except(names: &[Vec<char>]) -> Vec<String> {
+    let root = Branch { names, depth: 0, excludes_dot: false };
+    let (mut patterns, mut pending) = (Vec::new(), vec![(String::new(), root)]);
     while let Some((start, branch)) = pending.pop() {
         if branch.names.len() <= NAMES_MAX {
             patterns.push(start + &branch.nested());
             continue;
         }
         patterns.push(format!("{start}(?:{})", branch.others()));
+        let children = branch.children();
         pending
-            .extend(branch.children().map(|(cases, child)| (format!("{start}[{cases}]"), child)));
+            .extend(children.map(|(letter, child)| (start.clone() + &any_spelling(letter), child)));
     }
     patterns
 }
 
-/// Names whose first `depth` characters are the same.
+/// Names whose first `depth` letters are the same.
 #[derive(Clone, Copy)]
 struct Branch<'a> {
-    names: &'a [&'a [u8]],
+    names: &'a [Vec<char>],
     depth: usize,
+    /// Whether the last of these letters is `i`, and another branch has the names with a [`DOT`] after it.
+    excludes_dot: bool,
 }
 
 impl Branch<'_> {
-    /// Returns both cases of each next character, with the names that have it.
-    fn children(self) -> impl Iterator<Item = (String, Self)> {
-        let depth = self.depth;
-        self.names.chunk_by(move |a, b| a.get(depth) == b.get(depth)).filter_map(move |names| {
-            let next = names[0].get(depth)?;
-            let cases = format!("\\x{next:02x}\\x{:02x}", next.to_ascii_uppercase());
-            Some((cases, Self { names, depth: depth + 1 }))
+    /// Returns each next letter, with the names that have it.
+    fn children(self) -> impl Iterator<Item = (char, Self)> {
+        let Self { names: all, depth, .. } = self;
+        all.chunk_by(move |a, b| a.get(depth) == b.get(depth)).filter_map(move |names| {
+            let letter = *names[0].get(depth)?;
+            let excludes_dot =
+                letter == 'i' && all.iter().any(|name| name.get(depth) == Some(&DOTTED_I));
+            Some((letter, Self { names, depth: depth + 1, excludes_dot }))
         })
     }
 
-    /// Returns the alternatives for names that end here, or continue with another character.
+    /// Returns the alternatives for names that end here, or continue with another letter.
     fn others(self) -> String {
-        let nexts: String = self.children().map(|(cases, _)| cases).collect();
+        let letters =
+            self.children().map(|(letter, _)| letter).chain(self.excludes_dot.then_some(DOT));
+        let starts: BTreeSet<_> = letters.flat_map(spellings::of_letter).collect();
         let ends_here = self.names.first().is_some_and(|name| name.len() == self.depth);
-        format!("[^/{nexts}[:^ascii:]]{ANY_REST}{}", if ends_here { "" } else { "|" })
+        let others = starting_otherwise(&Vec::from_iter(starts.iter().map(String::as_bytes)));
+        others + if ends_here { "" } else { "|" }
     }
 
     /// Returns one expression for the rest of all other names.
     fn nested(self) -> String {
         let (mut pattern, mut open) = (format!("(?:{}", self.others()), vec![self.children()]);
         while let Some(children) = open.last_mut() {
-            if let Some((cases, child)) = children.next() {
-                pattern += &format!("|[{cases}](?:{}", child.others());
+            if let Some((letter, child)) = children.next() {
+                pattern += &format!("|{}(?:{}", any_spelling(letter), child.others());
                 open.push(child.children());
             } else {
                 pattern.push(')');
@@ -121,8 +131,37 @@ impl Branch<'_> {
     }
 }
 
+/// Returns the alternatives for texts that are not empty and begin with none of `starts`, which are
+/// sorted spellings of single letters.
+fn starting_otherwise(starts: &[&[u8]]) -> String {
+    let groups = || starts.chunk_by(|a, b| a[0] == b[0]);
+    let firsts: String = groups().map(|group| both_cases(group[0][0])).collect();
+    let mut pattern = format!("[^/{firsts}[:^ascii:]]{ANY_REST}");
+    for group in groups().filter(|group| group[0].len() > 1) {
+        let rests = Vec::from_iter(group.iter().map(|start| &start[1..]));
+        pattern += &format!("|[{}](?:{}|)", both_cases(group[0][0]), starting_otherwise(&rests));
+    }
+    pattern
+}
+
+fn any_spelling(letter: char) -> String {
+    let classes = |text: &String| {
+        String::from_iter(text.bytes().map(|byte| format!("[{}]", both_cases(byte))))
+    };
+    match &spellings::of_letter(letter)[..] {
+        [only] => classes(only),
+        several => format!("(?:{})", Vec::from_iter(several.iter().map(classes)).join("|")),
+    }
+}
+
+/// Returns the members of a class.
+fn both_cases(byte: u8) -> String {
+    format!("\\x{:02x}\\x{:02x}", byte.to_ascii_lowercase(), byte.to_ascii_uppercase())
+}
+
 #[cfg(test)]
 mod tests {
+    use certs::mesh::identity::ServiceIdentity;
     use proptest::prelude::*;
     use regex::RegexSet;
 
@@ -134,15 +173,15 @@ mod tests {
 
     #[test]
     fn the_length_of_a_name_needs_no_stack() {
-        assert_eq!(all_except(&[&[b'x'; 100_000]]).len(), 1);
+        assert_eq!(all_except(&[vec!['x'; 100_000]]).len(), 1);
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
         fn envoy_decides_about_connections_like_the_built_in_proxy(
-            intentions in prop::collection::btree_map(("[ak./]{1,3}|[*]", "db|[*]"), 0..3_usize, 0..24),
-            others in prop::collection::vec("[aAkK./]{1,4}", 8),
+            intentions in prop::collection::btree_map(("[ak./]{1,3}|[kiİ\u{307}üσς]{1,2}|[*]", "db|[*]"), 0..3_usize, 0..24),
+            others in prop::collection::vec("[aAkK./]{1,4}|[k\u{212a}iIİ\u{307}üÜöσςΣ]{1,3}", 32),
             by_default: bool,
         ) {
             let intention = |((source, destination), action): (&(String, String), &usize)| Intention {
@@ -157,7 +196,7 @@ mod tests {
             let matchers = matchers(&rules);
             prop_assert!(!matchers.is_empty());
             let accepted = RegexSet::new(matchers.iter().filter_map(as_regex)).unwrap();
-            for source in intentions.keys().map(|it| it.0.to_uppercase()).chain(others) {
+            for source in intentions.keys().flat_map(|it| [it.0.to_uppercase(), it.0.to_lowercase()]).chain(others) {
                 let uri = format!("spiffe://a.consul/ns/default/dc/svc{}", ServiceIdentity::service_path(&source));
                 prop_assert_eq!(accepted.is_match(&uri), rules.allows(&source), "{}", uri);
                 prop_assert!(!accepted.is_match(&uri.replace("/ns/default", "")));

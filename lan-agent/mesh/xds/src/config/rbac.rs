@@ -26,7 +26,7 @@ pub(super) fn rules(rules: &Rules) -> RbacRules {
     let by_default = rules.default == DefaultPolicy::Allow;
     let ((named, others), mut sources, mut allowed) = (rules.by_source(), Vec::new(), Vec::new());
     for intention in named {
-        let principal_name = Some(tls::identity_suffix(&intention.source_name));
+        let principal_name = Some(tls::one_identity(&intention.source_name));
         let authenticated = Some(Authenticated { principal_name });
         let caller = Principal { authenticated, ..Default::default() };
         let requests = allowed_requests(intention, by_default);
@@ -120,6 +120,7 @@ fn none_of(ids: Vec<Principal>) -> Principal {
 #[cfg(test)]
 mod tests {
     use api::intention;
+    use certs::mesh::identity::ServiceIdentity;
     use proptest::prelude::*;
 
     use super::*;
@@ -134,7 +135,19 @@ mod tests {
                 .as_ref()
                 .is_none_or(|set| set.ids.iter().any(|it| holds(it, source)))
             && principal.not_id.as_ref().is_none_or(|it| !holds(it, source))
-            && name.is_none_or(|it| it.suffix == Some(format!("/svc/{source}")))
+            && name.is_none_or(|it| is_identity(it, source))
+    }
+
+    fn is_identity(matcher: &StringMatcher, source: &str) -> bool {
+        let path = ServiceIdentity::service_path(source);
+        let Some(pattern) = &matcher.safe_regex else {
+            return matcher.ignore_case
+                && matcher.suffix.as_ref().unwrap().eq_ignore_ascii_case(&path);
+        };
+        let whole = format!("^(?:{})$", api::re2::translate(&pattern.regex));
+        regex::Regex::new(&whole)
+            .unwrap()
+            .is_match(&format!("spiffe://a.consul/ns/default/dc/dc1{path}"))
     }
 
     #[test]
@@ -149,6 +162,27 @@ mod tests {
             prost::Message::encoded_len(&rule.unwrap())
         };
         assert!(size(800) < 12 * size(100));
+    }
+
+    #[test]
+    fn a_source_is_recognized_in_every_spelling() {
+        let names = ["web", "Übersicht", "ubersicht", "kafka", "İzmir", "izmir", "οδος", "a.b/c"];
+        let spellings = [
+            "WEB",
+            "übersicht",
+            "UBERSICHT",
+            "\u{212a}afKa",
+            "i\u{307}zmir",
+            "IZMIR",
+            "ΟΔΟΣ",
+            "A.B/C",
+        ];
+        for (name, own) in names.into_iter().zip(spellings) {
+            let matcher = tls::one_identity(name);
+            let found =
+                Vec::from_iter(spellings.into_iter().filter(|it| is_identity(&matcher, it)));
+            assert_eq!(found, [own]);
+        }
     }
 
     proptest! {

@@ -225,9 +225,9 @@ fn sample(path: &str, field_type: FieldType) -> Value {
         FieldType::Name => json!("v2"),
         FieldType::Bool | FieldType::Flag => json!(true),
         FieldType::Number | FieldType::SmallNumber | FieldType::Percent => json!(7),
-        FieldType::Duration | FieldType::Timeout => json!("7s"),
+        FieldType::Duration | FieldType::KeptDuration | FieldType::Timeout => json!("7s"),
         FieldType::SmallNumberList => json!([503]),
-        FieldType::TextList => json!(["x"]),
+        FieldType::TextList | FieldType::KeptTextList => json!(["x"]),
         FieldType::TextMap | FieldType::Opaque => json!({ "x": "y" }),
         _ => json!("/x"),
     })

@@ -5,7 +5,7 @@
 
 use api::{
     config_entry::mesh::TlsPolicy, discovery_chain::server_name, http_route::TextTest,
-    protocol::Protocol,
+    json_record::limits::NAME_LEN_MAX, protocol::Protocol,
 };
 use certs::mesh::{
     identity::ServiceIdentity,
@@ -18,7 +18,7 @@ use discovery::{
     routing::Endpoint,
 };
 
-use super::matcher;
+use super::{matcher, spellings};
 use crate::{
     encoding::{from_stream, pack},
     messages::{
@@ -136,7 +136,7 @@ pub(super) fn client(
 ) -> Option<TransportSocket> {
     let mut context = mesh_context(
         source,
-        vec![identities(&name_pattern(&peer.service), Some(&peer.dc))],
+        vec![identities(&spellings::pattern(&peer.service), Some(&peer.dc))],
         policy,
     );
     context.alpn_protocols.extend(protocol.is_http2().then(|| "h2".to_owned()));
@@ -178,15 +178,14 @@ pub(super) fn identities(names: &str, dc: Option<&str>) -> StringMatcher {
     matcher::regex(&format!("spiffe://{PART}/(?:ap/default/)?ns/default/dc/{dc}/svc/{names}"))
 }
 
-/// Returns an expression for the name of a service in its identity.
-pub(super) fn name_pattern(service: &str) -> String {
-    let path = ServiceIdentity::service_path(service);
-    format!("(?i:\\Q{}\\E)", &path[ServiceIdentity::service_path("").len()..])
-}
-
-/// Tells a service from the others that [`any_identity`] has accepted.
-pub(super) fn identity_suffix(service: &str) -> StringMatcher {
-    matcher::string(TextTest::Suffix(&ServiceIdentity::service_path(service)), true)
+/// Tells a service from the others that [`any_identity`] has accepted. A suffix is cheaper than a
+/// regular expression.
+pub(super) fn one_identity(service: &str) -> StringMatcher {
+    // Earlier versions have stored longer names, which no certificate has.
+    if spellings::has_only_ascii_cases(service) || service.len() > NAME_LEN_MAX {
+        return matcher::string(TextTest::Suffix(&ServiceIdentity::service_path(service)), true);
+    }
+    identities(&spellings::pattern(service), None)
 }
 
 pub(super) fn any_identity() -> StringMatcher {

@@ -13,8 +13,9 @@ use tests::harness::{
 use super::{endpoints, read};
 
 /// Below `/v1/federation/`, each with the status and a text that its answer must have.
-const REQUESTS: [(&str, u16, &str); 23] = [
+const REQUESTS: [(&str, u16, &str); 25] = [
     ("GET serves/web", 200, "serves"),
+    ("GET diagnose", 200, "LargestPacket"),
     ("GET serves/unknown", 503, "does not serve"),
     ("GET failover?lose=dc2", 200, "\"Then\""),
     ("PUT drain/dc1?dry-run", 200, "expiry"),
@@ -36,6 +37,7 @@ const REQUESTS: [(&str, u16, &str); 23] = [
     ("GET mesh/gateways", 200, "border"),
     ("PUT mesh/rotate-ca", 200, "ActiveRootID"),
     ("GET mesh/ca", 200, "RenewAt"),
+    ("GET promote/dc2", 200, "[]"),
     ("PUT promote/dc2?force", 200, "true"),
 ];
 

@@ -1,0 +1,87 @@
+//! On the WAN, a long reply to a call on a channel gets a stream of its own.
+//!
+//! QUIC accepts megabytes for a stream at once, and cannot take them back. On a thin line, later replies on the
+//! channel would wait for all of them, even if the caller has cancelled.
+//!
+//! ```text
+//! unidirectional stream:  stream u64 of the channel | id u32 of the call | status u16 | body ... FIN
+//! ```
+//!
+//! Versions before 0.4 permit no such streams, and get their replies on the channel.
+
+use std::{
+    pin::pin,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+};
+
+use bytes::Bytes;
+use quinn::{RecvStream, SendStream, StreamId};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::Instant,
+};
+
+use super::PendingCall;
+use crate::{
+    link::{REPLY_LEN_MAX, call::read_reply, connection::LinkConnection, serve},
+    progress::EXTENSION_MAX,
+};
+
+/// Sends a successful reply on its own stream. Returns false if it is short, or if the peer permits no further stream.
+pub(super) fn send(
+    connection: &Arc<LinkConnection>,
+    channel: StreamId,
+    id: u32,
+    body: &Bytes,
+) -> bool {
+    if body.len() <= serve::SHORT_REPLY_LEN_MAX {
+        return false;
+    }
+    let opened = pin!(connection.quic.open_uni()).poll(&mut Context::from_waker(Waker::noop()));
+    let Poll::Ready(Ok(mut stream)) = opened else { return false };
+    let (busy, body) = (connection.begin_call(), body.clone());
+    tokio::spawn(async move {
+        let _busy = busy;
+        // Fails if the connection is lost, which ends the call.
+        if write_header(&mut stream, channel, id).await.is_ok() {
+            serve::write_reply(&mut stream, Ok(body), Instant::now() + EXTENSION_MAX).await;
+        }
+    });
+    true
+}
+
+async fn write_header(stream: &mut SendStream, channel: StreamId, id: u32) -> std::io::Result<()> {
+    stream.write_u64(channel.into()).await?;
+    stream.write_u32(id).await
+}
+
+/// Receives long replies until the connection ends.
+pub(in crate::link) async fn accept(connection: &Arc<LinkConnection>) {
+    while let Ok(stream) = connection.quic.accept_uni().await {
+        tokio::spawn(receive(Arc::clone(connection), stream));
+    }
+}
+
+/// Dropping the stream stops the transfer.
+async fn receive(connection: Arc<LinkConnection>, mut stream: RecvStream) {
+    let Some(PendingCall { progress, mut reply, .. }) = take_call(&connection, &mut stream).await
+    else {
+        return;
+    };
+    let received = tokio::select! {
+        biased;
+        received = progress.scope(read_reply(&mut stream, REPLY_LEN_MAX)) => received,
+        () = reply.closed() => return,
+    };
+    // Fails if the call was cancelled in this moment.
+    let _ = reply.send(received);
+}
+
+/// Reads the header of a stream; `None` if its call has ended.
+async fn take_call(connection: &LinkConnection, stream: &mut RecvStream) -> Option<PendingCall> {
+    let (channel, id) = (stream.read_u64().await.ok()?, stream.read_u32().await.ok()?);
+    let channels = connection.channels.open.load();
+    let channel = channels.iter().find(|it| it.stream.map(u64::from) == Some(channel))?;
+    channel.calls.lock().pending.remove(&id)
+}

@@ -1,0 +1,182 @@
+//! The ceiling of a target: the part of the lookups that it accepts, from 0 to 1. Pure functions.
+//!
+//! Each fact sets a limit, and the lowest limit is the ceiling:
+//!
+//! | fact | limit |
+//! | --- | --- |
+//! | its datacenter or a mesh gateway cannot be reached | 0 |
+//! | fewer instances than `min_healthy` | 0; with `spill`, the healthy part of the minimum |
+//! | failed instances | `healthy / (normal * return_healthy)`, as sums of weights |
+//! | a drain | the part that has not moved |
+//! | a lossy, slow or leaderless datacenter | the part that its substitutes cannot carry |
+//! | the leader has stored a ceiling ([`super::progress`]) | the stored ceiling |
+//!
+//! Example: ten instances of weight 1, and `return_healthy` is 80 %. Four fail, so the ceiling is
+//! 6 / (10 * 0.8) = 0.75, and the leader stores 75 %. The four are deregistered: the normal capacity is
+//! still 10. Four new ones pass: the stored ceiling is now the lowest limit, until the leader raises it.
+
+use api::failover_policy::{FailoverPolicy, InstanceCount};
+use state::failovers::StoredCeiling;
+
+use super::decision::Reason;
+
+/// The facts about a target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct TargetStatus {
+    pub count: InstanceCount,
+    /// The sum of the weights of its healthy instances when nothing has failed. Never below the present sum.
+    pub normal: u64,
+    /// Whether the caller can reach its datacenter.
+    pub reachable: bool,
+    /// Whether its datacenter is lossy, slow or has no leader.
+    pub is_degraded: bool,
+    /// The percentage of its lookups that a drain moves.
+    pub drained: u8,
+    /// Its entry in the `weights` of the policy.
+    pub weight: u32,
+    /// The percentage of its [`StoredCeiling`].
+    pub stored: Option<u8>,
+}
+
+/// The limits of a target, each from 0 to 1.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Ceiling {
+    pub drain: f64,
+    pub reach: f64,
+    pub instances: f64,
+    pub degraded: f64,
+    pub stored: f64,
+}
+
+impl TargetStatus {
+    /// Returns whether it has an instance that can answer.
+    pub fn is_usable(&self) -> bool {
+        self.reachable && self.count.healthy > 0
+    }
+
+    /// Returns whether it meets `min_healthy`.
+    pub fn is_sufficient(&self, policy: &FailoverPolicy) -> bool {
+        self.reachable && policy.min_healthy.fulfilment(self.count, self.normal) >= 1.0
+    }
+
+    /// Returns whether it meets `return_healthy`, and can take lookups back. With `spill`, it may be smaller than
+    /// `min_healthy` for good.
+    pub fn is_complete(&self, policy: &FailoverPolicy) -> bool {
+        let may_answer = if policy.spill { self.is_usable() } else { self.is_sufficient(policy) };
+        may_answer && self.health(policy) >= 1.0
+    }
+
+    /// Returns the status after all its instances have failed.
+    pub fn failed(self) -> Self {
+        let InstanceCount { total, total_weight, .. } = self.count;
+        Self { count: InstanceCount { total, total_weight, ..InstanceCount::default() }, ..self }
+    }
+
+    /// Returns the status without any limit. A target that never had instances still has none.
+    pub fn intact(self) -> Self {
+        let normal = self.normal;
+        let mean = self.count.total_weight.checked_div(self.count.total as u64).unwrap_or(1);
+        let healthy = normal.div_ceil(mean.max(1)) as usize;
+        let count = InstanceCount { healthy, healthy_weight: normal, ..self.count };
+        Self { count, normal, reachable: true, weight: self.weight, ..Self::default() }
+    }
+
+    pub fn with_stored(self, stored: Option<&StoredCeiling>) -> Self {
+        Self { stored: stored.map(|ceiling| ceiling.percent), ..self }
+    }
+
+    /// Returns how much of `return_healthy` it meets.
+    fn health(&self, policy: &FailoverPolicy) -> f64 {
+        let required = self.normal * u64::from(policy.return_healthy.0);
+        (self.count.healthy_weight * 100) as f64 / required.max(1) as f64
+    }
+}
+
+impl Ceiling {
+    /// Returns the limits that only depend on the target itself.
+    pub fn of(policy: &FailoverPolicy, target: &TargetStatus) -> Self {
+        // In a plain order of preference, a target keeps all lookups until it falls below `min_healthy`.
+        let is_proportional =
+            policy.by_capacity || !policy.weights.is_empty() || target.stored.is_some();
+        let instances = match policy.min_healthy.fulfilment(target.count, target.normal) {
+            fulfilment if policy.spill => fulfilment,
+            ..1.0 => 0.0,
+            _ if is_proportional => target.health(policy),
+            _ => 1.0,
+        };
+        Self {
+            drain: 1.0 - f64::from(target.drained) / 100.0,
+            reach: f64::from(target.reachable),
+            instances: instances.min(1.0),
+            degraded: 1.0,
+            stored: f64::from(target.stored.unwrap_or(100)) / 100.0,
+        }
+    }
+
+    /// Returns the lowest limit.
+    pub fn value(&self) -> f64 {
+        self.damage().min(self.drain).min(self.stored)
+    }
+
+    /// Returns the lowest of the limits that come from failures.
+    pub fn damage(&self) -> f64 {
+        self.reach.min(self.instances).min(self.degraded)
+    }
+
+    /// Returns the reason for the lowest limit.
+    pub fn reason(&self) -> Reason {
+        let limits = [
+            (self.drain, Reason::Drained),
+            (self.reach, Reason::Unreachable),
+            (self.instances, Reason::TooFewHealthy),
+            (self.degraded, Reason::Degraded),
+        ];
+        let lowest = limits.into_iter().find(|(limit, _)| *limit == self.value());
+        lowest.map_or(Reason::Waiting, |(_, reason)| reason)
+    }
+}
+
+/// Returns the ceilings of all targets. The first one is the requested target.
+pub fn ceilings(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<Ceiling> {
+    let mut ceilings = Vec::from_iter(targets.iter().map(|target| Ceiling::of(policy, target)));
+    let own = ceilings.clone();
+    for (at, target) in targets.iter().enumerate().filter(|(_, target)| target.is_degraded) {
+        let others = targets.iter().zip(&own).enumerate().filter(|(other, _)| *other != at);
+        let healthy_weight = carried(policy, others.map(|(_, other)| other));
+        let instead =
+            TargetStatus { count: InstanceCount { healthy_weight, ..target.count }, ..*target };
+        ceilings[at].degraded = (1.0 - instead.health(policy)).max(0.0);
+    }
+    if policy.by_capacity && ceilings[0].instances > 0.0 {
+        // Small substitutes must not get more lookups for their weight than the instances that are left.
+        let others = targets[1..].iter().map(|target| target.normal).sum::<u64>() as f64;
+        let healthy = targets[0].count.healthy_weight as f64;
+        ceilings[0].instances = ceilings[0].instances.max(healthy / (healthy + others));
+    }
+    ceilings
+}
+
+/// Returns the capacity that the lookups of a degraded target would go to.
+fn carried<'a>(
+    policy: &FailoverPolicy,
+    others: impl Iterator<Item = (&'a TargetStatus, &'a Ceiling)>,
+) -> u64 {
+    let receivers = others.filter(|(_, ceiling)| ceiling.value() > 0.0).map(|(target, ceiling)| {
+        (target.count.healthy_weight, ceiling.value() == 1.0 && !target.is_degraded)
+    });
+    if policy.by_capacity {
+        return receivers
+            .filter(|(_, accepts_all)| *accepts_all)
+            .map(|(capacity, _)| capacity)
+            .sum();
+    }
+    // Each target gets some, up to the first one that accepts all. The smallest of them sets the limit.
+    let mut smallest = u64::MAX;
+    for (capacity, accepts_all) in receivers {
+        smallest = smallest.min(capacity);
+        if accepts_all {
+            return smallest;
+        }
+    }
+    0
+}

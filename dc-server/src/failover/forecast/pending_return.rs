@@ -1,0 +1,99 @@
+//! What the stored ceilings of a service wait for, by the rules of [`crate::failover::progress`].
+
+use api::{
+    catalog::fold,
+    failover_policy::{FailoverPolicy, InstanceCount, MinHealthy},
+};
+use serde::{Deserialize, Serialize};
+use state::failovers::StoredCeiling;
+use topology::{Datacenter, duration};
+
+use crate::failover::{
+    ceiling::{TargetStatus, ceilings},
+    decision::Decision,
+    history::RecentHealth,
+    progress::{hold_down, needs_permission},
+    view::FederationView,
+};
+
+/// The return of lookups to the targets that they have left.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct PendingReturn {
+    /// What it waits for.
+    pub text: String,
+    /// The datacenters that lookups have left, and that have too few healthy instances.
+    pub incomplete: Vec<Datacenter>,
+}
+
+impl PendingReturn {
+    /// Describes the first target that is complete again, or else the first of all.
+    pub(super) fn of(view: &FederationView, decision: &Decision) -> Option<Self> {
+        let (policy, candidates) = (&decision.plan.policy, &decision.candidates);
+        let statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
+        let left = (0..candidates.len()).filter(|at| candidates[*at].stored.is_some());
+        let (complete, incomplete): (Vec<_>, Vec<_>) =
+            left.partition(|at| statuses[*at].is_complete(policy));
+        let at = *complete.first().or(incomplete.first())?;
+        let datacenter = |at: usize| candidates[at].target.datacenter(view);
+        let (dc, status, stored) = (datacenter(at), &statuses[at], candidates[at].stored.as_ref()?);
+        let present = ceilings(policy, &statuses)[at];
+        let text = if !status.reachable {
+            format!("waits until {dc} is reachable")
+        } else if complete.is_empty() {
+            let history = view.history().get(dc, &fold(&candidates[at].target.service));
+            shortage(policy, dc, status, history.map_or(0, RecentHealth::healthy_before))
+        } else if present.degraded <= present.stored {
+            format!("waits until {dc} is healthy")
+        } else if present.instances <= present.stored {
+            format!("waits for more healthy instances in {dc}")
+        } else {
+            delay(policy, status, stored)
+        };
+        Some(Self { text, incomplete: incomplete.into_iter().map(datacenter).cloned().collect() })
+    }
+}
+
+/// Describes what a target lacks, in instances if they have the same weight. It had `before` instances.
+fn shortage(
+    policy: &FailoverPolicy,
+    dc: &Datacenter,
+    status: &TargetStatus,
+    before: usize,
+) -> String {
+    let InstanceCount { healthy, healthy_weight, total, total_weight, .. } = status.count;
+    let part = |weight: u64, percent: u8| (weight * u64::from(percent)).div_ceil(100);
+    let (instances, weight) = match policy.min_healthy {
+        MinHealthy::Instances(instances) => (u64::from(instances), 0),
+        MinHealthy::Percent(percent) => (1, part(status.normal, percent)),
+    };
+    let weight = weight.max(part(status.normal, policy.return_healthy.0));
+    let each = (total_weight / total.max(1) as u64).max(1);
+    let is_even = total_weight == each * total as u64
+        && healthy_weight == each * healthy as u64
+        && status.normal <= each * before.max(total) as u64;
+    if !is_even && healthy_weight < weight {
+        return format!(
+            "waits for a healthy capacity of {weight} (the sum of weights) in {dc}, which has {healthy_weight}"
+        );
+    }
+    let required = if is_even { instances.max(weight.div_ceil(each)) } else { instances };
+    let noun = if required == 1 { "instance" } else { "instances" };
+    format!("waits for {required} healthy {noun} in {dc}, which has {healthy}")
+}
+
+/// Describes the return to a target that is complete.
+fn delay(policy: &FailoverPolicy, status: &TargetStatus, stored: &StoredCeiling) -> String {
+    if needs_permission(policy, stored) {
+        "waits for an operator (causeway failover return)".to_owned()
+    } else if stored.is_rising && status.drained == 100 {
+        "waits for the end of the drain".to_owned()
+    } else if stored.is_rising {
+        format!("{} % have returned", stored.percent)
+    } else if stored.relapses > 0 {
+        let time = duration::format(hold_down(policy, stored));
+        format!("waits for the end of the hold-down time, which is {time} after repeated failures")
+    } else {
+        "waits for the end of the hold-down time".to_owned()
+    }
+}

@@ -1,0 +1,89 @@
+//! Converts between stored ceilings and the record of versions before 0.4, which names the one target that
+//! answers. Records have both forms, so that a failover continues through a rolling upgrade. Pure functions.
+
+use api::{catalog::Text, failover_policy::InstanceCount};
+use state::failovers::{ReturningLookups, ServiceFailover, StoredCeiling};
+
+use super::decision::Candidate;
+
+/// Returns the stored ceiling of the target with this name and these instances.
+pub(super) fn stored_ceiling(
+    record: &ServiceFailover,
+    name: &Text,
+    count: InstanceCount,
+) -> Option<StoredCeiling> {
+    if !record.ceilings.is_empty() || record.ignores_checks {
+        return record.ceilings.iter().find(|it| it.target == *name).cloned();
+    }
+    let (_, instances) = record.left.iter().find(|it| it.0 == *name && it.0 != record.target)?;
+    let returning = record.returning.as_ref().filter(|it| it.target == *name);
+    Some(StoredCeiling {
+        target: name.clone(),
+        percent: returning.map_or(0, |returning| returning.percent.min(99)),
+        normal: (f64::from(*instances) * mean_weight(count)).round() as u64,
+        is_rising: returning.is_some(),
+        may_return: record.may_return,
+        relapses: 0,
+    })
+}
+
+/// Returns the record with these ceilings; `None` if there are none. Each candidate has an entry in `shares`.
+pub(super) fn with_ceilings(
+    ceilings: Vec<StoredCeiling>,
+    candidates: &[Candidate],
+    shares: &[f64],
+) -> Option<ServiceFailover> {
+    // Earlier versions work out a partial failure by themselves.
+    let left = Vec::from_iter(ceilings.iter().filter(|it| it.percent == 0 || it.is_rising));
+    let has_left = |candidate: &Candidate| left.iter().any(|it| it.target == candidate.name);
+    let answering =
+        candidates.iter().zip(shares).find(|(it, share)| **share > 0.0 && !has_left(it));
+    let instances = |stored: &&StoredCeiling| {
+        let candidate = candidates.iter().find(|it| it.name == stored.target);
+        let mean = candidate.map_or(1.0, |it| mean_weight(it.status.count));
+        (stored.target.clone(), (stored.normal as f64 / mean).round() as u32)
+    };
+    let returning = left.iter().find(|it| it.is_rising);
+    let record = ServiceFailover {
+        target: answering.map_or(&candidates[0], |(candidate, _)| candidate).name.clone(),
+        returning: returning
+            .map(|it| ReturningLookups { target: it.target.clone(), percent: it.percent }),
+        left: left.iter().map(instances).collect(),
+        may_return: ceilings.iter().all(|it| it.may_return),
+        ..ServiceFailover::default()
+    };
+    (!ceilings.is_empty()).then_some(ServiceFailover { ceilings, ..record })
+}
+
+fn mean_weight(count: InstanceCount) -> f64 {
+    count.total_weight.max(1) as f64 / count.total.max(1) as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failover::{fixture::candidate, shares::tests::target};
+
+    #[test]
+    fn earlier_versions_can_continue_a_return_and_hand_it_back() {
+        let mut candidates = [candidate(1, target(10)), candidate(2, target(10))];
+        candidates[0].status.count.total_weight = 50;
+        let (name, count) = (candidates[0].name.clone(), candidates[0].status.count);
+        let stored = StoredCeiling {
+            target: name.clone(),
+            percent: 30,
+            normal: 50,
+            is_rising: true,
+            may_return: true,
+            relapses: 0,
+        };
+        let record = with_ceilings(vec![stored.clone()], &candidates, &[0.3, 0.7]).unwrap();
+        let earlier = ServiceFailover { ceilings: Vec::new(), ..record };
+        assert_eq!(
+            (&earlier.target, &*earlier.left),
+            (&candidates[1].name, &[(name.clone(), 10)][..])
+        );
+        assert_eq!(stored_ceiling(&earlier, &name, count), Some(stored));
+        assert_eq!(stored_ceiling(&earlier, &candidates[1].name, count), None);
+    }
+}

@@ -1,0 +1,167 @@
+//! Divides the lookups among the targets of a policy. Pure functions.
+//!
+//! A policy offers lookups to targets. Each target accepts the part that its ceiling permits
+//! ([`super::ceiling`]), and the rest is offered to others. Lookups that no target accepts still need an
+//! answer. So ceilings are soft, and give way in this order:
+//!
+//! 1. targets that have lookups get more than their failed instances or their degraded datacenter permit;
+//! 2. drained targets answer;
+//! 3. targets that wait for the return of their lookups answer;
+//! 4. targets with fewer instances than `min_healthy` answer together.
+//!
+//! Example with `weights` of 90 and 10 for dc1 and dc2, and a drain of dc1 at 50 %: dc1 accepts 0.9 * 0.5 =
+//! 45 %, and dc2 its own 10 % and the other 45 %. If dc2 is lost, nobody accepts 55 %, and dc1 answers
+//! them by rule 2.
+//!
+//! Invariant: the shares add up to 1 if any target has a reachable healthy instance, and are otherwise 0.
+
+use std::iter::{once, zip};
+
+use api::failover_policy::FailoverPolicy;
+
+use super::ceiling::{Ceiling, TargetStatus, ceilings};
+
+/// Smaller differences between shares are rounding errors.
+pub(super) const EPSILON: f64 = 1e-9;
+
+/// For each round, the limits that still count. They are never lower than in the round before.
+const ROUNDS: [fn(Ceiling) -> Ceiling; 3] = [
+    |ceiling| ceiling,
+    |ceiling| Ceiling { drain: 1.0, ..ceiling },
+    |ceiling| Ceiling { drain: 1.0, degraded: 1.0, stored: 1.0, ..ceiling },
+];
+
+/// Returns the share of each target. The first one is the requested target.
+pub(super) fn divide(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<f64> {
+    let ceilings = ceilings(policy, targets);
+    let mut division = Division { shares: vec![0.0; targets.len()], rest: 1.0 };
+    let mut offered = vec![0.0; targets.len()];
+    let healthy = |target: &TargetStatus| match target.reachable {
+        true => target.count.healthy_weight as f64,
+        false => 0.0,
+    };
+    for round in ROUNDS {
+        let ceilings = Vec::from_iter(ceilings.iter().copied().map(round));
+        // The rest was declined in the last round, so only the increase of a ceiling counts.
+        let increases = zip(&ceilings, &offered).map(|(ceiling, before)| ceiling.value() - before);
+        let accepts =
+            zip(increases.clone(), &offered).map(|(it, before)| it / (1.0 - before).max(EPSILON));
+        division.add(&match policy {
+            FailoverPolicy { by_capacity: true, .. } => {
+                by_capacity(targets, &Vec::from_iter(accepts))
+            }
+            FailoverPolicy { spill: true, .. } => spill(increases, division.rest),
+            _ => in_order(targets, &Vec::from_iter(accepts)),
+        });
+        division.spread(zip(targets, &ceilings).map(|(target, ceiling)| {
+            healthy(target) * f64::from(ceiling.value() > 0.0 && ceiling.drain == 1.0)
+        }));
+        offered = ceilings.iter().map(Ceiling::value).collect();
+    }
+    division.spread(zip(targets, &ceilings).map(|(it, ceiling)| healthy(it) * ceiling.drain));
+    division.spread(targets.iter().map(healthy));
+    let expected = f64::from(targets.iter().any(TargetStatus::is_usable));
+    let sum: f64 = division.shares.iter().sum();
+    assert!((sum - expected).abs() < 1e-6, "the shares of {targets:?} add up to {sum}");
+    division.shares
+}
+
+/// Returns the share that a target would get without its own limits.
+pub(super) fn intact_share(policy: &FailoverPolicy, targets: &[TargetStatus], at: usize) -> f64 {
+    let mut targets = targets.to_vec();
+    targets[at] = targets[at].intact();
+    divide(policy, &targets)[at]
+}
+
+/// Returns the part of the lookups that other targets answer than if all were intact.
+pub(super) fn moved(policy: &FailoverPolicy, targets: &[TargetStatus], shares: &[f64]) -> f64 {
+    let usual = divide(policy, &Vec::from_iter(targets.iter().copied().map(TargetStatus::intact)));
+    zip(shares, usual).map(|(share, usual)| (share - usual).max(0.0)).sum()
+}
+
+/// Converts a share to a percentage that is only 0 for nothing, and only 100 for everything.
+pub(super) fn percent(share: f64) -> u8 {
+    match share {
+        _ if share < EPSILON => 0,
+        _ if share > 1.0 - EPSILON => 100,
+        _ => (share * 100.0).round_ties_even().clamp(1.0, 99.0) as u8,
+    }
+}
+
+/// Offers each target its part of the `weights`, or without weights everything to the first one. What a
+/// target declines is offered to the others, in order of preference.
+fn in_order(targets: &[TargetStatus], accepts: &[f64]) -> Vec<f64> {
+    let weight = |at: usize| f64::from(targets[at].weight);
+    let weights: f64 = (0..targets.len()).map(weight).sum();
+    let mut shares = vec![0.0; targets.len()];
+    for first in 0..targets.len() {
+        let mut offer = if weights > 0.0 { weight(first) / weights } else { f64::from(first == 0) };
+        for at in once(first).chain((0..targets.len()).filter(|at| *at != first)) {
+            if offer == 0.0 {
+                break;
+            }
+            shares[at] += offer * accepts[at];
+            offer *= 1.0 - accepts[at];
+        }
+    }
+    shares
+}
+
+/// Lets each target in turn fill what is still missing of the `offer`. Here, a ceiling is a part of all lookups.
+fn spill(ceilings: impl Iterator<Item = f64>, offer: f64) -> Vec<f64> {
+    let mut missing = offer;
+    let fill = |ceiling: f64| {
+        let taken = ceiling.min(missing);
+        missing -= taken;
+        taken / offer.max(EPSILON)
+    };
+    ceilings.map(fill).collect()
+}
+
+/// Offers everything to the first target. The others share what it declines by their usable capacity, but
+/// none gets a larger part of it than its ceiling.
+fn by_capacity(targets: &[TargetStatus], accepts: &[f64]) -> Vec<f64> {
+    let usable = |at: usize| targets[at].normal as f64 * accepts[at];
+    let mut others = Vec::from_iter((1..targets.len()).filter(|at| usable(*at) > 0.0));
+    // The largest reach their ceilings first, and leave more to the smaller ones.
+    others.sort_by_key(|at| std::cmp::Reverse(targets[*at].normal));
+    let mut capacity: f64 = others.iter().copied().map(usable).sum();
+    let mut shares = vec![0.0; targets.len()];
+    shares[0] = accepts[0];
+    let mut rest = 1.0;
+    for at in others {
+        let part = accepts[at].min(rest * (usable(at) / capacity).min(1.0));
+        shares[at] = part * (1.0 - accepts[0]);
+        rest -= part;
+        capacity = (capacity - usable(at)).max(EPSILON);
+    }
+    shares
+}
+
+struct Division {
+    shares: Vec<f64>,
+    /// The lookups that no target has accepted yet.
+    rest: f64,
+}
+
+impl Division {
+    /// Gives each target a part of the rest.
+    fn add(&mut self, parts: &[f64]) {
+        let offer = self.rest;
+        for (share, part) in zip(&mut self.shares, parts).filter(|it| offer * it.1 > EPSILON) {
+            *share += offer * part;
+            self.rest -= offer * part;
+        }
+    }
+
+    /// Divides the whole rest by capacity, if there is any.
+    fn spread(&mut self, capacities: impl Iterator<Item = f64> + Clone) {
+        let sum: f64 = capacities.clone().sum();
+        if sum > 0.0 {
+            self.add(&Vec::from_iter(capacities.map(|capacity| capacity / sum)));
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests;

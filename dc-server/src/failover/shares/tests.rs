@@ -1,0 +1,233 @@
+//! Examples and properties of ceilings and shares.
+
+use api::failover_policy::{InstanceCount, MinHealthy};
+use proptest::prelude::*;
+
+use super::*;
+use crate::failover::fixture::dc;
+
+/// A target that normally has ten instances of weight 1, or more if more are healthy.
+pub(in crate::failover) fn target(healthy: usize) -> TargetStatus {
+    sized(healthy, healthy.max(10), 1)
+}
+
+pub(in crate::failover) fn sized(healthy: usize, total: usize, weight: u16) -> TargetStatus {
+    let sum = |instances: usize| instances as u64 * u64::from(weight);
+    let (healthy_weight, total_weight) = (sum(healthy), sum(total));
+    let count = InstanceCount {
+        healthy,
+        total,
+        healthy_weight,
+        total_weight,
+        weight_max: weight,
+        ..InstanceCount::default()
+    };
+    TargetStatus { count, normal: total_weight, reachable: true, ..TargetStatus::default() }
+}
+
+fn in_order(min: u32) -> FailoverPolicy {
+    FailoverPolicy { min_healthy: MinHealthy::Instances(min), ..FailoverPolicy::default() }
+}
+
+fn by_capacity() -> FailoverPolicy {
+    FailoverPolicy { by_capacity: true, ..FailoverPolicy::default() }
+}
+
+fn percents<const N: usize>(policy: &FailoverPolicy, targets: [TargetStatus; N]) -> Vec<u8> {
+    divide(policy, &targets).into_iter().map(percent).collect()
+}
+
+fn weighted<const N: usize>(weights: [u32; N], mut targets: [TargetStatus; N]) -> Vec<u8> {
+    zip(&mut targets, weights).for_each(|(target, weight)| target.weight = weight);
+    percents(&FailoverPolicy { weights: [(dc(1), 1)].into(), ..in_order(1) }, targets)
+}
+
+fn drained(drained: u8, target: TargetStatus) -> TargetStatus {
+    TargetStatus { drained, ..target }
+}
+
+fn stored(percent: u8, target: TargetStatus) -> TargetStatus {
+    TargetStatus { stored: Some(percent), ..target }
+}
+
+#[test]
+fn the_first_target_with_enough_instances_answers() {
+    assert_eq!(percents(&in_order(1), [1, 5].map(target)), [100, 0]);
+    assert_eq!(percents(&in_order(2), [1, 5, 5].map(target)), [0, 100, 0]);
+    let lost = TargetStatus { reachable: false, ..target(3) };
+    assert_eq!(percents(&in_order(1), [target(0), lost, target(2)]), [0, 0, 100]);
+    assert_eq!(percents(&in_order(1), [0, 0].map(target)), [0, 0]);
+}
+
+#[test]
+fn targets_with_too_few_instances_answer_together() {
+    assert_eq!(percents(&in_order(3), [2, 1, 2].map(target)), [40, 20, 40]);
+    assert_eq!(percents(&in_order(3), [target(2), drained(100, target(2))]), [100, 0]);
+}
+
+#[test]
+fn weights_of_a_policy_do_not_depend_on_the_weights_of_instances() {
+    assert_eq!(weighted([90, 10], [target(10), sized(10, 10, 10)]), [90, 10]);
+    assert_eq!(weighted([90, 10], [drained(50, target(10)), sized(10, 10, 10)]), [45, 55]);
+}
+
+#[test]
+fn a_weighted_target_loses_its_share_in_proportion_to_its_damage() {
+    assert_eq!(weighted([90, 10, 0], [8, 10, 10].map(target)), [90, 10, 0]);
+    assert_eq!(weighted([90, 10, 0], [4, 10, 10].map(target)), [45, 55, 0]);
+    assert_eq!(weighted([90, 10, 0], [10, 0, 10].map(target)), [100, 0, 0]);
+}
+
+#[test]
+fn by_capacity_keeps_what_the_local_instances_can_take() {
+    assert_eq!(percents(&by_capacity(), [8, 10, 40].map(target)), [100, 0, 0]);
+    assert_eq!(percents(&by_capacity(), [4, 10, 40].map(target)), [50, 10, 40]);
+    assert_eq!(percents(&by_capacity(), [target(6), sized(2, 2, 10)]), [75, 25]);
+    assert_eq!(percents(&by_capacity(), [4, 0, 0].map(target)), [100, 0, 0]);
+}
+
+#[test]
+fn by_capacity_does_not_overload_a_small_substitute() {
+    assert_eq!(percents(&by_capacity(), [target(4), sized(1, 1, 1)]), [80, 20]);
+}
+
+#[test]
+fn spill_only_moves_the_part_of_the_missing_instances() {
+    let spill = FailoverPolicy { spill: true, ..in_order(4) };
+    assert_eq!(percents(&spill, [4, 9].map(target)), [100, 0]);
+    assert_eq!(percents(&spill, [1, 9].map(target)), [25, 75]);
+    assert_eq!(percents(&spill, [1, 2, 9].map(target)), [25, 50, 25]);
+    assert_eq!(percents(&spill, [1, 3, 9].map(target)), [25, 75, 0]);
+    assert_eq!(percents(&spill, [1, 0].map(target)), [100, 0]);
+}
+
+#[test]
+fn a_degraded_target_only_loses_what_its_substitute_can_carry() {
+    let with = |substitute| {
+        let degraded = TargetStatus { is_degraded: true, ..target(20) };
+        percents(&in_order(1), [target(0), degraded, sized(substitute, substitute, 1)])
+    };
+    assert_eq!([0, 1, 16].map(with), [[0, 100, 0], [0, 94, 6], [0, 0, 100]]);
+}
+
+#[test]
+fn ceilings_give_way_if_no_other_target_accepts_the_lookups() {
+    let policy = in_order(1);
+    assert_eq!(percents(&policy, [drained(100, target(10)), target(0)]), [100, 0]);
+    assert_eq!(percents(&policy, [stored(0, target(10)), target(0)]), [100, 0]);
+    assert_eq!(percents(&policy, [stored(0, target(10)), drained(100, target(10))]), [0, 100]);
+    assert_eq!(percents(&policy, [stored(0, target(1)), target(0), target(30)]), [0, 0, 100]);
+    let damaged = stored(50, target(4));
+    assert_eq!(percents(&by_capacity(), [damaged, drained(100, target(10))]), [100, 0]);
+}
+
+/// Something that makes a target worse.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::failover) enum Damage {
+    Failures(usize),
+    Loss,
+    Degradation,
+    Drain(u8),
+}
+
+impl Damage {
+    pub(in crate::failover) fn apply(self, target: &mut TargetStatus) {
+        match self {
+            Damage::Failures(failed) => {
+                let count = &mut target.count;
+                count.healthy = count.healthy.saturating_sub(failed);
+                count.healthy_weight = count.healthy as u64 * u64::from(count.weight_max);
+            }
+            Damage::Loss => target.reachable = false,
+            Damage::Degradation => target.is_degraded = true,
+            Damage::Drain(percent) => target.drained = target.drained.max(percent),
+        }
+    }
+}
+
+pub(in crate::failover) fn any_damage() -> impl Strategy<Value = Damage> {
+    prop_oneof![
+        4 => (1..30_usize).prop_map(Damage::Failures),
+        1 => Just(Damage::Loss),
+        1 => Just(Damage::Degradation),
+        1 => (1..=10_u8).prop_map(|step| Damage::Drain(10 * step)),
+    ]
+}
+
+/// A policy with intact targets of different sizes.
+pub(in crate::failover) fn any_federation()
+-> impl Strategy<Value = (FailoverPolicy, Vec<TargetStatus>)> {
+    let targets = proptest::collection::vec((0..30_usize, 1..12_u16, 0..4_u32), 2..5);
+    let minimum = prop_oneof![
+        (1..5_u32).prop_map(MinHealthy::Instances),
+        (1..=100_u8).prop_map(MinHealthy::Percent)
+    ];
+    (0..4, minimum, targets).prop_map(|(kind, min_healthy, targets)| {
+        let weights = (kind == 1).then(|| (dc(1), 1)).into_iter().collect();
+        let (spill, by_capacity) = (kind == 2, kind == 3);
+        let target = |(size, weight, part)| TargetStatus {
+            weight: if kind == 1 { part } else { 0 },
+            ..sized(size, size, weight)
+        };
+        let policy =
+            FailoverPolicy { min_healthy, weights, spill, by_capacity, ..Default::default() };
+        (policy, targets.into_iter().map(target).collect())
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(4000))]
+
+    #[test]
+    fn a_target_that_gets_worse_gains_nothing_and_takes_nothing_from_others(
+        (policy, mut targets) in any_federation(),
+        waiting in proptest::option::of((0..4_usize, 0..10_u8)),
+        events in proptest::collection::vec((0..4_usize, any_damage()), 1..8),
+    ) {
+        let len = targets.len();
+        if let Some((at, steps)) = waiting {
+            targets[at % len].stored = Some(10 * steps);
+        }
+        for (at, damage) in events {
+            let (at, before) = (at % len, divide(&policy, &targets));
+            damage.apply(&mut targets[at]);
+            let after = divide(&policy, &targets);
+            prop_assert!(after[at] <= before[at] + 1e-6, "{before:?}, then {after:?}: {targets:#?}");
+            // The lookups of a degraded target follow what the others can carry.
+            let is_exempt = (0..len).any(|other| other != at && targets[other].is_degraded);
+            for other in (0..len).filter(|other| *other != at && !is_exempt) {
+                prop_assert!(after[other] >= before[other] - 1e-6, "{before:?}, then {after:?}: {targets:#?}");
+            }
+            for (target, share) in zip(&targets, after) {
+                prop_assert!(share == 0.0 || target.is_usable());
+            }
+        }
+    }
+
+    #[test]
+    fn damage_to_a_target_without_lookups_moves_nothing(
+        (policy, mut targets) in any_federation(),
+        (at, damage) in (0..4_usize, any_damage()),
+    ) {
+        let (at, before) = (at % targets.len(), divide(&policy, &targets));
+        damage.apply(&mut targets[at]);
+        if before[at] == 0.0 {
+            prop_assert_eq!(divide(&policy, &targets), before);
+        }
+    }
+
+    #[test]
+    fn each_step_of_a_drain_moves_its_own_part(
+        (policy, mut targets) in any_federation(),
+        (at, step) in (0..4_usize, 1..=10_u8),
+    ) {
+        let (at, before) = (at % targets.len(), divide(&policy, &targets));
+        targets[at].drained = 10 * step;
+        let (after, expected) = (divide(&policy, &targets)[at], before[at] * f64::from(10 - step) / 10.0);
+        // With `by_capacity` and `spill`, a substitute keeps what still fits into the rest of its capacity.
+        let has_own_offer = !(policy.by_capacity || policy.spill) || at == 0;
+        if has_own_offer && targets.iter().all(|it| it.is_sufficient(&policy)) {
+            prop_assert!((after - expected).abs() < 1e-6, "{after} instead of {expected}");
+        }
+    }
+}

@@ -310,6 +310,23 @@ impl Cluster {
         }
     }
 
+    /// Waits until every server has a mirror of every other datacenter. Until then, a lookup with failover fails if it finds
+    /// no instance.
+    pub async fn wait_for_mirrors(&self) {
+        let datacenters = self.datacenters();
+        for server in datacenters.iter().flat_map(|dc| self.servers(dc)) {
+            let agent = &self.agents[server];
+            until(timeouts::CHANGE, &format!("{} has all mirrors", agent.name), async || {
+                let status = agent.client().json("/v1/federation/status").await;
+                let status = status.map_err(|error| format!("{error:#}"))?;
+                let all = status["Datacenters"].as_array().into_iter().flatten();
+                let mirrors = all.filter(|dc| dc["MirrorAgeSeconds"].is_number()).count();
+                if mirrors + 1 == datacenters.len() { Ok(()) } else { Err(status.to_string()) }
+            })
+            .await;
+        }
+    }
+
     /// Waits until an agent sees all members of its datacenter alive, and a server all servers of
     /// all datacenters.
     async fn sees_all_members(&self, index: usize) {

@@ -43,6 +43,7 @@ pub(crate) async fn start(policy: Value) -> Cluster {
         }
     }
     cluster.launch().await;
+    cluster.wait_for_mirrors().await;
     cluster
 }
 

@@ -13,6 +13,7 @@ use api::{
     catalog::CatalogLookup,
     rpc::{Consistency, RpcError},
 };
+use certs::progress::without_extension;
 use tokio::{sync::Semaphore, time::Instant};
 use topology::Datacenter;
 
@@ -77,7 +78,8 @@ impl RecordSource {
                 deadline,
             };
             // Boxed, because it has some KiB.
-            async { Ok::<_, RpcError>(Box::pin(self.agent.look_up(request)).await?.answer) }
+            let found = Box::pin(without_extension(self.agent.look_up(request)));
+            async { Ok::<_, RpcError>(found.await?.answer) }
         };
         let consistency =
             if settings.allow_stale { Consistency::Stale } else { Consistency::Default };

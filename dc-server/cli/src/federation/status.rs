@@ -116,7 +116,7 @@ fn primary(status: &Value) -> String {
     let (dc, home) = (text(primary, "Datacenter"), text(status, "Datacenter"));
     let epoch = match primary["Epoch"].as_u64() {
         Some(epoch) if epoch > 0 => format!("promotion {epoch}"),
-        _ => "configured".to_owned(),
+        _ => "never promoted".to_owned(),
     };
     let restored: Vec<&str> =
         list(primary, "Restored").iter().filter_map(|name| name.as_str()).collect();

@@ -33,6 +33,7 @@ pub mod matrix;
 pub mod report;
 pub mod timeline;
 
+mod outages;
 mod round_trip;
 mod tally;
 
@@ -105,7 +106,7 @@ pub enum Degradation {
     Unseen,
     /// Some servers are unreachable.
     Partial,
-    /// Many heartbeats are lost.
+    /// Many heartbeats are lost, or the line flaps.
     Lossy,
     /// The round trip to all servers takes far longer than usual.
     Slow,

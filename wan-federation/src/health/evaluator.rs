@@ -6,7 +6,9 @@ use std::time::Duration;
 use super::{
     BAD_LINE_AFTER, DatacenterHealth, DatacenterObservations, Degradation, HealthVerdict,
     LAGGING_AFTER, LEADERLESS_MIN, MIRROR_LAG_MIN, PARTIAL_MIN, RECOVERY_MIN,
-    round_trip::UsualRoundTrip, tally::ObserverTally,
+    outages::{FLAPPING_OUTAGES, FLAPPING_PERIOD, RecentOutages},
+    round_trip::UsualRoundTrip,
+    tally::ObserverTally,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +23,7 @@ pub(crate) struct HealthEvaluator {
     /// Since when the round trip has been too long.
     slow_since: Option<Duration>,
     usual_rtt: UsualRoundTrip,
+    outages: RecentOutages,
     /// Since when the mirror has been behind, although it could be updated.
     lagging_since: Option<Duration>,
     /// Since when there has been no problem.
@@ -41,6 +44,7 @@ impl HealthEvaluator {
             lossy_since: None,
             slow_since: None,
             usual_rtt: UsualRoundTrip::new(now),
+            outages: RecentOutages::default(),
             lagging_since: None,
             healthy_since: None,
         }
@@ -58,23 +62,35 @@ impl HealthEvaluator {
     ) -> Option<HealthVerdict> {
         let tally = ObserverTally::of(observations);
         let health = self.next_health(now, &tally);
-        let is_recovering = self.healthy_since.is_some()
-            && matches!(
-                health,
-                DatacenterHealth::Degraded(
-                    Degradation::Lossy | Degradation::Slow | Degradation::Lagging
-                )
-            );
-        let evidence = match is_recovering {
-            true => tally.describe_recovery(),
-            false => tally.evidence(health, self.usual_rtt.get()),
-        };
+        let evidence = self.evidence(now, health, &tally);
         if health == self.verdict.health {
             self.verdict.evidence = evidence;
             return None;
         }
         let verdict = HealthVerdict { health, since: now, evidence };
         Some(std::mem::replace(&mut self.verdict, verdict))
+    }
+
+    fn evidence(
+        &self,
+        now: Duration,
+        health: DatacenterHealth,
+        tally: &ObserverTally<'_>,
+    ) -> String {
+        match health {
+            DatacenterHealth::Degraded(
+                Degradation::Lossy | Degradation::Slow | Degradation::Lagging,
+            ) if self.healthy_since.is_some() => tally.describe_recovery(),
+            DatacenterHealth::Degraded(Degradation::Lossy)
+                if self.outages.is_flapping(now) && !tally.is_lossy(true) =>
+            {
+                format!(
+                    "reachable now, but unreachable {FLAPPING_OUTAGES} times within {} s",
+                    FLAPPING_PERIOD.as_secs()
+                )
+            }
+            _ => tally.evidence(health, self.usual_rtt.get()),
+        }
     }
 
     fn next_health(&mut self, now: Duration, tally: &ObserverTally<'_>) -> DatacenterHealth {
@@ -87,7 +103,9 @@ impl HealthEvaluator {
             seen == DatacenterHealth::Degraded(Degradation::Partial),
         );
         let bad_line = self.bad_line(now, tally);
-        let is_behind = tally.mirror_lag >= MIRROR_LAG_MIN && tally.leader_known == Some(true);
+        // A further outage does not give the mirror more time.
+        let could_catch_up = tally.leader_known == Some(true) || self.lagging_since.is_some();
+        let is_behind = tally.mirror_lag >= MIRROR_LAG_MIN && could_catch_up;
         let is_lagging =
             duration_while(&mut self.lagging_since, now, is_behind) >= Some(LAGGING_AFTER);
         let is_healthy = seen == DatacenterHealth::Healthy
@@ -132,7 +150,8 @@ impl HealthEvaluator {
         let is_slow = tally
             .shortest_rtt
             .is_some_and(|rtt| self.usual_rtt.is_slow(rtt, was(Degradation::Slow)));
-        let is_lossy = tally.is_lossy(was(Degradation::Lossy));
+        self.outages.record(now, was_unreachable);
+        let is_lossy = tally.is_lossy(was(Degradation::Lossy)) || self.outages.is_flapping(now);
         let problems = [
             (Degradation::Lossy, duration_while(&mut self.lossy_since, now, is_lossy)),
             (Degradation::Slow, duration_while(&mut self.slow_since, now, is_slow)),

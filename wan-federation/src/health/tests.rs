@@ -134,6 +134,30 @@ fn connection_loss_of_one_observer_is_partial() {
 }
 
 #[test]
+fn flapping_line_is_lossy_from_its_third_outage_until_it_is_stable() {
+    play(
+        "0     UUU UUU UUU
+         5000  DDD DDD DDD
+         9000  UUU UUU UUU
+         13000 DDD DDD DDD
+         17000 UUU UUU UUU
+         21000 DDD DDD DDD
+         25000 UUU UUU UUU
+         40000 UUU UUU UUU",
+        expect![[r#"
+            0 healthy: 3 of 3 servers up
+            5400 lost: 3 of 3 servers down: b1, b2, b3 (no heartbeat; seen by a1, a2, a3)
+            10000 healthy: 3 of 3 servers up
+            13400 lost: 3 of 3 servers down: b1, b2, b3 (no heartbeat; seen by a1, a2, a3)
+            18000 healthy: 3 of 3 servers up
+            21400 lost: 3 of 3 servers down: b1, b2, b3 (no heartbeat; seen by a1, a2, a3)
+            26000 lossy: reachable now, but unreachable 3 times within 45 s
+            37100 healthy: 3 of 3 servers up
+        "#]],
+    );
+}
+
+#[test]
 fn one_server_down_is_partial() {
     play(
         "0     UUU UUU UUU

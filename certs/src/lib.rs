@@ -34,6 +34,3 @@ pub mod warning_limiter;
 mod metrics;
 mod pem;
 mod verify;
-
-#[cfg(test)]
-mod memory_network;

@@ -204,6 +204,7 @@ impl LocalNode {
         }
         self.parts.agent.save_cache().await;
         if let Some(server) = &self.server {
+            self.link.release_clients().await;
             step_down(server).await;
             server.raft.shutdown().await;
         }

@@ -273,6 +273,7 @@ impl Agent {
     pub async fn leave(&self, force: bool) -> Result<(), RpcError> {
         if let Some(server) = self.rpc_client.server() {
             server.resign(force).await?;
+            server.release_clients().await;
         }
         let left = tokio::time::timeout(LEAVE_TIMEOUT, async {
             match self.rpc_client.server() {

@@ -17,8 +17,7 @@ use std::{
 };
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
-
-use crate::simulated_network::Link;
+use simulated_network::LineFault;
 
 /// The kind of a random fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +38,8 @@ pub enum FaultType {
     Latency,
     /// Gives all links one of the faults of [`LineFault`].
     BadLine,
+    /// A NAT in front of a node forgets its ports.
+    NatReset,
     /// Suspends a node.
     Frozen,
     /// Kills a process, or simulates a power failure.
@@ -49,56 +50,6 @@ pub enum FaultType {
     DiskStalled,
     /// Each flush takes up to a second.
     DiskSlow,
-}
-
-/// The faults of real lines that only simulated networks have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LineFault {
-    Thin {
-        bytes_per_second: u64,
-        queue: Duration,
-    },
-    SmallMtu(usize),
-    /// With a burst of zero, each packet is lost on its own.
-    HeavyLoss {
-        percent: u8,
-        burst: Duration,
-    },
-    LongDelay(Duration),
-    Reordering {
-        percent: u8,
-    },
-}
-
-impl LineFault {
-    fn random(rng: &mut SmallRng) -> Self {
-        let millis = |rng: &mut SmallRng, max| Duration::from_millis(rng.random_range(0..max));
-        match rng.random_range(0..6) {
-            0 => Self::Thin {
-                bytes_per_second: rng.random_range(30_000..1_000_000),
-                queue: Duration::from_millis(50) + millis(rng, 5_000),
-            },
-            1 => Self::SmallMtu(rng.random_range(1228..1480)),
-            2 => Self::HeavyLoss { percent: rng.random_range(25..=90), burst: Duration::ZERO },
-            3 => Self::HeavyLoss { percent: rng.random_range(5..=60), burst: millis(rng, 2_000) },
-            4 => Self::LongDelay(millis(rng, 2_500)),
-            _ => Self::Reordering { percent: rng.random_range(1..=50) },
-        }
-    }
-
-    /// Returns the link with this fault.
-    pub fn apply(self, link: Link) -> Link {
-        let fraction = |percent: u8| f64::from(percent) / 100.0;
-        match self {
-            Self::Thin { bytes_per_second, queue } => {
-                Link { bandwidth: Some(bytes_per_second), queue, ..link }
-            }
-            Self::SmallMtu(mtu) => Link { mtu, ..link },
-            Self::HeavyLoss { percent, burst } => Link { loss: fraction(percent), burst, ..link },
-            Self::LongDelay(delay) => link.with_latency(link.latency + delay),
-            Self::Reordering { percent } => Link { reordering: fraction(percent), ..link },
-        }
-    }
 }
 
 /// Parameters of a random schedule.
@@ -168,6 +119,8 @@ pub struct ActiveFaults {
     /// Additional latency of packets.
     pub delay: Duration,
     pub line_faults: BTreeSet<LineFault>,
+    /// Nodes whose NAT has forgotten its ports when this fault began.
+    pub nat_resets: BTreeSet<usize>,
     pub frozen: BTreeSet<usize>,
     /// Crashed nodes.
     pub down: BTreeSet<usize>,
@@ -258,6 +211,9 @@ fn random_fault(kind: FaultType, config: &ScheduleConfig<'_>, rng: &mut SmallRng
         FaultType::DiskFull | FaultType::DiskStalled => {
             FaultEffect::Node(kind, random_server(config, rng))
         }
+        FaultType::NatReset => {
+            FaultEffect::Node(kind, FaultTarget::Node(rng.random_range(0..nodes)))
+        }
         FaultType::Isolated
         | FaultType::InboundCut
         | FaultType::OutboundCut
@@ -345,6 +301,9 @@ impl ScheduleRunner {
             (FaultEffect::Node(FaultType::OutboundCut, _), Some(node)) => {
                 faults.cut_links.extend(others(node).map(|other| (node, other)));
             }
+            (FaultEffect::Node(FaultType::NatReset, _), Some(node)) => {
+                faults.nat_resets.insert(node);
+            }
             (FaultEffect::Node(FaultType::Frozen, _), Some(node)) => {
                 faults.frozen.insert(node);
             }
@@ -396,7 +355,8 @@ impl fmt::Display for FaultSchedule {
 mod tests {
     use super::*;
 
-    const ALL: [FaultType; 14] = [
+    const ALL: [FaultType; 15] = [
+        FaultType::NatReset,
         FaultType::BadLine,
         FaultType::Partition,
         FaultType::Isolated,

@@ -1,50 +1,35 @@
 //! A LAN pool of hundreds of gossip engines without sockets, driven by one queue of events.
 //!
-//! Uses the real engines of [`topology::gossip`]. The simulation replaces their driver and network:
-//! it delays and loses packets, partitions the pool, stops and restarts members, and checks that
-//! every member has the correct view. A pull of the full state takes one simulated round trip and
+//! Uses the real engines of [`topology::gossip`]. The simulation replaces their driver: it stops and restarts members,
+//! and checks that every member has the correct view. A pull of the full state takes one round trip without loss, and
 //! fails between partitions.
-//!
-//! The same seed gives the same [`GossipSimulation::trace`].
 
 use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, BinaryHeap},
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     time::Duration,
 };
 
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use simulated_network::{EventQueue, Link, Links};
 use topology::{
     MemberProfile, MemberStatus, NodeRole,
     gossip::{GossipConfig, GossipEngine, GossipInput, GossipOutput, GossipTimer, PeerCredentials},
 };
 use uuid::Uuid;
 
-#[derive(Debug, Clone, Copy)]
-pub struct PacketConditions {
-    /// Fraction of lost packets, from 0 to 1.
-    pub loss: f64,
-    /// Minimum and maximum latency.
-    pub delay: (Duration, Duration),
-}
+/// A LAN without loss.
+pub const GOOD_LAN: Link = Link { jitter: Duration::from_micros(200), ..Link::LAN };
 
-impl PacketConditions {
-    /// A LAN without loss.
-    pub const GOOD: Self =
-        Self { loss: 0.0, delay: (Duration::from_micros(200), Duration::from_micros(400)) };
-
-    /// A LAN with 2 % packet loss and up to 20 ms latency.
-    pub const POOR: Self =
-        Self { loss: 0.02, delay: (Duration::from_micros(200), Duration::from_millis(20)) };
-}
+/// A LAN with 2 % packet loss, up to 20 ms latency and some reordering.
+pub const POOR_LAN: Link =
+    Link { loss: 0.02, jitter: Duration::from_millis(20), reordering: 0.02, ..Link::LAN };
 
 struct SimulatedMember {
     profile: MemberProfile,
     seed: u64,
     boot: u64,
-    partition: u8,
     engine: Option<GossipEngine>,
 }
 
@@ -60,13 +45,9 @@ pub struct GossipSimulation {
     config: GossipConfig,
     nodes: Vec<SimulatedMember>,
     by_addr: BTreeMap<SocketAddr, usize>,
-    queue: BinaryHeap<Reverse<(Duration, u64)>>,
-    events: BTreeMap<u64, (usize, MemberEvent)>,
+    pub links: Links,
+    events: EventQueue<(usize, MemberEvent)>,
     now: Duration,
-    serial: u64,
-    rng: SmallRng,
-    conditions: PacketConditions,
-    trace: u64,
 }
 
 impl GossipSimulation {
@@ -76,25 +57,15 @@ impl GossipSimulation {
         let by_addr = profiles.iter().enumerate().map(|(i, p)| (p.addr, i)).collect();
         let nodes = profiles
             .into_iter()
-            .map(|profile| SimulatedMember {
-                profile,
-                seed: rng.random(),
-                boot: 0,
-                partition: 0,
-                engine: None,
-            })
+            .map(|profile| SimulatedMember { profile, seed: rng.random(), boot: 0, engine: None })
             .collect();
         Self {
             config,
             nodes,
             by_addr,
-            queue: BinaryHeap::new(),
-            events: BTreeMap::new(),
+            links: Links::new(rng.random(), GOOD_LAN),
+            events: EventQueue::default(),
             now: Duration::ZERO,
-            serial: 0,
-            rng,
-            conditions: PacketConditions::GOOD,
-            trace: 0xcbf2_9ce4_8422_2325,
         }
     }
 
@@ -103,18 +74,9 @@ impl GossipSimulation {
         self.now
     }
 
-    /// Returns a hash over the time, addresses and length of all packets sent so far.
-    pub fn trace(&self) -> u64 {
-        self.trace
-    }
-
-    pub fn set_conditions(&mut self, conditions: PacketConditions) {
-        self.conditions = conditions;
-    }
-
-    /// Moves a member to a partition. Only members of the same partition can communicate.
-    pub fn set_partition(&mut self, node: usize, partition: u8) {
-        self.nodes[node].partition = partition;
+    /// Separates these members from all others.
+    pub fn partition(&mut self, nodes: &[usize]) {
+        self.links.partition(nodes.iter().map(|node| self.nodes[*node].profile.addr.ip()));
     }
 
     /// Starts a member that joins through others.
@@ -150,15 +112,9 @@ impl GossipSimulation {
     /// Advances the simulation.
     pub fn run(&mut self, time: Duration) {
         let end = self.now + time;
-        while let Some(Reverse((at, serial))) = self.queue.peek().copied() {
-            if at > end {
-                break;
-            }
-            self.queue.pop();
+        while let Some((at, (node, event))) = self.events.pop_until(end) {
             self.now = at;
-            if let Some((node, event)) = self.events.remove(&serial) {
-                self.handle_event(node, event);
-            }
+            self.handle_event(node, event);
         }
         self.now = end;
     }
@@ -246,7 +202,8 @@ impl GossipSimulation {
     /// Exchanges full states: the server admits the caller, and both receive the other's state.
     fn pull(&mut self, puller: usize, boot: u64, node: usize) {
         let alive = self.nodes[puller].boot == boot && self.nodes[puller].engine.is_some();
-        if !alive || self.nodes[puller].partition != self.nodes[node].partition {
+        let [from, to] = [puller, node].map(|it| self.nodes[it].profile.addr.ip());
+        if !alive || !self.links.is_open(from, to) {
             return;
         }
         let Some(request) = self.engine(puller).map(GossipEngine::admission_request) else {
@@ -258,8 +215,7 @@ impl GossipSimulation {
         let answer = server.admit(self.now, &peer, &request, &[], &mut out);
         self.apply_outputs(node, out);
         if let Ok(data) = answer {
-            let delay = self.delay();
-            self.push(delay, puller, MemberEvent::Sync { boot, data });
+            self.push(self.call_delay(), puller, MemberEvent::Sync { boot, data });
         }
     }
 
@@ -280,8 +236,7 @@ impl GossipSimulation {
                 }
                 GossipOutput::Pull { from } => {
                     let Some(other) = self.by_addr.get(&from.addr).copied() else { continue };
-                    let delay = self.delay();
-                    self.push(delay, other, MemberEvent::Pull { puller: node, boot });
+                    self.push(self.call_delay(), other, MemberEvent::Pull { puller: node, boot });
                 }
                 GossipOutput::Event(_) => {}
             }
@@ -289,29 +244,19 @@ impl GossipSimulation {
     }
 
     fn send(&mut self, from: SocketAddr, to: SocketAddr, data: Bytes) {
-        let line = format!("{} {from} {to} {};", self.now.as_nanos(), data.len());
-        for byte in line.bytes() {
-            self.trace = (self.trace ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3); // FNV-1a
-        }
-        let lost = self.conditions.loss > 0.0 && self.rng.random_bool(self.conditions.loss);
-        let Some(node) = self.by_addr.get(&to).copied() else { return };
-        let partitions = (self.nodes[self.by_addr[&from]].partition, self.nodes[node].partition);
-        if !lost && partitions.0 == partitions.1 {
-            let delay = self.delay();
-            self.push(delay, node, MemberEvent::Packet { from, data });
+        if let Some(arrival) = self.links.send(self.now, from, to, data.len())
+            && let Some(node) = self.by_addr.get(&to)
+        {
+            self.events.push(arrival, (*node, MemberEvent::Packet { from, data }));
         }
     }
 
-    fn delay(&mut self) -> Duration {
-        let (min, max) = self.conditions.delay;
-        let micros = self.rng.random_range(min.as_micros() as u64..=max.as_micros() as u64);
-        Duration::from_micros(micros)
+    fn call_delay(&self) -> Duration {
+        self.links.default.latency + self.links.default.jitter / 2
     }
 
     fn push(&mut self, after: Duration, node: usize, event: MemberEvent) {
-        self.serial += 1;
-        self.queue.push(Reverse((self.now + after, self.serial)));
-        self.events.insert(self.serial, (node, event));
+        self.events.push(self.now + after, (node, event));
     }
 }
 

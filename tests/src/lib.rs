@@ -5,9 +5,7 @@
 //! - [`fault_schedule`] generates random faults.
 //! - [`workload`] runs clients that record what they observe; [`freshness`] checks their stale
 //!   reads. [`tree_history`] does the same for transactions and blocking queries.
-//! - [`simulated_network`] is an in-memory network with latency, loss and cuts. The same seed gives
-//!   the same packets.
-//! - [`simulated_federation`] runs federation handles on that network.
+//! - [`simulated_federation`] runs federation handles on a [`simulated_network`].
 //! - [`simulated_cluster`] runs complete servers and client agents with simulated network, disks
 //!   and clocks, each on its own [`machine`]. [`rpc_store`] sends them requests.
 //! - [`gossip_simulation`] runs a pool of gossip engines without sockets.
@@ -33,7 +31,6 @@ pub mod rpc_store;
 pub mod sample_report;
 pub mod simulated_cluster;
 pub mod simulated_federation;
-pub mod simulated_network;
 pub mod source;
 pub mod tree_history;
 pub mod workload;

@@ -15,12 +15,11 @@
 
 use std::time::Duration;
 
+use simulated_network::Clock;
 use tokio::{
     runtime::{Builder, Runtime},
     time::{Instant, advance, sleep_until},
 };
-
-use crate::simulated_network::Clock;
 
 /// Simulated time per slice: the resolution of tokio's timers, and short enough compared to LAN
 /// latency that the order of machines does not matter.

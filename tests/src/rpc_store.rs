@@ -13,13 +13,13 @@ use api::rpc::{
 };
 use drills::drill::linearizable::RegisterValue;
 use lan_agent::servers::rpc_client::RpcClient;
+use simulated_network::Clock;
 use tokio::time::Instant;
 use topology::Datacenter;
 use uuid::Uuid;
 
 use crate::{
     harness::client::StoredValue,
-    simulated_network::Clock,
     workload::{KvStore, REQUEST_TIMEOUT, ReadOptions, ReadResult, RequestFailure},
 };
 

@@ -39,6 +39,7 @@ use raft::{
     disk::{FlushLatency, MemoryDisk},
 };
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use simulated_network::{Clock, Link, SimulatedNetwork};
 use state::{ReplicatedState, command::support::CommandGroup};
 use tempfile::TempDir;
 use time::OffsetDateTime;
@@ -53,7 +54,6 @@ use crate::{
     credentials::Credentials,
     fault_schedule::{ActiveFaults, FaultSchedule, ScheduleRunner},
     machine::{Machine, TIME_SLICE},
-    simulated_network::{Clock, Link, SimulatedNetwork},
 };
 
 pub use self::start::ServerSettings;
@@ -245,15 +245,18 @@ impl SimulatedCluster {
 
     /// Replaces the active faults.
     pub fn apply_faults(&mut self, faults: &ActiveFaults) {
+        for number in faults.nat_resets.difference(&self.faults.nat_resets) {
+            self.network.change_nat_ports(self.nodes[*number].host);
+        }
         self.faults = faults.clone();
-        self.network.heal_all();
+        self.network.links().heal_all();
         for (from, to) in &faults.cut_links {
-            self.network.cut_one_way(&[self.nodes[*from].host], &[self.nodes[*to].host]);
+            self.network.links().cut_one_way(&[self.nodes[*from].host], &[self.nodes[*to].host]);
         }
         let link = Link::LAN.with_loss(f64::from(faults.loss_percent) / 100.0);
         let link = link.with_latency(link.latency + faults.delay);
         let link = faults.line_faults.iter().fold(link, |link, fault| fault.apply(link));
-        self.network.set_default_link(link);
+        self.network.links().default = link;
         for number in 0..self.nodes.len() {
             if faults.down.contains(&number) {
                 self.crash(number);

@@ -22,11 +22,12 @@ use certs::{
     identity::{Identity, IdentityDomains},
     link::{
         self, AcceptPolicy, LinkEndpoint, LinkLimits, LinkRequest, PeerService, ReplyFuture,
-        ServiceRejection, SocketFactory, sockets::AsyncUdpSocket,
+        ServiceRejection,
     },
     store::{KeyStore, PemBundle, WallClock},
 };
 use parking_lot::Mutex;
+use simulated_network::{Link, SimulatedNetwork};
 use time::OffsetDateTime;
 use tokio::{task::JoinHandle, time::Instant};
 use topology::{Datacenter, MemberProfile, NodeId, NodeName, NodeRole, gossip};
@@ -35,8 +36,6 @@ use wan_federation::{
     DatacenterHealth, Detours, Envelope, EnvelopeConsistency, Federation, FederationConfig,
     FederationHandler, ForwardError, Forwarded, Heartbeat, Randomness, protocol::OBSERVATIONS,
 };
-
-use crate::simulated_network::{Link, SimulatedNetwork};
 
 /// Request timeout, far above any limit that the tests check.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,14 +47,6 @@ const START_TIME: OffsetDateTime =
 
 /// Numbers of the running servers by datacenter.
 type RunningServers = Arc<Mutex<BTreeMap<u8, BTreeSet<u8>>>>;
-
-struct NetworkSockets(SimulatedNetwork);
-
-impl SocketFactory for NetworkSockets {
-    fn udp(&self, addr: SocketAddr) -> std::io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(self.0.socket(addr)?))
-    }
-}
 
 /// A server by datacenter and number, both starting at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -212,7 +203,7 @@ impl SimulatedFederation {
     pub fn start_all(&mut self, dcs: u8) {
         self.dcs = dcs;
         for dc in 1..=dcs {
-            self.network.set_link(&self.hosts(dc), &self.hosts(dc), Link::LAN);
+            self.network.links().set(&self.hosts(dc), &self.hosts(dc), Link::LAN);
             self.start_datacenter(dc);
         }
     }
@@ -237,7 +228,7 @@ impl SimulatedFederation {
     pub fn start_at(&mut self, id: ServerId, machine: ServerId) {
         self.boots += 1;
         let hosts = self.all_hosts();
-        self.network.heal(&[machine.addr().ip()], &hosts);
+        self.network.links().heal(&[machine.addr().ip()], &hosts);
         let mut running = self.running.lock();
         running.entry(id.dc).or_default().insert(id.number);
         drop(running);
@@ -253,7 +244,6 @@ impl SimulatedFederation {
         let keys = KeyStore::from_memory(bundle, IdentityDomains::default(), self.clock)
             .expect("the key matches the certificate");
         let seed = self.seed ^ self.boots << 32;
-        let sockets = NetworkSockets(self.network.clone());
         let lan = link::LinkConfig {
             addr: machine.link(),
             me: identity,
@@ -263,7 +253,7 @@ impl SimulatedFederation {
             seed: Some(seed),
             limits: LinkLimits::default(),
         };
-        let (lan, listener) = LinkEndpoint::bind(lan, &sockets).expect("the address is free");
+        let (lan, listener) = LinkEndpoint::bind(lan, &self.network).expect("the address is free");
         let join_server = ServerId { dc: if id.dc == 1 { 2 } else { 1 }, number: 1 };
         let config = FederationConfig {
             me: MemberProfile { addr: machine.addr(), ..profile(id) },
@@ -281,7 +271,8 @@ impl SimulatedFederation {
             detours: Detours::On,
         };
         let handler = ServerHandler { id, servers: self.servers, running: self.running.clone() };
-        let (federation, runner) = Federation::bind(config, &sockets).expect("the address is free");
+        let (federation, runner) =
+            Federation::bind(config, &self.network).expect("the address is free");
         let service = Arc::new(LanLinkService(federation.clone()));
         let tasks =
             [tokio::spawn(runner.run(Arc::new(handler))), tokio::spawn(listener.serve(service))];
@@ -290,7 +281,7 @@ impl SimulatedFederation {
 
     /// Stops a server without notice to the others.
     pub fn kill(&mut self, id: ServerId) {
-        self.network.cut(&[id.addr().ip()], &self.all_hosts());
+        self.network.links().cut(&[id.addr().ip()], &self.all_hosts());
         let mut running = self.running.lock();
         running.entry(id.dc).or_default().remove(&id.number);
         drop(running);

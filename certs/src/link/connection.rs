@@ -185,6 +185,12 @@ impl LinkConnection {
         self.quic.close_reason() == Some(ConnectionError::TimedOut)
     }
 
+    /// Tells whether the peer has closed it because the peer stops.
+    pub(super) fn has_peer_stopped(&self) -> bool {
+        let code = VarInt::from_u32(CloseCode::Shutdown as u32);
+        matches!(self.quic.close_reason(), Some(ConnectionError::ApplicationClosed(close)) if close.error_code == code)
+    }
+
     /// Tells whether the peer has dialled and pings rarely. [`super::reminders`] then replaces most checks.
     pub(super) fn is_rarely_pinged(&self) -> bool {
         self.initiator == Initiator::Remote && self.permits_rare_pings.load(Ordering::Relaxed)
@@ -388,16 +394,16 @@ pub(super) fn describe(error: &ConnectionError) -> String {
         ConnectionError::ConnectionClosed(close) if is_crypto(close.error_code.into()) => {
             strip_rustls_prefix(&sanitize_reason(&close.reason)).to_owned()
         }
-        ConnectionError::ConnectionClosed(close)
-            if close.error_code == TransportErrorCode::CONNECTION_REFUSED =>
-        {
+        _ if is_refusal(error) => {
             "refused by the peer: it is stopping, or has too many connections or handshakes"
                 .to_owned()
         }
         ConnectionError::ApplicationClosed(close) => {
             format!("closed by the peer: {}", sanitize_reason(&close.reason))
         }
-        ConnectionError::Reset => "the peer was restarted".to_owned(),
+        ConnectionError::Reset => {
+            "the peer does not know the connection: it has closed it, or was restarted".to_owned()
+        }
         ConnectionError::LocallyClosed => "closed by this node".to_owned(),
         other => other.to_string(),
     }
@@ -420,6 +426,11 @@ pub(super) fn rejected_by(error: &ConnectionError) -> Option<RejectedBy> {
         }
         _ => None,
     }
+}
+
+/// Tells whether the peer has refused a connection before the handshake, which carries no reason.
+pub(super) fn is_refusal(error: &ConnectionError) -> bool {
+    matches!(error, ConnectionError::ConnectionClosed(close) if close.error_code == TransportErrorCode::CONNECTION_REFUSED)
 }
 
 /// Tells whether the peer has answered with the TLS alert `no_application_protocol`.

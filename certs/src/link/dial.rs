@@ -278,6 +278,11 @@ impl EndpointState {
                 self.warn_once(addr, "a dialled peer rejected this node's certificate", &reason);
                 ConnectError::RejectedByPeer { addr, reason }
             }
+            None if connection::is_refusal(error)
+                && self.table.lock().is_stopping(Instant::now(), addr) =>
+            {
+                ConnectError::Failed { addr, reason: "refused by the peer: it is stopping".into() }
+            }
             None => ConnectError::Failed { addr, reason },
         }
     }

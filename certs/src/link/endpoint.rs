@@ -1,12 +1,13 @@
 //! A UDP socket with all its connections, and the handle to use them.
 
 mod listener;
+pub(super) mod release;
 
 use std::{
     future::Future,
     hash::{DefaultHasher, Hash, Hasher},
     net::SocketAddr,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -43,6 +44,7 @@ use crate::{
         heartbeat::Initiator,
         reminders::OwnPayload,
         routes::{GatewayFailures, GatewayRoutes},
+        sockets::TcpSockets,
         table::{DisplacedConnection, LiveConnections, PeerTable},
         transport::{self},
     },
@@ -66,8 +68,7 @@ pub struct LinkEndpoint(pub(super) Arc<EndpointState>);
 pub(super) struct EndpointState {
     pub(super) config: LinkConfig,
     pub(super) quic: quinn::Endpoint,
-    /// Whether peers can be reached over TCP.
-    pub(super) supports_tcp: bool,
+    pub(super) tcp: Arc<dyn TcpSockets>,
     /// Set by [`Listener::serve`], which owns the service. Earlier requests wait for it.
     pub(super) service: SetOnce<Weak<dyn PeerService>>,
     /// Set by [`Listener::with_enrolment`].
@@ -75,6 +76,8 @@ pub(super) struct EndpointState {
     /// Random number of this start; distinguishes a restarted peer from a second connection.
     pub(super) instance: u64,
     pub(super) live_connections: ArcSwap<LiveConnections>,
+    /// Set by [`LinkEndpoint::release_clients`].
+    is_stopping: AtomicBool,
     pub(super) closing: CancellationToken,
     pub(super) routes: ArcSwap<GatewayRoutes>,
     pub(super) gateway_failures: Mutex<GatewayFailures>,
@@ -108,20 +111,18 @@ impl LinkEndpoint {
         let quic =
             quinn::Endpoint::new_with_abstract_socket(settings, Some(server), socket, runtime)
                 .map_err(bind_error)?;
-        let supports_tcp = sockets.supports_tcp();
-        let tcp = match quic.local_addr() {
-            Ok(addr) if supports_tcp => tcp::listen(&config, addr),
-            _ => None,
-        };
+        let tcp_sockets = sockets.tcp();
+        let tcp = tcp::listen(&*tcp_sockets, &config, quic.local_addr().map_err(bind_error)?);
         let shared = Arc::new(EndpointState {
             table: Mutex::new(PeerTable::new(DialBackoff::new(config.profile), random)),
             config,
             quic,
-            supports_tcp,
+            tcp: tcp_sockets,
             service: SetOnce::new(),
             enrolment: SetOnce::new(),
             instance,
             live_connections: ArcSwap::default(),
+            is_stopping: AtomicBool::new(false),
             closing: CancellationToken::new(),
             routes: ArcSwap::default(),
             gateway_failures: Mutex::default(),

@@ -337,7 +337,9 @@ impl HeartbeatMonitor {
             return Err(PathFailure::Silent(now.duration_since(last_received)));
         }
         if now >= hang_timeout {
-            return Err(PathFailure::Unanswered(now.duration_since(self.last_heard)));
+            // The peer's own pings may still arrive.
+            let since = self.unanswered_since.unwrap_or(now).min(self.last_heard);
+            return Err(PathFailure::Unanswered(now.duration_since(since)));
         }
         Ok(silence_timeout.min(hang_timeout))
     }

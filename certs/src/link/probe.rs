@@ -123,12 +123,11 @@ impl LinkEndpoint {
 
     /// Opens a TCP connection to the port of a peer and closes it. `None` if the peer is reached through gateways.
     pub async fn probe_tcp(&self, to: &LinkTarget, deadline: Instant) -> Option<TcpResponse> {
-        if !self.0.supports_tcp || gateway::is_virtual(to.addr) || self.gateways(to.addr).is_some()
-        {
+        if gateway::is_virtual(to.addr) || self.gateways(to.addr).is_some() {
             return None;
         }
         let deadline = deadline.min(Instant::now() + TCP_TIMEOUT);
-        Some(match timeout_at(deadline, tcp::open(&self.0.config, to.addr)).await {
+        Some(match timeout_at(deadline, tcp::open(&self.0, to.addr)).await {
             Ok(Ok(_)) => TcpResponse::Open,
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 TcpResponse::Refused

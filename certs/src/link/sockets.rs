@@ -1,11 +1,30 @@
-//! UDP sockets of an endpoint: real ones or simulated ones.
+//! The sockets of an endpoint: real ones or simulated ones.
 
-use std::{io, net::SocketAddr, sync::Arc};
+mod kernel_tcp;
+#[cfg(any(test, feature = "simulation"))]
+mod simulated;
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 pub use quinn::{AsyncUdpSocket, UdpPoller, udp};
 use quinn::{Runtime, TokioRuntime};
 use socket2::{Domain, Protocol, Socket, Type};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::debug;
+
+/// A TCP connection fails if the peer does not acknowledge data for this long.
+const TCP_ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// With IPv4, these segments make packets of 1228 bytes, which every path must carry for QUIC. Larger ones would be lost
+/// on tunnels that drop them without a notice. Both directions use the lower limit of the two sides.
+const TCP_SEGMENT_LEN_MAX: u16 = 1188;
 
 /// Size of the send and receive buffers: 3,000 full packets while the runtime is busy. The kernel
 /// reduces it to `net.core.rmem_max`.
@@ -15,19 +34,37 @@ pub trait SocketFactory: Send + Sync {
     /// Binds a socket; port 0 selects a free port.
     fn udp(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>>;
 
-    /// Tells whether nodes can also reach each other with TCP sockets of the operating system.
-    fn supports_tcp(&self) -> bool {
-        false
-    }
+    /// Returns the TCP sockets of the same network.
+    fn tcp(&self) -> Arc<dyn TcpSockets>;
 }
 
-/// UDP sockets of the operating system with large buffers.
+/// Opens TCP connections with the options that channels need.
+pub trait TcpSockets: Send + Sync {
+    fn listen(&self, addr: SocketAddr) -> io::Result<Box<dyn TcpListener>>;
+
+    fn connect(&self, from: IpAddr, to: SocketAddr) -> TcpConnecting;
+}
+
+pub trait TcpListener: Send + Sync {
+    /// Returns the next connection and the address of its client.
+    fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>>;
+}
+
+pub type TcpConnecting = Pin<Box<dyn Future<Output = io::Result<TcpStream>> + Send>>;
+
+pub type TcpStream = Box<dyn ByteStream>;
+
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
+
+/// Sockets of the operating system. UDP sockets have large buffers.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct KernelSockets;
 
 impl SocketFactory for KernelSockets {
-    fn supports_tcp(&self) -> bool {
-        true
+    fn tcp(&self) -> Arc<dyn TcpSockets> {
+        Arc::new(kernel_tcp::KernelTcp)
     }
 
     fn udp(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {

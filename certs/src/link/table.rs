@@ -23,6 +23,7 @@ use crate::{
         ExpectedPeer, HeartbeatRate, LinkTarget, PathState, PeerPath,
         backoff::DialBackoff,
         connection::LinkConnection,
+        endpoint::release::STOP_TIME_MAX,
         heartbeat::{Initiator, RecentPings},
     },
 };
@@ -69,6 +70,8 @@ struct PeerEntry {
     failures: u32,
     not_before: Option<Instant>,
     down: Option<(Instant, Arc<str>)>,
+    /// Set if the peer has closed the last connection because it stops.
+    stopping_until: Option<Instant>,
     last_state: PeerSnapshot,
 }
 
@@ -185,6 +188,14 @@ impl PeerTable {
     /// Tells whether a peer should stay connected.
     pub(super) fn is_wanted(&self, addr: SocketAddr) -> bool {
         self.entries.get(&addr).is_some_and(|entry| entry.wanted.is_some())
+    }
+
+    /// Tells whether a peer has just announced that it stops.
+    pub(super) fn is_stopping(&self, now: Instant, addr: SocketAddr) -> bool {
+        self.entries
+            .get(&addr)
+            .and_then(|entry| entry.stopping_until)
+            .is_some_and(|until| now < until)
     }
 
     /// Tells whether this node wants a connection to a peer, or has tried to open one.
@@ -349,6 +360,8 @@ impl PeerTable {
             return false;
         };
         if let Some(spare) = entry.spare.take().filter(|it| it.quic.close_reason().is_none()) {
+            let pings = connection.heartbeat.lock().pings;
+            spare.heartbeat.lock().pings.inherit(&pings);
             spare.heartbeat_rate.send_replace(entry.heartbeat_rate);
             self.live.insert(connection.addr, Arc::clone(&spare));
             up.connection = spare;
@@ -356,6 +369,7 @@ impl PeerTable {
         }
         entry.live = None;
         entry.down = Some((now, reason));
+        entry.stopping_until = connection.has_peer_stopped().then(|| now + STOP_TIME_MAX);
         entry.last_state = PeerSnapshot::from_connection(connection);
         self.live.remove(&connection.addr);
         // A client that connected to this node will use another port, and a connection that was

@@ -168,6 +168,11 @@ impl ServerControl for ServerAgent {
         })
     }
 
+    fn release_clients(&self) -> SendFuture<()> {
+        let link = self.dispatch.context.link.clone();
+        Box::pin(async move { link.release_clients().await })
+    }
+
     fn leave(&self) -> SendFuture<Result<(), String>> {
         let server = self.clone();
         Box::pin(async move {

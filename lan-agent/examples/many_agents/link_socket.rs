@@ -14,7 +14,7 @@ use std::{
 use certs::link::{
     SocketFactory,
     sockets::{
-        AsyncUdpSocket, KernelSockets, UdpPoller,
+        AsyncUdpSocket, KernelSockets, TcpSockets, UdpPoller,
         udp::{RecvMeta, Transmit},
     },
 };
@@ -29,8 +29,8 @@ impl SocketFactory for UnbatchedSockets {
         Ok(Arc::new(UnbatchedSocket(KernelSockets.udp(addr)?)))
     }
 
-    fn supports_tcp(&self) -> bool {
-        true
+    fn tcp(&self) -> Arc<dyn TcpSockets> {
+        KernelSockets.tcp()
     }
 }
 

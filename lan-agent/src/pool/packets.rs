@@ -1,5 +1,8 @@
 //! The datagram network of the pool: UDP, or a simulation.
 
+#[cfg(any(test, feature = "simulation"))]
+mod simulated;
+
 use std::{
     future::poll_fn,
     io,

@@ -1,87 +1,35 @@
-//! Several nodes over an in-memory network with a paused clock.
+//! Several nodes over a simulated network with a paused clock.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    io,
-    task::{Context, Poll, Waker},
-};
+use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use simulated_network::{Datagram, Link, SimulatedNetwork};
 use tokio::task::JoinHandle;
 use topology::{MemberStatus, NodeId, NodeRole};
 use uuid::Uuid;
 
-use super::{encryption::EncryptionKey, packets::PacketSocket, *};
+use super::{encryption::EncryptionKey, *};
 
 mod segments;
 
-type Sent = (SocketAddr, Vec<u8>);
-type PacketQueue = (VecDeque<Sent>, Option<Waker>);
-
-/// Delivers all packets and full states immediately.
-#[derive(Clone, Default)]
-struct MemoryNetwork {
-    inboxes: Arc<Mutex<BTreeMap<SocketAddr, PacketQueue>>>,
+/// Nodes that get all packets and full states immediately.
+#[derive(Clone)]
+struct TestLan {
+    network: SimulatedNetwork,
     pools: Arc<Mutex<BTreeMap<SocketAddr, LanPool>>>,
-    /// All packets sent so far, with their senders.
-    sent: Arc<Mutex<Vec<Sent>>>,
-    /// Senders and receivers of all packets so far.
-    links: Arc<Mutex<BTreeSet<(SocketAddr, SocketAddr)>>>,
 }
 
-struct TestSocket {
-    net: MemoryNetwork,
-    addr: SocketAddr,
-}
-
-impl PacketNetwork for MemoryNetwork {
-    fn bind(&self, addr: SocketAddr) -> io::Result<Box<dyn PacketSocket>> {
-        self.inboxes.lock().insert(addr, PacketQueue::default());
-        Ok(Box::new(TestSocket { net: self.clone(), addr }))
-    }
-}
-
-impl PacketSocket for TestSocket {
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.addr)
-    }
-
-    fn send(&self, to: SocketAddr, packet: &[u8]) -> io::Result<()> {
-        self.net.sent.lock().push((self.addr, packet.to_vec()));
-        self.net.links.lock().insert((self.addr, to));
-        self.net.deliver(self.addr, to, packet);
-        Ok(())
-    }
-
-    fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        buf: &mut [u8],
-    ) -> Poll<io::Result<(usize, SocketAddr)>> {
-        let mut inboxes = self.net.inboxes.lock();
-        let (packets, waker) = inboxes.get_mut(&self.addr).unwrap();
-        match packets.pop_front() {
-            Some((from, packet)) => {
-                buf[..packet.len()].copy_from_slice(&packet);
-                Poll::Ready(Ok((packet.len(), from)))
-            }
-            None => {
-                *waker = Some(cx.waker().clone());
-                Poll::Pending
-            }
-        }
-    }
-}
-
-impl Drop for TestSocket {
-    fn drop(&mut self) {
-        self.net.inboxes.lock().remove(&self.addr);
+impl Default for TestLan {
+    fn default() -> Self {
+        let network = SimulatedNetwork::new(1, Link::LOOPBACK);
+        network.start_capture();
+        Self { network, pools: Arc::default() }
     }
 }
 
 /// Calls servers for their full state.
 struct TestStatePuller {
-    net: MemoryNetwork,
+    net: TestLan,
     role: NodeRole,
     /// Whether the servers accept the node's certificate.
     is_trusted: bool,
@@ -106,14 +54,14 @@ impl StatePuller for TestStatePuller {
     }
 }
 
-impl MemoryNetwork {
+impl TestLan {
     fn deliver(&self, from: SocketAddr, to: SocketAddr, packet: &[u8]) {
-        if let Some((packets, waker)) = self.inboxes.lock().get_mut(&to) {
-            packets.push_back((from, packet.to_vec()));
-            if let Some(waker) = waker.take() {
-                waker.wake();
-            }
-        }
+        self.network.inject(Datagram { from, to, data: Bytes::copy_from_slice(packet) });
+    }
+
+    /// Returns all packets that an address has sent so far.
+    fn sent_by(&self, from: SocketAddr) -> Vec<Bytes> {
+        self.network.captured().into_iter().filter(|it| it.from == from).map(|it| it.data).collect()
     }
 
     fn start(&self, number: u8, change: impl FnOnce(&mut Config)) -> TestNode {
@@ -136,7 +84,8 @@ impl MemoryNetwork {
         let addrs: Vec<SocketAddr> =
             std::iter::once(addr).chain(segments.iter().map(|it| it.advertise)).collect();
         let link = TestStatePuller { net: self.clone(), role: config.me.role, is_trusted };
-        let (pool, known, run) = LanPool::bind(config, segments, self, Arc::new(link)).unwrap();
+        let (pool, known, run) =
+            LanPool::bind(config, segments, &self.network, Arc::new(link)).unwrap();
         assert_eq!(known, addr);
         self.pools.lock().extend(addrs.into_iter().map(|addr| (addr, pool.clone())));
         TestNode { pool, addr, task: tokio::spawn(run) }
@@ -205,8 +154,9 @@ impl TestNode {
         self.pool.members().iter().filter(|member| member.is_alive()).count()
     }
 
-    fn kill(self, net: &MemoryNetwork) {
+    fn kill(self, net: &TestLan) {
         self.task.abort();
+        net.network.remove_host(self.addr.ip());
         net.pools.lock().remove(&self.addr);
     }
 }
@@ -217,7 +167,7 @@ fn joining(number: u8) -> impl FnOnce(&mut Config) {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_find_each_other_by_configured_addresses() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let one = net.start(1, |_| {});
     let two = net.start(2, joining(1));
     let three = net.start(3, joining(1));
@@ -229,7 +179,7 @@ async fn nodes_find_each_other_by_configured_addresses() {
 
 #[tokio::test(start_paused = true)]
 async fn names_are_resolved_until_a_node_answers() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let two = net.start(2, joining(1));
     tokio::time::sleep(Duration::from_secs(300)).await;
     assert_eq!(two.alive(), 1);
@@ -239,7 +189,7 @@ async fn names_are_resolved_until_a_node_answers() {
 
 #[tokio::test(start_paused = true)]
 async fn join_waits_for_an_answer() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let one = net.start(1, |_| {});
     let two = net.start(2, |_| {});
     assert_eq!(two.pool.join(vec!["10.0.0.1:8301".to_owned()]).await, Ok(1));
@@ -252,7 +202,7 @@ async fn join_waits_for_an_answer() {
 
 #[tokio::test(start_paused = true)]
 async fn events_reach_all_nodes_once() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let nodes = [net.start(1, |_| {}), net.start(2, joining(1)), net.start(3, joining(1))];
     for (node, name) in [(0, "n2"), (0, "n3"), (1, "n3"), (2, "n2")] {
         nodes[node].wait_status(name, Some(MemberStatus::Alive)).await;
@@ -285,14 +235,14 @@ async fn events_reach_all_nodes_once() {
 
 #[tokio::test(start_paused = true)]
 async fn joining_the_own_address_succeeds() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let one = net.start(1, |_| {});
     assert_eq!(one.pool.join(vec!["10.0.0.9".to_owned(), "10.0.0.1".to_owned()]).await, Ok(1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn leaving_node_is_left_and_killed_node_is_failed() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let one = net.start(1, |_| {});
     let two = net.start(2, joining(1));
     let three = net.start(3, joining(1));
@@ -316,7 +266,7 @@ async fn leaving_node_is_left_and_killed_node_is_failed() {
 
 #[tokio::test(start_paused = true)]
 async fn profile_updates_reach_other_members() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let one = net.start(1, |_| {});
     let two = net.start(2, joining(1));
     one.wait_status("n2", Some(MemberStatus::Alive)).await;
@@ -331,7 +281,7 @@ async fn profile_updates_reach_other_members() {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_without_the_key_cannot_join() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let ring =
         |byte: u8| KeyRing::new(EncryptionKey::new(&[byte; 32]).unwrap(), Vec::new()).unwrap();
     let one = net.start(1, |config| config.ring = ring(1));
@@ -356,7 +306,7 @@ async fn packets_with_another_key_are_ignored() {
     let ring =
         |byte: u8| KeyRing::new(EncryptionKey::new(&[byte; 32]).unwrap(), Vec::new()).unwrap();
     let right = |config: &mut Config| config.ring = ring(1);
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let one = net.start(1, right);
     let two = net.start(2, |config| {
         joining(1)(config);
@@ -377,7 +327,7 @@ async fn packets_with_another_key_are_ignored() {
         }),
     ];
     for (what, change) in elsewhere {
-        let other = MemoryNetwork::default();
+        let other = TestLan::default();
         let first = other.start(1, change);
         let second = other.start(2, |config| {
             joining(1)(config);
@@ -387,11 +337,9 @@ async fn packets_with_another_key_are_ignored() {
         first.wait_status("n2", Some(MemberStatus::Alive)).await;
         second.pool.leave().await;
         first.wait_status("n2", Some(MemberStatus::Left)).await;
-        let sent: Vec<_> = other.sent.lock().clone();
-        assert!(sent.iter().any(|(from, _)| *from == two.addr), "{what}");
-        for (from, packet) in sent.into_iter().filter(|(from, _)| *from == two.addr) {
-            net.deliver(from, one.addr, &packet);
-        }
+        let sent = other.sent_by(two.addr);
+        assert!(!sent.is_empty(), "{what}");
+        sent.iter().for_each(|packet| net.deliver(two.addr, one.addr, packet));
         tokio::time::sleep(Duration::from_secs(60)).await;
         one.wait_status("n2", Some(MemberStatus::Alive)).await;
         assert_eq!((one.alive(), two.alive()), (2, 2), "{what}");
@@ -402,7 +350,7 @@ async fn packets_with_another_key_are_ignored() {
 
 #[tokio::test(start_paused = true)]
 async fn invalid_and_replayed_packets_are_ignored() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let one = net.start(1, |_| {});
     let two = net.start(2, joining(1));
     one.wait_status("n2", Some(MemberStatus::Alive)).await;
@@ -411,10 +359,7 @@ async fn invalid_and_replayed_packets_are_ignored() {
     }
     two.pool.leave().await;
     one.wait_status("n2", Some(MemberStatus::Left)).await;
-    let sent: Vec<_> = net.sent.lock().clone();
-    for (from, packet) in sent.into_iter().filter(|(from, _)| *from == two.addr) {
-        net.deliver(from, one.addr, &packet);
-    }
+    net.sent_by(two.addr).iter().for_each(|packet| net.deliver(two.addr, one.addr, packet));
     tokio::time::sleep(Duration::from_secs(60)).await;
     one.wait_status("n2", Some(MemberStatus::Left)).await;
     assert_eq!(one.alive(), 1);
@@ -422,7 +367,7 @@ async fn invalid_and_replayed_packets_are_ignored() {
 
 #[tokio::test(start_paused = true)]
 async fn restarted_node_rejoins_by_saved_addresses() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("lan.roster");
     let one = net.start(1, |_| {});
@@ -451,7 +396,7 @@ async fn restarted_node_rejoins_by_saved_addresses() {
 
 #[tokio::test(start_paused = true)]
 async fn left_node_rejoins_if_configured() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("lan.roster");
     let one = net.start(1, |_| {});
@@ -473,7 +418,7 @@ async fn left_node_rejoins_if_configured() {
 
 #[tokio::test(start_paused = true)]
 async fn new_node_learns_a_large_pool_within_seconds() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let one = net.start(1, |_| {});
     let others: Vec<TestNode> = (2..=120)
         .map(|number| {
@@ -499,7 +444,7 @@ fn config_name(node: &TestNode) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_measure_round_trips_unless_disabled() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let one = net.start(1, |_| {});
     let two = net.start(2, joining(1));
     let idle = net.start(3, |config| {
@@ -519,16 +464,13 @@ async fn nodes_measure_round_trips_unless_disabled() {
 
 #[tokio::test(start_paused = true)]
 async fn ping_from_non_member_is_ignored() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let one = net.start(1, |_| {});
     let _two = net.start(2, joining(1));
     one.wait_status("n2", Some(MemberStatus::Alive)).await;
     let mut exchange = topology::coordinate::rtt_prober::RttProber::new(1);
     let (_, ping) = exchange.ping(Duration::ZERO, &[one.addr]).unwrap();
-    let pongs = || {
-        let sent = net.sent.lock();
-        sent.iter().filter(|(from, packet)| *from == one.addr && packet.len() == 99).count()
-    };
+    let pongs = || net.sent_by(one.addr).iter().filter(|packet| packet.len() == 99).count();
     for (from, answers) in [(addr(9), 0), (addr(2), 1)] {
         let before = pongs();
         net.deliver(from, one.addr, &[&[0], &ping[..]].concat());
@@ -539,7 +481,7 @@ async fn ping_from_non_member_is_ignored() {
 
 #[tokio::test(start_paused = true)]
 async fn join_error_is_reported_until_admission() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let one = net.start(1, |_| {});
     let first = net.start(2, joining(1));
     one.wait_status("n2", Some(MemberStatus::Alive)).await;
@@ -558,7 +500,7 @@ async fn join_error_is_reported_until_admission() {
 
 #[tokio::test(start_paused = true)]
 async fn configured_addresses_that_do_not_answer_are_a_join_error() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let lonely = net.start(3, joining(9));
     tokio::time::sleep(Duration::from_secs(8)).await;
     let error = lonely.pool.join_error().unwrap().to_string();
@@ -572,7 +514,7 @@ async fn configured_addresses_that_do_not_answer_are_a_join_error() {
 
 #[tokio::test(start_paused = true)]
 async fn rejected_certificate_is_a_join_error() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let one = net.start(1, |_| {});
     let rejected = net.start_with(3, false, joining(1));
     tokio::time::sleep(Duration::from_secs(60)).await;

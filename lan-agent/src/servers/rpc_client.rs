@@ -67,6 +67,9 @@ pub trait ServerControl: Send + Sync {
     /// survive the loss of every site, unless `force` is set.
     fn resign(&self, force: bool) -> SendFuture<Result<(), RpcError>>;
 
+    /// Sends the client agents to other servers gradually. They would all move at once when gossip announces a leave.
+    fn release_clients(&self) -> SendFuture<()>;
+
     /// Leaves Raft and the WAN pool. Called before the agent leaves the LAN pool.
     fn leave(&self) -> SendFuture<Result<(), String>>;
 

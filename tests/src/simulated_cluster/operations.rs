@@ -3,7 +3,7 @@
 use std::{fs, sync::Arc, time::Duration};
 
 use api::rpc::{Answer, Operation, RpcError};
-use raft::Raft;
+use raft::{Raft, disk::MemoryDisk};
 use rand::RngExt;
 use serde_json::{Value, json};
 use state::ReplicatedState;
@@ -26,10 +26,35 @@ impl SimulatedCluster {
         self.active_nodes().into_iter().filter(is_server).collect()
     }
 
+    /// Switches a node off until it is reinstated.
+    pub fn switch_off(&mut self, number: usize) {
+        self.crash(number);
+        self.nodes[number].is_retired = true;
+    }
+
     /// Switches a node off and wipes its disk.
     pub fn retire(&mut self, number: usize) {
         self.rebuild(number);
-        self.nodes[number].is_retired = true;
+        self.switch_off(number);
+    }
+
+    /// Returns the disk of a node as a snapshot of its virtual machine would have it.
+    pub fn copy_disk(&self, number: usize) -> MemoryDisk {
+        self.nodes[number].disk.copy()
+    }
+
+    /// Crashes a node and replaces its disk.
+    pub fn replace_disk(&mut self, number: usize, disk: MemoryDisk) {
+        self.crash(number);
+        self.nodes[number].disk = disk;
+    }
+
+    /// Crashes two nodes, and starts each at the address of the other one.
+    pub fn swap_addresses(&mut self, one: usize, other: usize) {
+        self.crash(one);
+        self.crash(other);
+        (self.nodes[one].host, self.nodes[other].host) = (self.host(other), self.host(one));
+        self.apply_faults(&self.faults.clone());
     }
 
     /// Starts a retired node, as soon as the faults allow it.

@@ -4,10 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use api::failover_policy::FailoverPolicy;
 use rand::RngExt;
+use simulated_network::Link;
 use topology::{NodeRole, Site};
 
 use super::{NodeWorkload, SimulatedCluster, SimulatedNode};
-use crate::{credentials::Credentials, simulated_network::Link};
+use crate::credentials::Credentials;
 
 impl SimulatedCluster {
     /// Creates dc1 with one server for each of the `sites`. Site 2 has the name dc2, and so on.
@@ -56,7 +57,7 @@ impl SimulatedCluster {
         {
             let latency =
                 if self.place(one) == self.place(other) { Link::LAN.latency } else { rtt / 2 };
-            self.network.set_link(
+            self.network.links().set(
                 &[self.host(one)],
                 &[self.host(other)],
                 Link::LAN.with_latency(latency),

@@ -58,6 +58,7 @@ use raft::{
     recovery::{self, RecoveryError},
 };
 use rand::{RngExt, rngs::SmallRng};
+use simulated_network::SimulatedNetwork;
 use state::autopilot::AutopilotSettings;
 use tempfile::TempDir;
 use time::OffsetDateTime;
@@ -65,7 +66,7 @@ use tokio::sync::mpsc;
 use topology::{Datacenter, MemberProfile, NodeRole, gossip};
 use wan_federation::{Detours, Federation, Randomness, Runner};
 
-use crate::{credentials::Credentials, simulated_network::SimulatedNetwork};
+use crate::credentials::Credentials;
 
 /// How long requests wait for a leader; the default of real servers.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(7);

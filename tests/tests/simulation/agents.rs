@@ -149,9 +149,9 @@ fn put() -> Operation {
 /// Counts the packets of an idle cluster.
 fn idle_packets(cluster: &mut SimulatedCluster) -> u64 {
     cluster.run(SETTLE_TIME);
-    let before = cluster.network.trace().sent;
+    let before = cluster.network.links().trace().sent;
     cluster.run(Duration::from_secs(5));
-    cluster.network.trace().sent - before
+    cluster.network.links().trace().sent - before
 }
 
 #[test]
@@ -178,18 +178,18 @@ fn link_that_flaps_fails_no_stale_read_and_does_not_delay_the_recovery() {
         let mut rng = SmallRng::seed_from_u64(seed);
         let end = cluster.now() + Duration::from_secs(seeds::size(seed, 30, 120));
         while cluster.now() < end {
-            cluster.network.cut(&own, &servers);
+            cluster.network.links().cut(&own, &servers);
             cluster.run(rng.random_range(STATE_DURATION));
-            cluster.network.heal_all();
+            cluster.network.links().heal_all();
             cluster.run(rng.random_range(STATE_DURATION));
         }
         cluster.run_until(RECOVERY_MAX, "the agent is connected", is_connected);
         // The agent still detects changes in time.
         let begin = cluster.now();
-        cluster.network.cut(&own, &servers);
+        cluster.network.links().cut(&own, &servers);
         cluster.run_until(RECOVERY_MAX, "the agent is disconnected", |it| !is_connected(it));
         cluster.request(AGENT, put()).unwrap_err();
-        cluster.network.heal_all();
+        cluster.network.links().heal_all();
         cluster.run_until(RECOVERY_MAX, "the agent is connected again", is_connected);
         cluster.request(AGENT, put()).unwrap();
         assert!(cluster.now() - begin < RECOVERY_MAX, "{:?}", cluster.now() - begin);

@@ -7,10 +7,10 @@ use std::{sync::Arc, time::Duration};
 
 use api::rpc::Consistency;
 use lan_agent::servers::rpc_client::RpcClient;
+use simulated_network::Clock;
 use tests::{
     rpc_store::RpcStore,
     simulated_cluster::{NodeWorkload, SimulatedCluster},
-    simulated_network::Clock,
     tree_history::{ItemChange, TreeRecord},
     workload::{ReadOptions, WorkloadRecord},
 };

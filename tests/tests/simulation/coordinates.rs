@@ -1,15 +1,11 @@
 //! Network coordinates: hundreds of agents at simulated positions measure the round-trip time to
 //! each other.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BinaryHeap},
-    net::SocketAddr,
-    time::Duration,
-};
+use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use simulated_network::{EventQueue, Link, Links};
 use tests::gossip_simulation::profile;
 use topology::{
     coordinate::rtt_prober::{ProbeOutcome, RttProber},
@@ -49,11 +45,8 @@ struct CoordinateSimulation {
     positions: Vec<Position>,
     agents: Vec<RttProber>,
     addrs: Vec<SocketAddr>,
-    queue: BinaryHeap<Reverse<(Duration, u64)>>,
-    events: BTreeMap<u64, (usize, ProbeEvent)>,
-    serial: u64,
-    sent: u64,
-    rng: SmallRng,
+    links: Links,
+    events: EventQueue<(usize, ProbeEvent)>,
 }
 
 impl CoordinateSimulation {
@@ -69,43 +62,28 @@ impl CoordinateSimulation {
             positions: positions.collect(),
             agents: (0..AGENTS as u64).map(|agent| RttProber::new(seed ^ (agent << 32))).collect(),
             addrs: (0..AGENTS).map(|agent| profile(agent, 3).addr).collect(),
-            queue: BinaryHeap::new(),
-            events: BTreeMap::new(),
-            serial: 0,
-            sent: 0,
-            rng,
+            links: Links::new(rng.random(), Link::LAN),
+            events: EventQueue::default(),
         };
         for agent in 0..AGENTS {
             let pause = simulation.agents[agent].next_interval();
-            simulation.push(pause, agent, ProbeEvent::Ping);
+            simulation.events.push(pause, (agent, ProbeEvent::Ping));
         }
         simulation
     }
 
-    fn push(&mut self, at: Duration, agent: usize, event: ProbeEvent) {
-        self.serial += 1;
-        self.queue.push(Reverse((at, self.serial)));
-        self.events.insert(self.serial, (agent, event));
-    }
-
-    fn send(&mut self, now: Duration, from: usize, to: SocketAddr, data: Bytes) {
-        self.sent += 1;
-        if self.rng.random_bool(LOSS) {
-            return;
-        }
-        let to = self.addrs.iter().position(|addr| *addr == to).unwrap();
+    fn send(&mut self, now: Duration, from: usize, addr: SocketAddr, data: Bytes) {
+        let to = self.addrs.iter().position(|other| *other == addr).unwrap();
         let latency = self.positions[from].rtt(&self.positions[to]) / 2;
-        let late = 1.0 + self.rng.random_range(0.0..JITTER);
-        self.push(now + latency.mul_f64(late), to, ProbeEvent::Packet { from, data });
+        let link = Link { latency, jitter: latency.mul_f64(JITTER), loss: LOSS, ..Link::LAN };
+        self.links.set_one_way(&[self.addrs[from].ip()], &[addr.ip()], link);
+        if let Some(at) = self.links.send(now, self.addrs[from], addr, data.len()) {
+            self.events.push(at, (to, ProbeEvent::Packet { from, data }));
+        }
     }
 
     fn run(&mut self, end: Duration) {
-        while let Some(Reverse((now, serial))) = self.queue.peek().copied() {
-            if now > end {
-                return;
-            }
-            self.queue.pop();
-            let (agent, event) = self.events.remove(&serial).unwrap();
+        while let Some((now, (agent, event))) = self.events.pop_until(end) {
             self.handle_event(now, agent, event);
         }
     }
@@ -117,7 +95,7 @@ impl CoordinateSimulation {
                     self.addrs.iter().copied().filter(|addr| *addr != self.addrs[agent]).collect();
                 let (to, ping) = self.agents[agent].ping(now, &others).unwrap();
                 let pause = self.agents[agent].next_interval();
-                self.push(now + pause, agent, ProbeEvent::Ping);
+                self.events.push(now + pause, (agent, ProbeEvent::Ping));
                 self.send(now, agent, to, ping);
             }
             ProbeEvent::Packet { from, data } => {
@@ -170,7 +148,7 @@ fn coordinates_of_300_agents_converge_within_minutes() {
     for seed in seeds::of(1..3) {
         let mut simulation = CoordinateSimulation::new(seed);
         simulation.run(Duration::from_secs(180));
-        let sent = simulation.sent;
+        let sent = simulation.links.trace().sent;
         let errors = simulation.errors();
         let (median, p95) = (errors[errors.len() / 2], errors[errors.len() * 95 / 100]);
         let accuracy = simulation.order_accuracy();
@@ -182,7 +160,7 @@ fn coordinates_of_300_agents_converge_within_minutes() {
         assert!(p95 < 0.6, "the 95th percentile of the error is {p95}");
         assert!(accuracy > 0.95, "the order accuracy is only {accuracy}");
         simulation.run(Duration::from_secs(780));
-        let rate = (simulation.sent - sent) as f64 / 600.0 / AGENTS as f64;
+        let rate = (simulation.links.trace().sent - sent) as f64 / 600.0 / AGENTS as f64;
         println!("seed {seed}: {rate:.3} packets per second and agent after convergence");
         assert!(rate < 0.5, "{rate} packets per second and agent");
         let errors = simulation.errors();

@@ -4,15 +4,15 @@
 //! [`super::lan_pool`].
 
 use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, BinaryHeap},
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     time::Duration,
 };
 
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IteratorRandom};
-use tests::gossip_simulation::{PacketConditions, profile};
+use simulated_network::{EventQueue, Links};
+use tests::gossip_simulation::{POOR_LAN, profile};
 use topology::gossip::{
     GossipConfig, GossipEngine, GossipInput, MemberPresence,
     events::{EventGossip, EventOutcome},
@@ -25,7 +25,6 @@ const RECENT_TIME: Duration = Duration::from_secs(180);
 struct SimulatedAgent {
     gossip: EventGossip,
     started: Duration,
-    is_isolated: bool,
     /// When its timer expires.
     timer: Option<Duration>,
     /// The number of times that all processes of this agent have received each event.
@@ -40,11 +39,9 @@ enum Step {
 struct EventSimulation {
     agents: Vec<SimulatedAgent>,
     addrs: Vec<SocketAddr>,
-    queue: BinaryHeap<Reverse<(Duration, u64)>>,
-    steps: BTreeMap<u64, (usize, Step)>,
-    serial: u64,
+    links: Links,
+    steps: EventQueue<(usize, Step)>,
     now: Duration,
-    sent: usize,
     rng: SmallRng,
 }
 
@@ -54,18 +51,15 @@ impl EventSimulation {
         let agent = |(number, addr): (usize, &SocketAddr)| SimulatedAgent {
             gossip: EventGossip::new(*addr, seed ^ ((number as u64) << 32)),
             started: Duration::ZERO,
-            is_isolated: false,
             timer: None,
             received: BTreeMap::new(),
         };
         Self {
             agents: addrs.iter().enumerate().map(agent).collect(),
             addrs,
-            queue: BinaryHeap::new(),
-            steps: BTreeMap::new(),
-            serial: 0,
+            links: Links::new(!seed, POOR_LAN),
+            steps: EventQueue::default(),
             now: Duration::from_secs(3600),
-            sent: 0,
             rng: SmallRng::seed_from_u64(seed),
         }
     }
@@ -86,12 +80,8 @@ impl EventSimulation {
     }
 
     fn run_until(&mut self, end: Duration, is_done: impl Fn(&Self) -> bool) {
-        while let Some(Reverse((at, serial))) =
-            self.queue.peek().copied().filter(|it| it.0.0 <= end)
-        {
-            self.queue.pop();
+        while let Some((at, (agent, step))) = self.steps.pop_until(end) {
             self.now = at;
-            let (agent, step) = self.steps.remove(&serial).unwrap();
             self.handle(agent, step);
             if is_done(self) {
                 return;
@@ -133,12 +123,8 @@ impl EventSimulation {
     }
 
     fn send(&mut self, from: usize, to: usize, data: Bytes) {
-        self.sent += 1;
-        let PacketConditions { loss, delay } = PacketConditions::POOR;
-        let isolated = self.agents[from].is_isolated != self.agents[to].is_isolated;
-        if !isolated && !self.rng.random_bool(loss) {
-            let delay = self.rng.random_range(delay.0..=delay.1);
-            self.push(self.now + delay, to, Step::Packet { from, data });
+        if let Some(at) = self.links.send(self.now, self.addrs[from], self.addrs[to], data.len()) {
+            self.steps.push(at, (to, Step::Packet { from, data }));
         }
     }
 
@@ -146,14 +132,8 @@ impl EventSimulation {
         let next = self.agents[agent].gossip.next_timer().map(|at| at.max(self.now));
         if let Some(at) = next.filter(|_| next != self.agents[agent].timer) {
             self.agents[agent].timer = next;
-            self.push(at, agent, Step::Timer);
+            self.steps.push(at, (agent, Step::Timer));
         }
-    }
-
-    fn push(&mut self, at: Duration, agent: usize, step: Step) {
-        self.serial += 1;
-        self.queue.push(Reverse((at, self.serial)));
-        self.steps.insert(self.serial, (agent, step));
     }
 
     /// Returns how many agents have received an event.
@@ -171,7 +151,8 @@ fn event_reaches_1000_agents_exactly_once() {
         let begin = simulation.now;
         simulation.run_until(begin + RECENT_TIME, |it| it.reached(id) == AGENTS);
         let took = simulation.now - begin;
-        let packets = |simulation: &EventSimulation| simulation.sent as f64 / AGENTS as f64;
+        let packets =
+            |simulation: &EventSimulation| simulation.links.trace().sent as f64 / AGENTS as f64;
         let at_once = packets(&simulation);
         simulation.run(RECENT_TIME * 2);
         let total = packets(&simulation);
@@ -184,7 +165,11 @@ fn event_reaches_1000_agents_exactly_once() {
         for agent in &simulation.agents {
             assert_eq!(agent.received, BTreeMap::from([(id, 1)]));
         }
-        assert!(simulation.queue.is_empty(), "nothing is sent when there are no recent events");
+        assert_eq!(
+            simulation.steps.next_time(),
+            None,
+            "nothing is sent when there are no recent events"
+        );
     }
 }
 
@@ -199,8 +184,8 @@ fn restarted_agents_do_not_receive_events_again() {
         // A tenth of the agents is isolated for some time.
         let isolated = (0..AGENTS).sample(&mut rng, AGENTS / 10);
         for round in 0..40 {
-            let isolate = (10..30).contains(&round);
-            isolated.iter().for_each(|agent| simulation.agents[*agent].is_isolated = isolate);
+            let hosts = isolated.iter().map(|agent| simulation.addrs[*agent].ip());
+            simulation.links.partition(hosts.filter(|_| (10..30).contains(&round)));
             let origin = rng.random_range(0..AGENTS);
             fired.insert(simulation.fire(origin), origin);
             // A process needs some time to start.

@@ -21,11 +21,11 @@ use lan_agent::servers::rpc_client::RpcClient;
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 use serde_json::Value;
+use simulated_network::Clock;
 use tests::{
     lookup_history::{InstanceNumber, LookupHistory, LookupRecord},
     rpc_store::rpc_request,
     simulated_cluster::SimulatedCluster,
-    simulated_network::Clock,
 };
 use tokio::time::sleep;
 use topology::Datacenter;
@@ -221,16 +221,16 @@ impl FailoverSimulation {
             let (one, other) = (self.random_datacenter(), self.random_datacenter());
             let (from, to) = ([self.cluster.host(one)], [self.cluster.host(other)]);
             match self.rng.random_range(0..8) {
-                0 | 1 if one != other => self.cluster.network.cut(&from, &to),
-                2 if one != other => self.cluster.network.cut_one_way(&from, &to),
+                0 | 1 if one != other => self.cluster.network.links().cut(&from, &to),
+                2 if one != other => self.cluster.network.links().cut_one_way(&from, &to),
                 3 | 4 => self.cluster.crash(one),
-                5 => self.cluster.network.heal_all(),
+                5 => self.cluster.network.links().heal_all(),
                 _ => self.cluster.start(one),
             }
             act(self);
             self.cluster.run(Duration::from_millis(self.rng.random_range(500..6_000)));
         }
-        self.cluster.network.heal_all();
+        self.cluster.network.links().heal_all();
         (0..self.cluster.len()).for_each(|number| self.cluster.start(number));
     }
 

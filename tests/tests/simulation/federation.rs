@@ -3,10 +3,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
-use tests::{
-    simulated_federation::{ServerId, SimulatedFederation, datacenter},
-    simulated_network::{Link, simulate},
-};
+use simulated_network::{Link, simulate};
+use tests::simulated_federation::{ServerId, SimulatedFederation, datacenter};
 use tokio::{task::JoinSet, time::Instant};
 use topology::MemberStatus;
 use wan_federation::{
@@ -145,7 +143,7 @@ fn broken_links_of_one_server_do_not_mark_a_datacenter_as_lost() {
         simulate(async {
             let federation = start_federation(seed, 3, Link::WAN).await;
             let one = ServerId { dc: 1, number: 1 };
-            federation.network.cut(&[one.addr().ip()], &federation.hosts(2));
+            federation.network.links().cut(&[one.addr().ip()], &federation.hosts(2));
             let begin = Instant::now();
             let mut partial = false;
             while begin.elapsed() < Duration::from_secs(30) {
@@ -163,7 +161,7 @@ fn broken_links_of_one_server_do_not_mark_a_datacenter_as_lost() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
             assert!(partial, "a1 must report dc2 as partial");
-            federation.network.heal_all();
+            federation.network.links().heal_all();
             wait_until_healthy(&federation).await;
         });
     }
@@ -197,17 +195,19 @@ fn five_datacenters_agree_on_membership_after_faults_stop() {
                 let (one, other) = (rng.random_range(1..=5), rng.random_range(1..=5));
                 federation.kill(server);
                 match rng.random_bool(0.5) {
-                    true => {
-                        federation.network.cut(&federation.hosts(one), &federation.hosts(other))
-                    }
+                    true => federation
+                        .network
+                        .links()
+                        .cut(&federation.hosts(one), &federation.hosts(other)),
                     false => federation
                         .network
+                        .links()
                         .cut_one_way(&federation.hosts(one), &federation.hosts(other)),
                 }
                 tokio::time::sleep(Duration::from_secs(rng.random_range(2..12))).await;
                 federation.start(server);
             }
-            federation.network.heal_all();
+            federation.network.links().heal_all();
             let took = federation
                 .wait_until(CONVERGENCE_MAX, "all servers agree", |federation| {
                     check_membership(federation).is_ok()
@@ -310,7 +310,7 @@ fn read_fails_over_before_a_dead_server_is_detected() {
 fn both_sides_detect_a_partition_and_recover() {
     simulate(async {
         let federation = start_federation(3, 3, Link::WAN).await;
-        federation.network.cut(&federation.hosts(1), &federation.hosts(2));
+        federation.network.links().cut(&federation.hosts(1), &federation.hosts(2));
         let split = |federation: &SimulatedFederation| {
             let holds = |dc, other| {
                 (1..=3).all(|server| {
@@ -341,7 +341,7 @@ fn both_sides_detect_a_partition_and_recover() {
             None,
             "the row of dc2 must be unknown"
         );
-        federation.network.heal_all();
+        federation.network.links().heal_all();
         wait_until_healthy(&federation).await;
     });
 }
@@ -351,7 +351,7 @@ fn partitioned_datacenters_communicate_through_a_third() {
     for seed in seeds::of(1..3) {
         simulate(async move {
             let federation = start_federation(seed, 4, Link::WAN).await;
-            federation.network.cut(&federation.hosts(1), &federation.hosts(2));
+            federation.network.links().cut(&federation.hosts(1), &federation.hosts(2));
             let begin = Instant::now();
             let mut requests = JoinSet::new();
             while begin.elapsed() < Duration::from_secs(20) {
@@ -375,7 +375,7 @@ fn partitioned_datacenters_communicate_through_a_third() {
             while let Some(done) = requests.join_next().await {
                 done.unwrap();
             }
-            federation.network.heal_all();
+            federation.network.links().heal_all();
             wait_until_healthy(&federation).await;
             let direct = federation.request(ServerId { dc: 1, number: 1 }, 2).await.unwrap();
             assert!(!direct.is_detour());
@@ -390,7 +390,7 @@ fn isolated_server_reaches_its_leader_through_another_datacenter() {
             let federation = start_federation(seed, 3, Link::WAN).await;
             let isolated = ServerId { dc: 1, number: 3 };
             let peers = [1, 2].map(|server| ServerId { dc: 1, number: server }.addr().ip());
-            federation.network.cut(&[isolated.addr().ip()], &peers);
+            federation.network.links().cut(&[isolated.addr().ip()], &peers);
             // An idle relay is connected to only some servers. Rather than dial the leader, it
             // uses a follower, which forwards the request.
             let first = federation.request(isolated, 1).await.unwrap();
@@ -436,7 +436,7 @@ fn same_seed_gives_same_packets() {
             tokio::time::sleep(Duration::from_secs(10)).await;
             federation.start(ServerId { dc: 2, number: 2 });
             tokio::time::sleep(Duration::from_secs(10)).await;
-            federation.network.trace()
+            federation.network.links().trace()
         })
     };
     assert_eq!(run(7), run(7));

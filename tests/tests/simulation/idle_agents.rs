@@ -33,9 +33,9 @@ fn all_are(cluster: &SimulatedCluster, status: &str) -> bool {
 }
 
 fn link_packets_per_second(cluster: &mut SimulatedCluster) -> f64 {
-    let before = cluster.network.traffic(8300).packets;
+    let before = cluster.network.links().traffic(8300).packets;
     cluster.run(SETTLE_TIME);
-    (cluster.network.traffic(8300).packets - before) as f64 / SETTLE_TIME.as_secs_f64()
+    (cluster.network.links().traffic(8300).packets - before) as f64 / SETTLE_TIME.as_secs_f64()
 }
 
 /// The leader answers each update only with its next batch.
@@ -64,10 +64,10 @@ fn idle_agents_send_few_packets_and_notice_failures() {
 
     // Gossip still reaches all servers, so only they can report this.
     let hosts = [0, 1, 2].map(|server| cluster.host(server));
-    cluster.network.cut(&hosts, &hosts);
+    cluster.network.links().cut(&hosts, &hosts);
     cluster.run_until(Duration::from_secs(6), "leaderless", |it| all_are(it, "leaderless"));
     freeze(&mut cluster, 0..0);
-    cluster.network.heal_all();
+    cluster.network.links().heal_all();
     cluster.run(SETTLE_TIME);
     assert!(all_are(&cluster, "connected"));
 

@@ -5,7 +5,7 @@ mod segments;
 use std::{collections::BTreeSet, time::Duration};
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IteratorRandom};
-use tests::gossip_simulation::{GossipSimulation, PacketConditions, profile};
+use tests::gossip_simulation::{GOOD_LAN, GossipSimulation, POOR_LAN, profile};
 use topology::gossip::{GossipConfig, GossipEngine, GossipInput, GossipOutput};
 
 const SERVERS: usize = 3;
@@ -51,20 +51,18 @@ fn hundreds_of_nodes_agree_after_faults_stop() {
         println!("seed {seed}: {nodes} nodes knew each other after {took:?}");
 
         // 14 s of packet loss: 20 nodes fail, 10 of them restart, and a tenth of all is partitioned.
-        pool.set_conditions(PacketConditions::POOR);
+        pool.links.default = POOR_LAN;
         let dead: BTreeSet<usize> = (SERVERS..nodes).sample(&mut rng, 20).into_iter().collect();
         dead.iter().for_each(|node| pool.kill(*node));
-        for node in (0..nodes).sample(&mut rng, nodes / 10) {
-            pool.set_partition(node, 1);
-        }
+        pool.partition(&(0..nodes).sample(&mut rng, nodes / 10));
         pool.run(secs(8));
         for node in dead.iter().take(10) {
             pool.start(*node, &[rng.random_range(0..SERVERS)]);
         }
         pool.run(secs(6));
 
-        (0..nodes).for_each(|node| pool.set_partition(node, 0));
-        pool.set_conditions(PacketConditions::GOOD);
+        pool.links.heal_all();
+        pool.links.default = GOOD_LAN;
         let took = pool.run_until(
             seeds::size(seed, CONVERGENCE_MAX / 3, CONVERGENCE_MAX),
             "all members agree after the faults",
@@ -99,7 +97,7 @@ fn servers_admit_thousands_at_once_and_find_them_again_after_a_restart() {
             let took = pool.run_until(secs(10), "a restarted server knows all members", agree);
             println!("seed {seed}: a restarted server knew them after {took:?}");
         }
-        pool.set_conditions(PacketConditions::POOR);
+        pool.links.default = POOR_LAN;
         for _ in 0..30 {
             pool.run(secs(1));
             assert_eq!(agree(&pool), Ok(()), "no member may fail");
@@ -112,7 +110,7 @@ fn no_live_node_stays_failed_under_packet_loss() {
     for seed in seeds::of(1..2) {
         let mut pool = start_pool(seed, 100);
         pool.run_until(secs(30), "all members know each other", GossipSimulation::check_membership);
-        pool.set_conditions(PacketConditions::POOR);
+        pool.links.default = POOR_LAN;
         pool.run(secs(60));
         pool.run_until(
             secs(10),
@@ -127,10 +125,10 @@ fn nodes_join_despite_lost_packets() {
     for seed in seeds::of(1..6) {
         let profiles = (0..50).map(|index| profile(index, SERVERS)).collect();
         let mut pool = GossipSimulation::new(GossipConfig::lan(), profiles, seed);
-        pool.set_conditions(PacketConditions { loss: 0.7, ..PacketConditions::POOR });
+        pool.links.default = POOR_LAN.with_loss(0.7);
         (0..50).for_each(|node| pool.start(node, &[0]));
         pool.run(secs(5));
-        pool.set_conditions(PacketConditions::GOOD);
+        pool.links.default = GOOD_LAN;
         pool.run_until(secs(30), "all members have joined", GossipSimulation::check_membership);
     }
 }
@@ -214,12 +212,12 @@ fn joining_node_learns_5000_members_from_one_sync() {
 fn same_seed_gives_same_gossip() {
     let run = |seed| {
         let mut pool = start_pool(seed, 60);
-        pool.set_conditions(PacketConditions::POOR);
+        pool.links.default = POOR_LAN;
         pool.kill(7);
         pool.run(secs(20));
         pool.start(7, &[1]);
         pool.run(secs(10));
-        pool.trace()
+        pool.links.trace()
     };
     assert_eq!(run(5), run(5));
     assert_ne!(run(5), run(6));

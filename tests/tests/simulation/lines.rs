@@ -10,12 +10,12 @@ use bytes::Bytes;
 use certs::{error::ConnectError, link::LinkTarget};
 use lan_agent::servers::rpc_client::RpcClient;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use simulated_network::{Link, simulate};
 use tests::{
     fault_schedule::ActiveFaults,
     rpc_store::rpc_request,
     simulated_cluster::SimulatedCluster,
     simulated_federation::{ServerId, SimulatedFederation, datacenter},
-    simulated_network::{Link, simulate},
 };
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
@@ -57,11 +57,11 @@ fn a_line_with_heavy_loss_is_not_healthy_until_it_is_normal_again() {
         for (servers, loss) in [(1, 0.3), (1, 0.6), (1, 0.9), (3, 0.6)] {
             simulate(async {
                 let federation = two_datacenters(seed, servers).await;
-                federation.network.set_default_link(Link::WAN.with_loss(loss));
+                federation.network.links().default = Link::WAN.with_loss(loss);
                 sleep(30 * SECOND).await;
                 let healthy = seconds_with(&federation, DatacenterHealth::Healthy, 60).await;
                 assert!(healthy <= 6, "{servers} servers, loss {loss}: healthy for {healthy} s");
-                federation.network.set_default_link(Link::WAN.with_loss(0.02));
+                federation.network.links().default = Link::WAN.with_loss(0.02);
                 federation
                     .wait_until(RECOVERY_MAX, "all are healthy", SimulatedFederation::is_healthy)
                     .await;
@@ -76,7 +76,7 @@ fn a_round_trip_of_four_seconds_is_slow_and_carries_requests() {
         for servers in [1, 3] {
             simulate(async {
                 let federation = two_datacenters(seed, servers).await;
-                federation.network.set_default_link(Link::WAN.with_latency(2 * SECOND));
+                federation.network.links().default = Link::WAN.with_latency(2 * SECOND);
                 sleep(40 * SECOND).await;
                 let slow = DatacenterHealth::Degraded(Degradation::Slow);
                 assert_eq!(
@@ -86,7 +86,7 @@ fn a_round_trip_of_four_seconds_is_slow_and_carries_requests() {
                     federation.server(A1).datacenters()
                 );
                 federation.request(A1, 2).await.unwrap();
-                federation.network.set_default_link(Link::WAN);
+                federation.network.links().default = Link::WAN;
                 federation
                     .wait_until(RECOVERY_MAX, "all are healthy", SimulatedFederation::is_healthy)
                     .await;
@@ -123,7 +123,7 @@ fn a_probe_measures_the_line() {
                 let mut federation = SimulatedFederation::new(seed, 1, line);
                 federation.start_all(2);
                 sleep(30 * SECOND).await;
-                federation.network.set_default_link(line.with_loss(loss));
+                federation.network.links().default = line.with_loss(loss);
                 let target = LinkTarget::server(&datacenter(2), &B1.name(), B1.addr());
                 let probe =
                     federation.server(A1).link().probe_udp(&target, Instant::now() + 9 * SECOND);
@@ -155,14 +155,14 @@ fn a_probe_does_not_rely_on_the_open_link_and_does_not_disturb_it() {
         let before = links();
         probe().await.unwrap();
         // Heartbeats still pass.
-        federation.network.set_default_link(Link { mtu: 1100, ..Link::WAN });
+        federation.network.links().default = Link { mtu: 1100, ..Link::WAN };
         assert!(matches!(probe().await, Err(ConnectError::Timeout { .. })));
         assert_eq!(links(), before);
     });
 }
 
 /// Sends a request from dc1 to dc2 with the usual timeout of 10 s.
-async fn ask_dc2(
+pub(super) async fn ask_dc2(
     client: Arc<dyn RpcClient>,
     id: u128,
     operation: Operation,
@@ -190,9 +190,9 @@ fn a_long_answer_crosses_a_thin_line_once_and_lets_short_ones_pass() {
                 let key = format!("long/{number}");
                 cluster.request(1, Operation::KvPut { key, value, flags: 0, cas: None }).unwrap();
             }
-            cluster.network.set_default_link(Link { bandwidth: Some(rate), queue, ..Link::WAN });
+            cluster.network.links().default = Link { bandwidth: Some(rate), queue, ..Link::WAN };
             let (client, began) = (cluster.client(0).unwrap(), cluster.now());
-            let sent_before = cluster.network.traffic(8302).bytes;
+            let sent_before = cluster.network.links().traffic(8302).bytes;
             let long = cluster
                 .spawn(0, ask_dc2(client.clone(), 0, Operation::KvList { prefix: "long/".into() }));
             let mut times = Vec::new();
@@ -208,7 +208,8 @@ fn a_long_answer_crosses_a_thin_line_once_and_lets_short_ones_pass() {
             let took = cluster.now() - began;
             assert!(long.lock().take().unwrap().unwrap().body.len() > len);
             // Includes acknowledgements, short requests, and packets that the queue has dropped.
-            let sent = (cluster.network.traffic(8302).bytes - sent_before) as f64 / len as f64;
+            let sent =
+                (cluster.network.links().traffic(8302).bytes - sent_before) as f64 / len as f64;
             println!("queue {queue:?}: {took:?}, {sent:.2} times the answer");
             assert!(sent < 1.5 && took < 32 * SECOND, "queue {queue:?}: {sent} in {took:?}");
             times.sort();

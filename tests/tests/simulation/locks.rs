@@ -10,12 +10,12 @@ use std::{sync::Arc, time::Duration};
 use api::rpc::session::TTL_MIN;
 use lan_agent::servers::rpc_client::RpcClient;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use simulated_network::Clock;
 use tests::{
     fault_schedule::{ActiveFaults, FaultSchedule, FaultType, ScheduleConfig},
     locks::workload::LockWorkload,
     rpc_store::RpcStore,
     simulated_cluster::{ServerSettings, SimulatedCluster},
-    simulated_network::Clock,
 };
 
 /// Maximum time until a new datacenter, or one after its last fault, has a leader and registers its

@@ -1,7 +1,7 @@
 //! Whole pools, federations and datacenters in one process, on simulated networks and disks.
 //!
 //! A failing test prints the command that repeats its seed.
-//! See `tests::simulated_network`, `tests::gossip_simulation`, `tests::simulated_federation` and
+//! See `simulated_network`, `tests::gossip_simulation`, `tests::simulated_federation` and
 //! `tests::simulated_cluster`.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
 
@@ -23,6 +23,7 @@ mod mesh_rules;
 mod operators;
 mod primary;
 mod random_faults;
+mod random_lines;
 mod remote_locks;
 mod rolling_restarts;
 mod second_clusters;

@@ -1,7 +1,7 @@
 //! What operators do with a datacenter, each in the middle of random faults.
 //!
-//! While clients record their histories, servers are added, wiped and removed, the leadership is
-//! transferred and the gossip key is changed. No acknowledged write may be lost. Then a snapshot is
+//! While clients record their histories, servers are added, wiped, removed and restarted, also with an older disk or at
+//! the address of another node. The leadership is transferred and the gossip key is changed. No acknowledged write may be lost. Then a snapshot is
 //! restored, and the datacenter is recovered with `peers.json`: both must give exactly the earlier
 //! keys. After each action, all servers must vote and have the same data.
 
@@ -48,6 +48,9 @@ enum Action {
     AddServer,
     WipeServer,
     RemoveServer,
+    RestartServers,
+    RevertDisk,
+    SwapAddresses,
     TransferLeadership,
     ChangeGossipKey,
     Restore,
@@ -90,6 +93,9 @@ impl Operator {
             Action::AddServer => self.during_faults(Self::add_servers),
             Action::WipeServer => self.during_faults(Self::wipe_server),
             Action::RemoveServer => self.remove_server(),
+            Action::RestartServers => self.during_faults(Self::restart_servers),
+            Action::RevertDisk => self.revert_disk(),
+            Action::SwapAddresses => self.during_faults(Self::swap_addresses),
             Action::TransferLeadership => self.during_faults(|operator| {
                 operator.repeat(Operation::RaftChange(RaftChange::TransferLeadership { to: None }));
             }),
@@ -157,6 +163,41 @@ impl Operator {
         self.cluster.retire(server);
         self.cluster.run(self.rng.random_range(Duration::ZERO..Duration::from_secs(2)));
         self.cluster.reinstate(server);
+    }
+
+    fn restart_servers(&mut self) {
+        for server in self.cluster.active_servers() {
+            self.cluster.switch_off(server);
+            self.cluster.run(self.rng.random_range(Duration::ZERO..Duration::from_secs(1)));
+            self.cluster.reinstate(server);
+            self.cluster.run(self.rng.random_range(Duration::ZERO..Duration::from_secs(2)));
+        }
+    }
+
+    /// Raft survives an older disk only if the other servers have everything that it forgets.
+    fn revert_disk(&mut self) {
+        let server = self.random_server();
+        println!("reverting node {server}");
+        let older = self.cluster.copy_disk(server);
+        self.cluster.run(Duration::from_secs(2));
+        self.cluster.switch_off(server);
+        self.cluster.replace_disk(server, older);
+        let (key, value) = (format!("reverted-{:?}", self.cluster.now()), Bytes::new());
+        self.repeat(Operation::KvPut { key: key.clone(), value, flags: 0, cas: None });
+        self.cluster.run_until(ACTION_MAX, "the other servers have a later write", |cluster| {
+            let mut states = cluster.active_servers().into_iter().map(|other| cluster.state(other));
+            states.all(|state| state.is_some_and(|state| state.kv().get(&key).is_some()))
+        });
+        self.during_faults(|operator| operator.cluster.reinstate(server));
+    }
+
+    fn swap_addresses(&mut self) {
+        let server = self.random_server();
+        let mut others = self.cluster.active_nodes();
+        others.retain(|node| *node != server);
+        let other = *others.choose(&mut self.rng).unwrap();
+        println!("swapping the addresses of the nodes {server} and {other}");
+        self.cluster.swap_addresses(server, other);
     }
 
     fn remove_server(&mut self) {
@@ -272,6 +313,17 @@ fn maintenance_during_faults_loses_no_write() {
             Action::TransferLeadership,
             Action::ChangeGossipKey,
         ];
+        actions.shuffle(&mut operator.rng);
+        actions.into_iter().for_each(|action| operator.perform(action));
+        clients.finish(&mut operator.cluster);
+    }
+}
+
+#[test]
+fn restarts_with_older_disks_and_other_addresses_lose_no_write() {
+    for seed in seeds::of(0..1) {
+        let (mut operator, clients) = start(seed);
+        let mut actions = [Action::RestartServers, Action::RevertDisk, Action::SwapAddresses];
         actions.shuffle(&mut operator.rng);
         actions.into_iter().for_each(|action| operator.perform(action));
         clients.finish(&mut operator.cluster);

@@ -21,12 +21,9 @@ use api::{
 use lan_agent::servers::rpc_client::RpcClient;
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use simulated_network::{Clock, Link};
 use state::config_entries::ConfigEntry;
-use tests::{
-    rpc_store::rpc_request,
-    simulated_cluster::SimulatedCluster,
-    simulated_network::{Clock, Link},
-};
+use tests::{rpc_store::rpc_request, simulated_cluster::SimulatedCluster};
 use tokio::time::sleep;
 use topology::{Datacenter, Primary};
 use uuid::Uuid;
@@ -260,10 +257,10 @@ impl PrimarySimulation {
                 (self.rng.random_range(0..DATACENTERS), self.rng.random_range(0..DATACENTERS));
             let (from, to) = ([self.cluster.host(one)], [self.cluster.host(other)]);
             match self.rng.random_range(0..10) {
-                0 | 1 if one != other => self.cluster.network.cut(&from, &to),
-                2 if one != other => self.cluster.network.cut_one_way(&from, &to),
+                0 | 1 if one != other => self.cluster.network.links().cut(&from, &to),
+                2 if one != other => self.cluster.network.links().cut_one_way(&from, &to),
                 3 => self.cluster.crash(one),
-                4 => self.cluster.network.heal_all(),
+                4 => self.cluster.network.links().heal_all(),
                 5..=7 if self.cluster.client(one).is_some() => {
                     let force = self.rng.random();
                     // It may fail for many reasons.
@@ -273,7 +270,7 @@ impl PrimarySimulation {
             }
             self.cluster.run(Duration::from_millis(self.rng.random_range(200..5_000)));
         }
-        self.cluster.network.heal_all();
+        self.cluster.network.links().heal_all();
         (0..DATACENTERS).for_each(|number| self.cluster.start(number));
         let next = self.rng.random_range(0..DATACENTERS);
         self.repeat(|simulation| simulation.promote(next, true));
@@ -302,12 +299,12 @@ fn returning_primary_follows_and_reports_what_only_it_had() {
     for seed in seeds::of(0..1) {
         let mut simulation = PrimarySimulation::new(seed);
         let hosts = [0, 1, 2].map(|node| simulation.cluster.host(node));
-        simulation.cluster.network.cut(&hosts[..1], &hosts[1..]);
+        simulation.cluster.network.links().cut(&hosts[..1], &hosts[1..]);
         simulation.run_request(0, None, set_entry("only-dc1", 0)).unwrap();
         simulation.repeat(|simulation| simulation.promote(1, false));
         simulation.run_request(1, None, set_entry("after", 0)).unwrap();
         simulation.repeat(|simulation| simulation.run_request(2, None, set_entry("elsewhere", 0)));
-        simulation.cluster.network.heal_all();
+        simulation.cluster.network.links().heal_all();
         simulation.wait_until_equal();
         let primary = Primary { epoch: 1, dc: datacenter_name(1) };
         assert_eq!(simulation.primary(0), Some(primary));
@@ -359,7 +356,7 @@ fn planned_hand_over_right_after_writes_restores_nothing() {
         let mut simulation = PrimarySimulation::new(seed);
         let hosts = [0, 1, 2].map(|node| simulation.cluster.host(node));
         let distant = Link::WAN.with_latency(Duration::from_millis(250));
-        simulation.cluster.network.set_link(&hosts[1..2], &[hosts[0], hosts[2]], distant);
+        simulation.cluster.network.links().set(&hosts[1..2], &[hosts[0], hosts[2]], distant);
         simulation.cluster.run(DETECTION_MAX);
         let client = simulation.cluster.client(0).unwrap();
         simulation.cluster.spawn(0, async move {

@@ -1,4 +1,4 @@
-//! Random faults in simulated datacenters: partitions, pauses, clock errors, power failures, and
+//! Random faults in simulated datacenters: partitions, bad lines, pauses, clock errors, power failures, and
 //! disks that are full, slow or stall.
 //!
 //! Clients of all nodes read, write, run transactions and watch continuously. After the faults
@@ -13,16 +13,20 @@ use std::{
 
 use drills::drill::linearizable::RegisterCall;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use simulated_network::Trace;
 use tests::{
     fault_schedule::{ActiveFaults, FaultSchedule, FaultType, ScheduleConfig},
     simulated_cluster::{ServerSettings, SimulatedCluster},
-    simulated_network::Trace,
 };
 
 use super::clients::{Clients, START_MAX};
 
 /// Dangerous faults are more frequent.
-pub(super) const KINDS: [FaultType; 20] = [
+pub(super) const KINDS: [FaultType; 24] = [
+    FaultType::BadLine,
+    FaultType::BadLine,
+    FaultType::BadLine,
+    FaultType::NatReset,
     FaultType::Partition,
     FaultType::Partition,
     FaultType::Isolated,
@@ -70,7 +74,7 @@ fn run_schedule(
     clients.check_all_nodes_serve(&mut cluster, START_MAX);
     cluster.run_schedule(&schedule);
     clients.finish(&mut cluster);
-    (cluster.network.trace(), clients.keys.calls())
+    (cluster.network.links().trace(), clients.keys.calls())
 }
 
 #[test]
@@ -85,7 +89,7 @@ fn five_servers_stay_linearizable_under_random_faults() {
 
 #[test]
 fn three_servers_stay_linearizable_on_bad_lines() {
-    let kinds = [KINDS, [FaultType::BadLine; 20]].concat();
+    let kinds = [KINDS, [FaultType::BadLine; KINDS.len()]].concat();
     seeds::of(200..202).for_each(|seed| drop(run_schedule(seed, 3, &kinds)));
 }
 

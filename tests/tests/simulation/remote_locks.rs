@@ -149,13 +149,13 @@ fn remote_holder_loses_its_lock_after_twice_its_ttl_without_wan() {
 
         let renewed_at = time_in_dc1(&cluster);
         assert_eq!(remote.renew(&mut cluster), Ok(true));
-        cluster.network.cut(&[cluster.host(LOCAL)], &[cluster.host(REMOTE)]);
+        cluster.network.links().cut(&[cluster.host(LOCAL)], &[cluster.host(REMOTE)]);
         let after = local.wait_for_lock(&mut cluster, renewed_at);
         assert!(after.hold.fence > before.hold.fence, "{before:?} {after:?}");
         assert!(storage.write(KEY, after));
         assert!(!storage.write(KEY, before), "storage accepted a write of a former holder");
 
-        cluster.network.heal_all();
+        cluster.network.links().heal_all();
         assert!(!retry(&mut cluster, |cluster| remote.renew(cluster)), "the session still exists");
     }
 }

@@ -7,9 +7,9 @@ use std::{
 
 use api::rpc::{Operation, RequestId};
 use lan_agent::servers::rpc_client::RpcClient;
+use simulated_network::Clock;
 use tests::{
     fault_schedule::ActiveFaults, rpc_store::rpc_request, simulated_cluster::SimulatedCluster,
-    simulated_network::Clock,
 };
 use tokio::time::sleep;
 use uuid::Uuid;

@@ -5,10 +5,8 @@
 
 use std::time::Duration;
 
-use tests::{
-    simulated_federation::SimulatedFederation,
-    simulated_network::{Link, simulate},
-};
+use simulated_network::{Link, simulate};
+use tests::simulated_federation::SimulatedFederation;
 
 const WAN: u16 = 8302;
 
@@ -48,11 +46,11 @@ fn measure_idle(seed: u64, dcs: u8, servers: u8) -> Rate {
             )
             .await;
         tokio::time::sleep(SETTLE_TIME).await;
-        let before = federation.network.traffic(WAN);
+        let before = federation.network.links().traffic(WAN);
         let count = u32::from(dcs) * u32::from(servers);
         let measurement = MEASUREMENT_MIN.max(SERVER_TIME / count);
         tokio::time::sleep(measurement).await;
-        let after = federation.network.traffic(WAN);
+        let after = federation.network.links().traffic(WAN);
         assert!(federation.is_healthy(), "the federation is not healthy");
         let server_seconds = measurement.as_secs_f64() * f64::from(count);
         let rate = Rate {

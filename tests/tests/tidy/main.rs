@@ -23,16 +23,17 @@ const FILE_LINES_MAX: usize = 700;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Each crate with the workspace crates that it may depend on.
-const CRATES: [(&str, &[&str]); 17] = [
+const CRATES: [(&str, &[&str]); 18] = [
     ("seeds", &[]),
-    ("topology", &["seeds"]),
-    ("certs", &["topology"]),
+    ("simulated-network", &[]),
+    ("topology", &["seeds", "simulated-network"]),
+    ("certs", &["simulated-network", "topology"]),
     ("api", &["topology"]),
     ("client", &["topology", "certs"]),
-    ("lan-agent", &["topology", "certs", "api", "client"]),
-    ("wan-federation", &["seeds", "topology", "certs"]),
+    ("lan-agent", &["simulated-network", "topology", "certs", "api", "client"]),
+    ("wan-federation", &["seeds", "simulated-network", "topology", "certs"]),
     ("state", &["topology", "api"]),
-    ("raft", &["seeds", "topology", "certs", "api", "state"]),
+    ("raft", &["seeds", "simulated-network", "topology", "certs", "api", "state"]),
     ("cli", &["topology", "certs", "api", "client", "lan-agent", "state"]),
     ("discovery", &["topology", "api", "client"]),
     ("proxy", &["topology", "certs", "api", "lan-agent", "client", "discovery"]),
@@ -63,6 +64,7 @@ const CRATES: [(&str, &[&str]); 17] = [
         "tests",
         &[
             "seeds",
+            "simulated-network",
             "topology",
             "certs",
             "api",
@@ -177,6 +179,7 @@ fn directory_of(name: &str) -> &str {
         "drills" => "dc-server/drills",
         "web-ui" => "dc-server/ui",
         "seeds" => "tests/seeds",
+        "simulated-network" => "tests/network",
         other => other,
     }
 }

@@ -52,8 +52,8 @@ fn three_nodes_know_each_other_within_two_seconds() {
     expect![[r#"
         0.0 s: joined the pool
         0.0 s: joined s0
-        0.0 s: 10.0.0.0:8301 answered
         0.0 s: joined s2
+        0.0 s: 10.0.0.0:8301 answered
     "#]]
     .assert_eq(&net.transcript(addr(1)));
 }
@@ -88,7 +88,7 @@ fn a_member_reports_the_lifecycle_of_another() {
         0.0 s: joined s0
         0.0 s: 10.0.0.0:8301 answered
         5.0 s: joined c0
-        15.0 s: failed c0
+        16.0 s: failed c0
         30.0 s: joined c0
         40.0 s: updated c0 (alive)
         50.0 s: left c0
@@ -103,7 +103,7 @@ fn profiles_spread_without_pulls() {
         let mut net = GossipNetwork::lan(seed, 3, 17);
         net.run(secs(0.1));
         net.pulls = false;
-        net.loss = 0.05;
+        net.links.default.loss = 0.05;
         wait_until_converged(&mut net, 60.0);
     }
 }
@@ -111,7 +111,7 @@ fn profiles_spread_without_pulls() {
 #[test]
 fn a_hundred_nodes_know_each_other_within_ten_seconds() {
     let mut net = GossipNetwork::lan(2, 3, 97);
-    net.loss = 0.01;
+    net.links.default.loss = 0.01;
     wait_until_converged(&mut net, 10.0);
 }
 
@@ -121,7 +121,7 @@ fn all_members_mark_a_dead_node_as_failed_in_about_ten_seconds() {
         [(0, 0, 10.0), (1, 0, 10.0), (2, 0, 10.0), (3, 17, 10.0), (4, 17, 10.0), (5, 97, 14.0)]
     {
         let mut net = GossipNetwork::lan(seed, 3, clients);
-        net.loss = 0.01;
+        net.links.default.loss = 0.01;
         wait_until_converged(&mut net, 10.0);
         net.run(secs(3.0));
         net.kill(addr(1));
@@ -133,7 +133,7 @@ fn all_members_mark_a_dead_node_as_failed_in_about_ten_seconds() {
 #[test]
 fn no_false_failures_at_two_percent_loss() {
     let mut net = GossipNetwork::lan(7, 3, 47);
-    net.loss = 0.02;
+    net.links.default.loss = 0.02;
     wait_until_converged(&mut net, 15.0);
     net.events.clear();
     net.run(secs(120.0));
@@ -146,8 +146,8 @@ fn no_false_failures_at_two_percent_loss() {
 fn no_false_failures_at_intercontinental_latency() {
     let mut net = GossipNetwork::new(GossipConfig::wan(), 8);
     net.populate(15, 0);
-    net.delay = secs(0.15);
-    net.loss = 0.02;
+    net.links.default.latency = secs(0.15);
+    net.links.default.loss = 0.02;
     wait_until_converged(&mut net, 15.0);
     net.events.clear();
     net.run(secs(300.0));
@@ -161,7 +161,7 @@ fn a_broken_path_between_two_members_fails_neither() {
         net.populate(6, 0);
         wait_until_converged(&mut net, 10.0);
         net.events.clear();
-        net.cut_links.insert((addr(2), addr(3)));
+        net.links.cut(&[addr(2).ip()], &[addr(3).ip()]);
         net.input(addr(2), GossipInput::PathDown(addr(3)));
         net.input(addr(3), GossipInput::PathDown(addr(2)));
         net.run(secs(60.0));
@@ -201,7 +201,7 @@ fn a_node_that_left_can_rejoin() {
 fn a_partition_heals() {
     for seed in seeds::of(0..3) {
         let mut net = GossipNetwork::lan(seed, 3, 17);
-        net.loss = 0.01;
+        net.links.default.loss = 0.01;
         wait_until_converged(&mut net, 10.0);
         net.partition((0..7).map(addr));
         net.run(secs(30.0));
@@ -218,7 +218,7 @@ fn datacenters_merge_as_soon_as_their_paths_reopen() {
     for seed in seeds::of(0..5) {
         let mut net = GossipNetwork::new(GossipConfig::wan(), seed);
         net.populate(15, 0);
-        net.loss = 0.01;
+        net.links.default.loss = 0.01;
         wait_until_converged(&mut net, 30.0);
         let across = || (0..3).flat_map(|one| (3..15).map(move |other| (addr(one), addr(other))));
         net.partition((0..3).map(addr));
@@ -341,11 +341,11 @@ fn a_node_can_change_its_address() {
 #[test]
 fn a_lost_announcement_is_repeated() {
     let mut net = GossipNetwork::new(GossipConfig::lan(), 3);
-    net.loss = 1.0;
+    net.links.default.loss = 1.0;
     net.populate(3, 0);
     net.run(secs(10.0));
     assert_eq!(net.engine(addr(1)).alive(), 1);
-    net.loss = 0.0;
+    net.links.default.loss = 0.0;
     wait_until_converged(&mut net, 3.0);
 }
 
@@ -587,7 +587,7 @@ fn reaped_members_stay_removed() {
 fn the_same_seed_gives_the_same_outputs() {
     let run = |seed| {
         let mut net = GossipNetwork::lan(seed, 3, 9);
-        net.loss = 0.05;
+        net.links.default.loss = 0.05;
         net.run(secs(8.0));
         net.kill(addr(4));
         net.run(secs(20.0));

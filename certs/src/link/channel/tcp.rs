@@ -4,6 +4,7 @@
 //! to. If the port is blocked or used by another program, the link carries the channels.
 
 use std::{
+    future::poll_fn,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
@@ -11,10 +12,8 @@ use std::{
 };
 
 use quinn::rustls::pki_types::ServerName;
-use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::AsyncReadExt,
-    net::{TcpListener, TcpSocket, TcpStream},
     time::{sleep, timeout},
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
@@ -30,45 +29,29 @@ use crate::link::{
     ExpectedPeer, LinkConfig, NetworkProfile,
     connection::LinkConnection,
     endpoint::EndpointState,
+    sockets::{TcpListener, TcpSockets, TcpStream},
     transport::{self, LinkTimeouts},
 };
 
 /// Protocol name (ALPN).
 const PROTOCOL: &[u8] = b"causeway-calls/1";
 
-/// A connection fails if the peer does not acknowledge data for this long.
-const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Detects lost connections on which only blocking queries wait.
-const KEEPALIVE: TcpKeepalive =
-    TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(2));
-
-/// With IPv4, these segments make packets of 1228 bytes, which every path must carry for QUIC. Larger ones would be lost
-/// on tunnels that drop them without a notice. Both directions use the lower limit of the two sides.
-const SEGMENT_LEN_MAX: u32 = 1188;
-
 /// Pause after a connection could not be accepted, for example because of too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Listens next to the link of a server.
-pub(in crate::link) fn listen(config: &LinkConfig, link: SocketAddr) -> Option<TcpListener> {
+pub(in crate::link) fn listen(
+    sockets: &dyn TcpSockets,
+    config: &LinkConfig,
+    link: SocketAddr,
+) -> Option<Box<dyn TcpListener>> {
     if config.me.role != NodeRole::Server || config.profile != NetworkProfile::Lan {
         return None;
     }
-    let bound = socket(link).and_then(|socket| socket.listen(1024));
-    bound
+    sockets
+        .listen(link)
         .inspect_err(|error| warn!(%error, "cannot listen on TCP port {link}: requests use UDP, which costs more CPU time"))
         .ok()
-}
-
-fn socket(addr: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.set_reuseaddr(true)?;
-    if !addr.ip().is_loopback() {
-        SockRef::from(&socket).set_tcp_mss(SEGMENT_LEN_MAX)?;
-    }
-    socket.bind(addr)?;
-    Ok(socket)
 }
 
 /// Connects to the peer of a link; `None` if its channels have to use QUIC.
@@ -76,8 +59,7 @@ pub(super) async fn connect(
     shared: &EndpointState,
     link: &LinkConnection,
 ) -> Option<client::TlsStream<TcpStream>> {
-    let is_possible = shared.supports_tcp
-        && shared.config.profile == NetworkProfile::Lan
+    let is_possible = shared.config.profile == NetworkProfile::Lan
         && link.peer.role == NodeRole::Server
         && !gateway::is_virtual(link.addr);
     if !is_possible {
@@ -99,32 +81,23 @@ async fn dial(
     let mut tls = transport::client_tls(&shared.config.keys, &expect).map_err(io::Error::other)?;
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
     let name = ServerName::try_from(expect.server_name()).map_err(io::Error::other)?;
-    let stream = open(&shared.config, link.addr).await?;
-    configure(&stream)?;
+    let stream = open(shared, link.addr).await?;
     let mut stream = TlsConnector::from(Arc::new(tls)).connect(name, stream).await?;
     super::greet(&mut stream, shared.instance).await.map_err(io::Error::other)?;
     Ok(stream)
 }
 
 /// Connects from the address of this node, like the link.
-pub(in crate::link) async fn open(config: &LinkConfig, to: SocketAddr) -> io::Result<TcpStream> {
-    let local = match (config.addr.ip(), to.ip()) {
+pub(in crate::link) async fn open(shared: &EndpointState, to: SocketAddr) -> io::Result<TcpStream> {
+    let local = match (shared.config.addr.ip(), to.ip()) {
         (IpAddr::V6(_), IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
         (local, _) => local,
     };
-    socket(SocketAddr::new(local, 0))?.connect(to).await
-}
-
-fn configure(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    let socket = SockRef::from(stream);
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(ACKNOWLEDGE_TIMEOUT))?;
-    socket.set_tcp_keepalive(&KEEPALIVE)
+    shared.tcp.connect(local, to).await
 }
 
 /// Accepts channels until the endpoint closes.
-pub(in crate::link) async fn accept(shared: &Arc<EndpointState>, listener: TcpListener) {
+pub(in crate::link) async fn accept(shared: &Arc<EndpointState>, listener: Box<dyn TcpListener>) {
     let mut tls = match transport::server_tls(&shared.config) {
         Ok(tls) => tls,
         Err(error) => return warn!(%error, "cannot accept channels over TCP"),
@@ -132,7 +105,7 @@ pub(in crate::link) async fn accept(shared: &Arc<EndpointState>, listener: TcpLi
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     loop {
-        let (stream, from) = match listener.accept().await {
+        let (stream, from) = match poll_fn(|cx| listener.poll_accept(cx)).await {
             Ok(accepted) => accepted,
             Err(error) => {
                 shared.warn_once(
@@ -172,7 +145,6 @@ async fn greeted(
     acceptor: &TlsAcceptor,
     stream: TcpStream,
 ) -> io::Result<(Arc<LinkConnection>, server::TlsStream<TcpStream>)> {
-    configure(&stream)?;
     let mut stream = acceptor.accept(stream).await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let peer = shared.identity_of(chain).map_err(io::Error::other)?;

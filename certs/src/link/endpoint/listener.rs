@@ -2,14 +2,11 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use quinn::{Incoming, VarInt};
-use tokio::{
-    net::TcpListener,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::DropGuard;
 use topology::NodeRole;
 use tracing::{debug, warn};
@@ -26,6 +23,7 @@ use crate::{
         handshake_queue::HandshakeTurn,
         heartbeat::Initiator,
         reminders,
+        sockets::TcpListener,
         transport::LinkTimeouts,
     },
     metrics::RejectionReason,
@@ -36,7 +34,7 @@ pub struct Listener {
     pub(super) _tasks: DropGuard,
     pub(super) shared: Arc<EndpointState>,
     /// Accepts channels ([`crate::link::channel`]).
-    pub(super) tcp: Option<TcpListener>,
+    pub(super) tcp: Option<Box<dyn TcpListener>>,
 }
 
 impl Listener {
@@ -99,6 +97,10 @@ impl EndpointState {
         while let Some(incoming) = self.quic.accept().await {
             let addr = canonical(incoming.remote_address());
             let from = incoming.remote_address().ip();
+            if self.is_stopping.load(Relaxed) && self.must_wait(addr) {
+                incoming.refuse();
+                continue;
+            }
             if self.must_wait(addr) && !self.handshake_queue.admit() {
                 self.refuse(incoming);
                 continue;

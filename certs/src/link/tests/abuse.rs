@@ -5,6 +5,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{Connection, ReadError, RecvStream, SendStream, TokioRuntime, VarInt};
 use rand::{SeedableRng, rngs::SmallRng};
+use simulated_network::SimulatedNetwork;
 use tokio::{task::JoinSet, time::Instant};
 use topology::NodeRole;
 
@@ -18,12 +19,11 @@ use crate::{
         sockets::KernelSockets,
         transport,
     },
-    memory_network::InMemoryNetwork,
 };
 
 /// A server and a misbehaving peer with a valid certificate.
 struct AbuseScenario {
-    network: InMemoryNetwork,
+    network: SimulatedNetwork,
     ca: Authority,
     node: LinkNode,
     peer: Connection,

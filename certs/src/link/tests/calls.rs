@@ -5,11 +5,10 @@ use std::{sync::atomic::Ordering, time::Duration};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::nodes::{ECHO, HANG, LENGTH, REJECT, network, pair};
+use super::nodes::{ECHO, HANG, LENGTH, REJECT, network, network_with_latency, pair};
 use crate::{
     error::{CallError, ConnectError, DatagramError},
     link::{DEADLINE_MAX, LinkRequest, REQUEST_LEN_MAX},
-    memory_network::InMemoryNetwork,
 };
 
 #[tokio::test(start_paused = true)]
@@ -74,7 +73,7 @@ async fn a_call_ends_at_its_deadline_on_both_sides() {
 
 #[tokio::test(start_paused = true)]
 async fn a_reset_just_before_the_deadline_counts_as_a_timeout() {
-    let (a, b) = pair(&InMemoryNetwork::new(Duration::ZERO));
+    let (a, b) = pair(&network_with_latency(Duration::ZERO));
     a.call(&b, ECHO, b"").await.unwrap();
     // The peer does not know fractions of a millisecond and responds faster than that.
     for micros in (0..1000).step_by(100) {

@@ -12,6 +12,7 @@ use std::{
 use bytes::Bytes;
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use parking_lot::Mutex;
+use simulated_network::SimulatedNetwork;
 use tokio::time::{Instant, sleep};
 
 use super::nodes::{
@@ -22,7 +23,6 @@ use crate::{
     error::CallError,
     identity::Identity,
     link::{LinkRequest, PathState, PeerPath},
-    memory_network::InMemoryNetwork,
     store::PemBundle,
 };
 
@@ -48,7 +48,7 @@ async fn hang(from: &LinkNode, to: &LinkNode) -> CallError {
     from.endpoint.call(&to.target(), request).await.unwrap_err()
 }
 
-fn two(network: &InMemoryNetwork, of_a: PemBundle, of_b: PemBundle) -> (LinkNode, LinkNode) {
+fn two(network: &SimulatedNetwork, of_a: PemBundle, of_b: PemBundle) -> (LinkNode, LinkNode) {
     let (a, b) = (server("dc1", "a"), server("dc1", "b"));
     let one = LinkNode::start(network, "10.0.0.1:8300", &a, keys(of_a), 1);
     let two = LinkNode::start(network, "10.0.0.2:8300", &b, keys(of_b), 2);

@@ -1,4 +1,4 @@
-//! More agents dial a server than it can accept in time.
+//! Many agents dial a server at once, or have to leave it.
 
 use std::time::Duration;
 
@@ -9,15 +9,17 @@ use tokio::{
 };
 use topology::NodeRole;
 
-use super::nodes::{ECHO, LinkNode, authority, bundle, identity, keys, server};
-use crate::{identity::Identity, link::LinkTarget, memory_network::InMemoryNetwork};
+use super::nodes::{
+    ECHO, LinkNode, authority, bundle, identity, keys, network_with_latency, server,
+};
+use crate::{identity::Identity, link::LinkTarget};
 
 /// Makes handshakes as slow as on a busy machine.
 const RTT: Duration = Duration::from_millis(200);
 
 #[tokio::test(start_paused = true)]
 async fn the_excess_is_refused_and_other_servers_do_not_wait() {
-    let (network, ca) = (InMemoryNetwork::new(RTT / 2), authority());
+    let (network, ca) = (network_with_latency(RTT / 2), authority());
     let start = |number: u8, me: Identity| {
         let (addr, keys) = (format!("10.0.0.{number}:8300"), keys(bundle(&ca, &me, &[&ca])));
         LinkNode::start(&network, &addr, &me, keys, number.into())
@@ -45,4 +47,32 @@ async fn the_excess_is_refused_and_other_servers_do_not_wait() {
         errors.iter().all(|it| it.contains("too many connections or handshakes")),
         "{errors:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_server_sends_its_agents_away_gradually_and_tells_them_why() {
+    let (network, ca) = (network_with_latency(Duration::ZERO), authority());
+    let start = |number: u8, me: Identity| {
+        let (addr, keys) = (format!("10.0.0.{number}:8300"), keys(bundle(&ca, &me, &[&ca])));
+        LinkNode::start(&network, &addr, &me, keys, number.into())
+    };
+    let (stopping, other) = (start(1, server("dc1", "a")), start(2, server("dc1", "b")));
+    let agent = |number| start(number, identity("dc1", NodeRole::Client, &format!("c{number}")));
+    let agents: Vec<LinkNode> = (10..150).map(agent).collect();
+    for node in agents.iter().chain([&other]) {
+        node.call(&stopping, ECHO, b"").await.unwrap();
+    }
+    let connected =
+        || agents.iter().filter(|it| it.endpoint.is_connected(&stopping.target())).count();
+    let halfway = async {
+        sleep(Duration::from_millis(40)).await;
+        connected()
+    };
+    let ((), halfway) = tokio::join!(stopping.endpoint.release_clients(), halfway);
+    sleep(RTT).await;
+    assert!((115..125).contains(&halfway), "{halfway} of 140 agents were connected");
+    assert_eq!(connected(), 100);
+    let error = agents[139].call(&stopping, ECHO, b"").await.unwrap_err().to_string();
+    assert!(error.ends_with("refused by the peer: it is stopping"), "{error}");
+    other.call(&stopping, ECHO, b"").await.unwrap();
 }

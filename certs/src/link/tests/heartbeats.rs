@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use simulated_network::SimulatedNetwork;
 use tokio::time::{Instant, sleep};
 
 use super::nodes::{ECHO, HANG, LinkNode, authority, bundle, keys, network, server, wan_pair};
@@ -10,7 +11,6 @@ use crate::{
     error::CallError,
     identity::Identity,
     link::{AcceptPolicy, HeartbeatRate, PathState, PeerPath},
-    memory_network::InMemoryNetwork,
 };
 
 /// Idle timeout of a connection.
@@ -21,7 +21,7 @@ fn is_down(path: &PeerPath) -> bool {
 }
 
 /// Two servers with an unmonitored connection that the first one dialled.
-async fn connected(network: &InMemoryNetwork) -> (LinkNode, LinkNode) {
+async fn connected(network: &SimulatedNetwork) -> (LinkNode, LinkNode) {
     let (a, b) = wan_pair(network);
     a.call(&b, ECHO, b"hello").await.unwrap();
     b.path_when(a.endpoint.local_addr(), PeerPath::is_up).await;
@@ -87,9 +87,9 @@ async fn both_sides_notice_a_one_way_failure_within_four_seconds() {
         sleep(Duration::from_secs(7)).await;
         let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
         let cut = Instant::now();
-        network.cut(at_b, at_a);
+        network.links().cut_one_way(&[at_b.ip()], &[at_a.ip()]);
         if both {
-            network.cut(at_a, at_b);
+            network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
         }
         a.path_when(at_b, is_down).await;
         b.path_when(at_a, is_down).await;
@@ -103,8 +103,8 @@ async fn switching_to_the_fast_rate_checks_the_path_at_once() {
     let (a, b) = connected(&network).await;
     sleep(Duration::from_secs(20)).await;
     let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
-    network.cut(at_a, at_b);
-    network.cut(at_b, at_a);
+    network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
+    network.links().cut_one_way(&[at_b.ip()], &[at_a.ip()]);
     let target = b.target();
     let began = Instant::now();
     let hanging = a.call_target(&target, HANG, Bytes::new());
@@ -139,7 +139,7 @@ async fn inbound_attempts_reveal_a_one_way_failure() {
     let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
     b.path_when(at_a, PeerPath::is_up).await;
     a.path_when(at_b, PeerPath::is_up).await;
-    network.cut(at_a, at_b);
+    network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
     let cut = Instant::now();
     sleep(Duration::from_secs(12)).await;
     for _ in 0..30 {
@@ -165,10 +165,10 @@ async fn a_recovered_server_triggers_retries_to_its_datacenter() {
     for n in 0..20 {
         for addr in at {
             a.path_when(addr, PeerPath::is_up).await;
-            network.cut(at_a, addr);
+            network.links().cut_one_way(&[at_a.ip()], &[addr.ip()]);
         }
         sleep(Duration::from_millis(20_000 + 370 * n)).await;
-        network.heal();
+        network.links().heal_all();
         let [one, other] = at.map(async |addr| {
             a.path_when(addr, PeerPath::is_up).await;
             Instant::now()
@@ -187,9 +187,9 @@ async fn lost_heartbeats_are_counted() {
     let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
     for _ in 0..10 {
         sleep(Duration::from_millis(1200)).await;
-        network.cut(at_a, at_b);
+        network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
         sleep(Duration::from_millis(450)).await;
-        network.heal();
+        network.links().heal_all();
     }
     let path = a.path_to(at_b).unwrap();
     assert!(path.is_up());

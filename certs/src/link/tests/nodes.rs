@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use simulated_network::{Link, SimulatedNetwork};
 use time::OffsetDateTime;
 use tokio::{
     sync::{Notify, mpsc},
@@ -30,7 +31,6 @@ use crate::{
         LinkTarget, Listener, NetworkProfile, PeerPath, PeerService, ReplyFuture, RequestKind,
         ServiceRejection, SocketFactory,
     },
-    memory_network::InMemoryNetwork,
     progress::Progress,
     store::{KeyStore, PemBundle, WallClock},
 };
@@ -167,12 +167,17 @@ pub(super) struct LinkNode {
 
 impl LinkNode {
     pub(super) fn start(
-        network: &InMemoryNetwork,
+        network: &SimulatedNetwork,
         addr: &str,
         me: &Identity,
         keys: KeyStore,
         seed: u64,
     ) -> Self {
+        // A restarted node takes over its address.
+        let socket: SocketAddr = addr.parse().unwrap();
+        if network.bind_udp(socket).is_err() {
+            network.remove_host(socket.ip());
+        }
         Self::over(network, addr, me, keys, seed)
     }
 
@@ -299,7 +304,7 @@ impl LinkNode {
 }
 
 /// Creates two servers in one datacenter.
-pub(super) fn pair(network: &InMemoryNetwork) -> (LinkNode, LinkNode) {
+pub(super) fn pair(network: &SimulatedNetwork) -> (LinkNode, LinkNode) {
     let ca = authority();
     let (a, b) = (server("dc1", "a"), server("dc1", "b"));
     let one = LinkNode::start(network, "10.0.0.1:8300", &a, keys(bundle(&ca, &a, &[&ca])), 1);
@@ -308,7 +313,7 @@ pub(super) fn pair(network: &InMemoryNetwork) -> (LinkNode, LinkNode) {
 }
 
 /// Creates two servers in different datacenters.
-pub(super) fn wan_pair(network: &InMemoryNetwork) -> (LinkNode, LinkNode) {
+pub(super) fn wan_pair(network: &SimulatedNetwork) -> (LinkNode, LinkNode) {
     let ca = authority();
     let start = |addr: &str, me: Identity, seed| {
         let keys = keys(bundle(&ca, &me, &[&ca]));
@@ -318,6 +323,10 @@ pub(super) fn wan_pair(network: &InMemoryNetwork) -> (LinkNode, LinkNode) {
     (one, start("10.0.2.1:8302", server("dc2", "b"), 2))
 }
 
-pub(super) fn network() -> InMemoryNetwork {
-    InMemoryNetwork::new(Duration::from_millis(1))
+pub(super) fn network() -> SimulatedNetwork {
+    network_with_latency(Duration::from_millis(1))
+}
+
+pub(super) fn network_with_latency(latency: Duration) -> SimulatedNetwork {
+    SimulatedNetwork::new(1, Link::LOOPBACK.with_latency(latency))
 }

@@ -4,6 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
+use simulated_network::Datagram;
 use tokio::time::Instant;
 
 use super::nodes::{ECHO, HANG, LinkNode, authority, bundle, keys, network, pair, server};
@@ -37,8 +38,8 @@ async fn a_broken_path_is_noticed_by_both_sides_within_three_seconds() {
     let hanging = a.call_target(&target, HANG, Bytes::new());
     let cut = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        network.cut(at_a, at_b);
-        network.cut(at_b, at_a);
+        network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
+        network.links().cut_one_way(&[at_b.ip()], &[at_a.ip()]);
         Instant::now()
     };
     let (error, cut) = tokio::join!(hanging, cut);
@@ -66,7 +67,7 @@ async fn a_path_that_fails_in_one_direction_is_closed() {
     a.endpoint.connect(&b.target());
     let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
     a.path_when(at_b, PeerPath::is_up).await;
-    network.cut(at_b, at_a);
+    network.links().cut_one_way(&[at_b.ip()], &[at_a.ip()]);
     let cut = Instant::now();
     a.path_when(at_b, is_down).await;
     assert!(cut.elapsed() < Duration::from_secs(3));
@@ -79,10 +80,10 @@ async fn a_kept_connection_is_restored_after_a_partition() {
     a.endpoint.connect(&b.target());
     let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
     a.path_when(at_b, PeerPath::is_up).await;
-    network.cut(at_a, at_b);
+    network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
     a.path_when(at_b, is_down).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    network.heal();
+    network.links().heal_all();
     let healed = Instant::now();
     a.path_when(at_b, PeerPath::is_up).await;
     assert!(healed.elapsed() < Duration::from_secs(4), "{:?}", healed.elapsed());
@@ -136,10 +137,10 @@ async fn a_duplicate_takes_over_if_the_peer_has_lost_the_preferred_connection() 
         b.endpoint.connect(&a.target());
         let before = b.path_when(at_a, PeerPath::is_up).await.state;
         tokio::time::sleep(Duration::from_millis(100)).await;
-        network.cut(at_a, at_b);
+        network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
         a.endpoint.0.live_connections.load()[&at_b].close(CloseCode::Replaced, "lost");
         tokio::time::sleep(Duration::from_millis(20)).await;
-        network.heal();
+        network.links().heal_all();
         a.call(&b, ECHO, b"new").await.unwrap();
         tokio::time::sleep(2 * ANSWER_TIMEOUT).await;
         // Behind a gateway that has failed, b could not dial again.
@@ -239,7 +240,7 @@ async fn garbage_packets_are_harmless() {
             packet[1..5].copy_from_slice(&[0, 0, 0, 1]);
         }
         let from = if n % 2 == 0 { a.endpoint.local_addr() } else { "10.9.9.9:1".parse().unwrap() };
-        network.send(from, at_b, packet);
+        network.inject(Datagram { from, to: at_b, data: packet.into() });
     }
     assert_eq!(a.call(&b, ECHO, b"still").await.unwrap(), "still");
     assert_eq!(b.endpoint.paths().len(), 1);
@@ -257,9 +258,9 @@ async fn runs_with_the_same_seed_are_identical() {
         let mut seen = Vec::new();
         for _ in 0..20 {
             if random.random_bool(0.3) {
-                network.cut(at_a, at_b);
+                network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
             } else {
-                network.heal();
+                network.links().heal_all();
             }
             tokio::time::sleep(Duration::from_millis(random.random_range(100..2000))).await;
             let path = a.path_to(at_b).unwrap();
@@ -280,10 +281,10 @@ async fn spread_retries_are_rare_until_the_last_connection_is_lost() {
     });
     let [at_a, at_b, at_c] = [&a, &b, &c].map(|node| node.endpoint.local_addr());
     a.endpoint.spread_retries(SPREAD);
-    network.cut(at_a, at_b);
+    network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
     a.endpoint.connect(&b.target());
     a.path_when(at_b, is_down).await;
-    network.heal();
+    network.links().heal_all();
 
     // A first attempt does not wait.
     a.endpoint.connect(&c.target());
@@ -306,12 +307,12 @@ async fn spread_retries_reach_each_peer_while_the_others_stay_down() {
     let (a, b) = pair(&network);
     let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
     a.endpoint.spread_retries(SPREAD);
-    network.cut(at_a, at_b);
+    network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
     for addr in ["10.0.0.0:8300".parse().unwrap(), at_b, "10.0.0.9:8300".parse().unwrap()] {
         a.endpoint.connect(&LinkTarget { addr, ..b.target() });
     }
     tokio::time::sleep(10 * SPREAD).await;
-    network.heal();
+    network.links().heal_all();
     let healed = Instant::now();
     a.path_when(at_b, PeerPath::is_up).await;
     assert!(healed.elapsed() < 4 * SPREAD, "{:?}", healed.elapsed());

@@ -2,25 +2,29 @@
 
 use std::time::Duration;
 
+use simulated_network::{Link, SimulatedNetwork};
 use tokio::time::{Instant, sleep};
 
 use super::{
     channels::open,
     nodes::{ECHO, FORWARD, LENGTH, LONG_REPLY, network, pair, wan_pair},
 };
-use crate::{
-    error::CallError, link::HeartbeatRate, memory_network::InMemoryNetwork, progress::STALL_TIMEOUT,
-};
+use crate::{error::CallError, link::HeartbeatRate, progress::STALL_TIMEOUT};
 
 const RTT: Duration = Duration::from_millis(80);
 
 /// 50 Mbit/s.
 const BYTES_PER_SECOND: f64 = 6.25e6;
 
+/// Returns a network whose queues never drop a packet.
+fn thin_network(bytes_per_second: f64) -> SimulatedNetwork {
+    let (bandwidth, queue) = (Some(bytes_per_second as u64), Duration::MAX);
+    SimulatedNetwork::new(1, Link { bandwidth, queue, ..Link::LOOPBACK.with_latency(RTT / 2) })
+}
+
 #[tokio::test(start_paused = true)]
 async fn long_messages_use_the_line_and_hardly_delay_short_ones() {
-    let network = InMemoryNetwork::new(RTT / 2);
-    network.limit(BYTES_PER_SECOND);
+    let network = thin_network(BYTES_PER_SECOND);
     let (a, b) = wan_pair(&network);
     a.endpoint.monitor(&b.target(), HeartbeatRate::Normal);
     open(&a, &b).await;
@@ -57,8 +61,7 @@ async fn long_messages_use_the_line_and_hardly_delay_short_ones() {
 async fn long_messages_outlast_their_deadline_on_a_thin_line() {
     const LEN: usize = 8 << 20;
     for has_channel in [false, true] {
-        let network = InMemoryNetwork::new(RTT / 2);
-        network.limit(200e3);
+        let network = thin_network(200e3);
         let (a, b) = wan_pair(&network);
         a.endpoint.monitor(&b.target(), HeartbeatRate::Fast);
         b.endpoint.monitor(&a.target(), HeartbeatRate::Fast);
@@ -92,8 +95,7 @@ async fn a_call_waits_while_the_peer_reports_that_a_transfer_advances() {
 async fn a_long_reply_delays_no_short_one_and_stops_when_it_is_cancelled() {
     const SECOND: Duration = Duration::from_secs(1);
     for has_channel in [false, true] {
-        let network = InMemoryNetwork::new(RTT / 2);
-        network.limit(25e3);
+        let network = thin_network(25e3);
         let (a, b) = wan_pair(&network);
         a.endpoint.monitor(&b.target(), HeartbeatRate::Normal);
         if has_channel {

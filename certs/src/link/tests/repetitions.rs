@@ -6,9 +6,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     channels::open,
-    nodes::{ECHO, wan_pair},
+    nodes::{ECHO, network_with_latency, wan_pair},
 };
-use crate::{link::HeartbeatRate, memory_network::InMemoryNetwork};
+use crate::link::HeartbeatRate;
 
 const RTT: Duration = Duration::from_millis(80);
 
@@ -17,7 +17,7 @@ const GAP: Duration = Duration::from_millis(4);
 
 #[tokio::test(start_paused = true)]
 async fn after_the_first_loss_another_one_costs_no_round_trip_and_each_request_runs_once() {
-    let network = InMemoryNetwork::new(RTT / 2);
+    let network = network_with_latency(RTT / 2);
     let (a, b) = wan_pair(&network);
     a.endpoint.monitor(&b.target(), HeartbeatRate::Normal);
     open(&a, &b).await;
@@ -31,9 +31,9 @@ async fn after_the_first_loss_another_one_costs_no_round_trip_and_each_request_r
                 if !sent.is_zero() {
                     sleep(sent).await;
                 }
-                network.cut(from, to);
+                network.links().cut_one_way(&[from.ip()], &[to.ip()]);
                 sleep(GAP).await;
-                network.heal();
+                network.links().heal_all();
             };
             let body = [number];
             let ((), reply) = tokio::join!(biased; lose, a.call(&b, ECHO, &body));

@@ -38,9 +38,9 @@ async fn rotating_an_authority_loses_no_request() {
         call(b"both replaced").await;
         // New handshakes use the new keys.
         let (from, to) = (one.endpoint.local_addr(), two.endpoint.local_addr());
-        network.cut(from, to);
+        network.links().cut_one_way(&[from.ip()], &[to.ip()]);
         one.path_when(to, |path| !path.is_up()).await;
-        network.heal();
+        network.links().heal_all();
         one.endpoint.connect(&two.target());
         one.path_when(to, PeerPath::is_up).await;
         call(b"new handshake").await;

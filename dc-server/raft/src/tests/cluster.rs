@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     sync::Arc,
     time::Duration,
 };
@@ -9,6 +10,7 @@ use std::{
 use api::rpc::SendFuture;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use simulated_network::{Link, Links};
 use state::{
     ApplyResult, LogCommand, ReplicatedState, command::support::CommandGroup, fixtures::set_key,
 };
@@ -23,15 +25,15 @@ use crate::{
 };
 
 /// Routes calls to the servers of this process.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct TestNetwork {
     inner: Arc<Mutex<TestNetworkState>>,
 }
 
-#[derive(Default)]
 struct TestNetworkState {
+    links: Links,
+    start: Instant,
     servers: BTreeMap<u64, Raft>,
-    isolated: BTreeSet<u64>,
     /// A server whose heartbeats arrive, but not its entries.
     loses_entries: Option<u64>,
     /// Servers of a version that only knows the oldest commands.
@@ -40,8 +42,20 @@ struct TestNetworkState {
     address_successors: BTreeMap<u64, u64>,
 }
 
-/// Throughput between two servers in bytes per microsecond.
-const THROUGHPUT: u64 = 10;
+/// Carries each message as one packet.
+const LINK: Link = Link {
+    latency: Duration::from_micros(500),
+    bandwidth: Some(10_000_000),
+    queue: Duration::MAX,
+    ..Link::LOOPBACK
+};
+
+/// Above the ID of any server.
+const SERVERS_MAX: u64 = 250;
+
+fn addr(id: u64) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, u8::try_from(id).unwrap()], 8300))
+}
 
 struct TestTransport {
     network: TestNetwork,
@@ -65,14 +79,14 @@ impl RaftTransport for TestTransport {
         let successor = network.inner.lock().address_successors.get(&id).copied();
         let receiver = successor.unwrap_or(id);
         let call = async move {
-            sleep(Duration::from_micros(500 + body.len() as u64 / THROUGHPUT)).await;
-            let server = network.reach(sender, receiver)?;
+            network.carry(sender, receiver, body.len()).await?;
+            let server = network.server(receiver)?;
             if network.inner.lock().loses_entries == Some(sender) && has_entries(kind, &body) {
                 return Err(RaftTransportError::NoResponse("lost".to_owned()));
             }
             let answer = server.handle(kind, body).await;
-            sleep(Duration::from_micros(500)).await;
-            network.reach(sender, receiver)?;
+            network.carry(receiver, sender, answer.as_ref().map_or(0, Bytes::len)).await?;
+            network.server(receiver)?;
             answer.map_err(|rejected| RaftTransportError::Refused(rejected.to_string()))
         };
         let late = |_| Err(RaftTransportError::NoResponse("the deadline has passed".to_owned()));
@@ -86,11 +100,36 @@ fn has_entries(kind: u16, body: &[u8]) -> bool {
 }
 
 impl TestNetwork {
-    fn reach(&self, from: u64, to: u64) -> Result<Raft, RaftTransportError> {
-        let state = self.inner.lock();
-        let is_isolated = state.isolated.contains(&from) || state.isolated.contains(&to);
-        let server = state.servers.get(&to).filter(|_| !is_isolated);
-        server.cloned().ok_or_else(|| RaftTransportError::Unreachable("isolated".to_owned()))
+    fn new(seed: u64) -> Self {
+        let state = TestNetworkState {
+            links: Links::new(seed, LINK),
+            start: Instant::now(),
+            servers: BTreeMap::new(),
+            loses_entries: None,
+            outdated: BTreeSet::new(),
+            address_successors: BTreeMap::new(),
+        };
+        Self { inner: Arc::new(Mutex::new(state)) }
+    }
+
+    /// Waits until a message arrives. A cut also ends the messages in transit.
+    async fn carry(&self, from: u64, to: u64, len: usize) -> Result<(), RaftTransportError> {
+        let (from, to) = (addr(from), addr(to));
+        let delay = {
+            let mut state = self.inner.lock();
+            let now = state.start.elapsed();
+            state.links.send(now, from, to, len).map(|arrival| arrival - now)
+        };
+        sleep(delay.unwrap_or(LINK.latency)).await;
+        let has_arrived = delay.is_some() && self.inner.lock().links.is_open(from.ip(), to.ip());
+        has_arrived
+            .then_some(())
+            .ok_or_else(|| RaftTransportError::Unreachable("isolated".to_owned()))
+    }
+
+    fn server(&self, id: u64) -> Result<Raft, RaftTransportError> {
+        let server = self.inner.lock().servers.get(&id).cloned();
+        server.ok_or_else(|| RaftTransportError::Unreachable("stopped".to_owned()))
     }
 }
 
@@ -122,7 +161,7 @@ impl RaftTestCluster {
             (id, MemoryDisk::new(Some(FlushLatency { min, max, seed: seed * 100 + id })))
         };
         let disks = (1..=count).map(disk).collect();
-        Self { network: TestNetwork::default(), disks, snapshot_entries: 1000, seed }
+        Self { network: TestNetwork::new(seed), disks, snapshot_entries: 1000, seed }
     }
 
     pub(crate) fn ids(&self) -> Vec<u64> {
@@ -130,10 +169,7 @@ impl RaftTestCluster {
     }
 
     pub(crate) fn peer(&self, id: u64) -> RaftNode {
-        RaftNode::new(
-            NodeName::new(format!("s{id}")).unwrap(),
-            format!("10.0.0.{id}:8300").parse().unwrap(),
-        )
+        RaftNode::new(NodeName::new(format!("s{id}")).unwrap(), addr(id))
     }
 
     pub(crate) fn disk(&self, id: u64) -> MemoryDisk {
@@ -189,11 +225,12 @@ impl RaftTestCluster {
     }
 
     pub(crate) fn isolate(&mut self, id: u64) {
-        self.network.inner.lock().isolated.insert(id);
+        let others: Vec<_> = (0..SERVERS_MAX).map(|other| addr(other).ip()).collect();
+        self.network.inner.lock().links.cut(&[addr(id).ip()], &others);
     }
 
     pub(crate) fn heal(&mut self) {
-        self.network.inner.lock().isolated.clear();
+        self.network.inner.lock().links.heal_all();
     }
 
     /// Lets the heartbeats of a server arrive, but not its entries.

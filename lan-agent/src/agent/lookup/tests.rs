@@ -133,6 +133,10 @@ impl RpcClient for ScriptedServers {
 }
 
 impl ServerControl for ScriptedServers {
+    fn release_clients(&self) -> SendFuture<()> {
+        Box::pin(async {})
+    }
+
     fn resign(&self, _: bool) -> SendFuture<Result<(), RpcError>> {
         Box::pin(std::future::ready(Ok(())))
     }

@@ -31,6 +31,10 @@ impl FakeServerControl {
 }
 
 impl ServerControl for FakeServerControl {
+    fn release_clients(&self) -> SendFuture<()> {
+        Box::pin(async {})
+    }
+
     fn resign(&self, _: bool) -> SendFuture<Result<(), RpcError>> {
         Box::pin(std::future::ready(Ok(())))
     }

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Starts a server in the default segment, `alpha` and `beta`.
-fn server(net: &MemoryNetwork, number: u8) -> TestNode {
+fn server(net: &TestLan, number: u8) -> TestNode {
     let mut config = config(number);
     if number > 1 {
         joining(1)(&mut config);
@@ -11,7 +11,7 @@ fn server(net: &MemoryNetwork, number: u8) -> TestNode {
     start_server(net, config)
 }
 
-fn start_server(net: &MemoryNetwork, config: Config) -> TestNode {
+fn start_server(net: &TestLan, config: Config) -> TestNode {
     let segment = |(name, port): (&str, u16)| {
         let addr = SocketAddr::new(config.bind.ip(), port);
         SegmentConfig { name: name.to_owned(), bind: addr, advertise: addr, link: None }
@@ -21,7 +21,7 @@ fn start_server(net: &MemoryNetwork, config: Config) -> TestNode {
 }
 
 /// Starts a client that joins through the port of its segment.
-fn client(net: &MemoryNetwork, number: u8, segment: &str) -> TestNode {
+fn client(net: &TestLan, number: u8, segment: &str) -> TestNode {
     let port = match segment {
         "alpha" => 8303,
         "beta" => 8304,
@@ -50,7 +50,7 @@ fn names(members: &[PoolMember]) -> Vec<&str> {
 }
 
 /// Two servers, and a client in each segment: `n3`, `n4` in `alpha` and `n5` in `beta`.
-async fn start(net: &MemoryNetwork) -> [TestNode; 5] {
+async fn start(net: &TestLan) -> [TestNode; 5] {
     let nodes = [
         server(net, 1),
         server(net, 2),
@@ -69,7 +69,7 @@ async fn start(net: &MemoryNetwork) -> [TestNode; 5] {
 
 #[tokio::test(start_paused = true)]
 async fn servers_know_the_members_of_all_segments() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let [one, two, default, alpha, beta] = start(&net).await;
     for server in [&one, &two] {
         assert_eq!(names(&server.pool.members()), ["n1", "n2", "n3", "n4", "n5"]);
@@ -85,17 +85,16 @@ async fn servers_know_the_members_of_all_segments() {
     }
     tokio::time::sleep(Duration::from_secs(300)).await;
     let clients = [default.addr, alpha.addr, beta.addr];
-    let links = net.links.lock().clone();
-    let between =
-        |link: &&(SocketAddr, SocketAddr)| clients.contains(&link.0) && clients.contains(&link.1);
-    assert_eq!(links.iter().find(between), None, "clients of different segments communicate");
+    let between = |it: &Datagram| clients.contains(&it.from) && clients.contains(&it.to);
+    let crossing = net.network.captured().into_iter().find(between);
+    assert_eq!(crossing, None, "clients of different segments communicate");
     let coordinates = [&one, &alpha].map(|node| node.pool.coordinate().unwrap());
     assert!(coordinates.iter().all(|it| it.error < Coordinate::ORIGIN.error), "{coordinates:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn events_reach_all_segments_once() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let nodes = start(&net).await;
     for (node, number) in nodes.iter().zip(1..) {
         node.pool.fire(event(number)).await.unwrap();
@@ -114,7 +113,7 @@ async fn events_reach_all_segments_once() {
 
 #[tokio::test(start_paused = true)]
 async fn event_before_a_leave_is_delivered() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let nodes = start(&net).await;
     nodes[3].pool.fire(event(1)).await.unwrap();
     nodes[3].pool.leave().await;
@@ -124,7 +123,7 @@ async fn event_before_a_leave_is_delivered() {
 
 #[tokio::test(start_paused = true)]
 async fn names_are_unique_in_all_segments() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let [one, .., beta] = start(&net).await;
     let mut config = config(6);
     let (name, role) = ("N5".parse().unwrap(), NodeRole::Client);
@@ -142,7 +141,7 @@ async fn names_are_unique_in_all_segments() {
 
 #[tokio::test(start_paused = true)]
 async fn changes_reach_the_members_of_all_segments() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let [one, two, default, alpha, beta] = start(&net).await;
     let mut profile = config(1).me;
     profile.tags.insert("color".to_owned(), "blue".to_owned());
@@ -172,7 +171,7 @@ async fn changes_reach_the_members_of_all_segments() {
 
 #[tokio::test(start_paused = true)]
 async fn restarted_server_finds_all_segments_again() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let [one, two, default, alpha, beta] = start(&net).await;
     one.kill(&net);
     two.kill(&net);
@@ -188,7 +187,7 @@ async fn restarted_server_finds_all_segments_again() {
 
 #[tokio::test(start_paused = true)]
 async fn unknown_segment_is_a_join_error() {
-    let net = MemoryNetwork::default();
+    let net = TestLan::default();
     let _server = server(&net, 1);
     let lost = client(&net, 2, "gamma");
     tokio::time::sleep(Duration::from_secs(30)).await;

@@ -2,26 +2,17 @@
 
 use std::{
     collections::BTreeSet,
-    io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
-    task::{Context, Poll},
     time::Duration,
 };
 
 use api::rpc::{SendFuture, event::UserEvent};
 use bytes::Bytes;
-use lan_agent::pool::{
-    self, LanPool, StatePuller,
-    encryption::KeyRing,
-    packets::{PacketNetwork, PacketSocket},
-    segments::SegmentConfig,
-};
+use lan_agent::pool::{self, LanPool, StatePuller, encryption::KeyRing, segments::SegmentConfig};
 use parking_lot::Mutex;
-use tests::{
-    gossip_simulation::profile,
-    simulated_network::{Link, SimulatedNetwork, simulate},
-};
+use simulated_network::{Link, SimulatedNetwork, simulate};
+use tests::gossip_simulation::profile;
 use tokio::time::Instant;
 use topology::{
     MemberProfile, MemberStatus, NodeRole,
@@ -39,47 +30,11 @@ const ALPHA_PORT: u16 = 8303;
 /// Maximum time until a failure is detected, or until a partition has healed.
 const CHANGE_MAX: Duration = Duration::from_secs(60);
 
-/// A simulated network that records who sends packets to whom. It also carries the calls between
-/// nodes.
+/// A simulated network, and the servers that can be called over it.
 #[derive(Clone)]
 struct SegmentNetwork {
     packets: SimulatedNetwork,
-    hosts: Arc<Mutex<BTreeSet<(IpAddr, IpAddr)>>>,
     servers: Arc<Mutex<Vec<(IpAddr, LanPool)>>>,
-    /// Hosts that can call nobody.
-    cut: Arc<Mutex<BTreeSet<IpAddr>>>,
-}
-
-struct RecordedSocket {
-    socket: Box<dyn PacketSocket>,
-    network: SegmentNetwork,
-    host: IpAddr,
-}
-
-impl PacketNetwork for SegmentNetwork {
-    fn bind(&self, addr: SocketAddr) -> io::Result<Box<dyn PacketSocket>> {
-        let socket = PacketNetwork::bind(&self.packets, addr)?;
-        Ok(Box::new(RecordedSocket { socket, network: self.clone(), host: addr.ip() }))
-    }
-}
-
-impl PacketSocket for RecordedSocket {
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
-    }
-
-    fn send(&self, to: SocketAddr, packet: &[u8]) -> io::Result<()> {
-        self.network.hosts.lock().insert((self.host, to.ip()));
-        self.socket.send(to, packet)
-    }
-
-    fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        buf: &mut [u8],
-    ) -> Poll<io::Result<(usize, SocketAddr)>> {
-        self.socket.poll_recv(cx, buf)
-    }
 }
 
 struct ServerLink {
@@ -92,7 +47,7 @@ impl StatePuller for ServerLink {
         let host = from.addr.ip();
         let servers = self.network.servers.lock();
         let server = servers.iter().find(|(addr, _)| *addr == host).map(|(_, pool)| pool.clone());
-        let is_cut = self.network.cut.lock().contains(&self.me.addr.ip());
+        let is_cut = !self.network.packets.links().is_open(self.me.addr.ip(), host);
         let peer = PeerCredentials { role: self.me.role, node: Some(self.me.name.clone()) };
         Box::pin(async move {
             let server = server.filter(|_| !is_cut).ok_or("unreachable")?;
@@ -107,12 +62,9 @@ impl StatePuller for ServerLink {
 
 impl SegmentNetwork {
     fn new(seed: u64) -> Self {
-        Self {
-            packets: SimulatedNetwork::new(seed, Link::LAN.with_loss(0.02)),
-            hosts: Arc::default(),
-            servers: Arc::default(),
-            cut: Arc::default(),
-        }
+        let packets = SimulatedNetwork::new(seed, Link::LAN.with_loss(0.02));
+        packets.start_capture();
+        Self { packets, servers: Arc::default() }
     }
 
     fn start(&self, seed: u64, number: usize) -> LanPool {
@@ -138,7 +90,8 @@ impl SegmentNetwork {
             SegmentConfig { name: "alpha".to_owned(), bind: addr, advertise: addr, link: None };
         let link = Arc::new(ServerLink { network: self.clone(), me });
         let segments = if is_server { vec![alpha] } else { Vec::new() };
-        let (pool, _, run) = LanPool::bind(config, segments, self, link).expect("a free address");
+        let (pool, _, run) =
+            LanPool::bind(config, segments, &self.packets, link).expect("a free address");
         tokio::spawn(run);
         if is_server {
             self.servers.lock().push((addr.ip(), pool.clone()));
@@ -193,13 +146,11 @@ async fn partition_segment(seed: u64) -> u64 {
         (0..pools.len()).filter(|it| is_in_alpha(*it) == in_alpha).map(host).collect()
     };
     let alpha = hosts(true);
-    network.packets.cut(&alpha, &hosts(false));
-    network.cut.lock().extend(&alpha);
+    network.packets.links().cut(&alpha, &hosts(false));
     let failed =
         |number| if is_in_alpha(number) { MemberStatus::Failed } else { MemberStatus::Alive };
     wait_for(&pools, |observer| !is_in_alpha(observer), failed).await;
-    network.packets.heal_all();
-    network.cut.lock().clear();
+    network.packets.links().heal_all();
     wait_for(&pools, |_| true, |_| MemberStatus::Alive).await;
 
     let event = UserEvent {
@@ -215,12 +166,13 @@ async fn partition_segment(seed: u64) -> u64 {
     assert!(pools.iter().all(|pool| pool.events().list().len() == 1), "each gets the event once");
 
     let clients: BTreeSet<IpAddr> = (SERVERS..pools.len()).map(host).collect();
-    for (from, to) in network.hosts.lock().iter() {
+    for datagram in network.packets.captured() {
+        let (from, to) = (&datagram.from.ip(), &datagram.to.ip());
         let between_clients = clients.contains(from) && clients.contains(to);
         let same_segment = alpha.contains(from) == alpha.contains(to);
         assert!(!between_clients || same_segment, "{from} sent a packet to {to}");
     }
-    network.packets.trace().hash
+    network.packets.links().trace().hash
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Members that exchange events without delay.
 
+use simulated_network::{Link, Links};
+
 use super::*;
 
 const fn secs(seconds: u64) -> Duration {
@@ -7,7 +9,7 @@ const fn secs(seconds: u64) -> Duration {
 }
 
 fn addr(member: usize) -> SocketAddr {
-    SocketAddr::from(([10, 0, 0, 1], u16::try_from(member).unwrap()))
+    SocketAddr::from(([10, 0, 0, u8::try_from(member).unwrap()], 8301))
 }
 
 /// Members that have known each other since time 0.
@@ -15,7 +17,7 @@ struct EventNetwork {
     members: Vec<EventGossip>,
     received: Vec<Vec<Uuid>>,
     now: Duration,
-    sent: usize,
+    links: Links,
 }
 
 impl EventNetwork {
@@ -24,7 +26,12 @@ impl EventNetwork {
         let member = |member| EventGossip::new(addr(member), member as u64);
         let now = secs(3600);
         let members: Vec<_> = (0..members).map(member).collect();
-        Self { received: vec![Vec::new(); members.len()], members, now, sent: 0 }
+        Self {
+            received: vec![Vec::new(); members.len()],
+            members,
+            now,
+            links: Links::new(1, Link::LOOPBACK),
+        }
     }
 
     fn fire(&mut self, member: usize, id: u128) {
@@ -33,8 +40,8 @@ impl EventNetwork {
         self.received[member].push(id);
     }
 
-    /// Runs until the time is over. Loses the packets to some members.
-    fn run(&mut self, time: Duration, loses: impl Fn(usize) -> bool) {
+    /// Runs until the time is over.
+    fn run(&mut self, time: Duration) {
         let end = self.now + time;
         let next =
             |members: &[EventGossip]| members.iter().filter_map(EventGossip::next_timer).min();
@@ -44,16 +51,16 @@ impl EventNetwork {
                 let peers: Vec<_> =
                     (0..self.members.len()).filter(|it| *it != sender).map(addr).collect();
                 for (to, packet) in self.members[sender].send_due(self.now, &peers) {
-                    self.deliver(sender, usize::from(to.port()), &packet, &loses);
+                    let to = (0..self.members.len()).find(|member| addr(*member) == to).unwrap();
+                    self.deliver(sender, to, &packet);
                 }
             }
         }
         self.now = end;
     }
 
-    fn deliver(&mut self, from: usize, to: usize, packet: &Bytes, loses: &impl Fn(usize) -> bool) {
-        self.sent += 1;
-        if loses(to) {
+    fn deliver(&mut self, from: usize, to: usize, packet: &Bytes) {
+        if self.links.send(self.now, addr(from), addr(to), packet.len()).is_none() {
             return;
         }
         let presence = |_| Some(MemberPresence::new(Duration::ZERO));
@@ -61,7 +68,7 @@ impl EventNetwork {
             self.members[to].handle_packet(self.now, packet, presence);
         self.received[to].extend(received.iter().map(|event| event.id));
         for answer in answers {
-            self.deliver(to, from, &answer, loses);
+            self.deliver(to, from, &answer);
         }
     }
 }
@@ -71,7 +78,7 @@ fn every_member_gets_each_event_once() {
     let mut network = EventNetwork::start(20);
     network.fire(3, 1);
     network.fire(4, 2);
-    network.run(secs(10), |_| false);
+    network.run(secs(10));
     for mut received in network.received {
         received.sort();
         assert_eq!(received, [1, 2].map(Uuid::from_u128));
@@ -82,22 +89,24 @@ fn every_member_gets_each_event_once() {
 fn missed_events_are_requested() {
     let mut network = EventNetwork::start(5);
     network.fire(0, 1);
-    network.run(secs(60), |to| to == 4);
+    network.links.partition([addr(4).ip()]);
+    network.run(secs(60));
+    network.links.heal_all();
     assert!(network.received[4].is_empty());
-    network.run(secs(119), |_| false);
+    network.run(secs(119));
     assert_eq!(network.received[4], [Uuid::from_u128(1)]);
 }
 
 #[test]
 fn nothing_is_sent_without_recent_events() {
     let mut network = EventNetwork::start(5);
-    network.run(secs(600), |_| false);
-    assert_eq!(network.sent, 0);
+    network.run(secs(600));
+    assert_eq!(network.links.trace().sent, 0);
     network.fire(0, 1);
-    network.run(secs(600), |_| false);
-    let sent = network.sent;
-    network.run(secs(3600), |_| false);
-    assert_eq!(network.sent, sent);
+    network.run(secs(600));
+    let sent = network.links.trace().sent;
+    network.run(secs(3600));
+    assert_eq!(network.links.trace().sent, sent);
     assert!(network.members.iter().all(|member| member.next_timer().is_none()));
 }
 
@@ -138,7 +147,7 @@ fn later_events_have_a_higher_lamport_time() {
     let mut network = EventNetwork::start(3);
     let fire = |network: &mut EventNetwork, member: usize, id| {
         let event = network.members[member].fire(network.now, Uuid::from_u128(id), Bytes::new());
-        network.run(secs(5), |_| false);
+        network.run(secs(5));
         event.unwrap().unwrap().ltime
     };
     assert_eq!(

@@ -156,7 +156,7 @@ fn the_name_stays_while_a_server_of_the_first_cluster_lives() {
     for seed in seeds::of(1..16) {
         let numbers: &[u16] = if seed % 2 == 0 { &[2] } else { &[2, 3] };
         let mut net = old_cluster(seed, numbers);
-        net.loss = 0.1;
+        net.links.default.loss = 0.1;
         let mut rng = SmallRng::seed_from_u64(seed);
         // Some have the same node names as the first cluster, and some initially have no cluster
         // ID.
@@ -199,7 +199,7 @@ fn the_name_stays_while_a_server_of_the_first_cluster_lives() {
                 }
             }
         }
-        net.loss = 0.0;
+        net.links.default.loss = 0.0;
         net.wait_for(secs(60.0), |net| {
             numbers.iter().all(|number| {
                 let name = format!("s{number}.dc2");

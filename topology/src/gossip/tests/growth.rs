@@ -123,6 +123,8 @@ fn crowd(servers: u16) -> GossipNetwork {
     let mut net = GossipNetwork::lan(1, servers, 0);
     wait_until_converged(&mut net, 3.0);
     net.pulls = false;
+    // All servers see the clients in the same order.
+    net.links.default.jitter = Duration::ZERO;
     for number in servers..servers + 300 {
         net.boot(member(number));
         net.input(addr(number), GossipInput::Join((0..servers).map(addr).collect()));

@@ -1,5 +1,4 @@
-//! A simulated network of engines: virtual time, seeded packet loss and delay, partitions, and
-//! pulls that work like a link.
+//! Engines on simulated links, with virtual time, and with pulls that work like a call.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,6 +9,7 @@ use std::{
 };
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use simulated_network::{EventQueue, Link, Links};
 use uuid::Uuid;
 
 use crate::{
@@ -62,12 +62,7 @@ struct GossipNode {
 pub(super) struct GossipNetwork {
     pub(super) config: GossipConfig,
     pub(super) now: Duration,
-    /// Fraction of packets that are lost.
-    pub(super) loss: f64,
-    /// Minimum latency of a packet.
-    pub(super) delay: Duration,
-    /// Pairs that can't reach each other, smaller address first.
-    pub(super) cut_links: BTreeSet<(SocketAddr, SocketAddr)>,
+    pub(super) links: Links,
     /// How long packets wait at a starved node, while its timers run.
     pub(super) receive_delays: BTreeMap<SocketAddr, Duration>,
     /// Until when a node handles nothing.
@@ -83,9 +78,7 @@ pub(super) struct GossipNetwork {
     hash: DefaultHasher,
     rng: SmallRng,
     nodes: BTreeMap<SocketAddr, GossipNode>,
-    partition: BTreeSet<SocketAddr>,
-    pending: BTreeMap<(Duration, u64), PendingInput>,
-    sequence: u64,
+    pending: EventQueue<PendingInput>,
     runs: u64,
 }
 
@@ -95,9 +88,7 @@ impl GossipNetwork {
         Self {
             config,
             now: Duration::ZERO,
-            loss: 0.0,
-            delay: Duration::from_micros(200),
-            cut_links: BTreeSet::new(),
+            links: Links::new(!seed, Link { jitter: Duration::from_millis(2), ..Link::LAN }),
             receive_delays: BTreeMap::new(),
             pauses: BTreeMap::new(),
             pulls: true,
@@ -108,9 +99,7 @@ impl GossipNetwork {
             hash: DefaultHasher::new(),
             rng: SmallRng::seed_from_u64(seed),
             nodes: BTreeMap::new(),
-            partition: BTreeSet::new(),
-            pending: BTreeMap::new(),
-            sequence: 0,
+            pending: EventQueue::default(),
             runs: 0,
         }
     }
@@ -154,11 +143,11 @@ impl GossipNetwork {
 
     /// Partitions these nodes from all others.
     pub(super) fn partition(&mut self, island: impl IntoIterator<Item = SocketAddr>) {
-        self.partition = island.into_iter().collect();
+        self.links.partition(island.into_iter().map(|addr| addr.ip()));
     }
 
     pub(super) fn heal(&mut self) {
-        self.partition.clear();
+        self.links.heal_all();
     }
 
     /// Passes an input to a node at once.
@@ -215,11 +204,13 @@ impl GossipNetwork {
                 assert_ne!(to, addr, "a node sent a packet to itself");
                 self.packets += 1;
                 self.bytes += data.len() as u64;
-                let lost = self.rng.random_bool(self.loss);
-                let delay = self.delay + Duration::from_micros(self.rng.random_range(0..2_000));
-                if !lost && self.reaches(addr, to) {
+                if let Some(arrival) = self.links.send(self.now, addr, to, data.len()) {
                     let waiting = self.receive_delays.get(&to).copied().unwrap_or_default();
-                    self.later(to, delay + waiting, GossipInput::Packet { from: addr, data });
+                    self.later(
+                        to,
+                        arrival - self.now + waiting,
+                        GossipInput::Packet { from: addr, data },
+                    );
                 }
             }
             GossipOutput::Schedule { after, timer } => {
@@ -228,17 +219,13 @@ impl GossipNetwork {
             GossipOutput::Pull { from } => {
                 let is_same_authority =
                     self.untrusted.contains(&addr) == self.untrusted.contains(&from.addr);
-                if self.pulls && is_same_authority && self.reaches(addr, from.addr) {
+                if self.pulls && is_same_authority && self.links.is_open(addr.ip(), from.addr.ip())
+                {
                     self.call(addr, &from);
                 }
             }
             GossipOutput::Event(event) => self.events.push((self.now, addr, event)),
         }
-    }
-
-    fn reaches(&self, from: SocketAddr, to: SocketAddr) -> bool {
-        let severed = self.cut_links.contains(&(from.min(to), from.max(to)));
-        !severed && self.partition.contains(&from) == self.partition.contains(&to)
     }
 
     /// Passes an input to the node at an address after some time.
@@ -249,14 +236,12 @@ impl GossipNetwork {
     }
 
     fn at(&mut self, when: Duration, at: SocketAddr, run: u64, input: GossipInput) {
-        self.sequence += 1;
-        self.pending.insert((when, self.sequence), PendingInput { at, run, input });
+        self.pending.push(when, PendingInput { at, run, input });
     }
 
     /// Advances the time to `until`.
     pub(super) fn run_until(&mut self, until: Duration) {
-        while let Some(next) = self.pending.first_entry().filter(|next| next.key().0 <= until) {
-            let ((when, _), PendingInput { at, run, input }) = next.remove_entry();
+        while let Some((when, PendingInput { at, run, input })) = self.pending.pop_until(until) {
             self.now = when;
             if let Some(&end) = self.pauses.get(&at).filter(|end| **end > when) {
                 self.at(end, at, run, input);

@@ -1,10 +1,11 @@
 //! Random federations on a paused clock. Every datacenter has a real forwarder; the simulated
 //! connections between them are open, cut, or fail while requests are in progress.
 
-use std::sync::OnceLock;
+use std::{net::SocketAddr, sync::OnceLock};
 
 use certs::identity::Identity;
 use proptest::prelude::*;
+use simulated_network::{Link, Links};
 use topology::NodeRole;
 
 use super::*;
@@ -61,6 +62,18 @@ impl TopologyCase {
         Duration::from_millis(self.millis[from.min(to)][from.max(to)])
     }
 
+    fn links(&self) -> Links {
+        let mut links = Links::new(1, Link::LOOPBACK);
+        for (from, to) in (0..self.count()).flat_map(|from| (0..from).map(move |to| (from, to))) {
+            let (hosts, others) = ([addr(from).ip()], [addr(to).ip()]);
+            links.set(&hosts, &others, Link::LOOPBACK.with_latency(self.round_trip(from, to) / 2));
+            if !self.is_open(from, to) {
+                links.cut(&hosts, &others);
+            }
+        }
+        links
+    }
+
     /// Whether there is a route of at most two hops. Returning to the origin always takes two.
     fn has_route(&self, from: usize, to: usize) -> bool {
         let others = (0..self.count()).filter(|it| *it != from && *it != to);
@@ -73,6 +86,10 @@ fn dc(number: usize) -> Datacenter {
     Datacenter::new(format!("dc{number}")).unwrap()
 }
 
+fn addr(dc: usize) -> SocketAddr {
+    SocketAddr::from(([10, u8::try_from(dc).unwrap(), 0, 1], 8302))
+}
+
 fn number(dc: &Datacenter) -> usize {
     dc.as_str()[2..].parse().unwrap()
 }
@@ -80,12 +97,12 @@ fn number(dc: &Datacenter) -> usize {
 /// Sends the envelopes of one datacenter.
 struct SimulatedTransport {
     from: usize,
-    topology: Arc<TopologyCase>,
     shared: Arc<SimulatedForwarders>,
 }
 
-#[derive(Default)]
 struct SimulatedForwarders {
+    links: Mutex<Links>,
+    start: Instant,
     forwarders: OnceLock<Vec<Forwarder>>,
     /// The paths of envelopes when they were answered.
     answered_paths: Mutex<Vec<Vec<Datacenter>>>,
@@ -94,6 +111,26 @@ struct SimulatedForwarders {
 }
 
 impl SimulatedForwarders {
+    fn new(links: Links) -> Self {
+        Self {
+            links: Mutex::new(links),
+            start: Instant::now(),
+            forwarders: OnceLock::new(),
+            answered_paths: Mutex::default(),
+            sent: Mutex::default(),
+            reachability: Mutex::default(),
+        }
+    }
+
+    /// Waits until a packet arrives, and for ever if it is lost.
+    async fn carry(&self, from: usize, to: usize) {
+        let arrival = self.links.lock().send(self.start.elapsed(), addr(from), addr(to), 0);
+        match arrival {
+            Some(arrival) => tokio::time::sleep_until(self.start + arrival).await,
+            None => std::future::pending().await,
+        }
+    }
+
     /// Marks a connection as live.
     fn mark_live(&self, from: usize, to: &RemoteServer) {
         let reachabilities = self.reachability.lock();
@@ -111,18 +148,16 @@ impl EnvelopeTransport for SimulatedTransport {
         deadline: Instant,
     ) -> crate::BoxedFuture<Result<Bytes, EnvelopeSendError>> {
         let (from, target) = (self.from, number(&to.dc));
-        let (topology, shared) = (self.topology.clone(), self.shared.clone());
+        let shared = self.shared.clone();
         *shared.sent.lock() += 1;
         let to = to.clone();
         Box::pin(async move {
-            if !topology.is_open(from, target) {
-                return std::future::pending().await;
-            }
             if to.reachability() == ServerReachability::Dialing {
-                tokio::time::sleep(topology.round_trip(from, target)).await;
+                shared.carry(from, target).await;
+                shared.carry(target, from).await;
                 shared.mark_live(from, &to);
             }
-            tokio::time::sleep(topology.round_trip(from, target) / 2).await;
+            shared.carry(from, target).await;
             let envelope = Envelope::decode(&body, deadline).unwrap();
             assert_eq!(envelope.path.last(), Some(&dc(from)), "the path ends with the sender");
             envelope.check_path(&dc(target)).unwrap();
@@ -147,7 +182,7 @@ impl EnvelopeTransport for SimulatedTransport {
                     }
                 }
             };
-            tokio::time::sleep(topology.round_trip(from, target) / 2).await;
+            shared.carry(target, from).await;
             reply
         })
     }
@@ -185,7 +220,7 @@ fn remote(
         RemoteServer {
             dc: dc(to),
             name,
-            addr: "127.0.0.1:8302".parse().unwrap(),
+            addr: addr(to),
             rtt: Some(topology.round_trip(from, to)),
             // The first server of each datacenter is the sender, which knows no leader.
             heartbeat: Some(Heartbeat {
@@ -231,8 +266,7 @@ async fn forward_across(
     to: usize,
     consistency: EnvelopeConsistency,
 ) -> Result<(), TestCaseError> {
-    let topology = Arc::new(topology);
-    let shared = Arc::new(SimulatedForwarders::default());
+    let shared = Arc::new(SimulatedForwarders::new(topology.links()));
     let forwarder = |from: usize| {
         let others = (0..topology.count()).filter(|to| *to != from);
         let remotes = others.map(|to| (dc(to), remote(&topology, &shared, from, to))).collect();
@@ -244,11 +278,7 @@ async fn forward_across(
             drains: Arc::default(),
             drain_versions: Arc::default(),
         }));
-        let lines = Arc::new(SimulatedTransport {
-            from,
-            topology: topology.clone(),
-            shared: shared.clone(),
-        });
+        let lines = Arc::new(SimulatedTransport { from, shared: shared.clone() });
         Forwarder::new(dc(from), Detours::On, Instant::now(), table, lines)
     };
     let forwarders = (0..topology.count()).map(forwarder).collect();

@@ -2,10 +2,11 @@
 //! detected.
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use simulated_network::Link;
 
 use super::{
     super::*,
-    model::{MonitorSimulation, NetworkConditions, PathCondition, TICK, addr, dc},
+    model::{MonitorSimulation, PathCondition, TICK, addr, dc},
 };
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -14,10 +15,11 @@ const HOUR: Duration = Duration::from_secs(3600);
 const OTHERS: u8 = 2;
 
 /// A bad intercontinental connection.
-const BAD_NETWORK: NetworkConditions = NetworkConditions {
-    rtt: Duration::from_millis(300),
-    jitter: Duration::from_millis(100),
+const BAD_NETWORK: Link = Link {
+    latency: Duration::from_millis(150),
+    jitter: Duration::from_millis(50),
     loss: 0.02,
+    ..Link::WAN
 };
 
 /// The detection time of a lost datacenter, in 99 % of the cases.
@@ -82,10 +84,11 @@ enum FailureMode {
 fn detection(seed: u64, mode: FailureMode) -> Vec<Duration> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let (dcs, servers) = (rng.random_range(2..=20), rng.random_range(3..=5));
-    let network = NetworkConditions {
-        rtt: Duration::from_millis(rng.random_range(10..=300)),
-        jitter: Duration::from_millis(rng.random_range(0..=100)),
+    let network = Link {
+        latency: Duration::from_millis(rng.random_range(10..=300)) / 2,
+        jitter: Duration::from_millis(rng.random_range(0..=100)) / 2,
         loss: rng.random_range(0.0..=0.02),
+        ..Link::WAN
     };
     let mut simulation = MonitorSimulation::new(seed, dcs, servers, network);
     simulation.run(Duration::from_secs(2) + Duration::from_secs(1).mul_f64(rng.random()));

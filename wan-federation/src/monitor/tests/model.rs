@@ -1,4 +1,4 @@
-//! Simulates all servers of one datacenter and the servers that they monitor, without links,
+//! Simulates all servers of one datacenter and the servers that they monitor, without
 //! sockets or clocks. A model of the heartbeats (the real ones are in `certs::link`) determines the
 //! state of the connections.
 //!
@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use simulated_network::{Link, Links};
 use topology::{NodeId, NodeRole};
 
 use super::super::*;
@@ -29,13 +30,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1900);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 const DIAL_PAUSE_MAX: Duration = Duration::from_secs(3);
 
-#[derive(Debug, Clone, Copy)]
-pub(super) struct NetworkConditions {
-    pub(super) rtt: Duration,
-    /// The maximum addition to the round-trip time.
-    pub(super) jitter: Duration,
-    /// The share of lost packets in each direction.
-    pub(super) loss: f64,
+/// The network between a local server and a remote one.
+struct PathNetwork<'a> {
+    links: &'a mut Links,
+    from: SocketAddr,
+    to: SocketAddr,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,7 +85,7 @@ pub(super) struct MonitorSimulation {
     pub(super) now: Duration,
     pub(super) observers: Vec<SimulatedObserver>,
     members: Vec<PoolMember>,
-    conditions: NetworkConditions,
+    links: Links,
     rng: SmallRng,
     /// Servers that do not respond or are unreachable.
     silent: BTreeMap<SocketAddr, PathCondition>,
@@ -138,7 +137,7 @@ impl SimulatedPath {
         &mut self,
         now: Duration,
         condition: PathCondition,
-        network: NetworkConditions,
+        network: &mut PathNetwork<'_>,
         rng: &mut SmallRng,
     ) -> bool {
         if now < self.due {
@@ -149,21 +148,21 @@ impl SimulatedPath {
             true => self.tick_connected(now, condition, network, rng),
             false => self.tick_disconnected(now, condition, network, rng),
         }
-        self.due = self.next(network);
+        self.due = self.next(rtt(network.links));
         self.up != was_up
     }
 
-    fn next(&self, network: NetworkConditions) -> Duration {
+    fn next(&self, rtt: Duration) -> Duration {
         if !self.up {
             return self.dial_result.0;
         }
         let failure = self.unanswered_since.map(|since| since + ANSWER_TIMEOUT);
         let pong = self.pongs.front().map(|(at, _)| *at);
-        failure.into_iter().chain(pong).fold(self.ping_at(network), Duration::min)
+        failure.into_iter().chain(pong).fold(self.ping_at(rtt), Duration::min)
     }
 
-    fn ping_at(&self, network: NetworkConditions) -> Duration {
-        let grace = network.rtt * 2 + Duration::from_millis(100);
+    fn ping_at(&self, rtt: Duration) -> Duration {
+        let grace = rtt * 2 + Duration::from_millis(100);
         let grace = grace.clamp(Duration::from_millis(200), Duration::from_millis(600));
         let regular = self.last_ping + PING;
         match self.unanswered_since {
@@ -178,7 +177,7 @@ impl SimulatedPath {
         &mut self,
         now: Duration,
         condition: PathCondition,
-        network: NetworkConditions,
+        network: &mut PathNetwork<'_>,
         rng: &mut SmallRng,
     ) {
         while let Some((_, number)) = self.pongs.pop_front_if(|(at, _)| *at <= now) {
@@ -194,17 +193,19 @@ impl SimulatedPath {
             .is_some_and(|unanswered_since| now >= unanswered_since + ANSWER_TIMEOUT)
         {
             *self = Self { up: false, failures: self.failures + 1, ..Self::new(now, rng) };
-            self.start_dialing(now, condition, network, rng);
+            self.start_dialing(now, condition, network);
             return;
         }
-        if now >= self.ping_at(network) {
+        if now >= self.ping_at(rtt(network.links)) {
             self.sent += 1;
             self.last_ping = now;
             self.unanswered_since.get_or_insert(now);
             self.window.push_front(false);
             self.window.truncate(64);
-            if condition == PathCondition::Open && arrives(network, rng) && arrives(network, rng) {
-                self.pongs.push_back((now + round_trip(network, rng), self.sent));
+            if condition == PathCondition::Open
+                && let Some(pong) = network.ping(now)
+            {
+                self.pongs.push_back((pong, self.sent));
             }
         }
     }
@@ -213,7 +214,7 @@ impl SimulatedPath {
         &mut self,
         now: Duration,
         condition: PathCondition,
-        network: NetworkConditions,
+        network: &mut PathNetwork<'_>,
         rng: &mut SmallRng,
     ) {
         let (at, succeeds) = self.dial_result;
@@ -224,7 +225,7 @@ impl SimulatedPath {
             true => *self = Self { failures: self.failures, ..Self::new(now, rng) },
             false => {
                 let pause = DIAL_PAUSE_MAX.mul_f64(rng.random());
-                self.start_dialing(now + pause, condition, network, rng);
+                self.start_dialing(now + pause, condition, network);
             }
         }
     }
@@ -234,15 +235,14 @@ impl SimulatedPath {
         &mut self,
         from: Duration,
         condition: PathCondition,
-        network: NetworkConditions,
-        rng: &mut SmallRng,
+        network: &mut PathNetwork<'_>,
     ) {
-        let mut duration = Duration::ZERO;
-        for _ in 0..3 {
-            while duration < DIAL_TIMEOUT && !(arrives(network, rng) && arrives(network, rng)) {
-                duration += Duration::from_secs(1);
+        let (mut duration, mut round_trips) = (Duration::ZERO, 0);
+        while round_trips < 3 && duration < DIAL_TIMEOUT {
+            match network.ping(from + duration) {
+                Some(pong) => (duration, round_trips) = (pong - from, round_trips + 1),
+                None => duration += Duration::from_secs(1),
             }
-            duration += round_trip(network, rng);
         }
         self.dial_result = (
             from + duration.min(DIAL_TIMEOUT),
@@ -250,7 +250,7 @@ impl SimulatedPath {
         );
     }
 
-    fn report(&self, now: Duration, network: NetworkConditions) -> PathReport {
+    fn report(&self, now: Duration, rtt: Duration) -> PathReport {
         let counted = self.window.iter().skip_while(|answered| !**answered);
         let heartbeat = Heartbeat { leader_known: true, ..Heartbeat::default() };
         PathReport {
@@ -261,7 +261,7 @@ impl SimulatedPath {
             silent_for: now - self.last_heard,
             awaited_for: self.unanswered_since.map(|unanswered_since| now - unanswered_since),
             inbound_attempt: false,
-            rtt: Some(network.rtt),
+            rtt: Some(rtt),
             heartbeats: counted.clone().count() as u32,
             heartbeats_lost: counted.filter(|answered| !**answered).count() as u32,
             heartbeat: Some(heartbeat),
@@ -269,17 +269,19 @@ impl SimulatedPath {
     }
 }
 
-fn arrives(network: NetworkConditions, rng: &mut SmallRng) -> bool {
-    network.loss == 0.0 || !rng.random_bool(network.loss)
+impl PathNetwork<'_> {
+    fn ping(&mut self, now: Duration) -> Option<Duration> {
+        self.links.ping(now, self.from, self.to)
+    }
 }
 
-fn round_trip(network: NetworkConditions, rng: &mut SmallRng) -> Duration {
-    network.rtt + network.jitter.mul_f64(rng.random())
+fn rtt(links: &Links) -> Duration {
+    2 * links.default.latency
 }
 
 impl MonitorSimulation {
     /// Creates datacenters 1 to `dcs`, with all connections up.
-    pub(super) fn new(seed: u64, dcs: u8, servers: u8, network: NetworkConditions) -> Self {
+    pub(super) fn new(seed: u64, dcs: u8, servers: u8, link: Link) -> Self {
         let all = (1..=dcs).flat_map(|dc| (1..=servers).map(move |server| profile(dc, server)));
         let member = |profile| PoolMember { profile, status: MemberStatus::Alive };
         let observer = |server| {
@@ -299,7 +301,7 @@ impl MonitorSimulation {
             now: Duration::ZERO,
             observers: (1..=servers).map(observer).collect(),
             members: all.map(member).collect(),
-            conditions: network,
+            links: Links::new(!seed, link),
             rng: SmallRng::seed_from_u64(seed),
             silent: BTreeMap::new(),
             isolated: BTreeSet::new(),
@@ -331,14 +333,16 @@ impl MonitorSimulation {
 
     pub(super) fn tick(&mut self) {
         self.now += TICK;
-        let (now, network) = (self.now, self.conditions);
+        let (now, rtt) = (self.now, rtt(&self.links));
         let mut messages = Vec::new();
         for (number, observer) in self.observers.iter_mut().enumerate() {
             let isolated = self.isolated.contains(&number);
+            let from = addr(1, u8::try_from(number + 1).unwrap());
             for (addr, path) in &mut observer.paths {
                 let condition = self.silent.get(addr).copied().unwrap_or(PathCondition::Open);
                 let condition = if isolated { PathCondition::Cut } else { condition };
-                if path.tick(now, condition, network, &mut self.rng) {
+                let mut network = PathNetwork { links: &mut self.links, from, to: *addr };
+                if path.tick(now, condition, &mut network, &mut self.rng) {
                     observer.next_check = now;
                 }
             }
@@ -347,7 +351,7 @@ impl MonitorSimulation {
             }
             let report = |PoolMember { profile, .. }: &PoolMember| {
                 let path = observer.paths.get(&profile.addr)?;
-                Some(((profile.dc.clone(), profile.name.clone()), path.report(now, network)))
+                Some(((profile.dc.clone(), profile.name.clone()), path.report(now, rtt)))
             };
             let reports = self.members.iter().filter_map(report).collect();
             let input =

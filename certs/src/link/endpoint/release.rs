@@ -1,0 +1,41 @@
+//! Sends the client agents of a stopping server away one after the other.
+//!
+//! Each agent that loses its server dials another one at once. If thousands did so in the same moment, the other servers
+//! would have to refuse most of them ([`crate::link::handshake_queue`]).
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use tokio::time::{Instant, sleep_until};
+use topology::NodeRole;
+
+use super::LinkEndpoint;
+use crate::link::connection::CloseCode;
+
+/// The other servers accept this many agents at once, so these agents are served until the end.
+const REMAINING_MAX: usize = 100;
+
+/// Time between two agents. Two other servers complete their handshakes at this pace.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(2);
+
+/// More agents are released faster, so that a server ends within the ten seconds of `docker stop`.
+const RELEASE_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// How long a peer may refuse connections after it has announced that it stops: the release, a transfer of the leadership,
+/// and the shutdown.
+pub(in crate::link) const STOP_TIME_MAX: Duration = Duration::from_secs(8);
+
+impl LinkEndpoint {
+    /// Closes the connections of client agents gradually until few are left, and refuses new agents from now on.
+    pub async fn release_clients(&self) {
+        self.0.is_stopping.store(true, Relaxed);
+        let connections = self.0.live_connections.load_full();
+        let clients = connections.values().filter(|it| it.peer.role == NodeRole::Client);
+        let clients: Vec<_> = clients.skip(REMAINING_MAX).collect();
+        let interval = RELEASE_INTERVAL.min(RELEASE_TIME_MAX.div_f64(clients.len().max(1) as f64));
+        let start = Instant::now();
+        for (position, connection) in (0..).zip(clients) {
+            sleep_until(start + interval * position).await;
+            connection.close(CloseCode::Shutdown, "the server is stopping");
+        }
+    }
+}

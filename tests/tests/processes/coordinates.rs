@@ -52,8 +52,8 @@ async fn agents_publish_coordinates_and_rtt_estimates_between_them() {
     until(timeouts::RECOVERY, "all agents have published their coordinates", async || {
         let list = client.json("/v1/coordinate/nodes").await.unwrap();
         let found = nodes(&list);
-        // An error of 1.5 is the initial value.
-        let measured = list.as_array().unwrap().iter().all(|row| row["Coord"]["Error"] != 1.5);
+        // Agents start at the origin. Their error can return to its initial value, which is also its maximum.
+        let measured = list.as_array().unwrap().iter().all(|row| row["Coord"]["Vec"][0] != 0.0);
         let all = found == ["dc1-c1", "dc1-s1", "dc1-s2", "dc1-s3"] && measured;
         if all { Ok(()) } else { Err(list.to_string()) }
     })

@@ -71,6 +71,8 @@ async fn request(addr: SocketAddr, host: &str, body: &'static str) -> String {
 
 async fn wait_for_response(addr: SocketAddr, host: &str, expected: &str) {
     until(timeouts::CHANGE, expected, async || {
+        // The gateway may not listen yet.
+        TcpStream::connect(addr).await.map_err(|error| error.to_string())?;
         let response = request(addr, host, "").await;
         response.starts_with(expected).then_some(()).ok_or(response)
     })

@@ -11,7 +11,7 @@
 //! their hop at the deadline.
 //!
 //! Like the span of a request, its progress belongs to the code that runs for it. A caller whose deadline is final uses
-//! [`without_extension`].
+//! tokio's timeout instead.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -38,7 +38,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 tokio::task_local! {
     static CURRENT: Progress;
-    static IS_FINAL: ();
 }
 
 /// When a transfer for a request has last advanced. Clones share it.
@@ -57,11 +56,6 @@ pub async fn timeout_at<F: Future + Unpin>(
     work: F,
 ) -> Result<F::Output, Elapsed> {
     Progress::current().timeout_at(deadline, work).await
-}
-
-/// Makes all timeouts in `work` end at their deadlines. Calls that it shares with other requests go on.
-pub fn without_extension<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    IS_FINAL.scope((), work)
 }
 
 /// Tells whether a transfer has advanced when its length has grown from `before` to `after`.
@@ -123,9 +117,7 @@ impl Progress {
         loop {
             let result = time::timeout_at(until, self.scope(&mut work)).await;
             match self.stalls_at().filter(|at| *at <= deadline + EXTENSION_MAX) {
-                Some(stalls_at) if result.is_err() && IS_FINAL.try_with(|()| ()).is_err() => {
-                    until = stalls_at
-                }
+                Some(stalls_at) if result.is_err() => until = stalls_at,
                 _ => return result,
             }
         }
@@ -171,10 +163,5 @@ mod tests {
         assert_eq!(time_out(0).await, 2 * SECOND);
         assert_eq!(time_out(60).await, 60 * SECOND + STALL_TIMEOUT);
         assert!(time_out(u64::MAX).await <= 2 * SECOND + EXTENSION_MAX);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_final_deadline_does_not_move() {
-        assert_eq!(without_extension(time_out(60)).await, 2 * SECOND);
     }
 }

@@ -13,8 +13,10 @@ use api::{
     catalog::CatalogLookup,
     rpc::{Consistency, RpcError},
 };
-use certs::progress::without_extension;
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout_at},
+};
 use topology::Datacenter;
 
 use super::{decode_cache::DecodeCache, records::LookupRecords, settings::DnsSettings};
@@ -23,9 +25,12 @@ use crate::{
     cache::CacheKey,
 };
 
-/// Timeout for an answer. Most resolvers give up or try another server after 5 s and should get
-/// SERVFAIL before that.
+/// Timeout for an answer of the servers to begin.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Ends the wait for a long answer, and for a call that several questions share. Most resolvers give up or try another
+/// server after 5 s and should get SERVFAIL before that.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Most simultaneous questions about other datacenters.
 const REMOTE_QUESTIONS_MAX: usize = 4096;
@@ -66,7 +71,7 @@ impl RecordSource {
                 ))
             })?),
         };
-        let deadline = Instant::now() + ANSWER_TIMEOUT;
+        let began = Instant::now();
         let query = |consistency| {
             let request = LookupRequest {
                 key: key.clone(),
@@ -75,11 +80,12 @@ impl RecordSource {
                 blocking: None,
                 cached: settings.cache_control(),
                 trace_id: self.agent.new_trace_id(),
-                deadline,
+                deadline: began + ANSWER_TIMEOUT,
             };
             // Boxed, because it has some KiB.
-            let found = Box::pin(without_extension(self.agent.look_up(request)));
-            async { Ok::<_, RpcError>(found.await?.answer) }
+            let found = timeout_at(began + QUESTION_TIMEOUT, Box::pin(self.agent.look_up(request)));
+            let late = |_| RpcError::Deadline("the answer did not arrive in time".to_owned());
+            async move { Ok::<_, RpcError>(found.await.map_err(late)??.answer) }
         };
         let consistency =
             if settings.allow_stale { Consistency::Stale } else { Consistency::Default };
@@ -88,5 +94,66 @@ impl RecordSource {
             answer = query(Consistency::Default).await?;
         }
         self.decoded.read(dc, &lookup, answer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::{
+        catalog::{AnswerFormat, LookupSubject, Selection},
+        rpc::{Answer, RpcRequest, SendFuture},
+    };
+    use certs::progress::Progress;
+    use tokio::{sync::watch, time::sleep};
+
+    use super::*;
+    use crate::{
+        agent::fixture,
+        servers::{
+            rpc_client::{RpcClient, ServerControl},
+            server_status::ServerStatus,
+        },
+    };
+
+    /// Servers whose answers keep arriving and never end.
+    struct ThinLine(watch::Sender<ServerStatus>);
+
+    impl RpcClient for ThinLine {
+        fn call(&self, _: RpcRequest) -> SendFuture<Result<Answer, RpcError>> {
+            Box::pin(async {
+                loop {
+                    Progress::current().record();
+                    sleep(Duration::from_secs(1)).await;
+                }
+            })
+        }
+
+        fn server_status(&self) -> watch::Receiver<ServerStatus> {
+            self.0.subscribe()
+        }
+
+        fn server(&self) -> Option<&dyn ServerControl> {
+            None
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_question_does_not_wait_for_a_long_transfer() {
+        let servers = ThinLine(watch::Sender::new(ServerStatus::initial(Instant::now())));
+        let fixture = fixture::agent(Arc::new(servers), |_| {});
+        let (source, dc) = (RecordSource::new(fixture.agent.clone()), "dc2".parse().unwrap());
+        for allow_stale in [true, false] {
+            let subject = LookupSubject::Health { service: "web".into(), passing: true };
+            let lookup = CatalogLookup {
+                subject,
+                selection: Selection::default(),
+                format: AnswerFormat::Records,
+            };
+            let (settings, began) =
+                (DnsSettings { allow_stale, ..DnsSettings::default() }, Instant::now());
+            let answer = source.lookup(Some(&dc), lookup, &settings).await;
+            assert!(matches!(answer, Err(RpcError::Deadline(_))));
+            assert_eq!(began.elapsed(), QUESTION_TIMEOUT);
+        }
     }
 }

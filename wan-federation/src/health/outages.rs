@@ -5,7 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 
 /// A line flaps if this many outages begin within [`FLAPPING_PERIOD`].
 pub(super) const FLAPPING_OUTAGES: usize = 3;
-pub(super) const FLAPPING_PERIOD: Duration = Duration::from_secs(45);
+pub(super) const FLAPPING_PERIOD: Duration = Duration::from_secs(60);
 
 /// How long a line must be up before it has stopped flapping.
 const STABLE_AFTER: Duration = Duration::from_secs(10);

@@ -151,7 +151,7 @@ fn flapping_line_is_lossy_from_its_third_outage_until_it_is_stable() {
             13400 lost: 3 of 3 servers down: b1, b2, b3 (no heartbeat; seen by a1, a2, a3)
             18000 healthy: 3 of 3 servers up
             21400 lost: 3 of 3 servers down: b1, b2, b3 (no heartbeat; seen by a1, a2, a3)
-            26000 lossy: reachable now, but unreachable 3 times within 45 s
+            26000 lossy: reachable now, but unreachable 3 times within 60 s
             37100 healthy: 3 of 3 servers up
         "#]],
     );

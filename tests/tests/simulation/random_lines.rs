@@ -45,9 +45,10 @@ const UNREPORTED_SECONDS_MAX: u32 = 11;
 /// How long a line that cannot carry the transfers is observed.
 const OBSERVATION_TIME: Duration = Duration::from_secs(90);
 
-/// The time for all transfers on a line with a long delay. Its connections may fail at first, and the servers need a
-/// minute to tell the delay from a queue.
-const DISTANT_ARRIVAL_MAX: Duration = Duration::from_secs(240);
+/// On a line that has just got a long delay, the servers first need a minute to tell the delay from a queue, and then
+/// many round trips to open their windows.
+const ROUTE_CHANGE_TIME: Duration = Duration::from_secs(60);
+const ROUND_TRIPS_MAX: u32 = 80;
 
 /// The longest round trip that docs/reference/network.md promises.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
@@ -69,7 +70,8 @@ fn arrival_max(link: &Link) -> Option<Duration> {
     let is_steady = link.loss <= 0.05 && link.burst.is_zero() && link.flapping.is_zero();
     let can_carry = is_steady && 2 * link.latency <= ROUND_TRIP_MAX;
     let is_near = link.latency < SECOND / 10 && link.reordering == 0.0;
-    can_carry.then_some(if is_near { ARRIVAL_MAX } else { DISTANT_ARRIVAL_MAX })
+    let distant = ROUTE_CHANGE_TIME + ROUND_TRIPS_MAX * 2 * link.latency;
+    can_carry.then_some(if is_near { ARRIVAL_MAX } else { ARRIVAL_MAX + distant })
 }
 
 impl LineSimulation {

@@ -142,8 +142,12 @@ impl Dispatcher {
             mesh: Arc::new(MeshRequests { context: context(), config: features.mesh, traffic }),
             keyring: Keyring::new(context(), features.gossip_key.0),
             acl: AclRequests { context: context(), replication, key_sets, data_dir },
-            cluster: ClusterRequests { context: context(), autopilot, coordinates },
-            federation: FederationRequests { context: context(), mirrors, removals },
+            cluster: ClusterRequests {
+                context: context(),
+                autopilot: autopilot.clone(),
+                coordinates,
+            },
+            federation: FederationRequests { context: context(), mirrors, removals, autopilot },
             sessions: Sessions {
                 context: context(),
                 renewal: features.sessions,

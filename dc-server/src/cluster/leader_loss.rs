@@ -109,7 +109,7 @@ fn reason(
             )
         }
         (all, _) => format!(
-            "the {all} servers have not elected a leader: check for slow disks, and check UDP port {port}"
+            "no leader reaches this server, or the {all} servers have not elected one: check for slow disks, and check UDP port {port}"
         ),
     }
 }

@@ -29,7 +29,7 @@ use wan_federation::Federation;
 use super::{
     autopilot::{
         self, LanServer, MembershipChange, RaftMembership,
-        health::{AutopilotHandle, ClusterHealth},
+        health::{AutopilotHandle, ClusterHealth, ServerHealth},
         sites,
     },
     bootstrap::{
@@ -253,6 +253,7 @@ impl LeaderTasks {
         let (settings, previous) = (autopilot.settings(&state), autopilot.health());
         let (previous, now) = (previous.as_deref(), Instant::now());
         let health = ClusterHealth::observe(previous, settings, heartbeat, servers, members, now);
+        log_stalls(previous, &health);
         let health = Arc::new(health);
         autopilot.publish(Some(health.clone()));
         health
@@ -479,4 +480,22 @@ pub(super) async fn attempt(
 /// Changes whenever a restore or an import may have brought nodes whose agents have yet to join.
 fn origin_of_nodes(state: &state::view::CurrentState) -> (u64, u64) {
     (state.lineage(), state.import().map_or(0, |import| import.active_ms()))
+}
+
+/// Logs the servers that have begun or ceased to make no progress.
+fn log_stalls(previous: Option<&ClusterHealth>, health: &ClusterHealth) {
+    let was_stalled = |id| previous.is_some_and(|it| it.stalled().any(|server| server.id == id));
+    for server in health.stalled().filter(|server| !was_stalled(server.id)) {
+        warn!(
+            server = %server.name,
+            missing_entries = server.progress.map(|progress| progress.lag),
+            "a server makes no progress although it is alive: check its disk, and the path to it with `causeway federation diagnose`"
+        );
+    }
+    for ServerHealth { server, healthy, .. } in &health.servers {
+        let is_stalled = health.stalled().any(|stalled| stalled.id == server.id);
+        if was_stalled(server.id) && !is_stalled && *healthy {
+            info!(server = %server.name, "a server makes progress again");
+        }
+    }
 }

@@ -33,14 +33,17 @@ use super::{
     status::{LocalServerInfo, overview},
     timeline::MergedTimeline,
 };
-use crate::context::{
-    Context,
-    access::{HIDDEN, PermittedAnswer, sees_all_services},
-    decode,
-    forward::{GATHER_TIMEOUT, PEER_TIMEOUT},
-    json,
-    primary::PrimaryChange,
-    retry::RetryReason,
+use crate::{
+    cluster::autopilot::health::AutopilotHandle,
+    context::{
+        Context,
+        access::{HIDDEN, PermittedAnswer, sees_all_services},
+        decode,
+        forward::{GATHER_TIMEOUT, PEER_TIMEOUT},
+        json,
+        primary::PrimaryChange,
+        retry::RetryReason,
+    },
 };
 
 /// How often a blocking query checks for new results.
@@ -57,6 +60,7 @@ pub(crate) struct FederationRequests {
     pub(crate) context: Arc<Context>,
     pub(crate) mirrors: Mirrors,
     pub(crate) removals: RemovalStore,
+    pub(crate) autopilot: AutopilotHandle,
 }
 
 impl FederationRequests {
@@ -139,7 +143,10 @@ impl FederationRequests {
         let report =
             federation.report().await.map_err(|error| RpcError::Failed(error.to_string()))?;
         let state = self.context.raft.view().load();
+        let health = self.autopilot.health();
+        let stalled = health.iter().flat_map(|health| health.stalled());
         let home = LocalServerInfo {
+            stalled: stalled.map(|server| server.name.clone()).collect(),
             me: federation.me().name.clone(),
             leader: self.context.raft.leader().map(|leader| leader.name),
             term: self.context.raft.term(),

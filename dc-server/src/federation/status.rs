@@ -27,6 +27,8 @@ use super::{millis, seconds};
 pub struct LocalServerInfo {
     pub me: NodeName,
     pub leader: Option<NodeName>,
+    /// Servers that make no progress. Only the leader knows them.
+    pub stalled: Vec<NodeName>,
     pub term: u64,
     /// The last applied index of the Raft log.
     pub applied: u64,
@@ -266,7 +268,10 @@ fn local_datacenter(
         }
     };
     let (health, evidence) = match &home.leader {
-        Some(leader) => ("healthy", format!("{leader} is the leader")),
+        Some(leader) => {
+            let stalled = home.stalled.iter().map(|name| format!("; {name} makes no progress"));
+            ("healthy", format!("{leader} is the leader{}", stalled.collect::<String>()))
+        }
         None => ("leaderless", format!("{} knows no leader", home.me)),
     };
     DatacenterSummary {

@@ -12,6 +12,9 @@ use state::{ReplicatedState, autopilot::AutopilotSettings};
 use tokio::time::Instant;
 use topology::{PoolMember, member::servers_by_id};
 
+/// Longer than gossip needs to detect a failure, so that a failed server is not reported twice.
+const STALLED_AFTER: Duration = Duration::from_secs(15);
+
 /// The settings of autopilot, and the health of the servers; clones share them.
 #[derive(Clone)]
 pub struct AutopilotHandle {
@@ -33,6 +36,10 @@ pub struct ServerHealth {
     pub healthy: bool,
     /// When `healthy` last changed.
     pub since: Instant,
+    /// Since when it has been alive, but behind or silent, without storing an entry.
+    waiting_since: Option<Instant>,
+    /// Whether that has lasted for [`STALLED_AFTER`].
+    is_stalled: bool,
 }
 
 impl AutopilotHandle {
@@ -69,11 +76,17 @@ impl ClusterHealth {
         let members = servers_by_id(members);
         let health = |server: RaftServer| {
             let member = members.get(&server.id).map(|member| (*member).clone());
-            let healthy = member.as_ref().is_some_and(PoolMember::is_alive)
-                && has_current_log(settings, heartbeat, &server);
+            let is_alive = member.as_ref().is_some_and(PoolMember::is_alive);
+            let healthy = is_alive && has_current_log(settings, heartbeat, &server);
             let before = previous.and_then(|all| all.find(server.id));
             let since = before.filter(|it| it.healthy == healthy).map_or(now, |it| it.since);
-            ServerHealth { server, member, healthy, since }
+            let index = |server: &RaftServer| server.progress.map(|progress| progress.index);
+            let is_behind = !healthy || server.progress.is_some_and(|progress| progress.lag > 0);
+            let unchanged = before.filter(|it| index(&it.server) == index(&server));
+            let waiting_since = (is_alive && is_behind && !server.leader)
+                .then(|| unchanged.and_then(|it| it.waiting_since).unwrap_or(now));
+            let is_stalled = waiting_since.is_some_and(|since| now - since >= STALLED_AFTER);
+            ServerHealth { server, member, healthy, since, waiting_since, is_stalled }
         };
         Self { servers: servers.into_iter().map(health).collect() }
     }
@@ -85,6 +98,11 @@ impl ClusterHealth {
     /// Returns since when the leader has observed the servers.
     pub fn observed_since(&self) -> Option<Instant> {
         self.servers.iter().map(|it| it.since).min()
+    }
+
+    /// Returns the servers that are alive, but make no progress.
+    pub fn stalled(&self) -> impl Iterator<Item = &RaftServer> {
+        self.servers.iter().filter(|it| it.is_stalled).map(|it| &it.server)
     }
 
     /// Returns whether all servers are healthy.
@@ -195,5 +213,21 @@ mod tests {
         let third = observe(Some(&second), servers(), MemberStatus::Failed, later(2));
         let since: Vec<_> = third.servers.iter().map(|it| it.since).collect();
         assert_eq!(since, [start, start, later(1)]);
+    }
+
+    #[test]
+    fn a_live_server_that_stores_nothing_is_stalled() {
+        let (now, alive) = (Instant::now(), MemberStatus::Alive);
+        let stalled = |first, second, status| {
+            let with = |third| [server(1, 0, 0), server(2, 0, 0), third];
+            let before = observe(None, with(first), status, now);
+            assert_eq!(before.stalled().count(), 0);
+            observe(Some(&before), with(second), status, now + STALLED_AFTER).stalled().count()
+        };
+        assert_eq!(stalled(server(3, 0, 5), server(3, 0, 5), alive), 1);
+        assert_eq!(stalled(server(3, 900, 0), server(3, 15_900, 0), alive), 1);
+        assert_eq!(stalled(server(3, 0, 900), server(3, 0, 899), alive), 0);
+        assert_eq!(stalled(server(3, 0, 0), server(3, 0, 0), alive), 0);
+        assert_eq!(stalled(server(3, 900, 5), server(3, 15_900, 5), MemberStatus::Failed), 0);
     }
 }

@@ -99,6 +99,7 @@ fn local_server(leader: Option<NodeName>) -> LocalServerInfo {
         voters: Default::default(),
         me: "a1".parse().unwrap(),
         leader,
+        stalled: Vec::new(),
         term: 3,
         applied: 20,
         primary,

@@ -11,6 +11,7 @@ use topology::NodeRole;
 
 use super::nodes::{
     ECHO, HANG, LENGTH, LinkNode, REJECT, authority, bundle, identity, keys, network, pair, server,
+    wan_pair,
 };
 use crate::{
     error::CallError,
@@ -36,70 +37,90 @@ pub(super) async fn open(from: &LinkNode, to: &LinkNode) {
     timeout(Duration::from_secs(5), opened).await.expect("a channel opens");
 }
 
+/// Returns two nodes of a LAN and two of the WAN, with open channels.
+async fn over_tcp_and_quic() -> [(LinkNode, LinkNode); 2] {
+    let pairs = [pair(&network()), wan_pair(&network())];
+    for (a, b) in &pairs {
+        open(a, b).await;
+    }
+    pairs
+}
+
+/// Tells whether many calls need few UDP packets.
+async fn uses_tcp(a: &LinkNode, b: &LinkNode) -> bool {
+    let packets =
+        || a.endpoint.packets_received(&b.target()).unwrap() - a.endpoint.replies(&b.target());
+    let before = packets();
+    for _ in 0..500 {
+        a.call(b, ECHO, b"hello").await.unwrap();
+    }
+    packets() - before < 100
+}
+
 #[tokio::test(start_paused = true)]
 async fn bodies_of_all_sizes_are_transferred() {
-    let (a, b) = pair(&network());
-    open(&a, &b).await;
-    for len in [0, 1, 40_000, channel::frame::REQUEST_LEN_MAX, 3_000_000] {
-        let body: Vec<u8> = (0..len).map(|n| (n % 251) as u8).collect();
-        assert_eq!(a.call(&b, ECHO, &body).await.unwrap(), body, "{len}");
+    for (a, b) in over_tcp_and_quic().await {
+        for len in [0, 1, 40_000, channel::frame::REQUEST_LEN_MAX, 3_000_000] {
+            let body: Vec<u8> = (0..len).map(|n| (n % 251) as u8).collect();
+            assert_eq!(a.call(&b, ECHO, &body).await.unwrap(), body, "{len}");
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_long_reply_does_not_delay_others() {
-    let (a, b) = pair(&network());
-    open(&a, &b).await;
-    let long = vec![7; channel::frame::REQUEST_LEN_MAX];
-    let (long, short) = tokio::join!(a.call(&b, ECHO, &long), a.call(&b, LENGTH, b"abc"));
-    assert_eq!(
-        (long.unwrap().len(), short.unwrap()),
-        (channel::frame::REQUEST_LEN_MAX, "3".into())
-    );
+    for (a, b) in over_tcp_and_quic().await {
+        let long = vec![7; channel::frame::REQUEST_LEN_MAX];
+        let (long, short) = tokio::join!(a.call(&b, ECHO, &long), a.call(&b, LENGTH, b"abc"));
+        assert_eq!(
+            (long.unwrap().len(), short.unwrap()),
+            (channel::frame::REQUEST_LEN_MAX, "3".into())
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn calls_are_rejected_cancelled_and_time_out() {
-    let (a, b) = pair(&network());
-    open(&a, &b).await;
-    let error = a.call(&b, REJECT, b"").await.unwrap_err();
-    assert!(matches!(error, CallError::Rejected { code: 99, .. }), "{error}");
+    for (a, b) in over_tcp_and_quic().await {
+        let error = a.call(&b, REJECT, b"").await.unwrap_err();
+        assert!(matches!(error, CallError::Rejected { code: 99, .. }), "{error}");
 
-    let target = b.target();
-    let hanging = a.call_target(&target, HANG, Bytes::new());
-    assert!(timeout(Duration::from_millis(300), hanging).await.is_err());
-    b.service.dropped.notified().await;
+        let target = b.target();
+        let hanging = a.call_target(&target, HANG, Bytes::new());
+        assert!(timeout(Duration::from_millis(300), hanging).await.is_err());
+        b.service.dropped.notified().await;
 
-    let deadline = Instant::now() + Duration::from_millis(300);
-    let request = LinkRequest { kind: HANG, deadline, body: Bytes::new() };
-    let error = a.endpoint.call(&target, request).await.unwrap_err();
-    assert!(matches!(error, CallError::Deadline { sent: true }), "{error}");
-    b.service.dropped.notified().await;
-    assert_eq!(b.service.hanging.load(Ordering::SeqCst), 0);
+        let deadline = Instant::now() + Duration::from_millis(300);
+        let request = LinkRequest { kind: HANG, deadline, body: Bytes::new() };
+        let error = a.endpoint.call(&target, request).await.unwrap_err();
+        assert!(matches!(error, CallError::Deadline { sent: true }), "{error}");
+        b.service.dropped.notified().await;
+        assert_eq!(b.service.hanging.load(Ordering::SeqCst), 0);
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_peer_says_that_it_is_working() {
-    let (a, b) = pair(&network());
-    open(&a, &b).await;
-    let target = b.target();
-    let replies = || a.endpoint.replies(&target);
-    let before = replies();
-    let hanging = a.call_target(&target, HANG, Bytes::new());
-    assert!(timeout(Duration::from_millis(400), hanging).await.is_err());
-    assert_eq!(replies(), before + 1);
+    for (a, b) in over_tcp_and_quic().await {
+        let target = b.target();
+        let replies = || a.endpoint.replies(&target);
+        let before = replies();
+        let hanging = a.call_target(&target, HANG, Bytes::new());
+        assert!(timeout(Duration::from_millis(400), hanging).await.is_err());
+        assert_eq!(replies(), before + 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn calls_end_with_the_connection() {
-    let (a, b) = pair(&network());
-    open(&a, &b).await;
-    let target = b.target();
-    let (lost, ()) = tokio::join!(a.call_target(&target, HANG, Bytes::new()), async {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        b.endpoint.shutdown("test").await;
-    });
-    assert!(matches!(lost.unwrap_err(), CallError::ConnectionLost { sent: true, .. }));
+    for (a, b) in over_tcp_and_quic().await {
+        let target = b.target();
+        let (lost, ()) = tokio::join!(a.call_target(&target, HANG, Bytes::new()), async {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            b.endpoint.shutdown("test").await;
+        });
+        assert!(matches!(lost.unwrap_err(), CallError::ConnectionLost { sent: true, .. }));
+    }
 }
 
 #[tokio::test]
@@ -110,13 +131,21 @@ async fn in_a_lan_calls_use_tcp() {
     };
     let (a, b) = (start(identity("dc1", NodeRole::Client, "a"), 1), start(server("dc1", "b"), 2));
     open(&a, &b).await;
-    let packets =
-        || a.endpoint.packets_received(&b.target()).unwrap() - a.endpoint.replies(&b.target());
-    let before = packets();
-    for _ in 0..500 {
-        a.call(&b, ECHO, b"hello").await.unwrap();
+    assert!(uses_tcp(&a, &b).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_use_the_link_if_tcp_connections_keep_failing() {
+    let network = network();
+    let (a, b) = pair(&network);
+    open(&a, &b).await;
+    for _ in 0..3 {
+        assert!(uses_tcp(&a, &b).await);
+        network.change_nat_ports(a.endpoint.local_addr().ip());
+        a.call(&b, ECHO, b"").await.unwrap_err();
+        tokio::time::sleep(Duration::from_secs(2)).await;
     }
-    assert!(packets() - before < 100, "{before} {}", packets());
+    assert!(a.endpoint.has_channel(&b.target()) && !uses_tcp(&a, &b).await);
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@
 //!
 //! Later layers override earlier ones: defaults (other ones with `-dev`), settings from the servers
 //! (`auto_config`), files in the given order, `-hcl` fragments, the [`environment`], flags. Lists are concatenated
-//! instead, starting with those of the flags. A flag or a variable that hides another setting causes a warning ([`overrides`]).
+//! instead, starting with the values of the flags. A flag or a variable that hides another setting causes a warning ([`overrides`]).
 //!
 //! The result is a valid [`AgentConfig`] with warnings, or a list of all errors: unknown keys,
 //! invalid values and conflicting settings. Only [`load`], [`ConfigSources::read`] and [`host`] access the machine.

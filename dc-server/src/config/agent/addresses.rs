@@ -133,7 +133,7 @@ pub struct AgentAddresses {
     pub server_port: u16,
     /// Gossip and RPC between datacenters; `None` on clients and if disabled.
     pub wan: Option<AdvertisedEndpoint>,
-    /// What the catalog shows under the tags `lan` and `wan`, and under those of the families, such as `wan_ipv6`.
+    /// What the catalog shows under the tags `lan` and `wan`, and under the tags for each IP version, such as `wan_ipv6`.
     #[serde(skip)]
     pub tagged: BTreeMap<String, IpAddr>,
     pub http: Vec<ListenAddress>,

@@ -455,7 +455,11 @@ impl GossipEngine {
                 let active = self.member_list.responds(identity.addr);
                 self.update_liveness(identity, active, out);
             }
-            Notice::Rejoin(identity) => self.rewrite_own_record(Stamp::first(identity.boot), out),
+            Notice::Rejoin(identity) => {
+                // Nobody gossips to a failed member, and its server may have been cut off with it.
+                self.plan_pull_after_changes();
+                self.rewrite_own_record(Stamp::first(identity.boot), out);
+            }
             Notice::Active if !self.joined => {
                 self.joined = true;
                 out.push(GossipOutput::Event(GossipEvent::JoinedPool));

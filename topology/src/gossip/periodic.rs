@@ -85,6 +85,9 @@ pub(crate) struct PullSchedule {
     pub(super) is_unanswered: bool,
     /// Status changes since the last pull.
     changes: u32,
+    last_change: Duration,
+    /// When a burst of status changes has reached all servers. An earlier pull may miss a part of the burst.
+    settled: Duration,
 }
 
 impl GossipEngine {
@@ -202,12 +205,21 @@ impl GossipEngine {
     /// Counts a status change; many changes trigger an early pull.
     pub(super) fn note_membership_change(&mut self) {
         self.pulls.changes = self.pulls.changes.saturating_add(1);
+        self.pulls.last_change = self.now;
         if self.pulls.changes == EARLY_PULL_CHANGES {
-            let interval =
-                self.pull_interval().min(self.list_retry_interval().max(self.config.pull_interval));
-            let soon = self.now + self.rng.random_range(interval / 2..=interval);
-            self.pulls.next = self.pulls.next.min(soon);
+            self.plan_pull_after_changes();
         }
+    }
+
+    pub(super) fn plan_pull_after_changes(&mut self) {
+        let time = self.settling_time();
+        self.pulls.settled = self.now + self.rng.random_range(time..=2 * time);
+        self.pulls.next = self.pulls.next.min(self.pulls.settled);
+    }
+
+    /// Returns how long after a change every server has it, also a server that was cut off.
+    fn settling_time(&self) -> Duration {
+        self.pull_interval().min(self.list_retry_interval().max(self.config.pull_interval)) / 2
     }
 
     /// Counts a sign that gossip has missed this node: a probe from an unknown node, or a suspicion that was wrong,
@@ -221,6 +233,11 @@ impl GossipEngine {
     }
 
     fn pull_from(&mut self, from: MemberProfile, out: &mut Vec<GossipOutput>) {
+        let is_amid_burst = self.pulls.changes >= EARLY_PULL_CHANGES
+            && self.now < self.pulls.last_change + self.settling_time();
+        if is_amid_burst {
+            self.plan_pull_after_changes();
+        }
         (self.pulls.changes, self.pulls.signs, self.pulls.last) = (0, 0, self.now);
         self.pulls.is_unanswered = true;
         let interval = match (self.pulls.synced, self.awaits_list()) {
@@ -229,6 +246,9 @@ impl GossipEngine {
             (true, false) => self.pull_interval(),
         };
         self.pulls.next = self.now + jittered(interval, &mut self.rng);
+        if self.pulls.settled > self.now {
+            self.pulls.next = self.pulls.next.min(self.pulls.settled);
+        }
         out.push(GossipOutput::Pull { from });
     }
 

@@ -67,6 +67,20 @@ fn a_restarted_server_is_learned_without_the_list() {
 }
 
 #[test]
+fn a_pull_amid_many_changes_is_repeated_once_after_them() {
+    let mut client = engine(1, 400);
+    let mut next_after_pull = |at: f64, changes: usize| {
+        client.handle(secs(at), GossipInput::Start, &mut Vec::new());
+        (0..changes).for_each(|_| client.note_membership_change());
+        client.handle(secs(at), GossipInput::PathUp(addr(0)), &mut Vec::new());
+        client.pulls.next.as_secs_f64() - at
+    };
+    assert!(next_after_pull(100.0, 16) <= 30.0);
+    assert!(next_after_pull(101.0, 0) <= 29.0, "another pull does not replace it");
+    assert!(next_after_pull(131.0, 1) > 60.0);
+}
+
+#[test]
 fn a_suspect_is_no_longer_asked_when_a_later_process_answers() {
     let (mut client, mut out) = (engine(1, 100), Vec::new());
     client.handle(secs(1.0), GossipInput::PathDown(addr(0)), &mut out);

@@ -17,8 +17,9 @@ use lan_agent::{
     pool::{LanPool, LanPoolError},
     sockets::address::{AddressList, resolve, split},
 };
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::time::{Instant, sleep};
-use topology::{NodeRole, PoolMember};
+use topology::{NodeRole, PoolMember, hash::hash};
 use tracing::{debug, info, warn};
 use wan_federation::{Federation, pool::seeds};
 
@@ -36,6 +37,10 @@ const ADMISSION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// First pause between searches while servers are missing. It doubles up to the configured interval.
 const SEARCH_PAUSE_MIN: Duration = Duration::from_secs(1);
+
+/// All client agents lose their servers at the same time. They spread their requests to a cloud over this time for each member
+/// of the pool.
+const SPREAD_PER_MEMBER: Duration = Duration::from_millis(20);
 
 /// Maximum number of addresses to join in one search. The next search takes the next ones.
 const JOINS_MAX: usize = 16;
@@ -134,6 +139,9 @@ async fn follow_addresses(join: &JoinOptions, names: &[String], target: &JoinTar
             SearchNeed::Urgent => pause.min(join.interval),
         };
         if last.is_none_or(|last| last.elapsed() >= wait) {
+            if !join.sources.is_empty() && target.is_client() {
+                sleep(search_delay(target.own(), target.members().len(), join.interval)).await;
+            }
             let entries = [names, &target.discover(join).await].concat();
             // The pools log names without an address.
             let mut addrs = resolve_all(&entries, target.own().port()).await.unwrap_or_default();
@@ -157,6 +165,13 @@ async fn follow_addresses(join: &JoinOptions, names: &[String], target: &JoinTar
         }
         sleep(SEARCH_PAUSE_MIN).await;
     }
+}
+
+/// Returns how long the agent at an address waits before it asks the sources of auto-join.
+fn search_delay(own: SocketAddr, members: usize, interval: Duration) -> Duration {
+    let spread = SPREAD_PER_MEMBER.saturating_mul(members.try_into().unwrap_or(u32::MAX));
+    let position = SmallRng::seed_from_u64(hash(own.to_string().bytes())).random();
+    spread.min(interval).mul_f64(position)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -211,13 +226,18 @@ impl JoinTarget {
         }
     }
 
+    fn is_client(&self) -> bool {
+        let is_own_server = |it: &PoolMember| {
+            it.profile.role == NodeRole::Server && it.is_alive() && it.profile.addr == self.own()
+        };
+        matches!(self, JoinTarget::Lan(..)) && !self.members().iter().any(is_own_server)
+    }
+
     fn search_need(&self) -> SearchNeed {
         let members = self.members();
         let servers = members.iter().filter(|it| it.profile.role == NodeRole::Server);
         let (alive, gone): (Vec<_>, Vec<_>) = servers.partition(|it| it.is_alive());
-        let is_client = matches!(self, JoinTarget::Lan(..))
-            && alive.iter().all(|it| it.profile.addr != self.own());
-        if is_client && !alive.is_empty() {
+        if self.is_client() && !alive.is_empty() {
             SearchNeed::None
         } else if alive.len() > 1 && gone.is_empty() {
             SearchNeed::Regular
@@ -292,4 +312,19 @@ async fn resolve_all(names: &[String], port: u16) -> anyhow::Result<Vec<SocketAd
         bail!("{}", reasons.join("; "));
     }
     Ok(addrs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thousand_agents_ask_a_cloud_at_different_times() {
+        let mut per_second = [0; 20];
+        for host in 0..1000_u16 {
+            let own = SocketAddr::from(([10, 0, (host / 250) as u8, (host % 250) as u8], 8301));
+            per_second[search_delay(own, 1000, Duration::from_secs(30)).as_secs() as usize] += 1;
+        }
+        assert!(per_second.iter().all(|requests| *requests < 100), "{per_second:?}");
+    }
 }

@@ -7,11 +7,13 @@
 //! mirror/       local copies of the catalogs of other datacenters
 //! primary/      promotion of the primary datacenter, replication of its records
 //! removal       removed datacenters, on disk; roster: the addresses of remote servers, on disk
+//! lost_members  the members of lost datacenters, on disk
 //! coordinates   distances between the datacenters
 //! ```
 
 pub(crate) mod coordinates;
 mod diagnosis;
+pub mod lost_members;
 pub mod mirror;
 pub mod primary;
 pub mod removal;

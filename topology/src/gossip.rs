@@ -82,7 +82,10 @@ pub use self::{
     removal::{DatacenterRemoval, REMOVALS_MAX},
     timers::Timers,
 };
-use crate::member::{MemberProfile, MemberStatus, PoolMember};
+use crate::{
+    Datacenter,
+    member::{MemberProfile, MemberStatus, PoolMember},
+};
 
 /// Input of a gossip engine.
 #[derive(Debug, Clone)]
@@ -340,7 +343,13 @@ impl GossipEngine {
 
     /// Returns the full state for another member's [`GossipInput::Sync`].
     pub fn export(&self) -> Bytes {
-        let entries: Vec<_> = self.member_list.entries().map(|(_, entry)| entry).collect();
+        self.export_datacenters(|_| true)
+    }
+
+    /// Returns the part of the full state that is about some datacenters.
+    pub fn export_datacenters(&self, is_wanted: impl Fn(&Datacenter) -> bool) -> Bytes {
+        let entries = self.member_list.entries().map(|(_, entry)| entry);
+        let entries = Vec::from_iter(entries.filter(|it| is_wanted(&it.member.profile.dc)));
         self.encode_state(None, &entries, None)
     }
 

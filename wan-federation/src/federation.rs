@@ -6,7 +6,7 @@ pub mod inbound;
 mod transport;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::{
         Arc,
@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use certs::{
     error::EndpointError,
     identity::Identity,
@@ -431,6 +432,16 @@ impl Federation {
         let count = answered.len();
         self.post(Message::Join(answered)).await?;
         Ok(count)
+    }
+
+    /// Returns what the pool knows about the members of some datacenters, for [`Federation::import_members`].
+    pub async fn export_members(&self, of: BTreeSet<Datacenter>) -> Result<Bytes, WanPoolError> {
+        self.ask(|reply| Message::ExportDatacenters(of, reply)).await
+    }
+
+    /// Merges members as if another server had sent them. Newer knowledge wins.
+    pub async fn import_members(&self, state: Bytes) -> Result<(), WanPoolError> {
+        self.post(GossipInput::Sync(state).into()).await
     }
 
     /// Joins new servers of the LAN pool now.

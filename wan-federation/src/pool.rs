@@ -13,7 +13,12 @@ pub(crate) mod inbox;
 pub mod removal;
 pub mod seeds;
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use certs::{
@@ -234,6 +239,10 @@ impl WanPool {
     /// Returns the full state for another member.
     pub(crate) fn export(&self) -> Bytes {
         self.gossip.engine().export()
+    }
+
+    pub(crate) fn export_datacenters(&self, datacenters: &BTreeSet<Datacenter>) -> Bytes {
+        self.gossip.engine().export_datacenters(|dc| datacenters.contains(dc))
     }
 
     /// Waits for the next call to complete; forever if there is none.

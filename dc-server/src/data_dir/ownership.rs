@@ -20,7 +20,7 @@ use rustix::{
 use super::consul_client;
 
 /// Names in the data directory. They include all that the agent reads from a Consul client.
-const ENTRIES: [&str; 20] = [
+const ENTRIES: [&str; 21] = [
     "acl-bootstrap-reset",
     "acl-tokens.json",
     "agent-certificate.pem",
@@ -39,6 +39,7 @@ const ENTRIES: [&str; 20] = [
     "serf",
     "services",
     "usage.json",
+    "wan-lost",
     "wan-removed.json",
     "words",
 ];

@@ -65,6 +65,7 @@ impl WanRoster {
     /// Joins with the saved addresses if necessary, and keeps the file up to date.
     pub async fn run(mut self, federation: Federation) {
         let mut changes = federation.changes();
+        let mut has_joined = false;
         loop {
             changes.mark_unchanged();
             let (me, members) = (federation.me(), federation.members());
@@ -74,7 +75,10 @@ impl WanRoster {
             if leaves && !self.rejoins {
                 return self.save(Vec::new()).await;
             }
-            let is_alone = members.iter().all(|member| member.profile.dc == me.dc);
+            let remote = || members.iter().filter(|member| member.profile.dc != me.dc);
+            // Failed members may have been restored from the disk.
+            has_joined |= remote().any(PoolMember::is_alive);
+            let is_alone = !has_joined || remote().next().is_none();
             let retries = is_alone && !self.saved.is_empty();
             if retries {
                 match federation.join(self.saved.clone()).await {

@@ -27,6 +27,7 @@ use crate::{
     dispatch::server_agent::ServerAgent,
     failover::drain::task::DrainCoordinator,
     federation::{
+        lost_members,
         mirror::{self, MIRRORS_TAG, Mirrors, policy::StalenessLimits, task::MirrorPuller},
         primary::{replication::RecordReplicator, task::PromotionTask},
         removal::RemovalStore,
@@ -76,6 +77,9 @@ pub(super) fn start_federation(
     tasks.push(Box::pin(removals.clone().run(federation.clone())));
     let roster = WanRoster::open(data_dir.map(DataDir::path), config.rejoin_after_leave);
     tasks.push(Box::pin(roster.run(federation.clone())));
+    if let Some(dir) = data_dir {
+        tasks.push(Box::pin(lost_members::run(dir.path().to_owned(), federation.clone())));
+    }
     tasks.push(Box::pin(cluster_id.run(raft.clone(), federation.clone())));
     Ok((removals, Some((federation, runner))))
 }

@@ -174,3 +174,27 @@ async fn left_and_force_left_servers_are_shown_as_left_everywhere() {
     wait_for_member(&others[1], "dc1-s1.dc1", Some(1)).await;
     wait_for_health(&others[1], "dc1", "healthy").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_datacenter_is_known_after_the_only_other_server_restarts() {
+    let specs = ["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 });
+    let mut cluster = Cluster::start(&specs).await;
+    let (client, file) =
+        (cluster.agents[0].client(), cluster.agents[0].data_dir().join("wan-lost"));
+    let wait_for_file = async |exists: bool| {
+        until(timeouts::RECOVERY, &format!("the file exists: {exists}"), async || {
+            if file.exists() == exists { Ok(()) } else { Err(String::new()) }
+        })
+        .await;
+    };
+    cluster.agents[1].kill();
+    wait_for_file(true).await;
+    cluster.agents[0].kill();
+    cluster.run(0).await;
+    wait_for_health(&client, "dc2", "lost").await;
+    wait_for_datacenters(&client, &["dc1", "dc2"]).await;
+
+    cluster.run(1).await;
+    wait_for_health(&client, "dc2", "healthy").await;
+    wait_for_file(false).await;
+}

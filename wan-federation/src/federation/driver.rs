@@ -172,6 +172,9 @@ impl FederationDriver {
             Message::Export(reply) => {
                 let _ = reply.send(self.pool.export());
             }
+            Message::ExportDatacenters(datacenters, reply) => {
+                let _ = reply.send(self.pool.export_datacenters(&datacenters));
+            }
             Message::Observations { from, observations } => {
                 self.monitor.receive_observations(self.start.elapsed(), from, observations);
                 // The new observations may change the health of a datacenter.

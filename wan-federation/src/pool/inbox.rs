@@ -1,7 +1,7 @@
 //! Messages to the federation's task: from other servers, from handles, and from its own background
 //! tasks.
 
-use std::net::SocketAddr;
+use std::{collections::BTreeSet, net::SocketAddr};
 
 use bytes::Bytes;
 use certs::identity::Identity;
@@ -53,6 +53,8 @@ pub(crate) enum Message {
     },
     /// Requests our full state.
     Export(oneshot::Sender<Bytes>),
+    /// Requests the part of the state that is about these datacenters.
+    ExportDatacenters(BTreeSet<Datacenter>, oneshot::Sender<Bytes>),
     /// Observations of a local peer.
     Observations {
         from: NodeName,

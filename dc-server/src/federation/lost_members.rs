@@ -1,0 +1,87 @@
+//! Saves the members of lost datacenters, so that the loss is still known after a restart.
+//!
+//! A server learns the members of the WAN pool from other servers. If all servers restart that knew a lost datacenter, it
+//! would vanish from the status, and its names would not fail over anymore.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use lan_agent::files;
+use tokio::{task::spawn_blocking, time::sleep};
+use topology::{Datacenter, MemberStatus, PoolMember};
+use tracing::warn;
+use wan_federation::{Federation, WanPoolError};
+
+/// Relative to the data directory. It has the format in which servers exchange their members.
+pub const FILE: &str = "wan-lost";
+
+const LEN_MAX: u64 = 16 * 1024 * 1024;
+
+/// Delay between writes.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Restores the saved members, and keeps the file up to date.
+pub async fn run(dir: PathBuf, federation: Federation) {
+    // An error means that the pool has stopped.
+    let _ = restore_and_save(&dir.join(FILE), &federation).await;
+}
+
+async fn restore_and_save(file: &Path, federation: &Federation) -> Result<(), WanPoolError> {
+    let mut changes = federation.changes();
+    let path = file.to_owned();
+    match on_disk(move || files::read(&path, LEN_MAX)).await {
+        Ok(Some(state)) => federation.import_members(state.into()).await?,
+        Ok(None) => {}
+        Err(error) => {
+            warn!(file = %file.display(), %error, "could not read the members of lost datacenters, ignoring them");
+        }
+    }
+    let mut saved = None;
+    loop {
+        sleep(PAUSE).await;
+        changes.mark_unchanged();
+        let lost = lost_members(&federation.members());
+        if saved.as_ref() != Some(&lost) {
+            let datacenters = BTreeSet::from_iter(lost.iter().map(|it| it.profile.dc.clone()));
+            let state = if lost.is_empty() {
+                None
+            } else {
+                Some(federation.export_members(datacenters).await?)
+            };
+            let path = file.to_owned();
+            if let Err(error) = on_disk(move || save(&path, state)).await {
+                warn!(file = %file.display(), %error, "could not save the members of lost datacenters");
+            }
+            saved = Some(lost);
+        }
+        changes.changed().await.map_err(|_| WanPoolError::Stopped)?;
+    }
+}
+
+/// Returns the members of the datacenters that have failed members, and no others than those that have left.
+fn lost_members(members: &[PoolMember]) -> Vec<PoolMember> {
+    let datacenters = |condition: fn(&PoolMember) -> bool| -> BTreeSet<&Datacenter> {
+        members.iter().filter(|it| condition(it)).map(|it| &it.profile.dc).collect()
+    };
+    let lost =
+        &datacenters(|it| it.status == MemberStatus::Failed) - &datacenters(PoolMember::is_alive);
+    members.iter().filter(|it| lost.contains(&it.profile.dc)).cloned().collect()
+}
+
+fn save(file: &Path, state: Option<Bytes>) -> io::Result<()> {
+    match state {
+        Some(state) => files::replace(file, &state),
+        None => files::remove(file),
+    }
+}
+
+async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    spawn_blocking(work).await?
+}

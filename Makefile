@@ -168,7 +168,7 @@ endif
 clients: tested envoy
 	@tests/install.sh clients
 	$(if $(CONSUL),,tests/bench/get_peers.sh consul)
-	set -e; for script in run failover traefik shares dns_forwarding setup acl locks exec mesh consul_snapshot patroni patroni_sites nomad; do \
+	set -e; for script in run failover traefik shares haproxy_errors dns_forwarding setup acl locks exec mesh consul_snapshot patroni patroni_sites nomad; do \
 		echo "tests/clients/$$script.sh"; tests/clients/$$script.sh $(TESTED); done
 
 guides: tested

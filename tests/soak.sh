@@ -26,7 +26,7 @@ trap 'rm -rf "$dir/tests.tar.zst" "$dir/target"' EXIT
 ${CARGO:-cargo} nextest archive --locked --workspace --lib --test simulation --zstd-level=-7 --archive-file "$dir/tests.tar.zst"
 tests=(--archive-file "$dir/tests.tar.zst" --extract-to "$dir")
 
-random_faults='^(random_faults|random_lines|operators|locks|drain|failover|forecasts|shares|primary|disk|sites|lines|rolling_restarts)::'
+random_faults='^(random_faults|random_lines|operators|locks|drain|failover|forecasts|shares|signals|primary|disk|sites|lines|rolling_restarts)::'
 # Tests that the end of the time interrupts are reported with SIGINT or SIGKILL.
 failure='^ +(FAIL|TIMEOUT|SIG(ABRT|BUS|ILL|SEGV)) '
 end=$((SECONDS + 10#$minutes * 60))

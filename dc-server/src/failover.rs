@@ -5,7 +5,7 @@
 //!                                        ┌─▶ cache ─▶ portions ─▶ answer, from the state and the mirrors
 //! view ─▶ decision: ceilings, shares ────┼─▶ moves: timeline, metrics
 //!  ▲                                     └─▶ forecast, on a changed view ─▶ readiness, status of drains
-//!  └── history, stored ceilings (progress), steps of drains
+//!  └── history, stored ceilings (progress), steps of drains, failed paths and errors (signals)
 //! ```
 //!
 //! All inputs are local: the state, the mirrors of other datacenters, and their health. A lookup
@@ -40,6 +40,7 @@ pub mod readiness;
 mod record;
 pub mod requests;
 mod shares;
+pub mod signals;
 mod states;
 mod step;
 pub mod subject;
@@ -71,6 +72,7 @@ use wan_federation::Federation;
 use self::{
     cache::DecisionKey,
     decision::Reason,
+    signals::Signals,
     states::RequestStates,
     step::LookupRequest,
     subject::FailoverSubject,
@@ -99,6 +101,7 @@ pub struct Failover {
     /// The length of the filters in `decisions`.
     filters_len: AtomicUsize,
     usage: Usage,
+    signals: Signals,
     /// When the answers for restricted tokens have last changed.
     changes: VisibleChanges,
     observations: ArcSwap<Observations>,
@@ -145,6 +148,7 @@ impl Failover {
             decisions: ArcSwap::default(),
             filters_len: AtomicUsize::new(0),
             usage: Usage::default(),
+            signals: Signals::default(),
             changes: VisibleChanges::default(),
             observations: ArcSwap::default(),
             observations_version: watch::Sender::new(0),

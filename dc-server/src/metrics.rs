@@ -149,6 +149,18 @@ series! {
         limited: Gauge = "causeway.failover.limited",
     }
 
+    /// What callers experience. Only the leader knows.
+    pub struct SignalMetrics {
+        /// Services whose instances in a datacenter fail the path checks of this one.
+        failed_paths: Gauge by dc = "causeway.failover.failed_paths",
+        /// Reported requests per second to the instances of a service in a datacenter, over 30 seconds.
+        requests: Gauge by service, dc = "causeway.failover.requests_per_second",
+        /// The percentage of these requests that have failed.
+        errors: Gauge by service, dc = "causeway.failover.error_percent",
+        /// The mean time until their responses in seconds; 0 if it is not reported.
+        latency: Gauge by service, dc = "causeway.failover.latency_seconds",
+    }
+
     /// File system of the data directory.
     pub struct DiskMetrics {
         /// Bytes available to the agent in the file system of its data directory.

@@ -59,7 +59,7 @@ use lan_agent::{
     checks::{self, CheckRunner},
     dns::{self, DnsHandle},
     http::{self, listen::BoundAddress},
-    local,
+    local, path_checks,
     pool::{LanPool, packets::PacketNetwork},
     remote_exec,
     servers::rpc_client::RpcClient,
@@ -339,6 +339,9 @@ fn agent_tasks(agent: &Arc<Agent>, config: &config::AgentConfig, seed: u64) -> V
         Box::pin(coordinates::run(agent.clone(), seed)),
         Box::pin(events::run(agent.clone())),
     ];
+    if let Some(settings) = &config.path_checks {
+        tasks.push(Box::pin(path_checks::run(agent.clone(), settings.clone())));
+    }
     if config.remote_exec {
         tasks.push(Box::pin(remote_exec::run(agent.clone())));
     }

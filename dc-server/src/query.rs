@@ -48,7 +48,7 @@ use topology::Datacenter;
 pub use body_cache::StateVersion;
 pub(crate) use json::session::SessionJson;
 pub use lookup::{
-    InstanceSample, count,
+    InstanceSample, count, healthy_addresses,
     portion::{InstancePortion, PortionWeights},
     served, service_parts,
 };

@@ -7,6 +7,7 @@
 //! http/, dns/    the interfaces for applications
 //! watches/       run handlers when something changes
 //! remote_exec/   runs the commands of `causeway exec`
+//! path_checks    connects to the instances in other datacenters that would take over
 //! agent/         combines all parts below: lookup/, mesh/, registrations, anti_entropy, events, coordinates
 //! telemetry/     exports logs, metrics and traces
 //! checks/        runs the health checks
@@ -27,6 +28,7 @@ pub mod http;
 pub mod limits;
 pub mod local;
 pub mod metrics;
+pub mod path_checks;
 pub mod pool;
 pub mod programs;
 pub mod remote_exec;

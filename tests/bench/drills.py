@@ -18,9 +18,11 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 TABLE = ROOT / "docs/reference/drill-results.md"
-PLANS = ["two-dc", "three-dc", "five-dc-gateways", "mesh", "mesh-envoy", "global"]
+PLANS = ["two-dc", "three-dc", "five-dc-gateways", "mesh", "mesh-envoy", "global", "callers", "callers-envoy"]
 # The flags for the plans with proxies. tests/get_envoy.sh fetches Envoy.
 MESHES = {"mesh": ["-plan=mesh"], "mesh-envoy": ["-plan=mesh", "-proxy=envoy"]}
+MESHES |= {"callers": ["-plan=callers"], "callers-envoy": ["-plan=callers", "-proxy=envoy"]}
+CALLER_DRILLS = ["blocked-path", "failing-datacenter", "failing-everywhere", "overloaded-receiver"]
 ENVOY = ROOT / "target/envoy/newest"
 MESH_DRILLS = ["lose-datacenter", "lose-primary", "rotate-ca"]
 
@@ -90,7 +92,9 @@ def main():
         for drill in args.drill or drills
         for plan in args.plan or PLANS
         if drill.endswith("-site") == (plan == "global")
-        if (plan not in MESHES or drill in (args.drill or MESH_DRILLS)) and not report(args.reports, plan, drill, nth).exists()
+        if (drill in CALLER_DRILLS) == plan.startswith("callers")
+        if plan not in MESHES or drill in (args.drill or MESH_DRILLS + CALLER_DRILLS)
+        if not report(args.reports, plan, drill, nth).exists()
     ]
     with ThreadPoolExecutor(args.at_once) as pool:
         for done, (run, result) in enumerate(pool.map(lambda run: run_drill(args, *run), runs), 1):

@@ -64,7 +64,8 @@ pub const CLIENTS_MAX: u16 = 200;
 pub const GATEWAYS_MAX: u16 = gateway::GATEWAYS_MAX as u16;
 
 /// Names and texts of the built-in plans.
-const EMBEDDED_PLANS: [(&str, &str); 7] = [
+const EMBEDDED_PLANS: [(&str, &str); 8] = [
+    ("callers", include_str!("../plans/callers.toml")),
     ("five-dc-gateways", include_str!("../plans/five-dc-gateways.toml")),
     ("global", include_str!("../plans/global.toml")),
     ("mesh", include_str!("../plans/mesh.toml")),
@@ -89,6 +90,8 @@ pub struct TopologyPlan {
     pub links: PlannedLinks,
     /// Log entries between two snapshots of a server; `None` for the default. Drills set it.
     pub snapshot_threshold: Option<u32>,
+    /// Whether agents check paths, and errors move lookups. Drills with callers set it.
+    pub has_callers: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,7 +153,15 @@ impl TopologyPlan {
                 "is missing: sidecars of several datacenters need one certificate authority";
             return Err(root.error("primary", reason));
         }
-        Ok(Self { datacenters, primary, services, mesh, links, snapshot_threshold: None })
+        Ok(Self {
+            datacenters,
+            primary,
+            services,
+            mesh,
+            links,
+            snapshot_threshold: None,
+            has_callers: false,
+        })
     }
 
     /// Returns the built-in plan with this name.

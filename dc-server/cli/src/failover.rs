@@ -1,5 +1,7 @@
 //! `failover`: shows the effect of a datacenter loss on service lookups, and lets lookups return.
 
+mod error_rates;
+
 use std::io::Write;
 
 use lan_agent::telemetry::log::escape::escape;
@@ -47,7 +49,8 @@ pub(super) const RETURN: CliCommand = CliCommand {
     arguments: ArgumentCount::One,
     help: "Lets the lookups of a service return to the local datacenter, although its failover\n\
            policy waits for a person (Return = \"manual\"). They return in steps once enough\n\
-           instances are healthy. If the service was made smaller, its present size counts.\n\n    \
+           instances are healthy. If the service was made smaller, its present size counts.\n\
+           Lookups that have moved because of errors return at once, and stay for an hour.\n\n    \
            $ % failover return web\n    \
            $ % failover return -all",
     flags: flags! { "all" => "Apply to all datacenters. Without a service, let all services return." },
@@ -98,8 +101,15 @@ pub(super) const STATUS: CliCommand = CliCommand {
     name: "failover status",
     about: "List the services that have moved",
     help: "Lists for all datacenters the services whose lookups have moved, wait for their\n\
-           return or find no instance, with the shares and the reason.\n\n    $ % failover status",
-    flags: flags! { "service=name" => "Show only this service.", FORMAT },
+           return or find no instance, with the shares and the reason. Also lists the paths\n\
+           that fail, and the highest error rates that proxies report.\n\n    \
+           $ % failover status\n    \
+           $ % failover status -errors -service=web",
+    flags: flags! {
+        "service=name" => "Show only this service.",
+        "errors" => "Show all reported requests, errors and latencies, and nothing else.",
+        FORMAT,
+    },
     ..CliCommand::for_agent(status)
 };
 
@@ -114,6 +124,9 @@ const MOVED: [(&str, &str); 5] = [
 
 fn status(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
+    if call.args.is_set("errors") {
+        return error_rates::print_all(call, &mut client);
+    }
     // Servers without a leader answer lookups, too.
     let report = fetch_report(call, &mut client, &[("stale", "")])?;
     let mut rows = vec![row(["Service", "Callers", "Answered by", "Moved", "Reason"])];
@@ -147,7 +160,34 @@ fn status(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     for dc in list(&report, "Lost").iter().filter_map(Value::as_str) {
         writeln!(call.io.err, "{dc} is lost, lookups there are unknown")?;
     }
-    print_gaps(call, &client, &report)
+    print_gaps(call, &client, &report)?;
+    if call.wants_json()? {
+        return Ok(());
+    }
+    print_failed_paths(call, &report)?;
+    error_rates::print_highest(call, &mut client)
+}
+
+fn print_failed_paths(call: &mut Invocation<'_>, report: &Value) -> anyhow::Result<()> {
+    let mut rows = Vec::new();
+    for caller in list(report, "Services").iter().flat_map(|service| list(service, "Callers")) {
+        for path in list(caller, "FailedPaths") {
+            let error = escape(text(path, "Error"));
+            rows.push(row([
+                text(path, "Service"),
+                text(caller, "Datacenter"),
+                text(path, "Datacenter"),
+                &error,
+            ]));
+        }
+    }
+    rows.sort();
+    rows.dedup();
+    if rows.is_empty() {
+        return Ok(());
+    }
+    rows.insert(0, row(["Service", "Callers", "Cannot reach", "Error"]));
+    call.print(format!("\nFailed paths:\n{}", columns(&rows)))
 }
 
 /// Returns why a lookup has moved or has no instances; nothing if it is answered as usual.
@@ -291,12 +331,16 @@ fn service_rows(service: &Value) -> Vec<Vec<String>> {
     let rows = callers.iter().chain(list(service, "Lookups")).map(|caller| {
         let outcome = text(caller, "Outcome");
         let load = if matches!(outcome, "own" | "elsewhere") { &*load } else { "" };
+        let failed = list(caller, "FailedPaths").iter();
+        let failed =
+            Vec::from_iter(failed.map(|it| format!(", cannot reach {}", text(it, "Datacenter"))))
+                .concat();
         row([
             &lookup_name(name, caller),
             text(caller, "Datacenter"),
             &format_shares(name, caller, "Now"),
             &format_shares(name, caller, "Then"),
-            &format!("{outcome}{load}"),
+            &format!("{outcome}{load}{failed}"),
         ])
     });
     rows.collect()

@@ -5,12 +5,15 @@
 //! GET /health    ok
 //! ```
 //!
-//! It has no state and no dependencies, so a response proves that this instance is alive.
+//! It has no dependencies, so a response proves that this instance is alive. In drills, it can fail requests while its
+//! health check passes ([`faults`]).
+
+pub mod faults;
 
 use std::{convert::Infallible, future::Future, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::{
     Method, Request, Response, StatusCode,
     body::Incoming,
@@ -20,13 +23,17 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use lan_agent::http::activity::ConnectionActivity;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore},
+    time::Instant,
 };
 use topology::Datacenter;
 use tracing::{debug, warn};
+
+use self::faults::{FAULTS_PATH, ServiceFaults};
 
 /// Maximum number of connections; further ones wait. More than the clients and checks of a drill
 /// need.
@@ -46,23 +53,36 @@ pub struct ServiceIdentity {
     pub instance: String,
 }
 
+/// Longest request that changes the faults.
+const CHANGE_LEN_MAX: usize = 4096;
+
+struct DemoService {
+    identity: ServiceIdentity,
+    /// `None` unless a drill may inject faults.
+    faults: Option<Mutex<ServiceFaults>>,
+}
+
 /// Binds the listener. Returns its address and a future that serves requests until dropped.
 pub async fn bind(
     addr: SocketAddr,
     identity: ServiceIdentity,
+    faults: Option<ServiceFaults>,
 ) -> io::Result<(SocketAddr, impl Future<Output = ()> + Send)> {
     let listener = TcpListener::bind(addr).await?;
-    Ok((listener.local_addr()?, serve(listener, Arc::new(identity))))
+    Ok((
+        listener.local_addr()?,
+        serve(listener, Arc::new(DemoService { identity, faults: faults.map(Mutex::new) })),
+    ))
 }
 
-async fn serve(listener: TcpListener, identity: Arc<ServiceIdentity>) {
+async fn serve(listener: TcpListener, service: Arc<DemoService>) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         // The semaphore is never closed.
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
-                drop(tokio::spawn(handle_connection(stream, identity.clone(), permit)))
+                drop(tokio::spawn(handle_connection(stream, service.clone(), permit)))
             }
             Err(error) => {
                 warn!(%error, "accept failed");
@@ -74,18 +94,55 @@ async fn serve(listener: TcpListener, identity: Arc<ServiceIdentity>) {
 
 async fn handle_connection(
     stream: TcpStream,
-    identity: Arc<ServiceIdentity>,
+    service: Arc<DemoService>,
     _seat: OwnedSemaphorePermit,
 ) {
     let activity = ConnectionActivity::new();
     let respond = service_fn(|request: Request<Incoming>| {
-        let _active = activity.begin();
-        let response = answer(&identity, request.method(), request.uri().path());
-        async { Ok::<_, Infallible>(response) }
+        let (active, service) = (activity.begin(), service.clone());
+        async move {
+            let response = service.respond(request).await;
+            drop(active);
+            Ok::<_, Infallible>(response)
+        }
     });
     let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), respond);
     if let Some(Err(error)) = activity.unless_idle(IDLE_MAX, connection).await {
         debug!(%error, "connection ended");
+    }
+}
+
+impl DemoService {
+    async fn respond(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+        let (head, body) = request.into_parts();
+        let path = head.uri.path();
+        let Some(faults) = self.faults.as_ref().filter(|_| ["/", FAULTS_PATH].contains(&path))
+        else {
+            return answer(&self.identity, &head.method, path);
+        };
+        let (status, body) = if path == FAULTS_PATH {
+            let body = Limited::new(body, CHANGE_LEN_MAX).collect().await.map(|it| it.to_bytes());
+            match serde_json::from_slice(&body.unwrap_or_default()) {
+                Ok(change) => {
+                    faults.lock().apply(change, Instant::now());
+                    (StatusCode::OK, String::new())
+                }
+                Err(error) => (StatusCode::BAD_REQUEST, error.to_string()),
+            }
+        } else if faults
+            .lock()
+            .fails(head.uri.path_and_query().map_or(path, |it| it.as_str()), Instant::now())
+        {
+            (
+                StatusCode::INTERNAL_SERVER_ERROR,
+                serde_json::json!({ "Datacenter": self.identity.datacenter }).to_string(),
+            )
+        } else {
+            return answer(&self.identity, &head.method, path);
+        };
+        let mut response = Response::new(Full::from(body));
+        *response.status_mut() = status;
+        response
     }
 }
 
@@ -120,7 +177,7 @@ mod tests {
             service: "web".to_owned(),
             instance: "web-1".to_owned(),
         };
-        let (addr, serving) = bind(([127, 0, 0, 1], 0).into(), identity).await.unwrap();
+        let (addr, serving) = bind(([127, 0, 0, 1], 0).into(), identity, None).await.unwrap();
         let serving = tokio::spawn(serving);
         let client = HttpClient::new();
         let mut responses = Vec::new();

@@ -10,6 +10,7 @@
 //! ([`process`]). Containers of a killed run are removed by the next run in containers. Only
 //! processes started here are ever signalled.
 
+pub mod border;
 pub mod certificates;
 pub mod config;
 pub(crate) mod containers;
@@ -47,6 +48,7 @@ use topology::plan::TopologyPlan;
 use crate::{
     http_client::HttpClient,
     processes::{
+        border::Borders,
         containers::ComposeProject,
         credentials::CertificateIssuer,
         error::ProcessesError,
@@ -138,6 +140,7 @@ pub struct LocalFederation {
     /// Gateways first.
     processes: Vec<ManagedProcess>,
     links: Option<NodeLinks>,
+    borders: Borders,
     issuer: Option<CertificateIssuer>,
     platform: Platform,
     dir: RunDir,
@@ -178,7 +181,8 @@ impl LocalFederation {
             managed.outdated = earlier.is_some() && !managed.program.runs(DEMO_SERVICE_COMMAND);
         }
         let platform = Platform::Processes { binary, earlier, own_binary, _block: block };
-        let mut federation = Self { layout, processes, links, issuer, platform, dir };
+        let borders = Borders::open(&layout)?;
+        let mut federation = Self { layout, processes, links, borders, issuer, platform, dir };
         federation.start_where(|_| true)?;
         Ok(federation)
     }
@@ -192,8 +196,8 @@ impl LocalFederation {
         dir: RunDir,
     ) -> Result<Self, ProcessesError> {
         let (processes, platform) = (managed_processes(&layout), Platform::Containers(project));
-        let issuer = Some(issuer);
-        let mut federation = Self { layout, processes, links, issuer, platform, dir };
+        let (issuer, borders) = (Some(issuer), Borders::default());
+        let mut federation = Self { layout, processes, links, borders, issuer, platform, dir };
         federation.start_where(|_| true)?;
         Ok(federation)
     }

@@ -10,7 +10,7 @@ use cli::{
     logging::{self, LogOptions},
     settings_file,
 };
-use drills::demo_service::{self, ServiceIdentity};
+use drills::demo_service::{self, ServiceIdentity, faults::ServiceFaults};
 use serde::Deserialize;
 use topology::Datacenter;
 use tracing::{Level, info};
@@ -69,6 +69,9 @@ struct DemoServiceFile {
     datacenter: Option<String>,
     name: Option<String>,
     service: Option<String>,
+    /// Whether clients may let requests fail. Drills set it.
+    #[serde(default)]
+    faults: bool,
 }
 
 async fn run(args: &[String]) -> anyhow::Result<ExitCode> {
@@ -77,20 +80,21 @@ async fn run(args: &[String]) -> anyhow::Result<ExitCode> {
         print!("{}", help(&[]));
         return Ok(ExitCode::SUCCESS);
     }
-    let (bind, identity) = settings(&args)?;
+    let (bind, identity, faults) = settings(&args)?;
     let interrupt = Interrupt::listen()?;
     let logging = logging::start(&LogOptions { level: Level::INFO, json: false, file: None })?;
-    let outcome = serve(bind, identity, interrupt).await;
+    let outcome = serve(bind, identity, faults, interrupt).await;
     Ok(logging.finish(outcome))
 }
 
 async fn serve(
     bind: SocketAddr,
     identity: ServiceIdentity,
+    faults: Option<ServiceFaults>,
     mut interrupt: Interrupt,
 ) -> anyhow::Result<()> {
     let ServiceIdentity { datacenter, instance, .. } = identity.clone();
-    let (addr, serving) = demo_service::bind(bind, identity)
+    let (addr, serving) = demo_service::bind(bind, identity, faults)
         .await
         .with_context(|| format!("cannot listen on {bind}: set another address with -bind"))?;
     info!(%datacenter, instance, %addr, "demo service started");
@@ -105,7 +109,9 @@ async fn serve(
 }
 
 /// Merges flags and the configuration file.
-fn settings(args: &ParsedArgs) -> anyhow::Result<(SocketAddr, ServiceIdentity)> {
+fn settings(
+    args: &ParsedArgs,
+) -> anyhow::Result<(SocketAddr, ServiceIdentity, Option<ServiceFaults>)> {
     let file: DemoServiceFile =
         args.value("config-file").map(settings_file::read).transpose()?.unwrap_or_default();
     let bind = args.value("bind").or(file.bind.as_deref()).unwrap_or("127.0.0.1:8080");
@@ -115,7 +121,11 @@ fn settings(args: &ParsedArgs) -> anyhow::Result<(SocketAddr, ServiceIdentity)> 
     let datacenter = Datacenter::new(datacenter).context("datacenter")?;
     let service = args.value("service").or(file.service.as_deref()).unwrap_or("web").to_owned();
     let instance = args.value("name").or(file.name.as_deref()).unwrap_or(&service).to_owned();
-    Ok((bind, ServiceIdentity { datacenter, service, instance }))
+    Ok((
+        bind,
+        ServiceIdentity { datacenter, service, instance },
+        file.faults.then(ServiceFaults::default),
+    ))
 }
 
 #[cfg(test)]
@@ -125,6 +135,7 @@ mod tests {
     fn parsed(args: &str) -> anyhow::Result<(SocketAddr, ServiceIdentity)> {
         let args: Vec<String> = args.split_whitespace().map(str::to_owned).collect();
         settings(&flags::parse(&FLAGS(), ArgumentCount::None, &args)?)
+            .map(|(bind, identity, _)| (bind, identity))
     }
 
     #[test]

@@ -95,6 +95,9 @@ const REPEAT_MAX: usize = 1000;
 /// Not part of `causeway drill all`, because it needs the binary of an earlier version.
 const UPGRADE_DRILL: &str = "rolling-upgrade";
 
+/// Has the services that the built-in drills with callers need.
+const CALLERS_PLAN: &str = "callers";
+
 /// Flags in addition to those of all commands that run a plan.
 const FLAGS: fn() -> Vec<Flag> = cli::flags! {
     "plan=file|name" => "Plan to run instead of the default plan of the drill.",
@@ -217,14 +220,16 @@ fn drill_list() -> String {
     })
 }
 
-/// Returns the drills that need neither an earlier version nor other sites than `-plan` has.
+/// Returns the drills that need neither an earlier version nor other sites or services than `-plan` has.
 fn embedded_drills(args: &ParsedArgs) -> anyhow::Result<Vec<DrillTask>> {
     let plan = args.value("plan").map(|name| plan_runner::load_plan(Some(name))).transpose()?;
+    let has_own_plans = plan.is_none() || args.value("plan") == Some(CALLERS_PLAN);
     let has_sites = plan.is_none_or(|plan| plan.stretched().is_some());
     let all = DrillScript::all_embedded().filter(|(name, _)| *name != UPGRADE_DRILL);
     let mut tasks: Vec<DrillTask> =
         all.map(|(name, _)| embedded_drill(name)).collect::<Result<_, _>>()?;
     tasks.retain(|task| has_sites || !DrillScript::needs_sites(&task.text));
+    tasks.retain(|task| has_own_plans || !DrillScript::has_callers(&task.text));
     Ok(tasks)
 }
 
@@ -421,6 +426,9 @@ async fn start_containers(
     }
     if let Some(kind) = script.faults().map(DrillFault::kind).find(|it| it.needs_processes) {
         bail!("drill {}: {kind} is not supported with -containers", script.name);
+    }
+    if plan.has_callers {
+        bail!("drill {}: callers are not supported with -containers", script.name);
     }
     if script.faults().any(|it| it.is_partial() && it.is_within_datacenter()) {
         bail!("drill {}: links between containers of a datacenter can only be cut", script.name);

@@ -26,7 +26,10 @@ use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
 
 use api::{config_entry::ConfigEntryDefinition, failover_policy::FailoverPolicy, go_json};
 use cli::logging::LogOptions;
-use lan_agent::{dns::settings::DnsSettings, telemetry::log::syslog::SyslogConfig};
+use lan_agent::{
+    dns::settings::DnsSettings, path_checks::PathCheckSettings,
+    telemetry::log::syslog::SyslogConfig,
+};
 use serde::Serialize;
 use serde_json::Value;
 use topology::{
@@ -192,6 +195,8 @@ pub struct AgentConfig {
     pub failover: Option<FailoverPolicy>,
     /// When the loss of datacenters is practised; `None`: only on request.
     pub practice: Option<PracticeSchedule>,
+    /// `None`: this agent checks no paths.
+    pub path_checks: Option<PathCheckSettings>,
     pub limits: RequestLimits,
     pub request_rates: RequestRates,
     pub telemetry: TelemetryOptions,
@@ -326,6 +331,7 @@ impl ConfigBuilder<'_> {
             federation: self.federation(),
             failover: self.failover(),
             practice: self.practice(),
+            path_checks: self.path_checks(),
             limits: self.limits(),
             http: self.http(),
             ui: self.ui(),

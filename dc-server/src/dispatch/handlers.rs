@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use api::{
     acl::Authorizer,
-    rpc::{Answer, Operation as Op, RpcError, RpcRequest, import::ImportRequest},
+    rpc::{
+        Answer, Operation as Op, RpcError, RpcRequest, import::ImportRequest, mesh::TrafficReport,
+    },
 };
 use futures::{TryFutureExt, future::BoxFuture};
 use raft::ReadConsistency;
@@ -143,9 +145,18 @@ impl Dispatcher {
             Op::Drain(drain) => run(failover.change_drain(request, drain, token)),
             Op::CaChange(change) => run(mesh.change_ca(request, change)),
             Op::IntentionChange(change) => run(mesh.change_intention(request, change, token)),
-            Op::ReportTraffic(report) => Ready(mesh.record_traffic(report)?),
+            Op::ReportTraffic(report) => Ready(self.record_traffic(report, token)?),
+            Op::Signals(signal) => run(failover.answer_signals(request, signal, token)),
             Op::MeshTraffic => Ready(mesh.mesh_traffic(token)?),
         })
+    }
+
+    fn record_traffic(
+        &self,
+        report: &TrafficReport,
+        token: &Authorizer,
+    ) -> Result<Answer, RpcError> {
+        self.mesh.record_traffic(report).inspect(|_| self.failover.record_errors(report, token))
     }
 }
 

@@ -85,6 +85,7 @@ pub(super) fn check_write(
         | WriteOp::CancelRestore { .. }
         | WriteOp::Coordinates { .. }
         | WriteOp::SetFailovers { .. }
+        | WriteOp::SetCallerLimits { .. }
         | WriteOp::SetMeshCa { .. }
         | WriteOp::SetReplicated { .. }
         | WriteOp::FenceLocks {}

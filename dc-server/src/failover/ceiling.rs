@@ -9,6 +9,8 @@
 //! | failed instances | `healthy / (normal * return_healthy)`, as sums of weights |
 //! | a drain | the part that has not moved |
 //! | a lossy, slow or leaderless datacenter | the part that its substitutes cannot carry |
+//! | callers cannot connect to its instances ([`super::signals`]) | 0 |
+//! | errors | the step of the move, or the part that its substitutes cannot carry |
 //! | the leader has stored a ceiling ([`super::progress`]) | the stored ceiling |
 //!
 //! Example: ten instances of weight 1, and `return_healthy` is 80 %. Four fail, so the ceiling is
@@ -30,6 +32,10 @@ pub struct TargetStatus {
     pub reachable: bool,
     /// Whether its datacenter is lossy, slow or has no leader.
     pub is_degraded: bool,
+    /// Whether the path checks of several agents fail.
+    pub is_blocked: bool,
+    /// The percentage of its lookups that it keeps because of its errors.
+    pub errors: Option<u8>,
     /// The percentage of its lookups that a drain moves.
     pub drained: u8,
     /// Its entry in the `weights` of the policy.
@@ -45,6 +51,8 @@ pub struct Ceiling {
     pub reach: f64,
     pub instances: f64,
     pub degraded: f64,
+    pub path: f64,
+    pub errors: f64,
     pub stored: f64,
 }
 
@@ -109,6 +117,8 @@ impl Ceiling {
             reach: f64::from(target.reachable),
             instances: instances.min(1.0),
             degraded: 1.0,
+            path: f64::from(!target.is_blocked),
+            errors: f64::from(target.errors.unwrap_or(100)) / 100.0,
             stored: f64::from(target.stored.unwrap_or(100)) / 100.0,
         }
     }
@@ -120,7 +130,7 @@ impl Ceiling {
 
     /// Returns the lowest of the limits that come from failures.
     pub fn damage(&self) -> f64 {
-        self.reach.min(self.instances).min(self.degraded)
+        self.reach.min(self.instances).min(self.degraded).min(self.path).min(self.errors)
     }
 
     /// Returns the reason for the lowest limit.
@@ -129,7 +139,9 @@ impl Ceiling {
             (self.drain, Reason::Drained),
             (self.reach, Reason::Unreachable),
             (self.instances, Reason::TooFewHealthy),
+            (self.path, Reason::PathFails),
             (self.degraded, Reason::Degraded),
+            (self.errors, Reason::Errors),
         ];
         let lowest = limits.into_iter().find(|(limit, _)| *limit == self.value());
         lowest.map_or(Reason::Waiting, |(_, reason)| reason)
@@ -140,12 +152,17 @@ impl Ceiling {
 pub fn ceilings(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<Ceiling> {
     let mut ceilings = Vec::from_iter(targets.iter().map(|target| Ceiling::of(policy, target)));
     let own = ceilings.clone();
-    for (at, target) in targets.iter().enumerate().filter(|(_, target)| target.is_degraded) {
+    let still_answers = |target: &TargetStatus| target.is_degraded || target.errors.is_some();
+    for (at, target) in targets.iter().enumerate().filter(|(_, target)| still_answers(target)) {
         let others = targets.iter().zip(&own).enumerate().filter(|(other, _)| *other != at);
         let healthy_weight = carried(policy, others.map(|(_, other)| other));
         let instead =
             TargetStatus { count: InstanceCount { healthy_weight, ..target.count }, ..*target };
-        ceilings[at].degraded = (1.0 - instead.health(policy)).max(0.0);
+        let not_carried = (1.0 - instead.health(policy)).max(0.0);
+        ceilings[at].errors = ceilings[at].errors.max(not_carried);
+        if target.is_degraded {
+            ceilings[at].degraded = not_carried;
+        }
     }
     if policy.by_capacity && ceilings[0].instances > 0.0 {
         // Small substitutes must not get more lookups for their weight than the instances that are left.
@@ -156,7 +173,7 @@ pub fn ceilings(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<Ceilin
     ceilings
 }
 
-/// Returns the capacity that the lookups of a degraded target would go to.
+/// Returns the capacity that the lookups of a degraded target, or of one with errors, would go to.
 fn carried<'a>(
     policy: &FailoverPolicy,
     others: impl Iterator<Item = (&'a TargetStatus, &'a Ceiling)>,

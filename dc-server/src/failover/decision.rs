@@ -15,13 +15,16 @@
 
 use api::{
     catalog::{Text, fold},
-    failover_policy::{FailoverPolicy, InstanceCount},
+    failover_policy::{ErrorResponse, FailoverPolicy, InstanceCount},
     gateway_mode::GatewayMode,
     prepared_query::QuerySpec,
     rpc::RpcError,
 };
 use serde::{Deserialize, Serialize};
-use state::failovers::{ServiceFailover, StoredCeiling};
+use state::{
+    caller_limits::PathFailure,
+    failovers::{ServiceFailover, StoredCeiling},
+};
 use topology::Datacenter;
 use wan_federation::{DatacenterHealth, health::Degradation};
 
@@ -92,6 +95,10 @@ pub enum Reason {
     Unreachable,
     #[display("a preferred datacenter is lossy, slow or has no leader")]
     Degraded,
+    #[display("callers cannot connect to the instances in a preferred datacenter")]
+    PathFails,
+    #[display("a preferred datacenter answers with errors")]
+    Errors,
     /// The stored ceiling of a target is lower than its present one.
     #[display("lookups have not returned to the preferred datacenter yet")]
     Waiting,
@@ -248,6 +255,8 @@ impl Reason {
             Reason::Unreachable => format!("{dc} cannot be reached"),
             Reason::TooFewHealthy => format!("{dc} has too few healthy instances"),
             Reason::Degraded => format!("{dc} is lossy, slow or has no leader"),
+            Reason::PathFails => format!("callers cannot connect to the instances in {dc}"),
+            Reason::Errors => format!("{dc} answers with errors"),
             _ => format!("lookups have not returned to {dc} yet"),
         }
     }
@@ -350,6 +359,9 @@ impl Evaluation<'_> {
         let (dc, name) = (target.datacenter(view), target.name(view.home()));
         let (count, health) = (view.count(dc, &target.count_lookup(self.filter))?, view.health(dc));
         let stored = self.record.and_then(|record| stored_ceiling(record, &name, count));
+        let limit = view.caller_limit(dc, &target.service);
+        let errors =
+            limit.and_then(|it| it.errors).filter(|_| policy.on_errors == ErrorResponse::Move);
         let status = TargetStatus {
             count,
             normal: self.normal(target, count, stored.as_ref())?,
@@ -361,6 +373,10 @@ impl Evaluation<'_> {
                     Degradation::Lossy | Degradation::Slow | Degradation::Leaderless
                 )
             ),
+            is_blocked: limit
+                .and_then(|it| it.path.as_ref())
+                .is_some_and(PathFailure::is_confirmed),
+            errors: errors.map(|errors| errors.percent),
             drained: view.drained_percent(dc, &target.service),
             weight: policy.weights.get(dc).copied().unwrap_or(0),
             stored: stored.as_ref().map(|stored| stored.percent),
@@ -423,7 +439,9 @@ impl Evaluation<'_> {
         }
         let is_requested = *parts == [TargetPart::REQUESTED];
         let has_stayed = answering().any(|it| it.drained == 100);
-        let waits = |it: &Candidate| it.status.drained == 0 && it.status.is_sufficient(policy);
+        let waits = |it: &Candidate| {
+            it.status.drained == 0 && !it.status.is_blocked && it.status.is_sufficient(policy)
+        };
         if has_stayed && candidates.iter().any(waits) {
             return Reason::Waiting;
         }

@@ -12,6 +12,7 @@ pub mod report;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
+    acl::{Access, Resource},
     catalog::{TargetSelection, Text},
     config_entry::{ConfigEntries, SERVICE_ROUTER, SERVICE_SPLITTER},
     discovery_chain::{ChainRequest, ChainTarget, Route, compile::compile},
@@ -28,7 +29,7 @@ use super::{
     subject::FailoverSubject,
     view::FederationView,
 };
-use crate::context::access::engine::RequestAccess;
+use crate::context::access::{HIDDEN, engine::RequestAccess};
 
 /// Where the lookups of clients in one datacenter go.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +76,9 @@ pub struct Answers {
     /// The causes of that.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ceilings: Vec<TargetCeiling>,
+    /// The targets of the policy whose path checks fail, whether they answer now or not.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_paths: Vec<FailedPath>,
     /// Set if lookups have left a better target, and the leader has recorded that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_return: Option<PendingReturn>,
@@ -105,6 +109,15 @@ pub struct TargetCeiling {
     pub percent: u8,
     pub reason: Reason,
     pub text: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct FailedPath {
+    pub datacenter: Datacenter,
+    pub service: Text,
+    /// An address, its error, and the agents that have tested it. Only for tokens that may read all nodes.
+    pub error: String,
 }
 
 /// The sum of the weights of the instances without a critical check, by service and datacenter.
@@ -177,8 +190,12 @@ impl DatacenterForecast {
             if !is_visible(home, &forecast.service) {
                 return false;
             }
-            let Answers { now, then, drained, ceilings, pending_return, .. } =
+            let Answers { now, then, drained, ceilings, failed_paths, pending_return, .. } =
                 &mut forecast.answers;
+            failed_paths.retain(|it| is_visible(&it.datacenter, &it.service));
+            if !access.here().allows_all(Resource::Node, Access::Read) {
+                failed_paths.iter_mut().for_each(|it| HIDDEN.clone_into(&mut it.error));
+            }
             let drained = drained.as_mut().map(|it| &mut it.instances);
             for groups in [now, then].into_iter().chain(drained) {
                 groups.retain(|it| is_visible(&it.datacenter, &it.service));
@@ -275,6 +292,7 @@ impl Views<'_> {
             reason: targets.values().map(|it| it.reason).max().unwrap_or_default(),
             moved: targets.values().map(|it| it.moved).max().unwrap_or(0),
             ceilings: targets.values().flat_map(|it| it.ceilings.clone()).collect(),
+            failed_paths: targets.values().flat_map(|it| it.failed_paths.clone()).collect(),
             pending_return: targets.values().find_map(|it| it.pending_return.clone()),
             then: if routes.iter().any(would_fail) { Vec::new() } else { then },
             drained: drained().map(|it| it.reason).max().map(|reason| DrainedAnswer {
@@ -315,6 +333,7 @@ impl Views<'_> {
             reason: decision.reason,
             moved: decision.moved,
             ceilings: target_ceilings(view, &decision),
+            failed_paths: failed_paths(view, &decision),
             pending_return: PendingReturn::of(view, &decision),
             then,
             drained,
@@ -335,6 +354,25 @@ fn target_ceilings(view: &FederationView, decision: &Decision) -> Vec<TargetCeil
         TargetCeiling { datacenter: dc.clone(), percent, reason, text: reason.about(dc) }
     });
     limited.collect()
+}
+
+fn failed_paths(view: &FederationView, decision: &Decision) -> Vec<FailedPath> {
+    let failed = |FailoverTarget { dc, service, .. }: &FailoverTarget| {
+        let datacenter = dc.clone()?;
+        let failure = view.caller_limit(&datacenter, service)?.path.as_ref()?;
+        let (error, agents) = (&failure.error, failure.agents.join(", "));
+        let error = if failure.is_confirmed() {
+            format!("{error}, from {agents}")
+        } else {
+            format!(
+                "{error}, from {agents}; lookups only avoid the path if a second agent checks it"
+            )
+        };
+        Some(FailedPath { datacenter, service: service.clone(), error })
+    };
+    let mut paths = Vec::from_iter(decision.plan.targets.iter().filter_map(failed));
+    paths.dedup();
+    paths
 }
 
 /// Returns the routes that proxies follow; none without a router or a splitter.

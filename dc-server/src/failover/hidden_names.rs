@@ -3,7 +3,7 @@
 //! A field with one service depends on the permission for this one. Free text may name any service, check or
 //! query, and is only shown to tokens that may read all services.
 
-use api::acl::Resource;
+use api::acl::{Access, Resource};
 use topology::{Datacenter, drain::PracticeResult};
 
 use crate::{
@@ -13,9 +13,15 @@ use crate::{
 
 pub(crate) fn hide_in_findings(dc: &Datacenter, findings: &mut [Finding], access: &RequestAccess) {
     for finding in findings {
-        let is_about_service =
-            matches!(finding.rule, ReadinessRule::Nowhere | ReadinessRule::Capacity);
-        if is_about_service && !access.may_read_service(dc, &finding.subject) {
+        let is_hidden =
+            finding.rule.is_about_service() && !access.may_read_service(dc, &finding.subject);
+        if finding.rule == ReadinessRule::Path
+            && (is_hidden || !access.here().allows_all(Resource::Node, Access::Read))
+        {
+            // It names addresses and nodes.
+            "callers cannot reach instances that would take over".clone_into(&mut finding.text);
+        }
+        if is_hidden {
             finding.subject = HIDDEN.into();
             if finding.rule == ReadinessRule::Nowhere {
                 // It may name tags and queries.

@@ -29,10 +29,12 @@ const EVENTS_MAX: usize = 20;
 const BATCH_LEN: usize = 256;
 
 /// The values of the label `reason`.
-const METRIC_REASONS: [(Reason, &str); 5] = [
+const METRIC_REASONS: [(Reason, &str); 7] = [
     (Reason::TooFewHealthy, "too-few-healthy"),
     (Reason::Unreachable, "unreachable"),
     (Reason::Degraded, "degraded"),
+    (Reason::PathFails, "path-fails"),
+    (Reason::Errors, "errors"),
     (Reason::Waiting, "waiting"),
     (Reason::Drained, "drained"),
 ];

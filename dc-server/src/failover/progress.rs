@@ -10,7 +10,8 @@
 //!
 //! A ceiling is only stored if it moves lookups. A drain is only stored for a target that has lost instances,
 //! because it returns in steps of its own. If a target fails again soon after a return, its next hold-down
-//! time is twice as long.
+//! time is twice as long. If a move because of errors takes a step back, the ceiling follows at once: the receivers
+//! are overloaded.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -171,7 +172,11 @@ impl Timers<'_> {
             let probation = self.memory.probations.get(name);
             next.relapses = probation.map_or(next.relapses, |(_, it)| (it + 1).min(RELAPSES_MAX));
         }
-        if limit > next.percent && is_complete {
+        let is_only_errors = status.errors.is_some() && present.errors <= present.damage();
+        next.follows_errors = is_only_errors && (next.follows_errors || stored.is_none());
+        if limit > next.percent && is_complete && next.follows_errors {
+            next.percent = limit;
+        } else if limit > next.percent && is_complete {
             next = self.raise(next, limit);
         } else {
             next.is_rising = false;

@@ -3,6 +3,7 @@
 //! ```text
 //! failover report ─┐
 //! weights, use ────┼──▶ findings ──▶ yes, no or unknown
+//! paths, errors ───┤              │
 //! dependencies ────┤              └─▶ may it be drained? (`drain::objections`)
 //! health, primary ─┘
 //! ```
@@ -11,6 +12,7 @@
 //! enough. Readiness never decides whether lookups fail over.
 
 mod capacity;
+mod experience;
 mod majority;
 pub(crate) mod requests;
 
@@ -35,7 +37,7 @@ use super::{
         AvailableWeights,
         report::{CallerReport, FailoverReport, LookupOutcome, ServiceReport},
     },
-    usage::{RemoteUse, UsageReport, UseKind, is_internal_service},
+    usage::{RemoteUse, UsageReport, UseKind, is_internal_service, requests::UsageByDatacenter},
 };
 use crate::{context::stretched::StretchedDatacenter, mesh::traffic::ServiceTraffic};
 
@@ -66,6 +68,10 @@ topology::named_enum! {
         Nowhere = "nowhere",
         /// The remaining instances may be overloaded.
         Capacity = "capacity",
+        /// Callers cannot connect to instances that would take over.
+        Path = "path",
+        /// Instances that would take over answer with errors.
+        Errors = "errors",
         /// Other datacenters use something in this one.
         Dependency = "dependency",
         /// Another datacenter is unreachable, or its mirror is old.
@@ -161,6 +167,8 @@ pub struct ReadinessFacts<'a> {
     pub measured_use: &'a MeasuredUse,
     /// What proxies send to the services of the datacenter.
     pub traffic: ServiceTraffic,
+    /// What the callers of each datacenter use and report.
+    pub(crate) usage: &'a UsageByDatacenter,
     /// All other datacenters, including the local one.
     pub others: &'a [OtherDatacenter],
     /// All datacenters whose servers have sites.
@@ -216,7 +224,8 @@ fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
     for service in facts.failover.services.iter().filter(|it| !is_internal_service(&it.service)) {
         let lost = lost_lookups(facts, service);
         let capacity = lost.is_empty().then(|| capacity::finding(facts, service)).flatten();
-        findings.extend(lost.into_iter().chain(capacity));
+        findings
+            .extend(lost.into_iter().chain(capacity).chain(experience::findings(facts, service)));
     }
     for other in facts.others {
         findings.extend(other_datacenter(facts, other));
@@ -247,9 +256,7 @@ pub fn check_subject(name: &str, services: &BTreeSet<Text>) -> Result<(), String
         ReadinessRule::Dependency if !kinds.into_iter().any(is_named) => {
             Err(format!("there is no dependency {subject:?}; available: {}", kinds.join(", ")))
         }
-        ReadinessRule::Nowhere | ReadinessRule::Capacity
-            if !services.iter().any(|service| is_named(service)) =>
-        {
+        _ if rule.is_about_service() && !services.iter().any(|service| is_named(service)) => {
             Err(format!("there is no service {subject:?}"))
         }
         _ => Ok(()),
@@ -376,6 +383,12 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
     findings
 }
 
+impl ReadinessRule {
+    pub fn is_about_service(self) -> bool {
+        matches!(self, Self::Nowhere | Self::Capacity | Self::Path | Self::Errors)
+    }
+}
+
 impl ReadinessReport {
     /// `calculated_ms` is the present time.
     pub fn new(facts: &ReadinessFacts<'_>, calculated_ms: u64) -> Self {
@@ -390,7 +403,11 @@ impl ReadinessReport {
             practised: None,
             new_services: 0,
             changed_policies: 0,
-            not_checked: NOT_CHECKED.map(str::to_owned).to_vec(),
+            not_checked: [
+                NOT_CHECKED.map(str::to_owned).to_vec(),
+                experience::untested_paths(facts),
+            ]
+            .concat(),
             calculated_ms,
             data_age_ms: duration::millis(age),
         }

@@ -23,7 +23,7 @@ pub(super) fn stored_ceiling(
         normal: (f64::from(*instances) * mean_weight(count)).round() as u64,
         is_rising: returning.is_some(),
         may_return: record.may_return,
-        relapses: 0,
+        ..StoredCeiling::default()
     })
 }
 
@@ -75,7 +75,7 @@ mod tests {
             normal: 50,
             is_rising: true,
             may_return: true,
-            relapses: 0,
+            ..StoredCeiling::default()
         };
         let record = with_ceilings(vec![stored.clone()], &candidates, &[0.3, 0.7]).unwrap();
         let earlier = ServiceFailover { ceilings: Vec::new(), ..record };

@@ -1,5 +1,5 @@
 //! Requests about failover. This file has those about lookups; the others are next to their decisions:
-//! `explain`, `drain::requests`, `readiness::requests` and `usage::requests`.
+//! `explain`, `drain::requests`, `readiness::requests`, `signals::requests` and `usage::requests`.
 
 use std::sync::Arc;
 
@@ -71,7 +71,9 @@ impl FailoverRequests {
 
     /// Permits the lookups of a service to return, or of all if the name is empty.
     pub(crate) async fn permit_return(&self, service: &Text) -> Result<Answer, RpcError> {
-        let (view, wanted) = (self.failover.view(), fold(service));
+        let wanted = fold(service);
+        let has_ended_moves = self.end_error_moves(&wanted).await?;
+        let view = self.failover.view();
         let mut services = Vec::new();
         for (name, known) in view.rules().failovers().all() {
             if (wanted.is_empty() || wanted == *name)
@@ -91,6 +93,6 @@ impl FailoverRequests {
             let written = self.context.raft.write(LogCommand::new(None, &op)).await;
             written.map_err(|error| RpcError::Failed(error.to_string()))?;
         }
-        Ok(Answer::plain(if services.is_empty() { "false" } else { "true" }))
+        Ok(Answer::plain(if services.is_empty() && !has_ended_moves { "false" } else { "true" }))
     }
 }

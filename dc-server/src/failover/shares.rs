@@ -4,10 +4,12 @@
 //! ([`super::ceiling`]), and the rest is offered to others. Lookups that no target accepts still need an
 //! answer. So ceilings are soft, and give way in this order:
 //!
-//! 1. targets that have lookups get more than their failed instances or their degraded datacenter permit;
+//! 1. targets that have lookups get more than their failed instances, their errors or their degraded datacenter permit;
 //! 2. drained targets answer;
 //! 3. targets that wait for the return of their lookups answer;
 //! 4. targets with fewer instances than `min_healthy` answer together.
+//!
+//! Targets that callers cannot connect to only answer if no other target can. The path checks may be wrong.
 //!
 //! Example with `weights` of 90 and 10 for dc1 and dc2, and a drain of dc1 at 50 %: dc1 accepts 0.9 * 0.5 =
 //! 45 %, and dc2 its own 10 % and the other 45 %. If dc2 is lost, nobody accepts 55 %, and dc1 answers
@@ -33,10 +35,16 @@ const ROUNDS: [fn(Ceiling) -> Ceiling; 3] = [
 
 /// Returns the share of each target. The first one is the requested target.
 pub(super) fn divide(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<f64> {
+    let is_blocked = |target: &TargetStatus| target.is_blocked;
+    if targets.iter().any(is_blocked) && targets.iter().filter(|it| it.is_usable()).all(is_blocked)
+    {
+        let unblocked = targets.iter().map(|target| TargetStatus { is_blocked: false, ..*target });
+        return divide(policy, &Vec::from_iter(unblocked));
+    }
     let ceilings = ceilings(policy, targets);
     let mut division = Division { shares: vec![0.0; targets.len()], rest: 1.0 };
     let mut offered = vec![0.0; targets.len()];
-    let healthy = |target: &TargetStatus| match target.reachable {
+    let healthy = |target: &TargetStatus| match target.reachable && !target.is_blocked {
         true => target.count.healthy_weight as f64,
         false => 0.0,
     };

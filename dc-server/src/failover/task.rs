@@ -155,7 +155,7 @@ impl FailoverRecorder {
         self.moves.report(&self.failover, due, &changed).await
     }
 
-    /// Publishes new observations. Returns the view with them, and the services whose instances or records have
+    /// Publishes new observations. Returns the view with them, and the services whose instances, records or limits have
     /// changed.
     fn observe(
         &mut self,
@@ -186,8 +186,15 @@ impl FailoverRecorder {
             changed.insert(service);
         }
         let drains = self.failover.federation.as_ref().map(Federation::drains).unwrap_or_default();
-        wakes_lookups |= drains != self.failover.observations.load().drains;
-        let observations = Arc::new(Observations { history: self.history.history.clone(), drains });
+        let (before, limits) =
+            (self.failover.observations.load_full(), view.rules().caller_limits().clone());
+        let limited = Vec::from_iter(
+            limits.changed_since(&before.limits).map(|(service, _)| service.clone()),
+        );
+        wakes_lookups |= drains != before.drains || !limited.is_empty();
+        changed.extend(limited);
+        let observations =
+            Arc::new(Observations { history: self.history.history.clone(), drains, limits });
         self.failover.observations.store(observations.clone());
         if wakes_lookups {
             self.failover.observations_version.send_modify(|version| *version += 1);

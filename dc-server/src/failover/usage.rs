@@ -24,7 +24,10 @@ use state::catalog::FoldedKey;
 use tokio::time::Instant;
 use topology::{Datacenter, duration};
 
-use super::subject::FailoverSubject;
+use super::{
+    signals::{evidence::TargetWitnesses, paths::PathCoverage},
+    subject::FailoverSubject,
+};
 use crate::mesh::traffic::TrafficTotals;
 
 /// How long a use counts.
@@ -91,6 +94,12 @@ pub struct UsageReport {
     /// What proxies report. Set by the leader.
     #[serde(default)]
     pub traffic: TrafficTotals,
+    /// The reports about targets with errors. Set by the leader.
+    #[serde(default)]
+    pub errors: Vec<TargetWitnesses>,
+    /// Set by the leader.
+    #[serde(default)]
+    pub paths: Option<PathCoverage>,
     /// How many milliseconds the intermediate of the mesh CA remains valid, if that is less than the
     /// life of a leaf. Set by the sender.
     #[serde(default)]
@@ -275,6 +284,8 @@ impl UsageReport {
         if other.traffic != TrafficTotals::default() {
             self.traffic = other.traffic;
         }
+        self.errors.extend(other.errors);
+        self.paths = self.paths.or(other.paths);
         for (dc, age) in other.answered_ms {
             let known = self.answered_ms.entry(dc).or_insert(age);
             *known = age.min(*known);

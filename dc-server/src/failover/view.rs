@@ -15,13 +15,14 @@ use api::{
     rpc::RpcError,
 };
 use state::{
+    caller_limits::{CallerLimit, CallerLimitTable},
     failovers::{FailoverTable, ServiceFailover},
     view::CurrentState,
 };
 use topology::{Datacenter, drain::DatacenterDrain};
 use wan_federation::DatacenterHealth;
 
-use super::history::HealthHistory;
+use super::{history::HealthHistory, usage::is_internal_service};
 use crate::query;
 
 #[derive(Debug, Clone)]
@@ -45,6 +46,8 @@ pub struct Observations {
     pub history: HealthHistory,
     /// The drains that other datacenters report. Servers without a leader or with full disks cannot store them.
     pub drains: Arc<BTreeMap<Datacenter, DatacenterDrain>>,
+    /// A copy from the state, so that lookups, which are cached, and forecasts follow a change at the same time.
+    pub limits: CallerLimitTable,
 }
 
 #[derive(Debug, Clone)]
@@ -86,7 +89,15 @@ impl FederationView {
         self.datacenters[..=at].rotate_right(1);
         // The caller itself runs, so its instances may run as well.
         self.datacenters[0].health = DatacenterHealth::Healthy;
-        Some(Self { failovers: FailoverTable::default(), ..self })
+        let observations = Observations {
+            limits: CallerLimitTable::default(),
+            ..Observations::clone(&self.observations)
+        };
+        Some(Self {
+            failovers: FailoverTable::default(),
+            observations: Arc::new(observations),
+            ..self
+        })
     }
 
     /// Returns the view after the loss of datacenters.
@@ -146,6 +157,18 @@ impl FederationView {
 
     pub fn failover(&self, service: &Text) -> Option<&ServiceFailover> {
         self.failovers.get(&fold(service)).map(|stored| &stored.failover)
+    }
+
+    /// Returns what callers experience with the instances of a service in a datacenter.
+    pub fn caller_limit(&self, dc: &Datacenter, service: &Text) -> Option<&CallerLimit> {
+        self.observations.limits.get(&(fold(service), dc.clone()))
+    }
+
+    /// Returns the number of services in a datacenter.
+    pub fn service_count(&self, dc: &Datacenter) -> usize {
+        let names = self.state(dc).into_iter().flat_map(application_names);
+        BTreeSet::from_iter(names.filter(|name| !is_internal_service(name)).map(|name| fold(&name)))
+            .len()
     }
 
     /// Counts the instances in a datacenter; none without a mirror. Fails for invalid filters.

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     fn open(open_connections: u64) -> Traffic {
-        Traffic { open_connections, per_minute: 0 }
+        Traffic { open_connections, ..Traffic::default() }
     }
 
     fn report(node: &str, service: &str, inbound: u64) -> TrafficReport {

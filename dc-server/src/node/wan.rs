@@ -25,7 +25,7 @@ use crate::{
     context::primary::PromotionRequest,
     data_dir::DataDir,
     dispatch::server_agent::ServerAgent,
-    failover::drain::task::DrainCoordinator,
+    failover::{drain::task::DrainCoordinator, signals::task::SignalRecorder},
     federation::{
         lost_members,
         mirror::{self, MIRRORS_TAG, Mirrors, policy::StalenessLimits, task::MirrorPuller},
@@ -141,6 +141,7 @@ pub(super) fn tasks(
 ) -> Vec<BackgroundTask> {
     let (dispatch, mut tasks) = (&server.dispatch, Vec::<BackgroundTask>::new());
     let parts = || (dispatch.context.clone(), Arc::new(server.clone()));
+    tasks.push(Box::pin(SignalRecorder::new(dispatch.failover.clone()).run()));
     if let Some(federation) = server.federation.clone() {
         let coordinator = DrainCoordinator {
             requests: dispatch.failover.clone(),

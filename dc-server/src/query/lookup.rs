@@ -196,6 +196,32 @@ pub fn count(
     Ok(selector.filter.check_work().map(|()| count).unwrap_or_default())
 }
 
+/// Returns the hosts and ports of the instances that [`count`] counts as healthy; with `wan`, their WAN addresses.
+pub fn healthy_addresses(
+    state: &ReplicatedState,
+    home: &Datacenter,
+    lookup: &CatalogLookup,
+    wan: bool,
+) -> Vec<(Text, u16)> {
+    let everything = Visibility::unrestricted();
+    let selector = RecordSelector::new(state, home, lookup, &everything);
+    let (LookupSubject::Health { service, .. }, Ok(selector)) = (&lookup.subject, selector) else {
+        return Vec::new();
+    };
+    let is_healthy =
+        |it: &PlacedInstance<'_>| lookup.selection.worst_status.is_some() || is_passing(it);
+    let address = |(host, instance): PlacedInstance<'_>| {
+        let presentation = Presentation { wan, weight: None, qualifies_nodes: false };
+        let (node, service) = (
+            host.node().value.translate_address(wan),
+            instance.service().value.present(presentation),
+        );
+        let address = if service.address.is_empty() { &node.address } else { &service.address };
+        (address.clone(), service.port)
+    };
+    instances(state.catalog(), service, &selector, is_healthy).into_iter().map(address).collect()
+}
+
 /// Tells whether no check of the node itself is critical.
 fn is_on_live_node((host, _): &PlacedInstance<'_>) -> bool {
     host.own_checks().all(|check| check.value.status != CheckStatus::Critical)

@@ -255,7 +255,7 @@ pub(super) fn body(
         | Op::RaftConfiguration | Op::RaftChange(_) | Op::Snapshot(_) | Op::Import(_)
         | Op::Keyring(_) | Op::Autopilot(_) | Op::Usage | Op::CaChange(_) | Op::SignLeaf(_)
         | Op::IntentionChange(_) | Op::ReportTraffic(_) | Op::MeshTraffic | Op::PromotionCheck
-        | Op::PrimaryHoldings { .. } => {
+        | Op::PrimaryHoldings { .. } | Op::Signals(_) => {
             return Err(RpcError::Bad("not a read of stored records".to_owned()));
         }
     })

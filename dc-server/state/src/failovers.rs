@@ -53,6 +53,9 @@ pub struct StoredCeiling {
     /// Whether it may rise although the policy waits for an operator.
     #[serde(rename = "a", skip_serializing_if = "std::ops::Not::not")]
     pub may_return: bool,
+    /// Whether only errors have lowered it. If a step of that move is taken back, it rises without a hold-down time.
+    #[serde(rename = "e", skip_serializing_if = "std::ops::Not::not")]
+    pub follows_errors: bool,
     /// How often in a row the target has failed again soon after a return.
     #[serde(rename = "f")]
     pub relapses: u8,

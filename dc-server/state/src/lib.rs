@@ -11,6 +11,7 @@
 
 pub mod acl;
 pub mod autopilot;
+pub mod caller_limits;
 pub mod catalog;
 pub mod clock;
 pub mod command;
@@ -154,6 +155,7 @@ pub struct ReplicatedState {
     gossip_keys: gossip_keys::GossipKeys,
     autopilot: autopilot::AutopilotRecord,
     failovers: failovers::FailoverTable,
+    caller_limits: caller_limits::CallerLimitTable,
     drains: drains::DrainTable,
     mesh_ca: mesh_ca::MeshCaRecord,
     import: Option<import::ImportState>,
@@ -236,6 +238,10 @@ impl ReplicatedState {
 
     pub fn failovers(&self) -> &failovers::FailoverTable {
         &self.failovers
+    }
+
+    pub fn caller_limits(&self) -> &caller_limits::CallerLimitTable {
+        &self.caller_limits
     }
 
     pub fn drains(&self) -> &drains::DrainTable {

@@ -89,39 +89,7 @@ impl KvModel {
                 self.tombstones.retain(|_, index| *index > *upto);
                 true
             }
-            WriteOp::Txn { .. }
-            | WriteOp::Register(_)
-            | WriteOp::Deregister(_)
-            | WriteOp::ConfigSet { .. }
-            | WriteOp::ConfigDelete { .. }
-            | WriteOp::ConfigReplicate { .. }
-            | WriteOp::Coordinates { .. }
-            | WriteOp::SetFailovers { .. }
-            | WriteOp::SetDrains { .. }
-            | WriteOp::SetMeshCa { .. }
-            | WriteOp::QuerySet { .. }
-            | WriteOp::QueryDelete { .. }
-            | WriteOp::StageSnapshot { .. }
-            | WriteOp::RestoreSnapshot { .. }
-            | WriteOp::CancelRestore { .. }
-            | WriteOp::AclSet { .. }
-            | WriteOp::AclDelete { .. }
-            | WriteOp::AclReplicate(_)
-            | WriteOp::AclBootstrap { .. }
-            | WriteOp::SessionCreate { .. }
-            | WriteOp::SessionCreateWithChecks { .. }
-            | WriteOp::SessionDestroy { .. }
-            | WriteOp::KvLock(_)
-            | WriteOp::EndLockDelays {}
-            | WriteOp::SetGossipKeys { .. }
-            | WriteOp::SetAutopilot { .. }
-            | WriteOp::Promote(_)
-            | WriteOp::SetReplicated { .. }
-            | WriteOp::FenceLocks {}
-            | WriteOp::ImportFrom { .. }
-            | WriteOp::ImportLocks(_)
-            | WriteOp::ReportRestored { .. }
-            | WriteOp::SetClusterId { .. } => unreachable!("not generated here"),
+            _ => unreachable!("not generated here"),
         }
     }
 

@@ -46,6 +46,15 @@ pub(crate) struct Caller {
     lookup: Option<String>,
     reason: Option<String>,
     pending_return: Option<PendingReturn>,
+    #[serde(default)]
+    failed_paths: Vec<FailedPath>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct FailedPath {
+    datacenter: String,
+    error: String,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -213,6 +222,9 @@ fn result(service: &ServiceReport, caller: &Caller) -> Markup {
             (caller.outcome.badge())
         }
         @if let Some(pending) = &caller.pending_return { " " (pending.text) }
+        @for path in &caller.failed_paths {
+            " " (badge("critical", &format!("cannot reach {}", path.datacenter))) " " (path.error)
+        }
         @if let Some(load) = service.load.filter(|_| overloaded) {
             " " (badge("warning", &format!("{load:.1} times the load")))
         }

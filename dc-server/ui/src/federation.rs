@@ -12,6 +12,7 @@ use crate::{
     advice::{Advice, advise, enumerate},
     api::PageError,
     document::{Context, Page, Section, duration, problem, table},
+    error_rates,
     failover::{self, FailoverReport, Outcome},
     health::badge,
     links::Url,
@@ -33,8 +34,9 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
         Err(error) if error.is_denied() => return Err(error.clone()),
         Err(error) => return Ok(without_servers(cx, error).await),
     };
-    let (failover, (readiness, drained), timeline) = tokio::join!(
+    let (failover, error_rates, (readiness, drained), timeline) = tokio::join!(
         failover::report(cx, &[], ""),
+        error_rates::section(cx, ""),
         readiness::summary(cx),
         cx.api.get::<Timeline>(Url::new("/v1/federation/timeline")),
     );
@@ -50,6 +52,7 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
             Ok(report) => services(cx, report),
             Err(error) => problem(cx, error),
         })
+        (error_rates)
         section aria-labelledby="datacenters" {
             h2 #datacenters { "Datacenters" }
             (draw(status))

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::{
     api::PageError,
     document::{Context, Page, Section, problem},
-    failover,
+    error_rates, failover,
     health::{self, Freshness, HealthCheck, worst},
     links::Url,
     mesh,
@@ -73,9 +73,10 @@ impl Instance {
 
 pub(crate) async fn page(cx: &Context<'_>, dc: &str, name: &str) -> Result<Page, PageError> {
     let url = Url::new("/v1/health/service").name(name);
-    let (instances, answered, policy) = tokio::join!(
+    let (instances, answered, error_rates, policy) = tokio::join!(
         cx.api.read_registered::<Vec<Instance>>(dc, url),
         failover::report(cx, &[], name),
+        error_rates::section(cx, name),
         policy(cx, name),
     );
     let mut instances = instances?;
@@ -109,6 +110,7 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, name: &str) -> Result<Page,
             })
             (policy)
         }
+        (error_rates)
         section aria-labelledby="instances" {
             h2 #instances { "Instances in " (place) }
             @if all == 0 { p { "No instance is registered in " (place) "." } } @else {

@@ -16,6 +16,7 @@ mod advice;
 mod api;
 mod assets;
 mod document;
+mod error_rates;
 mod failover;
 mod federation;
 mod forms;

@@ -136,6 +136,9 @@ pub struct ChainTarget {
     pub name: Text,
     /// What its instances speak. An extension of Causeway.
     pub protocol: Protocol,
+    /// Whether its resolver moves lookups because of errors. An extension of Causeway.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub moves_on_errors: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]

@@ -28,6 +28,19 @@ topology::named_enum! {
     }
 }
 
+topology::named_enum! {
+    /// What happens if a datacenter answers clearly more requests with errors than the others.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+    #[serde(rename_all = "lowercase")]
+    pub enum ErrorResponse {
+        #[default]
+        Off = "off",
+        /// The status says whether lookups would move.
+        Report = "report",
+        Move = "move",
+    }
+}
+
 /// From 1 to 100. The default is the part of the instances that must be healthy until lookups return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Percentage(pub u8);
@@ -70,6 +83,7 @@ pub struct FailoverPolicy {
     /// Each datacenter's part of the lookups while all have enough healthy instances. Empty: the first
     /// one answers all.
     pub weights: BTreeMap<Datacenter, u32>,
+    pub on_errors: ErrorResponse,
     /// The percentage of the federation's instances that health checks alone may remove from answers.
     /// Only set in the configuration of servers.
     pub max_failing: Option<Percentage>,
@@ -160,6 +174,7 @@ impl Default for FailoverPolicy {
             return_healthy: Percentage::default(),
             return_over: None,
             weights: BTreeMap::new(),
+            on_errors: ErrorResponse::default(),
             max_failing: None,
         }
     }

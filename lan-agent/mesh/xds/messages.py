@@ -91,7 +91,7 @@ envoy.config.endpoint.v3
   HostEndpoint=Endpoint: address hostname
   LbEndpoint: endpoint metadata load_balancing_weight
   LocalityLbEndpoints: locality lb_endpoints load_balancing_weight priority
-  UpstreamLocalityStats: locality total_requests_in_progress total_issued_requests
+  UpstreamLocalityStats: locality total_requests_in_progress total_error_requests total_issued_requests
 envoy.config.listener.v3
   ConnectionBalanceConfig=Listener.ConnectionBalanceConfig: exact_balance
   ExactBalance=Listener.ConnectionBalanceConfig.ExactBalance:

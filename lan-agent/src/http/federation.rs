@@ -6,6 +6,7 @@ use api::rpc::{
     FailoverExplain, Operation,
     drain::{DrainChange, DrainOptions, DrainRequest},
     operation::{FederationScope, OVERLOAD_PERCENT, RemovalMode},
+    signals::SignalRequest,
 };
 use topology::Datacenter;
 
@@ -58,6 +59,16 @@ pub(super) async fn failover(cx: RequestContext) -> ApiResult {
     };
     let answer = cx.read_local(Operation::FailoverExplain(explain)).await?;
     Ok(ApiReply::answer(answer, IndexHeader::No))
+}
+
+/// `/v1/federation/failover/errors`: the reported requests and errors of one `service` or all, in all datacenters.
+pub(super) async fn error_rates(cx: RequestContext) -> ApiResult {
+    let service = cx.query.get("service").filter(|name| !name.is_empty()).map(Into::into);
+    let operation = Operation::Signals(SignalRequest::ErrorRates {
+        service,
+        scope: FederationScope::Federation,
+    });
+    Ok(ApiReply::answer(cx.read_local(operation).await?, IndexHeader::No))
 }
 
 /// Parses a factor and converts it to percent.

@@ -7,7 +7,7 @@ use api::{
     rpc::{
         Answer, AnswerOutcome, Operation,
         acl::Confidential,
-        mesh::{CaChange, MeshRead, Traffic, TrafficReport},
+        mesh::{CaChange, MeshRead, RequestCounts, Traffic, TrafficReport},
     },
 };
 use serde::Deserialize;
@@ -53,6 +53,11 @@ struct TrafficBody {
     open_connections: u64,
     /// Per second.
     rate: f64,
+    /// Since the last report, like the next two.
+    requests: u64,
+    errors: u64,
+    /// The mean time until a response.
+    latency_ms: Option<f64>,
 }
 
 /// `GET /v1/agent/connect/ca/roots`: from the cache.
@@ -104,13 +109,13 @@ pub(super) async fn report_usage(mut cx: RequestContext) -> ApiResult {
     let body = cx.receive_json(USAGE_LEN_MAX, FIXED_LIMIT).await?;
     let UsageBody { proxy, service, inbound, upstreams } =
         serde_json::from_str(&body).map_err(decode_error)?;
-    let upstreams = upstreams.into_iter().map(|it| (it.datacenter, it.service, it.traffic.into()));
+    let upstream = |it: UpstreamBody| Ok((it.datacenter, it.service, it.traffic.try_into()?));
     let report = TrafficReport {
         node: cx.agent.config.me.name.as_str().into(),
         proxy,
         service,
-        inbound: inbound.into(),
-        upstreams: upstreams.collect(),
+        inbound: inbound.try_into()?,
+        upstreams: upstreams.into_iter().map(upstream).collect::<Result<_, RequestError>>()?,
     };
     cx.answer_call(Operation::ReportTraffic(report)).await
 }
@@ -130,8 +135,19 @@ fn authority_reply(answer: Answer) -> ApiReply {
     reply.or_missing("The datacenter has no mesh CA yet: it is created when it is first used")
 }
 
-impl From<TrafficBody> for Traffic {
-    fn from(TrafficBody { open_connections, rate }: TrafficBody) -> Self {
-        Self { open_connections, per_minute: (rate * 60.0).round() as u64 }
+impl TryFrom<TrafficBody> for Traffic {
+    type Error = RequestError;
+
+    fn try_from(body: TrafficBody) -> Result<Self, RequestError> {
+        let TrafficBody { open_connections, rate, requests, errors, latency_ms } = body;
+        if errors > requests {
+            return Err(RequestError::bad_request(format!(
+                "Errors ({errors}) exceeds Requests ({requests}): count failed requests in both"
+            )));
+        }
+        let timed = if latency_ms.is_some() { requests } else { 0 };
+        let wait_us = (latency_ms.unwrap_or_default() * 1000.0 * timed as f64) as u64;
+        let counts = RequestCounts { requests, errors, timed, wait_us };
+        Ok(Self { open_connections, per_minute: (rate * 60.0).round() as u64, counts })
     }
 }

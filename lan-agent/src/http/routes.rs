@@ -257,6 +257,7 @@ fn operator_endpoints() -> Router<Arc<HttpState>> {
         "/v1/federation/timeline" => GET ByOperation federation::timeline;
         "/v1/federation/diagnose" => GET ByOperation federation::diagnose;
         "/v1/federation/failover" => GET ByOperation federation::failover;
+        "/v1/federation/failover/errors" => GET ByOperation federation::error_rates;
         "/v1/federation/failover/return/{*service}" => PUT ByOperation federation::permit_return;
         "/v1/federation/failover/return" =>
             PUT ByOperation |cx| cx.answer_call(Operation::FailoverReturn { service: "".into() });

@@ -36,7 +36,10 @@ use dc_server::{
         link_service::LinkService,
         server_agent::{FederationService, ServerAgent, watch_leader},
     },
-    failover::{Failover, LocalState, drain::task::DrainCoordinator, task::FailoverRecorder},
+    failover::{
+        Failover, LocalState, drain::task::DrainCoordinator, signals::task::SignalRecorder,
+        task::FailoverRecorder,
+    },
     federation::{
         mirror::{self, MIRRORS_TAG, Mirrors, task::MirrorPuller},
         primary::{replication::RecordReplicator, task::PromotionTask},
@@ -246,6 +249,7 @@ impl NodeStart {
             schedule: None,
         };
         tokio::spawn(coordinator.run());
+        tokio::spawn(SignalRecorder::new(dispatch.failover.clone()).run());
         let ((context, client), mirrors) = (parts(), dispatch.mirrors().clone());
         tokio::spawn(
             MirrorPuller { mirrors, context, client, federation: federation.clone(), seed }.run(),

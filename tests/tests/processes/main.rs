@@ -62,6 +62,7 @@ mod multi_datacenter_lookups;
 mod name_conflicts;
 mod partial_failover;
 mod partitions;
+mod path_checks;
 mod planned_failover;
 mod prepared_queries;
 mod primary_features;

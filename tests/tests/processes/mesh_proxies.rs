@@ -64,6 +64,46 @@ async fn sidecars_follow_registrations_and_intentions_and_report_their_usage(pai
     EchoClient::reach(at(agent, 9191), "db").await;
 }
 
+test_all_pairs!(both_sidecars_report_the_errors_of_a_service);
+async fn both_sidecars_report_the_errors_of_a_service(pair: Pair) {
+    let mut cluster = plan(&["dc1"]);
+    cluster.launch().await;
+    let agent = &cluster.agents[0];
+    let fail = async |stream: tokio::net::TcpStream| {
+        let respond = hyper::service::service_fn(async |_| {
+            hyper::Response::builder().status(500).body(String::new())
+        });
+        hyper::server::conn::http1::Builder::new()
+            .serve_connection(hyper_util::rt::TokioIo::new(stream), respond)
+            .await
+    };
+    let _service = fixture::serve(at(agent, 7000), fail).await;
+    fixture::put(
+        agent,
+        "/v1/config",
+        json!({ "Kind": "service-defaults", "Name": "db", "Protocol": "http" }),
+    )
+    .await;
+    add_service(agent, "db", "db", 7000, &[]).await;
+    add_service(agent, "web", "web", 7002, &[("db", 9191)]).await;
+    let _db = pair.destination.sidecar(agent, "db").await;
+    let _web = pair.source.sidecar(agent, "web").await;
+    let caller = tests::harness::client::Client::new(at(agent, 9191));
+    until(timeouts::CHANGE, "the callers and the instances report errors", async || {
+        for _ in 0..10 {
+            caller.get("/").await.map_err(|error| error.to_string())?;
+        }
+        let answer =
+            agent.client().json("/v1/federation/failover/errors?service=DB").await.unwrap();
+        let mostly_fails =
+            |it: &&Value| it["Errors"].as_u64().unwrap() * 2 > it["Requests"].as_u64().unwrap();
+        (answer["Rates"].as_array().unwrap().iter().filter(mostly_fails).count() == 2)
+            .then_some(())
+            .ok_or(answer.to_string())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_connection_fails_while_instances_die_freeze_and_stop() {
     let cluster = Cluster::start(&crate::dc1(1, 0)).await;

@@ -29,6 +29,7 @@ mod rolling_restarts;
 mod second_clusters;
 mod sessions;
 mod shares;
+mod signals;
 mod silent_server;
 mod sites;
 mod snapshots;

@@ -42,8 +42,8 @@ pub(crate) const ACCEPT: CliCommand = CliCommand {
            $ % federation accept -finding=nowhere:batch -reason=\"can wait a day\" dc2\n    \
            $ % federation accept -finding=nowhere:batch -undo dc2",
     flags: flags! {
-        "finding=name" => "The rule and the subject: nowhere:SERVICE, capacity:SERVICE, dependency:KIND or \
-                           majority:DATACENTER.",
+        "finding=name" => "The rule and the subject: nowhere:SERVICE, capacity:SERVICE, path:SERVICE, \
+                           errors:SERVICE, dependency:KIND or majority:DATACENTER.",
         "reason=text" => "Why it is accepted. Required.",
         "undo" => "No longer accept the finding.",
     },

@@ -105,23 +105,38 @@ fn failover_explain_reports_errors() {
 #[test]
 fn failover_status_lists_only_lookups_that_have_moved() {
     let report = r#"{"Services":[{"Service":"web","Callers":[
-        {"Datacenter":"dc1","Reason":"requested","Now":[{"Datacenter":"dc1","Instances":3}]},
+        {"Datacenter":"dc1","Reason":"requested","Now":[{"Datacenter":"dc1","Instances":3}],
+         "FailedPaths":[{"Datacenter":"dc2","Service":"web","Error":"10.2.0.5:80: no response"}]},
         {"Datacenter":"dc2","Reason":"waiting","Now":[{"Datacenter":"dc1","Instances":3}],
          "PendingReturn":{"Text":"waits for an operator"}},
         {"Datacenter":"dc3","Reason":"degraded","Moved":25,"Ceilings":[{"Text":"dc2 is lossy"}],
          "Now":[{"Datacenter":"dc2","Instances":3,"Share":75},{"Datacenter":"dc1","Instances":1,"Share":25}]},
         {"Datacenter":"dc4","Reason":"no-policy","Now":[]}]}]}"#;
+    let rates = r#"{"WindowSeconds":30,"Rates":[
+        {"Service":"web","Datacenter":"dc1","Callers":"dc2","Requests":200,"Errors":61,"Action":"lookups stay"},
+        {"Service":"web","Datacenter":"dc1","Requests":900,"Errors":0,"LatencyMs":1.5}]}"#;
     assert_exchange(
         &["failover", "status"],
-        &[(200, report)],
+        &[(200, report), (200, r#""10.1.0.1:8300""#), (200, rates)],
         "",
         expect![[r#"
-        > GET /v1/federation/failover?stale
-        Service  Callers  Answered by                       Moved  Reason
-        web      dc2      3 in dc1                          -      not returned yet; waits for an operator
-        web      dc3      3 in dc2 (75 %), 1 in dc1 (25 %)  25 %   dc2 is lossy
-        web      dc4      -                                 -      unavailable: no healthy instance
-        = 0"#]],
+            > GET /v1/federation/failover?stale
+            > GET /v1/status/leader
+            > GET /v1/federation/failover/errors
+            Service  Callers  Answered by                       Moved  Reason
+            web      dc2      3 in dc1                          -      not returned yet; waits for an operator
+            web      dc3      3 in dc2 (75 %), 1 in dc1 (25 %)  25 %   dc2 is lossy
+            web      dc4      -                                 -      unavailable: no healthy instance
+
+            Failed paths:
+            Service  Callers  Cannot reach  Error
+            web      dc1      dc2           10.2.0.5:80: no response
+
+            Requests in the last 30 s:
+            Service  Answered by  Reported by     Requests  Errors  Latency  Action
+            web      dc1          callers in dc2  200       30.5 %  -        lookups stay
+            web      dc1          instances       900       0.0 %   1.5 ms   -
+            = 0"#]],
     );
 }
 

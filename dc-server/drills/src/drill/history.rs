@@ -15,7 +15,7 @@ use topology::{Datacenter, NodeRole};
 
 use crate::{
     demo_service::ServiceIdentity,
-    drill::{linearizable::RegisterCall, workload::TargetInstance},
+    drill::{linearizable::RegisterCall, script::CallerLimits, workload::TargetInstance},
     processes::proxies::UpstreamRoute,
 };
 
@@ -38,6 +38,10 @@ pub struct DrillHistory {
     pub lookups: Vec<ServiceLookup>,
     /// Requests through sidecar proxies, by client; empty without a service mesh.
     pub proxy_clients: Vec<ProxyClientHistory>,
+    /// The requests of the callers that send a steady load, unordered.
+    pub caller_requests: Vec<CallerRequest>,
+    /// The limits for these requests, each with the time from which it applies.
+    pub caller_limits: Vec<(Duration, CallerLimits)>,
     /// Unordered.
     pub locks: Vec<LockHolding>,
     /// The requests of clients while they held a lock of a datacenter with sites, unordered.
@@ -297,6 +301,25 @@ pub struct ProxyCall {
     pub end: Duration,
     /// The instance that responded, or why none did.
     pub result: Result<ServiceIdentity, String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CallerRequest {
+    /// The datacenter of the caller.
+    pub dc: Datacenter,
+    pub kind: CallerKind,
+    pub start: Duration,
+    /// `None` if no instance has responded.
+    pub answered_by: Option<Datacenter>,
+    pub has_failed: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+pub enum CallerKind {
+    #[display("proxies")]
+    Proxy,
+    #[display("DNS clients")]
+    Dns,
 }
 
 /// A period in which a client held a lock.

@@ -13,7 +13,10 @@ use crate::{
         workload::{DrillTargets, TargetInstance},
     },
     http_client::HttpClient,
-    processes::layout::{DNS_PORT, FederationLayout, NodeLayout},
+    processes::{
+        border,
+        layout::{DNS_PORT, FederationLayout, NodeLayout},
+    },
 };
 
 /// Returns the agents and services for the clients.
@@ -28,7 +31,7 @@ pub fn targets(layout: &FederationLayout) -> DrillTargets {
         let found_in = if everywhere { layout.datacenters() } else { service.datacenters.clone() };
         (service.name.as_str().into(), found_in)
     });
-    let instances = layout.instances.iter().map(|instance| {
+    let instances = layout.instances.iter().flat_map(|instance| {
         let (dc, label) = (instance.dc.clone(), instance.label().into());
         let callers = match layout.failover_of(&instance.service) {
             PlannedFailover::Nearest => layout.datacenters(),
@@ -36,8 +39,15 @@ pub fn targets(layout: &FederationLayout) -> DrillTargets {
             PlannedFailover::To(_) | PlannedFailover::None => vec![dc.clone()],
         };
         let (service, agent) = (instance.service.as_str().into(), instance.agent.wan_name(&dc));
-        (instance.http(), TargetInstance { dc, service, label, agent, callers })
+        let target = TargetInstance { dc, service, label, agent, callers };
+        let outside =
+            layout.has_callers.then(|| (border::outside(instance.http()), target.clone()));
+        outside.into_iter().chain([(instance.http(), target)])
     });
+    let called_by_dns = layout.services.iter().filter(|service| {
+        service.failover != PlannedFailover::None && layout.mesh.sidecar(&service.name).is_none()
+    });
+    let called_by_dns = called_by_dns.map(|service| service.name.as_str().into());
     DrillTargets {
         agents: agents.collect(),
         indirect: Vec::new(),
@@ -45,6 +55,7 @@ pub fn targets(layout: &FederationLayout) -> DrillTargets {
         services: services.collect(),
         instances: instances.collect(),
         routes: layout.routes(),
+        called_by_dns: layout.has_callers.then(|| called_by_dns.collect()),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The limits that apply to every drill. Functions of the history.
 
+mod callers;
 mod forecasts;
 mod locks;
 mod movement;
@@ -40,6 +41,7 @@ const DEAD_INSTANCE_MAX: Duration = Duration::from_secs(15);
 /// Evaluates all limits: expected states first, then those common to all drills.
 pub fn evaluate(history: &DrillHistory, audit: &WriteAudit) -> Vec<LimitResult> {
     let mut results: Vec<LimitResult> = history.expectations.iter().map(expectation).collect();
+    results.extend(callers::evaluate(history));
     // Failures can be attributed only if the faults are known.
     let is_known = !history.faults.is_empty();
     if is_known {

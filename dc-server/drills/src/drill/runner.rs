@@ -29,7 +29,8 @@ use crate::{
         inventory,
         live_status::LiveStatus,
         script::{
-            DrillFault, DrillScript, DrillStep, Expectation, ExpectedState, Flapping, NodeSelector,
+            CallerLimits, DrillFault, DrillScript, DrillStep, Expectation, ExpectedState, Flapping,
+            NodeSelector,
         },
         workload::{self, DrillTargets, DrillWorkload},
     },
@@ -85,6 +86,7 @@ struct DrillRunner<'a> {
     faults: Vec<InjectedFault>,
     expectations: Vec<ExpectationResult>,
     forecasts: Vec<RecordedForecast>,
+    caller_limits: Vec<(Duration, CallerLimits)>,
     crashed: Vec<String>,
 }
 
@@ -115,6 +117,7 @@ pub async fn run(
         faults: Vec::new(),
         expectations: Vec::new(),
         forecasts: Vec::new(),
+        caller_limits: Vec::new(),
         crashed: Vec::new(),
     };
     runner.warm_up().await?;
@@ -129,7 +132,14 @@ pub async fn run(
     let requests = history.operations.len() + history.lookups.len();
     progress.step(&format!("checking {requests} requests"));
     let DrillRunner {
-        targets, faults, expectations, forecasts, config_entries, mut crashed, ..
+        targets,
+        faults,
+        expectations,
+        forecasts,
+        caller_limits,
+        config_entries,
+        mut crashed,
+        ..
     } = runner;
     let processes = final_state::check_processes(http, &targets, federation, &baseline).await;
     let final_state = final_state::collect(http, &targets).await;
@@ -141,7 +151,15 @@ pub async fn run(
         ..final_state
     };
     let instances = targets.instances.into_values().collect();
-    Ok(DrillHistory { faults, expectations, forecasts, instances, final_state, ..history })
+    Ok(DrillHistory {
+        faults,
+        expectations,
+        forecasts,
+        caller_limits,
+        instances,
+        final_state,
+        ..history
+    })
 }
 
 impl DrillRunner<'_> {
@@ -167,6 +185,10 @@ impl DrillRunner<'_> {
             DrillStep::Run(time) => self.run_for("clients running", *time).await,
             DrillStep::Inject(fault) => self.inject(fault).await,
             DrillStep::Expect(expectation) => self.expect(expectation).await,
+            DrillStep::Observe(limits) => {
+                self.caller_limits.push((self.start.elapsed(), limits.clone()));
+                self.run_for("observing callers", limits.time).await
+            }
             DrillStep::Recover(kind) => self.recover(*kind).await,
             DrillStep::Promote { dc, within } => self.promote(dc, *within).await,
         }
@@ -379,6 +401,13 @@ impl DrillRunner<'_> {
             }
             ExpectedState::Drain(dc, state) => {
                 (format!("all agents report that {dc} is {state}"), "drain_seconds")
+            }
+            ExpectedState::PathBlocked(dc) => (
+                format!("{dc} cannot be lost or drained, because a path fails"),
+                "readiness_seconds",
+            ),
+            ExpectedState::MovedBack(dc) => {
+                (format!("all lookups in {dc} have moved back"), "return_seconds")
             }
             ExpectedState::ServicesReachable => (
                 "every service resolves again from every reachable agent".to_owned(),

@@ -30,6 +30,7 @@
 
 mod fault;
 mod node_selector;
+mod observation;
 
 use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 
@@ -44,6 +45,7 @@ use crate::processes::faults::FaultKind;
 pub use self::{
     fault::{DrillFault, Flapping},
     node_selector::{DatacenterInventory, NodeSelection, NodeSelector},
+    observation::CallerLimits,
 };
 
 /// Allowed durations. The whole history is kept in memory.
@@ -61,7 +63,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 const SNAPSHOT_THRESHOLD: u32 = 256;
 
 /// Built-in drills: name and text, in the order of `causeway drill all`.
-const EMBEDDED: [(&str, &str); 34] = [
+const EMBEDDED: [(&str, &str); 38] = [
     ("lose-leader", include_str!("../../definitions/lose-leader.toml")),
     ("lose-server", include_str!("../../definitions/lose-server.toml")),
     ("lose-datacenter", include_str!("../../definitions/lose-datacenter.toml")),
@@ -96,6 +98,10 @@ const EMBEDDED: [(&str, &str); 34] = [
     ("maintenance", include_str!("../../definitions/maintenance.toml")),
     ("practise-loss", include_str!("../../definitions/practise-loss.toml")),
     ("partial-return", include_str!("../../definitions/partial-return.toml")),
+    ("blocked-path", include_str!("../../definitions/blocked-path.toml")),
+    ("failing-datacenter", include_str!("../../definitions/failing-datacenter.toml")),
+    ("failing-everywhere", include_str!("../../definitions/failing-everywhere.toml")),
+    ("overloaded-receiver", include_str!("../../definitions/overloaded-receiver.toml")),
 ];
 
 /// A parsed drill.
@@ -117,6 +123,8 @@ pub enum DrillStep {
     Inject(DrillFault),
     /// Waits for a state, and checks the time against a limit.
     Expect(Expectation),
+    /// Keeps the clients running, and checks what the callers of a datacenter experience meanwhile.
+    Observe(CallerLimits),
     /// Clears one kind of fault; `None`: all.
     Recover(Option<&'static FaultKind>),
     /// Promotes a datacenter to the primary one. It has to accept configuration entries within a
@@ -145,6 +153,10 @@ pub enum ExpectedState {
     LocksHeld(Datacenter),
     /// All agents report this state of a datacenter's drain.
     Drain(Datacenter, &'static str),
+    /// The readiness of a datacenter is no because of a failed path, and its drain is refused.
+    PathBlocked(Datacenter),
+    /// No lookups of the callers in a datacenter have moved.
+    MovedBack(Datacenter),
     /// Every service with failover resolves at all reachable agents, and the instances respond.
     ServicesReachable,
     /// Every sidecar presents a certificate of the active root. Not checked without a mesh.
@@ -221,6 +233,11 @@ impl DrillScript {
         document::read(text, |root| root.flag("each_site")).unwrap_or_default()
     }
 
+    /// Returns whether a drill has callers that report their errors. It depends on the services of its own plan.
+    pub fn has_callers(text: &str) -> bool {
+        document::read(text, |root| root.flag("callers")).unwrap_or_default()
+    }
+
     /// Starts at least as many instances of each service as the drill needs, and lets servers write
     /// snapshots soon.
     pub fn adapt_plan(text: &str, plan: &mut TopologyPlan) -> Result<(), DocumentError> {
@@ -229,6 +246,7 @@ impl DrillScript {
             service.instances = service.instances.max(needed.unwrap_or(1));
         }
         plan.snapshot_threshold = Some(SNAPSHOT_THRESHOLD);
+        plan.has_callers = document::read(text, |root| root.flag("callers"))?;
         Ok(())
     }
 
@@ -239,7 +257,15 @@ impl DrillScript {
         context: ScriptContext<'_>,
     ) -> Result<Self, DocumentError> {
         document::read(text, |root| {
-            root.check_keys(&["about", "plan", "instances", "recovery", "each_site", "step"])?;
+            root.check_keys(&[
+                "about",
+                "plan",
+                "instances",
+                "recovery",
+                "each_site",
+                "callers",
+                "step",
+            ])?;
             let sections = root.sections("step")?;
             if sections.len() > STEPS_MAX {
                 let reason = format!("{} steps exceed the maximum of {STEPS_MAX}", sections.len());
@@ -284,7 +310,7 @@ impl DrillStep {
         section: &DocumentSection<'_, '_>,
         context: ScriptContext<'_>,
     ) -> Result<Self, DocumentError> {
-        let kinds = ["run", "break", "expect", "recover", "promote"];
+        let kinds = ["run", "break", "expect", "observe", "recover", "promote"];
         let found: Vec<&str> = kinds.into_iter().filter(|kind| section.has(kind)).collect();
         match found[..] {
             ["run"] => {
@@ -294,6 +320,7 @@ impl DrillStep {
             }
             ["break"] => Ok(Self::Inject(DrillFault::parse(section, context)?)),
             ["expect"] => Ok(Self::Expect(Expectation::parse(section, context)?)),
+            ["observe"] => Ok(Self::Observe(CallerLimits::parse(section, context)?)),
             ["recover"] => {
                 section.check_keys(&["recover"])?;
                 match section.text("recover")? {
@@ -308,7 +335,7 @@ impl DrillStep {
             }
             _ => Err(section.error(
                 "run",
-                "a step needs exactly one of run, break, expect, recover and promote",
+                "a step needs exactly one of run, break, expect, observe, recover and promote",
             )),
         }
     }
@@ -333,13 +360,15 @@ impl Expectation {
             ["writes"] => ExpectedState::AcceptsWrites(context.datacenter(section, "of")?),
             ["drained"] => ExpectedState::Drain(context.datacenter(section, "of")?, "drained"),
             ["returned"] => ExpectedState::Drain(context.datacenter(section, "of")?, "returned"),
+            ["blocked"] => ExpectedState::PathBlocked(context.datacenter(section, "of")?),
+            ["moved-back"] => ExpectedState::MovedBack(context.datacenter(section, "of")?),
             ["locks"] => ExpectedState::LocksHeld(context.datacenter(section, "of")?),
             [] => return Err(section.error("expect", "is empty: specify a state")),
             states => {
                 if let Some(other) = states.iter().find(|it| !HEALTH_VALUES.contains(*it)) {
                     let all = HEALTH_VALUES.join(", ");
                     let reason = format!(
-                        "unknown state {other:?}; available: served, writes, entries, locks, drained, returned, renewed, {all}"
+                        "unknown state {other:?}; available: served, writes, entries, locks, drained, returned, renewed, blocked, moved-back, {all}"
                     );
                     return Err(section.error("expect", reason));
                 }

@@ -7,11 +7,13 @@
 //!   watchers       in every datacenter: blocking queries for a key of each datacenter
 //!   locks          for every datacenter: compete for its locks, also from other datacenters
 //!   proxy_calls    for every sidecar: call its upstreams, also the denied ones
+//!   callers        if the drill has them: send a steady load through sidecars, and to addresses from DNS
 //! ```
 //!
 //! Each client returns its part of the [`DrillHistory`]. All keys and instances have names that
 //! begin with `drill`. [`DrillWorkload::stop`] leaves them in place for the audit.
 
+mod callers;
 mod dns;
 mod keys;
 mod locks;
@@ -74,6 +76,8 @@ pub struct DrillTargets {
     pub instances: BTreeMap<SocketAddr, TargetInstance>,
     /// Upstreams of sidecar proxies.
     pub routes: Vec<UpstreamRoute>,
+    /// The services that callers find with DNS; `None` if the drill has no callers.
+    pub called_by_dns: Option<Vec<Arc<str>>>,
 }
 
 #[derive(Debug, Clone)]
@@ -201,6 +205,7 @@ impl DrillWorkload {
         if !targets.routes.is_empty() {
             progress.step(&format!("clients call {} upstreams of sidecars", targets.routes.len()));
         }
+        callers::start(&mut clients, &context, targets);
         observe::watch_health(&mut clients, &context, targets);
         Self { clients, datacenters, calls, stop, live, start }
     }
@@ -214,6 +219,7 @@ impl DrillWorkload {
             history.operations.extend(part.operations);
             history.lookups.extend(part.lookups);
             history.proxy_clients.extend(part.proxy_clients);
+            history.caller_requests.extend(part.caller_requests);
             history.locks.extend(part.locks);
             history.holder_requests.extend(part.holder_requests);
             history.observations.extend(part.observations);

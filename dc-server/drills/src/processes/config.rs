@@ -68,6 +68,10 @@ pub fn render(
     if layout.proxies_of(node).any(|proxy| proxy.admin_addr().is_some()) {
         config["ports"] = json!({ "grpc": GRPC_PORT });
     }
+    if layout.has_callers {
+        config["path_checks"] = json!({ "enabled": true });
+        config["translate_wan_addrs"] = json!(true);
+    }
     let registered = services::registrations(node, layout);
     if !registered.is_empty() {
         config["services"] = json!(registered);

@@ -10,10 +10,11 @@ use std::{
     time::Duration,
 };
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use topology::Datacenter;
 
+use crate::demo_service::faults::{FAULTS_PATH, FaultChange, caller_path};
 use crate::http_client::{HttpClient, ensure_success};
 use crate::processes::{
     LocalFederation, ManagedProcess, Platform, TERMINATE_TIMEOUT, credentials,
@@ -133,6 +134,36 @@ impl LocalFederation {
         Ok(())
     }
 
+    /// Changes how the instances among these processes answer.
+    pub async fn change_responses(
+        &self,
+        http: &HttpClient,
+        labels: &BTreeSet<String>,
+        change: FaultChange,
+    ) -> Result<(), ProcessesError> {
+        let body = json!(change).to_string();
+        for instance in self.layout.instances.iter().filter(|it| labels.contains(&it.label())) {
+            let answer =
+                http.put(instance.http(), FAULTS_PATH, body.clone(), MAINTENANCE_TIMEOUT).await;
+            ensure_success(answer)
+                .map_err(|reason| ProcessesError::Responses { node: instance.label(), reason })?;
+        }
+        Ok(())
+    }
+
+    /// Lets the requests of the first caller of each service fail, in the datacenters of these nodes. They fail at
+    /// the instances of all datacenters.
+    pub async fn break_callers(
+        &self,
+        http: &HttpClient,
+        labels: &BTreeSet<String>,
+    ) -> Result<(), ProcessesError> {
+        let paths = self.datacenters_of(labels).iter().map(|dc| caller_path(dc, 0)).collect();
+        let running = self.processes.iter().filter(|managed| managed.process.is_some());
+        let running = running.map(|managed| managed.program.label.clone()).collect();
+        self.change_responses(http, &running, FaultChange::BrokenPaths(paths)).await
+    }
+
     /// Drains the datacenters of these nodes.
     pub async fn drain_lookups(
         &self,
@@ -170,7 +201,7 @@ impl LocalFederation {
         Ok(())
     }
 
-    fn datacenters_of(&self, labels: &BTreeSet<String>) -> BTreeSet<Datacenter> {
+    pub(super) fn datacenters_of(&self, labels: &BTreeSet<String>) -> BTreeSet<Datacenter> {
         let nodes = self.layout.nodes.iter().filter(|node| labels.contains(&node.label()));
         nodes.map(|node| node.dc.clone()).collect()
     }

@@ -41,6 +41,8 @@ pub enum ProcessesError {
     MeshRoot { reason: String },
     #[error("cannot change maintenance mode of {node}: {reason}")]
     Maintenance { node: String, reason: String },
+    #[error("cannot change the responses of {node}: {reason}")]
+    Responses { node: String, reason: String },
     #[error("cannot change the drain of {dc}: {reason}")]
     Drain { dc: String, reason: String },
     #[error("cannot start {binary}")]

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use futures::future::{LocalBoxFuture, ready};
 
 use crate::{
+    demo_service::faults::FaultChange,
     http_client::HttpClient,
     processes::{
         LaunchConfig, LocalFederation, RelayScope, disk_stall, error::ProcessesError,
@@ -92,6 +93,27 @@ const NODE_FAULT: FaultKind = FaultKind {
     inject: |_, _, _| Box::pin(ready(Ok(()))),
     clear: None,
 };
+
+/// What the faults of applications have in common. The agents and their checks are not affected.
+const APPLICATION_FAULT: FaultKind = FaultKind {
+    effect: FaultEffect::None,
+    lookups: LookupEffect::Brief,
+    needs_processes: true,
+    check: |config| match config.plan.has_callers {
+        true => Ok(()),
+        false => {
+            Err("faults of applications need callers: set callers = true in the drill".to_owned())
+        }
+    },
+    ..NODE_FAULT
+};
+
+/// Changes the responses of instances.
+macro_rules! responses {
+    ($change:expr) => {
+        |federation, http, labels| Box::pin(federation.change_responses(http, labels, $change))
+    };
+}
 
 /// Applies an operation to each of the processes.
 macro_rules! each {
@@ -245,6 +267,40 @@ const FAULT_KINDS: &[FaultKind] = &[
             Box::pin(federation.drain_lookups(http, labels, "practice&expires=10s"))
         },
         ..NODE_FAULT
+    },
+    // Refuse the applications' connections from other datacenters.
+    FaultKind {
+        name: "block-applications",
+        inject: |federation, _, labels| Box::pin(federation.block_applications(labels)),
+        clear: Some(|federation, _, labels| {
+            Box::pin(ready(federation.unblock_applications(labels)))
+        }),
+        ..APPLICATION_FAULT
+    },
+    // Let instances answer 30 % of the requests with an error.
+    FaultKind {
+        name: "fail-requests",
+        effect: FaultEffect::Failures,
+        inject: responses!(FaultChange::ErrorPercent(30)),
+        clear: Some(responses!(FaultChange::ErrorPercent(0))),
+        ..APPLICATION_FAULT
+    },
+    // Let instances fail half of the requests while they have more than 140 % of their present load.
+    FaultKind {
+        name: "limit-capacity",
+        effect: FaultEffect::Failures,
+        inject: responses!(FaultChange::CapacityPercent(Some(140))),
+        clear: Some(responses!(FaultChange::CapacityPercent(None))),
+        ..APPLICATION_FAULT
+    },
+    // Let all requests of one caller fail.
+    FaultKind {
+        name: "break-caller",
+        inject: |federation, http, labels| Box::pin(federation.break_callers(http, labels)),
+        clear: Some(|federation, http, _| {
+            Box::pin(async move { federation.break_callers(http, &BTreeSet::new()).await })
+        }),
+        ..APPLICATION_FAULT
     },
     // Turn on maintenance mode.
     FaultKind {

@@ -80,6 +80,7 @@ pub struct FederationLayout {
     pub mesh: PlannedMesh,
     pub primary: Option<Datacenter>,
     pub snapshot_threshold: Option<u32>,
+    pub has_callers: bool,
 }
 
 impl NodeLayout {
@@ -142,8 +143,19 @@ impl FederationLayout {
         let (services, primary) = (plan.services.clone(), plan.primary.clone());
         let proxies_in = |site| proxies::of_datacenter(plan, site, &nodes, &instances, dir);
         let proxies = plan.datacenters.iter().flat_map(proxies_in).collect();
-        let (mesh, snapshot_threshold) = (plan.mesh.clone(), plan.snapshot_threshold);
-        Self { nodes, gateways, instances, proxies, services, mesh, primary, snapshot_threshold }
+        let TopologyPlan { snapshot_threshold, has_callers, .. } = *plan;
+        let mesh = plan.mesh.clone();
+        Self {
+            nodes,
+            gateways,
+            instances,
+            proxies,
+            services,
+            mesh,
+            primary,
+            snapshot_threshold,
+            has_callers,
+        }
     }
 
     /// Returns a copy with other addresses, calculated from own and WAN address of each node and

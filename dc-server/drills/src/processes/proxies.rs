@@ -18,6 +18,7 @@ use topology::{
 
 use crate::processes::{
     layout::{FederationLayout, NodeLayout},
+    loopback,
     services::{self, CHECK_INTERVAL, ServiceInstance},
 };
 
@@ -212,7 +213,8 @@ pub(super) fn of_datacenter(
     }
     let gateways = plan.mesh.gateway_names().zip(agents.cycle()).zip(FIRST_GATEWAY_PORT..);
     for ((name, agent), port) in gateways {
-        proxies.push(proxy(name, agent, port, ProxyRole::Gateway { wan: agent.ip }));
+        let wan = if plan.has_callers { loopback::alternate(agent.ip) } else { agent.ip };
+        proxies.push(proxy(name, agent, port, ProxyRole::Gateway { wan }));
     }
     proxies
 }

@@ -15,6 +15,7 @@ use topology::{
 };
 
 use crate::processes::{
+    border,
     layout::{FederationLayout, NodeLayout},
     proxies,
 };
@@ -36,6 +37,8 @@ pub struct ServiceInstance {
     pub ip: Ipv4Addr,
     /// Unique in its datacenter.
     pub port: u16,
+    /// Whether a drill can let it answer with errors.
+    pub accepts_faults: bool,
     /// Directory of configuration and log.
     pub dir: PathBuf,
 }
@@ -80,6 +83,7 @@ pub(super) fn instances(
         agent: agent.name.clone(),
         ip: agent.ip,
         port,
+        accepts_faults: plan.has_callers,
         dir: dir.join(agent.dc.as_str()).join(name.as_str()),
         name,
     });
@@ -87,12 +91,16 @@ pub(super) fn instances(
 }
 
 pub fn render(instance: &ServiceInstance) -> Value {
-    json!({
+    let mut config = json!({
         "bind": instance.http().to_string(),
         "datacenter": instance.dc.as_str(),
         "service": instance.service,
         "name": instance.name.as_str(),
-    })
+    });
+    if instance.accepts_faults {
+        config["faults"] = json!(true);
+    }
+    config
 }
 
 /// Returns the service definitions of an agent.
@@ -110,6 +118,11 @@ pub(super) fn registrations(node: &NodeLayout, layout: &FederationLayout) -> Vec
                 "timeout": CHECK_INTERVAL,
             },
         });
+        if layout.has_callers {
+            let wan =
+                json!({ "address": border::outside(instance.http()).ip(), "port": instance.port });
+            definition["tagged_addresses"] = json!({ "wan": wan });
+        }
         if let Some(sidecar) = proxies::sidecar_service(instance, layout) {
             definition["connect"] = json!({ "sidecar_service": sidecar });
         }
@@ -126,7 +139,7 @@ pub(super) fn set_failover(config: &mut Value, node: &NodeLayout, layout: &Feder
     let is_nearest = |failover: &PlannedFailover| *failover == PlannedFailover::Nearest;
     let any_nearest = layout.services.iter().any(|service| is_nearest(&service.failover));
     if any_nearest {
-        config["failover"] = json!({ "min_healthy": 1 });
+        config["failover"] = with_error_response(json!({ "min_healthy": 1 }), layout);
     }
     let entries = layout.services.iter().filter_map(|service| {
         let to = match &service.failover {
@@ -134,7 +147,7 @@ pub(super) fn set_failover(config: &mut Value, node: &NodeLayout, layout: &Feder
             PlannedFailover::None if !any_nearest => return None,
             PlannedFailover::None => json!({}),
             PlannedFailover::To(order) => {
-                json!({ "datacenters": order.iter().map(Datacenter::as_str).collect::<Vec<_>>() })
+                with_error_response(json!({ "datacenters": order }), layout)
             }
         };
         Some(json!({ "kind": "service-resolver", "name": service.name, "failover": { "*": to } }))
@@ -142,10 +155,22 @@ pub(super) fn set_failover(config: &mut Value, node: &NodeLayout, layout: &Feder
     add_entries(config, node, layout, entries.collect());
 }
 
+/// Lets errors move lookups if the drill has callers. The short hold-down time keeps their return within two minutes.
+fn with_error_response(mut policy: Value, layout: &FederationLayout) -> Value {
+    if layout.has_callers {
+        policy["on_errors"] = json!("move");
+        policy["hold_down"] = json!("10s");
+    }
+    policy
+}
+
 /// Adds the service mesh to a server's configuration, if the plan has one.
 pub(super) fn set_mesh(config: &mut Value, node: &NodeLayout, layout: &FederationLayout) {
     if !layout.mesh.is_empty() {
         config["connect"] = json!({ "enabled": true });
+        let http =
+            json!({ "kind": "proxy-defaults", "name": "global", "config": { "protocol": "http" } });
+        add_entries(config, node, layout, Vec::from_iter(layout.has_callers.then_some(http)));
         add_entries(config, node, layout, proxies::intention_entries(layout));
     }
 }

@@ -83,6 +83,7 @@ pub(super) fn summaries(content: &FrameContent) -> Vec<RecordSummary> {
         FrameContent::Maintenance(content) => summarize("Autopilot", &[content]),
         FrameContent::StagedPart(part) => summarize("StagedSnapshot", &[part]),
         FrameContent::Failovers(rows) => summarize("Failover", rows),
+        FrameContent::CallerLimits(rows) => summarize("CallerLimit", rows),
         FrameContent::Drains(rows) => summarize("Drain", rows),
         FrameContent::MeshCa(record) => summarize("ConnectCA", &[record]),
         FrameContent::Import(import) => summarize("Import", &[import]),
@@ -154,6 +155,7 @@ pub(super) fn values(
         | FrameContent::Requests(_)
         | FrameContent::StagedPart(_)
         | FrameContent::Failovers(_)
+        | FrameContent::CallerLimits(_)
         | FrameContent::Drains(_)
         | FrameContent::Import(_)
         | FrameContent::Unknown => Vec::new(),

@@ -1,15 +1,22 @@
-//! The blocks `federation`, `failover` and `practice`: connections to other datacenters, the failover policy for
-//! services without one of their own, and when the loss of datacenters is practised.
+//! The blocks `federation`, `failover`, `path_checks` and `practice`: connections to other datacenters, the failover
+//! policy for services without one of their own, the tests of the paths to its targets, and when the loss of
+//! datacenters is practised.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use api::{
     failover_policy::{
-        DatacenterPreference, FailoverPolicy, HOLD_DOWN, MinHealthy, Percentage, ReturnMode,
+        DatacenterPreference, ErrorResponse, FailoverPolicy, HOLD_DOWN, MinHealthy, Percentage,
+        ReturnMode,
     },
     go_json,
-    rpc::feed::{PREFIX_LEN_MAX, PREFIXES_MAX},
+    rpc::{
+        feed::{PREFIX_LEN_MAX, PREFIXES_MAX},
+        path_check::{SCOPE_NAMES_MAX, ServiceScope},
+    },
 };
+use ipnet::IpNet;
+use lan_agent::path_checks::PathCheckSettings;
 use serde::Serialize;
 use topology::{Datacenter, gateway::GATEWAYS_MAX, member::LABEL_LEN_MAX};
 use wan_federation::pool::gateway_directory;
@@ -51,6 +58,12 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("failover.return_over", Time),
     used("failover.weights", Raw),
     used("failover.max_failing", Text),
+    used("failover.on_errors", Text),
+    used("path_checks", Block),
+    used("path_checks.enabled", Bool),
+    used("path_checks.services", TextList),
+    used("path_checks.exclude", TextList),
+    used("path_checks.networks", TextList),
     used("practice", Block),
     used("practice.interval", Time).default_time(Duration::from_secs(7 * 24 * 60 * 60)),
     used("practice.for", Time).default_time(Duration::from_secs(30 * 60)),
@@ -153,6 +166,25 @@ impl ConfigBuilder<'_> {
         self.has_settings("practice.").then_some(schedule)
     }
 
+    /// Returns `None` unless they are enabled.
+    pub(super) fn path_checks(&mut self) -> Option<PathCheckSettings> {
+        let [services, exclude] = ["path_checks.services", "path_checks.exclude"].map(|path| {
+            let names = self.texts(path);
+            if names.len() > SCOPE_NAMES_MAX {
+                let expected =
+                    format!("at most {SCOPE_NAMES_MAX} names: use prefixes such as \"shop-*\"");
+                self.add_bad_value(path, expected, names.len().to_string());
+            }
+            names.into_iter().map(Into::into).collect()
+        });
+        let network =
+            |text: &str| text.parse().ok().or(text.parse::<IpAddr>().ok().map(IpNet::from));
+        let networks =
+            self.each("path_checks.networks", network, "networks such as \"10.2.0.0/16\"");
+        let settings = PathCheckSettings { scope: ServiceScope { services, exclude }, networks };
+        self.bool("path_checks.enabled").then_some(settings)
+    }
+
     /// Parses all texts of a list, which must have the `expected` format.
     fn each<T>(&mut self, path: &str, parse: impl Fn(&str) -> Option<T>, expected: &str) -> Vec<T> {
         let mut values = Vec::new();
@@ -179,6 +211,7 @@ impl ConfigBuilder<'_> {
                 .value("failover.return_over")
                 .map(|_| self.duration("failover.return_over")),
             weights: self.weights(),
+            on_errors: self.one_of("failover.on_errors", ErrorResponse::ALL, ErrorResponse::as_str),
             max_failing: self.percentage("failover.max_failing"),
         };
         if let Some(conflict) = policy.conflict() {

@@ -26,7 +26,9 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
     let mut objections: Vec<Finding> = Vec::new();
     for mut finding in findings(facts).into_iter().filter(|it| it.accepted.is_none()) {
         let forbids = match finding.rule {
-            ReadinessRule::Nowhere => is_drained(&finding.subject),
+            ReadinessRule::Nowhere | ReadinessRule::Path | ReadinessRule::Errors => {
+                is_drained(&finding.subject)
+            }
             ReadinessRule::Capacity => {
                 let is_low = finding.use_max.is_some_and(|max| max < DRAINED_USE_MIN);
                 is_drained(&finding.subject) && (finding.answer == Readiness::No || is_low)
@@ -92,6 +94,8 @@ pub struct ObjectionWatch {
     /// The services that lacked capacity at the first check. An operator who resumes a drain accepts that.
     accepted: Vec<Text>,
     pub result: RuleCheck,
+    /// An objection which says that callers fail at the instances that take over.
+    pub harm: Option<String>,
 }
 
 impl ObjectionWatch {
@@ -106,7 +110,12 @@ impl ObjectionWatch {
         found.retain(|finding| !(is_capacity(finding) && self.accepted.contains(&finding.subject)));
         let name = |it: &Finding| format!("rule {}: {}: ", it.rule.as_str(), it.subject);
         let last = Vec::from_iter(self.last.iter().flatten().map(name));
-        match found.iter().find(|finding| last.contains(&name(finding))) {
+        let mut repeated = found.iter().filter(|finding| last.contains(&name(finding)));
+        let harm = repeated
+            .clone()
+            .find(|it| matches!(it.rule, ReadinessRule::Path | ReadinessRule::Errors));
+        self.harm = harm.map(|finding| name(finding) + &finding.text);
+        match harm.or(repeated.next()) {
             // The text may contain figures that change with each check.
             Some(finding) if drain.paused.starts_with(&name(finding)) => {
                 self.result = RuleCheck::Refused(drain.paused.clone());

@@ -38,6 +38,8 @@ pub struct DrainFacts {
     /// Why other datacenters are needed now: one of them is lost.
     pub emergency: Option<String>,
     pub rules: RuleCheck,
+    /// Why callers fail at the instances that take over.
+    pub harm: Option<String>,
     /// A lookup that the loss of the datacenter would leave without instances.
     pub stranded_lookup: Option<String>,
     /// Whether the datacenter has left the federation. It may only be switched off, so a return waits.
@@ -293,11 +295,15 @@ fn accept(
     reason: Option<&str>,
     now_ms: u64,
 ) -> Result<DatacenterDrain, String> {
-    use ReadinessRule::{Capacity, Dependency, Majority, Nowhere};
+    use ReadinessRule::{Capacity, Dependency, Errors, Majority, Nowhere, Path};
     let finding = finding.to_lowercase();
-    let (Nowhere | Capacity | Dependency | Majority, Some(_)) = parse_finding(&finding)? else {
+    let (Nowhere | Capacity | Path | Errors | Dependency | Majority, Some(_)) =
+        parse_finding(&finding)?
+    else {
         return Err(
-            "name a finding as nowhere:SERVICE, capacity:SERVICE, dependency:KIND or majority:DATACENTER".to_owned()
+            "name a finding as nowhere:SERVICE, capacity:SERVICE, path:SERVICE, errors:SERVICE, \
+                    dependency:KIND or majority:DATACENTER"
+                .to_owned(),
         );
     };
     let count = drain.accepted.len();
@@ -388,7 +394,7 @@ impl DrainFacts {
         let stranded =
             self.stranded_lookup.as_ref().map(|it| format!("{it} would have no instances"));
         let shortage = self.shortages.first().map(|it| it.text.clone());
-        let failure = self.failed_check.clone().or(shortage).or(stranded);
+        let failure = self.failed_check.clone().or(self.harm.clone()).or(shortage).or(stranded);
         let interrupted = emergency.map(|reason| (PracticeOutcome::Interrupted, reason));
         let refused = match &self.rules {
             RuleCheck::Refused(reason) => Some((PracticeOutcome::Interrupted, reason.clone())),

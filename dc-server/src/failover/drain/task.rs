@@ -202,6 +202,7 @@ impl DrainCoordinator {
             shortages,
             emergency: lost.map(|it| format!("{} is lost", it.name)),
             rules,
+            harm: memory.objections.harm.clone(),
             stranded_lookup: memory.stranded_lookup.clone(),
             failed_check,
             catalog_index: view.catalog_version(dc),

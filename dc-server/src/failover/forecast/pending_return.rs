@@ -43,6 +43,10 @@ impl PendingReturn {
         } else if complete.is_empty() {
             let history = view.history().get(dc, &fold(&candidates[at].target.service));
             shortage(policy, dc, status, history.map_or(0, RecentHealth::healthy_before))
+        } else if status.is_blocked {
+            format!("waits until the path checks to {dc} pass")
+        } else if present.errors <= present.stored {
+            format!("waits until the errors in {dc} end")
         } else if present.degraded <= present.stored {
             format!("waits until {dc} is healthy")
         } else if present.instances <= present.stored {

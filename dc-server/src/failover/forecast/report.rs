@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use api::catalog::Text;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use topology::Datacenter;
 
 use super::{Answers, AvailableWeights, DatacenterForecast};
@@ -78,7 +78,7 @@ pub enum LookupOutcome {
     Nowhere,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct UnreachableDatacenter {
     pub datacenter: Datacenter,

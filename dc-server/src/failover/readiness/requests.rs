@@ -186,6 +186,7 @@ impl FailoverRequests {
             weights: &gathered.federation.weights,
             measured_use: &gathered.federation.measured_use,
             traffic: traffic_to(dc, &gathered.federation.usage),
+            usage: &gathered.federation.usage,
             others: &gathered.others,
             stretched: &gathered.federation.stretched,
             data_age_max: self.mirrors.limits().fresh,

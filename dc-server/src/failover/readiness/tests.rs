@@ -60,6 +60,7 @@ impl Federation {
             weights: &weights,
             measured_use: &measured.into_iter().collect(),
             traffic: Default::default(),
+            usage: &Default::default(),
             others: &self.others,
             data_age_max: Duration::from_secs(10),
             is_primary: self.is_primary,

@@ -121,6 +121,15 @@ fn ceilings_give_way_if_no_other_target_accepts_the_lookups() {
     assert_eq!(percents(&by_capacity(), [damaged, drained(100, target(10))]), [100, 0]);
 }
 
+#[test]
+fn a_target_that_callers_cannot_reach_only_answers_if_no_other_one_can() {
+    let (policy, blocked) = (in_order(5), TargetStatus { is_blocked: true, ..target(10) });
+    for other in [target(10), drained(100, target(10)), stored(0, target(10)), target(1)] {
+        assert_eq!(percents(&policy, [target(0), blocked, other]), [0, 0, 100]);
+    }
+    assert_eq!(percents(&policy, [target(0), blocked, blocked]), [0, 100, 0]);
+}
+
 /// Something that makes a target worse.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::failover) enum Damage {

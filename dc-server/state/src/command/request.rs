@@ -76,7 +76,7 @@ impl WriteOp {
             | Op::AclReplicationStatus | Op::AclAgentToken { .. } | Op::EventFire(_)
             | Op::RaftConfiguration | Op::RaftChange(_) | Op::Snapshot(_) | Op::Keyring(_)
             | Op::Autopilot(_) | Op::Usage | Op::MeshRead(_) | Op::CaChange(_) | Op::SignLeaf(_)
-            | Op::IntentionChange(_) | Op::ReportTraffic(_) | Op::MeshTraffic
+            | Op::IntentionChange(_) | Op::ReportTraffic(_) | Op::MeshTraffic | Op::Signals(_)
             | Op::PromotionCheck | Op::PrimaryHoldings { .. } | Op::FederationDiagnose { .. }
             | Op::Import(ImportRequest::Authorship) => None,
         })

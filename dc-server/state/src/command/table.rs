@@ -38,6 +38,7 @@ use crate::{
     ApplyResult::{self, AclRecord, Done, Nothing, Refused},
     ChangeSet, ReplicatedState, apply_result,
     autopilot::AutopilotSettings,
+    caller_limits::LimitChange,
     catalog::FoldedKey,
     failovers::ServiceFailover,
     kv::KvKey,
@@ -364,6 +365,13 @@ commands! {
             state.failovers.update(index, services, touched);
             Nothing
         },
+
+        /// Updates the limits that come from failed paths and from errors. Returns `false` if one of them had changed
+        /// meanwhile. Servers of earlier versions skip it, and only follow the stored ceilings.
+        44 | OPTIONAL => SetCallerLimits {
+            #[serde(rename = "c")]
+            changes: Vec<LimitChange>,
+        } => Done(state.caller_limits.update(changes)),
 
         /// Stores the drains of datacenters, unless later ones are known. Returns whether one was new.
         37 | OPTIONAL => SetDrains {

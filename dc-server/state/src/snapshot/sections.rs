@@ -27,6 +27,7 @@ use super::{
 };
 use crate::{
     ReplicatedState,
+    caller_limits::{CallerLimit, LimitKey},
     catalog::{FoldedKey, NodeRow, OrphanRecord, RecordRow, ServiceGroupRow},
     coordinates::StoredCoordinate,
     drains::StoredDrain,
@@ -215,6 +216,12 @@ sections! {
     19 | OPTIONAL => Drains(rows: Vec<StoredDrain>) {
         write: next_rows(state.drains.after(after), |_| TEXT_LEN_MAX),
         read: rows.into_iter().for_each(|row| snapshot.state.drains.restore(row)),
+    }
+
+    /// Optional, like the command.
+    22 | OPTIONAL => CallerLimits(rows: Vec<(LimitKey, CallerLimit)>) {
+        write: next_rows(state.caller_limits.after(after), |_| RECORD_LEN_TYPICAL),
+        read: rows.into_iter().for_each(|row| snapshot.state.caller_limits.restore(row)),
     }
 
     /// With the keys of the authority.

@@ -51,6 +51,7 @@ const FAILOVER: ObjectSchema = &[
     ("ReturnHealthy", Text),
     ("ReturnOver", KeptDuration),
     ("Weights", Opaque),
+    ("OnErrors", Text),
 ];
 
 const TARGET: ObjectSchema = &[

@@ -8,7 +8,9 @@ use topology::Datacenter;
 
 use crate::{
     catalog::Text,
-    failover_policy::{FailoverPolicy, HOLD_DOWN, MinHealthy, Percentage, ReturnMode},
+    failover_policy::{
+        ErrorResponse, FailoverPolicy, HOLD_DOWN, MinHealthy, Percentage, ReturnMode,
+    },
     json_record::{FieldError, FromJson, JsonField, RecordFields, RecordFormat},
 };
 
@@ -140,6 +142,7 @@ impl FromJson<'_> for FailoverPolicy {
             returns: fields.get("return")?,
             return_healthy: fields.get::<Option<_>>("returnhealthy")?.unwrap_or_default(),
             return_over: fields.get("returnover")?,
+            on_errors: fields.get("onerrors")?,
             weights: weights.map_err(|error| error.in_field("Weights"))?,
             ..Self::default()
         };
@@ -152,6 +155,16 @@ impl FromJson<'_> for ReturnMode {
         match &*Text::from_json(value)? {
             "" => Ok(ReturnMode::default()),
             name => Self::from_name(name).ok_or_else(|| value.mismatch("\"auto\" or \"manual\"")),
+        }
+    }
+}
+
+impl FromJson<'_> for ErrorResponse {
+    fn from_json(value: JsonField<'_>) -> Result<Self, FieldError> {
+        let expected = "\"off\", \"report\" or \"move\"";
+        match &*Text::from_json(value)? {
+            "" => Ok(ErrorResponse::default()),
+            name => Self::from_name(name).ok_or_else(|| value.mismatch(expected)),
         }
     }
 }

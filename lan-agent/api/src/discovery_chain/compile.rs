@@ -22,6 +22,7 @@ use crate::{
         SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER, ServiceResolver, ServiceTarget,
         TrafficEntry,
     },
+    failover_policy::ErrorResponse,
     gateway_mode::GatewayMode,
     http_route::{RouteDestination, ServiceRoute, ServiceSplit},
     json_record::{FieldError, timeout},
@@ -385,7 +386,9 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
             only_passing: subset.only_passing,
         });
         let protocol = self.protocol(service).ok().filter(|protocol| protocol.is_http());
+        let failover = resolver.and_then(|it| it.failover(target.subset.as_deref()));
         let target = ChainTarget {
+            moves_on_errors: failover.is_some_and(|it| it.policy.on_errors == ErrorResponse::Move),
             id: id.clone(),
             service: service.clone(),
             service_subset: subset,

@@ -113,6 +113,20 @@ pub struct Traffic {
     pub open_connections: u64,
     /// New connections or HTTP requests.
     pub per_minute: u64,
+    #[serde(default, skip_serializing_if = "RequestCounts::is_empty")]
+    pub counts: RequestCounts,
+}
+
+/// The requests since the last report. A connection without HTTP counts as one request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct RequestCounts {
+    pub requests: u64,
+    /// Failed connections, timeouts and server errors. `errors <= requests`.
+    pub errors: u64,
+    /// The requests whose time until the response is known.
+    pub timed: u64,
+    /// The sum of these times, in microseconds.
+    pub wait_us: u64,
 }
 
 impl MeshRead {
@@ -165,11 +179,37 @@ impl Traffic {
         Self {
             open_connections: self.open_connections.saturating_add(other.open_connections),
             per_minute: self.per_minute.saturating_add(other.per_minute),
+            counts: self.counts.plus(other.counts),
         }
     }
 
     /// Returns the rate per second, with two decimal places.
     pub fn rate(self) -> f64 {
         (self.per_minute as f64 / 0.6).round() / 100.0
+    }
+}
+
+impl RequestCounts {
+    pub fn is_empty(&self) -> bool {
+        self.requests == 0
+    }
+
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            requests: self.requests.saturating_add(other.requests),
+            errors: self.errors.saturating_add(other.errors),
+            timed: self.timed.saturating_add(other.timed),
+            wait_us: self.wait_us.saturating_add(other.wait_us),
+        }
+    }
+
+    /// Returns the part of the requests that have failed, from 0 to 1.
+    pub fn error_rate(self) -> f64 {
+        self.errors as f64 / self.requests.max(1) as f64
+    }
+
+    /// Returns the mean time until a response in milliseconds, with one decimal place.
+    pub fn latency_ms(self) -> Option<f64> {
+        (self.timed > 0).then(|| (self.wait_us as f64 / self.timed as f64 / 100.0).round() / 10.0)
     }
 }

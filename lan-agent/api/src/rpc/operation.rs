@@ -33,6 +33,7 @@ use super::{
         config_read, config_write, exact, keys_below, whole,
     },
     session::{KvLock, LockVerb, SessionDefinition, SessionSelect},
+    signals::SignalRequest,
     snapshot::SnapshotRequest,
     wire::{read, write},
 };
@@ -422,6 +423,11 @@ operations! {
     /// that is not empty. Used only by servers.
     95 HeldLocks { sessions_and_keys: Vec<(Text, Text)> } =>
         effect: Read, place: Leader, priority: Internal, needs: Server;
+
+    /// Reports or reads what callers experience: failed paths and errors. Returns JSON.
+    96 Signals(request: SignalRequest) =>
+        effect: request.effect(), place: Leader, priority: request.priority(),
+        needs: request.requirement(), len: request.written_len();
 
     /// Returns changes for a mirror. Servers that mirror another datacenter also answer this for
     /// the other servers of their own datacenter.

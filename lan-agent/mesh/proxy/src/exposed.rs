@@ -66,7 +66,7 @@ impl ExposedPort {
         record.set(INSTANCE, &path.target);
         let timer = StreamTimer::new(Duration::ZERO, None, record);
         let request = Request::from_parts(head, Either::Left(timer.request(body)));
-        let outcome = timer.limit(upstream.send(request, CONNECT_TIMEOUT)).await;
+        let outcome = timer.limit(upstream.send(request, CONNECT_TIMEOUT, &mut None)).await;
         let (mut response, lease) = outcome.map_err(|error| Rejection::of(service, &error))?;
         prepare_response(&mut response)?;
         Ok(response.map(|body| timer.response(body, lease).boxed()))

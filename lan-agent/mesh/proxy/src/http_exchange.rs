@@ -21,6 +21,7 @@ use hyper::{
     Request, Response, Version,
     body::{Body, Incoming},
     client::conn::{TrySendError, http1, http2},
+    header::HeaderValue,
     rt::Executor,
 };
 use hyper_util::rt::TokioIo;
@@ -91,11 +92,12 @@ impl HttpUpstream {
     }
 
     /// The version of the request selects the protocol. The caller keeps the lease until the body of
-    /// the response has ended.
+    /// the response has ended. `awaited` is the instance that owes the response, for a caller whose timeout ends the wait.
     pub(crate) async fn send(
         self: &Arc<Self>,
         request: Request<RequestBody>,
         connect_timeout: Duration,
+        awaited: &mut Option<Arc<Member>>,
     ) -> Result<(Response<Incoming>, RequestLease), ConnectionError> {
         let (head, body) = request.into_parts();
         let spare_head =
@@ -113,10 +115,14 @@ impl HttpUpstream {
             };
             let lease = RequestLease { member: member.lease(), _stream: stream };
             let may_repeat = spare_head.is_some() && sends < SENDS_MAX;
+            let began = Instant::now();
+            *awaited = Some(member.clone());
             let (unsent, reason) = tokio::select! {
                 biased;
                 outcome = sender.send(request) => match outcome {
                     Ok(response) => {
+                        *awaited = None;
+                        member.meter.count_response(is_server_error(&response), began.elapsed());
                         self.release(sender, member);
                         return Ok((response, lease));
                     }
@@ -124,6 +130,11 @@ impl HttpUpstream {
                 },
                 () = self.abandoned(&member, may_repeat) => (None, String::new()),
             };
+            *awaited = None;
+            // An instance may close an unused connection at any time.
+            if unsent.is_none() {
+                member.meter.count_error();
+            }
             let spare =
                 || Some(Request::from_parts(spare_head.clone()?, Either::Right(Empty::new())));
             let next = unsent.or_else(spare).filter(|_| sends < SENDS_MAX);
@@ -236,6 +247,14 @@ impl Sender {
             Self::Http2(sender, _) => sender.try_send_request(request).await,
         }
     }
+}
+
+/// gRPC reports errors with the status 200. The codes are those that its specification maps to a status of 500 or
+/// more. A code that only follows in the trailers is not seen.
+fn is_server_error(response: &Response<Incoming>) -> bool {
+    let code = response.headers().get("grpc-status").map(HeaderValue::as_bytes);
+    response.status().is_server_error()
+        || matches!(code, Some(b"2" | b"4" | b"12" | b"13" | b"14" | b"15"))
 }
 
 /// Closes connections that are unused, or whose instance has left. Requests in progress continue.

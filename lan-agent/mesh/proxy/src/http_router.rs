@@ -32,6 +32,7 @@ use crate::{
     http_body::{StreamTimer, TimedBody},
     http_exchange::{HttpUpstream, RequestLease},
     http_headers as headers,
+    member::Member,
 };
 
 /// What a listener knows about a request, in addition to its content.
@@ -76,14 +77,18 @@ pub(crate) async fn send(
         route.request_timeout(),
         origin.record.clone(),
     );
+    let mut awaited = None;
     let sending = send_with_retries(
         target,
         route,
         head,
         timer.request(body),
         upstream.connect_timeout(split),
+        &mut awaited,
     );
-    let (mut response, lease) = timer.limit(sending).await?;
+    let outcome = timer.limit(sending).await;
+    awaited.inspect(|member| member.meter.count_error());
+    let (mut response, lease) = outcome?;
     changes.iter().for_each(|it| headers::modify(response.headers_mut(), &it.response_headers));
     Ok((response, lease, timer))
 }
@@ -96,18 +101,19 @@ async fn send_with_retries(
     head: request::Parts,
     body: TimedBody<Incoming>,
     connect_timeout: Duration,
+    awaited: &mut Option<Arc<Member>>,
 ) -> Result<(Response<Incoming>, RequestLease), ConnectionError> {
     let destination = &route.definition.destination;
     if body.is_end_stream() {
         for _ in 0..destination.retries() {
             let request = Request::from_parts(head.clone(), Either::Right(Empty::<Bytes>::new()));
-            let (response, lease) = target.send(request, connect_timeout).await?;
+            let (response, lease) = target.send(request, connect_timeout, awaited).await?;
             if !destination.retries_status(response.status().as_u16()) {
                 return Ok((response, lease));
             }
         }
     }
-    target.send(Request::from_parts(head, Either::Left(body)), connect_timeout).await
+    target.send(Request::from_parts(head, Either::Left(body)), connect_timeout, awaited).await
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {

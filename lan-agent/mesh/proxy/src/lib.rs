@@ -43,6 +43,7 @@ mod metrics_endpoint;
 mod pool;
 mod pool_cache;
 mod registration;
+mod response_counter;
 mod socket;
 mod source;
 mod usage;

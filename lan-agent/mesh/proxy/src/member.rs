@@ -35,6 +35,7 @@ use crate::{
     context::Context,
     copy::copy,
     error::ConnectionError,
+    response_counter::ResponseCounter,
     socket::Socket,
     usage::{Flow, Meter},
 };
@@ -53,7 +54,7 @@ pub(crate) struct Member {
     /// Cancelled when its connections have to end.
     pub(crate) closed: CancellationToken,
     context: Arc<Context>,
-    meter: Arc<Meter>,
+    pub(crate) meter: Arc<Meter>,
     flow: Flow,
     has_left: AtomicBool,
     leases: AtomicUsize,
@@ -115,11 +116,18 @@ impl Member {
 
     pub(crate) fn record_failure(&self, error: &ConnectionError) {
         *self.failed_at.lock() = Some(Instant::now());
+        self.count_failed_attempt();
         let (Endpoint { service, dc, addr, .. }, reason) = (&self.endpoint, error.reason());
         self.context.metrics.failed_attempts.with([service, reason]).increment(1);
         if self.context.should_warn(&format!("{service} {addr} {reason}")) {
             warn!(service, dc, %addr, %error, "could not connect to an instance");
         }
+    }
+
+    /// Counts an attempt to connect that has failed or timed out.
+    pub(crate) fn count_failed_attempt(&self) {
+        self.meter.count_request();
+        self.meter.count_error();
     }
 
     pub(crate) fn has_left(&self) -> bool {
@@ -204,7 +212,8 @@ impl Lease {
         server: impl AsyncRead + AsyncWrite + Unpin,
     ) {
         let Member { meter, closed, endpoint, .. } = &*self.0;
-        let copying = copy(client, server, &meter.sent, &meter.received);
+        let copying =
+            copy(client, ResponseCounter::new(server, meter), &meter.sent, &meter.received);
         if let Some(Err(error)) = closed.run_until_cancelled(copying).await {
             debug!(service = endpoint.service, addr = %endpoint.addr, %error, "connection aborted");
         }

@@ -171,6 +171,7 @@ impl Pool {
                 None => {
                     next.inspect(|member| member.record_slow());
                     if delayed == deadline {
+                        tried.last().inspect(|member| member.count_failed_attempt());
                         return Err(ConnectionError::Timeout(timeout));
                     }
                 }

@@ -4,7 +4,7 @@
 //! other proxies ══▶ Inbound ──▶ service ──▶ Upstream ══▶ other proxies
 //! ```
 //!
-//! An upstream with a router, a splitter or a `RequestTimeout` gets HTTP requests; all others get connections.
+//! An upstream with a router, a splitter, a `RequestTimeout` or `OnErrors = "move"` gets HTTP requests; all others get connections.
 //! The proxy follows its registration. Parts that have not changed keep their state.
 
 pub mod plan;
@@ -183,7 +183,10 @@ async fn serve_upstream(upstream: Arc<ChainUpstream>, socket: Socket, client: Ip
     let chain = upstream.targets().await.chain.clone();
     let is_timed =
         chain.routes.iter().any(|it| it.request_timeout().is_some_and(|it| it != NO_TIMEOUT));
-    if chain.is_routed || (chain.protocol.is_http() && is_timed) {
+    // Otherwise, the requests on an open connection would stay with an instance that answers with errors.
+    let mut splits = chain.routes.iter().flat_map(|route| &route.splits);
+    let moves_on_errors = splits.any(|split| split.target.moves_on_errors);
+    if chain.is_routed || (chain.protocol.is_http() && (is_timed || moves_on_errors)) {
         // Boxed, so that TCP connections do not have room for it.
         Box::pin(http_session::serve(upstream, socket, client)).await;
     } else {

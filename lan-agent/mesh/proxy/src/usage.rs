@@ -1,4 +1,4 @@
-//! Counts connections and requests, and reports them to the agent for readiness and drains.
+//! Counts connections, requests and errors, and reports them to the agent for readiness, drains and failover.
 
 use std::{
     collections::BTreeMap,
@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use api::rpc::mesh::RequestCounts;
 use client::{AgentConnection, ApiRequest};
 use hyper::Method;
 use parking_lot::Mutex;
@@ -54,6 +55,11 @@ pub(crate) struct Meter {
     open: AtomicU64,
     /// Since the last report.
     started: AtomicU64,
+    /// The fields of [`RequestCounts`], since the last report.
+    requests: AtomicU64,
+    errors: AtomicU64,
+    timed: AtomicU64,
+    wait_us: AtomicU64,
     open_gauge: Gauge,
     forwarded: Counter,
     pub(crate) sent: Counter,
@@ -70,6 +76,32 @@ impl Meter {
         self.started.fetch_add(1, Relaxed);
         self.open_gauge.increment(1);
         self.forwarded.increment(1);
+        self.count_request();
+    }
+
+    /// Counts a request that [`Meter::start`] has not counted.
+    pub(crate) fn count_request(&self) {
+        self.requests.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn count_error(&self) {
+        self.errors.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn count_response(&self, is_error: bool, wait: Duration) {
+        self.timed.fetch_add(1, Relaxed);
+        self.wait_us.fetch_add(wait.as_micros() as u64, Relaxed);
+        if is_error {
+            self.count_error();
+        }
+    }
+
+    pub(crate) fn take_counts(&self) -> RequestCounts {
+        let [requests, errors, timed, wait_us] =
+            [&self.requests, &self.errors, &self.timed, &self.wait_us]
+                .map(|it| it.swap(0, Relaxed));
+        // An error may belong to a request of the period before.
+        RequestCounts { requests: requests.max(errors), errors, timed, wait_us }
     }
 
     pub(crate) fn end(&self) {
@@ -95,6 +127,10 @@ impl Usage {
         let create = || Meter {
             open: AtomicU64::new(0),
             started: AtomicU64::new(0),
+            requests: AtomicU64::new(0),
+            errors: AtomicU64::new(0),
+            timed: AtomicU64::new(0),
+            wait_us: AtomicU64::new(0),
             open_gauge: metrics.open.with(labels),
             forwarded: metrics.forwarded.with(labels),
             sent: metrics.sent.with(labels),
@@ -129,7 +165,11 @@ impl Usage {
         for (MeterKey { flow, service, dc }, meter) in meters.iter() {
             let (Flow::Inbound(reporter) | Flow::Outbound(reporter)) = flow else { continue };
             let rate = meter.started.swap(0, Relaxed) as f64 / period.as_secs_f64();
-            let mut figures = json!({ "OpenConnections": meter.open.load(Relaxed), "Rate": rate });
+            let counts = meter.take_counts();
+            let mut figures = json!({
+                "OpenConnections": meter.open.load(Relaxed), "Rate": rate,
+                "Requests": counts.requests, "Errors": counts.errors, "LatencyMs": counts.latency_ms(),
+            });
             let (inbound, upstreams) = reports.entry(reporter).or_insert((None, Vec::new()));
             if matches!(flow, Flow::Inbound(_)) {
                 *inbound = Some(figures);
@@ -167,11 +207,16 @@ mod tests {
         (0..4).for_each(|_| inbound.start());
         inbound.end();
         db.start();
+        db.count_response(true, Duration::from_millis(3));
         db.end();
         drop(db);
         let expected = json!({
-            "Proxy": "p", "Service": "web", "Inbound": { "OpenConnections": 3, "Rate": 2.0 },
-            "Upstreams": [{ "Service": "db", "Datacenter": "dc2", "OpenConnections": 0, "Rate": 0.5 }],
+            "Proxy": "p", "Service": "web",
+            "Inbound": { "OpenConnections": 3, "Rate": 2.0, "Requests": 4, "Errors": 0, "LatencyMs": null },
+            "Upstreams": [{
+                "Service": "db", "Datacenter": "dc2", "OpenConnections": 0, "Rate": 0.5,
+                "Requests": 1, "Errors": 1, "LatencyMs": 3.0,
+            }],
         });
         assert_eq!(usage.take_reports(Duration::from_secs(2)), [expected]);
         let next = &usage.take_reports(Duration::from_secs(2))[0];

@@ -1,7 +1,7 @@
 //! Receives Envoy's load reports (LRS), and passes them on like those of the built-in proxy. Readiness and
-//! drains show them.
+//! drains show them, and failover follows their errors.
 //!
-//! Envoy counts HTTP requests, and for TCP connections, by locality: a service in a datacenter.
+//! Envoy counts HTTP requests, and for TCP connections, by locality: a service in a datacenter. It reports no latency.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use api::{
     config_entry::INGRESS_GATEWAY,
     rpc::{
         Operation,
-        mesh::{Traffic, TrafficReport},
+        mesh::{RequestCounts, Traffic, TrafficReport},
     },
 };
 use tokio::time::timeout;
@@ -71,7 +71,7 @@ pub(crate) async fn serve(
 
 /// Returns the inbound traffic, and that of the upstreams.
 fn usage(clusters: &[ClusterStats]) -> (Traffic, Vec<(Datacenter, Text, Traffic)>) {
-    let (mut inbound, mut upstreams) = ((0, 0.0), BTreeMap::<_, (u64, f64)>::new());
+    let (mut inbound, mut upstreams) = (Traffic::default(), BTreeMap::<_, Traffic>::new());
     for ClusterStats { cluster_name, upstream_locality_stats, load_report_interval } in clusters {
         let interval =
             load_report_interval.as_ref().map(|it| it.seconds as f64 + f64::from(it.nanos) / 1e9);
@@ -81,21 +81,27 @@ fn usage(clusters: &[ClusterStats]) -> (Traffic, Vec<(Datacenter, Text, Traffic)
             let Some(locality) = stats.locality.as_ref().filter(|it| !it.zone.is_empty()) else {
                 continue;
             };
-            let (open, rate) = match cluster_name.as_str() {
+            let sum = match cluster_name.as_str() {
                 LOCAL_CLUSTER => &mut inbound,
                 name if name.starts_with("exposed_") => continue,
                 _ => upstreams.entry((&locality.zone, &locality.region)).or_default(),
             };
-            *open = open.saturating_add(stats.total_requests_in_progress);
-            *rate += stats.total_issued_requests as f64 / seconds;
+            // An error may belong to a request that was issued before this period.
+            let (issued, errors) = (stats.total_issued_requests, stats.total_error_requests);
+            *sum = sum.plus(Traffic {
+                open_connections: stats.total_requests_in_progress,
+                per_minute: (issued as f64 / seconds * 60.0).round() as u64,
+                counts: RequestCounts {
+                    requests: issued.max(errors),
+                    errors,
+                    timed: 0,
+                    wait_us: 0,
+                },
+            });
         }
     }
-    let traffic = |(open_connections, rate): (u64, f64)| Traffic {
-        open_connections,
-        per_minute: (rate * 60.0).round() as u64,
-    };
-    let upstreams = upstreams.into_iter().filter_map(|((service, dc), figures)| {
-        Some((dc.parse().ok()?, service.as_str().into(), traffic(figures)))
+    let upstreams = upstreams.into_iter().filter_map(|((service, dc), traffic)| {
+        Some((dc.parse().ok()?, service.as_str().into(), traffic))
     });
-    (traffic(inbound), upstreams.collect())
+    (inbound, upstreams.collect())
 }

@@ -272,6 +272,7 @@ message! { LocalityLbEndpoints "envoy.config.endpoint.v3.LocalityLbEndpoints" {
 message! { UpstreamLocalityStats "envoy.config.endpoint.v3.UpstreamLocalityStats" {
     #[prost(message, optional, tag = "1")] pub locality: Option<Locality>,
     #[prost(uint64, tag = "3")] pub total_requests_in_progress: u64,
+    #[prost(uint64, tag = "4")] pub total_error_requests: u64,
     #[prost(uint64, tag = "8")] pub total_issued_requests: u64,
 } }
 message! { ConnectionBalanceConfig "envoy.config.listener.v3.Listener.ConnectionBalanceConfig" {

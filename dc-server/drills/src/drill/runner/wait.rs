@@ -4,6 +4,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
 use serde::Deserialize;
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use topology::Datacenter;
 
@@ -14,7 +15,9 @@ use crate::{
         config_entries::TestConfigEntries,
         history::{AgentEndpoint, ExpectationResult},
         script::ExpectedState,
+        workload::ANSWER_TIMEOUT,
     },
+    http_client::{HttpAnswer, HttpError},
     processes::mesh_authority::outdated_sidecars,
 };
 
@@ -31,6 +34,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Pause between checks that need a TLS handshake with every sidecar.
 const HANDSHAKE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Pause between checks that ask all datacenters.
+const READINESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An entry of `/v1/federation/drain`.
 #[derive(Debug, Deserialize)]
@@ -134,6 +140,14 @@ impl DrillRunner<'_> {
             }
             ExpectedState::LocksHeld(dc) => self.live.locks_held_since(dc),
             ExpectedState::Drain(dc, state) => self.check_drain(dc, state).await,
+            ExpectedState::PathBlocked(dc) => {
+                sleep(READINESS_INTERVAL).await;
+                self.check_blocked(dc).await.map_err(|missing| vec![missing])
+            }
+            ExpectedState::MovedBack(dc) => {
+                sleep(READINESS_INTERVAL).await;
+                self.check_moved_back(dc).await.map_err(|missing| vec![missing])
+            }
             ExpectedState::LeavesRenewed => {
                 let outdated = outdated_sidecars(&self.http, self.federation.layout()).await;
                 if outdated.is_empty() {
@@ -167,6 +181,48 @@ impl DrillRunner<'_> {
         Ok(self.start.elapsed())
     }
 
+    /// Returns the current time if a failed path makes the readiness of a datacenter no, and refuses its drain.
+    async fn check_blocked(&self, dc: &Datacenter) -> Result<Duration, String> {
+        let agent = self.targets.agents.first().ok_or("there is no agent")?.http;
+        let names_path = |findings: &Value| {
+            findings.as_array().into_iter().flatten().any(|it| it["Rule"] == "path")
+        };
+        let readiness = json(
+            self.http
+                .get(agent, &format!("/v1/federation/readiness?dc={dc}"), ANSWER_TIMEOUT)
+                .await,
+        )?;
+        if readiness[0]["Ready"] != "no" || !names_path(&readiness[0]["Findings"]) {
+            return Err("the readiness names no failed path".to_owned());
+        }
+        let path = format!(
+            "/v1/federation/drain/{dc}?dry-run&expires=1h&override=nowhere,capacity,primary"
+        );
+        let drain = json(self.http.put(agent, &path, "", ANSWER_TIMEOUT).await)?;
+        if !drain["Drain"].is_null() || !names_path(&drain["Objections"]) {
+            return Err("the drain is not refused".to_owned());
+        }
+        Ok(self.start.elapsed())
+    }
+
+    /// Returns the current time if the usual targets answer all lookups of the callers in a datacenter.
+    async fn check_moved_back(&self, dc: &Datacenter) -> Result<Duration, String> {
+        let agent = self.targets.agents.first().ok_or("there is no agent")?.http;
+        let report = json(self.http.get(agent, "/v1/federation/failover", ANSWER_TIMEOUT).await)?;
+        if report["Unknown"].as_array().is_none_or(|unknown| !unknown.is_empty()) {
+            return Err("the status of the failover is incomplete".to_owned());
+        }
+        for service in report["Services"].as_array().into_iter().flatten() {
+            let mut callers = service["Callers"].as_array().into_iter().flatten();
+            let moved = callers.find(|it| it["Datacenter"] == dc.as_str() && it["Moved"] != 0);
+            if let Some(moved) = moved {
+                let name = service["Service"].as_str().unwrap_or_default();
+                return Err(format!("{} % of the lookups of {name} have moved", moved["Moved"]));
+            }
+        }
+        Ok(self.start.elapsed())
+    }
+
     /// Returns an agent that gets no response from a datacenter.
     async fn unanswered_probe(&self, datacenters: &[Datacenter]) -> Option<String> {
         let agents = self.targets.agents.iter();
@@ -180,4 +236,8 @@ impl DrillRunner<'_> {
         let missing = probes.buffer_unordered(PROBES_MAX);
         pin!(missing.filter_map(async |missing| missing)).next().await
     }
+}
+
+fn json(answer: Result<HttpAnswer, HttpError>) -> Result<Value, String> {
+    Ok(answer.map_err(|error| error.to_string())?.ok()?.json().unwrap_or_default())
 }

@@ -37,7 +37,7 @@ fn every_drill_supports_two_datacenters_and_gateways() {
     for (plan, (name, text)) in
         ["two-dc", "five-dc-gateways"].iter().flat_map(|plan| EMBEDDED.map(|it| (plan, it)))
     {
-        if !DrillScript::needs_sites(text) {
+        if !DrillScript::needs_sites(text) && !DrillScript::has_callers(text) {
             parse_embedded(plan, name, text);
         }
     }

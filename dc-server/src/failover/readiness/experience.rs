@@ -1,0 +1,89 @@
+//! Findings about what callers would experience at the instances that take over ([`crate::failover::signals`]).
+
+use std::collections::BTreeSet;
+
+use api::catalog::{Text, fold};
+use topology::Datacenter;
+
+use super::{Finding, Readiness, ReadinessFacts, ReadinessRule};
+use crate::failover::{
+    forecast::{
+        FailedPath,
+        report::{CallerReport, ServiceReport},
+    },
+    signals::evidence::{CLEARLY_WORSE, Evidence},
+};
+
+/// For how many samples a receiver must have errors. A pause costs less than a move, so it comes one sample sooner.
+const ERROR_SAMPLES: usize = 2;
+
+pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> BTreeSet<Finding> {
+    let finding = |rule, text: String| Finding::new(Readiness::No, rule, &service.service, &text);
+    let is_user = |it: &&CallerReport| it.answers.uses(facts.dc) || it.answers.has_left(facts.dc);
+    let mut findings = BTreeSet::new();
+    for CallerReport { datacenter: callers, answers, .. } in service.all_lookups().filter(is_user) {
+        for FailedPath { datacenter, error, .. } in &answers.failed_paths {
+            if datacenter != facts.dc {
+                let text = format!(
+                    "callers in {callers} cannot reach its instances in {datacenter}: {error}"
+                );
+                findings.insert(finding(ReadinessRule::Path, text));
+            }
+        }
+        let usual = evidence(facts, callers, &service.service, facts.dc).last_known_rate();
+        let receivers =
+            answers.then.iter().chain(answers.drained.iter().flat_map(|it| &it.instances));
+        for receiver in receivers.filter(|it| it.datacenter != *facts.dc) {
+            let rate = evidence(facts, callers, &receiver.service, &receiver.datacenter)
+                .lasting_errors(ERROR_SAMPLES);
+            if let Some(rate) = rate.filter(|rate| *rate > usual * CLEARLY_WORSE) {
+                let (dc, percent) = (&receiver.datacenter, (rate * 100.0).round());
+                let text = format!(
+                    "its instances in {dc} would take over, and fail {percent} % of their requests"
+                );
+                findings.insert(finding(ReadinessRule::Errors, text));
+            }
+        }
+    }
+    findings
+}
+
+fn evidence(
+    facts: &ReadinessFacts<'_>,
+    callers: &Datacenter,
+    service: &Text,
+    dc: &Datacenter,
+) -> Evidence {
+    let key = (fold(service), dc.clone());
+    let reported_in = |place: &Datacenter| {
+        let targets = &facts.usage.get(place)?.as_ref().ok()?.errors;
+        targets.iter().find(|target| target.key == key).map(|target| &*target.witnesses)
+    };
+    let remote = reported_in(dc).filter(|_| dc != callers);
+    Evidence::new(reported_in(callers).unwrap_or_default(), remote.unwrap_or_default())
+}
+
+/// Describes the paths that were not tested.
+pub(super) fn untested_paths(facts: &ReadinessFacts<'_>) -> Vec<String> {
+    let (mut without_agents, mut texts) = (Vec::new(), Vec::new());
+    for (dc, usage) in facts.usage {
+        match usage.as_ref().map(|usage| usage.paths.unwrap_or_default()) {
+            Ok(coverage) if coverage.agents == 0 => without_agents.push(dc.as_str()),
+            Ok(coverage) if coverage.untested > 0 => {
+                texts.push(format!("{} of {} paths from {dc}", coverage.untested, coverage.paths));
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+    let datacenters = match &*without_agents {
+        [] => return texts,
+        _ if facts.usage.len() == 1 => return texts,
+        [only] => (*only).to_owned(),
+        [others @ .., last] => format!("{} and {last}", others.join(", ")),
+    };
+    texts.push(format!(
+        "whether callers in {datacenters} can reach the instances that would take over (set \
+         path_checks.enabled on their agents)"
+    ));
+    texts
+}

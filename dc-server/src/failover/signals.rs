@@ -1,0 +1,46 @@
+//! What callers experience: whether they can reach the instances that would take over, and how many of their
+//! requests fail. Both lower the ceiling of a target ([`super::ceiling`]), and are findings of the readiness.
+//!
+//! ```text
+//! agents ──▶ paths (what to probe: probes) ─────────────┐
+//!                                                       ├─▶ task ─▶ Raft ─▶ decisions of all servers
+//! proxies ─▶ error_table ─▶ evidence ─▶ error_moves ────┘
+//!                              ▲
+//!                 leaders of other datacenters
+//! ```
+//!
+//! The leader has the observations in memory. A new leader continues with the stored limits, and has new
+//! observations within seconds.
+
+mod announcements;
+mod error_moves;
+mod error_table;
+pub mod evidence;
+pub mod paths;
+mod probes;
+pub(crate) mod requests;
+pub mod task;
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use state::caller_limits::LimitKey;
+
+use self::{error_moves::MoveNote, error_table::ErrorTable, paths::PathTable};
+
+/// The observations of the leader.
+#[derive(Debug, Default)]
+pub(crate) struct Signals {
+    paths: Mutex<PathTable>,
+    errors: Mutex<ErrorTable>,
+    /// What the policy does about the errors of each target.
+    notes: Mutex<BTreeMap<LimitKey, MoveNote>>,
+}
+
+impl Signals {
+    fn clear(&self) {
+        *self.paths.lock() = PathTable::default();
+        *self.errors.lock() = ErrorTable::default();
+        self.notes.lock().clear();
+    }
+}

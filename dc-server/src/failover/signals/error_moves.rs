@@ -1,0 +1,150 @@
+//! Decides whether lookups move away from a target because of its errors. Pure functions, called by the leader.
+//!
+//! ```text
+//! lasting errors ─▶ 75 % ─▶ 40 % ─▶ 5 % ── the errors end ──▶ no limit: return by the usual rules
+//!                     ◀───────◀───────┘ the errors follow the lookups: steps back, then stopped
+//! ```
+//!
+//! Nothing is known about a receiver without requests, so the first step is also the test of whether it is better.
+
+use std::time::Duration;
+
+use api::failover_policy::{ErrorResponse, FailoverPolicy};
+use state::caller_limits::{ErrorMove, MoveStage};
+
+use super::evidence::{Evidence, SAMPLES_MAX};
+use crate::failover::{
+    ceiling::TargetStatus,
+    shares::{EPSILON, divide},
+};
+
+/// The ceilings of a move. The last one leaves enough requests to notice the recovery.
+const STEPS: [u8; 3] = [75, 40, 5];
+
+/// How long after a step the samples of the receivers show its effect.
+const STEP_EFFECT: Duration = Duration::from_secs(3);
+
+/// How long lookups stay after a move was stopped or ended, although the errors continue.
+const RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
+
+pub(super) struct MoveFacts<'a> {
+    pub(super) policy: &'a FailoverPolicy,
+    /// The targets of the plan, each with the evidence about it.
+    pub(super) statuses: &'a [TargetStatus],
+    pub(super) evidence: &'a [Evidence],
+    /// The position of the target that may have errors.
+    pub(super) source: usize,
+    /// Whether another service may begin to move.
+    pub(super) has_room: bool,
+    /// The time since the move has last changed.
+    pub(super) unchanged_for: Duration,
+}
+
+/// What is done about the errors of a target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+pub(super) enum MoveNote {
+    #[display("lookups would move away, but the policy only reports errors")]
+    WouldMove,
+    #[display("lookups stay: the datacenters that would get them have errors, too")]
+    NoBetterTarget,
+    #[display("lookups stay: no other datacenter has the capacity")]
+    NoCapacity,
+    #[display("lookups stay: too many services have moved because of errors")]
+    TooManyMoves,
+    #[display("lookups move away in steps")]
+    Moving,
+    #[display("lookups have moved away until the errors end")]
+    Moved,
+    #[display("the move has stopped: the errors followed the lookups")]
+    Stopped,
+    #[display("an operator has ended the move")]
+    Ended,
+}
+
+/// Returns the move as it should be now, and what to tell operators.
+pub(super) fn next(
+    known: Option<ErrorMove>,
+    facts: &MoveFacts<'_>,
+) -> (Option<ErrorMove>, Option<MoveNote>) {
+    let Some(known) = known.filter(|_| facts.policy.on_errors == ErrorResponse::Move) else {
+        let note = begin(facts);
+        let first = ErrorMove { percent: STEPS[0], stage: MoveStage::Moving };
+        return ((note == Some(MoveNote::Moving)).then_some(first), note);
+    };
+    let next = facts.evidence[facts.source]
+        .remaining_errors()
+        .and_then(|rate| advance(known, rate, facts));
+    let note = next.map(|ErrorMove { percent, stage }| match stage {
+        MoveStage::Moving if STEPS.last() == Some(&percent) => MoveNote::Moved,
+        MoveStage::Moving => MoveNote::Moving,
+        MoveStage::Stopped => MoveNote::Stopped,
+        MoveStage::Ended => MoveNote::Ended,
+    });
+    (next, note)
+}
+
+/// Returns [`MoveNote::Moving`] if a move begins; `None` if there is nothing to decide.
+fn begin(facts: &MoveFacts<'_>) -> Option<MoveNote> {
+    let rate = facts.evidence[facts.source].lasting_errors(SAMPLES_MAX)?;
+    if facts.policy.on_errors == ErrorResponse::Off || facts.shares(100)[facts.source] == 0.0 {
+        return None;
+    }
+    let receivers = facts.receivers(100, STEPS[0]);
+    Some(if receivers.is_empty() {
+        MoveNote::NoCapacity
+    } else if receivers.iter().any(|it| it.is_as_bad_as(rate, 1, Duration::MAX)) {
+        MoveNote::NoBetterTarget
+    } else if !facts.has_room {
+        MoveNote::TooManyMoves
+    } else if facts.policy.on_errors == ErrorResponse::Report {
+        MoveNote::WouldMove
+    } else {
+        MoveNote::Moving
+    })
+}
+
+/// Continues a move while the source has errors at this `rate`.
+fn advance(known: ErrorMove, rate: f64, facts: &MoveFacts<'_>) -> Option<ErrorMove> {
+    let (present, unchanged_for) = (facts.receivers(100, known.percent), facts.unchanged_for);
+    // Two samples, so that a restart at a receiver only delays the move.
+    if present.iter().any(|it| it.is_as_bad_as(rate, 2, unchanged_for)) {
+        let before = STEPS.into_iter().rfind(|step| *step > known.percent);
+        return Some(ErrorMove { percent: before.unwrap_or(100), stage: MoveStage::Stopped });
+    }
+    if known.stage != MoveStage::Moving {
+        let resumed =
+            (known.percent < 100).then_some(ErrorMove { stage: MoveStage::Moving, ..known });
+        return if unchanged_for < RETRY_AFTER { Some(known) } else { resumed };
+    }
+    let Some(percent) = STEPS.into_iter().find(|step| *step < known.percent) else {
+        return Some(known);
+    };
+    let further = facts.receivers(known.percent, percent);
+    let has_effect = |it: &&Evidence| {
+        unchanged_for.checked_sub(STEP_EFFECT).is_some_and(|time| it.has_sample(time))
+    };
+    let is_safe = !further.is_empty()
+        && present.iter().all(has_effect)
+        && !further.iter().any(|it| it.is_as_bad_as(rate, 1, Duration::MAX));
+    Some(if is_safe { ErrorMove { percent, ..known } } else { known })
+}
+
+impl MoveFacts<'_> {
+    /// Returns the shares if errors limit the source to this percentage.
+    fn shares(&self, percent: u8) -> Vec<f64> {
+        let mut statuses = self.statuses.to_vec();
+        let source = &mut statuses[self.source];
+        (source.errors, source.stored) = (Some(percent), None);
+        divide(self.policy, &statuses)
+    }
+
+    /// Returns the evidence about the targets that get more lookups if the limit falls from one percentage to another.
+    fn receivers(&self, from: u8, to: u8) -> Vec<&Evidence> {
+        let (before, after) = (self.shares(from), self.shares(to));
+        let growing = (0..before.len()).filter(|at| after[*at] > before[*at] + EPSILON);
+        growing.map(|at| &self.evidence[at]).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

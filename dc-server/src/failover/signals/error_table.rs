@@ -1,0 +1,231 @@
+//! Collects the reported requests and errors in samples. A pure state machine.
+//!
+//! Each *witness* of a target has its own samples: the instances of the service, and each service that calls them. A
+//! sample ends when it has [`SAMPLE_REQUESTS_MIN`] requests and covers the period of a report. So a quiet service has
+//! long samples, and is judged more slowly instead of less reliably.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+use api::{
+    catalog::{Text, fold},
+    rpc::mesh::{RequestCounts, TrafficReport},
+};
+use state::{caller_limits::LimitKey, catalog::FoldedKey};
+use topology::{Datacenter, duration::millis};
+
+use super::evidence::{ErrorSample, Reporter, SAMPLES_MAX, TargetWitnesses, Witness};
+
+/// With fewer requests, chance decides whether a sample has errors.
+const SAMPLE_REQUESTS_MIN: u64 = 30;
+
+/// How often proxies report.
+const REPORT_PERIOD: Duration = Duration::from_secs(5);
+
+/// A report that arrives a little early still ends a sample.
+const SAMPLE_TIME_MIN: Duration = Duration::from_millis(4500);
+
+/// A witness without requests for this long says nothing about the present.
+const SILENCE_MAX: Duration = Duration::from_secs(2 * 60);
+
+/// How long a silent witness is remembered. A drain compares its receivers with the drained datacenter.
+const MEMORY: Duration = Duration::from_secs(60 * 60);
+
+/// The time that the status is about.
+pub(super) const STATUS_WINDOW: Duration = Duration::from_secs(30);
+
+/// Most witnesses in all, about 100 MiB. The limits for a token leave room for the others.
+const WITNESSES_MAX: usize = 200_000;
+const TOKEN_WITNESSES_MAX: usize = 20_000;
+const TARGET_WITNESSES_MAX: usize = 64;
+const TARGET_TOKEN_WITNESSES_MAX: usize = 8;
+
+#[derive(Debug, Default)]
+pub(super) struct ErrorTable {
+    /// The witnesses of each target by the calling service. The name of its own instances is empty.
+    targets: BTreeMap<LimitKey, BTreeMap<FoldedKey, WitnessSeries>>,
+    /// The targets with a witness whose last sample has errors.
+    suspects: BTreeSet<LimitKey>,
+    /// How many witnesses each token has created.
+    created: BTreeMap<Reporter, usize>,
+    witnesses: usize,
+}
+
+/// The requests to a target in the [`STATUS_WINDOW`].
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct RecentCounts {
+    /// As the local callers report them.
+    pub(super) callers: RequestCounts,
+    pub(super) instances: RequestCounts,
+}
+
+#[derive(Debug)]
+struct WitnessSeries {
+    creator: Reporter,
+    /// The last one first.
+    samples: VecDeque<Sample>,
+    open: Sample,
+    /// Since the last report with an error.
+    clean_requests: u64,
+    /// The reports within the [`STATUS_WINDOW`], added up by their periods.
+    recent: VecDeque<(Duration, RequestCounts)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Sample {
+    began: Duration,
+    /// The time of its last report.
+    ended: Duration,
+    counts: RequestCounts,
+    /// The token of the report with the most errors, and this number. A token cannot hide behind the honest
+    /// reports of another one for the same service.
+    source: (Reporter, u64),
+}
+
+impl ErrorTable {
+    pub(super) fn record(
+        &mut self,
+        home: &Datacenter,
+        report: &TrafficReport,
+        reporter: Reporter,
+        now: Duration,
+    ) {
+        let caller = fold(&report.service);
+        let inbound = ((caller.clone(), home.clone()), Text::default(), report.inbound.counts);
+        let upstreams = report.upstreams.iter().map(|(dc, service, traffic)| {
+            ((fold(service), dc.clone()), caller.clone(), traffic.counts)
+        });
+        for (key, witness, counts) in upstreams.chain([inbound]).filter(|it| !it.2.is_empty()) {
+            let Some(series) = self.series(&key, witness, reporter, now) else { continue };
+            if series.add(counts, reporter, now) && series.has_errors() {
+                self.suspects.insert(key);
+            }
+        }
+    }
+
+    /// Returns `None` if there is no room for a new witness.
+    fn series(
+        &mut self,
+        key: &LimitKey,
+        witness: FoldedKey,
+        reporter: Reporter,
+        now: Duration,
+    ) -> Option<&mut WitnessSeries> {
+        let known = self.targets.get(key);
+        if known.is_none_or(|witnesses| !witnesses.contains_key(&witness)) {
+            let peers = || known.into_iter().flat_map(BTreeMap::values);
+            let is_own = witness.is_empty() || witness == key.0;
+            let token_has_room = reporter == Reporter::Trusted
+                || (self.created.get(&reporter).is_none_or(|it| *it < TOKEN_WITNESSES_MAX)
+                    && peers().filter(|it| it.creator == reporter).count()
+                        < TARGET_TOKEN_WITNESSES_MAX);
+            let has_room = self.witnesses < WITNESSES_MAX
+                && (is_own || peers().count() < TARGET_WITNESSES_MAX);
+            if !(token_has_room && has_room) {
+                return None;
+            }
+            *self.created.entry(reporter).or_default() += 1;
+            self.witnesses += 1;
+        }
+        let witnesses = self.targets.entry(key.clone()).or_default();
+        Some(witnesses.entry(witness).or_insert_with(|| WitnessSeries::new(reporter, now)))
+    }
+
+    /// Forgets silent witnesses.
+    pub(super) fn expire(&mut self, now: Duration) {
+        self.created.clear();
+        self.targets.retain(|_, witnesses| {
+            witnesses.retain(|_, series| now < series.open.ended + MEMORY);
+            witnesses.values().for_each(|it| *self.created.entry(it.creator).or_default() += 1);
+            !witnesses.is_empty()
+        });
+        self.witnesses = self.created.values().sum();
+    }
+
+    /// Returns the targets with a witness whose last sample has errors.
+    pub(super) fn suspects(&mut self) -> impl Iterator<Item = &LimitKey> {
+        let witnesses =
+            |key: &LimitKey| self.targets.get(key).into_iter().flat_map(BTreeMap::values);
+        self.suspects.retain(|key| witnesses(key).any(WitnessSeries::has_errors));
+        self.suspects.iter()
+    }
+
+    pub(super) fn witnesses(&self, key: &LimitKey, now: Duration) -> TargetWitnesses {
+        let all = self.targets.get(key).into_iter().flatten();
+        let witnesses = all.filter_map(|(caller, series)| {
+            Some(Witness {
+                caller: (!caller.is_empty() && *caller != key.0).then(|| caller.clone()),
+                reporter: series.samples.front()?.source.0,
+                is_current: now < series.open.ended + SILENCE_MAX,
+                samples: series.samples.iter().map(|sample| sample.at(now)).collect(),
+                clean_requests: series.clean_requests,
+            })
+        });
+        TargetWitnesses { key: key.clone(), witnesses: witnesses.collect() }
+    }
+
+    /// Returns the targets that have had requests in the [`STATUS_WINDOW`].
+    pub(super) fn recent(&self, now: Duration) -> impl Iterator<Item = (&LimitKey, RecentCounts)> {
+        self.targets.iter().filter_map(move |(key, witnesses)| {
+            let mut sums = RecentCounts::default();
+            for (caller, series) in witnesses {
+                let sum = if caller.is_empty() { &mut sums.instances } else { &mut sums.callers };
+                for (_, counts) in series.recent.iter().filter(|(at, _)| now < *at + STATUS_WINDOW)
+                {
+                    *sum = sum.plus(*counts);
+                }
+            }
+            (!sums.callers.is_empty() || !sums.instances.is_empty()).then_some((key, sums))
+        })
+    }
+}
+
+impl WitnessSeries {
+    fn new(creator: Reporter, now: Duration) -> Self {
+        let open = Sample::new(now.saturating_sub(REPORT_PERIOD), creator);
+        Self { creator, samples: VecDeque::new(), open, clean_requests: 0, recent: VecDeque::new() }
+    }
+
+    /// Returns whether the report has ended a sample.
+    fn add(&mut self, counts: RequestCounts, reporter: Reporter, now: Duration) -> bool {
+        if now >= self.open.ended + SILENCE_MAX {
+            *self = Self::new(self.creator, now);
+        }
+        self.recent.retain(|(at, _)| now < *at + STATUS_WINDOW);
+        match self.recent.back_mut() {
+            Some((at, sum)) if now < *at + SAMPLE_TIME_MIN => *sum = sum.plus(counts),
+            _ => self.recent.push_back((now, counts)),
+        }
+        let clean_requests = self.clean_requests.saturating_add(counts.requests);
+        self.clean_requests = if counts.errors == 0 { clean_requests } else { 0 };
+        let open = &mut self.open;
+        (open.counts, open.ended) = (open.counts.plus(counts), now);
+        if counts.errors >= open.source.1 {
+            open.source = (reporter, counts.errors);
+        }
+        if open.counts.requests < SAMPLE_REQUESTS_MIN || now < open.began + SAMPLE_TIME_MIN {
+            return false;
+        }
+        self.samples.truncate(SAMPLES_MAX - 1);
+        self.samples.push_front(std::mem::replace(open, Sample::new(now, reporter)));
+        true
+    }
+
+    fn has_errors(&self) -> bool {
+        self.samples.front().is_some_and(|sample| sample.at(sample.ended).has_errors())
+    }
+}
+
+impl Sample {
+    fn new(began: Duration, reporter: Reporter) -> Self {
+        Self { began, ended: began, counts: RequestCounts::default(), source: (reporter, 0) }
+    }
+
+    fn at(&self, now: Duration) -> ErrorSample {
+        let age = |time: Duration| millis(now.saturating_sub(time));
+        let RequestCounts { requests, errors, .. } = self.counts;
+        ErrorSample { requests, errors, began_ms: age(self.began), ended_ms: age(self.ended) }
+    }
+}

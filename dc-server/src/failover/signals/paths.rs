@@ -1,0 +1,325 @@
+//! Which agent checks which path, and what follows from the results. A pure state machine.
+//!
+//! One agent checks each path every [`CHECK_INTERVAL`], or less often if there are more paths than the agents can
+//! check. After a failure, all agents check the path at once. It has failed when each of them has failed twice and
+//! none has succeeded meanwhile, so an agent with a broken network cannot make a path fail.
+
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    time::Duration,
+};
+
+use api::{
+    catalog::Text,
+    rpc::path_check::{PROBES_MAX, PathOutcome, ServicePath, ServiceScope},
+};
+use serde::{Deserialize, Serialize};
+use state::caller_limits::PathFailure;
+
+use super::probes::PathRoute;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often each agent must fail in a row. One lost connection is no failed path.
+const FAILURES_MIN: u32 = 2;
+
+/// How many agents with the same services check paths, and how many in all. Further agents are spares.
+const AGENTS_PER_SCOPE_MAX: usize = 3;
+const AGENTS_MAX: usize = 12;
+
+/// An agent that has not asked for this long has stopped. A round with timeouts takes up to eleven seconds.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long an agent does not get a path again whose addresses it may not connect to.
+const SKIP_TIME: Duration = Duration::from_secs(5 * 60);
+
+/// Longer errors are cut.
+const ERROR_LEN_MAX: usize = 256;
+
+#[derive(Debug, Default)]
+pub(super) struct PathTable {
+    agents: BTreeMap<Text, CheckingAgent>,
+    paths: BTreeMap<ServicePath, PathState>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) enum PathVerdict {
+    /// An agent will check it.
+    #[default]
+    Pending,
+    /// No agent checks it.
+    Unchecked,
+    Open,
+    Failed(PathFailure),
+}
+
+/// How many paths of a datacenter are checked.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PathCoverage {
+    pub agents: usize,
+    pub paths: usize,
+    /// The paths without a result.
+    pub untested: usize,
+}
+
+#[derive(Debug)]
+struct CheckingAgent {
+    scope: ServiceScope,
+    /// When it got its last assignment.
+    assigned_at: Duration,
+}
+
+#[derive(Debug, Default)]
+struct PathState {
+    route: PathRoute,
+    due: Duration,
+    verdict: PathVerdict,
+    /// The failures of each agent since the last success.
+    failures: BTreeMap<Text, u32>,
+    /// The results of probes that were assigned earlier are outdated.
+    valid_from: Duration,
+    /// A hash of the addresses that `failures` is about.
+    addresses: u64,
+    /// Until when each agent skips it.
+    skipped: BTreeMap<Text, Duration>,
+}
+
+impl PathTable {
+    /// Replaces the set of paths. Results remain for the paths that stay.
+    pub(super) fn set_paths(&mut self, routes: BTreeMap<ServicePath, PathRoute>) {
+        self.paths.retain(|path, _| routes.contains_key(path));
+        for (path, route) in routes {
+            self.paths.entry(path).or_default().route = route;
+        }
+    }
+
+    pub(super) fn has_agents(&mut self, now: Duration) -> bool {
+        self.agents.retain(|_, agent| now < agent.assigned_at + AGENT_TIMEOUT);
+        !self.agents.is_empty()
+    }
+
+    /// Lets an agent check paths. Returns `false` if it is a spare.
+    pub(super) fn admit(&mut self, node: &Text, scope: &ServiceScope, now: Duration) -> bool {
+        self.has_agents(now);
+        let peers = self.agents.values().filter(|agent| agent.scope == *scope).count();
+        let has_room = peers < AGENTS_PER_SCOPE_MAX && self.agents.len() < AGENTS_MAX;
+        match self.agents.entry(node.clone()) {
+            Entry::Occupied(mut known) => known.get_mut().scope.clone_from(scope),
+            Entry::Vacant(new) if has_room => {
+                new.insert(CheckingAgent { scope: scope.clone(), assigned_at: now });
+            }
+            Entry::Vacant(_) => return false,
+        }
+        true
+    }
+
+    /// Takes a result of the last assignment of an admitted agent.
+    pub(super) fn record(
+        &mut self,
+        node: &Text,
+        path: &ServicePath,
+        outcome: &PathOutcome,
+        now: Duration,
+    ) {
+        let (Some(agent), Some(state)) = (self.agents.get(node), self.paths.get_mut(path)) else {
+            return;
+        };
+        match outcome {
+            PathOutcome::Open => {
+                state.failures.clear();
+                (state.verdict, state.valid_from) = (PathVerdict::Open, now);
+            }
+            PathOutcome::Skipped => {
+                state.skipped.insert(node.clone(), now + SKIP_TIME);
+                state.due = now;
+            }
+            PathOutcome::Failed(_) if agent.assigned_at < state.valid_from => {}
+            PathOutcome::Failed(error) => {
+                *state.failures.entry(node.clone()).or_default() += 1;
+                let agents = Vec::from_iter(state.agents(path, &self.agents, now).cloned());
+                if !agents.is_empty()
+                    && agents.iter().all(|it| state.failures_of(it) >= FAILURES_MIN)
+                {
+                    let error = error[..error.floor_char_boundary(ERROR_LEN_MAX)].into();
+                    state.verdict = PathVerdict::Failed(PathFailure { error, agents });
+                }
+            }
+        }
+    }
+
+    /// Returns the paths that an admitted agent checks next, the most urgent first.
+    pub(super) fn assign(&mut self, node: &Text, now: Duration) -> Vec<(ServicePath, PathRoute)> {
+        let Some(agent) = self.agents.get_mut(node) else { return Vec::new() };
+        agent.assigned_at = now;
+        let mut wanted = Vec::new();
+        for (path, state) in &self.paths {
+            let own = state.failures_of(node);
+            let is_routine = state.failures.is_empty() || own >= FAILURES_MIN;
+            let agents = || state.agents(path, &self.agents, now);
+            // The agents take turns at a failed path, so that a broken one cannot hide its repair.
+            let is_due = || now >= state.due && agents().all(|it| state.failures_of(it) >= own);
+            if (!is_routine || is_due()) && agents().any(|it| it == node) {
+                wanted.push((is_routine, state.due, path));
+            }
+        }
+        wanted.sort_unstable();
+        let wanted = Vec::from_iter(wanted.into_iter().take(PROBES_MAX).map(|it| it.2.clone()));
+        let assign = |path: ServicePath| {
+            let state = self.paths.get_mut(&path)?;
+            state.due = now + CHECK_INTERVAL;
+            Some((path, state.route))
+        };
+        wanted.into_iter().filter_map(assign).collect()
+    }
+
+    /// Notes the addresses of a probe. Failures at other addresses do not count: a deployment may have replaced them.
+    pub(super) fn set_addresses(&mut self, path: &ServicePath, addresses: u64, now: Duration) {
+        if let Some(state) = self.paths.get_mut(path).filter(|it| it.addresses != addresses) {
+            state.failures.clear();
+            (state.addresses, state.valid_from) = (addresses, now);
+        }
+    }
+
+    pub(super) fn verdict(&self, path: &ServicePath, now: Duration) -> PathVerdict {
+        let is_checked =
+            |state: &&PathState| state.agents(path, &self.agents, now).next().is_some();
+        let state = self.paths.get(path).filter(is_checked);
+        state.map_or(PathVerdict::Unchecked, |state| state.verdict.clone())
+    }
+
+    pub(super) fn failed(&self) -> impl Iterator<Item = &ServicePath> {
+        let failed =
+            self.paths.iter().filter(|(_, it)| matches!(it.verdict, PathVerdict::Failed(_)));
+        failed.map(|(path, _)| path)
+    }
+
+    pub(super) fn coverage(&self, now: Duration) -> PathCoverage {
+        let verdicts = self.paths.keys().map(|path| self.verdict(path, now));
+        let untested =
+            verdicts.filter(|it| matches!(it, PathVerdict::Pending | PathVerdict::Unchecked));
+        PathCoverage {
+            agents: self.agents.len(),
+            paths: self.paths.len(),
+            untested: untested.count(),
+        }
+    }
+}
+
+impl PathState {
+    fn failures_of(&self, node: &Text) -> u32 {
+        self.failures.get(node).copied().unwrap_or(0)
+    }
+
+    /// Returns the agents that check this path.
+    fn agents<'a>(
+        &'a self,
+        path: &'a ServicePath,
+        all: &'a BTreeMap<Text, CheckingAgent>,
+        now: Duration,
+    ) -> impl Iterator<Item = &'a Text> {
+        let checking = all.iter().filter(move |(node, agent)| {
+            self.skipped.get(*node).is_none_or(|until| now >= *until)
+                && agent.scope.contains(&path.service)
+        });
+        checking.map(|(node, _)| node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failover::fixture::dc;
+
+    const ROUND: Duration = Duration::from_secs(2);
+
+    struct Checks {
+        table: PathTable,
+        now: Duration,
+        /// The last assignment of each agent.
+        assigned: Vec<Vec<ServicePath>>,
+        probes: usize,
+    }
+
+    fn path(number: usize) -> ServicePath {
+        ServicePath { service: format!("s{number}").into(), dc: dc(2) }
+    }
+
+    fn failure() -> PathOutcome {
+        PathOutcome::Failed("192.0.2.1:80: no response".into())
+    }
+
+    impl Checks {
+        fn new(paths: usize, agents: usize) -> Self {
+            let mut table = PathTable::default();
+            table.set_paths((0..paths).map(|it| (path(it), PathRoute::Instances)).collect());
+            Self { table, now: Duration::ZERO, assigned: vec![Vec::new(); agents], probes: 0 }
+        }
+
+        /// Lets each agent report and ask. Returns the verdict about the first path.
+        fn run(&mut self, rounds: usize, outcome: impl Fn(usize) -> PathOutcome) -> PathVerdict {
+            let agents = self.assigned.len();
+            for agent in (0..rounds).flat_map(|_| 0..agents) {
+                self.now += ROUND / agents as u32;
+                let node = Text::from(format!("n{agent}"));
+                if !self.table.admit(&node, &ServiceScope::default(), self.now) {
+                    continue;
+                }
+                for path in std::mem::take(&mut self.assigned[agent]) {
+                    self.table.record(&node, &path, &outcome(agent), self.now);
+                    self.probes += 1;
+                }
+                let next = self.table.assign(&node, self.now).into_iter();
+                self.assigned[agent] = next.map(|(path, _)| path).collect();
+            }
+            self.table.verdict(&path(0), self.now)
+        }
+    }
+
+    #[test]
+    fn a_path_fails_for_all_agents_and_is_repaired_for_one() {
+        let mut checks = Checks::new(1, 3);
+        assert_eq!(checks.run(3, |_| PathOutcome::Open), PathVerdict::Open);
+        let PathVerdict::Failed(failed) = checks.run(9, |_| failure()) else { panic!("open") };
+        assert!(failed.is_confirmed());
+        let only_last = |agent| if agent == 2 { PathOutcome::Open } else { failure() };
+        assert_eq!(checks.run(20, only_last), PathVerdict::Open);
+    }
+
+    #[test]
+    fn an_agent_with_a_broken_network_fails_no_path_and_adds_few_probes() {
+        let mut checks = Checks::new(1, 2);
+        checks.run(2, |_| PathOutcome::Open);
+        for _ in 0..500 {
+            let first_fails = |agent| if agent == 0 { failure() } else { PathOutcome::Open };
+            assert_eq!(checks.run(1, first_fails), PathVerdict::Open);
+        }
+        assert!(checks.probes < 500, "{}", checks.probes);
+    }
+
+    #[test]
+    fn the_failures_of_the_only_agent_are_reported_but_not_confirmed() {
+        let skips = |agent| if agent == 0 { PathOutcome::Skipped } else { failure() };
+        let PathVerdict::Failed(failed) = Checks::new(1, 2).run(6, skips) else { panic!("open") };
+        assert_eq!((failed.is_confirmed(), failed.agents), (false, vec![Text::from("n1")]));
+        assert_eq!(Checks::new(1, 2).run(6, |_| PathOutcome::Skipped), PathVerdict::Unchecked);
+    }
+
+    #[test]
+    fn failures_at_replaced_addresses_do_not_add_up() {
+        let mut checks = Checks::new(1, 2);
+        for addresses in 1..20 {
+            checks.table.set_addresses(&path(0), addresses, checks.now);
+            assert_eq!(checks.run(2, |_| failure()), PathVerdict::Pending);
+        }
+    }
+
+    #[test]
+    fn many_agents_and_paths_cause_a_bounded_number_of_probes() {
+        let mut checks = Checks::new(5000, 50);
+        assert!(matches!(checks.run(10, |_| failure()), PathVerdict::Failed(_)));
+        assert!(checks.probes <= 10 * AGENTS_PER_SCOPE_MAX * PROBES_MAX, "{}", checks.probes);
+        checks.run(130, |_| PathOutcome::Open);
+        let coverage = PathCoverage { agents: 3, paths: 5000, untested: 0 };
+        assert_eq!(checks.table.coverage(checks.now), coverage);
+    }
+}

@@ -1,0 +1,54 @@
+//! Requests about what callers experience. The leader has the results of path checks, and the errors that proxies report.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    operation::{Effect, FederationScope, Priority},
+    path_check::PathCheckRequest,
+    requirement::{Requirement, exact},
+};
+use crate::{
+    acl::{Access, Resource},
+    catalog::Text,
+};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SignalRequest {
+    /// Reports the results of path checks, and returns a [`super::path_check::PathAssignment`].
+    CheckPaths(PathCheckRequest),
+    /// `/v1/federation/failover/errors`: the reported requests and errors of one service, or of all.
+    ErrorRates { service: Option<Text>, scope: FederationScope },
+    /// Returns what is reported about the local instances of these services, and of all services with errors.
+    ErrorWitnesses { services: Vec<Text> },
+}
+
+impl SignalRequest {
+    pub(super) fn effect(&self) -> Effect {
+        match self {
+            Self::CheckPaths(_) => Effect::Write,
+            Self::ErrorRates { .. } | Self::ErrorWitnesses { .. } => Effect::Read,
+        }
+    }
+
+    pub(super) fn priority(&self) -> Priority {
+        match self {
+            Self::CheckPaths(_) => Priority::Essential,
+            Self::ErrorRates { .. } => Priority::Normal,
+            Self::ErrorWitnesses { .. } => Priority::Internal,
+        }
+    }
+
+    pub(super) fn requirement(&self) -> Requirement<'_> {
+        match self {
+            Self::CheckPaths(check) => exact(Resource::Node, Access::Write, &check.node),
+            Self::ErrorRates { .. } => Requirement::Filtered,
+            Self::ErrorWitnesses { .. } => Requirement::Server,
+        }
+    }
+
+    pub(super) fn written_len(&self) -> usize {
+        let Self::CheckPaths(PathCheckRequest { node, scope, .. }) = self else { return 0 };
+        scope.services.iter().chain(&scope.exclude).chain([node]).map(|name| name.len()).sum()
+    }
+}

@@ -1,0 +1,46 @@
+//! Real agents connect to the instances that would take over. The simulation `signals` has what follows from their
+//! results.
+
+use std::net::SocketAddr;
+
+use serde_json::json;
+use tests::harness::{
+    cluster::{Cluster, DatacenterSpec},
+    timeouts, until,
+};
+use tokio::net::TcpListener;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_closed_port_at_the_wan_address_is_a_finding_until_it_opens() {
+    let dc = |dc, clients| DatacenterSpec { dc, servers: 1, clients };
+    let mut cluster = Cluster::plan(&[dc("dc1", 1), dc("dc2", 0)]);
+    for agent in &mut cluster.agents {
+        agent.configure(json!({ "failover": { "min_healthy": 1 }, "translate_wan_addrs": true }));
+        if agent.name.starts_with("dc1") {
+            agent.configure(json!({ "path_checks": { "enabled": true, "exclude": ["udp-*"] } }));
+        }
+    }
+    cluster.launch().await;
+    cluster.wait_for_mirrors().await;
+    let wan = SocketAddr::new(cluster.spare_host(1), 7000);
+    for (dc, name) in ["dc1", "dc2"].into_iter().flat_map(|dc| [(dc, "web"), (dc, "udp-logs")]) {
+        let tagged = json!({ "wan": { "Address": wan.ip(), "Port": wan.port() } });
+        let service = json!({ "Name": name, "Port": 7001, "TaggedAddresses": tagged });
+        let client = cluster.agents[cluster.servers(dc)[0]].client();
+        client.put("/v1/agent/service/register", service.to_string()).await.unwrap().ok().unwrap();
+    }
+    let agent = &cluster.agents[cluster.servers("dc2")[0]];
+    let wait_for_readiness = async |is_expected: &dyn Fn(&str) -> bool| {
+        until(2 * timeouts::CHANGE, "the readiness follows the path", async || {
+            let (_, out, _) = agent.run(&["federation", "ready", "dc1"]);
+            is_expected(&out).then_some(()).ok_or(out)
+        })
+        .await;
+    };
+    let failure =
+        format!("callers in dc1 cannot reach its instances in dc2: {wan}: Connection refused");
+    let untested = "1 of 2 paths from dc1, whether callers in dc2 can reach";
+    wait_for_readiness(&|out| out.contains(&failure) && out.contains(untested)).await;
+    let _listener = TcpListener::bind(wan).await.unwrap();
+    wait_for_readiness(&|out| !out.contains("cannot reach") && out.contains(untested)).await;
+}

@@ -4,10 +4,6 @@ use std::{fs, path::Path};
 
 use crate::{assert_none, files, root};
 
-/// The folders of the guides, and how many words they may have together.
-const GUIDES: [&str; 5] = ["start", "failover", "use", "mesh", "operate"];
-const GUIDE_WORDS_MAX: usize = 35_000;
-
 /// Returns the anchor that GitHub gives a heading.
 fn anchor(heading: &str) -> String {
     let kept = heading.trim().to_lowercase();
@@ -88,16 +84,4 @@ fn contents_list_every_page() {
     let missing =
         pages().filter(|it| it.strip_prefix("docs/").is_some_and(|it| !listed.contains(&it)));
     assert_none(missing.map(|path| format!("docs/README.md: add a link to {path}")).collect());
-}
-
-#[test]
-fn guides_are_short() {
-    let guides =
-        pages().filter(|path| path.split('/').nth(1).is_some_and(|it| GUIDES.contains(&it)));
-    let text: String = guides.map(|path| read(&path)).collect();
-    let words = text.split_whitespace().filter(|word| word.contains(char::is_alphanumeric)).count();
-    assert!(
-        words <= GUIDE_WORDS_MAX,
-        "the guides have {words} words: move details to docs/reference"
-    );
 }

@@ -51,7 +51,12 @@ def read_counters(path: str) -> dict[Key, Counter[str]]:
 
 def send(service: str, counts: dict[str, Counter[str]]) -> None:
     upstreams = [
-        {"Service": service, "Datacenter": dc, "Requests": max(count["Requests"], count["Errors"]), "Errors": count["Errors"]}
+        {
+            "Service": service,
+            "Datacenter": dc,
+            "Requests": max(count["Requests"], count["Errors"]),
+            "Errors": count["Errors"],
+        }
         for dc, count in counts.items()
     ]
     agent = os.environ.get("CONSUL_HTTP_ADDR", "127.0.0.1:8500")

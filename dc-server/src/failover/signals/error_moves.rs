@@ -47,6 +47,8 @@ pub(super) enum MoveNote {
     WouldMove,
     #[display("lookups stay: the datacenters that would get them have errors, too")]
     NoBetterTarget,
+    #[display("lookups stay: the move from another datacenter is taken back first")]
+    IsReceiver,
     #[display("lookups stay: no other datacenter has the capacity")]
     NoCapacity,
     #[display("lookups stay: too many services have moved because of errors")]
@@ -90,7 +92,11 @@ fn begin(facts: &MoveFacts<'_>) -> Option<MoveNote> {
         return None;
     }
     let receivers = facts.receivers(100, STEPS[0]);
-    Some(if receivers.is_empty() {
+    // The errors may be an overload by that move. Passing it on would overload the next datacenter.
+    let is_moved = |status: &TargetStatus| status.errors.is_some_and(|percent| percent < 100);
+    Some(if facts.statuses.iter().any(is_moved) {
+        MoveNote::IsReceiver
+    } else if receivers.is_empty() {
         MoveNote::NoCapacity
     } else if receivers.iter().any(|it| it.is_as_bad_as(rate, 1, Duration::MAX)) {
         MoveNote::NoBetterTarget

@@ -188,6 +188,23 @@ fn an_overloaded_receiver_stops_the_move_once() {
 }
 
 #[test]
+fn a_receiver_does_not_pass_its_overload_on() {
+    let mut run = Loop::new(0);
+    run.run(3, DC1_FAILS);
+    let witnesses = run.table.witnesses(&("api".into(), dc(1)), run.now).witnesses;
+    // The failing target is the second of three here.
+    let mut statuses = [target(10); 3];
+    let evidence = [Evidence::default(), Evidence::new(&witnesses, &[]), Evidence::default()];
+    let mut decide = |first: TargetStatus| {
+        statuses[0] = first;
+        let (policy, unchanged_for) = (&run.policy, Duration::ZERO);
+        next(None, &MoveFacts { policy, statuses: &statuses, evidence: &evidence, source: 1, has_room: true, unchanged_for }).1
+    };
+    assert_eq!(decide(target(0)), Some(MoveNote::Moving));
+    assert_eq!(decide(TargetStatus { errors: Some(5), ..target(10) }), Some(MoveNote::IsReceiver));
+}
+
+#[test]
 fn a_broken_caller_moves_nothing() {
     for own_report in [None, Some(true)] {
         let mut run = Loop { own_report, callers: vec![Reporter::Trusted; 2], ..Loop::new(0) };

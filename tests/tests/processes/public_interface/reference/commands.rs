@@ -1,6 +1,6 @@
 //! The page of commands, from the help of the program.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tests::harness::agent::run;
 
@@ -16,14 +16,19 @@ fn page_has_every_command() {
     describe_command(&[], "", &mut lines);
     let dir = tempfile::tempdir().unwrap();
     let (mut text, mut api_options) = (String::new(), BTreeSet::new());
-    let mut descriptions = BTreeSet::new();
+    let mut first_commands = BTreeMap::new();
     for name in lines.iter().filter(|line| !line.contains(" -")) {
         let words: Vec<&str> = name.split_whitespace().chain(["-help"]).collect();
         let (_, out, err) = run(dir.path(), None, &words);
         let help = Help::parse(&(out + &err));
+        // Some subcommands repeat the description of their parent. The subcommands in it are not their own.
+        let first: &str = first_commands.entry(help.description.clone()).or_insert(name);
+        let below = name.strip_prefix(first).unwrap_or_default();
+        if below.split_whitespace().count() > 1 {
+            continue;
+        }
         text += &format!("\n## {}\n", if name.is_empty() { "Overview" } else { name });
-        // Some subcommands repeat the description of their parent.
-        if descriptions.insert(help.description.clone()) {
+        if first == name {
             text += &format!("\n```text\n{}\n```\n", help.description.trim_end());
         }
         if !help.options.is_empty() {

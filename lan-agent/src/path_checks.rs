@@ -62,7 +62,7 @@ struct PathProber {
 /// Checks paths until it is dropped.
 pub async fn run(agent: Arc<Agent>, PathCheckSettings { scope, networks }: PathCheckSettings) {
     let prober = PathProber { networks, resolver: HostResolver::default() };
-    let (mut results, mut has_warned) = (Vec::new(), false);
+    let (mut results, mut has_warned, mut denied_in) = (Vec::new(), false, None);
     loop {
         sleep(PAUSE).await;
         let request = PathCheckRequest {
@@ -82,6 +82,10 @@ pub async fn run(agent: Arc<Agent>, PathCheckSettings { scope, networks }: PathC
             }
             Err(_) => continue,
         };
+        if let Some(dc) = assignment.denied_in.as_ref().filter(|_| denied_in.is_none()) {
+            warn!(%dc, "paths are not checked: the agent token needs service:read in the other datacenter, which a node identity does not grant");
+        }
+        denied_in = assignment.denied_in;
         if assignment.is_spare {
             sleep(agent.pool.poll_interval(SPARE_INTERVAL)).await;
         }

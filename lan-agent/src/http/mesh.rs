@@ -3,6 +3,7 @@
 
 use api::{
     catalog::Text,
+    json_record::spelling::{normalized, resembles},
     mesh_ca::CONFIGURATION_LEN_MAX,
     rpc::{
         Answer, AnswerOutcome, Operation,
@@ -11,7 +12,7 @@ use api::{
     },
 };
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use topology::Datacenter;
 
 use super::{
@@ -25,6 +26,12 @@ use super::{
 /// Longest report of a proxy: enough for hundreds of upstreams.
 const USAGE_LEN_MAX: usize = 64 * 1024;
 
+/// How often proxies report.
+const REPORT_SECONDS: f64 = 5.0;
+
+const USAGE_FIELDS: [&str; 4] = ["Proxy", "Service", "Inbound", "Upstreams"];
+const TRAFFIC_FIELDS: [&str; 5] = ["OpenConnections", "Rate", "Requests", "Errors", "LatencyMs"];
+
 const FIXED_LIMIT: &str = "The limit is not configurable.";
 
 #[derive(Deserialize)]
@@ -36,6 +43,8 @@ struct UsageBody {
     inbound: TrafficBody,
     #[serde(default)]
     upstreams: Vec<UpstreamBody>,
+    #[serde(flatten)]
+    unknown: Map<String, Value>,
 }
 
 #[derive(Deserialize)]
@@ -52,12 +61,14 @@ struct UpstreamBody {
 struct TrafficBody {
     open_connections: u64,
     /// Per second.
-    rate: f64,
+    rate: Option<f64>,
     /// Since the last report, like the next two.
     requests: u64,
     errors: u64,
     /// The mean time until a response.
     latency_ms: Option<f64>,
+    #[serde(flatten)]
+    unknown: Map<String, Value>,
 }
 
 /// `GET /v1/agent/connect/ca/roots`: from the cache.
@@ -107,17 +118,34 @@ pub(super) async fn leaf(cx: RequestContext) -> ApiResult {
 /// `PUT /v1/federation/mesh/usage`.
 pub(super) async fn report_usage(mut cx: RequestContext) -> ApiResult {
     let body = cx.receive_json(USAGE_LEN_MAX, FIXED_LIMIT).await?;
-    let UsageBody { proxy, service, inbound, upstreams } =
-        serde_json::from_str(&body).map_err(decode_error)?;
-    let upstream = |it: UpstreamBody| Ok((it.datacenter, it.service, it.traffic.try_into()?));
-    let report = TrafficReport {
-        node: cx.agent.config.me.name.as_str().into(),
-        proxy,
-        service,
-        inbound: inbound.try_into()?,
-        upstreams: upstreams.into_iter().map(upstream).collect::<Result<_, RequestError>>()?,
-    };
+    let report = parse_report(cx.agent.config.me.name.as_str().into(), &body)?;
     cx.answer_call(Operation::ReportTraffic(report)).await
+}
+
+fn parse_report(node: Text, body: &str) -> Result<TrafficReport, RequestError> {
+    let UsageBody { proxy, service, inbound, upstreams, unknown } =
+        serde_json::from_str(body).map_err(decode_error)?;
+    check_spelling(&unknown, &USAGE_FIELDS)?;
+    if let Some(name) = unknown.keys().find(|name| TRAFFIC_FIELDS.contains(&name.as_str())) {
+        return Err(RequestError::bad_request(format!(
+            "{name} has no effect at the top: move it into Inbound or Upstreams"
+        )));
+    }
+    let upstream = |it: UpstreamBody| Ok((it.datacenter, it.service, it.traffic.try_into()?));
+    let upstreams = upstreams.into_iter().map(upstream).collect::<Result<_, RequestError>>()?;
+    Ok(TrafficReport { node, proxy, service, inbound: inbound.try_into()?, upstreams })
+}
+
+/// A report with `Error` instead of `Errors` would count as one without errors.
+fn check_spelling(unknown: &Map<String, Value>, known: &[&str]) -> Result<(), RequestError> {
+    for name in unknown.keys() {
+        if let Some(known) = known.iter().find(|it| resembles(&normalized(name), &normalized(it))) {
+            return Err(RequestError::bad_request(format!(
+                "json: unknown field {name:?}: did you mean {known:?}?"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Reads from the authority, and creates it if it does not exist.
@@ -139,7 +167,8 @@ impl TryFrom<TrafficBody> for Traffic {
     type Error = RequestError;
 
     fn try_from(body: TrafficBody) -> Result<Self, RequestError> {
-        let TrafficBody { open_connections, rate, requests, errors, latency_ms } = body;
+        let TrafficBody { open_connections, rate, requests, errors, latency_ms, unknown } = body;
+        check_spelling(&unknown, &TRAFFIC_FIELDS)?;
         if errors > requests {
             return Err(RequestError::bad_request(format!(
                 "Errors ({errors}) exceeds Requests ({requests}): count failed requests in both"
@@ -148,6 +177,36 @@ impl TryFrom<TrafficBody> for Traffic {
         let timed = if latency_ms.is_some() { requests } else { 0 };
         let wait_us = (latency_ms.unwrap_or_default() * 1000.0 * timed as f64) as u64;
         let counts = RequestCounts { requests, errors, timed, wait_us };
+        let rate = rate.unwrap_or(requests as f64 / REPORT_SECONDS);
         Ok(Self { open_connections, per_minute: (rate * 60.0).round() as u64, counts })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(fields: &str) -> Result<TrafficReport, RequestError> {
+        parse_report("node".into(), &format!(r#"{{"Proxy":"lb","Service":"api",{fields}}}"#))
+    }
+
+    #[test]
+    fn a_report_without_a_rate_gets_that_of_its_requests() {
+        let upstream =
+            r#""Upstreams":[{"Service":"db","Datacenter":"dc2","Requests":10,"Later":1}]"#;
+        assert_eq!(parse(upstream).unwrap().upstreams[0].2.per_minute, 120);
+    }
+
+    #[test]
+    fn misspelled_and_misplaced_fields_are_rejected() {
+        for (fields, advice) in [
+            (r#""Upstream":[]"#, "Upstreams"),
+            (r#""Inbound":{"requests":1}"#, "Requests"),
+            (r#""Upstreams":[{"Service":"db","Datacenter":"dc2","Error":1}]"#, "Errors"),
+            (r#""Errors":1"#, "move it into"),
+        ] {
+            let error = format!("{:?}", parse(fields).unwrap_err());
+            assert!(error.contains(advice), "{error}");
+        }
     }
 }

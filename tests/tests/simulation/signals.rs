@@ -274,6 +274,18 @@ fn errors_move_half_of_the_services_until_they_end_or_an_operator_objects() {
 }
 
 #[test]
+fn ending_all_moves_also_ends_those_that_wait_for_room() {
+    for seed in seeds::of(0..1) {
+        let mut federation = Federation::start(seed, &["api", "web"], ErrorResponse::Move);
+        federation.errors[0] = 30;
+        federation.run(6);
+        assert_eq!(federation.ask(0, Operation::FailoverReturn { service: "".into() }), true);
+        federation.run(6);
+        assert_eq!(["api", "web"].map(|it| federation.shares(it)), [LOCAL; 2]);
+    }
+}
+
+#[test]
 fn the_errors_that_another_datacenter_knows_keep_lookups_from_moving_there() {
     for seed in seeds::of(0..1) {
         let mut federation = Federation::start(seed, &["web"], ErrorResponse::Move);
@@ -296,5 +308,13 @@ fn the_errors_that_another_datacenter_knows_keep_lookups_from_moving_there() {
             assert_eq!(federation.shares("web"), LOCAL);
         }
         assert!(federation.actions().contains("have errors, too"));
+
+        // The restarted leader of that datacenter has no reports yet.
+        federation.cluster.crash(1);
+        federation.cluster.start(1);
+        for _ in 0..4 {
+            federation.run(1);
+            assert_eq!(federation.shares("web"), LOCAL);
+        }
     }
 }

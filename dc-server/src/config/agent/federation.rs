@@ -169,7 +169,11 @@ impl ConfigBuilder<'_> {
     /// Returns `None` unless they are enabled.
     pub(super) fn path_checks(&mut self) -> Option<PathCheckSettings> {
         let [services, exclude] = ["path_checks.services", "path_checks.exclude"].map(|path| {
-            let names = self.texts(path);
+            let name = |text: &str| {
+                let prefix = text.strip_suffix('*').unwrap_or(text);
+                (!prefix.contains(['*', ','])).then(|| text.to_owned())
+            };
+            let names = self.each(path, name, "one service each, or a prefix such as \"shop-*\"");
             if names.len() > SCOPE_NAMES_MAX {
                 let expected =
                     format!("at most {SCOPE_NAMES_MAX} names: use prefixes such as \"shop-*\"");

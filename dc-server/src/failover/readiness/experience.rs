@@ -36,7 +36,7 @@ pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> B
         for receiver in receivers.filter(|it| it.datacenter != *facts.dc) {
             let rate = evidence(facts, callers, &receiver.service, &receiver.datacenter)
                 .lasting_errors(ERROR_SAMPLES);
-            if let Some(rate) = rate.filter(|rate| *rate > usual * CLEARLY_WORSE) {
+            if let Some(rate) = rate.ok().filter(|rate| *rate > usual * CLEARLY_WORSE) {
                 let (dc, percent) = (&receiver.datacenter, (rate * 100.0).round());
                 let text = format!(
                     "its instances in {dc} would take over, and fail {percent} % of their requests"
@@ -70,7 +70,16 @@ pub(super) fn untested_paths(facts: &ReadinessFacts<'_>) -> Vec<String> {
         match usage.as_ref().map(|usage| usage.paths.unwrap_or_default()) {
             Ok(coverage) if coverage.agents == 0 => without_agents.push(dc.as_str()),
             Ok(coverage) if coverage.untested > 0 => {
-                texts.push(format!("{} of {} paths from {dc}", coverage.untested, coverage.paths));
+                let cause = match coverage.denied {
+                    0 => String::new(),
+                    denied => format!(
+                        " (for {denied}, the agent token needs service:read in the other datacenter)"
+                    ),
+                };
+                texts.push(format!(
+                    "{} of {} paths from {dc}{cause}",
+                    coverage.untested, coverage.paths
+                ));
             }
             Ok(_) | Err(_) => {}
         }

@@ -111,7 +111,7 @@ impl Announcements {
         }
         let before = std::mem::replace(&mut *failover.signals.notes.lock(), notes.clone());
         for ((service, dc), note) in
-            notes.iter().filter(|(key, note)| before.get(*key) != Some(*note))
+            notes.iter().filter(|(key, note)| note.is_proven() && before.get(*key) != Some(*note))
         {
             warn!(%service, %dc, action = %note, "instances answer with errors");
             let text = format!("instances in {dc} answer callers in {home} with errors; {note}");

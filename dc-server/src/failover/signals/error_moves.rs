@@ -12,7 +12,7 @@ use std::time::Duration;
 use api::failover_policy::{ErrorResponse, FailoverPolicy};
 use state::caller_limits::{ErrorMove, MoveStage};
 
-use super::evidence::{Evidence, SAMPLES_MAX};
+use super::evidence::{Doubt, Evidence, SAMPLES_MAX};
 use crate::failover::{
     ceiling::TargetStatus,
     shares::{EPSILON, divide},
@@ -43,6 +43,10 @@ pub(super) struct MoveFacts<'a> {
 /// What is done about the errors of a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub(super) enum MoveNote {
+    #[display("lookups stay: at least half of the callers see no errors")]
+    NoMajority,
+    #[display("lookups stay: neither the service nor a second token confirms the errors")]
+    Unconfirmed,
     #[display("lookups would move away, but the policy only reports errors")]
     WouldMove,
     #[display("lookups stay: the datacenters that would get them have errors, too")]
@@ -57,10 +61,19 @@ pub(super) enum MoveNote {
     Moving,
     #[display("lookups have moved away until the errors end")]
     Moved,
+    #[display("lookups have moved away as far as the other datacenters have capacity")]
+    AtCapacity,
     #[display("the move has stopped: the errors followed the lookups")]
     Stopped,
     #[display("an operator has ended the move")]
     Ended,
+}
+
+impl MoveNote {
+    /// Unproven errors are only shown in the status. Otherwise any token could fill the log and the timeline.
+    pub(super) fn is_proven(self) -> bool {
+        !matches!(self, Self::NoMajority | Self::Unconfirmed)
+    }
 }
 
 /// Returns the move as it should be now, and what to tell operators.
@@ -77,8 +90,11 @@ pub(super) fn next(
         .remaining_errors()
         .and_then(|rate| advance(known, rate, facts));
     let note = next.map(|ErrorMove { percent, stage }| match stage {
-        MoveStage::Moving if STEPS.last() == Some(&percent) => MoveNote::Moved,
-        MoveStage::Moving => MoveNote::Moving,
+        MoveStage::Moving => match next_step(percent) {
+            None => MoveNote::Moved,
+            Some(next) if facts.receivers(percent, next).is_empty() => MoveNote::AtCapacity,
+            Some(_) => MoveNote::Moving,
+        },
         MoveStage::Stopped => MoveNote::Stopped,
         MoveStage::Ended => MoveNote::Ended,
     });
@@ -87,10 +103,15 @@ pub(super) fn next(
 
 /// Returns [`MoveNote::Moving`] if a move begins; `None` if there is nothing to decide.
 fn begin(facts: &MoveFacts<'_>) -> Option<MoveNote> {
-    let rate = facts.evidence[facts.source].lasting_errors(SAMPLES_MAX)?;
     if facts.policy.on_errors == ErrorResponse::Off || facts.shares(100)[facts.source] == 0.0 {
         return None;
     }
+    let rate = match facts.evidence[facts.source].lasting_errors(SAMPLES_MAX) {
+        Ok(rate) => rate,
+        Err(Doubt::NoErrors) => return None,
+        Err(Doubt::NoMajority) => return Some(MoveNote::NoMajority),
+        Err(Doubt::Unconfirmed) => return Some(MoveNote::Unconfirmed),
+    };
     let receivers = facts.receivers(100, STEPS[0]);
     // The errors may be an overload by that move. Passing it on would overload the next datacenter.
     let is_moved = |status: &TargetStatus| status.errors.is_some_and(|percent| percent < 100);
@@ -122,7 +143,7 @@ fn advance(known: ErrorMove, rate: f64, facts: &MoveFacts<'_>) -> Option<ErrorMo
             (known.percent < 100).then_some(ErrorMove { stage: MoveStage::Moving, ..known });
         return if unchanged_for < RETRY_AFTER { Some(known) } else { resumed };
     }
-    let Some(percent) = STEPS.into_iter().find(|step| *step < known.percent) else {
+    let Some(percent) = next_step(known.percent) else {
         return Some(known);
     };
     let further = facts.receivers(known.percent, percent);
@@ -133,6 +154,10 @@ fn advance(known: ErrorMove, rate: f64, facts: &MoveFacts<'_>) -> Option<ErrorMo
         && present.iter().all(has_effect)
         && !further.iter().any(|it| it.is_as_bad_as(rate, 1, Duration::MAX));
     Some(if is_safe { ErrorMove { percent, ..known } } else { known })
+}
+
+fn next_step(percent: u8) -> Option<u8> {
+    STEPS.into_iter().find(|step| *step < percent)
 }
 
 impl MoveFacts<'_> {

@@ -67,6 +67,14 @@ pub struct ErrorSample {
     pub ended_ms: u64,
 }
 
+/// Why the reports do not prove lasting errors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Doubt {
+    NoErrors,
+    NoMajority,
+    Unconfirmed,
+}
+
 /// The witnesses that count for the callers of one datacenter.
 #[derive(Debug, Clone, Default)]
 pub struct Evidence(Vec<Witness>);
@@ -81,15 +89,18 @@ impl Evidence {
     }
 
     /// Returns the error rate, if confirmed errors have lasted for this many samples.
-    pub fn lasting_errors(&self, samples: usize) -> Option<f64> {
+    pub fn lasting_errors(&self, samples: usize) -> Result<f64, Doubt> {
         let failing = Vec::from_iter(self.current().filter(|it| it.fails_steadily(samples)));
-        let onset_ms = failing.iter().map(|it| it.samples[samples - 1].began_ms).max()?;
+        let onset_ms = failing.iter().map(|it| it.samples[samples - 1].began_ms).max();
+        let onset_ms = onset_ms.ok_or(Doubt::NoErrors)?;
         // A quiet caller whose last sample is older than the errors has no opinion yet.
         let dissent = self.voices(|last| !last.has_errors() && last.began_ms <= onset_ms);
-        let is_majority = dissent == 0 || self.voices(ErrorSample::has_errors) > dissent;
+        if dissent > 0 && self.voices(ErrorSample::has_errors) <= dissent {
+            return Err(Doubt::NoMajority);
+        }
         let agreeing = Vec::from_iter(self.current().filter(|it| it.samples[0].has_errors()));
-        (is_majority && self.is_confirmed(&failing, &agreeing))
-            .then(|| lowest_rate(&failing, samples))
+        let is_confirmed = self.is_confirmed(&failing, &agreeing);
+        is_confirmed.then(|| lowest_rate(&failing, samples)).ok_or(Doubt::Unconfirmed)
     }
 
     /// Returns the error rate, unless the errors have ended.
@@ -99,7 +110,7 @@ impl Evidence {
     }
 
     /// Returns whether the target is not clearly better than one with this error rate, in its last `samples`. Only
-    /// witnesses count whose last sample began `within` this time.
+    /// witnesses count whose last sample began `within` this time. A single ordinary token cannot stop a move either.
     pub(super) fn is_as_bad_as(&self, rate: f64, samples: usize, within: Duration) -> bool {
         let is_bad = |it: &ErrorSample| it.has_errors() && it.rate() * CLEARLY_WORSE > rate;
         let is_failing = |it: &&Witness| {
@@ -107,8 +118,11 @@ impl Evidence {
                 && it.samples[0].began_ms <= millis(within)
         };
         let failing = Vec::from_iter(self.current().filter(is_failing));
+        let callers = voices(failing.iter().copied());
+        let is_confirmed =
+            callers >= 2 || failing.iter().any(|it| it.reporter == Reporter::Trusted);
         failing.iter().any(|it| it.caller.is_none())
-            || voices(failing.into_iter()) > self.voices(|last| !is_bad(last))
+            || (is_confirmed && callers > self.voices(|last| !is_bad(last)))
     }
 
     /// Returns whether a sample has ended `within` this time.

@@ -5,7 +5,7 @@
 //! none has succeeded meanwhile, so an agent with a broken network cannot make a path fail.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     time::Duration,
 };
 
@@ -31,7 +31,7 @@ const AGENTS_MAX: usize = 12;
 const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long an agent does not get a path again whose addresses it may not connect to.
-const SKIP_TIME: Duration = Duration::from_secs(5 * 60);
+const SKIP_TIME: Duration = Duration::from_secs(60);
 
 /// Longer errors are cut.
 const ERROR_LEN_MAX: usize = 256;
@@ -60,6 +60,8 @@ pub struct PathCoverage {
     pub paths: usize,
     /// The paths without a result.
     pub untested: usize,
+    /// How many of those an agent would check if its token permitted that.
+    pub denied: usize,
 }
 
 #[derive(Debug)]
@@ -67,6 +69,8 @@ struct CheckingAgent {
     scope: ServiceScope,
     /// When it got its last assignment.
     assigned_at: Duration,
+    /// The paths in its scope whose instances its token may not read.
+    denied: BTreeSet<ServicePath>,
 }
 
 #[derive(Debug, Default)]
@@ -106,11 +110,28 @@ impl PathTable {
         match self.agents.entry(node.clone()) {
             Entry::Occupied(mut known) => known.get_mut().scope.clone_from(scope),
             Entry::Vacant(new) if has_room => {
-                new.insert(CheckingAgent { scope: scope.clone(), assigned_at: now });
+                new.insert(CheckingAgent {
+                    scope: scope.clone(),
+                    assigned_at: now,
+                    denied: BTreeSet::new(),
+                });
             }
             Entry::Vacant(_) => return false,
         }
         true
+    }
+
+    /// Notes which paths the present token of an admitted agent does not permit, and returns one of them.
+    pub(super) fn authorize(
+        &mut self,
+        node: &Text,
+        is_permitted: impl Fn(&ServicePath) -> bool,
+    ) -> Option<ServicePath> {
+        let agent = self.agents.get_mut(node)?;
+        let is_denied =
+            |path: &&ServicePath| agent.scope.contains(&path.service) && !is_permitted(path);
+        agent.denied = self.paths.keys().filter(is_denied).cloned().collect();
+        agent.denied.first().cloned()
     }
 
     /// Takes a result of the last assignment of an admitted agent.
@@ -125,6 +146,7 @@ impl PathTable {
             return;
         };
         match outcome {
+            _ if agent.denied.contains(path) => {}
             PathOutcome::Open => {
                 state.failures.clear();
                 (state.verdict, state.valid_from) = (PathVerdict::Open, now);
@@ -194,13 +216,17 @@ impl PathTable {
     }
 
     pub(super) fn coverage(&self, now: Duration) -> PathCoverage {
-        let verdicts = self.paths.keys().map(|path| self.verdict(path, now));
-        let untested =
-            verdicts.filter(|it| matches!(it, PathVerdict::Pending | PathVerdict::Unchecked));
+        let is_untested = |path: &&ServicePath| {
+            matches!(self.verdict(path, now), PathVerdict::Pending | PathVerdict::Unchecked)
+        };
+        let untested = || self.paths.keys().filter(is_untested);
+        let is_denied =
+            |path: &&ServicePath| self.agents.values().any(|it| it.denied.contains(path));
         PathCoverage {
             agents: self.agents.len(),
             paths: self.paths.len(),
-            untested: untested.count(),
+            untested: untested().count(),
+            denied: untested().filter(is_denied).count(),
         }
     }
 }
@@ -220,6 +246,7 @@ impl PathState {
         let checking = all.iter().filter(move |(node, agent)| {
             self.skipped.get(*node).is_none_or(|until| now >= *until)
                 && agent.scope.contains(&path.service)
+                && !agent.denied.contains(path)
         });
         checking.map(|(node, _)| node)
     }
@@ -305,6 +332,18 @@ mod tests {
     }
 
     #[test]
+    fn a_denied_path_is_counted_and_is_checked_as_soon_as_the_token_permits_it() {
+        let (mut checks, node) = (Checks::new(2, 1), Text::from("n0"));
+        checks.run(1, |_| PathOutcome::Open);
+        assert_eq!(checks.table.authorize(&node, |it| *it != path(0)), Some(path(0)));
+        assert_eq!(checks.run(3, |_| PathOutcome::Open), PathVerdict::Unchecked);
+        let coverage = PathCoverage { agents: 1, paths: 2, untested: 1, denied: 1 };
+        assert_eq!(checks.table.coverage(checks.now), coverage);
+        assert_eq!(checks.table.authorize(&node, |_| true), None);
+        assert_eq!(checks.run(4, |_| PathOutcome::Open), PathVerdict::Open);
+    }
+
+    #[test]
     fn failures_at_replaced_addresses_do_not_add_up() {
         let mut checks = Checks::new(1, 2);
         for addresses in 1..20 {
@@ -319,7 +358,7 @@ mod tests {
         assert!(matches!(checks.run(10, |_| failure()), PathVerdict::Failed(_)));
         assert!(checks.probes <= 10 * AGENTS_PER_SCOPE_MAX * PROBES_MAX, "{}", checks.probes);
         checks.run(130, |_| PathOutcome::Open);
-        let coverage = PathCoverage { agents: 3, paths: 5000, untested: 0 };
+        let coverage = PathCoverage { agents: 3, paths: 5000, untested: 0, denied: 0 };
         assert_eq!(checks.table.coverage(checks.now), coverage);
     }
 }

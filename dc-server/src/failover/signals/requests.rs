@@ -9,7 +9,7 @@ use api::{
         Answer, Consistency, Operation, RpcError, RpcRequest,
         mesh::{RequestCounts, TrafficReport},
         operation::FederationScope,
-        path_check::{PROBES_MAX, PathAssignment, PathCheckRequest, PathOutcome, SCOPE_NAMES_MAX},
+        path_check::{PROBES_MAX, PathAssignment, PathCheckRequest, SCOPE_NAMES_MAX},
         signals::SignalRequest,
     },
 };
@@ -111,18 +111,15 @@ impl FailoverRequests {
             (self.failover.view(), self.context.request_access(request, authorizer));
         let (node, now) = (fold(node), self.failover.start.elapsed());
         let mut table = self.failover.signals.paths.lock();
+        let is_spare = !table.admit(&node, scope, now);
+        let denied =
+            table.authorize(&node, |path| access.may_read_service(&path.dc, &path.service));
         let mut assignment =
-            PathAssignment { probes: Vec::new(), is_spare: !table.admit(&node, scope, now) };
+            PathAssignment { probes: Vec::new(), is_spare, denied_in: denied.map(|path| path.dc) };
         for (path, outcome) in results.iter().take(PROBES_MAX) {
-            if access.may_read_service(&path.dc, &path.service) {
-                table.record(&node, path, outcome, now);
-            }
+            table.record(&node, path, outcome, now);
         }
         for (path, route) in table.assign(&node, now) {
-            if !access.may_read_service(&path.dc, &path.service) {
-                table.record(&node, &path, &PathOutcome::Skipped, now);
-                continue;
-            }
             let probe =
                 probes::probe(&view, path, route, *translates_wan || self.failover.translate_wan);
             // Not by the addresses in the probe: agents may differ in `translates_wan`.
@@ -280,16 +277,24 @@ impl FailoverRequests {
         let mut has_moved = false;
         for _ in 0..END_ATTEMPTS {
             let state = self.context.raft.view().load();
+            let is_wanted = |key: &LimitKey| service.is_empty() || key.0 == *service;
             let moves = state.caller_limits().all().filter(|(key, limit)| {
-                (service.is_empty() || key.0 == *service)
-                    && limit.errors.is_some_and(|it| it.percent < 100)
+                is_wanted(key) && limit.errors.is_some_and(|it| it.percent < 100)
             });
-            let changes = Vec::from_iter(moves.map(|(key, before)| LimitChange {
-                key: key.clone(),
-                before: before.clone(),
-                after: CallerLimit { errors: Some(ended), ..before.clone() },
+            let mut keys = BTreeSet::from_iter(moves.map(|(key, _)| key.clone()));
+            has_moved |= !keys.is_empty();
+            // The moves that wait for room would take the place of the ended ones.
+            let notes = self.failover.signals.notes.lock().clone();
+            let waiting = notes.into_iter().filter(|(_, note)| *note == MoveNote::TooManyMoves);
+            keys.extend(waiting.map(|(key, _)| key).filter(is_wanted));
+            let changes = Vec::from_iter(keys.into_iter().map(|key| {
+                let before = state.caller_limits().get(&key).cloned().unwrap_or_default();
+                LimitChange {
+                    key,
+                    after: CallerLimit { errors: Some(ended), ..before.clone() },
+                    before,
+                }
             }));
-            has_moved |= !changes.is_empty();
             if self.store_limits(&changes).await? {
                 return Ok(has_moved);
             }

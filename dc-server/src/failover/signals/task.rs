@@ -47,7 +47,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often the other datacenters are asked for their errors, and how long their answers count.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
-const EXCHANGE_LIFE: Duration = Duration::from_secs(15);
+const EXCHANGE_LIFE: Duration = Duration::from_secs(30);
 
 /// How long a new leader keeps limits for which it has no observations. Spare agents ask every 30 s.
 const LEADER_GRACE: Duration = Duration::from_secs(45);
@@ -285,7 +285,7 @@ impl SignalRecorder {
                     continue;
                 };
                 let mut remote = self.remote.lock();
-                remote.retain(|(_, of), _| *of != dc);
+                // A new leader there has no reports yet. What its predecessor knew counts until it expires.
                 let own = targets.into_iter().filter(|target| target.key.1 == dc);
                 remote.extend(own.map(|target| (target.key.clone(), (Instant::now(), target))));
             }

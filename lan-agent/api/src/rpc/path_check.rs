@@ -59,6 +59,8 @@ pub struct PathAssignment {
     pub probes: Vec<PathProbe>,
     /// Whether enough other agents check the paths, so that this agent only needs to ask now and then.
     pub is_spare: bool,
+    /// A datacenter with services that the agent would check, but that its token may not read.
+    pub denied_in: Option<Datacenter>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -198,7 +198,18 @@ fn a_receiver_does_not_pass_its_overload_on() {
     let mut decide = |first: TargetStatus| {
         statuses[0] = first;
         let (policy, unchanged_for) = (&run.policy, Duration::ZERO);
-        next(None, &MoveFacts { policy, statuses: &statuses, evidence: &evidence, source: 1, has_room: true, unchanged_for }).1
+        next(
+            None,
+            &MoveFacts {
+                policy,
+                statuses: &statuses,
+                evidence: &evidence,
+                source: 1,
+                has_room: true,
+                unchanged_for,
+            },
+        )
+        .1
     };
     assert_eq!(decide(target(0)), Some(MoveNote::Moving));
     assert_eq!(decide(TargetStatus { errors: Some(5), ..target(10) }), Some(MoveNote::IsReceiver));
@@ -209,7 +220,7 @@ fn a_broken_caller_moves_nothing() {
     for own_report in [None, Some(true)] {
         let mut run = Loop { own_report, callers: vec![Reporter::Trusted; 2], ..Loop::new(0) };
         run.run(100, &|caller, _, _| if caller == 0 { 0.9 } else { 0.0 });
-        assert_eq!(run.steps, [0; 0]);
+        assert_eq!((&*run.steps, run.note), (&[][..], Some(MoveNote::NoMajority)));
     }
 }
 
@@ -229,10 +240,32 @@ fn a_single_token_needs_the_confirmation_of_the_service() {
 }
 
 #[test]
+fn false_errors_at_the_receiver_do_not_stop_a_move() {
+    let mut run = Loop { callers: Vec::new(), ..Loop::new(0) };
+    for _ in 0..20 {
+        run.report(
+            "api",
+            Reporter::Token(0),
+            Traffic::default(),
+            &[traffic(200, 60), traffic(200, 0)],
+        );
+        run.report(
+            "other",
+            Reporter::Token(9),
+            Traffic::default(),
+            &[traffic(0, 0), traffic(9000, 9000)],
+        );
+        run.run(1, DC1_FAILS);
+    }
+    assert_eq!(run.steps, STEPS);
+}
+
+#[test]
 fn a_small_substitute_only_gets_what_it_can_carry() {
     let mut run = Loop { statuses: [target(10), sized(2, 2, 1)], ..Loop::new(0) };
     run.run(20, DC1_FAILS);
     assert_eq!(divide(&run.policy, &run.statuses), [0.75, 0.25]);
+    assert_eq!(run.note, Some(MoveNote::AtCapacity));
     let mut alone = Loop { statuses: [target(10), target(0)], ..Loop::new(0) };
     alone.run(20, DC1_FAILS);
     assert_eq!((alone.known, alone.note), (None, Some(MoveNote::NoCapacity)));

@@ -13,9 +13,9 @@ use std::{
 use bytes::Bytes;
 use lan_agent::files;
 use tokio::{task::spawn_blocking, time::sleep};
-use topology::{Datacenter, MemberStatus, PoolMember};
+use topology::{Datacenter, PoolMember};
 use tracing::warn;
-use wan_federation::{Federation, WanPoolError};
+use wan_federation::{DatacenterHealth, Degradation, Federation, WanPoolError};
 
 /// Relative to the data directory. It has the format in which servers exchange their members.
 pub const FILE: &str = "wan-lost";
@@ -45,7 +45,7 @@ async fn restore_and_save(file: &Path, federation: &Federation) -> Result<(), Wa
     loop {
         sleep(PAUSE).await;
         changes.mark_unchanged();
-        let lost = lost_members(&federation.members());
+        let lost = lost_members(federation);
         if saved.as_ref() != Some(&lost) {
             let datacenters = BTreeSet::from_iter(lost.iter().map(|it| it.profile.dc.clone()));
             let state = if lost.is_empty() {
@@ -63,14 +63,15 @@ async fn restore_and_save(file: &Path, federation: &Federation) -> Result<(), Wa
     }
 }
 
-/// Returns the members of the datacenters that have failed members, and no others than those that have left.
-fn lost_members(members: &[PoolMember]) -> Vec<PoolMember> {
-    let datacenters = |condition: fn(&PoolMember) -> bool| -> BTreeSet<&Datacenter> {
-        members.iter().filter(|it| condition(it)).map(|it| &it.profile.dc).collect()
-    };
-    let lost =
-        &datacenters(|it| it.status == MemberStatus::Failed) - &datacenters(PoolMember::is_alive);
-    members.iter().filter(|it| lost.contains(&it.profile.dc)).cloned().collect()
+/// Returns whether another datacenter is lost, or has not been reached since the start.
+pub(super) fn is_missing(federation: &Federation, dc: &Datacenter) -> bool {
+    let unseen = DatacenterHealth::Degraded(Degradation::Unseen);
+    federation.health(dc).is_none_or(|health| health == DatacenterHealth::Lost || health == unseen)
+}
+
+fn lost_members(federation: &Federation) -> Vec<PoolMember> {
+    let is_lost = |dc: &Datacenter| *dc != federation.me().dc && is_missing(federation, dc);
+    federation.members().iter().filter(|it| is_lost(&it.profile.dc)).cloned().collect()
 }
 
 fn save(file: &Path, state: Option<Bytes>) -> io::Result<()> {

@@ -25,6 +25,8 @@ use topology::{Datacenter, MemberStatus, PoolMember};
 use tracing::{debug, info, warn};
 use wan_federation::{Federation, WanPoolError};
 
+use super::lost_members::is_missing;
+
 /// Relative to the data directory.
 pub const FILE: &str = "wan-roster.json";
 
@@ -76,8 +78,8 @@ impl WanRoster {
                 return self.save(Vec::new()).await;
             }
             let remote = || members.iter().filter(|member| member.profile.dc != me.dc);
-            // Failed members may have been restored from the disk.
-            has_joined |= remote().any(PoolMember::is_alive);
+            // The members of lost datacenters may have been restored from the disk.
+            has_joined |= remote().any(|member| !is_missing(&federation, &member.profile.dc));
             let is_alone = !has_joined || remote().next().is_none();
             let retries = is_alone && !self.saved.is_empty();
             if retries {

@@ -187,6 +187,7 @@ async fn a_lost_datacenter_is_known_after_the_only_other_server_restarts() {
         })
         .await;
     };
+    wait_for_file(false).await;
     cluster.agents[1].kill();
     wait_for_file(true).await;
     cluster.agents[0].kill();

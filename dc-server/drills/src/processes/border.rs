@@ -63,7 +63,7 @@ impl Borders {
 }
 
 impl LocalFederation {
-    /// Refuses the applications' connections from other datacenters into those of these nodes.
+    /// Refuses connections from applications in other datacenters to the datacenters of these nodes.
     pub async fn block_applications(
         &mut self,
         labels: &BTreeSet<String>,

@@ -164,7 +164,7 @@ fn voices<'a>(witnesses: impl Iterator<Item = &'a Witness>) -> usize {
     BTreeSet::from_iter(voices).len()
 }
 
-/// Returns the lowest rate that one of the witnesses has in its last `samples`. So no witness can exaggerate.
+/// Returns the lowest error rate of any witness in its last `samples`, so that one false report cannot raise it.
 fn lowest_rate(witnesses: &[&Witness], samples: usize) -> f64 {
     let rate = |witness: &&Witness| {
         let last = || witness.samples.iter().take(samples);

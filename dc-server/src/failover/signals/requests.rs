@@ -40,7 +40,7 @@ use crate::{
     },
 };
 
-/// Most targets with errors that are told to other datacenters, and most services that they can ask for.
+/// Maximum number of failing targets in an answer to another datacenter, and of services in its request.
 pub(super) const TARGETS_MAX: usize = 512;
 
 /// Number of limits in one command.

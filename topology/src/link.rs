@@ -3,6 +3,8 @@
 
 use std::{fmt, time::Duration};
 
+use serde::{Deserialize, Serialize};
+
 use crate::{
     document::{DocumentError, DocumentSection},
     duration,
@@ -18,7 +20,7 @@ const MTU_MIN: f64 = 1228.0;
 pub const LINK_KEYS: [&str; 6] = ["latency", "jitter", "loss", "bandwidth", "mtu", "cut"];
 
 /// Impairments of one direction of a link. The default is none.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkQuality {
     /// Minimum latency.
     pub latency: Duration,

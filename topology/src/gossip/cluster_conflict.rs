@@ -16,7 +16,7 @@ use super::{GossipEngine, GossipEvent, GossipOutput, member_list::DroppedMember}
 use crate::member::MemberProfile;
 
 /// How long a datacenter name stays reserved after its last server stopped responding. A server
-/// that is wrongly marked as failed learns this by gossip within two seconds, or when it is
+/// that is wrongly marked as failed learns this from a notice of its accuser, or when it is
 /// contacted, which happens every five seconds. This is twice that time.
 pub(crate) const NAME_HOLD_DURATION: Duration = Duration::from_secs(10);
 

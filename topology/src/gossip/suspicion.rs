@@ -200,7 +200,7 @@ impl GossipEngine {
         }
     }
 
-    /// Marks a suspected member as failed, unless it has refuted.
+    /// Marks a suspected member as failed and informs the member, unless it has refuted.
     pub(super) fn end_suspicion(
         &mut self,
         suspect: SwimIdentity,
@@ -211,6 +211,10 @@ impl GossipEngine {
             let down = swim::new_member(suspect.addr, suspect.boot, incarnation, foca::State::Down);
             self.swim.apply([down], true);
             self.apply_swim_effects(PacketKind::Plain, out);
+            // Nobody gossips to a failed member, so a live one would not learn that it must rejoin.
+            // foca sends this notice only when its own timer ends a suspicion.
+            let notice = swim::failure_notice(self.swim.me(), suspect);
+            self.send(suspect.addr, PacketKind::Plain, &notice, out);
         }
     }
 

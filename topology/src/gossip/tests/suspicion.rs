@@ -1,4 +1,4 @@
-//! Slow and dead members of a large pool.
+//! Slow, disconnected and dead members, mostly of a large pool.
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
@@ -8,7 +8,7 @@ use super::{
     wait_until_converged,
 };
 use crate::{
-    gossip::{GossipEvent, GossipInput},
+    gossip::{GossipConfig, GossipEvent, GossipInput},
     member::MemberStatus,
 };
 
@@ -56,6 +56,25 @@ fn among_100_members_a_pause_of_8_seconds_is_no_failure_and_a_crash_is() {
     net.run(secs(8.0));
     assert_eq!(failed(&net), [3]);
     net.wait_for(secs(2.0), |net| net.all_see("c0", MemberStatus::Failed));
+}
+
+#[test]
+fn a_member_that_missed_its_suspicion_rejoins_as_soon_as_it_is_marked_as_failed() {
+    for config in [GossipConfig::wan(), GossipConfig::lan()] {
+        let (scope, timeout) = (config.scope, config.path_suspicion_timeout);
+        let mut net = GossipNetwork::new(config, 1);
+        net.populate(3, 0);
+        wait_until_converged(&mut net, 60.0);
+        net.run(secs(15.0));
+        // The partition ends just before the suspicion, which gossip no longer repeats by then.
+        net.partition([addr(2)]);
+        net.input(addr(0), GossipInput::PathDown(addr(2)));
+        net.run(timeout - secs(0.001));
+        net.heal();
+        net.run(secs(0.02));
+        assert_eq!(failed(&net), [2], "{scope}");
+        assert_eq!(net.engine(addr(0)).alive(), 3, "{scope}:\n{}", net.table());
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Boots a clean Debian root with systemd, and installs, starts, upgrades, removes and purges the Debian package there.
-# Runs as root. systemd has namespaces of its own, from which it cannot change this machine. Needs mmdebstrap, and takes
-# a minute.
+# Runs as root. systemd has namespaces of its own, from which it cannot change this machine. Then tests the container image
+# with a shell. Needs mmdebstrap and Docker with Compose, and takes two minutes.
 #
 #   tests/dist.sh BINARY       BINARY must be static
 set -euo pipefail
@@ -138,3 +138,5 @@ for path in usr/bin/causeway etc/causeway.d/agent.hcl var/lib/causeway; do
   [ ! -e "$root/$path" ] || fail "/$path is still there"
 done
 echo "upgrades keep the configuration, removal keeps the data, purge deletes both"
+
+tests/shell_image.sh "$1"

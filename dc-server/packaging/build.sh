@@ -1,21 +1,27 @@
 #!/usr/bin/env bash
-# Builds packages from a static binary: Debian package, RPM package, container image, and their checksums.
+# Builds packages from a static binary: Debian package, RPM package, two container images, and their checksums.
 #
-#   dc-server/packaging/build.sh BINARY DIRECTORY [deb|rpm|image]...      default: all of them
+#   dc-server/packaging/build.sh BINARY DIRECTORY [deb|rpm|image|shell_image]...      default: all of them
 #
+# The packages have the architecture of the binary. If this machine has another one, qemu runs the binary to get its help.
 # DEB_FLAGS are flags of dpkg-deb, for example -Znone for a package that nobody downloads.
 set -euo pipefail
 
 binary=$(realpath "$1")
 out=$(realpath -m "$2")
 shift 2
-[ $# -gt 0 ] || set -- deb rpm image
+[ $# -gt 0 ] || set -- deb rpm image shell_image
 cd "$(dirname "$0")"
+# shellcheck source=dc-server/packaging/architecture.sh
+. ./architecture.sh
 repository=$(realpath ../..)
 if readelf -lW "$binary" | grep -q INTERP; then
   echo "$0: $binary is dynamically linked: build a static one with make release" >&2
   exit 1
 fi
+machine=$(machine_of "$binary")
+architecture=$(architecture_of "$machine")
+emulator=$(emulator_for "$machine")
 
 # The files as they are installed. The Cargo.toml of dc-server adds them to the RPM package.
 umask 022
@@ -35,17 +41,17 @@ add 644 completions/causeway.fish usr/share/fish/vendor_completions.d/causeway.f
 for directory in site-functions vendor-completions; do # of most distributions, and of Debian
   add 644 completions/_causeway usr/share/zsh/$directory/_causeway
 done
-./man_pages.py "$files/usr/bin/causeway" "$files/usr/share/man/man1"
+program=(${emulator:+"$emulator"} "$files/usr/bin/causeway")
+./man_pages.py "$files/usr/share/man/man1" "${program[@]}"
 gzip -9n "$files"/usr/share/man/man1/*
 
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct || date +%s)}
 mkdir -p "$out"
-version=$("$files/usr/bin/causeway" version | sed -n 's/^Causeway v//p')
-machine=$(uname -m)
-architecture=$(sed 's/x86_64/amd64/; s/aarch64/arm64/' <<<"$machine") # as Debian calls it
+version=$("${program[@]}" version | sed -n 's/^Causeway v//p')
 
 deb() {
   local work=$out/deb.tmp
+  require dpkg-deb dpkg
   rm -rf "$work"
   mkdir "$work"
   cp --recursive --preserve=mode "$files"/. "$work"
@@ -73,18 +79,19 @@ CONTROL
 }
 rpm() {
   local work
-  command -v rpmbuild >/dev/null || {
-    echo "$0: rpmbuild is missing: install the package rpm (Debian) or rpm-build" >&2
-    exit 1
-  }
+  require rpmbuild "rpm (Debian) or rpm-build"
   work=$(mktemp -d)
-  rpmbuild -bb --quiet --define "_topdir $work" --define "_rpmdir $out" --define "_rpmfilename %{NVRA}.rpm" \
+  rpmbuild -bb --quiet --target "$machine-linux" \
+    --define "_topdir $work" --define "_rpmdir $out" --define "_rpmfilename %{NVRA}.rpm" \
     --define "version $version" --define "installed $files" --define "repository $repository" \
-    --define "use_source_date_epoch_as_buildtime 1" --define "clamp_mtime_to_source_date_epoch 1" causeway.spec
+    --define "use_source_date_epoch_as_buildtime 1" --define "clamp_mtime_to_source_date_epoch 1" causeway.spec >/dev/null
   rm -r "$work"
 }
 image() {
   ./image.sh "$binary" "causeway:$version" | gzip -9n >"$out/causeway-$version-$machine-image.tar.gz"
+}
+shell_image() {
+  ./image.sh --shell "$binary" "causeway:$version-shell" | gzip -9n >"$out/causeway-$version-$machine-shell-image.tar.gz"
 }
 for kind in "$@"; do "$kind"; done
 cp "$files/usr/bin/causeway" "$out/causeway-$version-$machine"

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Writes a manual page for each command, generated from its help text.
 
-    man_pages.py BINARY DIRECTORY
+    man_pages.py DIRECTORY [EMULATOR] BINARY
 """
 import re
 import subprocess
@@ -89,15 +89,15 @@ def page(words, about, help_text, version):
     return "\n".join(out) + "\n", subcommands
 
 
-def write(binary, directory, version, words, about, parent_help=""):
+def write(command, directory, version, words, about, parent_help=""):
     """Writes the pages of a command and its subcommands. Returns the name of its page."""
-    help_text = subprocess.run([binary, *words, "-help"], capture_output=True, text=True, check=True).stdout
+    help_text = subprocess.run([*command, *words, "-help"], capture_output=True, text=True, check=True).stdout
     # Subcommands without a help of their own show that of their parent.
     if help_text == parent_help:
         return None
     text, subcommands = page(words, about, help_text, version)
     subcommands = [entry for entry in subcommands if entry[0] not in words]
-    pages = [write(binary, directory, version, [*words, name], about, help_text) for name, about in subcommands]
+    pages = [write(command, directory, version, [*words, name], about, help_text) for name, about in subcommands]
     if any(pages):
         text += ".SH SEE ALSO\n" + ",\n".join(rf"\fB{escape(name)}\fR(1)" for name in pages if name) + "\n"
     name = "-".join([PROGRAM, *words])
@@ -106,10 +106,10 @@ def write(binary, directory, version, words, about, parent_help=""):
 
 
 def main():
-    binary, directory = Path(sys.argv[1]).resolve(), Path(sys.argv[2])
+    directory, command = Path(sys.argv[1]), sys.argv[2:]
     directory.mkdir(parents=True, exist_ok=True)
-    version = subprocess.run([binary, "version"], capture_output=True, text=True, check=True).stdout.split()[1]
-    write(binary, directory, version.removeprefix("v"), [], "Service discovery and configuration for multiple datacenters")
+    version = subprocess.run([*command, "version"], capture_output=True, text=True, check=True).stdout.split()[1]
+    write(command, directory, version.removeprefix("v"), [], "Service discovery and configuration for multiple datacenters")
 
 
 main()

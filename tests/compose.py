@@ -105,8 +105,10 @@ def page(project: Project) -> None:
         text = text.replace(f"causeway:{version}", IMAGE).replace("docker run", "docker run --network none")
         return re.sub(r"traefik:v[\d.]+", TRAEFIK, text)
 
-    project.write("docker-compose.yml", read("docs/examples/compose/docker-compose.yml"))
-    blocks = re.findall(r"```console\n(.*?)```", read("docs/start/containers.md"), re.DOTALL)
+    project.write("docker-compose.yml", read("docs/examples/compose/first-step.yml"))
+    # The shop takes minutes to build, so shop.py tests it.
+    first_step, _ = read("docs/start/containers.md").split("\n## A shop ")
+    blocks = re.findall(r"```console\n(.*?)```", first_step, re.DOTALL)
     assert blocks
     for step in re.split(r"^\$ ", "".join(blocks), flags=re.MULTILINE)[1:]:
         command, _, output = step.strip().partition("\n")

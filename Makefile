@@ -1,6 +1,8 @@
 # make demo              run a drill that loses one of three local datacenters, and write a report
 # make release           build the static binary target/static/x86_64-unknown-linux-gnu/release/causeway
-# make dist              build packages and a container image from it in target/dist (docs/start/installation.md)
+# make release-aarch64   the same for arm64; on an arm64 machine, release-x86_64 builds for the other architecture
+# make dist              build programs, packages and images for ARCHITECTURES (x86_64 aarch64) in target/dist
+#                        (docs/start/installation.md)
 #
 # The three levels of checks (docs/internals/contributing.md):
 # make check             after each step: format, lints, unit tests, short simulations
@@ -26,7 +28,7 @@
 # make aws-test          test auto-join and snapshots in S3 against moto
 # make alerts            trigger every alert of docs/examples
 # make containers        run a federation, both kinds of proxy, and drills in containers
-# make dist-test         boot a clean Debian system, and use the package there
+# make dist-test         boot a clean Debian system, and use the package there; test the image with a shell
 # make fuzz              fuzz every parser of untrusted data for FUZZ_SECONDS (60) each
 # make advisories        check the dependencies for known vulnerabilities
 #
@@ -34,11 +36,17 @@
 # make bench             run the comparisons in ONLY, and write their tables to docs/reference/measurements.md; ONLY=list lists them
 # make bench-NAME        the same as ONLY=NAME
 # make drills            run every drill five times on three plans for docs/reference/drill-results.md; an hour, can be resumed
+# make arm64-drill       run the drill lose-datacenter with the program for arm64 under qemu; needs an idle machine
 # make screenshots       take the screenshots of the web UI in docs/images; needs Chromium
 
 CARGO ?= cargo
 TARGET := $(shell rustc -vV | sed -n 's/^host: //p')
 RELEASE := target/static/$(TARGET)/release/causeway
+MACHINE := $(firstword $(subst -, ,$(TARGET)))
+SUPPORTED_ARCHITECTURES := x86_64 aarch64
+ARCHITECTURES ?= $(SUPPORTED_ARCHITECTURES)
+CROSS_RELEASES := $(addprefix release-,$(filter-out $(MACHINE),$(SUPPORTED_ARCHITECTURES)))
+release_for = $(if $(filter $(MACHINE),$1),$(RELEASE),target/static/$1-unknown-linux-gnu/release/causeway)
 TESTED := $(or $(BINARY),target/debug/causeway)
 # tests/install.sh puts programs here.
 TOOLS := $(CURDIR)/target/tools
@@ -47,7 +55,8 @@ export PYTHONDONTWRITEBYTECODE := 1
 
 .PHONY: demo release dist build envoy nextest check test release-check verify fmt clippy doc python generated shellcheck \
 	deny fix soak seed add-release tested static clients migration-test upgrade-test alerts containers dist-test fuzz \
-	advisories optimized bench drills screenshots guides reference compose aws-test compare
+	advisories optimized bench drills screenshots guides reference compose aws-test compare dist-tools arm64-drill \
+	release-$(MACHINE) $(CROSS_RELEASES)
 
 # Without incremental state, so that the first build is short.
 demo: export CARGO_INCREMENTAL = 0
@@ -56,7 +65,7 @@ demo:
 	target/debug/causeway drill lose-datacenter
 
 # See .cargo/config.toml.
-release optimized: export AWS_LC_SYS_NO_JITTER_ENTROPY = 0
+release $(CROSS_RELEASES) optimized: export AWS_LC_SYS_NO_JITTER_ENTROPY = 0
 
 # Separate target directory: the different RUSTFLAGS would otherwise rebuild everything. CPU profiles need frame pointers.
 BUILD_RELEASE = RUSTFLAGS='-C target-feature=+crt-static -C force-frame-pointers=yes --cfg getrandom_backend="linux_getrandom"' \
@@ -64,15 +73,31 @@ BUILD_RELEASE = RUSTFLAGS='-C target-feature=+crt-static -C force-frame-pointers
 
 # Only dc-server/src/main.rs reads the revision. Sources without a repository of their own have none.
 ifneq ($(wildcard .git),)
-release: export CAUSEWAY_REVISION = $(shell git rev-parse --short HEAD)$(shell git diff --quiet HEAD || echo +CHANGES)
-release: export CAUSEWAY_BUILD_DATE = $(shell TZ=UTC git log -1 --date=format-local:%Y-%m-%dT%H:%M:%SZ --format=%cd)
+release $(CROSS_RELEASES): export CAUSEWAY_REVISION = $(shell git rev-parse --short HEAD)$(shell git diff --quiet HEAD || echo +CHANGES)
+release $(CROSS_RELEASES): export CAUSEWAY_BUILD_DATE = $(shell TZ=UTC git log -1 --date=format-local:%Y-%m-%dT%H:%M:%SZ --format=%cd)
 endif
 release:
 	$(BUILD_RELEASE) --bin causeway
 
-dist: release
+release-$(MACHINE): release
+
+# tests/install.sh unpacks a second compiler if rustup cannot add the target.
+$(CROSS_RELEASES): TARGET = $*-unknown-linux-gnu
+$(CROSS_RELEASES): release-%:
+	@tests/install.sh cross-$*
+	if [ -x $(TOOLS)/rust-$*/rustc ]; then export RUSTC=$(TOOLS)/rust-$*/rustc; fi; \
+		$(BUILD_RELEASE) --bin causeway --config 'target.$(TARGET).linker="$*-linux-gnu-gcc"'
+
+# Reports what is missing before the long builds start.
+dist-tools:
+	$(if $(filter-out $(SUPPORTED_ARCHITECTURES),$(or $(ARCHITECTURES),none)), \
+		$(error ARCHITECTURES is "$(ARCHITECTURES)": choose from $(SUPPORTED_ARCHITECTURES)))
+	@tests/install.sh dist $(addprefix cross-,$(filter-out $(MACHINE),$(ARCHITECTURES)))
+
+dist: dist-tools $(addprefix release-,$(ARCHITECTURES))
 	rm -rf target/dist
-	dc-server/packaging/build.sh $(RELEASE) target/dist
+	set -e; for binary in $(foreach machine,$(ARCHITECTURES),$(call release_for,$(machine))); do \
+		dc-server/packaging/build.sh $$binary target/dist; done
 
 # The process tests run the binary, so it must be built first.
 build:
@@ -202,13 +227,16 @@ aws-test: tested
 	$(TOOLS)/moto/bin/python tests/aws.py $(TESTED)
 
 containers: static
-	@tests/install.sh containers
+	@tests/install.sh containers images
 	tests/get_envoy.sh
 	tests/containers.sh $(TESTED) reports/containers
 
 dist-test: static
-	@tests/install.sh dist
+	@tests/install.sh dist containers
 	tests/dist.sh $(TESTED)
+
+arm64-drill: release-aarch64
+	tests/emulated_drill.sh $(call release_for,aarch64)
 
 # An input that causes a panic is saved to tests/corpus, which `make test` replays.
 fuzz: build

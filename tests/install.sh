@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
 # Installs what a group of checks needs, unless it is there. Debian packages need root; the rest goes to target/tools.
 #
-#   tests/install.sh [nextest|deny|python|test|clients|migration|compare|alerts|containers|compose|moto|dist]...
+#   tests/install.sh [nextest|deny|python|test|clients|migration|compare|alerts|containers|images|compose|moto|dist|cross-MACHINE]...
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=$PWD/target/tools
 PATH=$PATH:/usr/sbin:$tools/bin
+# shellcheck source=dc-server/packaging/architecture.sh
+. dc-server/packaging/architecture.sh
 
 python_packages=(ruff==0.17.8 mypy==2.5.0 xds-protos==1.85.0 dnspython==2.9.2)
 
@@ -63,6 +65,37 @@ python() { # ENVIRONMENT PACKAGE...
   echo "$*" >"$dir/packages"
 }
 
+# Unpacks Debian's Rust compiler with the standard library of another machine. That library only works with the compiler
+# that built it. Installing the packages instead would replace or hide the compiler of this machine.
+debian_rust() { # MACHINE
+  local dir=$tools/rust-$1 own other suite
+  debian mmdebstrap:mmdebstrap
+  own=$(dpkg --print-architecture)
+  other=$(architecture_of "$1")
+  suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
+  echo "unpacking Debian's rustc-web for $1"
+  mkdir -p "$dir"
+  mmdebstrap --quiet --variant=extract --architectures="$own,$other" --include="rustc-web,libstd-rust-web-dev:$other" "$suite" - |
+    tar --extract --no-same-owner --directory "$dir" ./usr/bin ./usr/lib || {
+    echo "$0: Rust's standard library for $1 is missing: run rustup target add $1-unknown-linux-gnu" >&2
+    exit 1
+  }
+  cat >"$dir/rustc" <<WRAPPER
+#!/bin/sh
+LD_LIBRARY_PATH='$dir/usr/lib/$(uname -m)-linux-gnu' exec '$dir/usr/bin/rustc' --sysroot '$dir/usr' "\$@"
+WRAPPER
+  chmod +x "$dir/rustc"
+}
+
+# The package qemu-user, unlike qemu-user-static, does not register the emulators with the kernel.
+cross_tools() { # MACHINE
+  local target=$1-unknown-linux-gnu
+  debian "$1-linux-gnu-gcc:gcc-${1/_/-}-linux-gnu" "libc6-dev-$(architecture_of "$1")-cross" "qemu-$1:qemu-user"
+  if [ -x "$tools/rust-$1/rustc" ] || [ -d "$(rustc --print target-libdir --target "$target")" ]; then return; fi
+  if command -v rustup >/dev/null && rustup target add "$target"; then return; fi
+  debian_rust "$1"
+}
+
 for group; do
   case $group in
     nextest) crate cargo-nextest 0.9.143 ;;
@@ -86,12 +119,14 @@ for group; do
     compare) debian ip:iproute2 openssl:openssl ;;
     alerts) debian prometheus:prometheus ;;
     containers) docker compose version >/dev/null 2>&1 || debian docker:docker.io docker-compose:docker-compose ;;
+    images) debian mmdebstrap:mmdebstrap ;;
     compose)
       debian curl:curl ca-certificates
       required traefik 3.7
       ;;
     moto) python moto 'moto[ec2,s3]==5.2.7' flask==3.1.3 flask-cors==6.0.5 ;;
     dist) debian ip:iproute2 mmdebstrap:mmdebstrap rpmbuild:rpm ;;
+    cross-aarch64 | cross-x86_64) cross_tools "${group#cross-}" ;;
     *)
       echo "$0: unknown group $group" >&2
       exit 2

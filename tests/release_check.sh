@@ -15,7 +15,7 @@ if [ "$(id -u)" != 0 ]; then
   echo "$0: run this as root: the checks install packages, and create network namespaces" >&2
   exit 1
 fi
-tests/install.sh nextest python clients compare migration alerts containers compose moto dist
+tests/install.sh nextest python clients compare migration alerts containers images compose moto dist
 [ -n "${CONSUL:-}" ] || tests/bench/get_peers.sh consul
 tests/get_envoy.sh
 

@@ -70,6 +70,7 @@ impl SampleReport {
                 true => Vec::new(),
                 false => vec!["dc2: key drill/dc3/77 was acknowledged, but is missing".to_owned()],
             },
+            ..DrillReport::default()
         }
     }
 

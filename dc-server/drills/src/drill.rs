@@ -16,6 +16,7 @@ pub mod blast_radius;
 pub mod config_entries;
 pub mod external;
 pub mod final_state;
+pub(crate) mod forecast;
 pub mod history;
 pub mod inventory;
 pub mod limits;
@@ -30,7 +31,7 @@ pub mod summary;
 pub mod workload;
 
 #[cfg(test)]
-mod sample;
+pub(crate) mod sample;
 
 use std::net::SocketAddr;
 

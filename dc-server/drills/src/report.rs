@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct DrillReport {
     /// Such as `lose-datacenter`.
     pub drill: String,
@@ -57,6 +57,56 @@ pub struct DrillReport {
     pub series: Vec<RequestSeries>,
     /// Problems found in the final state, in words; only the first ones.
     pub findings: Vec<String>,
+    /// The results in plain words. Only the drill of an application has this field and the following ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub answers: Vec<String>,
+    /// One entry for each data probe whose records could be listed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub records: Vec<RecordsResult>,
+    /// The probes, the health of datacenters and the lookups over time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lanes: Vec<StateLane>,
+}
+
+/// What became of the records of a data probe.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordsResult {
+    pub probe: String,
+    /// The number of acknowledged writes.
+    pub acknowledged: usize,
+    /// Acknowledged, and gone at the end.
+    pub lost: Vec<u32>,
+    /// Acknowledged, and gone during a fault, but back at the end.
+    pub missing: Vec<u32>,
+    pub duplicates: Vec<u32>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct StateLane {
+    /// Such as `Lookups of web`.
+    pub title: String,
+    /// The datacenter that has seen it; empty for a probe.
+    pub name: String,
+    /// In order, without gaps.
+    pub spans: Vec<StateSpan>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct StateSpan {
+    pub from_seconds: f64,
+    pub to_seconds: f64,
+    pub state: LaneState,
+    /// Such as `fails`, `lost` or the datacenter that answers.
+    pub text: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LaneState {
+    Good,
+    Changed,
+    Bad,
+    Unknown,
 }
 
 /// A limit and the measured value.

@@ -5,8 +5,10 @@
 //! or a drill could not be run.
 
 mod against;
+mod application;
 mod compare;
 mod practice;
+mod validate;
 
 use std::{
     fmt::Write,
@@ -24,6 +26,7 @@ use cli::{
     interrupt::Interrupt,
 };
 use drills::{
+    application::companion,
     compose,
     drill::{
         random, runner,
@@ -51,6 +54,10 @@ Usage: causeway drill <drill> [options]
        causeway drill run FILE [options]
        causeway drill run -against=URL [-against=URL...] [options]
        causeway drill random [-seed=N] [-minutes=M] [options]
+       causeway drill <drill> -compose=FILE [-probe=URL...] [options]
+       causeway drill <drill> -against=URL -inject=COMMAND -clear=COMMAND
+       causeway drill clear -compose=FILE
+       causeway drill validate FILE
        causeway drill show <drill>
        causeway drill practice DATACENTER [-for=30m] [-against=URL...]
        causeway drill compare A B
@@ -70,8 +77,15 @@ Usage: causeway drill <drill> [options]
       $ causeway drill rotate-ca -plan=mesh
       $ causeway drill lose-datacenter -plan=mesh -proxy=envoy
 
-  With -against it only monitors an existing federation while you inject faults
-  yourself. Name one agent in each datacenter that you do not disrupt.
+  With -compose it injects the faults into your own running Compose project, and
+  reports how long your probes failed and which records were lost. The label
+  causeway.datacenter says where a service stands. clear ends the faults of a
+  drill that has crashed. For other machines, -inject and -clear name your programs.
+
+      $ causeway drill lose-datacenter -compose=docker-compose.yml -probe=http://localhost:8080/
+
+  With -against alone it only monitors an existing federation while you inject
+  faults yourself. Name one agent in each datacenter that you do not disrupt.
 
       $ causeway drill run -against=http://10.1.0.5:8500 -against=http://10.3.0.5:8500
 
@@ -104,12 +118,21 @@ const FLAGS: fn() -> Vec<Flag> = cli::flags! {
     "dc=name" => "Target datacenter of the faults. The default is the second one of the plan.",
     "seed=number" => "Random seed. The same seed injects the same faults.",
     "against=url" =>
-        "Monitor the federation of this agent without injecting faults. Can be repeated.",
+        "Monitor the federation of this agent instead of starting one. Can be repeated.",
+    "inject=command" => "Shell command that injects a fault, for -against.",
+    "clear=command" => "Shell command that clears the fault again.",
+    "compose=file" => "Inject the faults into the running project of this Compose file.",
+    "project=name" =>
+        "Name of the Compose project. Environment variable: COMPOSE_PROJECT_NAME.",
+    "probe=url" =>
+        "Address that may fail for at most 10 s: http://, https://, tcp:// or dns://. Can be repeated.",
+    "probes=file" => "File with probes, in addition to those of the drill. Can be repeated.",
+    "dry-run" => "Print what the drill would do to your application, and stop.",
     token::FLAGS[0],
     token::FLAGS[1],
     "minutes=number" =>
         "Duration of a random drill or of -against in minutes. The default for random drills is 5.",
-    "for=duration" => "Duration of a practice. The default is 30m.",
+    "for=duration" => "Duration of a practice (default 30m), or minimum duration of the faults in your application.",
     "check=name" =>
         "Health check that must pass in all datacenters during a practice. Can be repeated.",
     "override=rules" => "Rules that do not apply to a practice, separated by commas.",
@@ -163,6 +186,11 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
     {
         return compare::run(rest);
     }
+    // A drill starts this in containers of its own.
+    if args == ["companion"] {
+        companion::serve().await?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let flags = all_flags();
     let args = flags::parse_interspersed(&flags, ArgumentCount::OneOrTwo, args)?;
     let positional: Vec<&str> = args.positional.iter().map(String::as_str).collect();
@@ -185,32 +213,47 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
     let against: Vec<&str> = args.values("against").collect();
     let expected = match positional.as_slice() {
         ["run", ..] if against.is_empty() => ArgumentCount::Two,
-        ["show" | "practice", ..] => ArgumentCount::Two,
+        ["run", _] | ["show" | "practice" | "validate", ..] => ArgumentCount::Two,
         _ => ArgumentCount::One,
     };
     flags::check_argument_count(&flags, expected, &args.positional)?;
+    let is_application = application::is_selected(&args)?;
     let tasks = match positional.as_slice() {
-        ["run"] if !against.is_empty() => return watch(&context, &against).await,
-        ["practice", dc] => return practise(&context, dc, &against).await,
-        _ if !against.is_empty() => {
-            bail!("-against cannot be used with a drill: use causeway drill run -against=URL")
-        }
         ["show", name] => {
             print!("{}", embedded_drill(name)?.text);
             return Ok(ExitCode::SUCCESS);
         }
-        ["run", file] => {
-            let data = fs::read(file).with_context(|| format!("cannot read {file}"))?;
-            let stem = Path::new(file).file_stem().map(|stem| stem.to_string_lossy().into_owned());
-            let name = stem.unwrap_or_else(|| "drill".to_owned());
-            vec![DrillTask { name, text: topology::text::decode(data) }]
+        ["practice", _] if is_application => {
+            bail!("for an application, use the drill practise-loss")
         }
+        _ if is_application => return application::run(&context, &positional).await,
+        ["clear"] => bail!("drill clear needs -compose=FILE or -project=NAME"),
+        ["validate", file] => return validate::run(&args, file),
+        ["run"] if !against.is_empty() => return watch(&context, &against).await,
+        ["practice", dc] => return practise(&context, dc, &against).await,
+        _ if !against.is_empty() => bail!(
+            "-against cannot be used with a drill alone: add -inject and -clear, or use causeway drill run -against=URL"
+        ),
+        ["run", file] => vec![file_task(file)?],
         ["random"] => vec![random_task(&args, seed)?],
         ["all"] => embedded_drills(&args)?,
         [name, ..] => vec![embedded_drill(name)?],
         [] => Vec::new(),
     };
-    run_drills(&context, &tasks, repetitions(&args)?).await
+    let tasks = Vec::from_iter(tasks.iter().map(|task| (task.name.as_str(), task)));
+    let run = async |task: &&DrillTask, name: &str, interrupt: &mut Interrupt| {
+        run_drill(&context, task, name, interrupt).await
+    };
+    run_drills(&context, &tasks, repetitions(&args)?, run).await
+}
+
+fn read_text(file: &str) -> anyhow::Result<String> {
+    Ok(topology::text::decode(fs::read(file).with_context(|| format!("cannot read {file}"))?))
+}
+
+fn file_task(file: &str) -> anyhow::Result<DrillTask> {
+    let stem = Path::new(file).file_stem().map(|stem| stem.to_string_lossy().into_owned());
+    Ok(DrillTask { name: stem.unwrap_or_else(|| "drill".to_owned()), text: read_text(file)? })
 }
 
 fn drill_list() -> String {
@@ -242,9 +285,13 @@ fn embedded_drill(name: &str) -> anyhow::Result<DrillTask> {
 }
 
 fn random_task(args: &ParsedArgs, seed: u64) -> anyhow::Result<DrillTask> {
-    let time = Duration::from_secs(60 * minutes(args)?.unwrap_or(DEFAULT_MINUTES));
     let plan = plan_runner::load_plan(args.value("plan"))?;
-    Ok(DrillTask { name: "random".to_owned(), text: random::generate(&plan, seed, time) })
+    let text = random::generate(&plan, seed, random_time(args)?, random::Overlap::Pairs);
+    Ok(DrillTask { name: "random".to_owned(), text })
+}
+
+fn random_time(args: &ParsedArgs) -> anyhow::Result<Duration> {
+    Ok(Duration::from_secs(60 * minutes(args)?.unwrap_or(DEFAULT_MINUTES)))
 }
 
 /// Returns the value of `-minutes`.
@@ -266,25 +313,27 @@ fn repetitions(args: &ParsedArgs) -> anyhow::Result<usize> {
     Ok(count)
 }
 
-/// Runs each drill the given number of times.
-async fn run_drills(
+/// Runs each of the named drills the given number of times. `run_one` gets the name of the run, and returns `None` if
+/// interrupted.
+async fn run_drills<T>(
     context: &DrillContext<'_>,
-    tasks: &[DrillTask],
+    tasks: &[(&str, T)],
     times: usize,
+    mut run_one: impl AsyncFnMut(&T, &str, &mut Interrupt) -> anyhow::Result<Option<DrillReport>>,
 ) -> anyhow::Result<ExitCode> {
     let mut reports = Vec::new();
     let mut interrupt = Interrupt::listen()?;
     let (count, mut failed) = (tasks.len() * times, 0);
     let runs = tasks.iter().flat_map(|task| (1..=times).map(move |number| (task, number)));
-    for (run, (task, number)) in runs.enumerate() {
+    for (run, ((drill, task), number)) in runs.enumerate() {
         if count > 1 {
-            context.progress.step(&format!("\n{} ({} of {count})", task.name, run + 1));
+            context.progress.step(&format!("\n{drill} ({} of {count})", run + 1));
         }
         let name = match times {
-            1 => task.name.clone(),
-            _ => format!("{}-{number}", task.name),
+            1 => (*drill).to_owned(),
+            _ => format!("{drill}-{number}"),
         };
-        match run_drill(context, task, &name, &mut interrupt).await {
+        match run_one(task, &name, &mut interrupt).await {
             Ok(Some(report)) => {
                 show(context, &report, &name)?;
                 reports.push((name, report));
@@ -351,15 +400,7 @@ async fn run_drill(
 ) -> anyhow::Result<Option<DrillReport>> {
     let args = context.args;
     let drill = || format!("drill {}", task.name);
-    let plan_name = match args.value("plan") {
-        Some(name) => name.to_owned(),
-        None => DrillScript::plan_of(&task.text).with_context(drill)?,
-    };
-    let mut plan = plan_runner::load_with_proxies(Some(&plan_name), args)?;
-    DrillScript::adapt_plan(&task.text, &mut plan).with_context(drill)?;
-    let dc = target_datacenter(args, &plan)?;
-    let script = DrillScript::parse(&task.name, &task.text, ScriptContext { plan: &plan, dc: &dc })
-        .with_context(drill)?;
+    let (plan_name, plan, script) = parse_for_plan(args, task)?;
     let mut config = plan_runner::run_config(args, plan.clone(), context.executable.clone());
     config.seed = context.seed as u32;
     config.relayed = relayed(&script, &plan);
@@ -400,6 +441,24 @@ async fn run_drill(
         context.progress.step(&format!("could not stop everything: {error:#}"));
     }
     Ok(report)
+}
+
+/// Returns the name of the plan on which a drill runs, the plan, and the parsed drill.
+fn parse_for_plan(
+    args: &ParsedArgs,
+    task: &DrillTask,
+) -> anyhow::Result<(String, TopologyPlan, DrillScript)> {
+    let drill = || format!("drill {}", task.name);
+    let plan_name = match args.value("plan") {
+        Some(name) => name.to_owned(),
+        None => DrillScript::plan_of(&task.text).with_context(drill)?,
+    };
+    let mut plan = plan_runner::load_with_proxies(Some(&plan_name), args)?;
+    DrillScript::adapt_plan(&task.text, &mut plan).with_context(drill)?;
+    let dc = target_datacenter(args, &plan)?;
+    let script = DrillScript::parse(&task.name, &task.text, ScriptContext::of_plan(&plan, &dc));
+    let script = script.with_context(drill)?;
+    Ok((plan_name, plan, script))
 }
 
 /// Checks that the machine and the plan support the drill, before anything is started.
@@ -487,7 +546,10 @@ fn target_datacenter(args: &ParsedArgs, plan: &TopologyPlan) -> anyhow::Result<D
         let dc = Datacenter::new(name)?;
         return match plan.datacenter(&dc) {
             Some(_) => Ok(dc),
-            None => bail!("-dc={name}: no such datacenter in the plan"),
+            None => {
+                let all = Vec::from_iter(plan.datacenters.iter().map(|it| it.name.as_str()));
+                bail!("-dc={name}: no such datacenter; available: {}", all.join(", "))
+            }
         };
     }
     let second = plan.datacenters.get(1).or(plan.datacenters.first());
@@ -524,7 +586,7 @@ mod tests {
     fn packets_are_relayed_only_where_links_are_faulty() {
         let plan = plan_runner::load_plan(None).unwrap();
         let ways = |name: &str| {
-            let scene = ScriptContext { plan: &plan, dc: &plan.datacenters[1].name };
+            let scene = ScriptContext::of_plan(&plan, &plan.datacenters[1].name);
             let script =
                 DrillScript::parse(name, DrillScript::embedded(name).unwrap(), scene).unwrap();
             (relayed(&script, &plan), relayed_between_containers(&script, &plan))
@@ -539,7 +601,7 @@ mod tests {
     fn an_upgrade_needs_an_earlier_version() {
         let plan = plan_runner::load_plan(Some("two-dc")).unwrap();
         let checked = |drill: &str, args: &str| {
-            let context = ScriptContext { plan: &plan, dc: &plan.datacenters[1].name };
+            let context = ScriptContext::of_plan(&plan, &plan.datacenters[1].name);
             let script = DrillScript::embedded(drill).unwrap();
             let script = DrillScript::parse(drill, script, context).unwrap();
             let config = plan_runner::run_config(&line(args), plan.clone(), PathBuf::new());

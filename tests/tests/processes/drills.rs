@@ -95,7 +95,7 @@ pub(crate) fn drill_command(dir: &Path, args: &[&str]) -> Command {
 }
 
 /// Waits for a progress line that contains this text.
-fn wait_for_step(child: &mut Child, text: &str) -> BufReader<std::process::ChildStderr> {
+pub(crate) fn wait_for_step(child: &mut Child, text: &str) -> BufReader<std::process::ChildStderr> {
     let mut progress = BufReader::new(child.stderr.take().unwrap());
     let (mut all, mut line) = (String::new(), String::new());
     while !line.contains(text) {

@@ -9,6 +9,7 @@ mod acl;
 mod acl_federation;
 mod acl_lifecycle;
 mod acl_permissions;
+mod application_drills;
 mod auto_join;
 mod backups;
 mod blocking_queries;

@@ -135,7 +135,7 @@ pub fn of_link_fault(
 }
 
 /// Returns the datacenter of a label such as `server-1.dc2`.
-pub(super) fn datacenter_of(label: &str) -> &str {
+pub(crate) fn datacenter_of(label: &str) -> &str {
     label.rsplit_once('.').map_or(label, |(_, dc)| dc)
 }
 

@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     net::SocketAddr,
     ops::Range,
     sync::Arc,
@@ -123,9 +124,12 @@ pub struct RecordedForecast {
     pub fault: usize,
     /// When lookups have to match it: from the time for the fault to take effect until the next change.
     pub due: Range<Duration>,
-    /// By the datacenter of the callers and the service, or why there is no forecast.
-    pub predictions: Result<BTreeMap<(Datacenter, Arc<str>), Prediction>, String>,
+    /// Or why there is no forecast.
+    pub predictions: Result<Predictions, String>,
 }
+
+/// By the datacenter of the callers and the service.
+pub type Predictions = BTreeMap<(Datacenter, Arc<str>), Prediction>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Prediction {
@@ -135,6 +139,9 @@ pub struct Prediction {
     /// the nearest one, which measurements of the round-trip time decide.
     pub may_change: bool,
 }
+
+/// Multiple of a limit for which the drill keeps waiting, to measure by how much it is exceeded.
+pub(crate) const OBSERVATION_FACTOR: u32 = 2;
 
 /// A state that the drill waited for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -148,6 +155,16 @@ pub struct ExpectationResult {
     pub met_at: Option<Duration>,
     /// What was missing when the wait ended.
     pub missing: String,
+}
+
+impl fmt::Display for ExpectationResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { what, since, met_at, missing, .. } = self;
+        match met_at {
+            Some(at) => write!(f, "{what}: after {:.1} s", at.saturating_sub(*since).as_secs_f64()),
+            None => write!(f, "{what}: not reached: {missing}"),
+        }
+    }
 }
 
 /// An agent that clients send requests to.

@@ -1,7 +1,7 @@
 //! The limits that apply to every drill. Functions of the history.
 
 mod callers;
-mod forecasts;
+pub(crate) mod forecasts;
 mod locks;
 mod movement;
 pub(super) mod proxies;
@@ -66,11 +66,11 @@ pub fn evaluate(history: &DrillHistory, audit: &WriteAudit) -> Vec<LimitResult> 
     results
 }
 
-fn format_seconds(duration: Duration) -> String {
+pub(crate) fn format_seconds(duration: Duration) -> String {
     format!("{:.1} s", duration.as_secs_f64())
 }
 
-fn expectation(expectation: &ExpectationResult) -> LimitResult {
+pub(super) fn expectation(expectation: &ExpectationResult) -> LimitResult {
     let duration = expectation.met_at.map(|met| met.saturating_sub(expectation.since));
     LimitResult {
         what: expectation.what.clone(),

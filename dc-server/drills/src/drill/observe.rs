@@ -45,16 +45,16 @@ const STATE_PATHS: [&str; 3] =
 /// `/v1/federation/status`
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct FederationStatusAnswer {
-    datacenters: Vec<DatacenterStatusAnswer>,
+pub(crate) struct FederationStatusAnswer {
+    pub(crate) datacenters: Vec<DatacenterStatusAnswer>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct DatacenterStatusAnswer {
-    name: Datacenter,
-    own: bool,
-    health: String,
+pub(crate) struct DatacenterStatusAnswer {
+    pub(crate) name: Datacenter,
+    pub(crate) own: bool,
+    pub(crate) health: String,
 }
 
 /// Starts to watch the federation status on every server.

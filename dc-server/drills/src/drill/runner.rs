@@ -384,47 +384,15 @@ impl DrillRunner<'_> {
     }
 
     async fn expect(&mut self, expectation: &Expectation) -> Result<(), DrillError> {
-        let (what, figure) = match &expectation.state {
-            ExpectedState::Health(dc, accepted) => (
-                format!("all remote servers mark {dc} as {}", accepted.join(" or ")),
-                if accepted == &["lost"] { "detection_seconds" } else { "verdict_seconds" },
-            ),
-            ExpectedState::AcceptsWrites(dc) => {
-                (format!("{dc} acknowledges writes again"), "writes_seconds")
-            }
-            ExpectedState::AcceptsEntries => (
-                "all unaffected datacenters accept configuration entries".to_owned(),
-                "entries_seconds",
-            ),
-            ExpectedState::LocksHeld(dc) => {
-                (format!("clients hold all locks of {dc}"), "locks_seconds")
-            }
-            ExpectedState::Drain(dc, state) => {
-                (format!("all agents report that {dc} is {state}"), "drain_seconds")
-            }
-            ExpectedState::PathBlocked(dc) => (
-                format!("{dc} cannot be lost or drained, because a path fails"),
-                "readiness_seconds",
-            ),
-            ExpectedState::MovedBack(dc) => {
-                (format!("all lookups in {dc} have moved back"), "return_seconds")
-            }
-            ExpectedState::ServicesReachable => (
-                "every service resolves again from every reachable agent".to_owned(),
-                "failover_seconds",
-            ),
-            ExpectedState::LeavesRenewed if self.federation.layout().mesh.is_empty() => {
-                return Ok(());
-            }
-            ExpectedState::LeavesRenewed => (
-                "all sidecars present certificates of the active root".to_owned(),
-                "renewal_seconds",
-            ),
-        };
+        let has_mesh = !self.federation.layout().mesh.is_empty();
+        if expectation.state == ExpectedState::LeavesRenewed && !has_mesh {
+            return Ok(());
+        }
+        let (what, figure) = expectation.state.describe();
         let state = WaitCondition::Expected(&expectation.state);
         let met = self.wait_for(state, &what, figure, expectation.within).await?;
         if let (ExpectedState::Drain(dc, "drained"), Some(_)) = (&expectation.state, met) {
-            self.record_drained(dc);
+            super::forecast::record_drained(&mut self.forecasts, dc, self.start.elapsed());
         }
         if let (ExpectedState::AcceptsWrites(dc), Some(_)) = (&expectation.state, met) {
             for fault in &mut self.faults {

@@ -11,7 +11,7 @@ use crate::drill::history::{
 };
 use crate::drill::workload::TargetInstance;
 
-pub(super) fn ms(ms: u64) -> Duration {
+pub(crate) fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
@@ -24,7 +24,7 @@ fn agent(from: &str) -> Arc<AgentEndpoint> {
     Arc::new(AgentEndpoint { dc: dc(from), label, role: NodeRole::Server, http, dns: None })
 }
 
-pub(super) fn operation(
+pub(crate) fn operation(
     from: &str,
     to: &str,
     kind: OperationKind,
@@ -39,23 +39,23 @@ pub(super) fn operation(
     RecordedOperation { via, to, kind, key, start: ms(start), end: ms(end), age, outcome }
 }
 
-pub(super) fn lookup(method: LookupMethod, start: u64, result: LookupResult) -> ServiceLookup {
+pub(crate) fn lookup(method: LookupMethod, start: u64, result: LookupResult) -> ServiceLookup {
     let (via, service) = (agent("dc1"), "web".into());
     ServiceLookup { via, service, method, start: ms(start), end: ms(start + 5), result }
 }
 
-pub(super) fn instances(label: &str) -> LookupResult {
+pub(crate) fn instances(label: &str) -> LookupResult {
     LookupResult::Instances { labels: vec![label.into()], age: ms(300), answered: Some(true) }
 }
 
 /// An instance of `web` that callers in dc1 may use.
-pub(super) fn instance(at: &str) -> TargetInstance {
+pub(crate) fn instance(at: &str) -> TargetInstance {
     let (label, agent) = (format!("web-1.{at}").into(), format!("server-1.{at}"));
     TargetInstance { dc: dc(at), service: "web".into(), label, agent, callers: vec![dc("dc1")] }
 }
 
 /// A client in dc1 holds a lock of dc2 for these seconds.
-pub(super) fn lock(session: &str, fence: u64, seconds: Range<u64>) -> LockHolding {
+pub(crate) fn lock(session: &str, fence: u64, seconds: Range<u64>) -> LockHolding {
     LockHolding {
         dc: dc("dc2"),
         key: "drill/lock/remote",
@@ -70,7 +70,7 @@ pub(super) fn lock(session: &str, fence: u64, seconds: Range<u64>) -> LockHoldin
 }
 
 /// Health of dc2 as reported by dc1's server.
-pub(super) fn observation(at: u64, health: &str) -> HealthObservation {
+pub(crate) fn observation(at: u64, health: &str) -> HealthObservation {
     let (server, by, of) = ("server-1.dc1".into(), dc("dc1"), dc("dc2"));
     HealthObservation { at: ms(at), server, by, of, health: health.to_owned() }
 }
@@ -96,7 +96,7 @@ fn operations() -> Vec<RecordedOperation> {
 }
 
 /// All processes of dc2 are killed at 10 s and restarted at 20 s.
-pub(super) fn history() -> DrillHistory {
+pub(crate) fn history() -> DrillHistory {
     let operations = operations();
     let stored = |key: &str| StoredKey {
         key: key.to_owned(),

@@ -32,7 +32,12 @@ mod fault;
 mod node_selector;
 mod observation;
 
-use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    ops::RangeInclusive,
+    time::Duration,
+};
 
 use topology::{
     Datacenter,
@@ -58,12 +63,15 @@ const STEPS_MAX: usize = 4096;
 /// back-off and gossip.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The same for an application. Docker runs a health check every 30 s by default.
+const APPLICATION_RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Log entries between two snapshots. The clients write this many in about ten seconds, so servers that
 /// restart open a snapshot, and those that were away for longer receive one.
 const SNAPSHOT_THRESHOLD: u32 = 256;
 
 /// Built-in drills: name and text, in the order of `causeway drill all`.
-const EMBEDDED: [(&str, &str); 38] = [
+const EMBEDDED: [(&str, &str); 39] = [
     ("lose-leader", include_str!("../../definitions/lose-leader.toml")),
     ("lose-server", include_str!("../../definitions/lose-server.toml")),
     ("lose-datacenter", include_str!("../../definitions/lose-datacenter.toml")),
@@ -98,6 +106,7 @@ const EMBEDDED: [(&str, &str); 38] = [
     ("maintenance", include_str!("../../definitions/maintenance.toml")),
     ("practise-loss", include_str!("../../definitions/practise-loss.toml")),
     ("partial-return", include_str!("../../definitions/partial-return.toml")),
+    ("block-applications", include_str!("../../definitions/block-applications.toml")),
     ("blocked-path", include_str!("../../definitions/blocked-path.toml")),
     ("failing-datacenter", include_str!("../../definitions/failing-datacenter.toml")),
     ("failing-everywhere", include_str!("../../definitions/failing-everywhere.toml")),
@@ -169,11 +178,28 @@ pub struct ScriptContext<'a> {
     pub plan: &'a TopologyPlan,
     /// The target datacenter.
     pub dc: &'a Datacenter,
+    pub names: KnownNames<'a>,
 }
 
-impl ScriptContext<'_> {
+/// The names against which a drill file is checked.
+#[derive(Debug, Clone, Copy)]
+pub enum KnownNames<'a> {
+    /// The datacenters and the nodes of the plan.
+    Plan,
+    /// The datacenters of the plan, which stands for an application, and its containers.
+    Containers(&'a BTreeMap<Datacenter, DatacenterInventory>),
+    /// Only the datacenters of such a plan.
+    Datacenters,
+    None,
+}
+
+impl<'a> ScriptContext<'a> {
+    pub fn of_plan(plan: &'a TopologyPlan, dc: &'a Datacenter) -> Self {
+        Self { plan, dc, names: KnownNames::Plan }
+    }
+
     /// Expands `{dc}`, `{primary}`, `{stretched}` and `{others}`. The last one may have several values.
-    fn expand(self, text: &str) -> Vec<String> {
+    pub(crate) fn expand(self, text: &str) -> Vec<String> {
         let primary = self.plan.primary.as_ref().unwrap_or(&self.plan.datacenters[0].name);
         let text = text.replace("{dc}", self.dc.as_str()).replace("{primary}", primary.as_str());
         let stretched = self.plan.stretched().map_or("{stretched}", |it| it.name.as_str());
@@ -199,6 +225,9 @@ impl ScriptContext<'_> {
     }
 
     fn find_datacenter(self, name: &str) -> Result<Datacenter, String> {
+        if matches!(self.names, KnownNames::None) {
+            return Datacenter::new(name).map_err(|error| error.to_string());
+        }
         let known = || self.plan.datacenters.iter().map(|planned| &planned.name);
         known().find(|dc| dc.as_str() == name).cloned().ok_or_else(|| {
             let all: Vec<&str> = known().map(Datacenter::as_str).collect();
@@ -226,6 +255,11 @@ impl DrillScript {
         document::read(text, |root| {
             Ok(root.optional_text("plan")?.unwrap_or(plan::DEFAULT_PLAN).to_owned())
         })
+    }
+
+    /// Returns whether a file has steps, and not only probes.
+    pub fn has_steps(text: &str) -> bool {
+        document::read(text, |root| Ok(root.has("step"))).unwrap_or_default()
     }
 
     /// Returns whether a drill repeats its steps for each site.
@@ -265,7 +299,13 @@ impl DrillScript {
                 "each_site",
                 "callers",
                 "step",
+                "probe",
             ])?;
+            let is_application = !matches!(context.names, KnownNames::Plan);
+            if root.has("probe") && !is_application {
+                let reason = "probes need -compose=FILE, or -against with -inject and -clear";
+                return Err(root.error("probe", reason));
+            }
             let sections = root.sections("step")?;
             if sections.len() > STEPS_MAX {
                 let reason = format!("{} steps exceed the maximum of {STEPS_MAX}", sections.len());
@@ -285,13 +325,25 @@ impl DrillScript {
             });
             let steps = steps.collect::<Result<Vec<_>, _>>()?;
             if !steps.iter().any(|step| matches!(step, DrillStep::Inject(_))) {
-                return Err(root.error("step", "no fault: add a [[step]] with break"));
+                let hint = if root.has("probe") {
+                    ", or pass the file to a drill with -probes"
+                } else {
+                    ""
+                };
+                return Err(
+                    root.error("step", format!("no fault: add a [[step]] with break{hint}"))
+                );
             }
+            let recovery = root.duration("recovery", DURATIONS)?;
             Ok(Self {
                 name: name.to_owned(),
                 about: root.text("about")?.to_owned(),
                 steps,
-                recovery: root.duration("recovery", DURATIONS)?.unwrap_or(RECOVERY_TIMEOUT),
+                recovery: recovery.unwrap_or(if is_application {
+                    APPLICATION_RECOVERY_TIMEOUT
+                } else {
+                    RECOVERY_TIMEOUT
+                }),
             })
         })
     }
@@ -337,6 +389,59 @@ impl DrillStep {
                 "run",
                 "a step needs exactly one of run, break, expect, observe, recover and promote",
             )),
+        }
+    }
+}
+
+impl fmt::Display for DrillStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Run(time) => write!(f, "run for {}", topology::duration::format(*time)),
+            Self::Inject(fault) => write!(f, "{fault}"),
+            Self::Expect(expectation) => {
+                write!(f, "expect that {}", expectation.state.describe().0)
+            }
+            Self::Observe(limits) => write!(f, "observe the callers in {}", limits.callers),
+            Self::Recover(kind) => write!(f, "recover {}", kind.map_or("all", |kind| kind.name)),
+            Self::Promote { dc, .. } => write!(f, "promote {dc}"),
+        }
+    }
+}
+
+impl ExpectedState {
+    /// Returns the state in words, and the name of the figure for its time.
+    pub(crate) fn describe(&self) -> (String, &'static str) {
+        match self {
+            Self::Health(dc, accepted) => (
+                format!("all remote servers mark {dc} as {}", accepted.join(" or ")),
+                if accepted == &["lost"] { "detection_seconds" } else { "verdict_seconds" },
+            ),
+            Self::AcceptsWrites(dc) => {
+                (format!("{dc} acknowledges writes again"), "writes_seconds")
+            }
+            Self::AcceptsEntries => (
+                "all unaffected datacenters accept configuration entries".to_owned(),
+                "entries_seconds",
+            ),
+            Self::LocksHeld(dc) => (format!("clients hold all locks of {dc}"), "locks_seconds"),
+            Self::Drain(dc, state) => {
+                (format!("all agents report that {dc} is {state}"), "drain_seconds")
+            }
+            Self::PathBlocked(dc) => (
+                format!("{dc} cannot be lost or drained, because a path fails"),
+                "readiness_seconds",
+            ),
+            Self::MovedBack(dc) => {
+                (format!("all lookups in {dc} have moved back"), "return_seconds")
+            }
+            Self::ServicesReachable => (
+                "every service resolves again from every reachable agent".to_owned(),
+                "failover_seconds",
+            ),
+            Self::LeavesRenewed => (
+                "all sidecars present certificates of the active root".to_owned(),
+                "renewal_seconds",
+            ),
         }
     }
 }

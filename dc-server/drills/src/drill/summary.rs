@@ -43,6 +43,19 @@ pub struct RunMetadata {
 pub fn report(metadata: RunMetadata, history: &DrillHistory) -> DrillReport {
     let audit = audit::check(history);
     let limits = limits::evaluate(history, &audit);
+    DrillReport {
+        passed: limits.iter().all(|limit| limit.met),
+        limits,
+        figures: figures(history),
+        series: series(history),
+        findings: audit.findings,
+        ..outline(metadata, history)
+    }
+}
+
+/// Returns what does not depend on the clients of the drill: the faults, the expectations and the health.
+pub(crate) fn outline(metadata: RunMetadata, history: &DrillHistory) -> DrillReport {
+    let limits = Vec::from_iter(history.expectations.iter().map(limits::expectation));
     let faults = history.faults.iter().map(|fault| FaultSpan {
         from_seconds: history.seconds_since_fault(fault.started_at),
         to_seconds: history.seconds_since_fault(fault.cleared_at.unwrap_or(history.ended)),
@@ -59,16 +72,15 @@ pub fn report(metadata: RunMetadata, history: &DrillHistory) -> DrillReport {
         seed,
         passed: limits.iter().all(|limit| limit.met),
         limits,
-        figures: figures(history),
+        figures: expectation_figures(history),
         timeline: timeline(history),
         faults: faults.collect(),
         verdicts: verdicts(history),
-        series: series(history),
-        findings: audit.findings,
+        ..DrillReport::default()
     }
 }
 
-fn figures(history: &DrillHistory) -> BTreeMap<String, f64> {
+fn expectation_figures(history: &DrillHistory) -> BTreeMap<String, f64> {
     let mut figures: BTreeMap<String, f64> = BTreeMap::new();
     for expectation in &history.expectations {
         if let Some(met_at) = expectation.met_at {
@@ -77,6 +89,11 @@ fn figures(history: &DrillHistory) -> BTreeMap<String, f64> {
             *worst = worst.max(duration);
         }
     }
+    figures
+}
+
+fn figures(history: &DrillHistory) -> BTreeMap<String, f64> {
+    let mut figures = expectation_figures(history);
     let first_fault = history.first_fault_at();
     let mut count = |name: String, failed: bool| {
         *figures.entry(name).or_default() += f64::from(u8::from(failed));

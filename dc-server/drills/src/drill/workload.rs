@@ -14,7 +14,7 @@
 //! begin with `drill`. [`DrillWorkload::stop`] leaves them in place for the audit.
 
 mod callers;
-mod dns;
+pub(crate) mod dns;
 mod keys;
 mod locks;
 mod lookups;

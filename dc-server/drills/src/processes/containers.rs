@@ -18,7 +18,7 @@ use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
 
 use crate::processes::{error::ProcessesError, layout::FederationLayout, run_dir};
 
-pub(super) const ENGINE: &str = "docker";
+pub(crate) const ENGINE: &str = "docker";
 
 /// The data directory of a node in its container.
 pub(crate) const DATA_DIR: &str = "/data";
@@ -53,7 +53,7 @@ impl NodeContainer {
 
     /// Sends a signal to the main process, if it runs.
     pub(super) async fn signal(&self, name: &str) -> io::Result<()> {
-        match run_command(Command::new(ENGINE).args(["kill", "--signal", name, &self.0])).await {
+        match docker(["kill", "--signal", name, &self.0]).await {
             Err(error) if self.process().await.is_some() => Err(error),
             _ => Ok(()),
         }
@@ -62,7 +62,7 @@ impl NodeContainer {
     /// Returns whether the container has a file. It needs no shell.
     pub(super) async fn has_file(&self, path: &Path) -> bool {
         let source = format!("{}:{}", self.0, path.display());
-        run_command(Command::new(ENGINE).args(["cp", &source, "-"])).await.is_ok()
+        docker(["cp", &source, "-"]).await.is_ok()
     }
 
     /// Returns the PID of the main process on this machine, while it runs.
@@ -152,7 +152,7 @@ impl ComposeProject {
 
     /// Runs Compose, as a Docker plugin or as a separate program.
     async fn compose(&self, args: &[&str]) -> Result<(), ProcessesError> {
-        let plugin = run_command(Command::new(ENGINE).args(["compose", "version"])).await.is_ok();
+        let plugin = docker(["compose", "version"]).await.is_ok();
         let mut command = Command::new(if plugin { ENGINE } else { "docker-compose" });
         if plugin {
             command.arg("compose");
@@ -167,8 +167,7 @@ impl ComposeProject {
 async fn remove_stale() -> io::Result<()> {
     let format = "{{.Label \"com.docker.compose.project\"}} \
                  {{.Label \"com.docker.compose.project.working_dir\"}}";
-    let listed =
-        run_command(Command::new(ENGINE).args(["ps", "--all", "--format", format])).await?;
+    let listed = docker(["ps", "--all", "--format", format]).await?;
     let stale: BTreeSet<&str> = listed
         .lines()
         .filter_map(|line| line.split_once(' '))
@@ -197,8 +196,13 @@ fn is_gone(dir: &Path) -> bool {
     dir.try_exists().is_ok_and(|there| !there)
 }
 
+/// Runs `docker` and returns its output.
+pub(crate) async fn docker<'a>(args: impl IntoIterator<Item = &'a str>) -> io::Result<String> {
+    run_command(Command::new(ENGINE).args(args)).await
+}
+
 /// Runs a command and returns its output.
-async fn run_command(command: &mut Command) -> io::Result<String> {
+pub(crate) async fn run_command(command: &mut Command) -> io::Result<String> {
     run_with_input(command, "").await
 }
 

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use topology::Datacenter;
@@ -118,7 +119,7 @@ impl LocalFederation {
         labels: &BTreeSet<String>,
         enable: bool,
     ) -> Result<(), ProcessesError> {
-        let path = format!("/v1/agent/maintenance?enable={enable}&reason=drill");
+        let path = maintenance_path(enable);
         for node in self.layout.nodes.iter().filter(|node| labels.contains(&node.label())) {
             // A node that has just started does not listen yet.
             let deadline = Instant::now() + RESTART_TIMEOUT;
@@ -171,19 +172,9 @@ impl LocalFederation {
         labels: &BTreeSet<String>,
         parameters: &str,
     ) -> Result<(), ProcessesError> {
-        const OVERRIDE: &str = "expires=1h&override=nowhere,capacity,primary";
         for dc in self.datacenters_of(labels) {
-            let mut path = format!("/v1/federation/drain/{dc}?{parameters}&{OVERRIDE}");
-            // Not all services of the plans have a failover policy. Only those that are named may stay.
-            let planned = self.change_drain(http, &dc, &format!("{path}&dry-run")).await?;
-            for objection in planned["Objections"].as_array().into_iter().flatten() {
-                if let Some(service) = objection["Subject"].as_str()
-                    && objection["Rule"] == "nowhere"
-                {
-                    path.push_str(&format!(",nowhere:{service}"));
-                }
-            }
-            self.change_drain(http, &dc, &path).await?;
+            let change = async |path: &str| self.change_drain(http, &dc, path).await;
+            drain_anyway(&dc, parameters, change).await?;
         }
         Ok(())
     }
@@ -195,8 +186,7 @@ impl LocalFederation {
         labels: &BTreeSet<String>,
     ) -> Result<(), ProcessesError> {
         for dc in self.datacenters_of(labels) {
-            let path = format!("/v1/federation/return/{dc}?over=20s");
-            self.change_drain(http, &dc, &path).await?;
+            self.change_drain(http, &dc, &return_path(&dc)).await?;
         }
         Ok(())
     }
@@ -219,8 +209,7 @@ impl LocalFederation {
         let answer = http.put(node.http(), path, "", MAINTENANCE_TIMEOUT).await;
         let refused = |reason: String| ProcessesError::Drain { dc: dc.to_string(), reason };
         let answer = answer.map_err(|error| refused(error.to_string()))?.ok().map_err(refused)?;
-        let answer: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-        if answer["Drain"].is_null() { Err(refused(answer.to_string())) } else { Ok(answer) }
+        accepted_drain(answer.json().unwrap_or_default()).map_err(refused)
     }
 
     /// Kills these and deletes their data. They start empty.
@@ -333,4 +322,37 @@ fn read_usage(id: u32) -> Option<ResourceUsage> {
     let kib: u64 = resident.split_whitespace().next()?.parse().ok()?;
     let descriptors = fs::read_dir(format!("/proc/{id}/fd")).ok()?.count();
     Some(ResourceUsage { resident_bytes: kib * 1024, descriptors })
+}
+
+pub(crate) fn maintenance_path(enable: bool) -> String {
+    format!("/v1/agent/maintenance?enable={enable}&reason=drill")
+}
+
+pub(crate) fn return_path(dc: &Datacenter) -> String {
+    format!("/v1/federation/return/{dc}?over=20s")
+}
+
+/// Drains a datacenter although services have no other place. `change` sends a request.
+pub(crate) async fn drain_anyway<E>(
+    dc: &Datacenter,
+    parameters: &str,
+    change: impl AsyncFn(&str) -> Result<Value, E>,
+) -> Result<(), E> {
+    const OVERRIDE: &str = "expires=1h&override=nowhere,capacity,primary";
+    let mut path = format!("/v1/federation/drain/{dc}?{parameters}&{OVERRIDE}");
+    // Not all services have a failover policy. Only those that are named may stay.
+    let planned = change(&format!("{path}&dry-run")).await?;
+    for objection in planned["Objections"].as_array().into_iter().flatten() {
+        if let Some(service) = objection["Subject"].as_str()
+            && objection["Rule"] == "nowhere"
+        {
+            path.push_str(&format!(",nowhere:{}", utf8_percent_encode(service, NON_ALPHANUMERIC)));
+        }
+    }
+    change(&path).await.map(drop)
+}
+
+/// Returns the answer to the change of a drain, unless it is a refusal.
+pub(crate) fn accepted_drain(answer: Value) -> Result<Value, String> {
+    if answer["Drain"].is_null() { Err(answer.to_string()) } else { Ok(answer) }
 }

@@ -25,9 +25,9 @@ pub fn write(report: &DrillReport) -> String {
     for result in &report.limits {
         case(&mut out, report, result);
     }
-    if !report.findings.is_empty() {
-        let _ =
-            writeln!(out, "    <system-out>{}</system-out>", escaped(&report.findings.join("\n")));
+    let lines = [&report.answers[..], &report.findings].concat();
+    if !lines.is_empty() {
+        let _ = writeln!(out, "    <system-out>{}</system-out>", escaped(&lines.join("\n")));
     }
     out.push_str("  </testsuite>\n</testsuites>\n");
     out
@@ -64,10 +64,14 @@ fn case(out: &mut String, report: &DrillReport, result: &LimitResult) {
     );
 }
 
-/// Returns the duration of the longest series.
+/// Returns the duration of the longest series, or of the first lane.
 fn seconds(report: &DrillReport) -> f64 {
     let longest = report.series.iter().map(|series| series.answers.len()).max();
-    longest.unwrap_or(0) as f64
+    let spans = report.lanes.first().into_iter().flat_map(|lane| &lane.spans);
+    longest.map_or_else(
+        || spans.fold(0.0, |sum, it| sum + it.to_seconds - it.from_seconds),
+        |len| len as f64,
+    )
 }
 
 /// Formats a time as required by the schema: UTC without an offset.

@@ -16,6 +16,7 @@ mod health;
 mod index_page;
 mod lanes;
 mod plots;
+mod states;
 mod tables;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
@@ -44,8 +45,8 @@ pub fn write(report: &DrillReport) -> String {
     let title = format!("{}: {}", report.drill, text::result_sentence(report));
     let body = html! {
         (head(report))
-        (limits(report))
-        (plots::section(report))
+        @if report.lanes.is_empty() { (limits(report)) (plots::section(report)) }
+        @else { (plots::section(report)) (limits(report)) }
         (timeline(report))
         (findings(report))
         (origin(report))
@@ -78,6 +79,9 @@ fn head(report: &DrillReport) -> Markup {
         header class=(state) {
             p.drill { "Drill " b { (report.drill) } }
             h1 { (result_icon(report.passed)) span { (text::result_sentence(report)) } }
+            @if !report.answers.is_empty() {
+                ul.answers { @for answer in &report.answers { li { (answer) } } }
+            }
             @if !exceeded.is_empty() {
                 ul.exceeded {
                     @for limit in exceeded {
@@ -168,7 +172,7 @@ fn timeline(report: &DrillReport) -> Markup {
                     "Seconds since the first fault. "
                     span.kind.done { "done" } ": action of the drill, "
                     span.kind.seen { "seen" } ": observation of clients, "
-                    span.kind.decided { "decided" } ": health reported by servers."
+                    span.kind.decided { "decided" } ": what the servers report."
                 }
                 (event_list(shown))
                 @if !rest.is_empty() {

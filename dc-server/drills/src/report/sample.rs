@@ -80,5 +80,6 @@ pub(super) fn report() -> DrillReport {
             series("dc2", "stale", [9; 8], [0; 8]),
         ],
         findings: vec!["dc2: key a/1 was acknowledged, but is missing".to_owned()],
+        ..DrillReport::default()
     }
 }

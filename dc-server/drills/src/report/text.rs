@@ -35,6 +35,12 @@ pub fn write(report: &DrillReport, colours: Colours) -> String {
     let mut page = TextPage::new(colours);
     page.paragraph(TextStyle::Strong, &format!("{}: {}", report.drill, report.about));
     page.paragraph(TextStyle::Plain, &report.environment);
+    if !report.answers.is_empty() {
+        page.title("Answers");
+        for answer in &report.answers {
+            page.row(&[(1, TextStyle::Plain, "-"), (0, TextStyle::Plain, answer)]);
+        }
+    }
     timeline(&mut page, report);
     rates(&mut page, report);
     limits(&mut page, &report.limits);

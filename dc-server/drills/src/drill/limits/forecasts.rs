@@ -11,36 +11,65 @@ use crate::{
     report::LimitResult,
 };
 
+/// Stands for no datacenter.
+pub(crate) const NOTHING: &str = "nothing";
+
+#[derive(Default)]
+pub(crate) struct ForecastCheck<'a> {
+    /// The number of lookups that were compared.
+    pub(crate) compared: usize,
+    pub(crate) mistakes: Vec<ForecastMistake<'a>>,
+    /// Why faults had no forecast.
+    pub(crate) missing: Vec<String>,
+}
+
+pub(crate) struct ForecastMistake<'a> {
+    fault: &'a str,
+    pub(crate) lookup: &'a ServiceLookup,
+    /// Datacenters, in words.
+    pub(crate) predicted: String,
+    pub(crate) found: String,
+}
+
 /// Returns `None` if no fault lasted until its forecast was due.
 pub(super) fn evaluate(history: &DrillHistory) -> Option<LimitResult> {
-    let (mut wrong, mut count) = (Vec::new(), 0);
+    let ForecastCheck { compared, mistakes, missing } = check(history);
+    let count = compared + missing.len();
+    let mistakes =
+        mistakes.into_iter().map(|ForecastMistake { fault, lookup, predicted, found }| {
+            let ServiceLookup { via, service, method, .. } = lookup;
+            format!(
+                "after {fault}, {service} over {method} via {} got {found} instead of {predicted}",
+                via.label
+            )
+        });
+    let wrong = Vec::from_iter(missing.into_iter().chain(mistakes));
+    (count > 0).then(|| none_of("the forecast was right", &wrong, count))
+}
+
+pub(crate) fn check(history: &DrillHistory) -> ForecastCheck<'_> {
+    let mut check = ForecastCheck::default();
     for forecast in &history.forecasts {
-        let what = &history.faults[forecast.fault].what;
+        let fault = history.faults[forecast.fault].what.as_str();
         let predictions = match &forecast.predictions {
             Ok(predictions) => predictions,
             Err(reason) => {
-                count += 1;
-                wrong.push(format!("no forecast for {what}: {reason}"));
+                check.missing.push(format!("no forecast for {fault}: {reason}"));
                 continue;
             }
         };
         for lookup in last_lookups(history, forecast) {
-            let ServiceLookup { via, service, method, .. } = lookup;
-            let Some(prediction) = predictions.get(&(via.dc.clone(), service.clone())) else {
-                continue;
-            };
-            count += 1;
+            let key = (lookup.via.dc.clone(), lookup.service.clone());
+            let Some(prediction) = predictions.get(&key) else { continue };
+            check.compared += 1;
             let found = datacenters(lookup);
             if !is_right(prediction, forecast.target.as_str(), &found) {
                 let (predicted, found) = (list(&prediction.datacenters), list(&found));
-                wrong.push(format!(
-                    "after {what}, {service} over {method} via {} got {found} instead of {predicted}",
-                    via.label
-                ));
+                check.mistakes.push(ForecastMistake { fault, lookup, predicted, found });
             }
         }
     }
-    (count > 0).then(|| none_of("the forecast was right", &wrong, count))
+    check
 }
 
 /// Returns the last lookup of each client while a forecast was due.
@@ -73,7 +102,7 @@ fn is_right(prediction: &Prediction, target: &str, found: &BTreeSet<String>) -> 
 
 fn list(datacenters: &BTreeSet<String>) -> String {
     let names = Vec::from_iter(datacenters.iter().map(String::as_str));
-    if names.is_empty() { "nothing".to_owned() } else { names.join(" and ") }
+    if names.is_empty() { NOTHING.to_owned() } else { names.join(" and ") }
 }
 
 #[cfg(test)]

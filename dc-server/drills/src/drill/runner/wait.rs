@@ -13,7 +13,7 @@ use crate::{
     drill::{
         DrillError,
         config_entries::TestConfigEntries,
-        history::{AgentEndpoint, ExpectationResult},
+        history::{AgentEndpoint, ExpectationResult, OBSERVATION_FACTOR},
         script::ExpectedState,
         workload::ANSWER_TIMEOUT,
     },
@@ -26,9 +26,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Concurrent reachability probes. In sequence they would take longer than the recovery that they
 /// measure.
 const PROBES_MAX: usize = 16;
-
-/// Multiple of a limit for which the drill keeps waiting, to measure by how much it is exceeded.
-const OBSERVATION_FACTOR: u32 = 2;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -88,12 +85,10 @@ impl DrillRunner<'_> {
             self.record_exits()?;
             sleep(POLL_INTERVAL).await;
         };
-        let took = met.map(|met| format!("after {:.1} s", met.saturating_sub(since).as_secs_f64()));
-        let took = took.unwrap_or_else(|| format!("not reached: {missing}"));
-        self.progress
-            .step(&format!("{:>6.1} s  {what}: {took}", self.start.elapsed().as_secs_f64()));
         let (what, limit, met_at) = (what.to_owned(), within, met);
-        self.expectations.push(ExpectationResult { what, figure, since, limit, met_at, missing });
+        let result = ExpectationResult { what, figure, since, limit, met_at, missing };
+        self.progress.step(&format!("{:>6.1} s  {result}", self.start.elapsed().as_secs_f64()));
+        self.expectations.push(result);
         Ok(met)
     }
 

@@ -122,6 +122,15 @@ impl DrillFault {
         }
     }
 
+    /// Returns the selectors of the nodes, or of both ends of the links.
+    pub fn selectors(&self) -> impl Iterator<Item = &NodeSelector> {
+        let (first, second): (&[NodeSelector], &[NodeSelector]) = match self {
+            Self::Nodes { nodes, .. } => (nodes, &[]),
+            Self::Link { from, to, .. } => (from, to),
+        };
+        first.iter().chain(second)
+    }
+
     /// Whether packets still get through the affected links.
     pub fn is_partial(&self) -> bool {
         matches!(self, Self::Link { quality, .. } if !quality.cut)

@@ -8,7 +8,7 @@ use topology::{
     plan::TopologyPlan,
 };
 
-use super::ScriptContext;
+use super::{KnownNames, ScriptContext};
 
 /// Returns the valid names in a datacenter of a plan.
 pub(super) type ListNames = fn(&TopologyPlan, &Datacenter) -> Vec<String>;
@@ -26,6 +26,9 @@ pub enum NodeSelection {
     All,
     /// `server-1.dc2`, `web-*.dc2`: by name, with an optional trailing wildcard.
     Named(String),
+    /// `server-*.dc2` and `client-*.dc2` in a Compose project, whose agents have any names.
+    Servers,
+    Clients,
     /// `leader.dc2`: the current leader.
     Leader,
     /// `follower.dc2`: one server that is not the leader.
@@ -56,7 +59,18 @@ pub struct DatacenterInventory {
     pub proxies: BTreeMap<String, String>,
 }
 
+impl NodeSelection {
+    pub(crate) fn depends_on_leader(&self) -> bool {
+        matches!(self, Self::Leader | Self::Follower | Self::Quorum | Self::Minority)
+    }
+}
+
 impl DatacenterInventory {
+    fn names(&self) -> impl Iterator<Item = String> {
+        let nodes = self.servers.iter().chain(&self.clients).chain(&self.gateways);
+        nodes.chain(&self.instances).chain(self.proxies.keys()).cloned()
+    }
+
     /// Returns the nodes whose links can be changed. Service instances use the links of clients,
     /// and proxies connect directly.
     pub fn without_instances(&self) -> Self {
@@ -110,6 +124,7 @@ impl NodeSelector {
             Some((selection, dc)) => (Some(selection), dc),
         };
         let dc = context.find_datacenter(dc)?;
+        let has_containers = matches!(context.names, KnownNames::Containers(_));
         let selection = match selection {
             None => NodeSelection::All,
             Some("leader") => NodeSelection::Leader,
@@ -117,16 +132,31 @@ impl NodeSelector {
             Some("lock-holder") => NodeSelection::LockHolder,
             Some("quorum") => NodeSelection::Quorum,
             Some("minority") => NodeSelection::Minority,
+            Some("server-*") if has_containers => NodeSelection::Servers,
+            Some("client-*") if has_containers => NodeSelection::Clients,
             Some(name) => NodeSelection::Named(name.to_owned()),
         };
-        if let NodeSelection::Named(pattern) = &selection {
-            let all = names(context.plan, &dc);
-            if !all.iter().any(|name| matches_pattern(pattern, name)) {
-                let all = all.join(", ");
-                return Err(format!("{dc} has no node {pattern}; available: {all}"));
-            }
+        let all = match context.names {
+            KnownNames::Plan => Some(names(context.plan, &dc)),
+            KnownNames::Containers(all) => all.get(&dc).map(|it| it.names().collect()),
+            KnownNames::Datacenters | KnownNames::None => None,
+        };
+        if let (NodeSelection::Named(pattern), Some(all)) = (&selection, all)
+            && !all.iter().any(|name| matches_pattern(pattern, name))
+        {
+            return Err(format!("{dc} has no node {pattern}; available: {}", all.join(", ")));
         }
         Ok(Self { dc, selection })
+    }
+
+    /// Returns one selector for each of the selected nodes.
+    pub(crate) fn split(&self, members: &DatacenterInventory) -> Vec<Self> {
+        let selected = self.select(members);
+        let names =
+            members.names().filter(|name| selected.contains(&format!("{name}.{}", self.dc)));
+        names
+            .map(|name| Self { dc: self.dc.clone(), selection: NodeSelection::Named(name) })
+            .collect()
     }
 
     /// Selects running nodes, together with their proxies. Returns labels such as `server-1.dc2`.
@@ -137,17 +167,13 @@ impl NodeSelector {
             members.leader.iter().chain(followers).take(count).cloned().collect::<Vec<_>>()
         };
         let servers = members.servers.len();
-        let everybody = || {
-            let DatacenterInventory { servers, clients, gateways, instances, proxies, .. } =
-                members;
-            let nodes = servers.iter().chain(clients).chain(gateways);
-            nodes.chain(instances).chain(proxies.keys()).cloned()
-        };
         let chosen: Vec<String> = match &self.selection {
-            NodeSelection::All => everybody().collect(),
+            NodeSelection::All => members.names().collect(),
             NodeSelection::Named(pattern) => {
-                everybody().filter(|name| matches_pattern(pattern, name)).collect()
+                members.names().filter(|name| matches_pattern(pattern, name)).collect()
             }
+            NodeSelection::Servers => members.servers.clone(),
+            NodeSelection::Clients => members.clients.clone(),
             NodeSelection::Leader => leader_first(1),
             NodeSelection::Follower => leader_first(2).split_off(1.min(servers.saturating_sub(1))),
             NodeSelection::LockHolder => {
@@ -172,6 +198,8 @@ impl std::fmt::Display for NodeSelector {
         match &self.selection {
             NodeSelection::All => write!(f, "{dc}"),
             NodeSelection::Named(pattern) => write!(f, "{pattern}.{dc}"),
+            NodeSelection::Servers => write!(f, "server-*.{dc}"),
+            NodeSelection::Clients => write!(f, "client-*.{dc}"),
             NodeSelection::Leader => write!(f, "leader.{dc}"),
             NodeSelection::Follower => write!(f, "follower.{dc}"),
             NodeSelection::LockHolder => write!(f, "lock-holder.{dc}"),

@@ -7,7 +7,7 @@ use super::*;
 fn with_context<R>(plan: &str, dc: &str, with: impl FnOnce(ScriptContext<'_>) -> R) -> R {
     let plan = TopologyPlan::embedded(plan).unwrap().unwrap();
     let dc = Datacenter::new(dc).unwrap();
-    with(ScriptContext { plan: &plan, dc: &dc })
+    with(ScriptContext::of_plan(&plan, &dc))
 }
 
 fn parse(text: &str) -> Result<DrillScript, String> {
@@ -19,7 +19,7 @@ fn parse(text: &str) -> Result<DrillScript, String> {
 fn parse_embedded(plan: &str, name: &str, text: &str) -> DrillScript {
     let mut adapted = TopologyPlan::embedded(plan).unwrap().unwrap();
     DrillScript::adapt_plan(text, &mut adapted).unwrap();
-    let context = ScriptContext { plan: &adapted, dc: &adapted.datacenters[1].name };
+    let context = ScriptContext::of_plan(&adapted, &adapted.datacenters[1].name);
     let parsed = DrillScript::parse(name, text, context);
     parsed.unwrap_or_else(|mistake| panic!("{name} on {plan}: {mistake}"))
 }

@@ -20,12 +20,22 @@ pub(super) async fn addresses(
     name: &str,
     within: Duration,
 ) -> Result<Vec<IpAddr>, String> {
+    Ok(answers(server, name, within).await?.iter().filter_map(address).collect())
+}
+
+/// Returns the data of all answers to a query for the type A, which may be aliases.
+pub(crate) async fn answers(
+    server: SocketAddr,
+    name: &str,
+    within: Duration,
+) -> Result<Vec<RData>, String> {
     let response = tokio::time::timeout(within, query(server, name)).await;
     response.unwrap_or_else(|_| Err(format!("no response from {server} within {within:?}")))
 }
 
-async fn query(server: SocketAddr, name: &str) -> Result<Vec<IpAddr>, String> {
+async fn query(server: SocketAddr, name: &str) -> Result<Vec<RData>, String> {
     let mut request = Message::query();
+    request.metadata.recursion_desired = true;
     let name = Name::from_ascii(name).map_err(|error| error.to_string())?;
     request.add_query(Query::query(name, RecordType::A));
     let bytes = request.to_vec().map_err(|error| error.to_string())?;
@@ -45,9 +55,10 @@ async fn query(server: SocketAddr, name: &str) -> Result<Vec<IpAddr>, String> {
         if answer.id != request.id {
             continue;
         }
-        let addresses = answer.answers.iter().filter_map(|record| address(&record.data));
         return match answer.response_code {
-            ResponseCode::NoError => Ok(addresses.collect()),
+            ResponseCode::NoError => {
+                Ok(answer.answers.iter().map(|record| record.data.clone()).collect())
+            }
             ResponseCode::NXDomain => Ok(Vec::new()),
             code => Err(code.to_string()),
         };

@@ -19,7 +19,7 @@ const QUEUE_MAX: Duration = Duration::from_millis(400);
 pub const IN_FLIGHT_MAX: usize = 8192;
 
 /// Size of IP and UDP headers.
-const HEADERS_LEN: usize = 28;
+pub const HEADERS_LEN: usize = 28;
 
 #[derive(Debug)]
 pub struct SimulatedLink {

@@ -32,7 +32,9 @@ impl Axis {
         });
         let spans = report.faults.iter().flat_map(|span| [span.from_seconds, span.to_seconds]);
         let events = report.timeline.iter().map(|event| event.at_seconds);
-        let all: Vec<f64> = series.chain(spans).chain(events).collect();
+        let states = report.lanes.first().into_iter().flat_map(|lane| &lane.spans);
+        let states = states.flat_map(|span| [span.from_seconds, span.to_seconds]);
+        let all: Vec<f64> = series.chain(spans).chain(events).chain(states).collect();
         let from = all.iter().copied().fold(0.0, f64::min);
         let to = all.iter().copied().fold(from + 1.0, f64::max);
         Self { from, to }

@@ -10,6 +10,7 @@ use crate::report::{
         axis::Axis,
         health,
         lanes::{self, LogScale},
+        states,
         tables::{self, TableColumn},
     },
 };
@@ -47,7 +48,7 @@ pub(super) fn section(report: &DrillReport) -> Markup {
         .collect();
     let plots = Plots { report, axis, buckets, datacenters };
     html! {
-        @if !plots.datacenters.is_empty() || !report.verdicts.is_empty() {
+        @if !plots.datacenters.is_empty() || !report.verdicts.is_empty() || !report.lanes.is_empty() {
             section {
                 h2 { "Measurements" }
                 p.note {
@@ -61,7 +62,8 @@ pub(super) fn section(report: &DrillReport) -> Markup {
                     (plots.latency())
                     (plots.age())
                 }
-                (health::section(report, &plots.axis))
+                @if report.lanes.is_empty() { (health::section(report, &plots.axis)) }
+                @else { (states::section(report, &plots.axis)) }
             }
         }
     }

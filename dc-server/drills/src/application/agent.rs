@@ -1,0 +1,124 @@
+//! The HTTP API of a Causeway agent that belongs to the application.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::Value;
+use topology::{Datacenter, NodeRole, site::SITE_TAG};
+
+use super::{
+    origin::Origin,
+    probe::quote,
+    request::{HttpRequest, NetworkRequest},
+};
+use crate::drill::history::AgentEndpoint;
+
+/// Longer than the deadline of the agent itself, whose error says more.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// How to reach an agent.
+#[derive(Debug, Clone)]
+pub(super) struct AgentApi {
+    pub(super) origin: Origin,
+    /// As seen from the origin.
+    pub(super) address: SocketAddr,
+    /// Only used within the agent's own container, so its certificate is not verified.
+    pub(super) is_tls: bool,
+    pub(super) token: Option<String>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Agent {
+    pub(super) api: AgentApi,
+    /// Its label ends with the datacenter in which it stands, and `dc` is the one to which it belongs. They differ for a
+    /// server with a site.
+    pub(super) endpoint: Arc<AgentEndpoint>,
+    pub(super) site: Option<Datacenter>,
+    pub(super) primary: Option<Datacenter>,
+}
+
+/// `/v1/agent/self`
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct AgentSelf {
+    config: AgentConfig,
+    member: Value,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct AgentConfig {
+    datacenter: Datacenter,
+    primary_datacenter: Option<String>,
+    node_name: String,
+    server: bool,
+    causeway_version: Option<String>,
+}
+
+impl AgentApi {
+    /// Asks the agent who it is.
+    pub(super) async fn identify(self) -> Result<Agent, String> {
+        let AgentSelf { config, member } = self.get("/v1/agent/self").await?;
+        if config.causeway_version.is_none() {
+            return Err("it is not an agent of Causeway".to_owned());
+        }
+        let endpoint = AgentEndpoint {
+            label: format!("{}.{}", config.node_name, config.datacenter),
+            dc: config.datacenter,
+            role: if config.server { NodeRole::Server } else { NodeRole::Client },
+            http: self.address,
+            dns: None,
+        };
+        let datacenter = |name: Option<&str>| Datacenter::new(name?).ok();
+        Ok(Agent {
+            api: self,
+            endpoint: Arc::new(endpoint),
+            site: datacenter(member["Tags"][SITE_TAG].as_str()),
+            primary: datacenter(config.primary_datacenter.as_deref()),
+        })
+    }
+
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, String> {
+        self.get_within(path, ANSWER_TIMEOUT).await
+    }
+
+    pub(super) async fn get_within<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        within: Duration,
+    ) -> Result<T, String> {
+        let text = self.call("GET", path, within).await?;
+        serde_json::from_str(&text).map_err(|error| format!("invalid response to {path}: {error}"))
+    }
+
+    /// Returns `Null` for an empty response.
+    pub(super) async fn put(&self, path: &str) -> Result<Value, String> {
+        let text = self.call("PUT", path, ANSWER_TIMEOUT).await?;
+        Ok(serde_json::from_str(&text).unwrap_or_default())
+    }
+
+    /// Returns the state of the last drain of a datacenter; `returned` if it never had one.
+    pub(super) async fn drain_state(&self, dc: &Datacenter) -> Result<String, String> {
+        let drains: Vec<Value> = self.get("/v1/federation/drain").await?;
+        let drain = drains.iter().find(|drain| drain["Datacenter"] == dc.as_str());
+        Ok(drain.and_then(|drain| drain["State"].as_str()).unwrap_or("returned").to_owned())
+    }
+
+    async fn call(&self, method: &str, path: &str, within: Duration) -> Result<String, String> {
+        let scheme = if self.is_tls { "https" } else { "http" };
+        let token = self.token.iter().map(|token| ("x-consul-token".to_owned(), token.clone()));
+        let request = HttpRequest {
+            method: method.to_owned(),
+            url: format!("{scheme}://{}{path}", self.address),
+            headers: token.collect(),
+            body: String::new(),
+            skips_verification: true,
+        };
+        let reply = self.origin.send(&NetworkRequest::Http(request), within).await?;
+        match reply.status {
+            Some(200..=299) => Ok(reply.text),
+            Some(403) => Err(format!("{}; pass a token with -token", quote(&reply.text))),
+            status => Err(format!("{} {}", status.unwrap_or_default(), quote(&reply.text))),
+        }
+    }
+}

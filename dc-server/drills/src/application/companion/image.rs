@@ -1,0 +1,55 @@
+//! The image of the companions. It is made from the running program, so it needs no registry and always has the same
+//! version as the drill.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+use certs::https::system_ca_file;
+use tokio::process::Command;
+
+use crate::{
+    VERSION,
+    compose::elf::{self, Linkage},
+    processes::containers::{docker, run_command},
+};
+
+const NAME: &str = "causeway-companion";
+
+#[derive(Debug, Clone)]
+pub(in crate::application) struct CompanionImage {
+    tag: String,
+}
+
+impl CompanionImage {
+    /// Imports the image of a program, unless Docker has it from an earlier drill.
+    pub(in crate::application) async fn provide(executable: &Path) -> io::Result<Self> {
+        let program = fs::read(executable)?;
+        let tag = format!("{NAME}:{VERSION}-{:08x}", crc32fast::hash(&program));
+        if docker(["image", "inspect", &tag]).await.is_ok() {
+            return Ok(Self { tag });
+        }
+        let mut files = vec![(PathBuf::from("/causeway"), executable.to_owned())];
+        files.extend(system_ca_file().map(|file| (file.clone(), file)));
+        if elf::linkage(&program) == Ok(Linkage::Dynamic) {
+            let listed = run_command(Command::new("ldd").arg(executable)).await?;
+            let libraries = listed.split_whitespace().filter(|word| word.starts_with('/'));
+            files.extend(libraries.map(|library| (library.into(), library.into())));
+        }
+        let mut archive = tar::Builder::new(tempfile::NamedTempFile::new()?);
+        for (path, source) in files {
+            archive
+                .append_file(path.strip_prefix("/").unwrap_or(&path), &mut File::open(source)?)?;
+        }
+        let archive = archive.into_inner()?;
+        docker(["import", &archive.path().to_string_lossy(), &tag]).await?;
+        Ok(Self { tag })
+    }
+
+    /// Returns the end of a `docker run` command.
+    pub(in crate::application) fn arguments(&self) -> [&str; 4] {
+        [&self.tag, "/causeway", "drill", "companion"]
+    }
+}

@@ -1,0 +1,242 @@
+//! The containers of a Compose project, as Docker describes them.
+//!
+//! The Compose file is never read. Compose labels each container with its project and its files, so profiles, variables
+//! and overrides are already applied.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    net::IpAddr,
+    path::Path,
+};
+
+use serde::Deserialize;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+use crate::{application::ApplicationError, processes::containers::docker};
+
+const PROJECT_LABEL: &str = "com.docker.compose.project";
+
+/// Names of the program in containers.
+const PROGRAMS: [&str; 2] = ["causeway", "consul"];
+
+/// The output of `docker inspect`.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Container {
+    pub(super) id: String,
+    pub(super) state: ContainerState,
+    config: Config,
+    host_config: HostConfig,
+    network_settings: NetworkSettings,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct ContainerState {
+    /// Also while it is paused or restarting.
+    running: bool,
+    restarting: bool,
+    pub(super) paused: bool,
+    pub(super) exit_code: i64,
+    /// Changes with each start.
+    pub(super) started_at: String,
+    health: Option<Health>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Health {
+    status: String,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Config {
+    labels: BTreeMap<String, String>,
+    env: Option<Vec<String>>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct HostConfig {
+    network_mode: String,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct NetworkSettings {
+    networks: Option<BTreeMap<String, Endpoint>>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+struct Endpoint {
+    #[serde(rename = "IPAddress", default)]
+    v4: String,
+    #[serde(rename = "GlobalIPv6Address", default)]
+    v6: String,
+}
+
+/// A process of Causeway in a container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum CausewayProcess {
+    /// With the value of `-http-port`.
+    Agent(Option<u16>),
+    WanGateway,
+}
+
+impl Container {
+    pub(super) fn label(&self, name: &str) -> Option<&str> {
+        self.config.labels.get(name).map(String::as_str)
+    }
+
+    pub(super) fn service(&self) -> &str {
+        self.label("com.docker.compose.service").unwrap_or(&self.id)
+    }
+
+    pub(super) fn variable(&self, name: &str) -> Option<&str> {
+        self.config.env.iter().flatten().find_map(|it| it.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    /// Tells whether it has processes, which may be paused.
+    pub(super) fn is_running(&self) -> bool {
+        self.state.running && !self.state.restarting
+    }
+
+    /// `None` without a health check.
+    pub(super) fn health(&self) -> Option<&str> {
+        self.state.health.as_ref().map(|health| health.status.as_str())
+    }
+
+    pub(super) fn started_at(&self) -> Option<OffsetDateTime> {
+        OffsetDateTime::parse(&self.state.started_at, &Rfc3339).ok()
+    }
+
+    pub(super) fn uses_host_network(&self) -> bool {
+        self.host_config.network_mode == "host"
+    }
+
+    /// Returns the ID of the container whose network it shares.
+    pub(super) fn network_owner(&self) -> Option<&str> {
+        self.host_config.network_mode.strip_prefix("container:")
+    }
+
+    pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let endpoints = self.network_settings.networks.iter().flat_map(BTreeMap::values);
+        endpoints.flat_map(|it| [&it.v4, &it.v6]).filter_map(|text| text.parse().ok())
+    }
+
+    /// Looks at the processes, because an entry point may be a script.
+    pub(super) async fn causeway_process(&self) -> io::Result<Option<CausewayProcess>> {
+        Ok(docker(["top", &self.id, "-o", "pid,args"]).await?.lines().find_map(causeway_process))
+    }
+}
+
+/// Reads a line with a PID and a command.
+fn causeway_process(line: &str) -> Option<CausewayProcess> {
+    let is_program = |word: &&str| PROGRAMS.contains(&word.rsplit('/').next().unwrap_or_default());
+    let mut words = line.split_whitespace().skip(1).peekable();
+    words.next_if(is_program)?;
+    words.next_if(is_program);
+    match words.next()? {
+        "agent" => {
+            let mut parts = words.flat_map(|word| word.split('='));
+            parts.find(|part| part.trim_start_matches('-') == "http-port");
+            Some(CausewayProcess::Agent(parts.next().and_then(|port| port.parse().ok())))
+        }
+        "gateway" => Some(CausewayProcess::WanGateway),
+        _ => None,
+    }
+}
+
+/// Returns the IDs of all containers with a label, whether they run or not.
+pub(super) async fn with_label(label: &str) -> io::Result<Vec<String>> {
+    let listed =
+        docker(["ps", "--all", "--quiet", "--no-trunc", &format!("--filter=label={label}")])
+            .await?;
+    Ok(listed.lines().map(str::to_owned).collect())
+}
+
+pub(super) async fn inspect(ids: &[String]) -> io::Result<Vec<Container>> {
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    let ids = ids.iter().map(String::as_str);
+    Ok(serde_json::from_str(&docker(["container", "inspect"].into_iter().chain(ids)).await?)?)
+}
+
+/// Returns the containers of the services. Killing one of `docker-compose run --rm` would remove its volumes.
+pub(super) async fn of_project(project: &str) -> io::Result<Vec<Container>> {
+    let mut all = inspect(&with_label(&format!("{PROJECT_LABEL}={project}")).await?).await?;
+    all.retain(|it| it.label("com.docker.compose.oneoff") != Some("True"));
+    Ok(all)
+}
+
+/// Returns the name of the project that was started from a file, or in a directory. `preferred` selects among several.
+pub(super) async fn find_project(
+    path: &Path,
+    preferred: Option<&str>,
+) -> Result<String, ApplicationError> {
+    let error = |text: String| ApplicationError::Project(format!("{}: {text}", path.display()));
+    let path = fs::canonicalize(path).map_err(|source| error(source.to_string()))?;
+    let labels = ["", ".working_dir", ".config_files"]
+        .map(|it| format!("{{{{.Label \"{PROJECT_LABEL}{it}\"}}}}"));
+    let (filter, format) = (format!("--filter=label={PROJECT_LABEL}"), labels.join("\t"));
+    let listed = docker(["ps", "--all", &filter, "--format", &format]).await?;
+    let names: BTreeSet<&str> = listed.lines().filter_map(|line| project_of(line, &path)).collect();
+    let names = Vec::from_iter(names);
+    match (names.as_slice(), preferred) {
+        (_, Some(name)) if names.contains(&name) => Ok(name.to_owned()),
+        ([name], None) => Ok((*name).to_owned()),
+        ([], _) => Err(error(
+            "no container was started from it: run docker-compose up -d, or name the project with -project and without -compose".to_owned(),
+        )),
+        _ => Err(error(format!("choose one of its projects with -project: {}", names.join(", ")))),
+    }
+}
+
+/// Returns the project of a line with name, directory and files, if it belongs to a path.
+fn project_of<'a>(line: &'a str, path: &Path) -> Option<&'a str> {
+    let mut parts = line.split('\t');
+    let (name, dir, files) = (parts.next()?, Path::new(parts.next()?), parts.next()?);
+    // Version 1 of Compose keeps the names as they were typed, relative to the shell.
+    let files = files.split(',').map(Path::new).flat_map(|file| {
+        let beside = file.file_name().filter(|_| file.is_relative()).map(|name| dir.join(name));
+        beside.into_iter().chain([dir.join(file)])
+    });
+    let mut candidates = files.chain([dir.to_owned()]);
+    candidates.any(|it| fs::canonicalize(it).is_ok_and(|it| it == path)).then_some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn agents_are_recognised_by_their_process() {
+        let agent = |port| Some(CausewayProcess::Agent(port));
+        assert_eq!(causeway_process("17 /causeway agent -server"), agent(None));
+        assert_eq!(causeway_process("17 /causeway consul agent -http-port 80"), agent(Some(80)));
+        assert_eq!(causeway_process("17 consul agent --http-port=81 -ui"), agent(Some(81)));
+        assert_eq!(causeway_process("17 /causeway gateway"), Some(CausewayProcess::WanGateway));
+        for other in ["PID COMMAND", "17 nomad agent", "17 /causeway snapshot agent", "17 consul"] {
+            assert_eq!(causeway_process(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_project_is_found_by_its_file_or_its_directory() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().canonicalize().unwrap();
+        let (file, other) = (dir.join("a.yml"), dir.join("b.yml"));
+        for path in [&file, &other] {
+            fs::write(path, "").unwrap();
+        }
+        for files in ["a.yml", "typed/from/above/a.yml", &format!("x.yml,{}", file.display())] {
+            let line = format!("shop\t{}\t{files}", dir.display());
+            assert_eq!(project_of(&line, &file), Some("shop"), "{files}");
+            assert_eq!(project_of(&line, &dir), Some("shop"));
+            assert_eq!(project_of(&line, &other), None);
+        }
+    }
+}

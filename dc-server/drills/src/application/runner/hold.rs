@@ -1,0 +1,212 @@
+//! Waits during and after faults: for the probes, for the states that a drill expects, and for the recovery.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use topology::Datacenter;
+
+use super::{POLL_INTERVAL, Runner};
+use crate::{
+    application::{ApplicationError, target::FaultTarget},
+    drill::{
+        forecast,
+        history::{ExpectationResult, OBSERVATION_FACTOR},
+        script::{DrillFault, Expectation, ExpectedState},
+    },
+    processes::faults::LookupEffect,
+};
+
+/// Pause between questions that all datacenters have to answer.
+const RETURN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the runner waits for.
+#[derive(Clone, Copy)]
+enum Condition<'a> {
+    Expected(&'a ExpectedState),
+    Recovered,
+}
+
+impl<T: FaultTarget> Runner<'_, T> {
+    /// Keeps the faults until the effect on every probe is known, and lists the records.
+    pub(super) async fn hold(&mut self) -> Result<(), ApplicationError> {
+        let since = self.last_change();
+        self.run_for(
+            "holding the fault",
+            (since + self.drill.hold).saturating_sub(self.start.elapsed()),
+        )
+        .await?;
+        self.await_probes("holding the fault until the probes work", since).await?;
+        if self.active.iter().any(|(_, fault)| takes_data_away(fault)) {
+            let listed = self.probers.iter().map(async |prober| {
+                if prober.origin.is_down() { None } else { Some(prober.list().await) }
+            });
+            for (listings, listing) in self.listings.iter_mut().zip(join_all(listed).await) {
+                listings.extend(listing);
+            }
+        }
+        self.inspect().await
+    }
+
+    /// Waits until each probe has worked for its calm time, or has failed for much longer than its limit.
+    async fn await_probes(&mut self, phase: &str, since: Duration) -> Result<(), ApplicationError> {
+        let mut waiting = self.probers.clone();
+        loop {
+            waiting.retain(|prober| {
+                let time_max = prober.probe.outage_max * OBSERVATION_FACTOR + prober.probe.calm();
+                let is_hopeless = prober
+                    .last_outage()
+                    .is_some_and(|it| it.to >= since && it.duration() > time_max);
+                !is_hopeless && prober.calm_since(since).is_none()
+            });
+            if waiting.is_empty() {
+                return Ok(());
+            }
+            self.pause(phase, POLL_INTERVAL).await?;
+        }
+    }
+
+    /// Waits for lookups that are about to move back. That can fail requests and lose records, too.
+    pub(super) async fn await_return(&mut self) -> Result<(), ApplicationError> {
+        let Some(agent) = self.target.layout().agents.first().cloned() else { return Ok(()) };
+        let deadline = self.start.elapsed() + self.drill.script.recovery;
+        let mut moved_at = None;
+        while let Some(pending) = agent
+            .api
+            .get("/v1/federation/failover")
+            .await
+            .ok()
+            .and_then(|it| forecast::pending_return(&it))
+        {
+            if self.start.elapsed() > deadline {
+                self.notes.push(format!(
+                    "The drill ended before all lookups had moved back ({pending})."
+                ));
+                break;
+            }
+            self.run_for(&format!("waiting until lookups move back ({pending})"), RETURN_INTERVAL)
+                .await?;
+            moved_at = Some(self.start.elapsed());
+        }
+        self.await_probes("probing after the faults", moved_at.unwrap_or(self.last_change())).await
+    }
+
+    pub(super) async fn expect(
+        &mut self,
+        expectation: &Expectation,
+    ) -> Result<(), ApplicationError> {
+        let (what, figure) = expectation.state.describe();
+        let met_at = self
+            .wait_for(Condition::Expected(&expectation.state), what, figure, expectation.within)
+            .await?;
+        match (&expectation.state, met_at) {
+            (ExpectedState::Drain(dc, "drained"), Some(at)) => {
+                forecast::record_drained(&mut self.history.forecasts, dc, at)
+            }
+            // A practice ends by itself.
+            (ExpectedState::Drain(_, "returned"), Some(_)) => {
+                self.clear(|it| it.kind().clear.is_none()).await?
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Waits until everything is as before the faults, if all are cleared and that has not been awaited yet.
+    pub(super) async fn await_recovery(&mut self) -> Result<(), ApplicationError> {
+        if !self.active.is_empty() || self.history.faults.iter().all(|it| it.recovered_at.is_some())
+        {
+            return Ok(());
+        }
+        let what = "the application has recovered after the faults".to_owned();
+        let met_at = self
+            .wait_for(Condition::Recovered, what, "recovery_seconds", self.drill.script.recovery)
+            .await?;
+        for fault in &mut self.history.faults {
+            fault.recovered_at.get_or_insert(met_at.unwrap_or(self.start.elapsed()));
+        }
+        Ok(())
+    }
+
+    fn last_change(&self) -> Duration {
+        let changes = self.history.faults.iter().map(|it| it.cleared_at.unwrap_or(it.injected_at));
+        changes.max().unwrap_or_default()
+    }
+
+    /// Waits for a condition, beyond its limit, and records when it was met.
+    async fn wait_for(
+        &mut self,
+        condition: Condition<'_>,
+        what: String,
+        figure: &'static str,
+        limit: Duration,
+    ) -> Result<Option<Duration>, ApplicationError> {
+        let since = self.last_change();
+        let mut settled_at = None;
+        let (met_at, missing) = loop {
+            let checked = match condition {
+                Condition::Expected(state) => self.check(state).await,
+                Condition::Recovered => self.check_recovered(&mut settled_at).await,
+            };
+            match checked {
+                Ok(at) => break (Some(at.max(since)), String::new()),
+                Err(missing) if self.start.elapsed() > since + limit * OBSERVATION_FACTOR => {
+                    break (None, missing);
+                }
+                Err(missing) => {
+                    self.pause(&format!("waiting until {what} ({missing})"), POLL_INTERVAL).await?
+                }
+            }
+        };
+        let result = ExpectationResult { what, figure, since, limit, met_at, missing };
+        self.report(&result.to_string());
+        self.history.expectations.push(result);
+        Ok(met_at)
+    }
+
+    /// Returns since when a state holds, or what is missing.
+    async fn check(&self, state: &ExpectedState) -> Result<Duration, String> {
+        match state {
+            ExpectedState::Health(dc, accepted) => self.observer.health_since(dc, accepted),
+            ExpectedState::Drain(dc, state) => self.check_drain(dc, state).await,
+            _ => unreachable!("expectations that need clients have been left out"),
+        }
+    }
+
+    async fn check_drain(&self, dc: &Datacenter, state: &str) -> Result<Duration, String> {
+        for agent in self.observer.remote_agents(dc) {
+            let reported = agent.api.drain_state(dc).await?;
+            if reported != state {
+                return Err(format!("{dc} is {reported} according to {}", agent.endpoint.label));
+            }
+        }
+        Ok(self.start.elapsed())
+    }
+
+    /// The probes must stay calm after everything else is back, because traffic only returns then. `settled_at` keeps
+    /// that time.
+    async fn check_recovered(&self, settled_at: &mut Option<Duration>) -> Result<Duration, String> {
+        let before = settled_at.take();
+        if let Some(problem) = self.target.not_recovered().into_iter().next() {
+            return Err(problem);
+        }
+        for dc in &self.healthy {
+            self.observer.health_since(dc, &["healthy".to_owned()])?;
+        }
+        for dc in &self.drained {
+            self.check_drain(dc, "returned").await?;
+        }
+        let settled = *settled_at.insert(before.unwrap_or(self.start.elapsed()));
+        let calm = self.probers.iter().map(|prober| {
+            prober
+                .calm_since(settled)
+                .ok_or_else(|| format!("{} has not worked long enough", prober.probe.name))
+        });
+        Ok(calm.collect::<Result<Vec<_>, _>>()?.into_iter().fold(settled, Duration::max))
+    }
+}
+
+/// Tells whether a fault makes the records in a datacenter unreachable, as its loss would.
+fn takes_data_away(fault: &DrillFault) -> bool {
+    !fault.is_partial()
+        && !matches!(fault.kind().lookups, LookupEffect::Drain | LookupEffect::Maintenance)
+}

@@ -1,0 +1,106 @@
+//! Before the first fault: shows that every probe works, and notes what is healthy.
+//!
+//! An application whose containers have just started gets time. Otherwise, the first failure ends the drill.
+
+use std::time::Duration;
+
+use tokio::{task::JoinSet, time::Instant};
+use tokio_util::sync::CancellationToken;
+
+use super::{POLL_INTERVAL, Runner};
+use crate::application::{ApplicationError, observer::SERVICES_MAX, target::FaultTarget};
+
+/// How long the observers get for their first answers.
+const OBSERVE_MIN: Duration = Duration::from_secs(2);
+
+impl<T: FaultTarget> Runner<'_, T> {
+    /// Starts the probes. Returns since when all of them work.
+    pub(super) async fn warm_up(
+        &mut self,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) -> Result<Duration, ApplicationError> {
+        let (mut taken, mut is_told) = (Vec::new(), false);
+        for prober in self.probers.clone() {
+            let mut series = None;
+            while prober.probe.data.is_some() && series.is_none() {
+                match prober.reserve_series(&taken, self.context.random).await {
+                    Ok(first) => series = Some(first),
+                    Err(reason) => {
+                        self.tolerate(&prober.probe.name, reason, &mut is_told)?;
+                        self.run_for("waiting for the application", OBSERVE_MIN).await?;
+                    }
+                }
+            }
+            taken.extend(series);
+            tasks.spawn(prober.run(series, stop.clone()));
+        }
+        self.await_federation().await?;
+        let mut since = Duration::ZERO;
+        loop {
+            let failures = self.probers.iter().filter_map(|it| Some((it.last_failure(since)?, it)));
+            if let Some(((at, reason), prober)) = failures.max_by_key(|((at, _), _)| *at) {
+                self.tolerate(&prober.probe.name, reason, &mut is_told)?;
+                since = at + Duration::from_nanos(1);
+            } else if self.probers.iter().all(|it| it.has_worked_since(since)) {
+                break;
+            }
+            self.pause("probing before the first fault", POLL_INTERVAL).await?;
+        }
+        let skipped = self.observer.watch_services().await;
+        if skipped > 0 {
+            self.notes.push(format!(
+                "Only the first {SERVICES_MAX} services were looked up, and {skipped} were not."
+            ));
+        }
+        self.run_for("probing before the first fault", OBSERVE_MIN).await?;
+        match self.probers.iter().find_map(|it| Some((it.last_failure(since)?, it))) {
+            Some(((_, reason), prober)) => {
+                Err(ApplicationError::Probe { probe: prober.probe.name.clone(), reason })
+            }
+            None => Ok(since),
+        }
+    }
+
+    /// Returns the error for a failed probe, unless the application may still be starting.
+    fn tolerate(
+        &self,
+        probe: &str,
+        reason: String,
+        is_told: &mut bool,
+    ) -> Result<(), ApplicationError> {
+        let rest = self.target.layout().started_by - Instant::now();
+        if rest.is_zero() {
+            return Err(ApplicationError::Probe { probe: probe.to_owned(), reason });
+        }
+        if !std::mem::replace(is_told, true) {
+            let seconds = rest.as_secs();
+            self.report(&format!("{probe} fails: {reason}. The containers have just started: waiting up to {seconds} s"));
+        }
+        Ok(())
+    }
+
+    /// Notes which datacenters are healthy. Only these have to be healthy again after the faults.
+    async fn await_federation(&mut self) -> Result<(), ApplicationError> {
+        let layout = self.target.layout();
+        let deadline = layout.started_by.max(self.start + OBSERVE_MIN);
+        let has_servers =
+            |dc: &&_| layout.members.as_ref().is_none_or(|all| !all[*dc].servers.is_empty());
+        let observed = layout.datacenters.iter().filter(has_servers);
+        let mut waiting = Vec::from_iter(
+            observed.filter(|dc| self.observer.remote_agents(dc).next().is_some()).cloned(),
+        );
+        loop {
+            let problem = |dc: &_| self.observer.health_since(dc, &["healthy".to_owned()]).err();
+            self.healthy.extend(waiting.extract_if(.., |dc| problem(dc).is_none()));
+            let problems = Vec::from_iter(waiting.iter().filter_map(problem));
+            if problems.is_empty() || Instant::now() >= deadline {
+                self.notes
+                    .extend(problems.iter().map(|it| format!("Before the first fault: {it}")));
+                return Ok(());
+            }
+            self.pause(&format!("waiting for the federation ({})", problems[0]), POLL_INTERVAL)
+                .await?;
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Says what Causeway did during the faults, and whether it had predicted that.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use crate::{
+    drill::{
+        blast_radius::datacenter_of,
+        history::{DrillHistory, InjectedFault},
+        limits::{
+            forecasts::{self, ForecastCheck, ForecastMistake, NOTHING},
+            format_seconds,
+        },
+    },
+    report::{DrillEvent, DrillReport, EventKind, LaneState, StateLane, StateSpan},
+};
+
+/// More faults are only in the timeline and the plot.
+const FAULTS_MAX: usize = 3;
+
+/// Changes of one lane in the timeline. A drain has many steps.
+const MOVES_MAX: usize = 6;
+
+/// A shorter injection is not mentioned.
+const INJECTION_MIN: Duration = Duration::from_millis(100);
+
+/// Wrong predictions that are named.
+const MISTAKES_MAX: usize = 3;
+
+/// Returns for each fault when servers detected it, and when lookups moved.
+pub(super) fn reactions(history: &DrillHistory, moves: &[StateLane]) -> Vec<String> {
+    if history.faults.len() > FAULTS_MAX
+        || (history.observations.is_empty() && history.lookups.is_empty())
+    {
+        return Vec::new();
+    }
+    let sentences = history.faults.iter().map(|fault| {
+        let mut parts = detections(history, fault);
+        let moved = moved_lookups(history, fault, moves);
+        if parts.is_empty() {
+            parts.push("Causeway marked no datacenter as lost.".to_owned());
+        }
+        parts.extend(if moved.is_empty() { vec!["No lookups moved.".to_owned()] } else { moved });
+        let injection = fault.injected_at - fault.started_at;
+        if injection >= INJECTION_MIN {
+            parts.push(format!(
+                "These times count from the end of the injection, which took {}.",
+                format_seconds(injection)
+            ));
+        }
+        format!("During \"{}\": {}", fault.what, parts.join(" "))
+    });
+    sentences.collect()
+}
+
+/// Says when the last server marked a datacenter as lost. A datacenter that is cut off loses all others, which is left out.
+fn detections(history: &DrillHistory, fault: &InjectedFault) -> Vec<String> {
+    let time = fault.started_at..fault.cleared_at.unwrap_or(Duration::MAX);
+    let mut first: BTreeMap<&str, BTreeMap<&str, Duration>> = BTreeMap::new();
+    for seen in
+        history.observations.iter().filter(|it| it.health == "lost" && time.contains(&it.at))
+    {
+        if datacenter_of(&seen.server) == seen.by.as_str() {
+            first.entry(seen.of.as_str()).or_default().entry(seen.by.as_str()).or_insert(seen.at);
+        }
+    }
+    let most = first.values().map(BTreeMap::len).max();
+    let lost = first.iter().filter(|(_, by)| Some(by.len()) == most).map(|(of, by)| {
+        let after =
+            by.values().max().map_or(Duration::ZERO, |at| at.saturating_sub(fault.injected_at));
+        let by = Vec::from_iter(by.keys().copied()).join(" and ");
+        format!("{by} marked {of} as lost after {}.", format_seconds(after))
+    });
+    lost.collect()
+}
+
+/// Says where the lookups went that were somewhere else at the end of a fault than at its start.
+fn moved_lookups(
+    history: &DrillHistory,
+    fault: &InjectedFault,
+    moves: &[StateLane],
+) -> Vec<String> {
+    let start = history.seconds_since_fault(fault.started_at);
+    let end = history.seconds_since_fault(fault.cleared_at.unwrap_or(history.ended));
+    let mut groups: BTreeMap<(&str, &str, &str), (Vec<&str>, f64)> = BTreeMap::new();
+    for lane in moves {
+        let at = |time: f64| lane.spans.iter().rfind(|it| it.from_seconds < time);
+        let Some((before, after)) = at(start).zip(at(end)) else { continue };
+        if before.text != after.text
+            && [before, after].iter().all(|it| it.state != LaneState::Unknown)
+        {
+            let (callers, last) =
+                groups.entry((&lane.title, &before.text, &after.text)).or_default();
+            callers.push(&lane.name);
+            *last = last.max(after.from_seconds - history.seconds_since_fault(fault.injected_at));
+        }
+    }
+    let sentences = groups.into_iter().map(|((title, before, after), (callers, seconds))| {
+        let change = match after {
+            NOTHING => "found no instance".to_owned(),
+            _ => format!("moved from {before} to {after}"),
+        };
+        format!("{title} in {} {change} after {seconds:.1} s.", callers.join(" and "))
+    });
+    sentences.collect()
+}
+
+pub(super) fn move_events(moves: &[StateLane]) -> Vec<DrillEvent> {
+    let events = moves.iter().flat_map(|lane| {
+        let known = Vec::from_iter(lane.spans.iter().filter(|it| it.state != LaneState::Unknown));
+        let changes = known.chunk_by(|one, next| one.text == next.text).skip(1).take(MOVES_MAX);
+        Vec::from_iter(changes.map(|same| same[0]).map(
+            |StateSpan { from_seconds, text, .. }| DrillEvent {
+                at_seconds: *from_seconds,
+                kind: EventKind::Decided,
+                who: lane.name.clone(),
+                what: match text.as_str() {
+                    NOTHING => format!("{} find no instance", lane.title),
+                    _ => format!("{} go to {text}", lane.title),
+                },
+            },
+        ))
+    });
+    events.collect()
+}
+
+/// Adds whether the forecast was right. It is not a limit: Causeway cannot know what an application does by itself, such
+/// as promoting a replica.
+pub(super) fn add_forecast(report: &mut DrillReport, history: &DrillHistory) {
+    let ForecastCheck { compared, mistakes, missing } = forecasts::check(history);
+    report.answers.extend(missing.iter().map(|reason| format!("Causeway gave {reason}")));
+    if compared == 0 {
+        return;
+    }
+    report.figures.insert("wrong_forecasts".to_owned(), mistakes.len() as f64);
+    let right = compared - mistakes.len();
+    let mut answer = format!("Causeway's forecast was right for {right} of {compared} lookups.");
+    let mut groups: BTreeMap<(&str, &str, &str), BTreeSet<&str>> = BTreeMap::new();
+    for ForecastMistake { lookup, predicted, found, .. } in &mistakes {
+        groups
+            .entry((&lookup.service, predicted, found))
+            .or_default()
+            .insert(lookup.via.dc.as_str());
+    }
+    for ((service, predicted, found), callers) in groups.iter().take(MISTAKES_MAX) {
+        let callers = Vec::from_iter(callers.iter().copied()).join(" and ");
+        answer += &format!(
+            " For {service} in {callers}, it said that {predicted} would answer, but {found} did."
+        );
+    }
+    if mistakes.iter().any(|mistake| mistake.predicted == NOTHING) {
+        answer += " It cannot foresee an instance that only becomes healthy later, such as a promoted replica.";
+    }
+    report.answers.push(answer);
+}

@@ -1,0 +1,125 @@
+//! The lanes of the plot: the probes, the detection and the lookups, each as a sequence of states.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use super::ApplicationHistory;
+use crate::{
+    application::outage::AttemptResult,
+    drill::{
+        blast_radius::datacenter_of, history::LookupResult, limits::forecasts::NOTHING,
+        observe::UNKNOWN_HEALTH,
+    },
+    report::{HealthSpan, LaneState, StateLane, StateSpan},
+};
+
+/// The datacenters that answered a lookup at a time; `None` if the agent did not respond.
+type LookupAnswer = (Duration, Option<String>);
+
+/// Joins equal neighbours among states with their start times.
+fn spans(
+    history: &ApplicationHistory,
+    states: impl Iterator<Item = (Duration, LaneState, String)>,
+) -> Vec<StateSpan> {
+    let seconds = |at| history.causeway.seconds_since_fault(at);
+    let mut spans: Vec<StateSpan> = Vec::new();
+    for (at, state, text) in states {
+        match spans.last_mut() {
+            Some(last) if last.text == text => continue,
+            Some(last) => last.to_seconds = seconds(at),
+            None => {}
+        }
+        spans.push(StateSpan {
+            from_seconds: seconds(at),
+            to_seconds: seconds(history.causeway.ended),
+            state,
+            text,
+        });
+    }
+    spans
+}
+
+pub(super) fn probes(history: &ApplicationHistory) -> Vec<StateLane> {
+    let lanes = history.probes.iter().map(|probe| {
+        let states = probe.attempts.iter().map(|attempt| {
+            let (state, text) = match attempt.result {
+                AttemptResult::Passed => (LaneState::Good, "works"),
+                AttemptResult::Failed(_) => (LaneState::Bad, "fails"),
+                AttemptResult::Skipped => (LaneState::Unknown, "not run"),
+            };
+            (attempt.start, state, text.to_owned())
+        });
+        let title = format!("Probe {}", probe.probe.name);
+        StateLane { title, name: String::new(), spans: spans(history, states) }
+    });
+    lanes.collect()
+}
+
+/// Returns the health of each datacenter that another one has not always seen as healthy.
+pub(super) fn detection(verdicts: &[HealthSpan]) -> Vec<StateLane> {
+    let mut pairs: BTreeMap<(&str, &str), Vec<StateSpan>> = BTreeMap::new();
+    for HealthSpan { by, of, from_seconds, to_seconds, health } in verdicts {
+        let state = match health.as_str() {
+            "healthy" => LaneState::Good,
+            "lost" => LaneState::Bad,
+            UNKNOWN_HEALTH => LaneState::Unknown,
+            _ => LaneState::Changed,
+        };
+        let span = StateSpan {
+            from_seconds: *from_seconds,
+            to_seconds: *to_seconds,
+            state,
+            text: health.clone(),
+        };
+        pairs.entry((of, by)).or_default().push(span);
+    }
+    changed(pairs, |of| format!("Health of {of}, according to"))
+}
+
+/// Returns who answered the lookups of each service in each datacenter, where that has changed.
+pub(super) fn lookups(history: &ApplicationHistory) -> Vec<StateLane> {
+    let mut answers: BTreeMap<(&str, &str), Vec<LookupAnswer>> = BTreeMap::new();
+    for lookup in history.causeway.lookups.iter().filter(|it| it.start >= history.measured_from) {
+        let answer = match &lookup.result {
+            LookupResult::Instances { labels, .. } => {
+                let datacenters =
+                    BTreeSet::from_iter(labels.iter().map(|label| datacenter_of(label)));
+                Some(Vec::from_iter(datacenters).join(" and "))
+            }
+            LookupResult::NoInstances => Some(NOTHING.to_owned()),
+            LookupResult::Failed(_) => None,
+        };
+        answers
+            .entry((&lookup.service, lookup.via.dc.as_str()))
+            .or_default()
+            .push((lookup.start, answer));
+    }
+    let lanes = answers.into_iter().map(|(key, answers)| {
+        let usual = answers.iter().find_map(|(_, answer)| answer.clone());
+        let states = answers.into_iter().map(|(at, answer)| match answer {
+            None => (at, LaneState::Unknown, "no answer".to_owned()),
+            Some(text) if Some(&text) == usual.as_ref() => (at, LaneState::Good, text),
+            Some(text) if text == NOTHING => (at, LaneState::Bad, text),
+            Some(text) => (at, LaneState::Changed, text),
+        });
+        (key, spans(history, states))
+    });
+    changed(lanes.collect(), |service| format!("Lookups of {service}"))
+}
+
+fn changed(
+    lanes: BTreeMap<(&str, &str), Vec<StateSpan>>,
+    title: fn(&str) -> String,
+) -> Vec<StateLane> {
+    let is_change = |span: &StateSpan| matches!(span.state, LaneState::Changed | LaneState::Bad);
+    let lanes = lanes.into_iter().filter(|(_, spans)| spans.iter().any(is_change));
+    lanes
+        .map(|((subject, name), spans)| StateLane {
+            title: title(subject),
+            name: name.to_owned(),
+            spans,
+        })
+        .collect()
+}

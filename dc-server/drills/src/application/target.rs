@@ -1,0 +1,69 @@
+//! What a drill needs from the place where the application runs.
+
+use std::collections::BTreeSet;
+
+use tokio::time::Instant;
+use topology::Datacenter;
+
+use super::{ApplicationError, agent::Agent, origin::Origin, prober::PlacedProbe};
+use crate::drill::{blast_radius::FederationInventory, script::DrillFault};
+
+/// What is known about the application before a drill.
+#[derive(Debug, Clone)]
+pub struct ApplicationLayout {
+    /// Reports with the same name can be compared.
+    pub name: String,
+    /// Its size, in a sentence.
+    pub description: String,
+    /// What stands where, in lines.
+    pub overview: Vec<String>,
+    /// Sorted, and at least one.
+    pub datacenters: Vec<Datacenter>,
+    /// The names in each datacenter; `None` if the drill does not know them.
+    pub(super) members: Option<FederationInventory>,
+    pub(super) agents: Vec<Agent>,
+    /// What the drill cannot observe, for the report.
+    pub(super) notes: Vec<String>,
+    /// Until then the application may still be starting, so the drill waits for it instead of giving up.
+    pub(super) started_by: Instant,
+}
+
+/// Something that a container did by itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TargetEvent {
+    pub(super) who: String,
+    pub(super) what: String,
+}
+
+/// Injects and clears faults. Each injected fault has a number.
+pub trait FaultTarget {
+    fn layout(&self) -> &ApplicationLayout;
+
+    /// Says what a fault will do, or why it does not apply. Changes nothing.
+    fn describe(&self, fault: &DrillFault) -> Result<String, String>;
+
+    /// Returns the place that the `from` of a probe names.
+    fn origin(&self, from: &str) -> Result<Origin, String>;
+
+    /// Makes sure that all faults can be injected and all probes can run.
+    fn prepare(
+        &mut self,
+        faults: &[&DrillFault],
+        probes: &[PlacedProbe],
+    ) -> impl Future<Output = Result<(), ApplicationError>>;
+
+    /// Returns the labels of what no longer responds. After an error, the fault must be cleared, too.
+    fn inject(
+        &mut self,
+        number: usize,
+        fault: &DrillFault,
+    ) -> impl Future<Output = Result<BTreeSet<String>, ApplicationError>>;
+
+    fn clear(&mut self, number: usize) -> impl Future<Output = Result<(), ApplicationError>>;
+
+    /// Returns what has happened since the last call. Fails if a fault is no longer in place.
+    fn inspect(&mut self) -> impl Future<Output = Result<Vec<TargetEvent>, ApplicationError>>;
+
+    /// Returns what was not as it was before the faults, at the last inspection.
+    fn not_recovered(&self) -> Vec<String>;
+}

@@ -1,0 +1,251 @@
+//! `causeway drill -compose`, and `-against` with `-inject`: drills of the user's own application. Also `drill clear`.
+
+use std::{env, path::Path, pin::pin, process::ExitCode, time::Duration};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use cli::{api_client::token, flags::ParsedArgs, interrupt::Interrupt};
+use drills::{
+    application::{
+        ApplicationError,
+        compose::{ComposeConfig, ComposeTarget},
+        probe::Probe,
+        programs::{FaultPrograms, ProgramCommands},
+        runner::{self, RunContext},
+        steps::{ApplicationDrill, DrillRequest, StepsError},
+        summary,
+        target::FaultTarget,
+    },
+    drill::{random, script::DrillScript, summary::RunMetadata},
+    processes::progress::ProgressReporter,
+    report::DrillReport,
+};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use tokio_util::sync::CancellationToken;
+use topology::duration;
+
+use super::{
+    DrillContext, DrillTask, against, embedded_drill, file_task, random_time, read_text,
+    repetitions, run_drills, target_datacenter,
+};
+
+/// Minimum time of the faults of a built-in drill. Applications often fail some seconds after a fault, when a timeout or
+/// a lease ends.
+const DEFAULT_HOLD: Duration = Duration::from_secs(30);
+
+/// The whole history is kept in memory.
+const HOLD_MAX: Duration = Duration::from_secs(3600);
+
+/// Flags that only make sense here, and flags that only make sense for a test federation or a practice.
+const OWN_FLAGS: [&str; 5] = ["probe", "probes", "dry-run", "inject", "clear"];
+const OTHER_FLAGS: [&str; 9] =
+    ["plan", "containers", "dir", "from", "proxy", "plain", "keep", "check", "override"];
+
+/// Tells whether the flags name an application, and rejects those that would be ignored.
+pub(super) fn is_selected(args: &ParsedArgs) -> anyhow::Result<bool> {
+    let given =
+        |flags: &[&'static str]| flags.iter().copied().find(|flag| args.value(flag).is_some());
+    let Some(selector) = given(&["compose", "project", "inject", "clear"]) else {
+        return match given(&OWN_FLAGS) {
+            Some(flag) => bail!("-{flag} needs -compose=FILE, or -against with -inject and -clear"),
+            None => Ok(false),
+        };
+    };
+    let is_compose = ["compose", "project"].contains(&selector);
+    let conflict =
+        given(&OTHER_FLAGS).or(given(&["against", "inject", "clear"]).filter(|_| is_compose));
+    if let Some(flag) = conflict {
+        bail!("-{selector} and -{flag} cannot be used together");
+    }
+    let is_complete = ["against", "inject", "clear"].iter().all(|flag| args.text(flag).is_some());
+    ensure!(
+        is_compose || is_complete,
+        "-against=URL, -inject=COMMAND and -clear=COMMAND belong together"
+    );
+    Ok(true)
+}
+
+pub(super) async fn run(
+    context: &DrillContext<'_>,
+    positional: &[&str],
+) -> anyhow::Result<ExitCode> {
+    let args = context.args;
+    let mut probes = probes(args)?;
+    let mut positional = positional;
+    // A file that only has probes is checked with the usual drill.
+    if let ["validate", file] = positional
+        && !DrillScript::has_steps(&read_text(file)?)
+    {
+        probes.extend(read_probes(file)?);
+        positional = &["validate"];
+    }
+    let token = token::read(args, |name| env::var_os(name)?.into_string().ok())?;
+    let token = token.and_then(|token| token.to_str().ok().map(str::to_owned));
+    if let (Some(inject), Some(clear)) = (args.text("inject"), args.text("clear")) {
+        if let ["all" | "random" | "clear"] = positional {
+            bail!("drill {} needs -compose: with -inject, name one drill or a file", positional[0]);
+        }
+        let commands = ProgramCommands { inject: inject.to_owned(), clear: clear.to_owned() };
+        let (_, agents) =
+            against::connect(context, &Vec::from_iter(args.values("against"))).await?;
+        let mut target = FaultPrograms::connect(&agents, token, commands).await?;
+        return run_on(context, positional, &probes, &mut target).await;
+    }
+    let project = env::var_os("COMPOSE_PROJECT_NAME").and_then(|name| name.into_string().ok());
+    let config = ComposeConfig {
+        file: args.text("compose").map(Path::new),
+        project: args.text("project").or(project.as_deref().filter(|name| !name.is_empty())),
+        executable: &context.executable,
+        token,
+        is_dry_run: is_dry_run(args, positional),
+    };
+    let mut target = ComposeTarget::open(config).await?;
+    let result = match (positional, target.leftovers) {
+        (["clear"], count) => {
+            println!("{}", leftovers_message(count));
+            Ok(ExitCode::SUCCESS)
+        }
+        (_, count) => {
+            if count > 0 {
+                context.progress.step(&leftovers_message(count));
+            }
+            match target.require_datacenters() {
+                Ok(()) => run_on(context, positional, &probes, &mut target).await,
+                Err(error) => Err(error.into()),
+            }
+        }
+    };
+    target.close().await;
+    result
+}
+
+fn is_dry_run(args: &ParsedArgs, positional: &[&str]) -> bool {
+    args.is_set("dry-run") || positional.first() == Some(&"validate")
+}
+
+fn leftovers_message(count: usize) -> String {
+    match count {
+        0 => "No drill has left a fault.".to_owned(),
+        1 => "Cleared a fault that an earlier drill had left.".to_owned(),
+        _ => format!("Cleared {count} faults that an earlier drill had left."),
+    }
+}
+
+/// Returns the probes of `-probe` and `-probes`.
+fn probes(args: &ParsedArgs) -> anyhow::Result<Vec<Probe>> {
+    let mut probes = Vec::new();
+    for url in args.values("probe") {
+        probes.push(Probe::from_url(url).map_err(|reason| anyhow!("-probe: {reason}"))?);
+    }
+    for file in args.values("probes") {
+        probes.extend(read_probes(file)?);
+    }
+    Ok(probes)
+}
+
+fn read_probes(file: &str) -> anyhow::Result<Vec<Probe>> {
+    let probes = Probe::parse_all(&read_text(file)?).with_context(|| file.to_owned())?;
+    ensure!(!probes.is_empty(), "{file} has no [[probe]]");
+    Ok(probes)
+}
+
+/// Says what the drills will do, and runs them.
+async fn run_on(
+    context: &DrillContext<'_>,
+    positional: &[&str],
+    probes: &[Probe],
+    target: &mut impl FaultTarget,
+) -> anyhow::Result<ExitCode> {
+    let args = context.args;
+    let layout = target.layout().clone();
+    let (plan, is_dry_run) = (layout.plan(), is_dry_run(args, positional));
+    let say =
+        |line: &str| if is_dry_run { println!("{line}") } else { context.progress.step(line) };
+    say(&layout.description);
+    layout.overview.iter().for_each(|line| say(&format!("  {line}")));
+    let (tasks, is_built_in) = match positional {
+        ["run" | "validate"] => (vec![embedded_drill("lose-datacenter")?], true),
+        ["run" | "validate", file] => (vec![file_task(file)?], false),
+        ["random"] => {
+            let text =
+                random::generate(&plan, context.seed, random_time(args)?, random::Overlap::None);
+            (vec![DrillTask { name: "random".to_owned(), text }], false)
+        }
+        ["all"] => (
+            DrillScript::all_embedded()
+                .map(|(name, _)| embedded_drill(name))
+                .collect::<Result<_, _>>()?,
+            true,
+        ),
+        _ => (vec![embedded_drill(positional[0])?], true),
+    };
+    let (dc, hold) = (&target_datacenter(args, &plan)?, hold(args, is_built_in)?);
+    let mut drills = Vec::new();
+    for DrillTask { name, text } in &tasks {
+        match ApplicationDrill::new(
+            DrillRequest { name, text, is_built_in, dc, probes, hold },
+            target,
+        ) {
+            Ok(drill) => {
+                say(&format!("{name} will"));
+                drill.actions.iter().for_each(|line| say(&format!("  {line}")));
+                drills.push((name.as_str(), drill));
+            }
+            Err(StepsError::DoesNotApply(reason)) if tasks.len() > 1 => {
+                say(&format!("{name} is left out: {reason}"))
+            }
+            Err(error) => return Err(anyhow!("drill {name}: {error}")),
+        }
+    }
+    let (_, first) = drills.first().context("no drill applies to this application")?;
+    match first.probe_names().as_slice() {
+        [] => say("There is no probe, so only Causeway is checked. Add one with -probe."),
+        names => say(&format!("Probes: {}", names.join(", "))),
+    }
+    if is_dry_run {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let run = async |drill: &ApplicationDrill, _: &str, interrupt: &mut Interrupt| {
+        run_drill(context, drill, target, interrupt).await
+    };
+    run_drills(context, &drills, repetitions(args)?, run).await
+}
+
+fn hold(args: &ParsedArgs, is_built_in: bool) -> anyhow::Result<Duration> {
+    let hold = args.value("for").map(duration::parse).transpose().context("-for")?;
+    ensure!(hold <= Some(HOLD_MAX), "-for must be at most {}", duration::format(HOLD_MAX));
+    Ok(hold.unwrap_or(if is_built_in { DEFAULT_HOLD } else { Duration::ZERO }))
+}
+
+/// Returns `None` if interrupted.
+async fn run_drill(
+    context: &DrillContext<'_>,
+    drill: &ApplicationDrill,
+    target: &mut impl FaultTarget,
+    interrupt: &mut Interrupt,
+) -> anyhow::Result<Option<DrillReport>> {
+    let (now, layout) = (OffsetDateTime::now_utc(), target.layout());
+    let metadata = RunMetadata {
+        drill: drill.script.name.clone(),
+        about: drill.script.about.clone(),
+        plan: layout.name.clone(),
+        environment: layout.description.clone(),
+        began: now.format(&Rfc3339)?,
+        seed: context.seed,
+    };
+    let (stop, random) = (CancellationToken::new(), now.nanosecond().into());
+    let run_context = RunContext { progress: &context.progress, interrupt: &stop, random };
+    let mut running = pin!(runner::run(drill, target, &run_context));
+    let result = tokio::select! {
+        biased;
+        () = interrupt.wait() => {
+            stop.cancel();
+            running.await.and(Err(ApplicationError::Interrupted))
+        }
+        result = &mut running => result,
+    };
+    match result {
+        Ok(history) => Ok(Some(summary::report(metadata, &history))),
+        Err(ApplicationError::Interrupted) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -9,6 +9,7 @@ x-server: &server
   environment:
     CAUSEWAY_SHARED_SECRET: ${CAUSEWAY_SHARED_SECRET:?create it with causeway keygen}
     # "failover" is the policy for all services.
+    # "raft_multiplier" prevents needless elections on a busy machine: each election restarts the TTL of Patroni's lock.
     CONSUL_LOCAL_CONFIG: |
       {
         "server": true,
@@ -17,7 +18,8 @@ x-server: &server
         "retry_join_wan": ["global1", "global2", "global3"],
         "retry_interval": "1s",
         "retry_interval_wan": "1s",
-        "failover": { "datacenters": ["dc1", "dc2", "dc3"], "hold_down": "5s" }
+        "failover": { "datacenters": ["dc1", "dc2", "dc3"], "hold_down": "5s" },
+        "performance": { "raft_multiplier": 3 }
       }
 
 x-balancer: &balancer

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Runs the federation that `causeway topology render` writes in containers: sends requests between datacenters, kills
 # one datacenter and starts it again. Then kills a site of the plan `global`, calls services of the plan `mesh` through
-# the built-in proxies and through Envoy, runs drills in containers and keeps their reports. Needs Docker, docker-compose
-# and tests/get_envoy.sh, removes everything except the reports, and takes five minutes.
+# the built-in proxies and through Envoy, runs drills in containers and keeps their reports. Ends with tests/shop.py.
+# Needs Docker, docker-compose, mmdebstrap and tests/get_envoy.sh, removes everything except the reports and the base image
+# of the shop, and takes about a quarter of an hour.
 #
 #   tests/containers.sh BINARY REPORTS       BINARY must be static, REPORTS is a directory
 set -euo pipefail
@@ -10,6 +11,7 @@ set -euo pipefail
 binary=$(realpath "$1")
 reports=$(realpath -m "$2")
 envoy=$(realpath "$(dirname "$0")/../target/envoy/newest/envoy")
+tests=$(realpath "$(dirname "$0")")
 work=$(mktemp -d)
 project=causeway$$
 compose() {
@@ -162,3 +164,5 @@ limits = json.load(open(sys.argv[1]))["bounds"]
 failed = [limit for limit in limits if not limit["kept"]]
 sys.exit(any(limit["limit"] == "0" or limit["measured"].startswith("not in time") for limit in failed))' "$reports/$name/report.json"
 done
+
+"$tests/shop.py" "$binary" "$reports/shop"

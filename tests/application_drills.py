@@ -145,7 +145,7 @@ def dry_run(project):
     output = project.drill("lose-datacenter", "-dc=dc3", "-dry-run")
     assert "kill and later start agent-dc3, web-dc3" in output and "left alone: outside" in output, output
     output = project.drill("all", "-dry-run")
-    assert "split-wan will" in output and "full-disk is left out" in output, output
+    assert "split-wan will" in output and "full-disk" in output.split("Left out")[1], output
     assert project.states() == before
 
 
@@ -169,7 +169,8 @@ def kill(project):
 def cut(project):
     failing, report = project.failing_probes(LINK + "cut = true", LINK_PROBES)
     assert failing == {"in", "out", "ipv6"}, report["answers"]
-    assert "marked dc2 as lost" in " ".join(report["answers"]), report["answers"]
+    answers = " ".join(report["answers"])
+    assert "marked dc2 as lost" in answers and "outside from outside runs outside" in answers, answers
 
 
 def delay(project):
@@ -192,7 +193,8 @@ def applications_only(project):
 def drain(project):
     for name in ["evacuate", "drain-datacenter"]:
         project.drill(name, "-for=1s")
-        assert "web in dc1 and dc2 moved from dc2 to dc3" in " ".join(project.report(name)["answers"]), name
+        answers = project.report(name)["answers"]
+        assert "web in dc1 and dc2 moved from dc2 to dc3" in " ".join(answers), answers
 
 
 def missing_device(project):
@@ -225,7 +227,7 @@ def crash(project):
     while not project.is_reachable():
         assert time.monotonic() < deadline, "the cut has outlasted the drill"
         time.sleep(0.5)
-    assert "Cleared a fault" in project.drill("clear")
+    assert 'Cleared "kill dc3"' in project.drill("clear")
     assert not project.not_running()
     assert "No drill has left a fault" in project.drill("clear")
 
@@ -237,7 +239,14 @@ def main():
     binary, selected = Path(sys.argv[1]).resolve(), sys.argv[2:]
     unknown = set(selected) - {scenario.__name__ for scenario in SCENARIOS}
     assert not unknown, f"unknown scenarios: {unknown}"
-    run("bash", "-c", 'set -o pipefail; "$0" "$1" "$2" | docker load', ROOT / "dc-server/packaging/image.sh", binary, f"{NAME}:latest")
+    run(
+        "bash",
+        "-c",
+        'set -o pipefail; "$0" "$1" "$2" | docker load',
+        ROOT / "dc-server/packaging/image.sh",
+        binary,
+        f"{NAME}:latest",
+    )
     with tempfile.TemporaryDirectory() as directory:
         project = Project(Path(directory), binary)
         try:

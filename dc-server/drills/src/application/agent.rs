@@ -37,6 +37,21 @@ pub(super) struct Agent {
     pub(super) primary: Option<Datacenter>,
 }
 
+#[derive(Debug, derive_more::Display, derive_more::From)]
+pub(super) enum AgentError {
+    /// Asking again does not help.
+    #[display("{_0}. Pass a token that has this permission with -token")]
+    #[from(skip)]
+    Denied(String),
+    Other(String),
+}
+
+impl From<AgentError> for String {
+    fn from(error: AgentError) -> Self {
+        error.to_string()
+    }
+}
+
 /// `/v1/agent/self`
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -57,11 +72,13 @@ struct AgentConfig {
 
 impl AgentApi {
     /// Asks the agent who it is.
-    pub(super) async fn identify(self) -> Result<Agent, String> {
-        let AgentSelf { config, member } = self.get("/v1/agent/self").await?;
-        if config.causeway_version.is_none() {
-            return Err("it is not an agent of Causeway".to_owned());
-        }
+    pub(super) async fn identify(self) -> Result<Agent, AgentError> {
+        let text = self.call("GET", "/v1/agent/self", ANSWER_TIMEOUT).await?;
+        let answer = serde_json::from_str(&text)
+            .ok()
+            .filter(|it: &AgentSelf| it.config.causeway_version.is_some());
+        let AgentSelf { config, member } =
+            answer.ok_or("it is not an agent of Causeway".to_owned())?;
         let endpoint = AgentEndpoint {
             label: format!("{}.{}", config.node_name, config.datacenter),
             dc: config.datacenter,
@@ -104,7 +121,7 @@ impl AgentApi {
         Ok(drain.and_then(|drain| drain["State"].as_str()).unwrap_or("returned").to_owned())
     }
 
-    async fn call(&self, method: &str, path: &str, within: Duration) -> Result<String, String> {
+    async fn call(&self, method: &str, path: &str, within: Duration) -> Result<String, AgentError> {
         let scheme = if self.is_tls { "https" } else { "http" };
         let token = self.token.iter().map(|token| ("x-consul-token".to_owned(), token.clone()));
         let request = HttpRequest {
@@ -117,8 +134,8 @@ impl AgentApi {
         let reply = self.origin.send(&NetworkRequest::Http(request), within).await?;
         match reply.status {
             Some(200..=299) => Ok(reply.text),
-            Some(403) => Err(format!("{}; pass a token with -token", quote(&reply.text))),
-            status => Err(format!("{} {}", status.unwrap_or_default(), quote(&reply.text))),
+            Some(403) => Err(AgentError::Denied(quote(&reply.text))),
+            status => Err(format!("{} {}", status.unwrap_or_default(), quote(&reply.text)).into()),
         }
     }
 }

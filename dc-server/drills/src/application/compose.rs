@@ -3,18 +3,18 @@
 //! ```text
 //!   container, discovery, members    what runs where
 //!   actions                          what a fault means for these containers
-//!   journal                          how to undo it, also after a crash
+//!   journal, lock                    how to undo it, also after a crash
 //!   injection                        doing and undoing it
 //! ```
 //!
-//! The containers of the project are only stopped, paused and started, and never removed or created. One drill at a time
-//! holds the lock of a project: a companion with a fixed name, which ends with the drill.
+//! The containers of the project are only stopped, paused and started, and never removed or created.
 
 mod actions;
 mod container;
 mod discovery;
 mod injection;
 mod journal;
+mod lock;
 mod members;
 
 use std::{
@@ -25,12 +25,13 @@ use std::{
 };
 
 use futures::future::{join_all, try_join_all};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use self::{
     actions::Action,
     injection::ActiveFault,
     journal::JournalEntry,
+    lock::LockedProject,
     members::{DATACENTER_LABEL, Member},
 };
 use super::{
@@ -43,14 +44,10 @@ use super::{
     prober::PlacedProbe,
     target::{ApplicationLayout, FaultTarget, TargetEvent},
 };
-use crate::{drill::script::DrillFault, processes::containers::docker};
-
-/// How long the lock of a drill that has just crashed may take to disappear.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::{drill::script::DrillFault, processes::progress::ProgressReporter};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-#[derive(Debug, Clone)]
 pub struct ComposeConfig<'a> {
     /// The Compose file or its directory; `None`: only the name selects the project.
     pub file: Option<&'a Path>,
@@ -60,6 +57,16 @@ pub struct ComposeConfig<'a> {
     pub token: Option<String>,
     /// Whether the project is only looked at.
     pub is_dry_run: bool,
+    pub progress: &'a dyn ProgressReporter,
+}
+
+impl ComposeConfig<'_> {
+    async fn project(&self) -> Result<String, ApplicationError> {
+        match self.file {
+            Some(file) => container::find_project(file, self.project).await,
+            None => Ok(self.project.unwrap_or_default().to_owned()),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -70,53 +77,58 @@ pub struct ComposeTarget {
     members: Vec<Member>,
     layout: ApplicationLayout,
     active: BTreeMap<usize, ActiveFault>,
-    /// The number of faults of an earlier drill that were cleared at the start.
-    pub leftovers: usize,
 }
 
 impl ComposeTarget {
     /// Locks the project, clears the faults of a crashed drill, and finds the datacenters.
-    pub async fn open(config: ComposeConfig<'_>) -> Result<Self, ApplicationError> {
-        let project = match config.file {
-            Some(file) => container::find_project(file, config.project).await?,
-            None => config.project.unwrap_or_default().to_owned(),
-        };
+    pub async fn open(config: &ComposeConfig<'_>) -> Result<Self, ApplicationError> {
+        let project = config.project().await?;
         if container::of_project(&project).await?.is_empty() {
             let text = format!(
                 "Docker has no container of the project {project:?}: run docker-compose up -d"
             );
             return Err(ApplicationError::Project(text));
         }
-        let image = CompanionImage::provide(config.executable).await?;
-        let lock = if config.is_dry_run { None } else { Some(lock(&project, &image).await?) };
-        let mut entries = JournalEntry::read_all(&project).await?;
-        let leftovers = entries.len();
-        if config.is_dry_run && leftovers > 0 {
-            let text = format!(
-                "{project} has faults of another drill: run causeway drill clear -project={project}"
-            );
-            return Err(ApplicationError::Project(text));
+        let locked = LockedProject::open(project, config).await?;
+        Self::discover(locked, config).await
+    }
+
+    /// Only clears the faults of a crashed drill. Returns whether there were any.
+    pub async fn clear_leftovers(config: &ComposeConfig<'_>) -> Result<bool, ApplicationError> {
+        let locked = LockedProject::open(config.project().await?, config).await?;
+        let had_faults = locked.had_faults;
+        if !locked.entries.is_empty() {
+            Self::discover(locked, config).await?.close().await;
+        } else if let Some(lock) = locked.lock {
+            lock.stop().await;
         }
-        // The agents can only be asked when their containers run again.
-        for entry in std::mem::take(&mut entries) {
-            match entry.undo.restore_containers(&project).await? {
-                true => entry.remove().await?,
-                false => entries.push(entry),
-            }
-        }
-        let wait = if leftovers > 0 { discovery::START_TIME } else { Duration::ZERO };
-        let token = config.token.as_deref();
-        let found = discovery::discover(&project, &image, token, Instant::now() + wait).await?;
-        let file_name =
-            config.file.and_then(Path::file_name).map(|it| it.to_string_lossy().into_owned());
-        let layout = found.layout(&project, file_name.unwrap_or_else(|| project.clone()));
-        let (members, active) = (found.members, BTreeMap::new());
-        let target = Self { project, image, lock, members, layout, active, leftovers };
+        Ok(had_faults)
+    }
+
+    /// Finds the members, and lets their agents undo the remaining entries.
+    async fn discover(
+        locked: LockedProject,
+        config: &ComposeConfig<'_>,
+    ) -> Result<Self, ApplicationError> {
+        let LockedProject { project, image, lock, entries, had_faults } = locked;
+        let remains = |entry: &JournalEntry, reason: String| ApplicationError::Clear {
+            fault: format!("\"{}\" of an earlier drill", entry.fault),
+            reason,
+        };
+        let started_by =
+            Instant::now() + if had_faults { discovery::START_TIME } else { Duration::ZERO };
+        let found =
+            discovery::discover(&project, &image, config.token.as_deref(), started_by).await;
+        let found = match (found, entries.first()) {
+            (Err(error), Some(entry)) => return Err(remains(entry, error.to_string())),
+            (found, _) => found?,
+        };
+        let layout = found.layout(&project);
+        let target =
+            Self { project, image, lock, members: found.members, layout, active: BTreeMap::new() };
         for entry in entries {
-            target.undo(&entry).await.map_err(|reason| ApplicationError::Clear {
-                fault: "a fault of an earlier drill".to_owned(),
-                reason,
-            })?;
+            target.undo(&entry).await.map_err(|reason| remains(&entry, reason))?;
+            config.progress.step(&entry.cleared_message());
         }
         Ok(target)
     }
@@ -196,7 +208,10 @@ impl FaultTarget for ComposeTarget {
 
     fn describe(&self, fault: &DrillFault) -> Result<String, String> {
         let text = Action::of(fault, &self.members, &BTreeMap::new())?.describe(&self.members);
-        let depends_on_leader = fault.selectors().any(|it| it.selection.depends_on_leader());
+        let inventory = members::inventory(&self.members);
+        let has_choice = |dc| inventory.get(dc).is_some_and(|names| names.servers.len() > 1);
+        let depends_on_leader =
+            fault.selectors().any(|it| it.selection.depends_on_leader() && has_choice(&it.dc));
         Ok(if depends_on_leader {
             format!("{text}, or other servers, depending on the leader")
         } else {
@@ -288,18 +303,19 @@ impl FaultTarget for ComposeTarget {
     }
 
     fn not_recovered(&self) -> Vec<String> {
-        let problems = self.members.iter().filter(|it| it.place.is_some()).filter_map(|member| {
-            let Member { name, container, was_healthy, .. } = member;
-            match container.health() {
-                // A job that has done its work.
-                _ if !container.is_running() && container.state.exit_code == 0 => None,
-                _ if !container.is_running() => Some(format!("{name} is not running")),
-                Some(health) if *was_healthy && health != "healthy" => {
-                    Some(format!("{name} is {health}"))
-                }
-                Some(_) | None => None,
-            }
-        });
+        let problems =
+            self.members.iter().filter(|it| it.place.is_some() && it.should_run).filter_map(
+                |member| {
+                    let Member { name, container, was_healthy, .. } = member;
+                    match container.health() {
+                        _ if !container.is_running() => Some(format!("{name} is not running")),
+                        Some(health) if *was_healthy && health != "healthy" => {
+                            Some(format!("{name} is {health}"))
+                        }
+                        Some(_) | None => None,
+                    }
+                },
+            );
         problems.collect()
     }
 }
@@ -318,26 +334,4 @@ async fn attach(
     }
     member.origin.companion.store(Some(Arc::new(companion)));
     Ok(())
-}
-
-async fn lock(
-    project: &str,
-    image: &CompanionImage,
-) -> Result<CompanionConnection, ApplicationError> {
-    let (name, deadline) = (format!("causeway-drill-{project}"), Instant::now() + LOCK_TIMEOUT);
-    loop {
-        let error = match CompanionConnection::start(image, CompanionRole::Lock(&name)).await {
-            Ok(lock) => return Ok(lock),
-            Err(error) => error,
-        };
-        if Instant::now() < deadline {
-            sleep(RETRY_INTERVAL).await;
-        } else if docker(["container", "inspect", &name]).await.is_ok() {
-            return Err(ApplicationError::Project(format!(
-                "another drill is running on {project}: wait until it ends. If there is none, run docker rm -f {name}"
-            )));
-        } else {
-            return Err(error.into());
-        }
-    }
 }

@@ -43,6 +43,8 @@ pub(super) struct Observations {
     /// Only the changes, in order.
     pub(super) health: Vec<HealthObservation>,
     pub(super) lookups: Vec<ServiceLookup>,
+    /// Why the last question to an agent failed, by its label.
+    errors: BTreeMap<String, String>,
 }
 
 impl Observations {
@@ -102,6 +104,9 @@ impl Observer {
         let mut since = None;
         for agent in self.remote_agents(of) {
             let server = &agent.endpoint.label;
+            if let Some(error) = seen.errors.get(server) {
+                return Err(format!("cannot ask {server}: {error}"));
+            }
             match seen.last(server, of) {
                 Some(last) if states.contains(&last.health) => since = since.max(Some(last.at)),
                 Some(last) => return Err(format!("{of} is {} according to {server}", last.health)),
@@ -129,7 +134,12 @@ async fn watch_health(agent: Agent, start: Instant, seen: Arc<Mutex<Observations
     let server: Arc<str> = agent.endpoint.label.as_str().into();
     let mut known: BTreeMap<Datacenter, String> = BTreeMap::new();
     loop {
-        let status = agent.api.get_within("/v1/federation/status", POLL_TIMEOUT).await;
+        let status: Result<_, String> =
+            agent.api.get_within("/v1/federation/status", POLL_TIMEOUT).await;
+        match &status {
+            Ok(_) => seen.lock().errors.remove(&*server),
+            Err(error) => seen.lock().errors.insert(server.to_string(), error.clone()),
+        };
         let states: Vec<(Datacenter, String)> = match status {
             Ok(FederationStatusAnswer { datacenters }) => datacenters
                 .into_iter()

@@ -342,7 +342,15 @@ mod tests {
             "write = { command = 'add' }\nlist = { command = 'ls' }",
         ];
         let errors = mistakes.map(|lines| parse(lines).unwrap_err());
-        expect_test::expect![""].assert_eq(&errors.join("\n"));
+        expect_test::expect![[r#"
+            line 1: probe[1].http: a probe needs exactly one of http, tcp, dns and command
+            line 3: probe[1].tcp: "db" must be HOST:PORT
+            line 4: probe[1].text: unknown key, expected one of: name, from, interval, timeout, outage_max, tcp
+            line 3: probe[1].http: the URL must begin with http:// or https://
+            line 4: probe[1].headers: use "Name: value"
+            line 3: probe[1].command: is empty
+            line 1: probe[1].list: is missing: a data probe needs write = { … } and list = { … }
+            line 3: probe[1].write: must contain {record} for the number"#]].assert_eq(&errors.join("\n"));
     }
 
     #[test]

@@ -54,7 +54,7 @@ impl FaultPrograms {
             let token = token.clone();
             let api = AgentApi { origin: Origin::Host, address: *address, is_tls: false, token };
             let known: Vec<Datacenter> = api.get("/v1/catalog/datacenters").await.map_err(error)?;
-            let agent = api.identify().await.map_err(error)?;
+            let agent = api.identify().await.map_err(|it| error(it.to_string()))?;
             datacenters.extend(known.into_iter().chain([agent.endpoint.dc.clone()]));
             agents.push(agent);
         }

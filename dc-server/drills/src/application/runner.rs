@@ -34,7 +34,7 @@ use super::{
 use crate::{
     drill::{
         forecast::{self, ForecastTarget},
-        history::{AffectedTargets, DrillHistory, InjectedFault, RecordedForecast},
+        history::{DrillHistory, InjectedFault, RecordedForecast},
         script::{DrillFault, DrillStep, Flapping, NodeSelection, NodeSelector},
     },
     processes::{
@@ -163,6 +163,7 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
             causeway: DrillHistory { observations, lookups, ended, ..self.history },
             measured_from,
             events: self.events,
+            warnings: self.drill.warnings.clone(),
             notes: self.notes,
         }
     }
@@ -211,21 +212,20 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
         self.pause("probing", Duration::ZERO).await?;
         let (index, what, started_at) =
             (self.history.faults.len(), part.to_string(), self.start.elapsed());
-        self.report(&what);
-        self.active.push((index, fault));
-        let silenced = self.target.inject(index, part).await;
-        let nodes = silenced.as_ref().cloned().unwrap_or_default();
         self.history.faults.push(InjectedFault {
-            what,
+            what: what.clone(),
             started_at,
-            injected_at: self.start.elapsed(),
-            affected: AffectedTargets { nodes, ..AffectedTargets::default() },
             ..InjectedFault::default()
         });
+        self.report(&what);
+        self.active.push((index, fault));
+        let silenced = self.target.inject(index, part).await?;
+        self.history.faults[index].injected_at = self.start.elapsed();
+        self.history.faults[index].affected.nodes = silenced;
         if fault.kind().lookups == LookupEffect::Drain {
             self.drained.extend(fault.selectors().map(|selector| selector.dc.clone()));
         }
-        silenced.map(|_| index)
+        Ok(index)
     }
 
     /// Holds and clears one kind of fault or all, and waits for the recovery if no fault is left.
@@ -300,9 +300,7 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
             self.probers.iter().filter(|it| it.last_outage().is_some_and(|it| !it.has_ended));
         let failing =
             String::from_iter(failing.map(|prober| format!("  [{} fails]", prober.probe.name)));
-        self.context
-            .progress
-            .live(&format!("{:>6.1} s  {phase}{failing}", self.start.elapsed().as_secs_f64()));
+        self.context.progress.live(&self.timed(&format!("{phase}{failing}")));
         if self.context.interrupt.run_until_cancelled(sleep(time)).await.is_none() {
             return Err(ApplicationError::Interrupted);
         }
@@ -323,8 +321,15 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
     }
 
     fn report(&self, line: &str) {
-        self.context
-            .progress
-            .step(&format!("{:>6.1} s  {line}", self.start.elapsed().as_secs_f64()));
+        self.context.progress.step(&self.timed(line));
+    }
+
+    /// Puts the time before a line. As in the report, it counts from the first fault.
+    fn timed(&self, line: &str) -> String {
+        let first_fault = self.history.faults.first().map(|fault| fault.started_at);
+        match first_fault.map(|at| self.start.elapsed() - at) {
+            Some(time) => format!("{:>6.1} s  {line}", time.as_secs_f64()),
+            None => format!("{:8}  {line}", ""),
+        }
     }
 }

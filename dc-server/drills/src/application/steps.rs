@@ -10,8 +10,9 @@ use topology::{
 
 use super::{
     origin::Origin,
-    probe::Probe,
+    probe::{Probe, ProbeAction},
     prober::PlacedProbe,
+    request::NetworkRequest,
     target::{ApplicationLayout, FaultTarget},
 };
 use crate::drill::script::{
@@ -28,7 +29,9 @@ pub struct ApplicationDrill {
     pub(super) hold: Duration,
     /// What will be done, in lines.
     pub actions: Vec<String>,
-    /// The steps that do not apply, each with the reason.
+    /// What the probes cannot notice, in sentences.
+    pub warnings: Vec<String>,
+    /// The steps of the user that do not apply, each with the reason.
     pub(super) left_out: Vec<String>,
 }
 
@@ -132,12 +135,13 @@ impl ApplicationDrill {
         if actions.is_empty() {
             return Err(StepsError::DoesNotApply(left_out.join("; ")));
         }
-        if request.is_built_in {
-            // Probes take the place of the demonstration clients, which the user has not asked for.
-            left_out.retain(|line| !line.ends_with(NEEDS_CLIENTS));
-        }
+        // Probes take the place of the demonstration clients, which the user has not asked for.
+        left_out.retain(|line| !(request.is_built_in && line.ends_with(NEEDS_CLIENTS)));
         actions.extend(left_out.iter().map(|line| format!("left out: {line}")));
-        Ok(Self { script, probes, hold: request.hold, actions, left_out })
+        left_out.retain(|_| !request.is_built_in);
+        let warnings =
+            probes.iter().filter_map(|placed| blind_spot(placed, &script, layout)).collect();
+        Ok(Self { script, probes, hold: request.hold, actions, warnings, left_out })
     }
 
     pub fn probe_names(&self) -> Vec<&str> {
@@ -146,6 +150,33 @@ impl ApplicationDrill {
 }
 
 const NEEDS_CLIENTS: &str = "it needs the clients of a test federation; use a probe";
+
+/// Says why a probe may pass although a fault has hit the application.
+fn blind_spot(
+    placed: &PlacedProbe,
+    script: &DrillScript,
+    layout: &ApplicationLayout,
+) -> Option<String> {
+    let (PlacedProbe { probe, origin }, members) = (placed, layout.members.as_ref()?);
+    let has = |names: &[&str]| script.faults().any(|fault| names.contains(&fault.kind().name));
+    let is_tcp = matches!(probe.check.action, ProbeAction::Network(NetworkRequest::Tcp(_)));
+    let is_placed = |name: &String| members.values().any(|all| all.names().any(|it| it == *name));
+    let reason = match origin {
+        Origin::Host if is_tcp => {
+            "only opens a connection, which Docker may accept for a container that does not answer. Send a request instead"
+        }
+        _ if is_tcp && has(&["freeze"]) => {
+            "only opens a connection, which the kernel also accepts for a frozen container. Send a request instead"
+        }
+        Origin::Container(container) if is_placed(&container.name) => return None,
+        _ if has(&["link", "block-applications"]) => {
+            "runs outside the datacenters, so the fault does not affect its own connections: it still reaches both sides. \
+            For the view from within a datacenter, set from"
+        }
+        _ => return None,
+    };
+    Some(format!("Note that {} {reason}.", probe.name))
+}
 
 fn push_new(lines: &mut Vec<String>, line: String) {
     if !lines.contains(&line) {

@@ -13,7 +13,7 @@ use topology::duration;
 use super::{
     outage::{self, Attempt, AttemptResult, Outage},
     probe::{DataProbe, Probe},
-    records::{self, Listing},
+    records::{self, Listing, RecordAudit},
     target::TargetEvent,
 };
 use crate::{
@@ -28,6 +28,8 @@ use crate::{
 /// Ranges of records in a sentence. `report.json` has all records.
 const RANGES_MAX: usize = 8;
 
+const MISSING: &str = "temporarily missing records";
+
 #[derive(Debug, Clone)]
 pub struct ApplicationHistory {
     /// The faults, and what was observed of Causeway.
@@ -36,6 +38,8 @@ pub struct ApplicationHistory {
     /// Since when all probes worked.
     pub(super) measured_from: Duration,
     pub(super) events: Vec<(Duration, TargetEvent)>,
+    /// What the probes cannot have noticed.
+    pub(super) warnings: Vec<String>,
     pub(super) notes: Vec<String>,
 }
 
@@ -49,6 +53,11 @@ pub(super) struct ProbeHistory {
 }
 
 impl ProbeHistory {
+    /// Returns why the records could not be listed during a fault.
+    fn listing_error(&self) -> Option<&String> {
+        self.during.iter().find_map(|listing| listing.counts.as_ref().err())
+    }
+
     fn outages(&self) -> Vec<Outage> {
         outage::outages(&self.attempts, self.probe.calm())
     }
@@ -69,6 +78,7 @@ pub fn report(metadata: RunMetadata, history: &ApplicationHistory) -> DrillRepor
     } else {
         report.limits.extend(unmeasured_faults(history));
     }
+    report.answers.extend(history.warnings.iter().cloned());
     report.limits.extend(expectations);
     let moves = lanes::lookups(history);
     report.answers.extend(causeway::reactions(faults, &moves));
@@ -193,10 +203,15 @@ fn add_records(
     let acknowledged = audit.acknowledged;
     let kinds = [
         ("lost records", data.lost_max, &audit.lost),
-        ("temporarily missing records", data.missing_max, &audit.missing),
+        (MISSING, data.missing_max, &audit.missing),
         ("duplicate records", data.duplicates_max, &audit.duplicates),
     ];
     for (what, max, records) in kinds {
+        // Records that could not be listed may all have been missing.
+        if what == MISSING && history.listing_error().is_some() {
+            limit(what, max, format!("unknown: up to {acknowledged}"), acknowledged <= max.into());
+            continue;
+        }
         limit(
             what,
             max,
@@ -205,6 +220,19 @@ fn add_records(
         );
         report.figures.insert(format!("{name}_{}", what.replace(' ', "_")), records.len() as f64);
     }
+    report.answers.push(describe_records(history, &audit, faults));
+    let RecordAudit { lost, missing, duplicates, .. } = audit;
+    report.records.push(RecordsResult {
+        probe: name.clone(),
+        acknowledged,
+        lost,
+        missing,
+        duplicates,
+    });
+}
+
+fn describe_records(history: &ProbeHistory, audit: &RecordAudit, faults: &DrillHistory) -> String {
+    let (name, acknowledged) = (&history.probe.name, audit.acknowledged);
     let list = |records: &[u32]| list_records(records, &history.attempts, faults);
     let mut answer = match audit.lost.len() {
         0 => format!("{name} lost none of {acknowledged} acknowledged records."),
@@ -216,25 +244,20 @@ fn add_records(
     if !audit.missing.is_empty() {
         let (count, list) = (audit.missing.len(), list(&audit.missing));
         answer += &format!(
-            " {count} were missing during the fault, and would be lost without its end: {list}."
+            " A permanent fault would have lost at least {count} that only came back with its end: {list}."
         );
     }
-    if let Some(reason) = history.during.iter().find_map(|listing| listing.counts.as_ref().err()) {
-        answer += &format!(" It is unknown which records were there during the fault ({reason}).");
+    if let Some(reason) = history.listing_error() {
+        answer += &format!(
+            " During the fault, the records could not be listed, so all may have been missing ({reason})."
+        );
     }
-    answer += &match audit.duplicates.len() {
-        0 => " No record exists twice.".to_owned(),
-        count => format!(" {count} exist more than once: {}.", list(&audit.duplicates)),
-    };
-    report.answers.push(answer);
-    let records::RecordAudit { lost, missing, duplicates, .. } = audit;
-    report.records.push(RecordsResult {
-        probe: name.clone(),
-        acknowledged,
-        lost,
-        missing,
-        duplicates,
-    });
+    answer
+        + &match audit.duplicates.len() {
+            0 => " No record exists twice.".to_owned(),
+            1 => format!(" One record exists more than once: {}.", list(&audit.duplicates)),
+            count => format!(" {count} records exist more than once: {}.", list(&audit.duplicates)),
+        }
 }
 
 /// Names records, and when they were written.
@@ -244,10 +267,11 @@ fn list_records(records: &[u32], attempts: &[Attempt], history: &DrillHistory) -
         attempt.map_or(0.0, |attempt| history.seconds_since_fault(attempt.start))
     };
     let (first, last) = (time(records.first()), time(records.last()));
-    format!(
-        "{}, written from second {first:.1} to {last:.1}",
-        records::format_ranges(records, RANGES_MAX)
-    )
+    let ranges = records::format_ranges(records, RANGES_MAX);
+    match records {
+        [_] => format!("{ranges}, written at second {first:.1}"),
+        _ => format!("{ranges}, written from second {first:.1} to {last:.1}"),
+    }
 }
 
 /// Returns an exceeded limit if a fault has taken the containers of all probes, so that nothing was measured.

@@ -21,7 +21,7 @@ use drills::{
 };
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio_util::sync::CancellationToken;
-use topology::duration;
+use topology::{Datacenter, duration};
 
 use super::{
     DrillContext, DrillTask, against, embedded_drill, file_task, random_time, read_text,
@@ -97,22 +97,18 @@ pub(super) async fn run(
         executable: &context.executable,
         token,
         is_dry_run: is_dry_run(args, positional),
+        progress: &context.progress,
     };
-    let mut target = ComposeTarget::open(config).await?;
-    let result = match (positional, target.leftovers) {
-        (["clear"], count) => {
-            println!("{}", leftovers_message(count));
-            Ok(ExitCode::SUCCESS)
+    if positional == ["clear"] {
+        if !ComposeTarget::clear_leftovers(&config).await? {
+            context.progress.step("No drill has left a fault.");
         }
-        (_, count) => {
-            if count > 0 {
-                context.progress.step(&leftovers_message(count));
-            }
-            match target.require_datacenters() {
-                Ok(()) => run_on(context, positional, &probes, &mut target).await,
-                Err(error) => Err(error.into()),
-            }
-        }
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut target = ComposeTarget::open(&config).await?;
+    let result = match target.require_datacenters() {
+        Ok(()) => run_on(context, positional, &probes, &mut target).await,
+        Err(error) => Err(error.into()),
     };
     target.close().await;
     result
@@ -120,14 +116,6 @@ pub(super) async fn run(
 
 fn is_dry_run(args: &ParsedArgs, positional: &[&str]) -> bool {
     args.is_set("dry-run") || positional.first() == Some(&"validate")
-}
-
-fn leftovers_message(count: usize) -> String {
-    match count {
-        0 => "No drill has left a fault.".to_owned(),
-        1 => "Cleared a fault that an earlier drill had left.".to_owned(),
-        _ => format!("Cleared {count} faults that an earlier drill had left."),
-    }
 }
 
 /// Returns the probes of `-probe` and `-probes`.
@@ -179,22 +167,30 @@ async fn run_on(
         _ => (vec![embedded_drill(positional[0])?], true),
     };
     let (dc, hold) = (&target_datacenter(args, &plan)?, hold(args, is_built_in)?);
-    let mut drills = Vec::new();
+    let (mut drills, mut left_out) = (Vec::<(&str, ApplicationDrill)>::new(), Vec::new());
     for DrillTask { name, text } in &tasks {
         match ApplicationDrill::new(
             DrillRequest { name, text, is_built_in, dc, probes, hold },
             target,
         ) {
+            Ok(drill) if drills.iter().any(|(_, other)| other.actions == drill.actions) => {
+                left_out.push(name.as_str())
+            }
             Ok(drill) => {
                 say(&format!("{name} will"));
                 drill.actions.iter().for_each(|line| say(&format!("  {line}")));
+                drill.warnings.iter().for_each(|line| say(&format!("  {line}")));
                 drills.push((name.as_str(), drill));
             }
-            Err(StepsError::DoesNotApply(reason)) if tasks.len() > 1 => {
-                say(&format!("{name} is left out: {reason}"))
-            }
+            Err(StepsError::DoesNotApply(_)) if tasks.len() > 1 => left_out.push(name),
             Err(error) => return Err(anyhow!("drill {name}: {error}")),
         }
+    }
+    if !left_out.is_empty() {
+        say(&format!(
+            "Left out, because they do not apply or repeat another drill: {}",
+            left_out.join(", ")
+        ));
     }
     let (_, first) = drills.first().context("no drill applies to this application")?;
     match first.probe_names().as_slice() {
@@ -205,7 +201,7 @@ async fn run_on(
         return Ok(ExitCode::SUCCESS);
     }
     let run = async |drill: &ApplicationDrill, _: &str, interrupt: &mut Interrupt| {
-        run_drill(context, drill, target, interrupt).await
+        run_drill(context, drill, dc, target, interrupt).await
     };
     run_drills(context, &drills, repetitions(args)?, run).await
 }
@@ -220,6 +216,7 @@ fn hold(args: &ParsedArgs, is_built_in: bool) -> anyhow::Result<Duration> {
 async fn run_drill(
     context: &DrillContext<'_>,
     drill: &ApplicationDrill,
+    dc: &Datacenter,
     target: &mut impl FaultTarget,
     interrupt: &mut Interrupt,
 ) -> anyhow::Result<Option<DrillReport>> {
@@ -227,7 +224,7 @@ async fn run_drill(
     let metadata = RunMetadata {
         drill: drill.script.name.clone(),
         about: drill.script.about.clone(),
-        plan: layout.name.clone(),
+        plan: format!("{} with -dc={dc}", layout.name),
         environment: layout.description.clone(),
         began: now.format(&Rfc3339)?,
         seed: context.seed,
@@ -238,6 +235,7 @@ async fn run_drill(
     let result = tokio::select! {
         biased;
         () = interrupt.wait() => {
+            context.progress.step("interrupted: clearing the faults");
             stop.cancel();
             running.await.and(Err(ApplicationError::Interrupted))
         }

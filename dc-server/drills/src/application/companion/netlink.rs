@@ -7,6 +7,8 @@ use std::{
 
 use socket2::{Domain, Socket, Type};
 
+const ESRCH: i32 = 3;
+
 const AF_NETLINK: i32 = 16;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
@@ -49,7 +51,11 @@ impl HostRoute {
     }
 
     pub(super) fn delete(self) -> io::Result<()> {
-        request(RTM_DELROUTE, 0, &self.message())
+        match request(RTM_DELROUTE, 0, &self.message()) {
+            // The route has gone with its source address, because the container has stopped.
+            Err(error) if error.raw_os_error() == Some(ESRCH) => Ok(()),
+            result => result,
+        }
     }
 
     /// Returns `rtmsg` and its attributes.

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::application::{
     ApplicationError,
+    agent::AgentError,
     companion::{connection::CompanionRole, image::CompanionImage},
     target::ApplicationLayout,
 };
@@ -63,7 +64,9 @@ pub(super) async fn discover(
         let owner = members.iter().find(|owner| owner.id() == member.network()).unwrap_or(member);
         loop {
             match member.identify(owner.container.addresses().collect(), token).await {
-                Err(_) if Instant::now() < started_by => sleep(RETRY_INTERVAL).await,
+                Err(AgentError::Other(_)) if Instant::now() < started_by => {
+                    sleep(RETRY_INTERVAL).await
+                }
                 answer => return answer.map(Some),
             }
         }
@@ -74,6 +77,12 @@ pub(super) async fn discover(
             Ok(agent) => member.agent = agent,
             Err(reason) if member.place.is_some() => {
                 notes.push(format!("The agent {} is not observed: {reason}", member.name));
+            }
+            Err(error @ AgentError::Denied(_)) => {
+                return Err(ApplicationError::Agent {
+                    agent: member.name.clone(),
+                    reason: error.to_string(),
+                });
             }
             Err(reason) => {
                 let reason = format!(
@@ -91,7 +100,7 @@ pub(super) async fn discover(
 }
 
 impl DiscoveredProject {
-    pub(super) fn layout(&self, project: &str, name: String) -> ApplicationLayout {
+    pub(super) fn layout(&self, project: &str) -> ApplicationLayout {
         let inventory = members::inventory(&self.members);
         let names_in = |place: Option<&Datacenter>| {
             let there = self.members.iter().filter(|member| member.place.as_ref() == place);
@@ -111,7 +120,7 @@ impl DiscoveredProject {
         let count = self.members.iter().filter(|member| member.place.is_some()).count();
         let datacenters = Vec::from_iter(inventory.keys().map(Datacenter::as_str)).join(", ");
         ApplicationLayout {
-            name,
+            name: project.to_owned(),
             description: format!(
                 "The Compose project {project}, with {count} containers in {datacenters}."
             ),

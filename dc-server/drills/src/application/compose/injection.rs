@@ -41,12 +41,16 @@ impl ComposeTarget {
         fault: &DrillFault,
     ) -> Result<BTreeSet<String>, String> {
         let mut action = Action::of(fault, &self.members, &self.leaders(fault).await?)?;
+        for member in &mut self.members {
+            member.should_run |= member.container.is_running();
+        }
         let undos = self.narrow(&mut action).await?;
         let (what, entries) = (fault.to_string(), Vec::new());
         let mut active = ActiveFault { what, action: action.clone(), entries };
         let mut written = Ok(());
         for undo in undos {
-            let entry = JournalEntry::write(&self.project, &self.image, undo).await;
+            let entry =
+                JournalEntry::write(&self.project, &self.image, fault.to_string(), undo).await;
             written = written.and(entry.map(|entry| active.entries.push(entry)));
         }
         self.active.insert(number, active);
@@ -109,9 +113,7 @@ impl ComposeTarget {
                 all.retain(responds);
                 for index in all.clone() {
                     let Some(agent) = &self.members[index].agent else { continue };
-                    if !agent.api.get::<Value>("/v1/agent/checks").await?["_node_maintenance"]
-                        .is_null()
-                    {
+                    if is_in_maintenance(&agent.api).await? {
                         all.remove(&index);
                     }
                 }
@@ -162,7 +164,12 @@ impl ComposeTarget {
             Undo::EndMaintenance(ids) => {
                 for member in self.members.iter().filter(|it| ids.contains(&it.container.id)) {
                     let agent = member.agent.as_ref().ok_or("an agent cannot be asked")?;
-                    set_maintenance(&agent.api, false).await?;
+                    // The injection may have been refused, and then this would be refused, too.
+                    if let Err(reason) = set_maintenance(&agent.api, false).await
+                        && is_in_maintenance(&agent.api).await?
+                    {
+                        return Err(reason);
+                    }
                 }
             }
             Undo::ReturnLookups(dc) => {
@@ -268,6 +275,10 @@ impl ComposeTarget {
         }
         None
     }
+}
+
+async fn is_in_maintenance(api: &AgentApi) -> Result<bool, String> {
+    Ok(!api.get::<Value>("/v1/agent/checks").await?["_node_maintenance"].is_null())
 }
 
 async fn set_maintenance(api: &AgentApi, enable: bool) -> Result<(), String> {

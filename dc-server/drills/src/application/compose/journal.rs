@@ -13,6 +13,7 @@ use super::container;
 use crate::{application::companion::image::CompanionImage, processes::containers::docker};
 
 const PROJECT_LABEL: &str = "causeway.drill.project";
+const FAULT_LABEL: &str = "causeway.drill.fault";
 const UNDO_LABEL: &str = "causeway.drill.undo";
 
 /// Undoing twice does no harm. Containers are named by their IDs.
@@ -28,6 +29,8 @@ pub(super) enum Undo {
 #[derive(Debug, Clone)]
 pub(super) struct JournalEntry {
     id: String,
+    /// Such as `kill dc2`.
+    pub(super) fault: String,
     pub(super) undo: Undo,
 }
 
@@ -35,13 +38,15 @@ impl JournalEntry {
     pub(super) async fn write(
         project: &str,
         image: &CompanionImage,
+        fault: String,
         undo: Undo,
     ) -> io::Result<Self> {
         let project = format!("--label={PROJECT_LABEL}={project}");
         let label = format!("--label={UNDO_LABEL}={}", serde_json::to_string(&undo)?);
-        let options = ["create", "--pull=never", "--network=none", &project, &label];
+        let name = format!("--label={FAULT_LABEL}={fault}");
+        let options = ["create", "--pull=never", "--network=none", &project, &name, &label];
         let id = docker(options.into_iter().chain(image.arguments())).await?;
-        Ok(Self { id: id.trim().to_owned(), undo })
+        Ok(Self { id: id.trim().to_owned(), fault, undo })
     }
 
     /// Returns the entries of a project, the newest first.
@@ -49,9 +54,14 @@ impl JournalEntry {
         let ids = container::with_label(&format!("{PROJECT_LABEL}={project}")).await?;
         let entries = container::inspect(&ids).await?.into_iter().map(|marker| {
             let undo = serde_json::from_str(marker.label(UNDO_LABEL).unwrap_or_default())?;
-            Ok(Self { id: marker.id, undo })
+            let fault = marker.label(FAULT_LABEL).unwrap_or_default().to_owned();
+            Ok(Self { id: marker.id, fault, undo })
         });
         entries.collect()
+    }
+
+    pub(super) fn cleared_message(&self) -> String {
+        format!("Cleared \"{}\".", self.fault)
     }
 
     pub(super) async fn remove(&self) -> io::Result<()> {

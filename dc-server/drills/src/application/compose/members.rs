@@ -12,7 +12,7 @@ use super::container::{CausewayProcess, Container};
 use crate::{
     application::{
         ApplicationError,
-        agent::{Agent, AgentApi},
+        agent::{Agent, AgentApi, AgentError},
         companion::connection::CompanionRole,
         origin::{ContainerOrigin, Origin},
     },
@@ -41,6 +41,8 @@ pub(super) struct Member {
     pub(super) origin: Arc<ContainerOrigin>,
     /// Whether its health check has passed since the drill began.
     pub(super) was_healthy: bool,
+    /// Whether it ran at the start of a fault. A job may have ended before that.
+    pub(super) should_run: bool,
 }
 
 impl Member {
@@ -65,7 +67,16 @@ impl Member {
             })?;
             let (id, was_healthy) = (container.id.clone(), false);
             let origin = Arc::new(ContainerOrigin { id, name: name.clone(), ..Default::default() });
-            Ok(Self { name, container, place, process: None, agent: None, origin, was_healthy })
+            Ok(Self {
+                name,
+                container,
+                place,
+                process: None,
+                agent: None,
+                origin,
+                was_healthy,
+                should_run: false,
+            })
         });
         let mut members = members.collect::<Result<Vec<_>, ApplicationError>>()?;
         members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -101,7 +112,7 @@ impl Member {
         &self,
         addresses: Vec<IpAddr>,
         token: Option<&str>,
-    ) -> Result<Agent, String> {
+    ) -> Result<Agent, AgentError> {
         let configured = self.container.variable("CONSUL_HTTP_ADDR").unwrap_or_default();
         let port = match self.process {
             Some(CausewayProcess::Agent(Some(port))) => Some(port),
@@ -117,7 +128,8 @@ impl Member {
             };
             match api.identify().await {
                 Ok(agent) => return Ok(agent),
-                Err(reason) => errors.push(reason),
+                Err(error @ AgentError::Denied(_)) => return Err(error),
+                Err(error) => errors.push(error),
             }
         }
         Err(errors.swap_remove(0))

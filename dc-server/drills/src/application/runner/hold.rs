@@ -117,7 +117,10 @@ impl<T: FaultTarget> Runner<'_, T> {
         {
             return Ok(());
         }
-        let what = "the application has recovered after the faults".to_owned();
+        let what = match self.history.faults.len() {
+            1 => "the application has recovered after the fault".to_owned(),
+            number => format!("the application has recovered after fault {number}"),
+        };
         let met_at = self
             .wait_for(Condition::Recovered, what, "recovery_seconds", self.drill.script.recovery)
             .await?;
@@ -140,7 +143,11 @@ impl<T: FaultTarget> Runner<'_, T> {
         figure: &'static str,
         limit: Duration,
     ) -> Result<Option<Duration>, ApplicationError> {
-        let since = self.last_change();
+        // All times of a report count from the start of a fault, so the limit grows by the time of its injection.
+        let injecting =
+            self.history.faults.last().filter(|it| it.injected_at == self.last_change());
+        let since = injecting.map_or(self.last_change(), |fault| fault.started_at);
+        let limit = limit + (self.last_change() - since);
         let mut settled_at = None;
         let (met_at, missing) = loop {
             let checked = match condition {

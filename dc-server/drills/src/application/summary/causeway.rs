@@ -42,17 +42,27 @@ pub(super) fn reactions(history: &DrillHistory, moves: &[StateLane]) -> Vec<Stri
         if parts.is_empty() {
             parts.push("Causeway marked no datacenter as lost.".to_owned());
         }
-        parts.extend(if moved.is_empty() { vec!["No lookups moved.".to_owned()] } else { moved });
+        parts.extend(if moved.is_empty() { vec![unmoved(history)] } else { moved });
         let injection = fault.injected_at - fault.started_at;
         if injection >= INJECTION_MIN {
             parts.push(format!(
-                "These times count from the end of the injection, which took {}.",
+                "These times include {} for the injection.",
                 format_seconds(injection)
             ));
         }
         format!("During \"{}\": {}", fault.what, parts.join(" "))
     });
     sentences.collect()
+}
+
+/// Names the services that were watched, because ACLs hide others without an error.
+fn unmoved(history: &DrillHistory) -> String {
+    let services = BTreeSet::from_iter(history.lookups.iter().map(|lookup| &*lookup.service));
+    match Vec::from_iter(services).join(", ").as_str() {
+        "" => "The drill saw no service to look up; with ACLs, its token needs service:read."
+            .to_owned(),
+        names => format!("The lookups of {names} ended where they had begun."),
+    }
 }
 
 /// Says when the last server marked a datacenter as lost. A datacenter that is cut off loses all others, which is left out.
@@ -69,7 +79,7 @@ fn detections(history: &DrillHistory, fault: &InjectedFault) -> Vec<String> {
     let most = first.values().map(BTreeMap::len).max();
     let lost = first.iter().filter(|(_, by)| Some(by.len()) == most).map(|(of, by)| {
         let after =
-            by.values().max().map_or(Duration::ZERO, |at| at.saturating_sub(fault.injected_at));
+            by.values().max().map_or(Duration::ZERO, |at| at.saturating_sub(fault.started_at));
         let by = Vec::from_iter(by.keys().copied()).join(" and ");
         format!("{by} marked {of} as lost after {}.", format_seconds(after))
     });
@@ -94,7 +104,7 @@ fn moved_lookups(
             let (callers, last) =
                 groups.entry((&lane.title, &before.text, &after.text)).or_default();
             callers.push(&lane.name);
-            *last = last.max(after.from_seconds - history.seconds_since_fault(fault.injected_at));
+            *last = last.max(after.from_seconds - start);
         }
     }
     let sentences = groups.into_iter().map(|((title, before, after), (callers, seconds))| {

@@ -37,6 +37,7 @@ fn history(pattern: &str, stored: impl Iterator<Item = u32>) -> ApplicationHisto
         probes: vec![probe],
         measured_from: Duration::ZERO,
         events: Vec::new(),
+        warnings: Vec::new(),
         notes: Vec::new(),
     }
 }
@@ -61,7 +62,10 @@ fn the_answers_name_the_outage_the_records_and_the_failover() {
         sample::lookup(LookupMethod::Http, 6_000, sample::instances("web-1.dc3")),
     ];
     let report = report_of(&history);
-    expect![""].assert_eq(&report.answers.join("\n"));
+    expect![[r#"
+        orders failed for 5.0 s, from 0.0 s after "kill dc2". In that time, 4 of 5 attempts failed. First error: refused
+        orders lost 2 of 6 acknowledged records: 100000001 to 100000002, written from second -2.0 to -1.0. One record exists more than once: 100000008, written at second 5.0.
+        During "kill dc2": dc1 marked dc2 as lost after 2.4 s. Lookups of web in dc1 moved from dc2 to dc3 after 3.0 s."#]].assert_eq(&report.answers.join("\n"));
     assert_eq!(exceeded(&history), ["lost records of orders", "duplicate records of orders"]);
     assert_eq!(report.records[0].lost, [100_000_001, 100_000_002]);
     assert!(!report.passed);
@@ -87,4 +91,13 @@ fn what_was_not_measured_does_not_pass() {
     let mut unlisted = history("......", 0..40);
     unlisted.probes[0].last.counts = Err("list: refused".to_owned());
     assert_eq!(exceeded(&unlisted), ["lost records of orders"]);
+}
+
+#[test]
+fn records_that_cannot_be_listed_during_a_fault_count_as_missing() {
+    let mut history = history("......", 0..40);
+    history.probes[0]
+        .during
+        .push(Listing { start: ms(20_000), counts: Err("list: refused".to_owned()) });
+    assert_eq!(exceeded(&history), ["temporarily missing records of orders"]);
 }

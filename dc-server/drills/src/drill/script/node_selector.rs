@@ -66,7 +66,7 @@ impl NodeSelection {
 }
 
 impl DatacenterInventory {
-    fn names(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = String> {
         let nodes = self.servers.iter().chain(&self.clients).chain(&self.gateways);
         nodes.chain(&self.instances).chain(self.proxies.keys()).cloned()
     }

@@ -22,8 +22,15 @@ pub fn write(comparison: &Comparison, colours: Colours) -> String {
             );
         }
     }
+    let mut limits = comparison.drills.iter().flat_map(|change| &change.limits);
+    let has_unchecked =
+        limits.any(|it| it.after.is_none() && it.before.as_ref().is_some_and(|it| it.met));
     let (style, text) = match (comparison.drills.is_empty(), comparison.passed) {
         (true, _) => (TextStyle::Bad, "The runs have no drill on the same plan in common."),
+        (false, true) if has_unchecked => (
+            TextStyle::Strong,
+            "Some limits that were met before were not checked. The others are still met.",
+        ),
         (false, true) => (TextStyle::Good, "All limits that were met before are still met."),
         (false, false) => (TextStyle::Bad, "Limits that were met before are exceeded now."),
     };

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests `causeway drill -compose`: each fault does what it says, only to its targets, and is cleared however the drill ends.
+"""Tests `causeway drill -compose`: each fault does what it says, only to its targets, and is always cleared.
 
     tests/application_drills.py BINARY [SCENARIO]...
 
@@ -155,7 +155,8 @@ def kill(project):
         "there": http("dc1", "web-dc2"),
         "beside": http("dc1", "web-dc3"),
         "dns": "from = 'agent-dc1'\ndns = 'only-dc1.service.consul'\nserver = '127.0.0.1:8600'",
-        "command": "from = 'agent-dc3'\ncommand = ['consul', 'catalog', 'nodes', '-datacenter=dc2']\ninterval = '2s'\ntimeout = '15s'",
+        "command": "from = 'agent-dc3'\ncommand = ['consul', 'catalog', 'nodes', '-datacenter=dc2']\n"
+        "interval = '2s'\ntimeout = '15s'",
     }
     failing, report = project.failing_probes("break = 'kill'\nnodes = 'dc2'", probes)
     assert failing == {"there", "command"}, report["answers"]

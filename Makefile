@@ -36,7 +36,7 @@
 # make bench             run the comparisons in ONLY, and write their tables to docs/reference/measurements.md; ONLY=list lists them
 # make bench-NAME        the same as ONLY=NAME
 # make drills            run every drill five times on three plans for docs/reference/drill-results.md; an hour, can be resumed
-# make arm64-drill       run the drill lose-datacenter with the program for arm64 under qemu; needs an idle machine
+# make arm64-drill       run the drill lose-datacenter with the program for arm64 under qemu; PLAN selects a plan
 # make screenshots       take the screenshots of the web UI in docs/images; needs Chromium
 
 CARGO ?= cargo
@@ -236,7 +236,7 @@ dist-test: static
 	tests/dist.sh $(TESTED)
 
 arm64-drill: release-aarch64
-	tests/emulated_drill.sh $(call release_for,aarch64)
+	tests/emulated_drill.sh $(call release_for,aarch64) lose-datacenter $(addprefix -plan=,$(PLAN))
 
 # An input that causes a panic is saved to tests/corpus, which `make test` replays.
 fuzz: build

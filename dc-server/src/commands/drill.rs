@@ -126,7 +126,7 @@ const FLAGS: fn() -> Vec<Flag> = cli::flags! {
         "Name of the Compose project. Environment variable: COMPOSE_PROJECT_NAME.",
     "probe=url" =>
         "Address that may fail for at most 10 s: http://, https://, tcp:// or dns://. Can be repeated.",
-    "probes=file" => "File with probes, in addition to those of the drill. Can be repeated.",
+    "probes=file" => "File with probes to run in addition to the drill's own probes. Can be repeated.",
     "dry-run" => "Print what the drill would do to your application, and stop.",
     token::FLAGS[0],
     token::FLAGS[1],

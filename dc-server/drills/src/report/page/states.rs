@@ -1,4 +1,4 @@
-//! Probes, detection and failover as bars on the time axis, so that one sees where the time of an outage went.
+//! Draws probes, detection and failover as bars on the time axis. The bars show which step of an outage took the time.
 
 use maud::{Markup, html};
 

@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import uuid
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -28,8 +29,9 @@ def run(*command, **options):
     return subprocess.run(command, check=True, text=True, stdout=subprocess.PIPE, **options).stdout.strip()
 
 
-def compose_file(secret):
+def compose_file(secret, settings):
     config = {
+        **settings,
         "server": True,
         "bootstrap_expect": 1,
         "retry_join_wan": [f"agent-{dc}" for dc in DATACENTERS],
@@ -60,7 +62,11 @@ class Project:
         self.directory = directory
         shutil.copy(binary, directory / "causeway")
         os.chown(directory, NOBODY, NOBODY)
-        (directory / "docker-compose.yml").write_text(json.dumps(compose_file(run(binary, "keygen"))))
+        self.secret = run(binary, "keygen")
+
+    def up(self, **settings):
+        (self.directory / "docker-compose.yml").write_text(json.dumps(compose_file(self.secret, settings)))
+        self.compose("up", "-d")
 
     def compose(self, *arguments):
         program = ["docker-compose"] if shutil.which("docker-compose") else ["docker", "compose"]
@@ -120,7 +126,7 @@ class Project:
         return process
 
     def is_reachable(self):
-        """Tells whether the agent of dc1 reaches that of dc2."""
+        """Tells whether the agent of dc1 reaches the agent of dc2."""
         command = ["docker", "exec", self.compose("ps", "-q", "agent-dc1"), "consul", "catalog", "nodes"]
         return subprocess.run([*command, "-datacenter=dc2"], capture_output=True, check=False).returncode == 0
 
@@ -233,7 +239,44 @@ def crash(project):
     assert "No drill has left a fault" in project.drill("clear")
 
 
-SCENARIOS = [dry_run, kill, cut, delay, applications_only, drain, missing_device, interrupt, crash]
+def acls(project):
+    """Replaces the agents, so it runs last."""
+    management = str(uuid.uuid4())
+    names = ["initial_management", "agent", "replication", "config_file_service_registration"]
+    acl = {"enabled": True, "default_policy": "deny", "tokens": dict.fromkeys(names, management)}
+    project.up(primary_datacenter="dc1", acl=acl)
+
+    def consul(dc, *arguments):
+        agent = project.compose("ps", "-q", f"agent-{dc}")
+        deadline = time.monotonic() + 90
+        while True:
+            try:
+                return run("docker", "exec", "-e", f"CONSUL_HTTP_TOKEN={management}", agent, "consul", *arguments)
+            except subprocess.CalledProcessError:
+                assert time.monotonic() < deadline, arguments
+                time.sleep(0.5)
+
+    def token_flag(name, *resources):
+        rules = "".join(f'{resource}_prefix "" {{ policy = "read" }}\n' for resource in resources)
+        consul("dc1", "acl", "policy", "create", f"-name={name}", f'-rules={rules}operator = "read"')
+        token = json.loads(consul("dc1", "acl", "token", "create", f"-policy-name={name}", "-format=json"))
+        for dc in DATACENTERS:
+            consul(dc, "acl", "token", "read", f"-accessor-id={token['AccessorID']}")
+        return f"-token={token['SecretID']}"
+
+    reader = token_flag("reader", "agent", "node", "service")
+    without_services = token_flag("without-services", "agent", "node")
+    output = project.drill("lose-datacenter", code=1)
+    assert "-token" in output, output
+    output = project.drill("evacuate", reader, code=1)
+    assert "Permission denied" in output, output
+    assert "No drill has left a fault" in project.drill("clear", reader)
+    project.drill("freeze-datacenter", without_services, "-for=1s")
+    answers = " ".join(project.report("freeze-datacenter")["answers"])
+    assert "needs service:read" in answers, answers
+
+
+SCENARIOS = [dry_run, kill, cut, delay, applications_only, drain, missing_device, interrupt, crash, acls]
 
 
 def main():
@@ -251,7 +294,7 @@ def main():
     with tempfile.TemporaryDirectory() as directory:
         project = Project(Path(directory), binary)
         try:
-            project.compose("up", "-d")
+            project.up()
             for scenario in SCENARIOS:
                 if not selected or scenario.__name__ in selected:
                     began = time.monotonic()

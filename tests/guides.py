@@ -26,7 +26,7 @@ FOLDERS = ("start", "failover", "use", "mesh", "operate")
 TIMEOUT_SECONDS = 45
 
 ONE = """
-$ causeway agent -dev -node=one -hcl=disable_remote_exec=false > dc1.log &
+$ causeway agent -dev -node=one > dc1.log &
 $ causeway services register -name=web -port=8080
 $ dig @127.0.0.1 -p 8600 +short web.service.consul
 127.0.0.1
@@ -121,12 +121,20 @@ def unknown_words(program: Path, page: Path) -> Iterator[str]:
             if option := re.match(r"-[a-z][\w-]*", word):
                 if command and word != "-help" and not re.search(rf"(?m)^  {option[0]}(=|$)", usage):
                     yield f"causeway {line}: no option {option[0]}"
-            elif word.islower() and re.search(r"<(sub)?command>", usage):
-                if re.search(rf"(?m)^    {re.escape(word)} ", usage):
+            # After "=", a placeholder is the value of an option.
+            elif word.islower() and re.search(r"(?<!=)<(command|subcommand|drill)>", usage):
+                if is_subcommand(usage, command, word):
                     command = (*command, word)
                 # Some subcommands show the help of their parent: what follows them is an argument.
                 elif usage.startswith(" ".join(("Usage: causeway", *command))):
                     yield f"causeway {line}: no subcommand {word}"
+
+
+def is_subcommand(usage: str, command: tuple[str, ...], word: str) -> bool:
+    """Tells whether the help has the word in its list of subcommands, or in a usage line like `causeway drill all`."""
+    synopsis = usage.partition("\n\n")[0]
+    whole = re.escape(" ".join(("causeway", *command, word)))
+    return bool(re.search(rf"(?m)^    {re.escape(word)} ", usage) or re.search(rf"(?m) {whole}( |$)", synopsis))
 
 
 @functools.cache

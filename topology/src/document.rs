@@ -5,6 +5,7 @@
 
 use std::{
     collections::BTreeMap,
+    fmt::Display,
     ops::{Range, RangeInclusive},
     time::Duration,
 };
@@ -157,10 +158,7 @@ impl<'t, 'a> DocumentSection<'t, 'a> {
             .and_then(|integer| u16::from_str_radix(integer.as_str(), integer.radix()).ok());
         match number.filter(|number| range.contains(number)) {
             Some(number) => Ok(Some(number)),
-            None => {
-                let (least, most) = (range.start(), range.end());
-                Err(self.error(key, format!("must be a number from {least} to {most}")))
-            }
+            None => Err(self.number_error(key, &range)),
         }
     }
 
@@ -176,10 +174,18 @@ impl<'t, 'a> DocumentSection<'t, 'a> {
             .map(|integer| integer.as_str())
             .or_else(|| value.as_float().map(|float| float.as_str()));
         let number = digits.and_then(|digits| digits.parse::<f64>().ok());
-        number.filter(|number| range.contains(number)).map(Some).ok_or_else(|| {
-            let (least, most) = (range.start(), range.end());
-            self.error(key, format!("must be a number from {least} to {most}"))
-        })
+        let number = number.filter(|number| range.contains(number));
+        number.map(Some).ok_or_else(|| self.number_error(key, &range))
+    }
+
+    fn number_error(&self, key: &str, range: &RangeInclusive<impl Display>) -> DocumentError {
+        let text = self.find(key).and_then(|value| value.as_str());
+        let is_quoted = text.is_some_and(|text| text.trim().parse::<f64>().is_ok());
+        let advice = if is_quoted { ", without quotes" } else { "" };
+        self.error(
+            key,
+            format!("must be a number from {} to {}{advice}", range.start(), range.end()),
+        )
     }
 
     /// Returns an optional duration such as `"1.5s"`.

@@ -337,6 +337,10 @@ mod tests {
                 "[[datacenter]]\nname = 'dc2'\nservers = 'three'\n",
                 "line 7: datacenter[2].servers: must be a number from 1 to 9",
             ),
+            (
+                "[[datacenter]]\nname = 'dc2'\nservers = '3'\n",
+                "line 7: datacenter[2].servers: must be a number from 1 to 9, without quotes",
+            ),
             ("[[datacenter]]\nname = 'dc2'\n", "line 5: datacenter[2].servers: is missing"),
             (
                 "[[datacenter]]\nname = 'dc1'\nservers = 3\n",

@@ -7,7 +7,6 @@
 //! that a wrong path, such as a disk or a log file, does not exhaust the memory.
 
 use std::{
-    collections::BTreeMap,
     fs,
     io::{self, Read},
     path::{Path, PathBuf},
@@ -67,11 +66,34 @@ pub struct SourceText {
 }
 
 /// Parsed text before its keys are validated.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct ParsedSource {
     pub name: String,
     pub value: Value,
-    pub positions: BTreeMap<String, hcl::TextPosition>,
+    /// Empty for JSON, whose parser reports no positions.
+    pub positions: hcl::Positions,
+}
+
+impl ParsedSource {
+    /// Returns the name of the source, with the line and column of a key if they are known.
+    pub fn location(&self, path: &str) -> String {
+        match self.positions.keys.get(path) {
+            Some(at) => format!("{}:{at}", self.name),
+            None => self.name.clone(),
+        }
+    }
+
+    /// Names each block in the value of a key for error messages, for example `a.hcl:7:9: service 2`.
+    pub fn block_locations(&self, path: &str, value: &Value) -> Vec<String> {
+        let count = blocks(value).len();
+        // The text has further blocks if a later value has replaced an earlier one.
+        let starts = self.positions.blocks.get(path).filter(|starts| starts.len() == count);
+        let location = |index: usize| match starts {
+            Some(starts) => format!("{}:{}", self.name, starts[index]),
+            None => self.location(path),
+        };
+        (0..count).map(|index| format!("{}: {path} {}", location(index), index + 1)).collect()
+    }
 }
 
 impl SourceText {
@@ -93,16 +115,14 @@ impl SourceText {
             }
             // As in Consul, an empty file contains no settings.
             ConfigFormat::Json if self.body.is_empty() => {
-                (Value::Object(Map::new()), BTreeMap::new())
+                (Value::Object(Map::new()), hcl::Positions::default())
             }
             ConfigFormat::Json => {
                 let value: Option<Value> = serde_json::from_str(&self.body).map_err(|e| {
                     let location = format!("{}:{}:{}", self.name, e.line(), e.column());
-                    let message = e.to_string();
-                    let message = message.split(" at line ").next().unwrap_or_default();
-                    syntax(location, message.to_owned())
+                    syntax(location, json_error_message(&self.body, &e))
                 })?;
-                (value.unwrap_or_else(|| Value::Object(Map::new())), BTreeMap::new())
+                (value.unwrap_or_else(|| Value::Object(Map::new())), hcl::Positions::default())
             }
         };
         if !value.is_object() {
@@ -110,6 +130,17 @@ impl SourceText {
         }
         Ok(ParsedSource { name: self.name.clone(), value, positions })
     }
+}
+
+/// Describes a syntax error without its position.
+fn json_error_message(text: &str, error: &serde_json::Error) -> String {
+    let line = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default();
+    let rest = line.get(error.column().saturating_sub(1)..).unwrap_or_default();
+    if ["//", "/*", "#"].iter().any(|start| rest.starts_with(start)) {
+        return "JSON does not allow comments: remove the comment, or write the file in HCL"
+            .to_owned();
+    }
+    error.to_string().split(" at line ").next().unwrap_or_default().to_owned()
 }
 
 /// Parses an object in HCL or JSON. Errors refer to the text as `name`. The file extension of
@@ -227,6 +258,15 @@ mod tests {
         assert_eq!(parse("").unwrap().value, serde_json::json!({}));
         assert_eq!(parse("null").unwrap().value, serde_json::json!({}));
         assert!(parse("\n").is_err());
+    }
+
+    #[test]
+    fn comment_in_json_is_named_as_the_cause() {
+        let error = |body: &str| parse_value("a.json", body.to_owned()).unwrap_err().to_string();
+        for body in ["// a\n{}", "{\n  # a\n}", "{\"ü\": 1 /* a */}", "{} // a"] {
+            assert!(error(body).contains("JSON does not allow comments"), "{}", error(body));
+        }
+        assert_eq!(error(r#"{"a": "//",}"#), "a.json:1:12: trailing comma");
     }
 
     #[test]

@@ -149,10 +149,11 @@ fn read_services(paths: &[PathBuf]) -> anyhow::Result<Vec<Value>> {
             if !["service", "services"].iter().any(|key| name.eq_ignore_ascii_case(key)) {
                 continue;
             }
-            for service in config_text::blocks(value) {
+            let locations = content.block_locations(name, value);
+            for (service, location) in config_text::blocks(value).iter().zip(locations) {
                 // The agent would accept durations without a unit as nanoseconds.
                 definition::service_in_file(service)
-                    .map_err(|error| anyhow!("{}: {}", content.name, error.message()))?;
+                    .map_err(|error| anyhow!("{location}: {}", error.message()))?;
                 services.push(service.clone());
             }
         }
@@ -170,7 +171,7 @@ mod tests {
         let path = dir.path().join("a.hcl");
         std::fs::write(&path, "service { name = \"web\" check { ttl = 30 } }").unwrap();
         let error = read_services(&[path]).unwrap_err().to_string();
-        assert!(error.contains("a.hcl: ") && error.contains("ttl: 30 has no unit"), "{error}");
+        assert!(error.contains("a.hcl:1:9: service 1: ttl: 30 has no unit"), "{error}");
     }
 
     #[test]

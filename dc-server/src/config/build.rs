@@ -218,6 +218,13 @@ impl<'a> ConfigBuilder<'a> {
         }
     }
 
+    /// Returns where one of the [`Self::definitions`] of a key is written.
+    pub(super) fn definition_location(&self, path: &str, index: usize) -> String {
+        let location =
+            self.settings.get(path).and_then(|setting| setting.block_locations.get(index));
+        location.cloned().unwrap_or_else(|| self.location(path))
+    }
+
     /// Returns whether settings are set whose paths begin with `prefix`.
     pub(super) fn has_settings(&self, prefix: &str) -> bool {
         self.settings.paths().any(|path| path.starts_with(prefix))

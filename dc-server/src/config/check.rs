@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use api::hcl::TextPosition;
 use cli::config_text::ParsedSource;
 use serde_json::{Map, Value};
 use topology::duration;
@@ -22,11 +21,7 @@ pub(super) struct CheckedKeys {
 }
 
 pub(super) fn content(content: &ParsedSource) -> CheckedKeys {
-    let mut check = KeyChecker {
-        name: &content.name,
-        positions: &content.positions,
-        checked: CheckedKeys::default(),
-    };
+    let mut check = KeyChecker { source: content, checked: CheckedKeys::default() };
     if let Value::Object(items) = &content.value {
         check.block("", items);
     }
@@ -35,33 +30,24 @@ pub(super) fn content(content: &ParsedSource) -> CheckedKeys {
 
 /// Checks a single value from another source, such as a flag.
 pub(super) fn value(key: &'static ConfigKey, value: &Value, location: &str) -> CheckedKeys {
-    let positions = BTreeMap::new();
-    let mut check =
-        KeyChecker { name: location, positions: &positions, checked: CheckedKeys::default() };
+    let source = ParsedSource { name: location.to_owned(), ..ParsedSource::default() };
+    let mut check = KeyChecker { source: &source, checked: CheckedKeys::default() };
     check.leaf(key, key.path, value);
     check.checked
 }
 
 struct KeyChecker<'a> {
-    name: &'a str,
-    positions: &'a BTreeMap<String, TextPosition>,
+    source: &'a ParsedSource,
     checked: CheckedKeys,
 }
 
 impl KeyChecker<'_> {
-    fn location(&self, path: &str) -> String {
-        match self.positions.get(path) {
-            Some(at) => format!("{}:{at}", self.name),
-            None => self.name.to_owned(),
-        }
-    }
-
     fn block(&mut self, block: &str, items: &Map<String, Value>) {
         for (name, value) in items {
             let path = if block.is_empty() { name.clone() } else { format!("{block}.{name}") };
             match keys::find(&path) {
                 None => self.checked.errors.push(ConfigError::UnknownKey {
-                    location: self.location(&path),
+                    location: self.source.location(&path),
                     key: path.clone(),
                     nearest: keys::nearest(&path),
                 }),
@@ -93,15 +79,20 @@ impl KeyChecker<'_> {
         let alias = Some(key.path).filter(|path| *path != target.path);
         match parse_value(key.kind, value) {
             Ok(value) => {
-                let location = self.location(path);
-                self.checked.settings.push(Setting { key: target, alias, value, location });
+                let location = self.source.location(path);
+                let block_locations = match &value {
+                    SettingValue::Raw(blocks) => self.source.block_locations(path, blocks),
+                    _ => Vec::new(),
+                };
+                let setting = Setting { key: target, alias, value, location, block_locations };
+                self.checked.settings.push(setting);
             }
             Err(expected) => self.add_bad_value(key, path, expected, value),
         }
     }
 
     fn warn(&mut self, key: &'static ConfigKey, path: &str) {
-        let location = self.location(path);
+        let location = self.source.location(path);
         let warning = match (key.support, key.target().support) {
             (KeySupport::Used, _) => return,
             (KeySupport::Ignored(reason), _) => format!("{path} is ignored: {reason}"),
@@ -125,7 +116,7 @@ impl KeyChecker<'_> {
         } else {
             describe(value)
         };
-        let location = self.location(path);
+        let location = self.source.location(path);
         self.checked.errors.push(ConfigError::BadValue {
             location,
             key: path.to_owned(),

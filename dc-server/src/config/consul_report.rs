@@ -223,7 +223,13 @@ fn unsupported_defaults(entry: &ConfigEntryDefinition) -> Vec<String> {
 fn set(settings: &mut MergedSettings, path: &'static str, value: SettingValue) {
     if let Some(key) = keys::find(path) {
         let mut new = MergedSettings::default();
-        new.merge(Setting { key, alias: None, value, location: path.to_owned() });
+        new.merge(Setting {
+            key,
+            alias: None,
+            value,
+            location: path.to_owned(),
+            block_locations: Vec::new(),
+        });
         settings.replace(&new, |key| key.path == path);
     }
 }

@@ -52,6 +52,8 @@ pub(super) struct Setting {
     pub(super) value: SettingValue,
     /// File with line and column if known, or flag.
     pub(super) location: String,
+    /// Where each block of a raw value is written. After a merge, the blocks come from several files.
+    pub(super) block_locations: Vec<String>,
 }
 
 /// Settings of all layers so far, by path. `Debug` prints only the paths.
@@ -181,6 +183,7 @@ fn evaluate(value: &mut SettingValue, host: &[HostAddress]) -> Result<(), (Strin
 
 fn merge_setting(existing: &mut Setting, setting: Setting) {
     existing.location = setting.location;
+    existing.block_locations.extend(setting.block_locations);
     match (&mut existing.value, setting.value) {
         (SettingValue::TextList(list), SettingValue::TextList(more)) => list.extend(more),
         (SettingValue::TextMap(map), SettingValue::TextMap(more)) => map.extend(more),

@@ -10,8 +10,9 @@
 //! ```
 //!
 //! Repeated blocks become a list of objects, and a label becomes an object that contains its block.
-//! The last one of repeated values wins. Errors include line and column. The nesting depth is
-//! limited, so that no input can exhaust the stack.
+//! The last one of repeated values wins. Errors include line and column, but do not quote strings
+//! or words, which may be secrets. The nesting depth is limited, so that no input can exhaust the
+//! stack.
 
 mod scanner;
 
@@ -44,13 +45,24 @@ pub struct SyntaxError {
 pub struct Document {
     /// Always an object.
     pub value: Value,
-    /// Position of the first occurrence of each key, by its dotted path.
-    pub positions: BTreeMap<String, TextPosition>,
+    pub positions: Positions,
+}
+
+/// Where the parts of a document begin, by the dotted paths of their keys.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Positions {
+    /// The first occurrence of each key.
+    pub keys: BTreeMap<String, TextPosition>,
+    /// The opening brace of each block, in the order of the text.
+    pub blocks: BTreeMap<String, Vec<TextPosition>>,
 }
 
 pub fn parse(text: &str) -> Result<Document, SyntaxError> {
-    let mut parser =
-        HclParser { scanner: Scanner::new(text), path: Vec::new(), positions: BTreeMap::new() };
+    let mut parser = HclParser {
+        scanner: Scanner::new(text),
+        path: Vec::new(),
+        positions: Positions::default(),
+    };
     let items = parser.items(Token::End, 0)?;
     Ok(Document { value: Value::Object(items), positions: parser.positions })
 }
@@ -58,7 +70,7 @@ pub fn parse(text: &str) -> Result<Document, SyntaxError> {
 struct HclParser<'a> {
     scanner: Scanner<'a>,
     path: Vec<String>,
-    positions: BTreeMap<String, TextPosition>,
+    positions: Positions,
 }
 
 impl HclParser<'_> {
@@ -72,7 +84,7 @@ impl HclParser<'_> {
                 Token::Comma if !items.is_empty() => {}
                 Token::Identifier(key) | Token::Text(key) => {
                     self.path.push(key.clone());
-                    self.positions.entry(self.path.join(".")).or_insert(at);
+                    self.positions.keys.entry(self.path.join(".")).or_insert(at);
                     let (value, form) = self.item(depth)?;
                     self.path.pop();
                     add(&mut items, key, value, form);
@@ -127,6 +139,7 @@ impl HclParser<'_> {
         if depth >= DEPTH_MAX {
             return Err(too_deep(at));
         }
+        self.positions.blocks.entry(self.path.join(".")).or_default().push(at);
         self.items(Token::BlockClose, depth + 1)
     }
 
@@ -141,9 +154,9 @@ impl HclParser<'_> {
             Token::Number(number) => Ok(Value::Number(number)),
             Token::Identifier(word) if word == "true" => Ok(Value::Bool(true)),
             Token::Identifier(word) if word == "false" => Ok(Value::Bool(false)),
-            Token::Identifier(word) => Err(SyntaxError {
+            Token::Identifier(_) => Err(SyntaxError {
                 at,
-                message: format!("{word} is not a value: write \"{word}\" if it is a string"),
+                message: "expected a value: put a string in double quotes".to_owned(),
             }),
             Token::ListOpen => self.list(at, depth),
             Token::BlockOpen => Ok(Value::Object(self.block(at, depth)?)),

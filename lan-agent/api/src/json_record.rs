@@ -155,10 +155,14 @@ impl<'a> RecordFields<'a> {
             return self.reject_mistakes(ignored, spelling::CATALOG_FIELDS);
         }
         self.remaining.retain(|name, _| !ignored.contains(&name.as_str()));
-        match self.unknown().first() {
-            None => Ok(()),
-            Some(name) => Err(FieldError::new(format!("json: unknown field {name:?}"))),
+        let Some((name, (written, _))) = self.remaining.first_key_value() else { return Ok(()) };
+        if self.format != RecordFormat::File {
+            // Clients may depend on Consul's wording.
+            return Err(FieldError::new(format!("json: unknown field {written:?}")));
         }
+        let similar = self.taken.split_whitespace().find(|known| spelling::resembles(name, known));
+        let advice = similar.map(|known| format!(", did you mean {known:?}?")).unwrap_or_default();
+        Err(FieldError::new(format!("unknown field {written:?}{advice}")))
     }
 
     /// Like [`RecordFields::finish`], but rejects only [mistakes](spelling). `known` has the names of this

@@ -107,7 +107,7 @@ impl ConfigBuilder<'_> {
         let mut segments = Vec::new();
         let mut names = BTreeSet::new();
         let mut ports = BTreeSet::new();
-        for (value, number) in definitions.iter().zip(1..) {
+        for (index, value) in definitions.iter().enumerate() {
             let segment = self.read_segment(value).and_then(|segment| {
                 let has_new_name = names.insert(segment.name.to_ascii_lowercase());
                 match (has_new_name, ports.insert(segment.port)) {
@@ -119,11 +119,9 @@ impl ConfigBuilder<'_> {
             match segment {
                 Ok(segment) => segments.push(segment),
                 Err(error) => {
-                    let location = self.location("segments");
+                    let location = self.definition_location("segments", index);
                     let name = value["name"].as_str().unwrap_or_default();
-                    self.add_rule_violation(format!(
-                        "{location}: segments {number} ({name:?}): {error}"
-                    ));
+                    self.add_rule_violation(format!("{location} ({name:?}): {error}"));
                 }
             }
         }

@@ -160,17 +160,15 @@ impl<'a> ConfigBuilder<'a> {
     ) -> Vec<T> {
         let mut definitions = Vec::new();
         for path in names {
-            for (value, number) in self.definitions(path).iter().zip(1..) {
+            for (index, value) in self.definitions(path).iter().enumerate() {
                 match read(value) {
                     Ok(definition) => definitions.push(definition),
                     Err(error) => {
-                        let location = self.location(path);
+                        let location = self.definition_location(path, index);
                         // Watches have a type instead of a name.
                         let name = value["name"].as_str().or(value["type"].as_str());
                         let name = name.unwrap_or_default();
-                        self.add_rule_violation(format!(
-                            "{location}: {path} {number} ({name:?}): {error}"
-                        ));
+                        self.add_rule_violation(format!("{location} ({name:?}): {error}"));
                     }
                 }
             }

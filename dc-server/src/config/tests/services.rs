@@ -6,7 +6,7 @@ use super::*;
 fn durations_in_definitions_need_a_unit() {
     let body = "service { name = \"web\" check { ttl = 30 } }";
     let error = built(&["-dev"], &[("a.hcl", body)]).unwrap_err().to_string();
-    assert!(error.starts_with("a.hcl:1:1: service 1 (\"web\"): ttl: 30 has no unit"), "{error}");
+    assert!(error.starts_with("a.hcl:1:9: service 1 (\"web\"): ttl: 30 has no unit"), "{error}");
 }
 
 #[test]
@@ -30,8 +30,8 @@ fn bootstrap_config_entries_are_validated() {
         &["-dev"],
         "config_entries {\n  bootstrap = [{ Kind = \"proxy-defaults\", Name = \"a\" }, { Kind = \"x\" }]\n}",
         expect![[r#"
-            a.hcl:2:3: config_entries.bootstrap 1 (""): proxy-defaults/a: Name: the name must be "global"
-            a.hcl:2:3: config_entries.bootstrap 2 (""): unsupported config entry kind "x": use one of service-resolver, service-router, service-splitter, service-defaults, proxy-defaults, service-intentions, ingress-gateway, terminating-gateway, mesh"#]],
+            a.hcl:2:16: config_entries.bootstrap 1 (""): proxy-defaults/a: Name: the name must be "global"
+            a.hcl:2:57: config_entries.bootstrap 2 (""): unsupported config entry kind "x": use one of service-resolver, service-router, service-splitter, service-defaults, proxy-defaults, service-intentions, ingress-gateway, terminating-gateway, mesh"#]],
     );
 }
 
@@ -61,6 +61,17 @@ fn definitions_of_all_files_are_combined() {
 }
 
 #[test]
+fn error_names_the_file_and_line_of_the_invalid_definition() {
+    let valid = r#"service { name = "a" }"#;
+    let invalid = "service { name = \"b\" }\nservice { name = \"c\" adress = \"x\" }";
+    let error = built(&["-dev"], &[("a.hcl", valid), ("b.hcl", invalid), ("c.hcl", valid)]);
+    assert_eq!(
+        error.unwrap_err().to_string(),
+        r#"b.hcl:2:9: service 2 ("c"): unknown field "adress", did you mean "address"?"#
+    );
+}
+
+#[test]
 fn check_output_limit_and_agent_tls_are_configurable() {
     let checks = |text: &str| built(&["-dev"], &[("a.hcl", text)]).map(|it| it.agent.checks);
     let default = checks("").unwrap();
@@ -78,7 +89,7 @@ fn invalid_definitions_are_rejected_with_file_and_name() {
     let error = |text: &str| built(&["-dev"], &[("a.hcl", text)]).unwrap_err().to_string();
     for (text, expected) in [
         (r#"service { port = 1 }"#, "Missing service name"),
-        (r#"service { name = "web" prot = 1 }"#, r#"json: unknown field "prot""#),
+        (r#"service { name = "web" prot = 1 }"#, r#"unknown field "prot""#),
         (r#"check { name = "c" ttl = "1s" service_id = "x" }"#, r#"no service "x" is defined"#),
         (
             r#"check { name = "c" args = ["a"] interval = "1s" }"#,

@@ -9,9 +9,9 @@ use super::{SyntaxError, TextPosition};
 
 #[derive(Debug, Clone, PartialEq, derive_more::Display)]
 pub(super) enum Token {
-    #[display("{_0}")]
+    #[display("a word")]
     Identifier(String),
-    #[display("{_0:?}")]
+    #[display("a string")]
     Text(String),
     #[display("{_0}")]
     Number(Number),
@@ -235,7 +235,7 @@ impl<'a> Scanner<'a> {
             })
             .unwrap_or(self.rest.len());
         let text = self.advance_by(len);
-        let bad = || error(at, format!("{text} is not a number"));
+        let bad = || error(at, "invalid number: put a string in double quotes");
         let (sign, digits) = match text.strip_prefix('-') {
             Some(digits) => (-1, digits),
             None => (1, text),

@@ -88,14 +88,14 @@ fn comments_are_ignored() {
 #[test]
 fn errors_include_position_and_expected_token() {
     fails("a = ", expect![[r#"1:5: expected a value, found end of input"#]]);
-    fails("a = yes", expect![[r#"1:5: yes is not a value: write "yes" if it is a string"#]]);
+    fails("a = yes", expect![[r#"1:5: expected a value: put a string in double quotes"#]]);
     fails("a = 1\n  b 2", expect![[r#"2:5: expected "=", a label or "{", found 2"#]]);
     fails("ports {\n http = 1", expect![[r#"2:10: expected a key or "}", found end of input"#]]);
     fails("}", expect![[r#"1:1: expected a key, found "}""#]]);
     fails("a = [1 2]", expect![[r#"1:8: expected "," or "]", found 2"#]]);
     fails("a = \"x\nb\"", expect![[r#"1:5: the string is not closed with '"' on its line"#]]);
     fails("a = \"\\q\"", expect![[r#"1:6: \q is not an escape: write \\ for a backslash"#]]);
-    fails("a = 12x", expect![[r#"1:5: 12x is not a number"#]]);
+    fails("a = 12x", expect![[r#"1:5: invalid number: put a string in double quotes"#]]);
     fails("a = \"K\u{fffd}ln\"", expect!["1:7: invalid character: save the file as UTF-8"]);
     fails("/* a", expect![[r#"1:1: the comment is not closed with "*/""#]]);
     fails(
@@ -103,7 +103,19 @@ fn errors_include_position_and_expected_token() {
         expect![[r#"1:5: the heredoc is not closed with EOF on a line of its own"#]],
     );
     fails("a \"b\" = 1", expect![[r#"1:7: expected "{" after a label, found "=""#]]);
-    fails("a = 9223372036854775808", expect![[r#"1:5: 9223372036854775808 is not a number"#]]);
+    fails(
+        "a = 9223372036854775808",
+        expect![[r#"1:5: invalid number: put a string in double quotes"#]],
+    );
+}
+
+#[test]
+fn errors_do_not_quote_secrets() {
+    for text in ["token = f00d", "token = 12f00d", r#"keys = ["a" "f00d"]"#, r#"keys = ["a" f00d]"#]
+    {
+        let error = parse(text).unwrap_err().to_string();
+        assert!(!error.contains("f00d"), "{error}");
+    }
 }
 
 #[test]
@@ -116,7 +128,7 @@ fn nesting_depth_is_limited() {
 
 #[test]
 fn positions_of_keys_are_recorded() {
-    let places = parse("a = 1\nports {\n  http = 1\n}").unwrap().positions;
+    let places = parse("a = 1\nports {\n  http = 1\n}").unwrap().positions.keys;
     assert_eq!(places["ports.http"], TextPosition { line: 3, column: 3 });
     assert_eq!(places.len(), 3);
 }

@@ -44,13 +44,13 @@ pub(super) const EXPLAIN: CliCommand = CliCommand {
 
 pub(super) const RETURN: CliCommand = CliCommand {
     name: "failover return",
-    about: "Let the lookups of a service return",
+    about: "Let the lookups of a service move back",
     usage: "[options] [SERVICE]",
     arguments: ArgumentCount::One,
-    help: "Lets the lookups of a service return to the local datacenter, although its failover\n\
-           policy waits for a person (Return = \"manual\"). They return in steps once enough\n\
+    help: "Lets the lookups of a service move back to the local datacenter if its failover policy\n\
+           waits for an operator (Return = \"manual\"). They move back in steps once enough\n\
            instances are healthy. If the service was made smaller, its present size counts.\n\
-           Lookups that have moved because of errors return at once, and stay for an hour.\n\n    \
+           Lookups that have moved because of errors move back at once, and stay for an hour.\n\n    \
            $ % failover return web\n    \
            $ % failover return -all",
     flags: flags! { "all" => "Apply to all datacenters. Without a service, let all services return." },
@@ -69,9 +69,10 @@ fn permit_return(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     };
     let path = format!("/v1/federation/failover/return/{service}");
     let is_away = call.client()?.put(&path, &[], "").read_success("Error returning the lookups")?;
-    call.print(match is_away {
-        true => format!("Lookups of {service} return when enough instances are healthy"),
-        false => format!("Lookups of {service} from this datacenter are not failed over; see -all"),
+    call.print(if is_away {
+        format!("Lookups of {service} may move back; \"failover status\" shows their progress")
+    } else {
+        format!("No lookups of {service} have failed over in this datacenter: check the name, or use -all")
     })
 }
 
@@ -84,10 +85,8 @@ fn permit_everywhere(call: &mut Invocation<'_>, service: Option<String>) -> anyh
         let answer =
             client.put(&format!("/v1/federation/failover/return{end}"), &[("dc", &dc)], "");
         match answer.read_success(format!("Error returning the lookups of {dc}")) {
-            Ok(true) => {
-                call.print(format!("{dc}: lookups return when enough instances are healthy"))?
-            }
-            Ok(false) => call.print(format!("{dc}: no lookups are failed over"))?,
+            Ok(true) => call.print(format!("{dc}: lookups may move back"))?,
+            Ok(false) => call.print(format!("{dc}: no lookups have failed over"))?,
             Err(error) => {
                 writeln!(call.io.err, "{error:#}")?;
                 call.exit_code = 1;
@@ -117,7 +116,7 @@ pub(super) const STATUS: CliCommand = CliCommand {
 const MOVED: [(&str, &str); 5] = [
     ("unreachable", "a datacenter or its mesh gateways cannot be reached"),
     ("too-few-healthy", "too few healthy instances"),
-    ("waiting", "not returned yet"),
+    ("waiting", "not moved back yet"),
     ("drained", "a datacenter is drained"),
     ("checks-ignored", "health checks are ignored (failover.max_failing)"),
 ];
@@ -158,7 +157,7 @@ fn status(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         (false, false) => call.print(columns(&rows))?,
     }
     for dc in list(&report, "Lost").iter().filter_map(Value::as_str) {
-        writeln!(call.io.err, "{dc} is lost, lookups there are unknown")?;
+        writeln!(call.io.err, "{dc} is lost, so its callers are not listed")?;
     }
     print_gaps(call, &client, &report)?;
     if call.wants_json()? {
@@ -210,7 +209,7 @@ fn reasons(caller: &Value) -> Vec<&str> {
 fn print_gaps(call: &mut Invocation<'_>, client: &ApiClient, report: &Value) -> anyhow::Result<()> {
     for unknown in list(report, "Unknown") {
         let (dc, reason) = (text(unknown, "Datacenter"), text(unknown, "Reason"));
-        writeln!(call.io.err, "No response from {dc}, lookups there are unknown: {reason}")?;
+        writeln!(call.io.err, "{dc} did not respond, so its callers are not listed: {reason}")?;
     }
     for dc in list(report, "NoMajority").iter().filter_map(Value::as_str) {
         writeln!(
@@ -346,18 +345,20 @@ fn service_rows(service: &Value) -> Vec<Vec<String>> {
     rows.collect()
 }
 
-/// Formats instance counts, for example `3 in dc1 (90 %), 1 in dc2 (10 %)`. Proxies of other services have their name.
+/// Formats the answering datacenters, for example `dc1 (3 instances, 90 %), dc2 (1 instance, 10 %)`.
 fn format_shares(service: &str, caller: &Value, field: &str) -> String {
     let shares = list(caller, field).iter().map(|share| {
-        let proxies = if share["Instances"] == 1 { "proxy" } else { "proxies" };
+        let count = &share["Instances"];
+        let instances = if *count == 1 { "instance" } else { "instances" };
+        let proxies = if *count == 1 { "proxy" } else { "proxies" };
         let unit = match text(share, "Service") {
-            _ if caller["Proxies"] != true => String::new(),
-            own if is_same_name(own, service) => format!(" {proxies}"),
-            other => format!(" {proxies} of {other}"),
+            _ if caller["Proxies"] != true => instances.to_owned(),
+            own if is_same_name(own, service) => proxies.to_owned(),
+            other => format!("{proxies} of {other}"),
         };
         let percent = share["Share"].as_u64().filter(|percent| *percent < 100);
-        let percent = percent.map(|percent| format!(" ({percent} %)")).unwrap_or_default();
-        format!("{}{unit} in {}{percent}", share["Instances"], text(share, "Datacenter"))
+        let percent = percent.map(|percent| format!(", {percent} %")).unwrap_or_default();
+        format!("{} ({count} {unit}{percent})", text(share, "Datacenter"))
     });
     let shares: Vec<String> = shares.collect();
     if shares.is_empty() { EMPTY_CELL.to_owned() } else { shares.join(", ") }

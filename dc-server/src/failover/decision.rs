@@ -100,7 +100,7 @@ pub enum Reason {
     #[display("a preferred datacenter answers with errors")]
     Errors,
     /// The stored ceiling of a target is lower than its present one.
-    #[display("lookups have not returned to the preferred datacenter yet")]
+    #[display("lookups have not moved back to the preferred datacenter yet")]
     Waiting,
     #[display("a datacenter is drained")]
     Drained,
@@ -257,7 +257,7 @@ impl Reason {
             Reason::Degraded => format!("{dc} is lossy, slow or has no leader"),
             Reason::PathFails => format!("callers cannot connect to the instances in {dc}"),
             Reason::Errors => format!("{dc} answers with errors"),
-            _ => format!("lookups have not returned to {dc} yet"),
+            _ => format!("lookups have not moved back to {dc} yet"),
         }
     }
 }

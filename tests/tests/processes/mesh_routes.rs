@@ -195,7 +195,7 @@ async fn api_and_explain_show_the_chain_that_proxies_follow() {
     .await;
     until(timeouts::CHANGE, "the route to admin needs dc2", async || {
         let (code, out, _) = dc1.run(&["failover", "explain", "-lose=dc2", "-service=api"]);
-        let is_shown = out.contains("1 proxy of admin in dc2, 1 proxy in dc1")
+        let is_shown = out.contains("dc2 (1 proxy of admin), dc1 (1 proxy)")
             && out.contains("Unavailable: api");
         (code == Some(2) && is_shown).then_some(()).ok_or(out)
     })

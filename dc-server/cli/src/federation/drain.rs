@@ -234,7 +234,8 @@ fn describe(drain: &Value) -> String {
     if drain["PausedByRule"] == true {
         add(
             "continues",
-            "when the cause is gone, or if you repeat the drain with -override=RULE".to_owned(),
+            "when the cause is gone, or if you repeat the drain and name this rule with -override"
+                .to_owned(),
         );
     }
     let led = list(drain, "LeaderOf").iter().filter_map(Value::as_str);

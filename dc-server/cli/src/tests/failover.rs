@@ -26,15 +26,15 @@ fn failover_explain_prints_a_table() {
             > GET /v1/federation/failover?lose=dc2&overload=2
             Without dc2:
 
-            Service  Callers  Now       Then                Outcome
-            cache    -        -         -                   unavailable: no instances in other datacenters
-            db       dc1      3 in dc2  1 in dc1, 1 in dc3  elsewhere, overloaded (3.0 times)
-            db       dc2      3 in dc2  -                   lost
+            Service  Callers  Now                Then                                Outcome
+            cache    -        -                  -                                   unavailable: no instances in other datacenters
+            db       dc1      dc2 (3 instances)  dc1 (1 instance), dc3 (1 instance)  elsewhere, overloaded (3.0 times)
+            db       dc2      dc2 (3 instances)  -                                   lost
 
             Unavailable: cache
 
             Overloaded: db
-            ! No response from dc3, lookups there are unknown: it is lost
+            ! dc3 did not respond, so its callers are not listed: it is lost
             = 2"#]],
     );
 }
@@ -47,24 +47,24 @@ fn failover_explain_reports_each_datacenter() {
         &answers,
         "",
         expect![[r#"
-        > GET /v1/catalog/datacenters
-        > GET /v1/federation/failover?lose=dc1
-        > GET /v1/federation/failover?lose=dc2
-        Without dc1:
+            > GET /v1/catalog/datacenters
+            > GET /v1/federation/failover?lose=dc1
+            > GET /v1/federation/failover?lose=dc2
+            Without dc1:
 
-        No services to report.
+            No services to report.
 
-        Without dc2:
+            Without dc2:
 
-        Service  Callers  Now       Then                Outcome
-        cache    -        -         -                   unavailable: no instances in other datacenters
-        db       dc1      3 in dc2  1 in dc1, 1 in dc3  elsewhere, overloaded (3.0 times)
-        db       dc2      3 in dc2  -                   lost
+            Service  Callers  Now                Then                                Outcome
+            cache    -        -                  -                                   unavailable: no instances in other datacenters
+            db       dc1      dc2 (3 instances)  dc1 (1 instance), dc3 (1 instance)  elsewhere, overloaded (3.0 times)
+            db       dc2      dc2 (3 instances)  -                                   lost
 
-        Unavailable: cache
+            Unavailable: cache
 
-        Overloaded: db
-        = 2"#]],
+            Overloaded: db
+            = 2"#]],
     );
     let answers = [(200, r#"["dc1"]"#), (200, FINE)];
     assert_exchange(
@@ -108,7 +108,7 @@ fn failover_status_lists_only_lookups_that_have_moved() {
         {"Datacenter":"dc1","Reason":"requested","Now":[{"Datacenter":"dc1","Instances":3}],
          "FailedPaths":[{"Datacenter":"dc2","Service":"web","Error":"10.2.0.5:80: no response"}]},
         {"Datacenter":"dc2","Reason":"waiting","Now":[{"Datacenter":"dc1","Instances":3}],
-         "PendingReturn":{"Text":"waits for an operator"}},
+         "PendingReturn":{"Text":"lookups move back after the hold-down time"}},
         {"Datacenter":"dc3","Reason":"degraded","Moved":25,"Ceilings":[{"Text":"dc2 is lossy"}],
          "Now":[{"Datacenter":"dc2","Instances":3,"Share":75},{"Datacenter":"dc1","Instances":1,"Share":25}]},
         {"Datacenter":"dc4","Reason":"no-policy","Now":[]}]}]}"#;
@@ -123,10 +123,10 @@ fn failover_status_lists_only_lookups_that_have_moved() {
             > GET /v1/federation/failover?stale
             > GET /v1/status/leader
             > GET /v1/federation/failover/errors
-            Service  Callers  Answered by                       Moved  Reason
-            web      dc2      3 in dc1                          -      not returned yet; waits for an operator
-            web      dc3      3 in dc2 (75 %), 1 in dc1 (25 %)  25 %   dc2 is lossy
-            web      dc4      -                                 -      unavailable: no healthy instance
+            Service  Callers  Answered by                                      Moved  Reason
+            web      dc2      dc1 (3 instances)                                -      not moved back yet; lookups move back after the hold-down time
+            web      dc3      dc2 (3 instances, 75 %), dc1 (1 instance, 25 %)  25 %   dc2 is lossy
+            web      dc4      -                                                -      unavailable: no healthy instance
 
             Failed paths:
             Service  Callers  Cannot reach  Error
@@ -149,13 +149,13 @@ fn all_datacenters_that_answer_permit_their_returns() {
         &answers,
         "",
         expect![[r#"
-        > GET /v1/catalog/datacenters
-        > PUT /v1/federation/failover/return?dc=dc1
-        > PUT /v1/federation/failover/return?dc=dc2
-        > PUT /v1/federation/failover/return?dc=dc3
-        dc1: lookups return when enough instances are healthy
-        dc3: no lookups are failed over
-        ! Error returning the lookups of dc2: Unexpected response code: 500 (dc2 is lost)
-        = 1"#]],
+            > GET /v1/catalog/datacenters
+            > PUT /v1/federation/failover/return?dc=dc1
+            > PUT /v1/federation/failover/return?dc=dc2
+            > PUT /v1/federation/failover/return?dc=dc3
+            dc1: lookups may move back
+            dc3: no lookups have failed over
+            ! Error returning the lookups of dc2: Unexpected response code: 500 (dc2 is lost)
+            = 1"#]],
     );
 }

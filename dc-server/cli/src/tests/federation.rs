@@ -326,9 +326,9 @@ fn refused_drains_and_returns_are_explained() {
         &[(200, "true")],
         "",
         expect![[r#"
-        > PUT /v1/federation/failover/return/web
-        Lookups of web return when enough instances are healthy
-        = 0"#]],
+            > PUT /v1/federation/failover/return/web
+            Lookups of web may move back; "failover status" shows their progress
+            = 0"#]],
     );
 }
 

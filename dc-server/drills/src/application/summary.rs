@@ -118,6 +118,9 @@ fn add_outages(report: &mut DrillReport, history: &ProbeHistory, faults: &DrillH
     if made < history.attempts.len() {
         answer.push_str(" It did not run while its own container was down.");
     }
+    if let Some(longest) = longest {
+        answer += &format!(" First error: {}", longest.first_error);
+    }
     report.answers.push(answer);
     let time = longest.map(Outage::duration).unwrap_or_default();
     let is_over = outages.iter().all(|outage| outage.has_ended);
@@ -142,7 +145,7 @@ fn add_outages(report: &mut DrillReport, history: &ProbeHistory, faults: &DrillH
 
 /// Describes the longest outage, after the name of its probe.
 fn describe(longest: &Outage, all: &[Outage], history: &DrillHistory) -> String {
-    let Outage { from, to, has_ended, failed, attempts, first_error } = longest;
+    let Outage { from, to, has_ended, failed, attempts, .. } = longest;
     let mut text = format!("failed for {}", format_seconds(longest.duration()));
     if let Some(fault) = history.faults.iter().rfind(|fault| fault.started_at <= *to) {
         let (after, since) = match fault.cleared_at.filter(|cleared_at| cleared_at <= from) {
@@ -176,7 +179,7 @@ fn describe(longest: &Outage, all: &[Outage], history: &DrillHistory) -> String 
             all.len()
         );
     }
-    format!("{text} First error: {first_error}")
+    text
 }
 
 /// Adds the recovery point of a data probe.

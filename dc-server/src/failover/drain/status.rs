@@ -121,7 +121,8 @@ impl FailoverRequests {
             let obstacle = health_obstacle(dc, view.health(dc)).or_else(|| {
                 match access.here().view(&[Resource::Service]) == 0 {
                     true => instances(),
-                    false => instances().map(|_| format!("a service in {dc} is not complete")),
+                    false => instances()
+                        .map(|_| format!("a service has too few healthy instances in {dc}")),
                 }
             });
             let mut status = DrainStatus::new(drain, &usage);

@@ -20,7 +20,7 @@ use crate::failover::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct PendingReturn {
-    /// What it waits for.
+    /// Says when the lookups move back, or how many already have.
     pub text: String,
     /// The datacenters that lookups have left, and that have too few healthy instances.
     pub incomplete: Vec<Datacenter>,
@@ -39,18 +39,18 @@ impl PendingReturn {
         let (dc, status, stored) = (datacenter(at), &statuses[at], candidates[at].stored.as_ref()?);
         let present = ceilings(policy, &statuses)[at];
         let text = if !status.reachable {
-            format!("waits until {dc} is reachable")
+            format!("lookups move back when {dc} is reachable")
         } else if complete.is_empty() {
             let history = view.history().get(dc, &fold(&candidates[at].target.service));
             shortage(policy, dc, status, history.map_or(0, RecentHealth::healthy_before))
         } else if status.is_blocked {
-            format!("waits until the path checks to {dc} pass")
+            format!("lookups move back when the path checks to {dc} pass")
         } else if present.errors <= present.stored {
-            format!("waits until the errors in {dc} end")
+            format!("lookups move back when the errors in {dc} end")
         } else if present.degraded <= present.stored {
-            format!("waits until {dc} is healthy")
+            format!("lookups move back when {dc} is healthy")
         } else if present.instances <= present.stored {
-            format!("waits for more healthy instances in {dc}")
+            format!("lookups move back when {dc} has more healthy instances")
         } else {
             delay(policy, status, stored)
         };
@@ -78,26 +78,30 @@ fn shortage(
         && status.normal <= each * before.max(total) as u64;
     if !is_even && healthy_weight < weight {
         return format!(
-            "waits for a healthy capacity of {weight} (the sum of weights) in {dc}, which has {healthy_weight}"
+            "lookups move back when the weights of the healthy instances in {dc} add up to {weight} (now {healthy_weight})"
         );
     }
     let required = if is_even { instances.max(weight.div_ceil(each)) } else { instances };
-    let noun = if required == 1 { "instance" } else { "instances" };
-    format!("waits for {required} healthy {noun} in {dc}, which has {healthy}")
+    if required == 1 {
+        return format!("lookups move back when {dc} has a healthy instance");
+    }
+    format!("lookups move back when {dc} has {required} healthy instances (now {healthy})")
 }
 
 /// Describes the return to a target that is complete.
 fn delay(policy: &FailoverPolicy, status: &TargetStatus, stored: &StoredCeiling) -> String {
     if needs_permission(policy, stored) {
-        "waits for an operator (causeway failover return)".to_owned()
+        "lookups move back when an operator runs causeway failover return".to_owned()
     } else if stored.is_rising && status.drained == 100 {
-        "waits for the end of the drain".to_owned()
+        "lookups move back when the drain ends".to_owned()
     } else if stored.is_rising {
-        format!("{} % have returned", stored.percent)
+        format!("{} % of the lookups have moved back", stored.percent)
     } else if stored.relapses > 0 {
         let time = duration::format(hold_down(policy, stored));
-        format!("waits for the end of the hold-down time, which is {time} after repeated failures")
+        format!(
+            "lookups move back after the hold-down time, which is {time} because of repeated failures"
+        )
     } else {
-        "waits for the end of the hold-down time".to_owned()
+        "lookups move back after the hold-down time".to_owned()
     }
 }

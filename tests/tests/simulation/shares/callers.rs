@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use client::ApiRequest;
+use client::{AgentConnection, ApiRequest};
 use hickory_proto::{
     op::{Edns, Message, Query},
     rr::{Name, RData, RecordType},
@@ -44,8 +44,8 @@ type Choice = Vec<(Ipv4Addr, f64)>;
 
 #[derive(Clone)]
 pub(super) struct Callers {
-    ordinary: Vec<Arc<Agent>>,
-    balancers: Vec<Arc<Agent>>,
+    ordinary: Arc<[AgentConnection]>,
+    balancers: Arc<[AgentConnection]>,
     dns: dns::DnsHandle,
 }
 
@@ -71,7 +71,13 @@ impl Callers {
         let balancers = agents(ClientFailover::LookupsAndCatalog);
         let config = dns::Config { listen: Vec::new(), settings: Default::default() };
         let (dns, _) = cluster.enter(node, || dns::bind(config, ordinary[0].clone()).unwrap());
-        Self { ordinary, balancers, dns }
+        let connect =
+            |agents: Vec<Arc<Agent>>| agents.into_iter().map(in_process::connect).collect();
+        cluster.enter(node, || Self {
+            ordinary: connect(ordinary),
+            balancers: connect(balancers),
+            dns,
+        })
     }
 
     /// Lets all callers of a kind send the same number of requests to `web`.
@@ -160,8 +166,8 @@ impl Callers {
     }
 }
 
-async fn get(agent: &Arc<Agent>, path: &str) -> Vec<Value> {
+async fn get(agent: &AgentConnection, path: &str) -> Vec<Value> {
     let query = &[("passing", "")];
     let request = ApiRequest { method: Method::GET, path, query, body: Bytes::new() };
-    in_process::connect(agent.clone()).send(request, TIMEOUT).await.unwrap().json().unwrap()
+    agent.send(request, TIMEOUT).await.unwrap().json().unwrap()
 }

@@ -98,6 +98,7 @@ def main() -> int:
         case _:
             sys.exit(__doc__)
     guides = [path for folder in FOLDERS for path in sorted((DOCS / folder).glob("*.md"))]
+    guides.append(DOCS / "reference/commands.md")
     errors = [f"{path.relative_to(DOCS)}: {error}" for path in guides for error in unknown_words(program, path)]
     errors += [f"{page}: failed" for page in pages or PAGES if not passes(program, page)]
     print("\n".join(errors) or "all guides passed")

@@ -44,7 +44,9 @@ fn promote(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
     let left = left_behind(&mut client, dc);
     if call.args.is_set("dry-run") {
-        return call.print(left?.unwrap_or_else(|| format!("Everything would move to {dc}.")));
+        return call.print(
+            left?.unwrap_or_else(|| format!("A promotion of {dc} would leave no records behind.")),
+        );
     }
     // The primary may be lost, so nothing here prevents the promotion.
     if let Some(text) = left.unwrap_or_else(|error| Some(error.to_string())) {

@@ -164,7 +164,11 @@ fn print_change(call: &mut Invocation<'_>, answer: &Value) -> anyhow::Result<()>
     if !objections.is_empty() {
         call.print(format!("Overridden:\n{rows}"))?;
     }
-    let prefix = if call.args.is_set("dry-run") { "Nothing was changed. Planned: " } else { "" };
+    let prefix = if call.args.is_set("dry-run") {
+        "The drain would be accepted. Nothing was changed.\n"
+    } else {
+        ""
+    };
     call.print(format!("{prefix}{}", describe(&answer["Drain"])))
 }
 
@@ -244,7 +248,14 @@ fn describe(drain: &Value) -> String {
     for lookup in listed.clone() {
         let name = lookup_name(text(lookup, "Service"), lookup);
         let label = if lookup["Accepted"] == true { "accepted" } else { "still answers" };
-        add(label, format!("{name} for {}: {}", text(lookup, "Callers"), text(lookup, "Reason")));
+        add(
+            label,
+            format!(
+                "{name} for callers in {}: {}",
+                text(lookup, "Callers"),
+                text(lookup, "Reason")
+            ),
+        );
     }
     if let Some(more @ 1..) = remaining.checked_sub(listed.len() as u64) {
         add("not shown", format!("{more} more"));
@@ -252,7 +263,7 @@ fn describe(drain: &Value) -> String {
     match drain["ReturnWaitsFor"].as_str() {
         Some(obstacle) => add("return waits", obstacle.to_owned()),
         None if drain.get("ExpiresMs").is_some() => {
-            add("returns", format_time(&drain["ExpiresMs"], DATE_AND_TIME));
+            add("expires", format_time(&drain["ExpiresMs"], DATE_AND_TIME));
         }
         None => {}
     }

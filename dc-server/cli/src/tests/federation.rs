@@ -232,7 +232,7 @@ fn drains_are_started_shown_and_resumed() {
             > PUT /v1/federation/drain/dc2?over=10m&expires=3h&reason=new%20switches
             dc2: draining, 40 % of its lookups are answered by other datacenters
               paused: web: 7 of 10 instances outside of dc2 pass
-              returns: 2025-12-22 14:02:10 UTC
+              expires: 2025-12-22 14:02:10 UTC
               services: web
               reason: new switches
             = 0"#]],
@@ -245,7 +245,7 @@ fn drains_are_started_shown_and_resumed() {
         > GET /v1/federation/drain
         dc2: draining, 40 % of its lookups are answered by other datacenters
           paused: web: 7 of 10 instances outside of dc2 pass
-          returns: 2025-12-22 14:02:10 UTC
+          expires: 2025-12-22 14:02:10 UTC
           services: web
           reason: new switches
         = 0"#]],
@@ -260,7 +260,7 @@ fn drains_are_started_shown_and_resumed() {
         > PUT /v1/federation/drain/dc2?resume=1
         dc2: draining, 40 % of its lookups are answered by other datacenters
           paused: web: 7 of 10 instances outside of dc2 pass
-          returns: 2025-12-22 14:02:10 UTC
+          expires: 2025-12-22 14:02:10 UTC
           services: web
           reason: new switches
         = 0"#]],
@@ -417,7 +417,7 @@ fn dry_run_promotes_nothing() {
         "",
         expect![[r#"
             > GET /v1/federation/promote/dc2
-            Everything would move to dc2.
+            A promotion of dc2 would leave no records behind.
             = 0"#]],
     );
 }
@@ -437,7 +437,7 @@ fn waiting_for_a_drain_lists_what_remains() {
         > GET /v1/federation/drain
         > GET /v1/federation/drain
         dc2: draining, all steps are taken, but it still answers lookups
-          still answers: db (tag primary) for dc1: no substitute
+          still answers: db (tag primary) for callers in dc1: no substitute
         dc2: drained, 100 % of its lookups are answered by other datacenters
           lookups: none recorded during the drain
           open connections: unknown

@@ -13,7 +13,7 @@ fi
 
 binary=$(realpath "${2:-target/debug/causeway}")
 repository=$PWD
-programs="curl ip jq nsenter prometheus python3 setpriv"
+programs="curl ip jq nsenter prometheus runuser setpriv setsid"
 # shellcheck source=tests/clients/common.sh
 source tests/clients/common.sh
 
@@ -84,6 +84,11 @@ lose_machine() { # ADDRESS
   find "$MACHINES/$1/lib" "$MACHINES/$1/etc" -mindepth 1 -delete
   rm "$MACHINES/$1/agent"
 }
+shows() { # TEXT COMMAND...
+  local text=$1
+  shift
+  "$@" 2>/dev/null | grep -qE -- "$text"
+}
 have_leaders() { # ADDRESS...
   local address
   for address; do curl -fsSk "https://$address:8501/v1/status/leader" | grep -q : || return 1; done
@@ -104,19 +109,17 @@ for block in "$work"/block-*; do
   source "$block" >>"$work/commands.log" 2>&1
   if [ ! -e "$work/10.1.0.1" ] && [ -e machines ]; then
     while read -r _ _ node address; do create_machine "$node" "$address"; done <machines
-    for address in 10.1.1.1 10.2.1.1; do ssh -n $address "python3 -m http.server 80 >/dev/null 2>&1 &"; done
   fi
   if grep -q 'enable --now' "$block"; then
     await "each datacenter has a leader" have_leaders 10.1.0.1 10.2.0.1 10.3.0.1
   fi
+  # The page tells the reader to wait for the health checks.
+  if grep -q 'config write' "$block"; then
+    await "web survives the loss of dc1" shows "web +dc3 .*dc2[^,]* elsewhere" causeway failover explain -lose=dc1
+  fi
 done
 echo "followed the page"
 
-shows() { # TEXT COMMAND...
-  local text=$1
-  shift
-  "$@" 2>/dev/null | grep -qE -- "$text"
-}
 has_nodes() { # COUNT DATACENTER
   [ "$(causeway catalog nodes -datacenter="$2" 2>/dev/null | grep -c "^$2-")" = "$1" ]
 }
@@ -126,7 +129,7 @@ instances() { # DATACENTER
 await "all datacenters are healthy" shows "dc3 +healthy .* 3/3" causeway federation status
 await "web is healthy in dc1" shows 1 instances dc1
 await "web is healthy in dc2" shows 1 instances dc2
-await "web survives the loss of dc2" shows "web +dc3 .* 1 in dc1" causeway failover explain -lose=dc2
+await "the web UI is enabled" ssh -n 10.1.0.1 "curl -fsS http://127.0.0.1:8500/ui/sign-in"
 
 cp "$repository"/docs/examples/*.yml prometheus/
 chmod -R go+rX prometheus "$work/home"

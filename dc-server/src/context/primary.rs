@@ -25,7 +25,7 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const READS_STILL_WORK: &str = "config entries and global ACL records can only be written in the \
                                 primary datacenter; reads still work here. If it does not return, \
-                                promote another datacenter";
+                                promote another datacenter (causeway federation promote)";
 
 /// How long a write is repeated while datacenters disagree on the primary. Longer than a promotion
 /// takes to spread in a healthy federation.

@@ -112,7 +112,7 @@ pub enum Reason {
     NoPolicy,
     /// Lookups should move, but no other target is sufficient.
     #[display(
-        "no other datacenter of the policy is reachable and has enough healthy instances for it"
+        "the other datacenters of the policy are unreachable, drained or have too few healthy instances"
     )]
     NoSubstitute,
     /// There is no instance, but a datacenter without a mirror may have some.

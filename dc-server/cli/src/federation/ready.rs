@@ -55,7 +55,7 @@ fn accept(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut query = call.args.parameters(&["finding", "reason"]);
     query.extend(call.args.switches(&["undo"]));
     let answer = call.client()?.put(&format!("/v1/federation/accept/{dc}"), &query, "");
-    let answer: Value = answer.read_json("Error accepting the finding")?;
+    let answer: Value = answer.read_json("Error changing the accepted findings")?;
     let accepted = list(&answer["Drain"], "Accepted").iter();
     let rows: Vec<_> =
         accepted.map(|it| row(["", text(it, "Finding"), text(it, "Reason")])).collect();

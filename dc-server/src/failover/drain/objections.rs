@@ -41,7 +41,7 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
         };
         if finding.rule == ReadinessRule::Primary {
             "is the primary datacenter. Configuration entries and global ACLs cannot change while it is \
-             switched off: promote another one first (causeway federation promote)"
+             switched off: promote another datacenter first (causeway federation promote)"
                 .clone_into(&mut finding.text);
         }
         if forbids {

@@ -205,7 +205,8 @@ impl FederationRequests {
         let mut events =
             federation.events().await.map_err(|error| RpcError::Failed(error.to_string()))?;
         hide_in_events(&mut events, &*self.context.authorize(request, &self.context.home)?);
-        let local = MergedTimeline::from_server(federation.me(), events);
+        let local =
+            MergedTimeline::from_server(federation.me(), events, self.context.raft.failure());
         let peers = async {
             match scope {
                 FederationScope::Federation | FederationScope::Datacenter => {

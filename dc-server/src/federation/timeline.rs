@@ -30,6 +30,9 @@ pub struct TimelineSource {
     pub server: NodeName,
     /// Number of its latest event; 0 if it has none.
     pub sequence: u64,
+    /// Why the server takes no part in Raft now, for example because its disk is full.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raft_failure: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,10 +45,14 @@ pub struct MissingTimeline {
 }
 
 impl MergedTimeline {
-    pub fn from_server(me: &MemberProfile, events: Vec<TimelineEvent>) -> Self {
+    pub fn from_server(
+        me: &MemberProfile,
+        events: Vec<TimelineEvent>,
+        raft_failure: Option<String>,
+    ) -> Self {
         let sequence = events.last().map_or(0, |event| event.sequence);
         let (datacenter, server) = (me.dc.clone(), me.name.clone());
-        let servers = vec![TimelineSource { datacenter, server, sequence }];
+        let servers = vec![TimelineSource { datacenter, server, sequence, raft_failure }];
         Self { events, servers, unreachable: Vec::new() }
     }
 
@@ -97,7 +104,7 @@ mod tests {
         }
         let events: Vec<TimelineEvent> = timeline.events().cloned().collect();
         let sequence = events.last().map_or(0, |event| event.sequence);
-        let servers = vec![TimelineSource { datacenter: dc, server, sequence }];
+        let servers = vec![TimelineSource { datacenter: dc, server, sequence, raft_failure: None }];
         MergedTimeline { events, servers, unreachable: Vec::new() }
     }
 

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!                                        ┌─▶ cache ─▶ portions ─▶ answer, from the state and the mirrors
-//! view ─▶ decision: ceilings, shares ────┼─▶ moves: timeline, metrics
+//! view ─▶ decision: ceilings, shares ────┼─▶ moves: timeline, metrics; share_log: the last hour
 //!  ▲                                     └─▶ forecast, on a changed view ─▶ readiness, status of drains
 //!  └── history, stored ceilings (progress), steps of drains, failed paths and errors (signals)
 //! ```
@@ -39,6 +39,7 @@ pub mod progress;
 pub mod readiness;
 mod record;
 pub mod requests;
+pub mod share_log;
 mod shares;
 pub mod signals;
 mod states;
@@ -64,6 +65,7 @@ use api::{
 };
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use state::view::StateView;
 use tokio::{sync::watch, time::Instant};
 use topology::Datacenter;
@@ -72,6 +74,7 @@ use wan_federation::Federation;
 use self::{
     cache::DecisionKey,
     decision::Reason,
+    share_log::ShareLog,
     signals::Signals,
     states::RequestStates,
     step::LookupRequest,
@@ -102,6 +105,7 @@ pub struct Failover {
     filters_len: AtomicUsize,
     usage: Usage,
     signals: Signals,
+    share_log: Mutex<ShareLog>,
     /// When the answers for restricted tokens have last changed.
     changes: VisibleChanges,
     observations: ArcSwap<Observations>,
@@ -149,6 +153,7 @@ impl Failover {
             filters_len: AtomicUsize::new(0),
             usage: Usage::default(),
             signals: Signals::default(),
+            share_log: Mutex::default(),
             changes: VisibleChanges::default(),
             observations: ArcSwap::default(),
             observations_version: watch::Sender::new(0),

@@ -67,10 +67,19 @@ impl FailoverRequests {
         let used = self.datacenter_usage(request).await.lookups;
         let cost = self.explain_cost(&explain) + used.len() * SERVICE_COST;
         let client = access.here().clone();
+        let now = failover.start.elapsed();
+        let now_ms = self.context.unix_time_ms();
         let forecast = move || {
             let mut local =
                 forecast(&failover.view(), explain.service.as_ref(), &used, &explain.lost)?;
             let has_hidden = !explain.is_complete && local.retain_visible(&access);
+            if let (Some(service), [], [only]) =
+                (&explain.service, &*explain.lost, &mut *local.services)
+            {
+                let log = failover.share_log.lock();
+                only.answers.history =
+                    log.history(service, now, now_ms, |dc, name| access.may_read_service(dc, name));
+            }
             // The anonymous token does not learn that records are hidden.
             Ok((local, has_hidden && !access.here().token().is_anonymous()))
         };

@@ -25,6 +25,7 @@ pub use self::pending_return::PendingReturn;
 use super::{
     decision::{AnsweringInstances, Decision, Reason, decide},
     plan::FailoverTarget,
+    share_log::ShareHistory,
     shares::percent,
     subject::FailoverSubject,
     view::FederationView,
@@ -91,6 +92,9 @@ pub struct Answers {
     /// service only has proxies, or if it has a router or a splitter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proxies: bool,
+    /// The shares of the last hour. Only in answers about the present state of a single service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<ShareHistory>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -300,6 +304,7 @@ impl Views<'_> {
                 reason,
             }),
             proxies: true,
+            history: None,
         })
     }
 
@@ -338,6 +343,7 @@ impl Views<'_> {
             then,
             drained,
             proxies: subject.is_connect(),
+            history: None,
         };
         let all = FailoverTarget::local(service.clone()).count_lookup(None);
         let registered = view.count(view.home(), &all)?.total;

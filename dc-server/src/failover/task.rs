@@ -40,6 +40,7 @@ use super::{
     plan::{FailoverTarget, plan_subject},
     progress::{ProgressMemory, advance},
     record::with_ceilings,
+    share_log::ShareSampler,
     shares::divide,
     subject::FailoverSubject,
     view::{FederationView, Observations},
@@ -73,6 +74,9 @@ pub struct FailoverRecorder {
     /// What all failovers depend on, at the last check as the leader.
     checked: Option<FailoverRules>,
     moves: MoveReporter,
+    shares: ShareSampler,
+    /// The rules at the last check in any role.
+    sampled: Option<FailoverRules>,
 }
 
 /// A change of these may affect every service.
@@ -96,6 +100,8 @@ impl FailoverRecorder {
             records: BTreeMap::new(),
             checked: None,
             moves: MoveReporter::new(),
+            shares: ShareSampler::default(),
+            sampled: None,
         }
     }
 
@@ -109,6 +115,7 @@ impl FailoverRecorder {
                 warn!(%error, "could not record the failovers of services, retrying");
                 self.checked = None;
             }
+            self.shares.sample(&self.failover).await;
             sleep(CHECK_PAUSE).await;
             // Without a record, lookups would return as soon as an instance recovers.
             let _no_change = timeout(api::poll::delay(CHECK_INTERVAL), changed).await;
@@ -120,6 +127,13 @@ impl FailoverRecorder {
         let (view, mut due) = self.observe(now)?;
         let state = view.rules();
         self.moves.count_records(state.failovers());
+        add_dependents(state, &mut due);
+        self.shares.mark(&due);
+        let rules = FailoverRules::of(&view);
+        if self.sampled.as_ref() != Some(&rules) {
+            self.shares.mark_all();
+            self.sampled = Some(rules.clone());
+        }
         if !self.raft.is_leader() || self.raft.check_support(CommandGroup::Failover).is_err() {
             self.memories.clear();
             self.next_checks.clear();
@@ -127,8 +141,6 @@ impl FailoverRecorder {
             self.checked = None;
             return Ok(());
         }
-        add_dependents(state, &mut due);
-        let rules = FailoverRules::of(&view);
         if self.checked.as_ref() != Some(&rules) {
             due.extend(view.service_names().iter().map(fold));
             due.extend(self.records.keys().cloned());
@@ -192,6 +204,9 @@ impl FailoverRecorder {
             limits.changed_since(&before.limits).map(|(service, _)| service.clone()),
         );
         wakes_lookups |= drains != before.drains || !limited.is_empty();
+        if drains != before.drains {
+            self.shares.mark_all();
+        }
         changed.extend(limited);
         let observations =
             Arc::new(Observations { history: self.history.history.clone(), drains, limits });

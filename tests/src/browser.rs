@@ -180,6 +180,17 @@ impl Browser {
         self.wait_for("!window.isLeft && document.readyState == 'complete'").await;
     }
 
+    /// Types into the focused element, key by key. `\r` is Enter.
+    pub async fn type_keys(&mut self, text: &str) {
+        for letter in text.chars() {
+            let key = if letter == '\r' { "Enter".to_owned() } else { letter.to_string() };
+            for kind in ["keyDown", "keyUp"] {
+                let event = json!({ "type": kind, "key": key, "text": letter });
+                self.call("Input.dispatchKeyEvent", event).await;
+            }
+        }
+    }
+
     /// Returns an image of the page in PNG format; of its complete height if requested.
     pub async fn screenshot(&mut self, complete: bool) -> Vec<u8> {
         let params = json!({ "format": "png", "captureBeyondViewport": complete });

@@ -1,366 +1,102 @@
-//! What is wrong in the federation, and what an operator should do about it. Pure functions.
+//! What is wrong, who is affected, where the traffic goes now, and what to do.
+//!
+//! Each submodule turns one kind of evidence into advice. They only arrange what the servers report: shares and
+//! their reasons are never calculated here. A symptom is left out if the advice for its cause covers it.
 
-use std::collections::BTreeMap;
+mod datacenters;
+mod drains;
+mod services;
+mod storage;
+mod witnesses;
 
 use maud::{Markup, html};
 
-use crate::status::{DatacenterStatus, FederationStatus, is_reachable};
+use crate::{
+    document::Context,
+    failover::{Lookups, answering},
+    situation::Situation,
+};
 
-/// Names that a title lists; more are counted.
-const NAMED_MAX: usize = 3;
+/// Lookups whose targets one piece of advice lists.
+const LOOKUPS_SHOWN: usize = 3;
 
-/// A problem of one or several datacenters.
 #[derive(Debug)]
-pub(crate) struct Advice<'a> {
+pub(crate) struct Advice {
+    pub(crate) severity: Severity,
     pub(crate) title: String,
-    pub(crate) datacenters: Vec<&'a DatacenterStatus>,
-    /// What this means for requests.
-    pub(crate) effect: Markup,
-    pub(crate) action: Markup,
+    evidence: Markup,
+    affected: Markup,
+    traffic: Markup,
+    /// Begins with the most important step, in bold.
+    action: Markup,
 }
 
 /// The most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Problem {
-    /// All other datacenters are lost.
-    Isolated,
-    Lost,
-    /// It rejects the datacenter of this agent, which was removed or has the name of another cluster.
-    Rejecting,
-    /// Lost, but other datacenters reach it.
-    NoDirectPath,
-    OneWay,
-    Leaderless,
-    Partial,
-    /// A site has half of the voters or more.
-    Sites,
-    Lossy,
-    Slow,
-    Lagging,
-    Unseen,
-    /// Lost after it was drained.
-    SwitchedOff,
-    /// Of a later version.
-    Other,
+pub(crate) enum Severity {
+    /// Requests fail.
+    Critical,
+    /// Somebody has to act before they do.
+    Warning,
+    /// An operator or a policy intends this state.
+    Planned,
 }
 
-/// Returns one entry for each kind of problem. The `drained` datacenters may be switched off.
-pub(crate) fn advise<'a>(status: &'a FederationStatus, drained: &[String]) -> Vec<Advice<'a>> {
-    let mut problems = BTreeMap::<Problem, Vec<&DatacenterStatus>>::new();
-    for dc in &status.datacenters {
-        if let Some(problem) = problem(status, dc) {
-            let is_planned = problem == Problem::Lost && drained.contains(&dc.name);
-            let problem = if is_planned { Problem::SwitchedOff } else { problem };
-            problems.entry(problem).or_default().push(dc);
-        }
-        if dc.site_problem.is_some() {
-            problems.entry(Problem::Sites).or_default().push(dc);
-        }
-    }
-    let advice = problems.into_iter().map(|(problem, datacenters)| Advice {
-        title: title(status, problem, &datacenters),
-        effect: effect(status, problem, &datacenters),
-        action: action(status, problem, &datacenters),
-        datacenters,
-    });
-    advice.collect()
+/// Returns the most urgent advice first, and causes before their effects.
+pub(crate) fn advise(cx: &Context<'_>, situation: &Situation<'_>) -> Vec<Advice> {
+    let mut all = storage::advise(situation);
+    all.extend(datacenters::advise(situation));
+    all.extend(services::advise(cx, situation));
+    all.extend(situation.drains.iter().map(|drain| drains::advise(situation, drain)));
+    all.sort_by_key(|advice| advice.severity);
+    all
 }
 
-fn problem(status: &FederationStatus, dc: &DatacenterStatus) -> Option<Problem> {
-    Some(match dc.health() {
-        "healthy" | "left" => return None,
-        "lost" if is_isolated(status) => Problem::Isolated,
-        "lost" if !reached_by(status, dc).is_empty() => Problem::NoDirectPath,
-        "lost" => Problem::Lost,
-        "rejecting" => Problem::Rejecting,
-        "one-way" => Problem::OneWay,
-        "leaderless" => Problem::Leaderless,
-        "partial" => Problem::Partial,
-        "lossy" => Problem::Lossy,
-        "slow" => Problem::Slow,
-        "lagging" => Problem::Lagging,
-        "unseen" => Problem::Unseen,
-        _ => Problem::Other,
-    })
-}
-
-/// With a single other datacenter, nobody can tell which of the two has failed.
-fn is_isolated(status: &FederationStatus) -> bool {
-    let others = || status.datacenters.iter().filter(|dc| !dc.own && dc.health() != "left");
-    others().count() > 1 && others().all(|dc| dc.health() == "lost")
-}
-
-fn reached_by<'a>(status: &'a FederationStatus, dc: &'a DatacenterStatus) -> Vec<&'a str> {
-    let reports = status.reports_of_others(&dc.name);
-    reports.filter(|(_, cell)| is_reachable(&cell.health)).map(|(from, _)| from).collect()
-}
-
-fn title(status: &FederationStatus, problem: Problem, datacenters: &[&DatacenterStatus]) -> String {
-    let (own, names) = (&status.datacenter, names(datacenters));
-    let one = datacenters.len() == 1;
-    let (is, has) = if one { ("is", "has") } else { ("are", "have") };
-    match (problem, datacenters) {
-        (Problem::Isolated, _) => format!("{own} reaches no other datacenter"),
-        (Problem::Lost, _) => format!("{names} {is} lost"),
-        (Problem::SwitchedOff, _) => format!("{names} {is} drained and switched off"),
-        (Problem::Rejecting, _) => {
-            format!("{names} {} {own}", if one { "rejects" } else { "reject" })
-        }
-        (Problem::NoDirectPath, [dc]) => {
-            format!("{own} cannot reach {names}, but {} can", enumerate(&reached_by(status, dc)))
-        }
-        (Problem::NoDirectPath, _) => format!("{own} cannot reach {names}, but others can"),
-        (Problem::OneWay, _) => format!("{own} cannot reach {names}, although packets arrive"),
-        (Problem::Leaderless, _) => format!("{names} {has} no leader"),
-        (Problem::Partial, [dc]) => {
-            let (down, (_, all)) = (dc.failed_servers().count(), dc.servers_up());
-            format!(
-                "{down} of {all} servers of {names} {}",
-                if down == 1 { "is down" } else { "are down" }
-            )
-        }
-        (Problem::Partial, _) => format!("Some servers of {names} are down"),
-        (Problem::Sites, _) => format!("{names} would not survive the loss of every site"),
-        (Problem::Lossy, _) => format!("Packets to {names} get lost"),
-        (Problem::Slow, _) => format!("Packets to {names} take far longer than usual"),
-        (Problem::Lagging, _) => format!("{own} has outdated data of {names}"),
-        (Problem::Unseen, _) => {
-            format!("{names} {} never reached", if one { "was" } else { "were" })
-        }
-        (Problem::Other, [dc]) => format!("{names} is {}", dc.health()),
-        (Problem::Other, _) => format!("{names} have problems"),
-    }
-}
-
-fn effect(
-    status: &FederationStatus,
-    problem: Problem,
-    datacenters: &[&DatacenterStatus],
-) -> Markup {
-    let names = names(datacenters);
-    match problem {
-        Problem::Isolated => html! {
-            "Services of " (status.datacenter) " continue to work. Requests to other datacenters fail; DNS and \
-             stale reads return their last known state."
-        },
-        Problem::Lost | Problem::SwitchedOff => html! {
-            "Requests to " (names) " fail. DNS and stale reads return the last known state."
-            @if problem == Problem::Lost && status.datacenters.len() == 2 {
-                " No third datacenter can confirm the loss: if only the link has failed, " (names) " continues to run."
+impl Advice {
+    pub(crate) fn show(&self) -> Markup {
+        html! {
+            dl.facts {
+                div { dt { "What is wrong" } dd { (self.evidence) } }
+                div { dt { "Who is affected" } dd { (self.affected) } }
+                div { dt { "Traffic now" } dd { (self.traffic) } }
+                div { dt { "What to do" } dd { (self.action) } }
             }
-        },
-        Problem::NoDirectPath | Problem::OneWay => html! {
-            "Requests to " (names) " go through other datacenters if these reach it. Otherwise they fail."
-        },
-        Problem::Leaderless => html! { "Writes fail. DNS and stale reads work." },
-        Problem::Partial => html! { "Requests are answered by the other servers." },
-        Problem::Sites => {
-            html! { "None now. If the largest site is lost, writes and locks stop, and the latest writes may be gone." }
         }
-        Problem::Lossy | Problem::Slow => {
-            html! { "Requests to " (names) " take longer, and some may fail." }
-        }
-        Problem::Lagging => {
-            html! { "Lookups that fail over to " (names) " may return instances that no longer exist." }
-        }
-        Problem::Rejecting | Problem::Unseen => html! { "Requests to " (names) " fail." },
-        Problem::Other => html! { "Requests to " (names) " may fail." },
     }
 }
 
-/// Begins with the most important step.
-fn action(
-    status: &FederationStatus,
-    problem: Problem,
-    datacenters: &[&DatacenterStatus],
-) -> Markup {
-    let (own, names) = (&status.datacenter, names(datacenters));
-    match problem {
-        Problem::Isolated => html! {
-            b { "Check the connection of " (own) " to the other datacenters (UDP port 8302)." }
-            " They have probably not all failed at once."
-        },
-        Problem::Lost => lost(status, datacenters),
-        Problem::SwitchedOff => html! {
-            b { "Finish the maintenance." } " Then start " (names) ", and run "
-            code { "causeway federation return" } "."
-        },
-        Problem::NoDirectPath => html! {
-            b { "Check the network between " (own) " and " (names) " (UDP port 8302)." }
-        },
-        Problem::Rejecting => html! {
-            b { "Read the reason in the evidence." }
-            " If " (own) " was removed from the federation by mistake, run "
-            code { "causeway federation remove -undo " (own) } " in another datacenter."
-        },
-        Problem::OneWay => html! {
-            b { "Check firewalls and routes from " (own) " to " (names) " (UDP port 8302)." }
-        },
-        Problem::Leaderless => html! {
-            b { "Start the failed servers" (failed_servers(datacenters)) "." }
-            " More than half of all servers must run. If that is impossible, recover the remaining ones with "
-            code { "peers.json" } "."
-        },
-        Problem::Partial => {
-            html! { b { "Check the failed servers" (failed_servers(datacenters)) "." } }
+impl Severity {
+    pub(crate) fn class(self) -> &'static str {
+        match self {
+            Severity::Critical => "critical",
+            Severity::Warning => "warning",
+            Severity::Planned => "planned",
         }
-        Problem::Sites => html! {
-            b { "Give every site fewer than half of the voters." }
-            @for dc in datacenters { " " (dc.name) ": " (dc.site_problem.as_deref().unwrap_or_default()) "." }
-        },
-        Problem::Lossy | Problem::Slow => {
-            html! { b { "Check the network between " (own) " and " (names) "." } }
-        }
-        Problem::Lagging => html! {
-            b { "Check the bandwidth between " (own) " and " (names) "." }
-            " If it is too low for the mirrored keys, remove prefixes from " code { "federation.mirror_kv" } "."
-        },
-        Problem::Unseen => html! {
-            b { "Check the addresses that the servers of " (names) " advertise, firewalls (UDP port 8302) and certificates." }
-        },
-        Problem::Other => html! { b { "Check the servers and the network of " (names) "." } },
     }
 }
 
-fn lost(status: &FederationStatus, datacenters: &[&DatacenterStatus]) -> Markup {
-    let primary = status.primary.as_ref().map(|primary| &primary.datacenter);
-    let primary = datacenters.iter().find(|dc| Some(&dc.name) == primary);
-    let name = if let [dc] = datacenters { dc.name.as_str() } else { "DATACENTER" };
+/// Says where the lookups go that have moved away from the datacenters.
+fn traffic_from(situation: &Situation<'_>, datacenters: &[&str]) -> Markup {
+    let has_moved = |lookups: &Lookups<'_>| {
+        lookups.caller.ceilings.iter().any(|ceiling| datacenters.contains(&&*ceiling.datacenter))
+    };
+    let moved: Vec<Lookups<'_>> = situation.report.lookups().filter(has_moved).collect();
     html! {
-        b {
-            "Check the power and the network of " (names(datacenters))
-            @if status.datacenters.len() == 2 { ", and the connection of " (status.datacenter) " to it" }
-            "."
-        }
-        " If it will not come back, run " code { "causeway federation remove " (name) } "."
-        @if let Some(primary) = primary {
-            " " (primary.name) " is the primary datacenter: to change ACLs and configuration entries now, run "
-            code { "causeway federation promote" } " in another one."
-        }
+        @if !moved.is_empty() { (traffic(&moved)) }
+        @else if situation.is_report_complete { "No lookups have moved because of this." }
+        @else { "Unknown: a datacenter did not respond, or your token hides services." }
     }
 }
 
-/// Returns the names after a colon; nothing if there are none.
-fn failed_servers(datacenters: &[&DatacenterStatus]) -> String {
-    let servers = datacenters.iter().flat_map(|dc| dc.failed_servers());
-    let servers: Vec<&str> = servers.map(|server| server.name.as_str()).collect();
-    if servers.is_empty() { String::new() } else { format!(": {}", servers.join(", ")) }
-}
-
-fn names(datacenters: &[&DatacenterStatus]) -> String {
-    let names: Vec<&str> = datacenters.iter().map(|dc| dc.name.as_str()).collect();
-    match names.len() {
-        ..=NAMED_MAX => enumerate(&names),
-        count => format!("{count} datacenters"),
-    }
-}
-
-/// Writes names as in "dc1, dc2 and dc3".
-pub(crate) fn enumerate(names: &[&str]) -> String {
-    match names {
-        [] => String::new(),
-        [only] => (*only).to_owned(),
-        [first @ .., last] => format!("{} and {last}", first.join(", ")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-
-    use super::*;
-
-    fn datacenter(name: &str, health: &str) -> Value {
-        json!({
-            "Name": name, "Own": name == "dc1", "Health": health, "HeldSeconds": 7.4, "Evidence": "1 of 2 servers down",
-            "Servers": [
-                { "Name": format!("{name}-a"), "Status": "alive", "Path": "up" },
-                { "Name": format!("{name}-b"), "Status": "failed", "Path": if health == "healthy" { "up" } else { "down" } },
-            ]
-        })
-    }
-
-    /// `dc1` sees the others like this; `matrix` has what they report about each other.
-    fn status(others: &[(&str, &str)], matrix: &Value) -> FederationStatus {
-        let datacenters = others.iter().map(|(name, health)| datacenter(name, health));
-        let datacenters: Vec<Value> =
-            std::iter::once(datacenter("dc1", "healthy")).chain(datacenters).collect();
-        serde_json::from_value(json!({
-            "Datacenter": "dc1", "Server": "dc1-a", "Primary": { "Datacenter": "dc2" },
-            "Datacenters": datacenters, "Matrix": matrix,
-        }))
-        .unwrap()
-    }
-
-    fn titles(status: &FederationStatus) -> Vec<String> {
-        advise(status, &[]).into_iter().map(|advice| advice.title).collect()
-    }
-
-    #[test]
-    fn healthy_and_left_datacenters_need_no_advice() {
-        assert!(
-            advise(&status(&[("dc2", "healthy"), ("dc3", "left")], &json!([])), &[]).is_empty()
-        );
-        let lost = status(&[("dc2", "lost"), ("dc3", "healthy")], &json!([]));
-        assert_eq!(advise(&lost, &["dc2".to_owned()])[0].title, "dc2 is drained and switched off");
-    }
-
-    #[test]
-    fn every_problem_has_an_effect_and_an_action() {
-        for health in [
-            "lost",
-            "rejecting",
-            "partial",
-            "lossy",
-            "slow",
-            "lagging",
-            "leaderless",
-            "one-way",
-            "unseen",
-            "new-problem",
-        ] {
-            let status = status(&[("dc2", health)], &json!([]));
-            let [advice] = &advise(&status, &[])[..] else { panic!("{health}") };
-            assert!(advice.title.contains("dc2"), "{}", advice.title);
-            assert!(!advice.effect.0.is_empty() && !advice.action.0.is_empty());
-            match health {
-                "partial" => {
-                    assert!(advice.action.0.contains("servers: dc2-b."), "{}", advice.action.0)
-                }
-                "lost" => {
-                    assert!(advice.action.0.contains("federation promote"), "{}", advice.action.0)
-                }
-                _ => {}
+fn traffic(all: &[Lookups<'_>]) -> Markup {
+    html! {
+        @for Lookups { service, caller } in all.iter().take(LOOKUPS_SHOWN) {
+            p {
+                "Lookups of " b { (service) } @if let Some(lookup) = &caller.lookup { " (" (lookup) ")" }
+                " from " (caller.datacenter) @if caller.now.is_empty() { " find " } @else { " go to " }
+                (answering(&caller.now, service)) "."
             }
         }
-    }
-
-    #[test]
-    fn datacenters_with_the_same_problem_share_their_advice() {
-        let healthy = ("dc9", "healthy");
-        let lost = ["dc2", "dc3", "dc4", "dc5"].map(|name| (name, "lost"));
-        let titles = |others: &[(&str, &str)]| titles(&status(others, &json!([])));
-        assert_eq!(titles(&[lost[0], lost[1], healthy]), ["dc2 and dc3 are lost"]);
-        assert_eq!(titles(&[&lost[..], &[healthy]].concat()), ["4 datacenters are lost"]);
-        assert_eq!(titles(&[("dc2", "leaderless"), lost[1]]), ["dc3 is lost", "dc2 has no leader"]);
-    }
-
-    #[test]
-    fn a_failed_network_is_told_from_a_failed_datacenter() {
-        assert_eq!(
-            titles(&status(&[("dc2", "lost"), ("dc3", "lost")], &json!([]))),
-            ["dc1 reaches no other datacenter"]
-        );
-        let matrix = |current: bool| json!([{ "From": "dc3", "Current": current, "To": [{ "Datacenter": "dc2", "Health": "healthy" }] }]);
-        let others = [("dc2", "lost"), ("dc3", "healthy")];
-        assert_eq!(titles(&status(&others, &matrix(true))), ["dc1 cannot reach dc2, but dc3 can"]);
-        assert_eq!(titles(&status(&others, &matrix(false))), ["dc2 is lost"]);
-    }
-
-    #[test]
-    fn failed_servers_of_the_own_datacenter_are_a_problem() {
-        let mut status = status(&[], &json!([]));
-        status.datacenters[0].servers[1].path = "down".to_owned();
-        assert_eq!(titles(&status), ["1 of 2 servers of dc1 is down"]);
+        @if all.len() > LOOKUPS_SHOWN { p { a href="#services" { "and " (all.len() - LOOKUPS_SHOWN) " more" } } }
     }
 }

@@ -201,7 +201,7 @@ impl Api {
         self.send(method, &url, body.into()).await.ok()
     }
 
-    /// Returns those of the resources that the token may read. They have no names, such as `operator`.
+    /// Returns the resources that the token may read. For resources with names, the rule for the empty prefix counts.
     pub(crate) async fn readable(
         &self,
         resources: &[&'static str],

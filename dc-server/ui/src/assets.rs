@@ -26,13 +26,22 @@ pub(crate) struct Asset {
 pub(crate) const STYLE: Asset = Asset {
     name: "style.css",
     content_type: "text/css; charset=utf-8",
-    parts: &[THEME, include_str!("assets/style.css"), include_str!("assets/forms.css")],
+    parts: &[
+        THEME,
+        include_str!("assets/style.css"),
+        include_str!("assets/traffic.css"),
+        include_str!("assets/forms.css"),
+    ],
 };
 
 pub(crate) const SCRIPT: Asset = Asset {
     name: "script.js",
     content_type: "text/javascript; charset=utf-8",
-    parts: &[include_str!("assets/script.js"), include_str!("assets/forms.js")],
+    parts: &[
+        include_str!("assets/script.js"),
+        include_str!("assets/lists.js"),
+        include_str!("assets/forms.js"),
+    ],
 };
 
 pub(crate) const ICON: Asset = Asset {

@@ -1,5 +1,7 @@
 //! The frame of all pages: navigation, notices, and the headers that restrict what a page may do.
 
+mod permissions;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use axum::{
@@ -29,8 +31,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 /// What the API says about a token that does not exist.
 const UNKNOWN_TOKEN: &str = "ACL not found";
 
-/// The resources that whole pages are about.
-const ACL: &str = "acl";
+/// The resource that the pages about the federation require.
 pub(crate) const OPERATOR: &str = "operator";
 
 /// All that a page needs.
@@ -40,12 +41,13 @@ pub(crate) struct Context<'a> {
     pub(crate) api: &'a Api,
     datacenters: OnceCell<Vec<String>>,
     federation: OnceCell<Result<FederationStatus, PageError>>,
+    open_sections: OnceCell<Vec<Section>>,
 }
 
 impl<'a> Context<'a> {
     pub(crate) fn new(config: &'a Config, request: &'a PageRequest, api: &'a Api) -> Self {
         let (datacenters, federation) = (OnceCell::new(), OnceCell::new());
-        Self { config, request, api, datacenters, federation }
+        Self { config, request, api, datacenters, federation, open_sections: OnceCell::new() }
     }
 
     /// Returns the names of all datacenters; only that of this agent if they are unknown. Requests them
@@ -67,14 +69,9 @@ impl<'a> Context<'a> {
         self.federation.get_or_init(request).await.as_ref()
     }
 
-    /// Returns what whole pages are about and the token may read. Without a token, all pages are
-    /// offered: they say that it is needed.
-    async fn readable_resources(&self) -> Vec<&'static str> {
-        let all = [ACL, OPERATOR];
-        match self.config.acls && !self.request.token().is_empty() {
-            true => self.api.readable(&all).await.unwrap_or(all.to_vec()),
-            false => all.to_vec(),
-        }
+    /// Returns the sections that the visitor can open.
+    pub(crate) async fn open_sections(&self) -> &[Section] {
+        self.open_sections.get_or_init(|| permissions::open_sections(self)).await
     }
 
     /// Returns the names of the datacenters that are lost now; none if they are unknown.
@@ -119,6 +116,7 @@ pub(crate) enum Outcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Section {
     Federation,
+    Timeline,
     WhatIf,
     Services,
     Mesh,
@@ -217,7 +215,7 @@ pub(crate) fn problem(cx: &Context<'_>, error: &PageError) -> Markup {
 }
 
 pub(crate) fn sign_in_url(cx: &Context<'_>) -> Url {
-    cx.page("sign-in").with("next", &cx.request.path)
+    cx.page("sign-in").with_some("next", &cx.request.path_and_query)
 }
 
 /// Says what the token of the session has to do with an error; nothing if another one cannot help.
@@ -289,6 +287,7 @@ async fn navigation(cx: &Context<'_>, page: &Page) -> Markup {
     let single = if dc == "*" { cx.config.dc.as_str() } else { dc };
     let entries = [
         (Section::Federation, "Federation", Url::new(&cx.config.root)),
+        (Section::Timeline, "Timeline", cx.page("timeline")),
         (Section::WhatIf, "What if", cx.page("what-if")),
         (Section::Services, "Services", cx.page_of(dc, "services")),
         (Section::Mesh, "Service mesh", cx.page_of(single, "intentions")),
@@ -297,12 +296,9 @@ async fn navigation(cx: &Context<'_>, page: &Page) -> Markup {
         (Section::Access, "Access control", cx.page_of(single, "acls").name("tokens")),
         (Section::Drills, "Drills", cx.page("drills")),
     ];
-    let readable = cx.readable_resources().await;
-    let entries = entries.into_iter().filter(|(section, ..)| match section {
-        Section::Federation => readable.contains(&OPERATOR),
-        Section::Access => readable.contains(&ACL),
-        Section::Drills => cx.config.reports.is_some() && readable.contains(&OPERATOR),
-        _ => true,
+    let open = cx.open_sections().await;
+    let entries = entries.into_iter().filter(|(section, ..)| {
+        open.contains(section) && (*section != Section::Drills || cx.config.reports.is_some())
     });
     html! {
         nav.site aria-label="Pages" {
@@ -313,7 +309,7 @@ async fn navigation(cx: &Context<'_>, page: &Page) -> Markup {
                 }
             }
             (datacenter_menu(cx, page, dc).await)
-            @if cx.config.acls { (session(cx)) }
+            @if cx.config.acls && (page.section != Section::SignIn || !cx.request.token().is_empty()) { (session(cx)) }
         }
     }
 }

@@ -1,9 +1,17 @@
 //! Where lookups of services are answered, from `/v1/federation/failover`.
 
+use std::cmp::Reverse;
+
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use crate::{api::PageError, document::Context, health::badge, links::Url};
+use crate::{
+    api::PageError,
+    document::Context,
+    health::badge,
+    links::Url,
+    wording::{count, sentence},
+};
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -43,24 +51,95 @@ pub(crate) struct Caller {
     pub(crate) outcome: Outcome,
     pub(crate) now: Vec<Answering>,
     pub(crate) then: Vec<Answering>,
-    lookup: Option<String>,
-    reason: Option<String>,
-    pending_return: Option<PendingReturn>,
+    /// What the lookups select, such as a tag; `None` for the whole service.
+    pub(crate) lookup: Option<String>,
     #[serde(default)]
-    failed_paths: Vec<FailedPath>,
+    pub(crate) reason: Reason,
+    /// The percentage of the lookups that other targets answer than usual.
+    #[serde(default)]
+    pub(crate) moved: u8,
+    #[serde(default)]
+    pub(crate) ceilings: Vec<Ceiling>,
+    pub(crate) pending_return: Option<PendingReturn>,
+    #[serde(default)]
+    pub(crate) failed_paths: Vec<FailedPath>,
+    pub(crate) history: Option<ShareHistory>,
 }
 
-#[derive(Debug, Clone, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct FailedPath {
-    datacenter: String,
-    error: String,
+/// The lookups of one service from one datacenter.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Lookups<'a> {
+    pub(crate) service: &'a str,
+    pub(crate) caller: &'a Caller,
 }
 
+/// Why lookups go where they go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Reason {
+    Requested,
+    Weights,
+    NotRegistered,
+    TooFewHealthy,
+    Unreachable,
+    Degraded,
+    Errors,
+    Waiting,
+    Drained,
+    ChecksIgnored,
+    NoPolicy,
+    NoSubstitute,
+    NoMirror,
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+/// A datacenter that gets fewer lookups than usual.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct PendingReturn {
+pub(crate) struct Ceiling {
+    pub(crate) datacenter: String,
+    pub(crate) reason: Reason,
     text: String,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct FailedPath {
+    pub(crate) datacenter: String,
+    pub(crate) error: String,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct PendingReturn {
+    pub(crate) text: String,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct ShareHistory {
+    pub(crate) until_ms: i64,
+    /// Oldest first.
+    pub(crate) changes: Vec<ShareChange>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct ShareChange {
+    pub(crate) time_ms: i64,
+    pub(crate) shares: Vec<TargetShare>,
+    pub(crate) reason: Reason,
+    pub(crate) text: String,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct TargetShare {
+    pub(crate) datacenter: String,
+    pub(crate) service: String,
+    pub(crate) share: u8,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -69,7 +148,7 @@ pub(crate) struct Answering {
     pub(crate) datacenter: String,
     pub(crate) service: String,
     pub(crate) instances: usize,
-    share: Option<u8>,
+    pub(crate) share: Option<u8>,
 }
 
 /// What happens to lookups, from best to worst.
@@ -91,9 +170,9 @@ impl Outcome {
     /// Returns the class and the name.
     fn style(self) -> (&'static str, &'static str) {
         match self {
-            Outcome::Lost => ("left", "clients lost"),
+            Outcome::Lost => ("left", "callers lost"),
             Outcome::Own => ("passing", "served locally"),
-            Outcome::Elsewhere => ("warning", "failed over"),
+            Outcome::Elsewhere => ("warning", "served remotely"),
             Outcome::Overloaded => ("warning", "overloaded"),
             Outcome::Nowhere => ("critical", "unavailable"),
             Outcome::Other => ("left", "unknown"),
@@ -111,18 +190,73 @@ impl Outcome {
     }
 }
 
+impl Caller {
+    pub(crate) fn uses(&self, dc: &str) -> bool {
+        self.now.iter().any(|group| group.datacenter == dc)
+    }
+
+    /// Shows the present state. A policy can send lookups to a remote datacenter without any failure.
+    pub(crate) fn badge(&self) -> Markup {
+        let part = if (1..100).contains(&self.moved) { "partly " } else { "" };
+        match self.reason {
+            _ if self.outcome != Outcome::Elsewhere => self.outcome.badge(),
+            _ if self.is_as_configured() => badge("planned", "routed by policy"),
+            Reason::Drained => badge("planned", &format!("{part}drained")),
+            _ => badge("warning", &format!("{part}failed over")),
+        }
+    }
+
+    /// Says why the lookups go where they go now.
+    pub(crate) fn explanation(&self) -> String {
+        let general = match self.reason {
+            Reason::NoPolicy => "no failover policy leads to another datacenter",
+            Reason::NoSubstitute => "no other datacenter of the policy can take over",
+            Reason::NoMirror => "the instances of a remote datacenter are not known yet",
+            Reason::ChecksIgnored => "more checks fail than failover.max_failing allows",
+            _ if !self.ceilings.is_empty() => "",
+            Reason::Weights => "the policy divides the lookups",
+            Reason::NotRegistered => "the service is not registered in the callers' datacenter",
+            Reason::TooFewHealthy => "the preferred datacenter has too few healthy instances",
+            _ => "the servers give no reason",
+        };
+        let texts = self.ceilings.iter().map(|ceiling| &*ceiling.text).chain([general]);
+        Vec::from_iter(texts.filter(|text| !text.is_empty())).join("; ")
+    }
+
+    fn is_as_configured(&self) -> bool {
+        matches!(self.reason, Reason::Requested | Reason::Weights | Reason::NotRegistered)
+    }
+
+    fn is_notable(&self) -> bool {
+        self.outcome.is_notable() || !self.failed_paths.is_empty()
+    }
+}
+
 impl FailoverReport {
+    /// Leaves out selections without instances: a tag that nobody has says nothing about the service.
+    pub(crate) fn lookups(&self) -> impl Iterator<Item = Lookups<'_>> {
+        self.services.iter().flat_map(|report| {
+            let selections = report.lookups.iter().filter(|caller| !caller.now.is_empty());
+            let callers = report.callers.iter().chain(selections);
+            callers.map(|caller| Lookups { service: &report.service, caller })
+        })
+    }
+
     /// Returns the services of which an operator should know, with the clients that notice something;
     /// the worst first.
     pub(crate) fn notable(&self) -> Vec<ServiceReport> {
-        let notable = self.services.iter().filter(|service| service.outcome.is_notable());
+        let notable = self.services.iter().filter(|service| {
+            service.outcome.is_notable() || service.callers.iter().any(Caller::is_notable)
+        });
         let mut notable: Vec<ServiceReport> = notable.cloned().collect();
         for service in &mut notable {
             let is_overloaded = service.outcome == Outcome::Overloaded;
-            service.callers.retain(|caller| is_overloaded || caller.outcome.is_notable());
+            service.callers.retain(|caller| is_overloaded || caller.is_notable());
             service.lookups.retain(|caller| caller.outcome.is_notable());
         }
-        notable.sort_by(|a, b| (b.outcome, &a.service).cmp(&(a.outcome, &b.service)));
+        notable.sort_by_key(|it| {
+            (Reverse(it.outcome), it.callers.iter().all(Caller::is_as_configured))
+        });
         notable
     }
 
@@ -139,7 +273,7 @@ pub(crate) async fn report(
     service: &str,
 ) -> Result<FailoverReport, PageError> {
     let url = Url::new("/v1/federation/failover").with_some("lose", &assumed_lost.join(","));
-    cx.api.poll(url.with_some("service", service)).await
+    cx.api.poll(url.with_some("service", service).with("stale", "")).await
 }
 
 /// Counts the services by what happens to their lookups.
@@ -159,15 +293,16 @@ pub(crate) fn figures(report: &FailoverReport) -> Markup {
     }
 }
 
-/// Lists who answers, such as "3 instances in dc2".
+/// Lists who answers, such as "dc1 75 % (6 instances), dc2 25 % (1 instance)".
 pub(crate) fn answering(groups: &[Answering], service: &str) -> Markup {
     html! {
-        @if groups.is_empty() { "nobody" }
+        @if groups.is_empty() { "no healthy instance" }
         @for (nth, group) in groups.iter().enumerate() {
             @if nth > 0 { ", " }
-            (group.instances) " in " (group.datacenter)
-            @if let Some(share @ ..100) = group.share { " (" (share) " %)" }
-            @if group.service != service { " (" (group.service) ")" }
+            @if group.service != service { (group.service) " in " }
+            (group.datacenter)
+            @if let Some(share @ ..100) = group.share { "\u{a0}" (share) "\u{a0}%" }
+            " " span.note { "(" (count(group.instances, "instance").replace(' ', "\u{a0}")) ")" }
         }
     }
 }
@@ -180,10 +315,10 @@ pub(crate) fn table<'a>(
     changes: bool,
 ) -> Markup {
     html! {
-        table.rows {
+        table.rows.lookups {
             thead {
                 tr {
-                    th { "Service" } th { "Clients in" } th { "Answered by" }
+                    th { "Service" } th { "Callers in" } th { "Answered by" }
                     @if changes { th { "Then" } }
                     th { "Result" }
                 }
@@ -193,16 +328,17 @@ pub(crate) fn table<'a>(
                     @for caller in service.callers.iter().chain(&service.lookups) {
                         tr {
                             td data-name="Service" { a href=(cx.page_of(&caller.datacenter, "services").name(&service.service)) { (service.service) } }
-                            td data-name="Clients in" { (caller.datacenter) @if let Some(lookup) = &caller.lookup { " (" (lookup) ")" } }
+                            td data-name="Callers in" { (caller.datacenter) @if let Some(lookup) = &caller.lookup { " (" (lookup) ")" } }
                             td data-name="Answered by" { (answering(&caller.now, &service.service)) }
                             @if changes { td data-name="Then" { (answering(&caller.then, &service.service)) } }
-                            td data-name="Result" { (result(service, caller)) }
+                            td data-name="Result" { (result(service, caller, changes)) }
                         }
                     }
                     @if service.callers.is_empty() {
                         tr {
                             td data-name="Service" { a href=(cx.page_of("*", "services").with("q", &service.service)) { (service.service) } }
-                            td data-name="Instances" colspan=(if changes { 3 } else { 2 }) { "only in lost datacenters" }
+                            td data-name="Callers in" { "any datacenter" }
+                            td data-name="Answered by" colspan=[changes.then_some(2)] { "nobody: all instances are in lost datacenters" }
                             td data-name="Result" { (service.outcome.badge()) }
                         }
                     }
@@ -212,21 +348,22 @@ pub(crate) fn table<'a>(
     }
 }
 
-fn result(service: &ServiceReport, caller: &Caller) -> Markup {
+fn result(service: &ServiceReport, caller: &Caller, is_forecast: bool) -> Markup {
     let overloaded = service.outcome == Outcome::Overloaded
         && matches!(caller.outcome, Outcome::Own | Outcome::Elsewhere);
     html! {
-        @if caller.outcome == Outcome::Elsewhere && caller.reason.as_deref() == Some("drained") {
-            (badge("warning", "drained"))
-        } @else {
-            (caller.outcome.badge())
-        }
-        @if let Some(pending) = &caller.pending_return { " " (pending.text) }
-        @for path in &caller.failed_paths {
-            " " (badge("critical", &format!("cannot reach {}", path.datacenter))) " " (path.error)
-        }
+        @if is_forecast { (caller.outcome.badge()) } @else { (caller.badge()) }
         @if let Some(load) = service.load.filter(|_| overloaded) {
             " " (badge("warning", &format!("{load:.1} times the load")))
+        }
+        @if !is_forecast && caller.reason != Reason::Requested {
+            p.note {
+                (caller.explanation()) "."
+                @if let Some(pending) = &caller.pending_return { " " (sentence(&pending.text)) }
+            }
+        }
+        @for path in &caller.failed_paths {
+            p { (badge("critical", &format!("cannot connect to {}", path.datacenter))) " " span.note { (path.error) } }
         }
     }
 }

@@ -1,32 +1,28 @@
-//! The start page: what is lost, since when and according to whom, and where services are answered now.
+//! The start page. Its first screen has the most urgent advice beside a picture of the traffic. The affected
+//! services, the latest incidents and the state of each datacenter follow.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use serde::Deserialize;
 
 use crate::{
-    advice::{Advice, advise, enumerate},
+    advice::{Advice, advise},
     api::PageError,
-    document::{Context, Page, Section, duration, problem, table},
-    error_rates,
+    datacenters,
+    document::{Context, Page, Section, table},
     failover::{self, FailoverReport, Outcome},
     health::badge,
-    links::Url,
-    map::{self, Card, Line},
+    links::{Url, encode},
     readiness,
-    status::{DatacenterStatus, FederationStatus, MatrixCell, MatrixRow, is_reachable},
-    timeline::Timeline,
+    situation::Situation,
+    status::FederationStatus,
+    timeline, traffic_map,
+    wording::count,
 };
 
-/// Services in each table. The page "What if" has all.
-const SERVICES_SHOWN: usize = 10;
-
-/// Servers that are named as observers; more are counted.
-const OBSERVERS_NAMED: usize = 3;
+/// Services in the table. The page "What if" has all.
+const SERVICES_SHOWN: usize = 8;
 
 pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
     let status = match cx.federation().await {
@@ -34,133 +30,67 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
         Err(error) if error.is_denied() => return Err(error.clone()),
         Err(error) => return Ok(without_servers(cx, error).await),
     };
-    let (failover, error_rates, (readiness, drained), timeline) = tokio::join!(
-        failover::report(cx, &[], ""),
-        error_rates::section(cx, ""),
-        readiness::summary(cx),
-        cx.api.get::<Timeline>(Url::new("/v1/federation/timeline")),
-    );
-    let advice = advise(status, &drained);
-    let unavailable = failover.as_ref().map_or(0, |report| report.count(Outcome::Nowhere));
-    let (class, title) = headline(status, &advice, unavailable);
+    let (situation, readiness) =
+        tokio::join!(Situation::read(cx, status), readiness::section(cx, status));
+    let advice = advise(cx, &situation);
+    let (class, title) = headline(&situation, advice.first());
     let content = html! {
         h1 class={ "state " (class) } { (title) }
+        div.overview {
+            div {
+                div class={ "notice " (class) } { (advice.first().map_or_else(|| all_clear(&situation), Advice::show)) }
+                @for further in advice.iter().skip(1) {
+                    details class={ "notice " (further.severity.class()) } id=(encode(&further.title)) {
+                        summary { "Also: " (badge(further.severity.class(), &further.title)) }
+                        (further.show())
+                    }
+                }
+                (refused(status))
+                @for (subject, reason) in &situation.missing {
+                    p.notice.warning { "This page cannot show " (subject) ": " (reason) }
+                }
+            }
+            (traffic_map::draw(&situation))
+        }
+        (services(cx, &situation.report))
+        (situation.errors.show(cx, SERVICES_SHOWN))
+        (timeline::view::recent(cx, &situation.timeline))
         (readiness)
-        @for advice in &advice { (explain(status, timeline.as_ref().ok(), advice, advice.title != title)) }
-        (refused(status))
-        (match &failover {
-            Ok(report) => services(cx, report),
-            Err(error) => problem(cx, error),
-        })
-        (error_rates)
-        section aria-labelledby="datacenters" {
-            h2 #datacenters { "Datacenters" }
-            (draw(status))
-            (datacenters(cx, status))
-        }
-        (matrix(status))
-        section aria-labelledby="timeline" {
-            h2 #timeline { "Timeline" }
-            (match &timeline {
-                Ok(timeline) => timeline.show(),
-                Err(error) => problem(cx, error),
-            })
-        }
+        (datacenters::sections(cx, status))
     };
     Ok(Page::new(Section::Federation, title, content))
 }
 
 /// Returns the class and the text of the heading.
-fn headline(
-    status: &FederationStatus,
-    advice: &[Advice<'_>],
-    unavailable: usize,
-) -> (&'static str, String) {
-    let names: BTreeSet<&str> =
-        advice.iter().flat_map(|advice| &advice.datacenters).map(|dc| &*dc.name).collect();
+fn headline(situation: &Situation<'_>, most_urgent: Option<&Advice>) -> (&'static str, String) {
+    let status = situation.status;
     let all = status.datacenters.iter().filter(|dc| dc.health() != "left").count();
-    match (advice, all, unavailable) {
-        ([], 1, 0) => ("healthy", format!("{} is healthy", status.datacenter)),
-        ([], _, 0) => ("healthy", format!("All {all} datacenters are healthy")),
-        ([], _, 1) => ("critical", "1 service has no healthy instance".to_owned()),
-        ([], ..) => ("critical", format!("{unavailable} services have no healthy instance")),
-        ([only], ..) => {
-            let is_lost = only.datacenters.iter().any(|dc| !is_reachable(dc.health()));
-            (if is_lost { "lost" } else { "warning" }, only.title.clone())
+    match most_urgent {
+        Some(advice) => (advice.severity.class(), advice.title.clone()),
+        None if !situation.missing.is_empty() => {
+            ("warning", "The state is only partly known".to_owned())
         }
-        _ => ("lost", format!("{} of {all} datacenters have problems", names.len())),
+        None if all == 1 => ("healthy", format!("{} is healthy", status.datacenter)),
+        None => ("healthy", format!("All {all} datacenters are healthy")),
     }
 }
 
-/// Shows a problem: since when, according to whom, what it means, and what to do.
-fn explain(
-    status: &FederationStatus,
-    timeline: Option<&Timeline>,
-    advice: &Advice<'_>,
-    has_title: bool,
-) -> Markup {
+fn all_clear(situation: &Situation<'_>) -> Markup {
+    let remote = situation.report.count(Outcome::Elsewhere);
     html! {
-        section.notice.problem {
-            @if has_title { h2 { (advice.title) } }
-            dl.facts {
-                @if let [dc] = &advice.datacenters[..] {
-                    @if let Some(since) = since(status, timeline, dc) { div { dt { "Since" } dd { (since) } } }
-                    div { dt { "According to" } dd { (witnesses(status, dc)) } }
-                } @else {
-                    @for dc in &advice.datacenters {
-                        div {
-                            dt { b { (dc.name) } }
-                            dd { @if let Some(since) = since(status, timeline, dc) { (since) ", " } "according to " (witnesses(status, dc)) }
-                        }
+        dl.facts {
+            div { dt { "Servers" } dd { "Every datacenter responds and has a leader." } }
+            @if situation.is_report_complete {
+                div {
+                    dt { "Traffic now" }
+                    dd {
+                        @if remote == 0 { "Every datacenter answers its own callers." }
+                        @else { "Policies send lookups of " (count(remote, "service")) " to remote datacenters." }
                     }
                 }
-                div { dt { "Effect" } dd { (advice.effect) } }
-                div { dt { "What to do" } dd { (advice.action) } }
-            }
-            details {
-                summary { "Evidence" }
-                @for dc in &advice.datacenters { p { b { (dc.name) } ": " (dc.evidence) } }
             }
         }
     }
-}
-
-fn since(
-    status: &FederationStatus,
-    timeline: Option<&Timeline>,
-    dc: &DatacenterStatus,
-) -> Option<Markup> {
-    let time = age(dc.held_seconds)?;
-    let moment = timeline.and_then(|timeline| timeline.last_change(&status.datacenter, &dc.name));
-    Some(
-        html! { b { (duration(time)) } " ago" @if let Some(moment) = moment { " (" (moment) " UTC)" } },
-    )
-}
-
-/// Names who reports a problem, and which datacenters contradict.
-fn witnesses(status: &FederationStatus, dc: &DatacenterStatus) -> String {
-    let observers: BTreeSet<&str> = dc
-        .failed_servers()
-        .flat_map(|server| &server.watched_by)
-        .map(|observer| observer.server.as_str())
-        .collect();
-    let observers: Vec<&str> = observers.into_iter().collect();
-    let servers = match observers.len() {
-        0 => status.server.clone(),
-        1..=OBSERVERS_NAMED => enumerate(&observers),
-        count => format!("{count} servers"),
-    };
-    let (agreeing, others): (Vec<_>, Vec<_>) =
-        status.reports_of_others(&dc.name).partition(|(_, cell)| cell.health == dc.health());
-    let agreeing: Vec<&str> = agreeing.into_iter().map(|(from, _)| from).collect();
-    let mut text = format!("{servers} in {}", status.datacenter);
-    if !agreeing.is_empty() {
-        text = format!("{text}, and {}", enumerate(&agreeing));
-    }
-    for (from, MatrixCell { health, .. }) in others {
-        text = format!("{text}; {from} reports {health}");
-    }
-    text
 }
 
 fn refused(status: &FederationStatus) -> Markup {
@@ -175,136 +105,19 @@ fn refused(status: &FederationStatus) -> Markup {
     }
 }
 
-/// Services without healthy instances, and those that other datacenters answer.
+/// Lists the services whose lookups fail, leave their datacenter, or have a blocked path.
 fn services(cx: &Context<'_>, report: &FailoverReport) -> Markup {
-    let (unavailable, elsewhere): (Vec<_>, Vec<_>) =
-        report.notable().into_iter().partition(|service| service.outcome == Outcome::Nowhere);
+    let notable = report.notable();
     html! {
-        section aria-label="Services" {
-            (failover::figures(report))
-            @for (title, found) in [
-                ("Services without a healthy instance", unavailable),
-                ("Services answered by other datacenters", elsewhere),
-            ] {
-                @if !found.is_empty() {
-                    h2 { (title) }
-                    (failover::table(cx, found.iter().take(SERVICES_SHOWN), false))
-                    @if found.len() > SERVICES_SHOWN {
-                        p { a href=(cx.page("what-if")) { "All " (found.len()) " services" } }
-                    }
+        @if !notable.is_empty() {
+            section aria-labelledby="services" {
+                h2 #services { "Services to watch" }
+                (failover::table(cx, notable.iter().take(SERVICES_SHOWN), false))
+                @if notable.len() > SERVICES_SHOWN {
+                    p { a href=(cx.page("what-if")) { "All " (notable.len()) " services" } }
                 }
             }
         }
-    }
-}
-
-fn draw(status: &FederationStatus) -> Markup {
-    let cards = status.datacenters.iter().map(|dc| {
-        let (up, all) = dc.servers_up();
-        let leader = dc.leader.as_deref().unwrap_or("unknown");
-        let lines = vec![
-            dc.health().to_owned(),
-            format!("{up} of {all} servers up"),
-            format!("leader {leader}"),
-        ];
-        Card { name: &dc.name, class: dc.health(), lines }
-    });
-    let cards: Vec<Card<'_>> = cards.collect();
-    let place = |name: &str| status.datacenters.iter().position(|dc| dc.name == name);
-    let mut lines: Vec<Line> = Vec::new();
-    for row in &status.matrix {
-        for cell in &row.to {
-            let (Some(from), Some(to)) = (place(&row.from), place(&cell.datacenter)) else {
-                continue;
-            };
-            let (class, label) = match cell.rtt {
-                _ if !is_reachable(&cell.health) => ("cut", String::new()),
-                Some(rtt) => ("", format!("{rtt:.0} ms")),
-                None => ("", String::new()),
-            };
-            let line = Line { from, to, class, label, is_arrow: false };
-            // One line for both directions; a failure in one of them is visible.
-            match lines.iter_mut().find(|it| (it.from, it.to) == (to, from)) {
-                Some(other) if class == "cut" => *other = line,
-                Some(_) => {}
-                None => lines.push(line),
-            }
-        }
-    }
-    html! { data { (map::draw("Map of the datacenters; the table below has the same data", &cards, &lines)) } }
-}
-
-fn datacenters(cx: &Context<'_>, status: &FederationStatus) -> Markup {
-    html! {
-        (table(&status.datacenters, &[
-            ("Datacenter", &|dc| html! {
-                a href=(cx.page_of(&dc.name, "services")) { (dc.name) }
-                @if dc.own { span.note { " this agent" } }
-            }),
-            ("Health", &|dc| html! { (badge(dc.health(), dc.health())) }),
-            ("Since", &|dc| html! { (seconds(dc.held_seconds)) }),
-            ("Leader", &|dc| html! { (dc.leader.as_deref().unwrap_or("unknown")) }),
-            ("Servers up", &|dc| { let (up, all) = dc.servers_up(); html! { (up) " of " (all) } }),
-            ("Round trip", &|dc| html! { (millis(dc.rtt.filter(|_| is_reachable(dc.health())))) }),
-            ("Age of the mirror", &|dc| html! { (seconds(dc.mirror_age_seconds)) }),
-        ]))
-    }
-}
-
-fn age(seconds: Option<f64>) -> Option<Duration> {
-    seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
-}
-
-fn seconds(seconds: Option<f64>) -> Markup {
-    match age(seconds) {
-        Some(time) => duration(time),
-        None => html! { "–" },
-    }
-}
-
-fn millis(millis: Option<f64>) -> Markup {
-    match millis {
-        Some(millis) => html! { data value=(millis) { (format!("{millis:.1} ms")) } },
-        None => html! { "–" },
-    }
-}
-
-/// Which datacenter reaches which other one.
-fn matrix(status: &FederationStatus) -> Markup {
-    let columns: Vec<&str> = status.datacenters.iter().map(|dc| dc.name.as_str()).collect();
-    html! {
-        @if columns.len() > 1 {
-            section aria-labelledby="reachability" {
-                h2 #reachability { "Reachability" }
-                p.note {
-                    "How the datacenters at the left see the others: the round trip in milliseconds, or the problem."
-                    @if status.matrix.iter().any(|row| !row.current) { " Rows in italics are the last ones received." }
-                }
-                div.wide tabindex="0" role="region" aria-labelledby="reachability" {
-                    table.matrix {
-                        thead { tr { th scope="col" { "From" } @for name in &columns { th scope="col" { (name) } } } }
-                        tbody {
-                            @for row in &status.matrix {
-                                tr class=[(!row.current).then_some("old")] {
-                                    th scope="row" { (row.from) }
-                                    @for name in &columns { td { (cell(row, name)) } }
-                                }
-                            }
-                        }
-                    }
-                }
-            }
-        }
-    }
-}
-
-fn cell(row: &MatrixRow, to: &str) -> Markup {
-    match row.cell(to) {
-        None => html! {},
-        Some(MatrixCell { health, rtt: Some(rtt), .. }) if health == "healthy" => html! {
-            data value=(rtt) { @if *rtt < 10.0 { (format!("{rtt:.1}")) } @else { (format!("{rtt:.0}")) } }
-        },
-        Some(MatrixCell { health, .. }) => badge(health, health),
     }
 }
 

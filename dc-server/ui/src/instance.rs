@@ -16,6 +16,7 @@ use crate::{
     mesh,
     pager::{Pager, matches, search},
     services::tags,
+    share_plot,
 };
 
 /// An entry of `/v1/health/service`.
@@ -76,7 +77,7 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, name: &str) -> Result<Page,
     let (instances, answered, error_rates, policy) = tokio::join!(
         cx.api.read_registered::<Vec<Instance>>(dc, url),
         failover::report(cx, &[], name),
-        error_rates::section(cx, name),
+        error_rates::read(cx, name),
         policy(cx, name),
     );
     let mut instances = instances?;
@@ -110,11 +111,12 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, name: &str) -> Result<Page,
             })
             (policy)
         }
-        (error_rates)
+        @if let Ok(report) = &answered { (share_plot::section(cx, dc, name, report)) }
+        (error_rates.show(cx, usize::MAX))
         section aria-labelledby="instances" {
             h2 #instances { "Instances in " (place) }
             @if all == 0 { p { "No instance is registered in " (place) "." } } @else {
-                p { (healthy) " of " (all) " instances are healthy." }
+                p { "Healthy instances: " (healthy) " of " (all) "." }
                 (search("Node or ID", text, &html! {}))
                 @if instances.is_empty() { p { "No instance matches the search." } }
             }
@@ -153,11 +155,11 @@ fn dashboard_url(template: &str, dc: &str, name: &str) -> Option<String> {
 
 /// Shows the resolver of the service, which may contain a failover policy.
 async fn policy(cx: &Context<'_>, name: &str) -> Markup {
-    let url = Url::new("/v1/config/service-resolver").name(name);
+    let url = Url::new("/v1/config/service-resolver").name(name).with("stale", "");
     match cx.api.find::<Value>(url).await {
         Err(error) => problem(cx, &error),
         Ok(None) => html! {
-            p.note { "The service has no failover policy of its own. That of the servers applies, if they have one." }
+            p.note { "The service has no failover policy of its own. The default policy of the servers applies, if they have one." }
         },
         Ok(Some(entry)) => html! {
             details #policy {

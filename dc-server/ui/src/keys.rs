@@ -1,14 +1,17 @@
 //! The keys below a prefix as a tree, and the deletion of a whole branch.
 
+mod tree;
+
 use axum::http::{Method, StatusCode};
 use maud::{Markup, html};
 
+use self::tree::KeyTree;
 use crate::{
     api::PageError,
     document::{Context, Outcome, Page, Section},
     forms::{FormError, notice},
     links::{Url, is_fragile},
-    pager::{Pager, matches, search},
+    pager::{Pager, search},
     request::{PageRequest, decode},
 };
 
@@ -98,8 +101,8 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, prefix: &str) -> Result<Pag
         return Ok(confirmation(cx, dc, prefix, count, None));
     }
     let text = query.get("q");
-    let mut keys = list(cx, dc, prefix, text.is_empty()).await?;
-    keys.retain(|key| matches(key.strip_prefix(prefix).unwrap_or(key), text));
+    let tree = KeyTree::new(cx, dc, prefix);
+    let keys = tree.read().await?;
     let pager = Pager::new(query, keys.len());
     let title = if prefix.is_empty() { format!("Keys in {dc}") } else { prefix.to_owned() };
     let content = html! {
@@ -115,24 +118,10 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, prefix: &str) -> Result<Pag
         @if keys.is_empty() {
             p { @if text.is_empty() { "There are no keys here." } @else { "No key contains “" (text) "”." } }
         }
-        ul.keys { @for key in pager.visible(&keys) { (entry(cx, dc, prefix, key)) } }
-        (pager.links(&branch_url(cx, dc, prefix).with_some("q", text)))
+        (tree.show(pager.visible(&keys)))
+        (pager.links(&tree.url()))
     };
     Ok(Page::new(Section::Keys, title, content).of(dc))
-}
-
-/// Shows a key or a branch, without the prefix that all have.
-fn entry(cx: &Context<'_>, dc: &str, prefix: &str, key: &str) -> Markup {
-    let name = key.strip_prefix(prefix).unwrap_or(key);
-    html! {
-        @if name.is_empty() {
-            li.key { a href=(key_url(cx, dc, key)) { (key) } " " span.note { "the key itself" } }
-        } @else if name.ends_with('/') {
-            li.branch { a href=(branch_url(cx, dc, key)) { (name) } }
-        } @else {
-            li.key { a href=(key_url(cx, dc, key)) { (name) } }
-        }
-    }
 }
 
 /// Links to all prefixes of a key.

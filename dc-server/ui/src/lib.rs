@@ -15,7 +15,9 @@ mod access;
 mod advice;
 mod api;
 mod assets;
+mod datacenters;
 mod document;
+mod drains;
 mod error_rates;
 mod failover;
 mod federation;
@@ -37,11 +39,15 @@ mod request;
 mod routes;
 mod services;
 mod sessions;
+mod share_plot;
 mod sign_in;
+mod situation;
 mod status;
 mod text_direction;
 mod timeline;
+mod traffic_map;
 mod what_if;
+mod wording;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 

@@ -18,11 +18,13 @@ use crate::{
 /// The pages with tabs, by their names in URLs.
 const TABS: [&str; 3] = ["intentions", "connections", "certificates"];
 
-fn tabbed_page(cx: &Context<'_>, dc: &str, tab: &str, content: &Markup) -> Page {
+async fn tabbed_page(cx: &Context<'_>, dc: &str, tab: &str, content: &Markup) -> Page {
+    // Connections and certificates require the same permission as the start page.
+    let is_operator = cx.open_sections().await.contains(&Section::Federation);
     let content = html! {
         h1 { "Service mesh" }
         nav.tabs aria-label="Parts of the service mesh" {
-            @for other in TABS {
+            @for other in TABS.into_iter().filter(|other| is_operator || *other == "intentions") {
                 a href=(cx.page_of(dc, other)) aria-current=[(other == tab).then_some("page")] { (other) }
             }
         }

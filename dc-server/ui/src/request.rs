@@ -62,6 +62,8 @@ pub(crate) struct PageRequest {
     pub(crate) method: Method,
     /// Below the root, still encoded.
     pub(crate) path: String,
+    /// The same with the parameters, to come back to this page.
+    pub(crate) path_and_query: String,
     pub(crate) query: Fields,
     /// Empty unless the request changes something.
     pub(crate) form: Fields,
@@ -73,7 +75,9 @@ pub(crate) struct PageRequest {
 impl PageRequest {
     pub(crate) fn new(request: FormRequest, root: &str) -> Self {
         let (parts, form) = request.into_parts();
+        let target = parts.uri.path_and_query().and_then(|it| it.as_str().strip_prefix(root));
         let mut request = Self {
+            path_and_query: target.unwrap_or_default().to_owned(),
             path: parts.uri.path().strip_prefix(root).unwrap_or_default().to_owned(),
             query: Fields::parse(parts.uri.query().unwrap_or_default()),
             method: parts.method,

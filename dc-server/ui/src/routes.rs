@@ -14,14 +14,14 @@ use crate::{
     access::{self, RecordKind},
     api::{Api, PageError},
     assets,
-    document::{self, Context, Outcome, Page, Section, Updates, redirect},
+    document::{self, Context, Outcome, Page, Section, Updates, redirect, sign_in_url},
     federation, instance, key_editor,
     keys::{self, KeyPath},
     links::Url,
     live::{VERSION_HEADER, WAIT, pause_after, version},
     mesh, nodes, reports,
     request::{Cookie, PageRequest},
-    services, sessions, sign_in, what_if,
+    services, sessions, sign_in, timeline, what_if,
 };
 
 pub(crate) async fn respond(
@@ -73,6 +73,17 @@ async fn answer(cx: &Context<'_>, handle: &ApiHandle) -> Outcome {
         Method::POST => submit(cx, &segments, handle).await,
         _ => Err(PageError::new(StatusCode::METHOD_NOT_ALLOWED, "Pages support GET and POST")),
     };
+    // A rejected form is shown again instead, with what was entered.
+    if cx.config.acls && cx.request.token().is_empty() && cx.request.method != Method::POST {
+        let needs_token = match outcome {
+            Ok(Outcome::Page(ref page)) => shows_nothing(cx, page).await,
+            Ok(_) => false,
+            Err(ref error) => error.is_denied(),
+        };
+        if needs_token {
+            return Outcome::Redirect(sign_in_url(cx));
+        }
+    }
     outcome.unwrap_or_else(|error| {
         let page = Page::error(cx, section, &error);
         Outcome::Page(match segments.as_slice() {
@@ -82,6 +93,13 @@ async fn answer(cx: &Context<'_>, handle: &ApiHandle) -> Outcome {
     })
 }
 
+/// Tells whether the visitor may read nothing that the page could show.
+async fn shows_nothing(cx: &Context<'_>, page: &Page) -> bool {
+    // Permissions can differ in other datacenters.
+    let is_local = page.dc.as_deref().is_none_or(|dc| dc == cx.config.dc.as_str());
+    page.section != Section::SignIn && is_local && cx.open_sections().await.is_empty()
+}
+
 fn section(segments: &[&str]) -> Section {
     match segments {
         [_, "services", ..] => Section::Services,
@@ -89,6 +107,7 @@ fn section(segments: &[&str]) -> Section {
         [_, "nodes" | "sessions", ..] => Section::Nodes,
         [_, "kv", ..] => Section::Keys,
         [_, "acls", ..] => Section::Access,
+        ["timeline"] => Section::Timeline,
         ["what-if"] => Section::WhatIf,
         ["drills"] => Section::Drills,
         ["sign-in"] => Section::SignIn,
@@ -108,6 +127,7 @@ async fn show(cx: &Context<'_>, segments: &[&str]) -> Result<Outcome, PageError>
             }
             page => page?,
         },
+        ["timeline"] => timeline::view::page(cx).await?,
         ["what-if"] => what_if::page(cx).await?,
         ["drills"] => return reports::page(cx).await,
         ["sign-in"] => sign_in::page(cx).await,
@@ -185,7 +205,7 @@ fn consul_page(cx: &Context<'_>, segments: &[&str]) -> Option<Url> {
             cx.page_of(dc, "acls").name("tokens")
         }
         [_, "unauthorized" | "aclsdisabled"] => cx.page("sign-in"),
-        [dc] if !matches!(*dc, "what-if" | "drills" | "sign-in" | "sign-out") => {
+        [dc] if !matches!(*dc, "timeline" | "what-if" | "drills" | "sign-in" | "sign-out") => {
             cx.page_of(dc, "services")
         }
         _ => return None,

@@ -161,8 +161,8 @@ fn failed_over(service: &ServiceSummary, failover: &FailoverReport) -> Markup {
     let caller = callers.into_iter().find(|caller| caller.datacenter == service.datacenter);
     html! {
         @if let Some(caller) = caller.filter(|caller| caller.outcome.is_notable()) {
-            (caller.outcome.badge())
-            @if !caller.now.is_empty() { " to " (failover::answering(&caller.now, &service.name)) }
+            (caller.badge())
+            @if !caller.now.is_empty() { p { "Answered by " (failover::answering(&caller.now, &service.name)) } }
         }
     }
 }

@@ -1,5 +1,7 @@
 //! What `/v1/federation/status` says about all datacenters.
 
+use std::time::Duration;
+
 use serde::Deserialize;
 
 /// Answer of `/v1/federation/status`.
@@ -86,6 +88,18 @@ pub(crate) struct RefusedServer {
 }
 
 impl FederationStatus {
+    pub(crate) fn position(&self, dc: &str) -> Option<usize> {
+        self.datacenters.iter().position(|it| it.name == dc)
+    }
+
+    pub(crate) fn health(&self, dc: &str) -> &str {
+        self.position(dc).map_or("left", |at| self.datacenters[at].health())
+    }
+
+    pub(crate) fn has_local_leader(&self) -> bool {
+        self.health(&self.datacenter) != "leaderless"
+    }
+
     /// Returns what the other datacenters that can be asked now report about a datacenter.
     pub(crate) fn reports_of_others<'a>(
         &'a self,
@@ -130,4 +144,9 @@ impl MatrixRow {
 /// Tells whether requests can be sent to a datacenter with this health.
 pub(crate) fn is_reachable(health: &str) -> bool {
     !matches!(health, "lost" | "one-way" | "unseen" | "left" | "rejecting")
+}
+
+/// Converts an age of the API.
+pub(crate) fn age(seconds: Option<f64>) -> Option<Duration> {
+    seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
 }

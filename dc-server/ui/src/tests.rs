@@ -1,6 +1,7 @@
 //! All pages with an API that returns prepared answers, in which every text is markup.
 
 mod mesh;
+mod situations;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -30,6 +31,8 @@ struct FakeApi {
     reads: Arc<Mutex<Vec<String>>>,
     changes: Recorded,
     age_ms: u32,
+    /// Whether tokens may only read the prepared answers, and no whole resource.
+    is_restricted: bool,
     /// The answer to changes; by default, they succeed.
     refusal: Option<(StatusCode, &'static str)>,
 }
@@ -55,6 +58,11 @@ async fn answer(
     let mut answered = HeaderMap::new();
     answered.insert("x-consul-index", "7".parse().unwrap());
     answered.insert("x-consul-lastcontact", api.age_ms.into());
+    if uri.path() == "/v1/internal/acl/authorize" {
+        let wanted: Vec<Value> = serde_json::from_str(&body).unwrap();
+        let allowed = wanted.iter().map(|_| json!({ "Allow": !api.is_restricted }));
+        return (StatusCode::OK, answered, Value::from_iter(allowed).to_string());
+    }
     if method != Method::GET {
         api.changes.lock().push((method, uri.to_string(), body));
         let (status, text) = api.refusal.unwrap_or((StatusCode::OK, "true"));
@@ -164,7 +172,8 @@ async fn post(api: &FakeApi, path: &str, form: &str) -> (StatusCode, HeaderMap, 
     send(api, request.body(Ok(form.to_owned().into())).unwrap()).await
 }
 
-const PAGES: [&str; 27] = [
+const PAGES: [&str; 28] = [
+    "/ui/timeline",
     "/ui/",
     "/ui/what-if",
     "/ui/what-if?lose=dc2",
@@ -230,7 +239,7 @@ async fn pages_request_everything_only_once() {
 async fn everything_in_a_lost_datacenter_is_shown_in_its_last_state() {
     let api = hostile_api();
     let (_, _, page) = get(&api, "/ui/").await;
-    assert!(page.contains("<h1 class=\"state lost\">dc2 is lost</h1>"), "{page}");
+    assert!(page.contains("<h1 class=\"state critical\">dc2 is lost</h1>"), "{page}");
     for path in ["nodes", "nodes/n1", "services/web"] {
         let (_, _, current) = get(&api, &format!("/ui/dc1/{path}")).await;
         assert!(
@@ -289,8 +298,7 @@ async fn rejected_tokens_are_explained_on_the_page() {
 
 #[tokio::test]
 async fn limited_tokens_are_offered_the_pages_that_they_may_read() {
-    let permissions = r#"[{"Allow":false},{"Allow":false}]"#;
-    let api = FakeApi { refusal: Some((StatusCode::OK, permissions)), ..hostile_api() };
+    let api = FakeApi { is_restricted: true, ..hostile_api() };
     let get = async |path: &str, token: &str| {
         let request = Request::get(path).header("host", "a:8500");
         let request = request.header("cookie", format!("causeway-token-8500={token}"));
@@ -302,6 +310,25 @@ async fn limited_tokens_are_offered_the_pages_that_they_may_read() {
     let (status, headers, _) = get("/ui/", "wrong").await;
     assert_eq!(status, StatusCode::SEE_OTHER);
     assert_eq!(headers[header::LOCATION], "/ui/dc1/services");
+}
+
+#[tokio::test]
+async fn anonymous_visitors_are_offered_only_lists_with_entries() {
+    let api = FakeApi { is_restricted: true, ..FakeApi::default() };
+    let (_, headers, _) = get(&api, "/ui/dc1/kv?q=a").await;
+    assert_eq!(headers[header::LOCATION], "/ui/sign-in?next=dc1/kv%3Fq%3Da");
+    let (_, _, page) = get(&api.with("/v1/kv/", json!(["public/"])), "/ui/dc1/kv").await;
+    assert!(page.contains(">Key/Value</a>") && !page.contains(">Services</a>"), "{page}");
+}
+
+#[tokio::test]
+async fn only_open_branches_are_read() {
+    let api = FakeApi::default().with("/v1/kv/", json!(["a/", "b/"]));
+    let api = api.with("/v1/kv/a/", json!(["a/", "a/x"]));
+    let (_, _, page) = get(&api, "/ui/dc1/kv?open=a/&open=b/c/").await;
+    assert!(page.contains("kv/a/x/edit\">x</a></li></ul></li>"), "{page}");
+    assert_eq!(page.matches("the key itself").count(), 1, "{page}");
+    assert!(!api.reads.lock().iter().any(|url| url.starts_with("/v1/kv/b")));
 }
 
 #[tokio::test]

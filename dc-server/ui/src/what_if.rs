@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 
 use crate::{
-    advice::enumerate,
     api::PageError,
     document::{Context, Page, Section, problem},
     failover::{self, FailoverReport, Outcome},
     map::{self, Card, Line},
     pager::Pager,
+    wording::{count, enumerate},
 };
 
 pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
@@ -67,7 +67,7 @@ fn effects(
         }
         (diagram(report, datacenters, lost, lost_now))
         @if notable.is_empty() {
-            p { @if is_forecast { "All services would be answered as before." } @else { "Every datacenter answers its own clients." } }
+            p { @if is_forecast { "All services would be answered as before." } @else { "Every datacenter answers its own callers." } }
         } @else {
             (failover::table(cx, pager.visible(&notable), is_forecast))
             (pager.links(&url))
@@ -117,12 +117,12 @@ fn diagram(
             if !map::has_lines(datacenters.len()) && !used.is_empty() {
                 lines.push(format!("uses {}", used.join(", ")));
             }
-            Card { name, class, lines }
+            Card { name, class, lines, progress: None }
         });
     let cards: Vec<Card<'_>> = cards.collect();
     let lines = flows.iter().map(|((from, to), services)| {
-        let label = format!("{services} service{}", if *services == 1 { "" } else { "s" });
-        Line { from: *from, to: *to, class: "flow", label, is_arrow: true }
+        let labels = vec![count(*services, "service")];
+        Line { from: *from, to: *to, class: "flow", labels, is_arrow: true }
     });
     let lines: Vec<Line> = lines.collect();
     map::draw("Which datacenters answer the clients of which others", &cards, &lines)

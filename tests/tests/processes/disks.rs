@@ -148,6 +148,7 @@ async fn server_with_full_disk_acknowledges_no_unwritten_data() {
         return;
     };
     cluster.agents[0].configure(json!({ "data_dir": data.join("data") }));
+    cluster.agents[0].configure(json!({ "ui_config": { "enabled": true } }));
     cluster.launch().await;
     let client = cluster.agents[0].client();
     let (written, error) = write_until_error(&client, 0, 200).await;
@@ -158,6 +159,11 @@ async fn server_with_full_disk_acknowledges_no_unwritten_data() {
     assert!(info.contains("No space left"), "{info}");
     let entry = client.kv_get("large/0?stale").await.unwrap();
     assert!(entry.is_some(), "stale reads must work");
+    until(timeouts::CHANGE, "the web UI names the cause", async || {
+        let page = client.get("/ui/").await.map_err(|error| format!("{error:#}"))?.text();
+        if page.contains("Free disk space on dc1-s1") { Ok(()) } else { Err(page) }
+    })
+    .await;
 
     disk.grow(128);
     check_recovery(&cluster.agents[0], &client, written).await;

@@ -6,6 +6,7 @@ const content = document.getElementById("content");
 const connection = document.getElementById("connection");
 const news = document.getElementById("news");
 const loaded = { at: Date.now() };
+let following;
 const pause = (millis) => new Promise((resume) => setTimeout(resume, millis));
 
 // Lets the ages on the page grow. Their value is that of the moment when the server sent them.
@@ -86,12 +87,18 @@ function showPage(page) {
   loaded.at = Date.now();
 }
 
-// Requests the next version of the page. Returns why there is none.
-async function receive() {
+// Requests the page, as soon as it differs from `version` if that is given. Returns why there is no page.
+async function receive(version, signal) {
   try {
-    const headers = { "X-Causeway-Page-Version": content.dataset.version };
-    const response = await fetch(location.href, { headers, cache: "no-store" });
+    const headers = version ? { "X-Causeway-Page-Version": version } : {};
+    const response = await fetch(location.href, { headers, signal, cache: "no-store" });
     if (response.status === 204) return "";
+    // For example to the sign-in page, after a sign-out in another tab.
+    if (response.redirected) {
+      following.abort();
+      location.assign(response.url);
+      return "";
+    }
     const page = new DOMParser().parseFromString(await response.text(), "text/html");
     // The last state is more useful than an error.
     if (response.status >= 500 && !document.getElementById("error")) return page.querySelector("#content .problem").textContent.trim();
@@ -102,13 +109,26 @@ async function receive() {
   }
 }
 
-async function follow() {
-  while (content.dataset.version) {
-    const problem = await receive();
+// Keeps the page up to date. Ends the previous call, so that a late answer for another URL is never shown.
+async function follow(version) {
+  following?.abort();
+  following = new AbortController();
+  const { signal } = following;
+  do {
+    const problem = await receive(version, signal);
+    if (signal.aborted) return;
     showProblem(problem);
     if (problem) await pause(RETRY_DELAY_MS);
-  }
+    // After a problem, an immediate answer removes the notice.
+    version = problem ? undefined : content.dataset.version;
+  } while (content.dataset.version);
+}
+
+// Shows this page with other parameters, and keeps the focus.
+function showUrl(url) {
+  history.replaceState(null, "", url);
+  follow();
 }
 
 setInterval(updateAges, 1000);
-follow();
+if (content.dataset.version) follow(content.dataset.version);

@@ -64,7 +64,7 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
             return Err(error);
         }
         let content = html! { p { "There is no certificate authority yet. It is created when the first proxy starts." } };
-        return Ok(tabbed_page(cx, dc, "certificates", &content));
+        return Ok(tabbed_page(cx, dc, "certificates", &content).await);
     };
     let now =
         Timestamp(u64::try_from(OffsetDateTime::now_utc().unix_timestamp()).unwrap_or(0) * 1000);
@@ -80,7 +80,7 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
         (roots(&status.roots))
         p.note { code { "causeway connect ca rotate" } " replaces the active root." }
     };
-    Ok(tabbed_page(cx, dc, "certificates", &content))
+    Ok(tabbed_page(cx, dc, "certificates", &content).await)
 }
 
 fn intermediates(answers: &[(&String, Answer)], active_root: &str, now: Timestamp) -> Markup {

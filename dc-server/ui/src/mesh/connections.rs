@@ -45,7 +45,7 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
         }
         (pager.links(&cx.page_of(dc, "connections").with_some("q", wanted)))
     };
-    Ok(tabbed_page(cx, dc, "connections", &content))
+    Ok(tabbed_page(cx, dc, "connections", &content).await)
 }
 
 /// Shows the numbers of one service; nothing if they are unknown, for example without `operator:read`.

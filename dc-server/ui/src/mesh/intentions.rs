@@ -41,5 +41,5 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
         }
         (pager.links(&cx.page_of(dc, "intentions").with_some("q", wanted)))
     };
-    Ok(tabbed_page(cx, dc, "intentions", &content))
+    Ok(tabbed_page(cx, dc, "intentions", &content).await)
 }

@@ -12,6 +12,7 @@ use tests::{
 };
 
 use super::check_page;
+use crate::failover::set_status;
 
 /// A text that sets a variable if it ever becomes a part of the page.
 const MARKUP: &str = "<img src=x onerror=window.hacked=1>\"'</textarea>&amp;";
@@ -71,6 +72,7 @@ async fn pages_are_readable_and_show_a_lost_datacenter_at_once() {
     let node = format!("dc1/nodes/{}", agent.name);
     for page in [
         "",
+        "timeline",
         "what-if?lose=dc2",
         "dc1/services",
         "*/services",
@@ -82,7 +84,7 @@ async fn pages_are_readable_and_show_a_lost_datacenter_at_once() {
         "dc1/certificates",
         "dc1/nodes",
         &node,
-        "dc1/kv",
+        "dc1/kv?open=app/",
         "dc1/kv/app/",
         "dc1/kv/app/config/edit",
         "dc1/kv/app/?delete=1",
@@ -131,9 +133,12 @@ async fn operators_sign_in_and_change_records_without_scripts() {
     .await;
 
     browser.enable_scripts(false).await;
-    browser.open(&url(agent, "dc1/kv/app/a/edit")).await;
-    browser.wait_for("document.body.innerText.includes('Permission denied')").await;
-    browser.follow("a[href*='sign-in']").await;
+    for page in ["", "dc1/services", "dc1/kv/app/a/edit"] {
+        browser.open(&url(agent, page)).await;
+        browser
+            .wait_for("location.pathname == '/ui/sign-in' && !document.querySelector('nav li')")
+            .await;
+    }
     browser.evaluate("document.querySelector('[name=token]').value = 'unknown'").await;
     browser.follow("main button").await;
     browser.wait_for("document.body.innerText.includes('Not signed in')").await;
@@ -176,4 +181,69 @@ async fn operators_sign_in_and_change_records_without_scripts() {
     browser.evaluate("document.getElementById('delete').open = true").await;
     browser.follow("button[value=delete]").await;
     browser.wait_for("document.body.innerText.includes('No intentions found')").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_keyboard_opens_branches_and_filters_lists_in_place() {
+    let Some(mut browser) = Browser::start().await else { return };
+    let mut cluster = Cluster::plan(&specs(["dc1"]));
+    cluster.agents[0].configure(json!({ "ui_config": { "enabled": true } }));
+    cluster.launch().await;
+    let client = cluster.agents[0].client();
+    for key in ["app/db/host", "app/name", "other"] {
+        put(&client, &format!("/v1/kv/{key}"), "").await;
+    }
+    let shows = |names: &str| {
+        format!(
+            "document.querySelector('.keys').innerText.trim().split(/\\s+/).join(' ') == '{names}'"
+        )
+    };
+    browser.open(&url(&cluster.agents[0], "dc1/kv")).await;
+    browser.evaluate("document.querySelector('.toggle').focus()").await;
+    for names in ["app/ db/ name other", "app/ other"] {
+        browser.type_keys("\r").await;
+        browser.wait_for(&shows(names)).await;
+    }
+    browser.evaluate("document.querySelector('[name=q]').focus()").await;
+    for (typed, names) in [("h", "app/ db/ host other"), ("os", "app/ db/ host")] {
+        browser.type_keys(typed).await;
+        browser.wait_for(&shows(names)).await;
+    }
+    put(&client, "/v1/kv/hosts", "").await;
+    browser.wait_for(&shows("app/ db/ host hosts")).await;
+    assert_eq!(browser.evaluate("location.search").await, "?q=hos");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failover_is_explained_on_the_first_screen_and_plotted() {
+    let Some(mut browser) = Browser::start().await else { return };
+    let mut cluster = Cluster::plan(&specs(["dc1", "dc2"]));
+    for agent in &mut cluster.agents {
+        agent.configure(
+            json!({ "ui_config": { "enabled": true }, "failover": { "min_healthy": 1 } }),
+        );
+    }
+    cluster.launch().await;
+    cluster.wait_for_mirrors().await;
+    set_status(&cluster, 0, "passing").await;
+    set_status(&cluster, 1, "passing").await;
+    // The history of dc1 has to cross the link.
+    let agent = &cluster.agents[1];
+    let moves = "document.querySelector('#shares-dc1 tbody').textContent";
+    browser.open(&url(agent, "dc1/services/web")).await;
+    browser.wait_for(&format!("/dc1 100 %/.test({moves})")).await;
+    set_status(&cluster, 0, "critical").await;
+    browser.wait_for(&format!("/dc2 100 %dc1 has too few.*dc1 100 %/.test({moves})")).await;
+    for (page, text) in [("dc1/services/web", "history is incomplete"), ("", "web 100 %")] {
+        browser.open(&url(agent, page)).await;
+        browser.wait_for(&format!("document.body.textContent.includes('{text}')")).await;
+        for screen in [Screen::PHONE.dark(), Screen::DESKTOP] {
+            browser.show_on(screen).await;
+            check_page(&mut browser, &format!("{page}, {screen:?}")).await;
+        }
+    }
+    browser.wait_for("document.title.startsWith('dc1 has too few healthy instances of web')").await;
+    browser
+        .wait_for("document.querySelector('.overview').getBoundingClientRect().bottom < 700")
+        .await;
 }

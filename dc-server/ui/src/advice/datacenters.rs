@@ -1,0 +1,445 @@
+//! Advice for datacenters that are lost or degraded, and for the links between them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maud::{Markup, html};
+
+use super::{Advice, Severity, traffic_from, witnesses};
+use crate::{
+    drains::Drain,
+    failover::Outcome,
+    situation::Situation,
+    status::{DatacenterStatus, FederationStatus, is_reachable},
+    wording::{enumerate, name_or_count},
+};
+
+/// Datacenters with the same problem that are described without a click.
+const DESCRIBED_MAX: usize = 2;
+
+/// The most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Problem {
+    /// All other datacenters are lost.
+    Isolated,
+    Lost,
+    /// It rejects the datacenter of this agent, which was removed or has the name of another cluster.
+    Rejecting,
+    /// Lost, but other datacenters reach it.
+    NoDirectPath,
+    OneWay,
+    Leaderless,
+    Partial,
+    /// A site has half of the voters or more.
+    Sites,
+    Lossy,
+    Slow,
+    Lagging,
+    Unseen,
+    /// Lost after it was drained.
+    SwitchedOff,
+    /// Of a later version.
+    Other,
+}
+
+/// Returns one entry for each kind of problem.
+pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
+    let status = situation.status;
+    let mut problems = BTreeMap::<Problem, Vec<&DatacenterStatus>>::new();
+    for dc in &status.datacenters {
+        let found = match problem(status, dc) {
+            Some(Problem::Lost)
+                if situation.drain(&dc.name).is_some_and(Drain::permits_shutdown) =>
+            {
+                Some(Problem::SwitchedOff)
+            }
+            // The advice about storage names the cause.
+            Some(Problem::Leaderless)
+                if situation.timeline.raft_failures(&dc.name).next().is_some() =>
+            {
+                None
+            }
+            found => found,
+        };
+        for problem in found.into_iter().chain(dc.site_problem.as_ref().map(|_| Problem::Sites)) {
+            problems.entry(problem).or_default().push(dc);
+        }
+    }
+    let advice = problems.iter().map(|(problem, all)| describe(situation, *problem, all));
+    advice.chain(remote_links(situation)).collect()
+}
+
+fn describe(
+    situation: &Situation<'_>,
+    problem: Problem,
+    datacenters: &[&DatacenterStatus],
+) -> Advice {
+    let status = situation.status;
+    // Only services without instances outside of the lost datacenters have no callers.
+    let gone = situation.report.services.iter().filter(|service| {
+        matches!(problem, Problem::Isolated | Problem::Lost | Problem::SwitchedOff)
+            && service.outcome == Outcome::Nowhere
+            && service.callers.is_empty()
+    });
+    let gone = name_or_count(gone.map(|service| &*service.service), "service");
+    let severity = match problem {
+        Problem::Isolated
+        | Problem::Lost
+        | Problem::Rejecting
+        | Problem::Leaderless
+        | Problem::Unseen => Severity::Critical,
+        Problem::SwitchedOff if gone.is_empty() => Severity::Planned,
+        _ => Severity::Warning,
+    };
+    Advice {
+        severity,
+        title: title(status, problem, datacenters),
+        evidence: html! {
+            @if problem == Problem::Sites {
+                @for dc in datacenters { p { (dc.name) ": " (dc.site_problem.as_deref().unwrap_or_default()) "." } }
+            } @else {
+                @for dc in datacenters.iter().take(DESCRIBED_MAX) { (witnesses::describe(situation, dc)) }
+                details { summary { "Evidence" } @for dc in datacenters { (witnesses::evidence(situation, dc)) } }
+            }
+        },
+        affected: html! {
+            @if !gone.is_empty() { p { b { "All callers of " (gone) ":" } " no reachable datacenter has an instance." } }
+            p { (effect(status, problem, datacenters)) }
+        },
+        traffic: traffic_from(situation, &Vec::from_iter(datacenters.iter().map(|dc| &*dc.name))),
+        action: html! {
+            (action(status, problem, datacenters))
+            @if !gone.is_empty() { p { "To restore " (gone) " sooner, start instances in another datacenter." } }
+        },
+    }
+}
+
+/// Finds failed links between two other datacenters that this one reaches.
+fn remote_links(situation: &Situation<'_>) -> Vec<Advice> {
+    let status = situation.status;
+    let mut links = BTreeSet::new();
+    for dc in status.datacenters.iter().filter(|dc| !dc.own && is_reachable(dc.health())) {
+        let failed = status.reports_of_others(&dc.name).filter(|(from, cell)| {
+            is_reachable(status.health(from)) && matches!(&*cell.health, "lost" | "one-way")
+        });
+        links.extend(failed.map(|(from, _)| (from.min(&dc.name), from.max(&dc.name))));
+    }
+    let advice = links.into_iter().map(|(one, other)| Advice {
+        severity: Severity::Warning,
+        title: format!("The link between {one} and {other} has failed"),
+        evidence: html! { (status.datacenter) " reaches both datacenters, but at least one of them cannot reach the other." },
+        affected: html! { "Requests between " (one) " and " (other) ". Servers relay their own requests through other datacenters." },
+        traffic: traffic_from(situation, &[one, other]),
+        action: html! { b { "Check the network between " (one) " and " (other) " (UDP port 8302)." } },
+    });
+    advice.collect()
+}
+
+fn problem(status: &FederationStatus, dc: &DatacenterStatus) -> Option<Problem> {
+    Some(match dc.health() {
+        "healthy" | "left" => return None,
+        "lost" if is_isolated(status) => Problem::Isolated,
+        "lost" if !reached_by(status, dc).is_empty() => Problem::NoDirectPath,
+        "lost" => Problem::Lost,
+        "rejecting" => Problem::Rejecting,
+        "one-way" => Problem::OneWay,
+        "leaderless" => Problem::Leaderless,
+        "partial" => Problem::Partial,
+        "lossy" => Problem::Lossy,
+        "slow" => Problem::Slow,
+        "lagging" => Problem::Lagging,
+        "unseen" => Problem::Unseen,
+        _ => Problem::Other,
+    })
+}
+
+/// With a single other datacenter, nobody can tell which of the two has failed.
+fn is_isolated(status: &FederationStatus) -> bool {
+    let others = || status.datacenters.iter().filter(|dc| !dc.own && dc.health() != "left");
+    others().count() > 1 && others().all(|dc| dc.health() == "lost")
+}
+
+fn reached_by<'a>(status: &'a FederationStatus, dc: &'a DatacenterStatus) -> Vec<&'a str> {
+    let reports = status.reports_of_others(&dc.name);
+    reports.filter(|(_, cell)| is_reachable(&cell.health)).map(|(from, _)| from).collect()
+}
+
+fn title(status: &FederationStatus, problem: Problem, datacenters: &[&DatacenterStatus]) -> String {
+    let (own, names) = (&status.datacenter, names(datacenters));
+    let one = datacenters.len() == 1;
+    let (is, has) = if one { ("is", "has") } else { ("are", "have") };
+    match (problem, datacenters) {
+        (Problem::Isolated, _) => format!("{own} reaches no other datacenter"),
+        (Problem::Lost, _) => format!("{names} {is} lost"),
+        (Problem::SwitchedOff, _) => format!("{names} {is} unreachable after a drain"),
+        (Problem::Rejecting, _) => {
+            format!("{names} {} {own}", if one { "rejects" } else { "reject" })
+        }
+        (Problem::NoDirectPath, [dc]) => {
+            format!("{own} cannot reach {names}, but {} can", enumerate(&reached_by(status, dc)))
+        }
+        (Problem::NoDirectPath, _) => format!("{own} cannot reach {names}, but others can"),
+        (Problem::OneWay, _) => format!("{own} cannot reach {names}, although packets arrive"),
+        (Problem::Leaderless, _) => format!("{names} {has} no leader"),
+        (Problem::Partial, [dc]) => {
+            let (down, (_, all)) = (dc.failed_servers().count(), dc.servers_up());
+            format!(
+                "{down} of {all} servers of {names} {}",
+                if down == 1 { "is down" } else { "are down" }
+            )
+        }
+        (Problem::Partial, _) => format!("Some servers of {names} are down"),
+        (Problem::Sites, _) => format!("{names} would not survive the loss of every site"),
+        (Problem::Lossy, _) => format!("Packets to {names} get lost"),
+        (Problem::Slow, _) => format!("Packets to {names} take far longer than usual"),
+        (Problem::Lagging, _) => format!("{own} has outdated data of {names}"),
+        (Problem::Unseen, _) => {
+            format!("{names} {} never reached", if one { "was" } else { "were" })
+        }
+        (Problem::Other, [dc]) => format!("{names} is {}", dc.health()),
+        (Problem::Other, _) => format!("{names} have problems"),
+    }
+}
+
+fn effect(
+    status: &FederationStatus,
+    problem: Problem,
+    datacenters: &[&DatacenterStatus],
+) -> Markup {
+    let names = names(datacenters);
+    match problem {
+        Problem::Isolated => html! {
+            "Services of " (status.datacenter) " continue to work. Requests to other datacenters fail; DNS and \
+             stale reads return their last known state."
+        },
+        Problem::Lost | Problem::SwitchedOff => html! {
+            "Requests that name " (names) " fail, or get its last known state. What happens to applications inside " (names) " is unknown."
+            @if problem == Problem::Lost && status.datacenters.len() == 2 {
+                " No third datacenter can confirm the loss: if only the link has failed, " (names) " continues to run."
+            }
+        },
+        Problem::NoDirectPath | Problem::OneWay => html! {
+            "Requests to " (names) " go through other datacenters if these reach it. Otherwise they fail."
+        },
+        Problem::Leaderless => html! { "Writes in " (names) " fail. DNS and stale reads work." },
+        Problem::Partial => html! { "Nobody yet: the remaining servers answer all requests." },
+        Problem::Sites => {
+            html! { "Nobody yet. If the largest site is lost, writes and locks stop, and the latest writes may be gone." }
+        }
+        Problem::Lossy | Problem::Slow => {
+            html! { "Requests to " (names) " take longer, and some may fail." }
+        }
+        Problem::Lagging => {
+            html! { "Lookups that fail over to " (names) " may return instances that no longer exist." }
+        }
+        Problem::Rejecting | Problem::Unseen => html! { "Requests to " (names) " fail." },
+        Problem::Other => html! { "Requests to " (names) " may fail." },
+    }
+}
+
+/// Begins with the most important step.
+fn action(
+    status: &FederationStatus,
+    problem: Problem,
+    datacenters: &[&DatacenterStatus],
+) -> Markup {
+    let (own, names) = (&status.datacenter, names(datacenters));
+    match problem {
+        Problem::Isolated => html! {
+            b { "Check the connection of " (own) " to the other datacenters (UDP port 8302)." }
+            " They have probably not all failed at once."
+        },
+        Problem::Lost => lost(status, datacenters),
+        Problem::SwitchedOff => html! {
+            b { "If you switched " (names) " off, finish the maintenance." } " Then start " (names) ", and run "
+            code { "causeway federation return" } ". Otherwise check the power and the network."
+        },
+        Problem::NoDirectPath => html! {
+            b { "Check the network between " (own) " and " (names) " (UDP port 8302)." }
+        },
+        Problem::Rejecting => html! {
+            b { "Read the reason in the evidence." }
+            " If " (own) " was removed from the federation by mistake, run "
+            code { "causeway federation remove -undo " (own) } " in another datacenter."
+        },
+        Problem::OneWay => html! {
+            b { "Check firewalls and routes from " (own) " to " (names) " (UDP port 8302)." }
+        },
+        Problem::Leaderless if failed_servers(datacenters).is_empty() => html! {
+            b { "Check the network between the servers of " (names) " (UDP port 8300), and read their logs." }
+            " No server is known to be down. A new datacenter also waits until " code { "bootstrap_expect" } " servers have joined."
+        },
+        Problem::Leaderless => html! {
+            b { "Start the failed servers" (failed_servers(datacenters)) "." }
+            " More than half of all servers must run. If that is impossible, recover the remaining ones with "
+            code { "peers.json" } "."
+        },
+        Problem::Partial => {
+            html! { b { "Check the failed servers" (failed_servers(datacenters)) "." } }
+        }
+        Problem::Sites => html! {
+            b { "Give every site fewer than half of the voters." }
+        },
+        Problem::Lossy | Problem::Slow => {
+            html! { b { "Check the network between " (own) " and " (names) "." } }
+        }
+        Problem::Lagging => html! {
+            b { "Check the bandwidth between " (own) " and " (names) "." }
+            " If it is too low for the mirrored keys, remove prefixes from " code { "federation.mirror_kv" } "."
+        },
+        Problem::Unseen => html! {
+            b { "Check the addresses that the servers of " (names) " advertise, firewalls (UDP port 8302) and certificates." }
+        },
+        Problem::Other => html! { b { "Check the servers and the network of " (names) "." } },
+    }
+}
+
+fn lost(status: &FederationStatus, datacenters: &[&DatacenterStatus]) -> Markup {
+    let primary = status.primary.as_ref().map(|primary| &primary.datacenter);
+    let primary = datacenters.iter().find(|dc| Some(&dc.name) == primary);
+    let name = if let [dc] = datacenters { dc.name.as_str() } else { "DATACENTER" };
+    html! {
+        b {
+            "Check the power and the network of " (names(datacenters))
+            @if status.datacenters.len() == 2 { ", and the connection of " (status.datacenter) " to it" }
+            "."
+        }
+        " If it will not come back, run " code { "causeway federation remove " (name) } "."
+        @if let Some(primary) = primary {
+            " " (primary.name) " is the primary datacenter: to change ACLs and configuration entries now, run "
+            code { "causeway federation promote" } " in another one."
+        }
+    }
+}
+
+/// Returns the names after a colon; nothing if there are none.
+fn failed_servers(datacenters: &[&DatacenterStatus]) -> String {
+    let servers = datacenters.iter().flat_map(|dc| dc.failed_servers());
+    let servers: Vec<&str> = servers.map(|server| server.name.as_str()).collect();
+    if servers.is_empty() { String::new() } else { format!(": {}", servers.join(", ")) }
+}
+
+fn names(datacenters: &[&DatacenterStatus]) -> String {
+    name_or_count(datacenters.iter().map(|dc| &*dc.name), "datacenter")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn datacenter(name: &str, health: &str) -> Value {
+        json!({
+            "Name": name, "Own": name == "dc1", "Health": health, "HeldSeconds": 7.4, "Evidence": "1 of 2 servers down",
+            "Servers": [
+                { "Name": format!("{name}-a"), "Status": "alive", "Path": "up" },
+                { "Name": format!("{name}-b"), "Status": "failed", "Path": if health == "healthy" { "up" } else { "down" } },
+            ]
+        })
+    }
+
+    /// `dc1` sees the others like this; `matrix` has what they report about each other.
+    fn status(others: &[(&str, &str)], matrix: &Value) -> FederationStatus {
+        let datacenters = others.iter().map(|(name, health)| datacenter(name, health));
+        let datacenters: Vec<Value> =
+            std::iter::once(datacenter("dc1", "healthy")).chain(datacenters).collect();
+        serde_json::from_value(json!({
+            "Datacenter": "dc1", "Server": "dc1-a", "Primary": { "Datacenter": "dc2" },
+            "Datacenters": datacenters, "Matrix": matrix,
+        }))
+        .unwrap()
+    }
+
+    fn advise(status: &FederationStatus, drains: &[Drain]) -> Vec<Advice> {
+        super::advise(&Situation {
+            status,
+            report: Default::default(),
+            is_report_complete: true,
+            drains: drains.to_vec(),
+            errors: Default::default(),
+            timeline: Default::default(),
+            missing: Vec::new(),
+        })
+    }
+
+    fn titles(status: &FederationStatus) -> Vec<String> {
+        advise(status, &[]).into_iter().map(|advice| advice.title).collect()
+    }
+
+    #[test]
+    fn healthy_and_left_datacenters_need_no_advice() {
+        assert!(
+            advise(&status(&[("dc2", "healthy"), ("dc3", "left")], &json!([])), &[]).is_empty()
+        );
+        let lost = status(&[("dc2", "lost"), ("dc3", "healthy")], &json!([]));
+        let drain = |share| Drain { datacenter: "dc2".to_owned(), share, ..Drain::default() };
+        assert_eq!(advise(&lost, &[drain(100)])[0].title, "dc2 is unreachable after a drain");
+        assert_eq!(advise(&lost, &[drain(50)])[0].title, "dc2 is lost");
+    }
+
+    #[test]
+    fn every_problem_has_an_effect_and_an_action() {
+        for health in [
+            "lost",
+            "rejecting",
+            "partial",
+            "lossy",
+            "slow",
+            "lagging",
+            "leaderless",
+            "one-way",
+            "unseen",
+            "new-problem",
+        ] {
+            let status = status(&[("dc2", health)], &json!([]));
+            let [advice] = &advise(&status, &[])[..] else { panic!("{health}") };
+            assert!(advice.title.contains("dc2"), "{}", advice.title);
+            assert!(!advice.affected.0.is_empty() && !advice.action.0.is_empty());
+            match health {
+                "partial" => {
+                    assert!(advice.action.0.contains("servers: dc2-b."), "{}", advice.action.0)
+                }
+                "lost" => {
+                    assert!(advice.action.0.contains("federation promote"), "{}", advice.action.0)
+                }
+                _ => {}
+            }
+        }
+    }
+
+    #[test]
+    fn datacenters_with_the_same_problem_share_their_advice() {
+        let healthy = ("dc9", "healthy");
+        let lost = ["dc2", "dc3", "dc4", "dc5"].map(|name| (name, "lost"));
+        let titles = |others: &[(&str, &str)]| titles(&status(others, &json!([])));
+        assert_eq!(titles(&[lost[0], lost[1], healthy]), ["dc2 and dc3 are lost"]);
+        assert_eq!(titles(&[&lost[..], &[healthy]].concat()), ["4 datacenters are lost"]);
+        assert_eq!(titles(&[("dc2", "leaderless"), lost[1]]), ["dc3 is lost", "dc2 has no leader"]);
+    }
+
+    #[test]
+    fn a_failed_network_is_told_from_a_failed_datacenter() {
+        assert_eq!(
+            titles(&status(&[("dc2", "lost"), ("dc3", "lost")], &json!([]))),
+            ["dc1 reaches no other datacenter"]
+        );
+        let matrix = |current: bool| json!([{ "From": "dc3", "Current": current, "To": [{ "Datacenter": "dc2", "Health": "healthy" }] }]);
+        let others = [("dc2", "lost"), ("dc3", "healthy")];
+        assert_eq!(titles(&status(&others, &matrix(true))), ["dc1 cannot reach dc2, but dc3 can"]);
+        assert_eq!(titles(&status(&others, &matrix(false))), ["dc2 is lost"]);
+    }
+
+    #[test]
+    fn a_failed_link_between_two_other_datacenters_is_a_problem() {
+        let matrix = json!([{ "From": "dc3", "Current": true, "To": [{ "Datacenter": "dc2", "Health": "lost" }] }]);
+        let status = status(&[("dc2", "healthy"), ("dc3", "healthy")], &matrix);
+        assert_eq!(titles(&status), ["The link between dc2 and dc3 has failed"]);
+    }
+
+    #[test]
+    fn failed_servers_of_the_own_datacenter_are_a_problem() {
+        let mut status = status(&[], &json!([]));
+        status.datacenters[0].servers[1].path = "down".to_owned();
+        assert_eq!(titles(&status), ["1 of 2 servers of dc1 is down"]);
+    }
+}

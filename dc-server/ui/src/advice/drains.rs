@@ -1,0 +1,97 @@
+//! Advice for a drain: how far it is, what holds it up, and the command that continues or ends it.
+
+use maud::{Markup, html};
+
+use super::{Advice, LOOKUPS_SHOWN, Severity, traffic_from};
+use crate::{drains::Drain, situation::Situation, timeline::format_time, wording::name_or_count};
+
+pub(super) fn advise(situation: &Situation<'_>, drain: &Drain) -> Advice {
+    let dc = &drain.datacenter;
+    let is_stuck = drain.is_paused()
+        || drain.return_waits_for.is_some()
+        || (drain.state == "draining" && !drain.remaining.is_empty());
+    let services = match &*drain.services {
+        [] => "the services".to_owned(),
+        names => name_or_count(names.iter().map(String::as_str), "service"),
+    };
+    Advice {
+        severity: if is_stuck { Severity::Warning } else { Severity::Planned },
+        title: title(drain),
+        evidence: evidence(drain),
+        affected: html! {
+            "Callers of " (services) " in " (dc) "."
+            @if drain.share < 100 && drain.state != "returning" {
+                " The first half of a drain moves remote callers, and the second half the callers inside " (dc) "."
+            }
+            @if let Some(open) = drain.open_connections {
+                " Open connections of proxies to " (dc) ": " (open) ". New connections or requests: "
+                (format!("{:.1}", drain.rate.unwrap_or_default())) " per second."
+            }
+        },
+        traffic: traffic_from(situation, &[dc]),
+        action: action(drain),
+    }
+}
+
+fn title(drain: &Drain) -> String {
+    let Drain { datacenter: dc, share, .. } = drain;
+    let noun = if drain.practice.is_some() { "practice drain" } else { "drain" };
+    match &*drain.state {
+        _ if drain.is_paused() => format!("The {noun} of {dc} is paused at {share} %"),
+        _ if drain.return_waits_for.is_some() => format!("Lookups cannot move back to {dc} yet"),
+        "returning" => format!("Lookups are moving back to {dc}"),
+        "drained" => format!("The {noun} of {dc} is complete"),
+        _ if *share == 100 => format!("The {noun} of {dc} is not complete yet"),
+        _ => format!("The {noun} of {dc} is at {share} %"),
+    }
+}
+
+fn evidence(drain: &Drain) -> Markup {
+    let dc = &drain.datacenter;
+    html! {
+        p {
+            "A drain moves traffic out of " (dc) " on purpose"
+            @if !drain.reason.is_empty() { " (“" (drain.reason) "”)" } "."
+            @if drain.is_paused() { " Reason for the pause: " b { (drain.paused) } "." }
+        }
+        @for it in drain.remaining.iter().take(LOOKUPS_SHOWN) {
+            p {
+                (dc) " still answers " (it.service) @if let Some(lookup) = &it.lookup { " (" (lookup) ")" }
+                " for " (it.callers) ": " (it.reason) "."
+            }
+        }
+        @if drain.remaining_count > LOOKUPS_SHOWN {
+            p { (drain.remaining_count) " lookups remain in total: see " code { "causeway federation drain" } "." }
+        }
+        @if drain.unconfirmed { p { "Not all datacenters have confirmed the last step." } }
+        @for other in &drain.leader_of { p { "The leader of " (other) " is still in the site of " (dc) "." } }
+        @if let Some(obstacle) = &drain.return_waits_for {
+            p { "Lookups cannot move back: " b { (obstacle) } "." }
+        } @else if let Some(end) = drain.expires_ms.filter(|_| drain.state != "returning") {
+            p.note { "The drain expires at " (format_time(end)) " UTC. Lookups then move back." }
+        }
+    }
+}
+
+fn action(drain: &Drain) -> Markup {
+    let dc = &drain.datacenter;
+    let end = html! { code { "causeway federation return " (dc) } };
+    html! {
+        @if drain.is_paused() {
+            b { "Keep " (dc) " running, and clear up the reason for the pause." }
+            @if drain.paused_by_rule { " The drain then continues by itself." }
+            @else { " Then continue with " code { "causeway federation drain -resume " (dc) } "." }
+            " To cancel the drain, run " (end) "."
+        } @else if drain.return_waits_for.is_some() {
+            b { "Start the servers and services of " (dc) " that are missing." } " Lookups then move back by themselves."
+        } @else if drain.state == "returning" {
+            b { "Nothing." } " Lookups move back in steps."
+        } @else if drain.practice.is_some() {
+            b { "Nothing: this is a practice." } " To end it early, run " (end) "."
+        } @else if drain.state == "drained" {
+            b { "Do the maintenance once open connections have ended." } " Afterwards, run " (end) "."
+        } @else {
+            b { "Do not begin the maintenance until the drain is complete." } " To cancel the drain, run " (end) "."
+        }
+    }
+}

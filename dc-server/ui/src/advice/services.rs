@@ -1,0 +1,200 @@
+//! Advice for services whose lookups fail or have moved. Services with the same cause share their advice.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+
+use super::{Advice, Severity, traffic};
+use crate::{
+    document::Context,
+    failover::{Lookups, Outcome, Reason},
+    situation::Situation,
+    wording::{name_or_count, sentence},
+};
+
+/// The most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    NoInstance,
+    Errors,
+    BlockedPath,
+    ChecksIgnored,
+    TooFewHealthy,
+    /// The callers avoid a datacenter that this agent considers healthy.
+    Connection,
+    Waiting,
+}
+
+/// The lookups that suffer from one cause in one datacenter.
+struct Group<'a> {
+    cause: Cause,
+    dc: &'a str,
+    /// Never empty.
+    lookups: Vec<Lookups<'a>>,
+}
+
+pub(super) fn advise(cx: &Context<'_>, situation: &Situation<'_>) -> Vec<Advice> {
+    let mut groups = BTreeMap::<(Cause, &str), Vec<Lookups<'_>>>::new();
+    for lookups in situation.report.lookups() {
+        for key in causes(situation, lookups) {
+            groups.entry(key).or_default().push(lookups);
+        }
+    }
+    let groups = groups.into_iter().map(|((cause, dc), lookups)| Group { cause, dc, lookups });
+    let advice = groups.map(|group| Advice {
+        severity: group.severity(),
+        title: group.title(),
+        evidence: group.evidence(situation),
+        affected: group.affected(),
+        traffic: traffic(&group.lookups),
+        action: group.action(cx),
+    });
+    advice.collect()
+}
+
+/// Leaves out drains and unhealthy datacenters, which have their own advice.
+fn causes<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(Cause, &'a str)> {
+    let Lookups { service, caller } = lookups;
+    if caller.outcome == Outcome::Nowhere {
+        return vec![(Cause::NoInstance, &caller.datacenter)];
+    }
+    let mut causes: Vec<(Cause, &str)> = Vec::new();
+    for ceiling in &caller.ceilings {
+        let is_healthy = situation.status.health(&ceiling.datacenter) == "healthy";
+        let cause = match ceiling.reason {
+            Reason::TooFewHealthy => Cause::TooFewHealthy,
+            Reason::Errors => Cause::Errors,
+            Reason::Waiting => Cause::Waiting,
+            Reason::Unreachable | Reason::Degraded if is_healthy => Cause::Connection,
+            _ => continue,
+        };
+        causes.push((cause, &ceiling.datacenter));
+    }
+    if caller.reason == Reason::ChecksIgnored {
+        causes.push((Cause::ChecksIgnored, &caller.datacenter));
+    } else if caller.reason == Reason::TooFewHealthy && caller.ceilings.is_empty() {
+        causes.push((Cause::TooFewHealthy, &caller.datacenter));
+    }
+    let paths = caller.failed_paths.iter().map(|path| &*path.datacenter);
+    let paths = paths.filter(|dc| situation.status.health(dc) != "lost");
+    causes.extend(paths.map(|dc| (Cause::BlockedPath, dc)));
+    for rate in situation.errors.rates.iter().filter(|it| it.service == service && it.is_high()) {
+        let is_reporter = rate.callers.as_ref().map(|dc| *dc == caller.datacenter);
+        if is_reporter.unwrap_or_else(|| caller.uses(&rate.datacenter)) {
+            causes.push((Cause::Errors, &rate.datacenter));
+        }
+    }
+    causes.sort();
+    causes.dedup();
+    causes
+}
+
+impl Group<'_> {
+    fn services(&self) -> String {
+        name_or_count(self.lookups.iter().map(|it| it.service), "service")
+    }
+
+    fn callers(&self) -> String {
+        name_or_count(self.lookups.iter().map(|it| &*it.caller.datacenter), "datacenter")
+    }
+
+    /// Tells whether the datacenter with the problem still gets some of the lookups.
+    fn is_in_use(&self) -> bool {
+        self.lookups.iter().any(|it| it.caller.uses(self.dc))
+    }
+
+    fn severity(&self) -> Severity {
+        match self.cause {
+            Cause::NoInstance => Severity::Critical,
+            Cause::Errors | Cause::BlockedPath if self.is_in_use() => Severity::Critical,
+            Cause::Waiting => Severity::Planned,
+            _ => Severity::Warning,
+        }
+    }
+
+    fn title(&self) -> String {
+        let (dc, services, callers) = (self.dc, self.services(), self.callers());
+        match self.cause {
+            Cause::NoInstance => format!("Callers in {dc} find no healthy instance of {services}"),
+            Cause::Errors => format!("Requests to {services} in {dc} fail"),
+            Cause::BlockedPath => {
+                format!("Callers in {callers} cannot connect to {services} in {dc}")
+            }
+            Cause::ChecksIgnored => format!("{dc} ignores the failing health checks of {services}"),
+            Cause::TooFewHealthy => format!("{dc} has too few healthy instances of {services}"),
+            Cause::Connection => format!("Lookups from {callers} avoid {dc}"),
+            Cause::Waiting => format!("Lookups of {services} have not all moved back to {dc} yet"),
+        }
+    }
+
+    fn evidence(&self, situation: &Situation<'_>) -> Markup {
+        let Lookups { service, caller } = self.lookups[0];
+        let dc = self.dc;
+        let path = caller.failed_paths.iter().find(|path| path.datacenter == dc);
+        let rate =
+            situation.errors.rates.iter().find(|it| it.service == service && it.datacenter == dc);
+        html! {
+            @match (self.cause, path, rate) {
+                (Cause::BlockedPath, Some(path), _) => {
+                    p { "Test connections from " (caller.datacenter) " to the instances of " (service) " in " (dc) " fail." }
+                    p.note { (path.error) }
+                },
+                (Cause::Errors, _, Some(rate)) => p {
+                    b { (format!("{:.0} %", rate.percent())) } " of the requests to " (service) " in " (dc)
+                    " failed in the last " (situation.errors.window_seconds) " s."
+                },
+                (Cause::TooFewHealthy, ..) => p {
+                    "Instances of " (service) " in " (dc) " fail their health checks or are gone."
+                    @if caller.moved > 0 {
+                        " " b { (caller.moved) " %" } " of the lookups from " (caller.datacenter) " have failed over."
+                    }
+                },
+                _ => p { (service) ": " (caller.explanation()) "." },
+            }
+        }
+    }
+
+    fn affected(&self) -> Markup {
+        let dc = self.dc;
+        let has_moved = |it: &Lookups<'_>| it.caller.ceilings.iter().any(|it| it.datacenter == dc);
+        html! {
+            "Applications in " (self.callers()) " that call " (self.services()) ". "
+            @match self.cause {
+                Cause::NoInstance => "Their lookups return no usable address.",
+                Cause::ChecksIgnored => "They may get instances that do not work.",
+                Cause::Errors | Cause::BlockedPath if self.is_in_use() => { "Some or all of their requests still go to " (dc) "." },
+                Cause::BlockedPath if !self.lookups.iter().any(has_moved) => {
+                    "They do not need " (dc) " now, but a failover to " (dc) " would not work."
+                },
+                _ => "They are still served, by the instances below.",
+            }
+        }
+    }
+
+    fn action(&self, cx: &Context<'_>) -> Markup {
+        let Lookups { service, caller } = self.lookups[0];
+        let (dc, services) = (self.dc, self.services());
+        let place = if self.cause == Cause::NoInstance { "*" } else { dc };
+        html! {
+            @match self.cause {
+                Cause::NoInstance => {
+                    b { "Repair or start instances of " (services) "." }
+                    @if caller.reason == Reason::NoPolicy { " If another datacenter has some, add a failover policy." }
+                },
+                Cause::Errors => b { "Check the logs and the latest release of " (services) " in " (dc) "." },
+                Cause::BlockedPath => {
+                    b { "Check the firewalls and routes from " (self.callers()) " to " (services) " in " (dc) "." }
+                    " Also check that the instances listen on the address above."
+                },
+                Cause::ChecksIgnored => b { "Find out whether the checks or the instances are broken." },
+                Cause::TooFewHealthy => b { "Repair or replace the failed instances of " (services) " in " (dc) "." },
+                Cause::Connection => b { "Check the network and any mesh gateways between " (self.callers()) " and " (dc) "." },
+                Cause::Waiting => {
+                    b { "Wait, or run " code { "causeway failover return -all SERVICE" } "." }
+                },
+            }
+            @if let Some(pending) = &caller.pending_return { p { @if self.lookups.len() > 1 { (service) " from " (caller.datacenter) ": " } (sentence(&pending.text)) } }
+            p { a href=(cx.page_of(place, "services").name(service)) { "Instances and checks of " (service) } }
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Advice for servers that run, but take no part in Raft, usually because of their disks.
+
+use maud::{Markup, html};
+
+use super::{Advice, Severity, traffic_from};
+use crate::{
+    situation::Situation, status::DatacenterStatus, timeline::RaftFailure, wording::name_or_count,
+};
+
+pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
+    let mut all = Vec::new();
+    for dc in &situation.status.datacenters {
+        let (full, others): (Vec<_>, Vec<_>) =
+            situation.timeline.raft_failures(&dc.name).partition(RaftFailure::is_disk_full);
+        all.extend([full, others].iter().filter_map(|failures| describe(situation, dc, failures)));
+    }
+    all
+}
+
+fn describe(
+    situation: &Situation<'_>,
+    dc: &DatacenterStatus,
+    failures: &[RaftFailure<'_>],
+) -> Option<Advice> {
+    let first = failures.first()?;
+    let servers = name_or_count(failures.iter().map(|failure| failure.server), "server");
+    let cause = match (first.is_disk_full(), failures.len()) {
+        (true, 1) => format!("the disk of {servers} is full"),
+        (true, count) => format!("the disks of {count} servers are full"),
+        (false, _) => format!("{servers} cannot store data"),
+    };
+    let is_leaderless = dc.health() == "leaderless" || dc.leader.is_none();
+    let effect = if is_leaderless { "accepts no writes" } else { "is at risk" };
+    let (up, all) = dc.servers_up();
+    Some(Advice {
+        severity: if is_leaderless { Severity::Critical } else { Severity::Warning },
+        title: format!("{} {effect}: {cause}", dc.name),
+        evidence: html! {
+            p { "Servers running in " (dc.name) ": " (up) " of " (all) ". But " (servers) " cannot store changes." }
+            p.note { (first.server) " reports: " (first.error) }
+        },
+        affected: html! {
+            @if is_leaderless {
+                "Everything that writes in " (dc.name) ", which has no leader: registrations, health updates, keys \
+                 and locks fail. DNS and stale reads return the last stored state."
+            } @else {
+                "Nobody yet: " (dc.name) " has a leader. Writes stop if half of its servers fail."
+            }
+        },
+        traffic: traffic_from(situation, &[&dc.name]),
+        action: action(first, &servers, dc),
+    })
+}
+
+fn action(failure: &RaftFailure<'_>, servers: &str, dc: &DatacenterStatus) -> Markup {
+    let down = name_or_count(dc.failed_servers().map(|server| &*server.name), "server");
+    html! {
+        @if failure.is_disk_full() {
+            b { "Free disk space on " (servers) "." }
+            " A server recovers by itself within seconds, without a restart. Do not delete its " code { "data_dir" } "."
+        } @else {
+            b { "Fix the reported error on " (servers) "." } " The server's log has the details."
+        }
+        @if !down.is_empty() { " Also start " (down) "." }
+    }
+}

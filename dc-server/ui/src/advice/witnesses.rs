@@ -1,0 +1,37 @@
+//! Since when a datacenter has a problem, and who reports it.
+
+use maud::{Markup, html};
+
+use crate::{
+    document::duration,
+    situation::Situation,
+    status::{DatacenterStatus, age},
+    wording::name_or_count,
+};
+
+/// Says what the servers observe, which datacenters agree, and which contradict.
+pub(super) fn describe(situation: &Situation<'_>, dc: &DatacenterStatus) -> Markup {
+    let status = situation.status;
+    let (up, all) = dc.servers_up();
+    let (agreeing, others): (Vec<_>, Vec<_>) =
+        status.reports_of_others(&dc.name).partition(|(_, cell)| cell.health == dc.health());
+    let agreeing = agreeing.iter().map(|(from, _)| *from).chain([&*status.datacenter]);
+    let moment = situation.timeline.last_change(&status.datacenter, &dc.name);
+    html! {
+        p {
+            (name_or_count(agreeing, "datacenter")) " marked " (dc.name) " as " (dc.health())
+            @if let Some(time) = age(dc.held_seconds) {
+                " " b { (duration(time)) } " ago" @if let Some(moment) = moment { " (" (moment) " UTC)" }
+            }
+            ". Servers that respond: " (up) " of " (all) "."
+            @for (from, cell) in others { " " (from) " sees " (dc.name) " as " (cell.health) "." }
+        }
+    }
+}
+
+/// Returns the reason that the servers give, with the servers that monitor the failed ones.
+pub(super) fn evidence(situation: &Situation<'_>, dc: &DatacenterStatus) -> Markup {
+    let observers = dc.failed_servers().flat_map(|server| &server.watched_by);
+    let observers = observers.map(|it| &*it.server).chain([&*situation.status.server]);
+    html! { p.note { b { (dc.name) } ", according to " (name_or_count(observers, "server")) ": " (dc.evidence) } }
+}

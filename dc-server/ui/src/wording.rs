@@ -1,0 +1,32 @@
+//! Puts names, numbers and texts of the API into English sentences.
+
+use std::collections::BTreeSet;
+
+/// Names that a sentence lists; more are counted.
+const NAMED_MAX: usize = 3;
+
+/// Writes names as in "dc1, dc2 and dc3".
+pub(crate) fn enumerate(names: &[&str]) -> String {
+    match names {
+        [] => String::new(),
+        [only] => (*only).to_owned(),
+        [first @ .., last] => format!("{} and {last}", first.join(", ")),
+    }
+}
+
+/// Lists the distinct names in order, or counts them as in "7 services".
+pub(crate) fn name_or_count<'a>(names: impl IntoIterator<Item = &'a str>, noun: &str) -> String {
+    let names = Vec::from_iter(BTreeSet::from_iter(names));
+    if names.len() <= NAMED_MAX { enumerate(&names) } else { count(names.len(), noun) }
+}
+
+pub(crate) fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Adds a capital letter and a full stop. Not for texts that may begin with a name.
+pub(crate) fn sentence(text: &str) -> String {
+    let mut letters = text.trim_end_matches('.').chars();
+    let first = letters.next().into_iter().flat_map(char::to_uppercase);
+    first.chain(letters).chain(['.']).collect()
+}

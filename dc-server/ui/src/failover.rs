@@ -219,7 +219,12 @@ impl Caller {
             Reason::TooFewHealthy => "the preferred datacenter has too few healthy instances",
             _ => "the servers give no reason",
         };
-        let texts = self.ceilings.iter().map(|ceiling| &*ceiling.text).chain([general]);
+        let texts = self.ceilings.iter().map(|ceiling| match ceiling.reason {
+            // The servers say "is drained" from the first step on, which sounds safe to switch off.
+            Reason::Drained => format!("{} is in a drain", ceiling.datacenter),
+            _ => ceiling.text.clone(),
+        });
+        let texts = texts.chain([general.to_owned()]);
         Vec::from_iter(texts.filter(|text| !text.is_empty())).join("; ")
     }
 

@@ -29,7 +29,7 @@ fn describe(
         (true, count) => format!("the disks of {count} servers are full"),
         (false, _) => format!("{servers} cannot store data"),
     };
-    let is_leaderless = dc.health() == "leaderless" || dc.leader.is_none();
+    let is_leaderless = dc.health() == "leaderless";
     let effect = if is_leaderless { "accepts no writes" } else { "is at risk" };
     let (up, all) = dc.servers_up();
     Some(Advice {
@@ -44,7 +44,7 @@ fn describe(
                 "Everything that writes in " (dc.name) ", which has no leader: registrations, health updates, keys \
                  and locks fail. DNS and stale reads return the last stored state."
             } @else {
-                "Nobody yet: " (dc.name) " has a leader. Writes stop if half of its servers fail."
+                "Nobody, as long as more than half of the servers of " (dc.name) " work. Otherwise its writes stop."
             }
         },
         traffic: traffic_from(situation, &[&dc.name]),

@@ -19,10 +19,11 @@ use tests::{
 };
 
 /// File name, page below `/ui/`, and a condition for the content to be complete.
-const SHOTS: [(&str, &str, &str); 3] = [
-    ("federation.png", "", r"/Since\s+([5-9]|\d\d) s/.test(document.body.innerText)"),
+const SHOTS: [(&str, &str, &str); 4] = [
+    ("federation.png", "", r"/([5-9]|\d\d) s ago/.test(document.body.innerText)"),
     ("what-if.png", "what-if?lose=dc2&lose=dc3", "document.querySelector('.figures')"),
     ("services.png", "*/services", "document.body.innerText.includes('last known state')"),
+    ("shares.png", "dc1/services/checkout?minutes=5", "document.querySelector('.chart')"),
 ];
 
 #[tokio::main]
@@ -38,7 +39,7 @@ async fn main() {
     register_services(&cluster).await;
     browser.show_on(Screen::DESKTOP).await;
     browser.open(&url(&cluster.agents[0], "")).await;
-    browser.wait_for("document.body.innerText.includes('All 3 datacenters are healthy')").await;
+    browser.wait_for("document.body.innerText.includes('checkout from dc1 go to dc2')").await;
     for server in cluster.servers("dc2") {
         cluster.agents[server].kill();
     }
@@ -47,6 +48,7 @@ async fn main() {
     for (file, page, complete) in SHOTS {
         browser.open(&url(&cluster.agents[0], page)).await;
         browser.wait_for(complete).await;
+        browser.evaluate("document.getElementById('shares')?.scrollIntoView()").await;
         fs::write(dir.join(file), browser.screenshot(false).await).unwrap();
         println!("{}", dir.join(file).display());
     }
@@ -60,7 +62,7 @@ async fn put(agent: &AgentProcess, path: &str, body: Value) {
     agent.client().put(path, body.to_string()).await.unwrap().ok().unwrap();
 }
 
-/// Registers services on all servers. `checkout` only exists in dc2 and dc3, and is looked up in dc1.
+/// Registers services on all servers. `checkout` is only healthy in dc2 and dc3.
 async fn register_services(cluster: &Cluster) {
     let failover = json!({ "*": { "Datacenters": ["dc2", "dc3"] } });
     for name in ["checkout", "search"] {

@@ -169,5 +169,5 @@ impl Callers {
 async fn get(agent: &AgentConnection, path: &str) -> Vec<Value> {
     let query = &[("passing", "")];
     let request = ApiRequest { method: Method::GET, path, query, body: Bytes::new() };
-    agent.send(request, TIMEOUT).await.unwrap().json().unwrap()
+    agent.another().send(request, TIMEOUT).await.unwrap().json().unwrap()
 }

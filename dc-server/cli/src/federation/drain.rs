@@ -201,7 +201,7 @@ pub(super) fn describe_active(drains: &[Value]) -> String {
     if active.is_empty() { "No datacenter is drained".to_owned() } else { active.join("\n\n") }
 }
 
-/// Returns the first line of a status, such as `dc2: draining, 40 % of its lookups are answered by ...`.
+/// Returns the first line of a status, such as `dc2: draining, the drain is at 40 %`.
 fn headline(drain: &Value) -> String {
     let (dc, share) = (text(drain, "Datacenter"), &drain["Share"]);
     let kind = if drain.get("Practice").is_some() { " (practice)" } else { "" };
@@ -216,6 +216,10 @@ fn headline(drain: &Value) -> String {
         ("drained", 1..) => ("drained", "except for accepted lookups"),
         ("draining", 1..) => ("draining", "all steps are taken, but it still answers lookups"),
         ("draining", 0) if *share == 100 => ("draining", "all steps are taken, but not confirmed"),
+        // Remote callers move before local ones, so the progress is not a share of all lookups.
+        (state @ ("draining" | "returning"), _) => {
+            return format!("{dc}: {state}{kind}, the drain is at {share} %");
+        }
         (state, _) => {
             return format!(
                 "{dc}: {state}{kind}, {share} % of its lookups are answered by other datacenters"

@@ -230,7 +230,7 @@ fn drains_are_started_shown_and_resumed() {
         "",
         expect![[r#"
             > PUT /v1/federation/drain/dc2?over=10m&expires=3h&reason=new%20switches
-            dc2: draining, 40 % of its lookups are answered by other datacenters
+            dc2: draining, the drain is at 40 %
               paused: web: 7 of 10 instances outside of dc2 pass
               expires: 2025-12-22 14:02:10 UTC
               services: web
@@ -243,7 +243,7 @@ fn drains_are_started_shown_and_resumed() {
         "",
         expect![[r#"
         > GET /v1/federation/drain
-        dc2: draining, 40 % of its lookups are answered by other datacenters
+        dc2: draining, the drain is at 40 %
           paused: web: 7 of 10 instances outside of dc2 pass
           expires: 2025-12-22 14:02:10 UTC
           services: web
@@ -258,7 +258,7 @@ fn drains_are_started_shown_and_resumed() {
         expect![[r#"
         > GET /v1/federation/drain
         > PUT /v1/federation/drain/dc2?resume=1
-        dc2: draining, 40 % of its lookups are answered by other datacenters
+        dc2: draining, the drain is at 40 %
           paused: web: 7 of 10 instances outside of dc2 pass
           expires: 2025-12-22 14:02:10 UTC
           services: web
@@ -286,7 +286,7 @@ fn drains_show_the_connections_that_proxies_report() {
         "",
         expect![[r#"
         > GET /v1/federation/drain
-        dc2: draining, 40 % of its lookups are answered by other datacenters
+        dc2: draining, the drain is at 40 %
           open connections: 3 through proxies, 1.5 new connections or requests per second
 
         dc3: drained, 100 % of its lookups are answered by other datacenters
@@ -318,7 +318,7 @@ fn refused_drains_and_returns_are_explained() {
         "",
         expect![[r#"
         > PUT /v1/federation/return/dc2?over=5m
-        dc2: returning, 40 % of its lookups are answered by other datacenters
+        dc2: returning, the drain is at 40 %
         = 0"#]],
     );
     assert_exchange(
@@ -450,7 +450,7 @@ fn waiting_for_a_drain_lists_what_remains() {
         "",
         expect![[r#"
         > GET /v1/federation/drain
-        dc2: draining, 40 % of its lookups are answered by other datacenters
+        dc2: draining, the drain is at 40 %
           paused: dc3 is lost
         = 2"#]],
     );

@@ -286,10 +286,10 @@ impl DrainMemory {
             self.last_step_seen.get_or_insert_with(Instant::now).elapsed() < STEP_SPREADS;
         let (is_drained, text) = match (open().next(), remaining.len()) {
             (Some(_), _) if is_spreading && self.is_reported_drained.is_none() => return None,
-            (Some(_), _) => (false, format!("still answers {} lookups", open().count())),
+            (Some(_), _) => (false, format!("still answers lookups ({} left)", open().count())),
             _ if !is_drained(drain, &remaining, report) => return None,
             (None, 0) => (true, "all lookups are answered by other datacenters".to_owned()),
-            (None, count) => (true, format!("drained, except for {count} accepted lookups")),
+            (None, count) => (true, format!("drained, except for accepted lookups ({count})")),
         };
         let example = open().next().map(|it| format!(", such as {}: {}", it.name(), it.reason));
         let is_news = self.is_reported_drained.replace(is_drained) != Some(is_drained);

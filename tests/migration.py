@@ -190,16 +190,16 @@ class Writer(threading.Thread):
         return sum(found.get(f"load/{self.name}/{number}") != value(number) for number in range(written))
 
 
-def blocking_query_hangs(address, token):
-    """Watches a key that does not change. Returns whether neither an answer nor an error arrives."""
+def watch_idle_key(address, token, ended):
+    """Watches a key that does not change, and sets the event `ended` when an answer or an error arrives."""
     enter(address)
     api = Api(address, token)
     index = api.get("kv/idle")[0]["ModifyIndex"]
-    try:
+    # The query rightly waits for as long as the server runs.
+    api.connection.sock.settimeout(None)
+    with contextlib.suppress(OSError, ValueError, http.client.HTTPException):
         api.get(f"kv/idle?index={index}")
-    except (OSError, ValueError, http.client.HTTPException) as error:
-        return isinstance(error, TimeoutError)
-    return False
+    ended.set()
 
 
 class LockHolder(threading.Thread):
@@ -534,10 +534,10 @@ def migrate(work, binary, consul, vault):
     switch("Switch", "Consul to Causeway", 9500)
     check("holder of a lock", Api(CLIENTS[0], management).get("kv/idle")[0].get("Session"), session)
     shell.run("Verify")
-    with concurrent.futures.ThreadPoolExecutor() as threads:
-        hangs = threads.submit(blocking_query_hangs, SERVERS[1], management)
-        switch("Go back", "Causeway to Consul", 8500)
-        check("a blocking query on a server hangs", hangs.result(), False)
+    query_ended = threading.Event()
+    threading.Thread(target=watch_idle_key, args=(SERVERS[1], management, query_ended), daemon=True).start()
+    switch("Go back", "Causeway to Consul", 8500)
+    check("a blocking query on a stopped server has ended", query_ended.is_set(), True)
     shell.run("Try again")
     shell.run("Copy the data")
     switch("Switch", "second attempt", 9500)

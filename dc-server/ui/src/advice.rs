@@ -47,7 +47,11 @@ pub(crate) fn advise(cx: &Context<'_>, situation: &Situation<'_>) -> Vec<Advice>
     let mut all = storage::advise(situation);
     all.extend(datacenters::advise(situation));
     all.extend(services::advise(cx, situation));
-    all.extend(situation.drains.iter().map(|drain| drains::advise(situation, drain)));
+    let drains = situation
+        .drains
+        .iter()
+        .filter(|drain| !datacenters::is_switched_off(situation, &drain.datacenter));
+    all.extend(drains.map(|drain| drains::advise(situation, drain)));
     all.sort_by_key(|advice| advice.severity);
     all
 }

@@ -5,28 +5,29 @@ use maud::{Markup, html};
 use crate::{
     document::{Context, duration, table},
     health::badge,
+    situation::Situation,
     status::{FederationStatus, MatrixCell, MatrixRow, age, is_reachable},
 };
 
-pub(crate) fn sections(cx: &Context<'_>, status: &FederationStatus) -> Markup {
+pub(crate) fn sections(cx: &Context<'_>, situation: &Situation<'_>) -> Markup {
     html! {
         section aria-labelledby="datacenters" {
             h2 #datacenters { "Datacenters" }
-            (datacenters(cx, status))
+            (datacenters(cx, situation))
         }
-        (matrix(status))
+        (matrix(situation.status))
     }
 }
 
-fn datacenters(cx: &Context<'_>, status: &FederationStatus) -> Markup {
+fn datacenters(cx: &Context<'_>, situation: &Situation<'_>) -> Markup {
     html! {
-        (table(&status.datacenters, &[
+        (table(&situation.status.datacenters, &[
             ("Datacenter", &|dc| html! {
                 a href=(cx.page_of(&dc.name, "services")) { (dc.name) }
                 @if dc.own { span.note { " this agent" } }
             }),
             ("Health", &|dc| html! { (badge(dc.health(), dc.health())) }),
-            ("Since", &|dc| html! { (seconds(dc.held_seconds)) }),
+            ("Since", &|dc| seconds(situation.since(dc).map(|(time, _)| time.as_secs_f64()))),
             ("Leader", &|dc| html! { (dc.leader.as_deref().unwrap_or("unknown")) }),
             ("Servers up", &|dc| { let (up, all) = dc.servers_up(); html! { (up) " of " (all) } }),
             ("Round trip", &|dc| html! { (millis(dc.rtt.filter(|_| is_reachable(dc.health())))) }),

@@ -36,6 +36,9 @@ pub(crate) struct RemainingLookup {
     pub(crate) lookup: Option<String>,
     pub(crate) callers: String,
     pub(crate) reason: String,
+    /// Whether the drain can complete without moving it.
+    #[serde(default)]
+    pub(crate) accepted: bool,
 }
 
 impl Drain {

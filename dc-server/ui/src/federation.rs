@@ -10,7 +10,7 @@ use crate::{
     advice::{Advice, advise},
     api::PageError,
     datacenters,
-    document::{Context, Page, Section, table},
+    document::{Context, Page, Section, sign_in_url, table},
     failover::{self, FailoverReport, Outcome},
     health::badge,
     links::{Url, encode},
@@ -38,7 +38,10 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
         h1 class={ "state " (class) } { (title) }
         div.overview {
             div {
-                div class={ "notice " (class) } { (advice.first().map_or_else(|| all_clear(&situation), Advice::show)) }
+                div class={ "notice " (class) } {
+                    @if situation.is_filtered { (hidden_services(cx)) }
+                    (advice.first().map_or_else(|| all_clear(&situation), Advice::show))
+                }
                 @for further in advice.iter().skip(1) {
                     details class={ "notice " (further.severity.class()) } id=(encode(&further.title)) {
                         summary { "Also: " (badge(further.severity.class(), &further.title)) }
@@ -56,7 +59,7 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
         (situation.errors.show(cx, SERVICES_SHOWN))
         (timeline::view::recent(cx, &situation.timeline))
         (readiness)
-        (datacenters::sections(cx, status))
+        (datacenters::sections(cx, &situation))
     };
     Ok(Page::new(Section::Federation, title, content))
 }
@@ -67,11 +70,25 @@ fn headline(situation: &Situation<'_>, most_urgent: Option<&Advice>) -> (&'stati
     let all = status.datacenters.iter().filter(|dc| dc.health() != "left").count();
     match most_urgent {
         Some(advice) => (advice.severity.class(), advice.title.clone()),
-        None if !situation.missing.is_empty() => {
+        None if situation.is_filtered || !situation.missing.is_empty() => {
             ("warning", "The state is only partly known".to_owned())
         }
         None if all == 1 => ("healthy", format!("{} is healthy", status.datacenter)),
+        None if all == 2 => ("healthy", "Both datacenters are healthy".to_owned()),
         None => ("healthy", format!("All {all} datacenters are healthy")),
+    }
+}
+
+fn hidden_services(cx: &Context<'_>) -> Markup {
+    html! {
+        p {
+            b {
+                @if cx.request.token().is_empty() { "Without a token, services may be hidden." }
+                @else { "Your token hides services or their details." }
+                " Their state is unknown."
+            }
+            " To see them, " a href=(sign_in_url(cx)) { "sign in" } " with " code { "service:read" } " and " code { "node:read" } "."
+        }
     }
 }
 

@@ -100,7 +100,10 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, name: &str) -> Result<Page,
     let content = html! {
         p.path { a href=(cx.page_of(dc, "services")) { "Services in " (place) } }
         h1 { (name) }
-        p { a href=(mesh::peers_url(cx, dc, name)) { "Who may talk to this service" } }
+        p {
+            a href="#instances" { "Instances and checks" }
+            @if mesh::has_peers_page(name) { " · " a href=(mesh::peers_url(cx, dc, name)) { "Who may talk to this service" } }
+        }
         (dashboard(cx, dc, name))
         section aria-labelledby="answered" {
             h2 #answered { "Who answers" }
@@ -115,7 +118,8 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, name: &str) -> Result<Page,
         (error_rates.show(cx, usize::MAX))
         section aria-labelledby="instances" {
             h2 #instances { "Instances in " (place) }
-            @if all == 0 { p { "No instance is registered in " (place) "." } } @else {
+            @if all == 0 && cx.api.is_filtered() { p { "Your token can see no instance in " (place) "." } }
+            @else if all == 0 { p { "No instance is registered in " (place) "." } } @else {
                 p { "Healthy instances: " (healthy) " of " (all) "." }
                 (search("Node or ID", text, &html! {}))
                 @if instances.is_empty() { p { "No instance matches the search." } }

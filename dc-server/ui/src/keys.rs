@@ -116,7 +116,11 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, prefix: &str) -> Result<Pag
             }
         }
         @if keys.is_empty() {
-            p { @if text.is_empty() { "There are no keys here." } @else { "No key contains “" (text) "”." } }
+            p {
+                @if cx.api.is_filtered() {
+                    "Your token can see no keys here" @if !text.is_empty() { " that contain “" (text) "”" } "."
+                } @else if text.is_empty() { "There are no keys here." } @else { "No key contains “" (text) "”." }
+            }
         }
         (tree.show(pager.visible(&keys)))
         (pager.links(&tree.url()))

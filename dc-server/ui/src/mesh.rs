@@ -33,6 +33,11 @@ async fn tabbed_page(cx: &Context<'_>, dc: &str, tab: &str, content: &Markup) ->
     Page::new(Section::Mesh, format!("Service mesh: {tab}"), content).of(dc)
 }
 
+/// The API for intentions reads the part of a name before a slash as a namespace.
+pub(crate) fn has_peers_page(service: &str) -> bool {
+    !service.contains('/')
+}
+
 /// Returns the URL of the page that shows who may talk to a service.
 pub(crate) fn peers_url(cx: &Context<'_>, dc: &str, service: &str) -> Url {
     cx.page_of(dc, "services").name(service).name("intentions")
@@ -51,7 +56,9 @@ fn edit_url(cx: &Context<'_>, dc: &str, intention: &Intention) -> Url {
 /// Links to a source or a destination.
 fn service_link(cx: &Context<'_>, dc: &str, name: &str) -> Markup {
     html! {
-        @if name == WILDCARD { "all services (*)" } @else { a href=(peers_url(cx, dc, name)) { (name) } }
+        @if name == WILDCARD { "all services (*)" }
+        @else if has_peers_page(name) { a href=(peers_url(cx, dc, name)) { (name) } }
+        @else { (name) }
     }
 }
 

@@ -22,7 +22,7 @@ struct Readiness {
     stretched: bool,
 }
 
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Finding {
     answer: String,
@@ -54,11 +54,19 @@ fn show(cx: &Context<'_>, dc: &Readiness) -> Markup {
         "no" => badge("critical", "not ready"),
         other => badge("warning", other),
     };
+    // Findings about hidden services all have the same subject, and often the same text.
+    let mut findings = Vec::<(&Finding, usize)>::new();
+    for finding in dc.findings.iter().filter(|finding| finding.answer == dc.ready) {
+        match findings.iter_mut().find(|(known, _)| *known == finding) {
+            Some((_, times)) => *times += 1,
+            None => findings.push((finding, 1)),
+        }
+    }
     html! {
         details.record {
             summary { "Loss of " @if dc.stretched { "a site of " } (dc.datacenter) ": " (answer) }
-            @for finding in dc.findings.iter().filter(|finding| finding.answer == dc.ready) {
-                p { b { (finding.subject) } " " (finding.text) }
+            @for (finding, times) in findings {
+                p { b { (finding.subject) } " " (finding.text) @if times > 1 { " (" (times) " such findings)" } }
             }
             p { a href=(cx.page("what-if").with("lose", &dc.datacenter)) { "Where lookups would go without " (dc.datacenter) } }
         }

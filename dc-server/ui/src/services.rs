@@ -70,7 +70,7 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
             p { b { (dc) } ":" }
             (problem(cx, error))
         }
-        @if shown.is_empty() && errors.is_empty() { p { (nothing_found(query)) } }
+        @if shown.is_empty() && errors.is_empty() { p { (nothing_found(cx)) } }
         @if !shown.is_empty() { (table(cx, pager.visible(&shown), &failover.unwrap_or_default(), cx.freshness().await)) }
         (pager.links(&url(cx, dc)))
     };
@@ -114,10 +114,16 @@ fn filters(query: &Fields) -> Markup {
     }
 }
 
-fn nothing_found(query: &Fields) -> &'static str {
-    match ["q", "status", "filter"].iter().any(|name| !query.get(name).is_empty()) {
-        true => "No service matches the search.",
-        false => "No services are registered.",
+fn nothing_found(cx: &Context<'_>) -> &'static str {
+    let is_search =
+        ["q", "status", "filter"].iter().any(|name| !cx.request.query.get(name).is_empty());
+    match (is_search, cx.api.is_filtered()) {
+        (true, true) => "No service that your token can see matches the search.",
+        (true, false) => "No service matches the search.",
+        (false, true) => {
+            "Your token can see no services here. It needs service:read for a service, and node:read for its nodes."
+        }
+        (false, false) => "No services are registered.",
     }
 }
 

@@ -3,6 +3,8 @@
 //! Only the status of the federation is required. If another read fails, the page says what is missing and shows
 //! the rest.
 
+use std::time::Duration;
+
 use crate::{
     api::PageError,
     document::Context,
@@ -10,7 +12,7 @@ use crate::{
     error_rates::{self, ErrorRates},
     failover::{self, FailoverReport},
     links::Url,
-    status::FederationStatus,
+    status::{DatacenterStatus, FederationStatus, age},
     timeline::{self, Timeline},
 };
 
@@ -19,6 +21,8 @@ pub(crate) struct Situation<'a> {
     pub(crate) report: FailoverReport,
     /// Whether the report covers all services in all datacenters that are not lost.
     pub(crate) is_report_complete: bool,
+    /// Whether the token may not read everything that the page is based on.
+    pub(crate) is_filtered: bool,
     /// The drains that have not ended.
     pub(crate) drains: Vec<Drain>,
     /// The rates that are high, or that move lookups.
@@ -42,11 +46,26 @@ impl<'a> Situation<'a> {
             let subject = format!("where lookups from {} go", silent.datacenter);
             missing.push((subject, silent.reason.clone()));
         }
-        let is_report_complete = missing.is_empty() && !cx.api.is_filtered();
+        let is_filtered = cx.api.is_filtered();
+        let is_report_complete = missing.is_empty() && !is_filtered;
         let mut drains = or_missing(drains, "the drains", &mut missing);
         drains.retain(|drain| drain.state != "returned");
         let timeline = or_missing(timeline, "the timeline", &mut missing);
-        Self { status, report, is_report_complete, drains, errors, timeline, missing }
+        Self { status, report, is_report_complete, is_filtered, drains, errors, timeline, missing }
+    }
+
+    /// Returns how long a datacenter has had its health, and the Unix time in milliseconds of the change, if known.
+    /// A loss counts from the earliest verdict, because a server that restarts marks the datacenter as lost again.
+    pub(crate) fn since(&self, dc: &DatacenterStatus) -> Option<(Duration, Option<i64>)> {
+        let held = age(dc.held_seconds)?;
+        let own_ms = self.timeline.last_change_ms(self.status, &dc.name);
+        let first_ms = self.timeline.loss_start_ms(&dc.name).filter(|_| dc.health() == "lost");
+        Some(match (own_ms, first_ms) {
+            (Some(own_ms), Some(first_ms)) if first_ms < own_ms => {
+                (held + Duration::from_millis(own_ms.abs_diff(first_ms)), Some(first_ms))
+            }
+            _ => (held, own_ms),
+        })
     }
 
     pub(crate) fn drain(&self, dc: &str) -> Option<&Drain> {

@@ -33,6 +33,10 @@ struct FakeApi {
     age_ms: u32,
     /// Whether tokens may only read the prepared answers, and no whole resource.
     is_restricted: bool,
+    /// Whether answers say that the token hides records.
+    is_filtered: bool,
+    /// Reads from this datacenter fail.
+    unreachable: Option<&'static str>,
     /// The answer to changes; by default, they succeed.
     refusal: Option<(StatusCode, &'static str)>,
 }
@@ -71,6 +75,12 @@ async fn answer(
     api.reads.lock().push(uri.to_string());
     if headers.get("x-consul-token").is_some_and(|token| token == "wrong") {
         return (StatusCode::FORBIDDEN, answered, format!("Permission denied: {MARKUP}"));
+    }
+    if api.is_filtered {
+        answered.insert("x-consul-results-filtered-by-acls", "true".parse().unwrap());
+    }
+    if api.unreachable.is_some_and(|dc| uri.to_string().contains(&format!("dc={dc}"))) {
+        return (StatusCode::INTERNAL_SERVER_ERROR, answered, "No path to datacenter".to_owned());
     }
     match api.answers.get(uri.path()) {
         Some(found) => (StatusCode::OK, answered, found.to_string()),

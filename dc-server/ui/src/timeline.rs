@@ -6,7 +6,7 @@ pub(crate) mod view;
 use serde::Deserialize;
 use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::format_description};
 
-use crate::{api::PageError, document::Context, links::Url};
+use crate::{api::PageError, document::Context, links::Url, status::FederationStatus};
 
 /// How operating systems describe a full disk or an exhausted quota, in lower case.
 const DISK_FULL: [&str; 3] = ["no space left", "no storage space", "quota exceeded"];
@@ -106,13 +106,26 @@ impl TimelineEvent {
 }
 
 impl Timeline {
-    /// Returns when the servers of a datacenter changed the health of another one, in UTC.
-    pub(crate) fn last_change(&self, by: &str, about: &str) -> Option<String> {
+    /// Returns when the server that reported the status last changed the health of a datacenter.
+    pub(crate) fn last_change_ms(&self, by: &FederationStatus, about: &str) -> Option<i64> {
+        let source = (&*by.datacenter, &*by.server);
         let is_change = |event: &&TimelineEvent| {
-            event.kind == "verdict" && event.datacenter == by && event.about == about
+            event.kind == "verdict" && event.source() == source && event.about == about
         };
-        let event = self.events.iter().rfind(is_change)?;
-        Some(format_time(event.time_ms))
+        Some(self.events.iter().rfind(is_change)?.time_ms)
+    }
+
+    /// Returns the first verdict "lost" since any server last saw the datacenter come back.
+    pub(crate) fn loss_start_ms(&self, dc: &str) -> Option<i64> {
+        let mut start_ms = None;
+        for event in self.events.iter().filter(|event| event.about == dc) {
+            match event.states() {
+                Some((_, "lost")) => start_ms = start_ms.or(Some(event.time_ms)),
+                Some(("lost", _) | (_, "healthy")) => start_ms = None,
+                _ => {}
+            }
+        }
+        start_ms
     }
 
     pub(crate) fn raft_failures<'a>(

@@ -20,6 +20,16 @@ pub(crate) fn name_or_count<'a>(names: impl IntoIterator<Item = &'a str>, noun: 
     if names.len() <= NAMED_MAX { enumerate(&names) } else { count(names.len(), noun) }
 }
 
+/// Writes "the service reports", because a name alone can read as an ordinary noun.
+pub(crate) fn name_services<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    let names = Vec::from_iter(BTreeSet::from_iter(names));
+    match names.len() {
+        1 => format!("the service {}", names[0]),
+        2..=NAMED_MAX => format!("the services {}", enumerate(&names)),
+        number => count(number, "service"),
+    }
+}
+
 pub(crate) fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

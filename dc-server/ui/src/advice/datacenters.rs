@@ -47,9 +47,7 @@ pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
     let mut problems = BTreeMap::<Problem, Vec<&DatacenterStatus>>::new();
     for dc in &status.datacenters {
         let found = match problem(status, dc) {
-            Some(Problem::Lost)
-                if situation.drain(&dc.name).is_some_and(Drain::permits_shutdown) =>
-            {
+            Some(Problem::Lost) if is_switched_off(situation, &dc.name) => {
                 Some(Problem::SwitchedOff)
             }
             // The advice about storage names the cause.
@@ -68,17 +66,26 @@ pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
     advice.chain(remote_links(situation)).collect()
 }
 
+/// Tells whether a datacenter was lost after the last step of its drain. The advice for the loss then covers the drain.
+pub(super) fn is_switched_off(situation: &Situation<'_>, name: &str) -> bool {
+    let status = situation.status;
+    let dc = status.datacenters.iter().find(|dc| dc.name == name);
+    dc.and_then(|dc| problem(status, dc)) == Some(Problem::Lost)
+        && situation.drain(name).is_some_and(Drain::permits_shutdown)
+}
+
 fn describe(
     situation: &Situation<'_>,
     problem: Problem,
     datacenters: &[&DatacenterStatus],
 ) -> Advice {
     let status = situation.status;
+    let is_lost = matches!(problem, Problem::Isolated | Problem::Lost | Problem::SwitchedOff);
+    let unmirrored = datacenters.iter().filter(|dc| is_lost && dc.mirror_age_seconds.is_none());
+    let unmirrored = name_or_count(unmirrored.map(|dc| &*dc.name), "datacenter");
     // Only services without instances outside of the lost datacenters have no callers.
     let gone = situation.report.services.iter().filter(|service| {
-        matches!(problem, Problem::Isolated | Problem::Lost | Problem::SwitchedOff)
-            && service.outcome == Outcome::Nowhere
-            && service.callers.is_empty()
+        is_lost && service.outcome == Outcome::Nowhere && service.callers.is_empty()
     });
     let gone = name_or_count(gone.map(|service| &*service.service), "service");
     let severity = match problem {
@@ -87,7 +94,11 @@ fn describe(
         | Problem::Rejecting
         | Problem::Leaderless
         | Problem::Unseen => Severity::Critical,
-        Problem::SwitchedOff if gone.is_empty() => Severity::Planned,
+        Problem::SwitchedOff
+            if gone.is_empty() && unmirrored.is_empty() && !situation.is_filtered =>
+        {
+            Severity::Planned
+        }
         _ => Severity::Warning,
     };
     Advice {
@@ -103,6 +114,12 @@ fn describe(
         },
         affected: html! {
             @if !gone.is_empty() { p { b { "All callers of " (gone) ":" } " no reachable datacenter has an instance." } }
+            @if !unmirrored.is_empty() {
+                p {
+                    b { "The services of " (unmirrored) " are unknown here," } " because " (status.server) " has no mirror of them. "
+                    "Services that ran only there may be missing from this page. Look at the web UI of another datacenter."
+                }
+            }
             p { (effect(status, problem, datacenters)) }
         },
         traffic: traffic_from(situation, &Vec::from_iter(datacenters.iter().map(|dc| &*dc.name))),
@@ -251,7 +268,7 @@ fn action(
         Problem::Lost => lost(status, datacenters),
         Problem::SwitchedOff => html! {
             b { "If you switched " (names) " off, finish the maintenance." } " Then start " (names) ", and run "
-            code { "causeway federation return" } ". Otherwise check the power and the network."
+            code { "causeway federation return " (argument(datacenters)) } ". Otherwise check the power and the network."
         },
         Problem::NoDirectPath => html! {
             b { "Check the network between " (own) " and " (names) " (UDP port 8302)." }
@@ -296,7 +313,7 @@ fn action(
 fn lost(status: &FederationStatus, datacenters: &[&DatacenterStatus]) -> Markup {
     let primary = status.primary.as_ref().map(|primary| &primary.datacenter);
     let primary = datacenters.iter().find(|dc| Some(&dc.name) == primary);
-    let name = if let [dc] = datacenters { dc.name.as_str() } else { "DATACENTER" };
+    let name = argument(datacenters);
     html! {
         b {
             "Check the power and the network of " (names(datacenters))
@@ -306,9 +323,14 @@ fn lost(status: &FederationStatus, datacenters: &[&DatacenterStatus]) -> Markup 
         " If it will not come back, run " code { "causeway federation remove " (name) } "."
         @if let Some(primary) = primary {
             " " (primary.name) " is the primary datacenter: to change ACLs and configuration entries now, run "
-            code { "causeway federation promote" } " in another one."
+            code { "causeway federation promote " (status.datacenter) } "."
         }
     }
+}
+
+/// Returns the datacenter for a command, or a placeholder if there are several.
+fn argument<'a>(datacenters: &[&'a DatacenterStatus]) -> &'a str {
+    if let [dc] = datacenters { &dc.name } else { "DATACENTER" }
 }
 
 /// Returns the names after a colon; nothing if there are none.
@@ -355,6 +377,7 @@ mod tests {
             status,
             report: Default::default(),
             is_report_complete: true,
+            is_filtered: false,
             drains: drains.to_vec(),
             errors: Default::default(),
             timeline: Default::default(),
@@ -400,7 +423,7 @@ mod tests {
                     assert!(advice.action.0.contains("servers: dc2-b."), "{}", advice.action.0)
                 }
                 "lost" => {
-                    assert!(advice.action.0.contains("federation promote"), "{}", advice.action.0)
+                    assert!(advice.action.0.contains("promote dc1"), "{}", advice.action.0)
                 }
                 _ => {}
             }

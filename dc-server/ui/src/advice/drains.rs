@@ -56,8 +56,8 @@ fn evidence(drain: &Drain) -> Markup {
         }
         @for it in drain.remaining.iter().take(LOOKUPS_SHOWN) {
             p {
-                (dc) " still answers " (it.service) @if let Some(lookup) = &it.lookup { " (" (lookup) ")" }
-                " for " (it.callers) ": " (it.reason) "."
+                (dc) " still answers lookups of " (it.service) @if let Some(lookup) = &it.lookup { " (" (lookup) ")" }
+                " from " @if it.callers == *dc { "its own callers" } @else { (it.callers) } ": " (it.reason) "."
             }
         }
         @if drain.remaining_count > LOOKUPS_SHOWN {
@@ -90,6 +90,11 @@ fn action(drain: &Drain) -> Markup {
             b { "Nothing: this is a practice." } " To end it early, run " (end) "."
         } @else if drain.state == "drained" {
             b { "Do the maintenance once open connections have ended." } " Afterwards, run " (end) "."
+        } @else if drain.remaining.iter().any(|lookup| !lookup.accepted) {
+            b { "Move or accept the remaining services before the maintenance." }
+            " Waiting does not move a service that has nowhere to go: give it a failover policy and instances in another datacenter. "
+            "To accept its outage instead, run " code { "causeway federation accept -finding=nowhere:SERVICE -reason=TEXT " (dc) } "."
+            " To cancel the drain, run " (end) "."
         } @else {
             b { "Do not begin the maintenance until the drain is complete." } " To cancel the drain, run " (end) "."
         }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 
-use super::{Advice, Severity, traffic};
+use super::{Advice, LOOKUPS_SHOWN, Severity, traffic};
 use crate::{
     document::Context,
     failover::{Lookups, Outcome, Reason},
     situation::Situation,
-    wording::{name_or_count, sentence},
+    wording::{count, name_or_count, name_services, sentence},
 };
 
 /// The most urgent first.
@@ -103,6 +103,17 @@ impl Group<'_> {
         self.lookups.iter().any(|it| it.caller.uses(self.dc))
     }
 
+    /// Tells whether any lookups have left the datacenter with the problem.
+    fn has_moved(&self) -> bool {
+        let mut ceilings = self.lookups.iter().flat_map(|it| &it.caller.ceilings);
+        ceilings.any(|ceiling| ceiling.datacenter == self.dc)
+    }
+
+    /// Returns the first lookups of each service.
+    fn by_service(&self) -> impl Iterator<Item = Lookups<'_>> {
+        self.lookups.chunk_by(|a, b| a.service == b.service).map(|same| same[0])
+    }
+
     fn severity(&self) -> Severity {
         match self.cause {
             Cause::NoInstance => Severity::Critical,
@@ -113,10 +124,14 @@ impl Group<'_> {
     }
 
     fn title(&self) -> String {
-        let (dc, services, callers) = (self.dc, self.services(), self.callers());
+        let (dc, callers) = (self.dc, self.callers());
+        let services = name_services(self.lookups.iter().map(|it| it.service));
         match self.cause {
             Cause::NoInstance => format!("Callers in {dc} find no healthy instance of {services}"),
             Cause::Errors => format!("Requests to {services} in {dc} fail"),
+            Cause::BlockedPath if !self.is_in_use() && !self.has_moved() => {
+                format!("A failover of {services} from {callers} to {dc} would not work")
+            }
             Cause::BlockedPath => {
                 format!("Callers in {callers} cannot connect to {services} in {dc}")
             }
@@ -128,7 +143,18 @@ impl Group<'_> {
     }
 
     fn evidence(&self, situation: &Situation<'_>) -> Markup {
-        let Lookups { service, caller } = self.lookups[0];
+        let omitted = self.by_service().skip(LOOKUPS_SHOWN).count();
+        html! {
+            @if self.cause == Cause::TooFewHealthy {
+                p { "Instances of " (self.services()) " in " (self.dc) " fail their health checks or are gone." }
+            }
+            @for lookups in self.by_service().take(LOOKUPS_SHOWN) { (self.evidence_of(situation, lookups)) }
+            @if omitted > 0 { p { a href="#services" { "and " (count(omitted, "more service")) } } }
+        }
+    }
+
+    fn evidence_of(&self, situation: &Situation<'_>, lookups: Lookups<'_>) -> Markup {
+        let Lookups { service, caller } = lookups;
         let dc = self.dc;
         let path = caller.failed_paths.iter().find(|path| path.datacenter == dc);
         let rate =
@@ -143,10 +169,11 @@ impl Group<'_> {
                     b { (format!("{:.0} %", rate.percent())) } " of the requests to " (service) " in " (dc)
                     " failed in the last " (situation.errors.window_seconds) " s."
                 },
-                (Cause::TooFewHealthy, ..) => p {
-                    "Instances of " (service) " in " (dc) " fail their health checks or are gone."
-                    @if caller.moved > 0 {
-                        " " b { (caller.moved) " %" } " of the lookups from " (caller.datacenter) " have failed over."
+                (Cause::TooFewHealthy, ..) => @if caller.moved > 0 {
+                    p {
+                        b { (caller.moved) " %" } " of the lookups of " (service)
+                        @if let Some(lookup) = &caller.lookup { " (" (lookup) ")" }
+                        " from " (caller.datacenter) " have failed over."
                     }
                 },
                 _ => p { (service) ": " (caller.explanation()) "." },
@@ -156,14 +183,13 @@ impl Group<'_> {
 
     fn affected(&self) -> Markup {
         let dc = self.dc;
-        let has_moved = |it: &Lookups<'_>| it.caller.ceilings.iter().any(|it| it.datacenter == dc);
         html! {
             "Applications in " (self.callers()) " that call " (self.services()) ". "
             @match self.cause {
                 Cause::NoInstance => "Their lookups return no usable address.",
                 Cause::ChecksIgnored => "They may get instances that do not work.",
                 Cause::Errors | Cause::BlockedPath if self.is_in_use() => { "Some or all of their requests still go to " (dc) "." },
-                Cause::BlockedPath if !self.lookups.iter().any(has_moved) => {
+                Cause::BlockedPath if !self.has_moved() => {
                     "They do not need " (dc) " now, but a failover to " (dc) " would not work."
                 },
                 _ => "They are still served, by the instances below.",
@@ -172,14 +198,14 @@ impl Group<'_> {
     }
 
     fn action(&self, cx: &Context<'_>) -> Markup {
-        let Lookups { service, caller } = self.lookups[0];
+        let lacks_policy = self.lookups.iter().any(|it| it.caller.reason == Reason::NoPolicy);
         let (dc, services) = (self.dc, self.services());
         let place = if self.cause == Cause::NoInstance { "*" } else { dc };
         html! {
             @match self.cause {
                 Cause::NoInstance => {
                     b { "Repair or start instances of " (services) "." }
-                    @if caller.reason == Reason::NoPolicy { " If another datacenter has some, add a failover policy." }
+                    @if lacks_policy { " If another datacenter has some, add a failover policy." }
                 },
                 Cause::Errors => b { "Check the logs and the latest release of " (services) " in " (dc) "." },
                 Cause::BlockedPath => {
@@ -193,8 +219,14 @@ impl Group<'_> {
                     b { "Wait, or run " code { "causeway failover return -all SERVICE" } "." }
                 },
             }
-            @if let Some(pending) = &caller.pending_return { p { @if self.lookups.len() > 1 { (service) " from " (caller.datacenter) ": " } (sentence(&pending.text)) } }
-            p { a href=(cx.page_of(place, "services").name(service)) { "Instances and checks of " (service) } }
+            @for Lookups { service, caller } in self.by_service().take(LOOKUPS_SHOWN) {
+                p {
+                    a href={ (cx.page_of(place, "services").name(service)) "#instances" } { "Instances and checks of " (service) }
+                    @if let Some(pending) = &caller.pending_return {
+                        ". " @if self.lookups.len() > 1 { "From " (caller.datacenter) ": " } (sentence(&pending.text))
+                    }
+                }
+            }
         }
     }
 }

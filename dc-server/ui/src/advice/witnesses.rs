@@ -3,9 +3,7 @@
 use maud::{Markup, html};
 
 use crate::{
-    document::duration,
-    situation::Situation,
-    status::{DatacenterStatus, age},
+    document::duration, situation::Situation, status::DatacenterStatus, timeline::format_time,
     wording::name_or_count,
 };
 
@@ -16,12 +14,11 @@ pub(super) fn describe(situation: &Situation<'_>, dc: &DatacenterStatus) -> Mark
     let (agreeing, others): (Vec<_>, Vec<_>) =
         status.reports_of_others(&dc.name).partition(|(_, cell)| cell.health == dc.health());
     let agreeing = agreeing.iter().map(|(from, _)| *from).chain([&*status.datacenter]);
-    let moment = situation.timeline.last_change(&status.datacenter, &dc.name);
     html! {
         p {
             (name_or_count(agreeing, "datacenter")) " marked " (dc.name) " as " (dc.health())
-            @if let Some(time) = age(dc.held_seconds) {
-                " " b { (duration(time)) } " ago" @if let Some(moment) = moment { " (" (moment) " UTC)" }
+            @if let Some((time, moment)) = situation.since(dc) {
+                " " b { (duration(time)) } " ago" @if let Some(moment) = moment { " (" (format_time(moment)) " UTC)" }
             }
             ". Servers that respond: " (up) " of " (all) "."
             @for (from, cell) in others { " " (from) " sees " (dc.name) " as " (cell.health) "." }

@@ -13,6 +13,7 @@ use crate::{
     document::{Context, Page, table},
     health::badge,
     links::Url,
+    wording::name_or_count,
 };
 
 /// The answer of `/v1/federation/mesh/ca`.
@@ -59,11 +60,7 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
     // The roots are those of this datacenter, or of any other one if it is lost.
     let known = answers.iter().filter_map(|(name, answer)| Some((name, answer.as_ref().ok()?)));
     let Some((_, status)) = known.min_by_key(|(name, _)| **name != dc) else {
-        let mut errors = answers.into_iter().filter_map(|(_, answer)| answer.err());
-        if let Some(error) = errors.find(|error| error.status != StatusCode::NOT_FOUND) {
-            return Err(error);
-        }
-        let content = html! { p { "There is no certificate authority yet. It is created when the first proxy starts." } };
+        let content = without_authority(&answers)?;
         return Ok(tabbed_page(cx, dc, "certificates", &content).await);
     };
     let now =
@@ -81,6 +78,23 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
         p.note { code { "causeway connect ca rotate" } " replaces the active root." }
     };
     Ok(tabbed_page(cx, dc, "certificates", &content).await)
+}
+
+/// Explains why no datacenter has returned certificates. Fails only if the token may not read them.
+fn without_authority(answers: &[(&String, Answer)]) -> Result<Markup, PageError> {
+    let errors = answers.iter().filter_map(|(name, answer)| Some((name, answer.as_ref().err()?)));
+    let (absent, failed): (Vec<_>, Vec<_>) =
+        errors.partition(|(_, error)| error.status == StatusCode::NOT_FOUND);
+    if let Some(&(_, error)) = failed.iter().find(|(_, error)| error.is_denied()) {
+        return Err(error.clone());
+    }
+    let absent = name_or_count(absent.iter().map(|(name, _)| name.as_str()), "datacenter");
+    Ok(html! {
+        @if !absent.is_empty() {
+            p { "There is no certificate authority yet in " (absent) ". It is created when the first proxy starts." }
+        }
+        @for (name, error) in failed { p.notice.warning { "The certificates of " (name) " are unknown: " (error.text) } }
+    })
 }
 
 fn intermediates(answers: &[(&String, Answer)], active_root: &str, now: Timestamp) -> Markup {

@@ -68,7 +68,13 @@ async fn advice_without_a_leader_follows_the_evidence() {
 #[tokio::test]
 async fn a_partial_failover_is_a_problem_but_configured_weights_are_not() {
     let api = federation("healthy", &divided("too-few-healthy"));
-    check(&api, "/ui/", &["too few healthy instances of web</h1>", "web 25 %</text>"], &[]).await;
+    check(
+        &api,
+        "/ui/",
+        &["too few healthy instances of the service web</h1>", "web 25 %</text>"],
+        &[],
+    )
+    .await;
     let api = federation("healthy", &divided("weights"));
     check(&api, "/ui/", &["are healthy</h1>", "web 25 %</text>"], &["failed over"]).await;
 }
@@ -86,7 +92,7 @@ async fn a_pause_that_ends_by_itself_needs_no_command() {
 #[tokio::test]
 async fn a_blocked_path_is_shown_before_anybody_needs_it() {
     let caller = json!({ "FailedPaths": [{ "Datacenter": "dc2", "Error": MARKUP }] });
-    let texts = ["cannot connect to web in dc2</h1>", "do not need dc2 now", "web blocked</text>"];
+    let texts = ["to dc2 would not work</h1>", "do not need dc2 now", "web blocked</text>"];
     check(&federation("healthy", &caller), "/ui/", &texts, &[]).await;
 }
 
@@ -95,7 +101,7 @@ async fn errors_are_shown_although_no_lookups_move() {
     let rate = json!({ "Service": "web", "Datacenter": "dc1", "Requests": 200, "Errors": 60 });
     let errors = json!({ "WindowSeconds": 30, "Rates": [rate] });
     let api = federation("healthy", &json!({})).with("/v1/federation/failover/errors", errors);
-    check(&api, "/ui/", &["to web in dc1 fail</h1>", "30 % errors: web</text>"], &[]).await;
+    check(&api, "/ui/", &["service web in dc1 fail</h1>", "30 % errors: web</text>"], &[]).await;
 }
 
 #[tokio::test]
@@ -122,4 +128,98 @@ async fn the_plot_stacks_the_shares_and_marks_the_time_without_history() {
     check(&api, "/ui/dc1/services/web", &texts, &[]).await;
     let absent = ["history is incomplete", "dc1 100 %"];
     check(&api, "/ui/dc1/services/web?minutes=5", &["M0.0 25v-25H1000.0"], &absent).await;
+}
+
+#[tokio::test]
+async fn hidden_services_are_not_reported_as_healthy() {
+    let api = FakeApi { is_filtered: true, ..federation("healthy", &json!({})) };
+    check(&api, "/ui/", &["partly known</h1>", "Their state is unknown"], &["are healthy"]).await;
+}
+
+#[tokio::test]
+async fn hidden_records_are_not_reported_as_absent() {
+    let api = FakeApi { is_filtered: true, ..hostile_api() };
+    let api = api.with("/v1/internal/ui/services", json!([])).with("/v1/kv/", json!([]));
+    check(&api, "/ui/dc1/services", &["can see no services"], &["are registered"]).await;
+    check(&api, "/ui/dc1/kv", &["can see no keys"], &["There are no keys"]).await;
+}
+
+#[tokio::test]
+async fn the_services_of_a_lost_datacenter_are_unknown_without_a_mirror() {
+    let text = ["The services of dc2 are unknown here"];
+    check(&federation("lost", &json!({})), "/ui/", &text, &[]).await;
+    check(&hostile_api(), "/ui/", &[], &text).await;
+}
+
+#[tokio::test]
+async fn a_lost_datacenter_does_not_fail_the_page_of_certificates() {
+    let mut api = FakeApi { unreachable: Some("dc2"), ..hostile_api() };
+    api.answers.remove("/v1/federation/mesh/ca");
+    let texts = ["no certificate authority yet in dc1.", "certificates of dc2 are unknown"];
+    check(&api, "/ui/dc1/certificates", &texts, &[]).await;
+}
+
+#[tokio::test]
+async fn shared_advice_describes_a_limited_number_of_services_separately() {
+    let api = federation("healthy", &divided("too-few-healthy"));
+    let services = [("a", 100), ("b", 50), ("c", 25), ("d", 25)].map(|(name, moved)| {
+        let mut service = api.answers["/v1/federation/failover"]["Services"][0].clone();
+        service["Service"] = name.into();
+        service["Callers"][0]["Moved"] = moved.into();
+        service["Callers"][0]["PendingReturn"] = json!({ "Text": format!("waits for {name}") });
+        service
+    });
+    let api = api.with("/v1/federation/failover", json!({ "Services": services }));
+    let texts = [
+        "50 %</b> of the lookups of b",
+        "/b#instances",
+        "From dc1: Waits for b.",
+        "1 more service",
+    ];
+    check(&api, "/ui/", &texts, &["/d#instances"]).await;
+}
+
+#[tokio::test]
+async fn a_stuck_drain_says_how_to_complete_it_until_the_datacenter_is_lost() {
+    let remaining = json!([{ "Service": "db", "Callers": "dc2", "Reason": MARKUP }]);
+    let drains =
+        json!([{ "Datacenter": "dc2", "State": "draining", "Share": 100, "Remaining": remaining }]);
+    let api = |health| federation(health, &json!({})).with("/v1/federation/drain", drains.clone());
+    check(&api("healthy"), "/ui/", &["federation accept", "its own callers"], &["Do not begin"])
+        .await;
+    check(&api("lost"), "/ui/", &["finish the maintenance", "return dc2"], &["Also:"]).await;
+}
+
+/// Each event is about dc2, and has the second, the reporting datacenter, the kind and the text.
+fn with_events(events: &[(i64, &str, &str, &str)]) -> FakeApi {
+    let events = events.iter().map(|(second, dc, kind, text)| {
+        json!({ "TimeMs": second * 1000, "Datacenter": dc, "Server": "a1", "About": "dc2", "Kind": kind, "Text": text })
+    });
+    hostile_api().with("/v1/federation/timeline", json!({ "Events": Value::from_iter(events) }))
+}
+
+#[tokio::test]
+async fn a_restart_does_not_change_the_time_of_a_loss() {
+    let api = with_events(&[
+        (1, "dc3", "verdict", "healthy -> lost"),
+        (2, "dc3", "recovery", "lost -> healthy after 1.0s"),
+        (30, "dc3", "verdict", "healthy -> lost"),
+        (600, "dc1", "verdict", "unseen -> lost"),
+    ]);
+    check(&api, "/ui/", &["ago (1970-01-01 00:00:30 UTC)"], &[]).await;
+}
+
+#[tokio::test]
+async fn a_failover_is_headed_by_its_start() {
+    let api = with_events(&[
+        (10, "dc2", "effect", "lookups of web have moved"),
+        (50, "dc2", "effect", "lookups of web are back"),
+    ]);
+    let heading = "00:00:10</span> dc2: lookups of web have moved; latest event at 00:00:50";
+    check(&api, "/ui/", &[heading], &[]).await;
+}
+
+#[tokio::test]
+async fn an_empty_timeline_says_what_it_leaves_out() {
+    check(&with_events(&[]), "/ui/", &["fails without a failover policy"], &[]).await;
 }

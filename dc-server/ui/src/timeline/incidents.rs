@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::TimelineEvent;
+use super::{TimelineEvent, format_clock};
 use crate::wording::name_or_count;
 
 /// Time within which all servers report the same event.
@@ -75,7 +75,7 @@ pub(super) fn group(events: &[TimelineEvent]) -> Vec<Incident<'_>> {
         incidents[at].add(event);
     }
     incidents.retain(|incident| !incident.events.is_empty());
-    incidents.sort_by_cached_key(|incident| std::cmp::Reverse(incident.main_event().time_ms));
+    incidents.sort_by_cached_key(|incident| std::cmp::Reverse(incident.start_ms()));
     incidents
 }
 
@@ -119,13 +119,18 @@ impl<'a> Incident<'a> {
         has_recovered.then_some(last.time_ms)
     }
 
-    /// Returns the event that names and dates the incident: its worst verdict, or else its latest event.
-    pub(super) fn main_event(&self) -> &'a TimelineEvent {
+    /// Returns the time of the verdict in the title, or else of the first event.
+    pub(super) fn start_ms(&self) -> i64 {
+        self.main_event().time_ms
+    }
+
+    /// Returns the event that names the incident: its worst verdict, or else its first event.
+    fn main_event(&self) -> &'a TimelineEvent {
         let alarms = || self.events.iter().copied().filter(|event| event.alarm().is_some());
         let worst = WORST_STATES
             .into_iter()
             .find_map(|state| alarms().find(|it| it.alarm() == Some(state)));
-        worst.or_else(|| alarms().next()).unwrap_or(self.last())
+        worst.or_else(|| alarms().next()).unwrap_or(self.first())
     }
 
     pub(super) fn title(&self) -> String {
@@ -138,6 +143,11 @@ impl<'a> Incident<'a> {
                 format!("{observers} marked {dc} as {state}")
             }
             None if self.is_routine() => format!("{dc}: changes of servers, leaders and links"),
+            None if !main.is_same(self.last()) => {
+                let last = self.last();
+                let time = format_clock(last.time_ms);
+                format!("{dc}: {}; latest event at {time}: {}", main.parts().0, last.parts().0)
+            }
             None => format!("{dc}: {}", main.parts().0),
         }
     }

@@ -49,7 +49,9 @@ pub(crate) fn recent(cx: &Context<'_>, timeline: &Timeline) -> Markup {
     html! {
         section aria-labelledby="timeline" {
             h2 #timeline { "Latest incidents" }
-            @if incidents.is_empty() { p.note { "No server has reported an incident." } }
+            @if incidents.is_empty() {
+                p.note { "No failure of a datacenter, failover or drain is known here. A service that fails without a failover policy does not appear in this list." }
+            }
             @for incident in incidents.iter().take(RECENT_SHOWN) { (show(incident, RECENT_STEPS_SHOWN)) }
             p { a href=(cx.page("timeline")) { "Complete timeline" } }
             (silent_servers(timeline))
@@ -73,7 +75,7 @@ fn show(incident: &Incident<'_>, steps_max: usize) -> Markup {
     html! {
         details.record.incident id={ (first.about) "-" (first.kind) "-" (first.time_ms) } {
             summary {
-                span.at { (format_time(incident.main_event().time_ms)) } " " (incident.title()) " "
+                span.at { (format_time(incident.start_ms())) } " " (incident.title()) " "
                 @if incident.is_ongoing() { (badge("critical", "not recovered")) }
                 @if let Some(end) = incident.recovered_ms() { (badge("passing", &format!("healthy again at {}", format_clock(end)))) }
                 " " span.note { "(" (count(steps.len(), "event")) ")" }

@@ -242,7 +242,11 @@ async fn a_failover_is_explained_on_the_first_screen_and_plotted() {
             check_page(&mut browser, &format!("{page}, {screen:?}")).await;
         }
     }
-    browser.wait_for("document.title.startsWith('dc1 has too few healthy instances of web')").await;
+    browser
+        .wait_for(
+            "document.title.startsWith('dc1 has too few healthy instances of the service web')",
+        )
+        .await;
     browser
         .wait_for("document.querySelector('.overview').getBoundingClientRect().bottom < 700")
         .await;

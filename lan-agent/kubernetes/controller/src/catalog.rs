@@ -1,0 +1,77 @@
+//! Reads regularly what this cluster has registered.
+//!
+//! The first read tells a new leader what exists. Later ones find what somebody else has changed, or
+//! what servers with new disks have lost.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use decisions::{
+    export::{self, Catalog, Record},
+    names,
+};
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::json;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep},
+};
+use tracing::warn;
+
+use crate::{
+    context::{Backoff, Context},
+    error::Result,
+};
+
+const INTERVAL: Duration = Duration::from_secs(30);
+
+/// A node needs an address, but all pods have their own.
+const NODE_ADDRESS: &str = "kubernetes.invalid";
+
+pub(crate) struct Snapshot {
+    /// It contains all writes that had ended by this time.
+    pub(crate) begun_at: Instant,
+    pub(crate) catalog: Catalog,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeServices {
+    node: Option<IgnoredAny>,
+    services: Option<Vec<Record>>,
+}
+
+pub(crate) async fn run(context: Arc<Context>, snapshots: mpsc::Sender<Snapshot>) {
+    let mut backoff = Backoff::default();
+    loop {
+        let result = read(&context).await;
+        backoff.record(&result);
+        context.metrics.connected.store(result.is_ok().into(), Relaxed);
+        match result {
+            Ok(snapshot) => {
+                let Ok(()) = snapshots.send(snapshot).await else { return };
+                sleep(INTERVAL).await;
+            }
+            Err(error) => {
+                warn!(%error, "cannot read the catalog");
+                backoff.wait().await;
+            }
+        }
+    }
+}
+
+async fn read(Context { causeway, rules, .. }: &Context) -> Result<Snapshot> {
+    let begun_at = Instant::now();
+    let node = names::catalog_node(&rules.datacenter);
+    let found: NodeServices =
+        causeway.get(&format!("/v1/catalog/node-services/{node}")).await?.value;
+    if found.node.is_none() {
+        causeway
+            .put("/v1/catalog/register", &json!({"Node": node, "Address": NODE_ADDRESS}))
+            .await?;
+    }
+    let checks = causeway.get(&format!("/v1/health/node/{node}")).await?.value;
+    Ok(Snapshot { begun_at, catalog: export::catalog(found.services.unwrap_or_default(), checks) })
+}

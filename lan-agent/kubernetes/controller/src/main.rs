@@ -1,0 +1,123 @@
+//! `causeway-controller` connects the Services of a Kubernetes cluster to Causeway's HTTP API.
+//!
+//! The crate `decisions` says what to write; this program observes and writes. The replica that holds
+//! the [`lease`] runs the [`supervisor`], which starts a [`worker`] for each annotated Service. The
+//! other commands are steps of the Helm chart.
+//!
+//! The controller stores nothing. While no replica runs, all Services keep their present endpoints.
+
+mod acl;
+mod catalog;
+mod causeway;
+mod config;
+mod context;
+mod error;
+mod events;
+mod kubernetes;
+mod lease;
+mod lookups;
+mod metrics;
+mod policies;
+mod supervisor;
+mod worker;
+
+use std::{env, fs, path::Path, sync::Arc};
+
+use anyhow::{Context as _, Result, bail};
+use decisions::cluster::Scope;
+use serde_json::json;
+use tokio::{
+    net::TcpListener,
+    signal::unix::{SignalKind, signal},
+};
+use tracing::{Level, info};
+use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
+
+use crate::{
+    causeway::Causeway, config::Config, context::Context, kubernetes::Kubernetes, lease::Election,
+    supervisor::Supervisor,
+};
+
+const USAGE: &str = "Usage: causeway-controller COMMAND
+
+  run CONFIG POD ADDRESS         Export and import Services, and serve metrics at the IP address
+  uninstall CONFIG POD           Stop the replicas, and give all Services back to their pods
+  set-up-acls CONFIG DIRECTORY   Create the tokens whose secrets are in the directory
+  write-site NODE LABEL FILE     Write a label of a node to a file, as the site of a server
+
+The Helm chart runs these commands: see docs/start/kubernetes.md.";
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    // kube would log each failed request a second time, without saying which one.
+    let own = Targets::new().with_target(module_path!(), Level::INFO);
+    tracing_subscriber::fmt().with_target(false).finish().with(own).init();
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["run", config, pod, address] => run(read_config(config)?, pod, address).await,
+        ["uninstall", config, pod] => uninstall(read_config(config)?, pod).await,
+        ["set-up-acls", config, directory] => {
+            let config = read_config(config)?;
+            Ok(acl::set_up(&Causeway::new(&config)?, &config, Path::new(directory)).await?)
+        }
+        ["write-site", node, label, file] => write_site(node, label, file).await,
+        ["-h" | "-help" | "--help"] => {
+            println!("{USAGE}");
+            Ok(())
+        }
+        _ => bail!("unknown command or wrong number of arguments\n\n{USAGE}"),
+    }
+}
+
+fn read_config(path: &str) -> Result<Config> {
+    let text = fs::read(path).with_context(|| format!("cannot read {path}"))?;
+    serde_json::from_slice(&text)
+        .with_context(|| format!("{path} is invalid: check the chart's values"))
+}
+
+fn connect() -> Result<kube::Client> {
+    let config = kube::Config::incluster().context("this command only runs in a pod")?;
+    Ok(config.try_into()?)
+}
+
+async fn run(config: Config, pod: &str, address: &str) -> Result<()> {
+    // Each lookup holds a connection, and some container runtimes start with a soft limit of 1,024.
+    rlimit::increase_nofile_limit(u64::MAX).context("cannot raise the limit of open files")?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let client = connect()?;
+    let election = Election::new(client.clone(), &config.lease, pod);
+    let context = Context::start(&config, client, pod)?;
+    let listener =
+        TcpListener::bind((address, metrics::PORT)).await.context("cannot serve metrics")?;
+    tokio::spawn(metrics::serve(listener, Arc::clone(&context.metrics)));
+    let lead = async {
+        let acquired_at = election.acquire().await;
+        info!("elected as leader");
+        let mut supervisor = Supervisor::new(context, config.scope());
+        tokio::select! {
+            () = election.hold(acquired_at) => {}
+            () = supervisor.run() => {}
+        }
+    };
+    tokio::select! {
+        () = lead => bail!("lost the Lease {}; restarting as a candidate", config.lease),
+        _ = terminate.recv() => Ok(election.release().await?),
+    }
+}
+
+async fn uninstall(config: Config, pod: &str) -> Result<()> {
+    let client = connect()?;
+    Election::new(client.clone(), &config.lease, pod).seize().await?;
+    let context = Context::start(&config, client, pod)?;
+    Ok(Supervisor::new(context, Scope::Nothing).release_all().await?)
+}
+
+async fn write_site(node: &str, label: &str, file: &str) -> Result<()> {
+    let found = Kubernetes::new(connect()?).node(node).await?;
+    let site = found
+        .metadata
+        .label(label)
+        .with_context(|| format!("{node} has no label {label}: check server.zoneLabel"))?;
+    let settings = json!({"site": site});
+    fs::write(file, settings.to_string()).with_context(|| format!("cannot write {file}"))
+}

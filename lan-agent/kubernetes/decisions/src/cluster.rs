@@ -1,0 +1,254 @@
+//! The cache of the cluster's objects, and which Service may use which name in the catalog.
+//!
+//! A list replaces the cache only when it is complete, so a broken watch never looks like a deletion.
+//! A name belongs to the first Service that uses it, so nobody can take over another team's name.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+};
+
+use crate::{
+    companions,
+    export::Catalog,
+    names::{COMPANION_LABEL, ObjectKey, SERVICE_NAME_LABEL},
+    objects::{EndpointSlice, Node, Service, ServiceKind},
+    settings::{self, Settings},
+    view::{Mode, ServiceView},
+};
+
+#[derive(Debug)]
+pub enum Change<T> {
+    Listed(Vec<T>),
+    Applied(T),
+    Deleted(T),
+}
+
+/// Which Services may take part.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub enum Scope {
+    #[default]
+    All,
+    Namespaces(Vec<String>),
+    /// The chart is being uninstalled.
+    Nothing,
+}
+
+/// Its methods `update_*` return the Services whose view may have changed.
+#[derive(Debug, Default)]
+pub struct Cluster {
+    scope: Scope,
+    services: BTreeMap<ObjectKey, Arc<Service>>,
+    /// By Service, and then by their own name.
+    slices: BTreeMap<ObjectKey, BTreeMap<String, Arc<EndpointSlice>>>,
+    service_of_slice: BTreeMap<ObjectKey, ObjectKey>,
+    node_addresses: BTreeMap<String, String>,
+    last_valid: BTreeMap<ObjectKey, Settings>,
+    name_owners: BTreeMap<String, ObjectKey>,
+    owned_names: BTreeMap<ObjectKey, Vec<String>>,
+}
+
+impl Cluster {
+    pub fn new(scope: Scope) -> Self {
+        Self { scope, ..Self::default() }
+    }
+
+    pub fn keys(&self) -> BTreeSet<ObjectKey> {
+        self.services.keys().cloned().collect()
+    }
+
+    pub fn update_services(&mut self, change: Change<Service>) -> BTreeSet<ObjectKey> {
+        match change {
+            Change::Listed(services) => {
+                let listed = services.into_iter().map(|it| (it.metadata.key(), Arc::new(it)));
+                let before = mem::replace(&mut self.services, listed.collect());
+                before.into_keys().chain(self.keys()).collect()
+            }
+            Change::Applied(service) => {
+                let key = service.metadata.key();
+                self.services.insert(key.clone(), Arc::new(service));
+                [self.annotated_service(&key)].into()
+            }
+            Change::Deleted(service) => {
+                let affected = self.annotated_service(&service.metadata.key());
+                self.services.remove(&service.metadata.key());
+                [affected].into()
+            }
+        }
+    }
+
+    pub fn update_slices(&mut self, change: Change<EndpointSlice>) -> BTreeSet<ObjectKey> {
+        let services = match change {
+            Change::Listed(slices) => {
+                self.slices.clear();
+                self.service_of_slice.clear();
+                for slice in slices {
+                    self.insert_slice(slice);
+                }
+                return self.keys();
+            }
+            Change::Applied(slice) => [self.remove_slice(&slice), self.insert_slice(slice)],
+            Change::Deleted(slice) => [self.remove_slice(&slice), None],
+        };
+        services.iter().flatten().map(|key| self.annotated_service(key)).collect()
+    }
+
+    pub fn update_nodes(&mut self, change: Change<Node>) -> BTreeSet<ObjectKey> {
+        let entry =
+            |node: &Node| Some((node.metadata.name.clone(), node.wan_address()?.to_owned()));
+        let has_changed = match change {
+            Change::Listed(nodes) => {
+                self.node_addresses = nodes.iter().filter_map(entry).collect();
+                true
+            }
+            Change::Applied(node) => entry(&node).is_some_and(|(name, address)| {
+                self.node_addresses.insert(name, address.clone()) != Some(address)
+            }),
+            Change::Deleted(node) => self.node_addresses.remove(&node.metadata.name).is_some(),
+        };
+        if has_changed { self.keys() } else { BTreeSet::new() }
+    }
+
+    /// Gives each name to the Service that had it before the controller started.
+    pub fn restore_names(&mut self, catalog: &Catalog) {
+        self.name_owners.clear();
+        self.owned_names.clear();
+        for (key, instances) in catalog {
+            self.claim(key, instances.values().map(|it| it.record.service.clone()).collect());
+        }
+    }
+
+    /// Returns the view of a Service, and records the names that it uses.
+    pub fn observe(&mut self, key: &ObjectKey) -> ServiceView {
+        let find = |name: &str| self.services.get(&key.sibling(name)).cloned();
+        let mut view = ServiceView {
+            key: key.clone(),
+            service: find(&key.name).filter(|it| it.metadata.deletion_timestamp.is_none()),
+            local: find(&companions::local_name(key)),
+            wan: find(&companions::wan_name(key)),
+            slices: self.slices_of(key).collect(),
+            ..ServiceView::default()
+        };
+        self.decide_mode(&mut view);
+        if view.mode != Mode::Frozen {
+            self.claim(key, view.names());
+        }
+        view.pod_slices = self.pod_slices(&view);
+        if view.active().is_some_and(|(_, settings)| settings.wan == Some(ServiceKind::NodePort)) {
+            let endpoints = view.pod_slices.iter().flatten().flat_map(|slice| &slice.endpoints);
+            let nodes = endpoints.filter_map(|it| self.node_addresses.get_key_value(&it.node_name));
+            view.node_addresses = nodes.map(|(name, ip)| (name.clone(), ip.clone())).collect();
+        }
+        view
+    }
+
+    fn decide_mode(&mut self, view: &mut ServiceView) {
+        let last_valid = self.last_valid.remove(&view.key);
+        let service =
+            view.service.clone().filter(|it| it.metadata.label(COMPANION_LABEL).is_none());
+        let Some(service) = service else { return };
+        let settings = Settings::parse(&service).unwrap_or_else(|error| {
+            view.warnings.push(error.to_string());
+            if self.scope != Scope::Nothing {
+                view.mode = Mode::Frozen;
+            }
+            last_valid
+        });
+        let Some(settings) = settings else { return };
+        self.last_valid.insert(view.key.clone(), settings.clone());
+        view.warnings.extend(settings::warnings(&service));
+        let refusal = self.refusal(view, &service, &settings);
+        view.mode = if refusal.is_some() || self.scope == Scope::Nothing {
+            settings.selector.map_or(Mode::Released, Mode::LocalOnly)
+        } else {
+            Mode::Active(settings)
+        };
+        view.warnings.extend(refusal.map(|reason| format!("not exported, because {reason}")));
+    }
+
+    fn refusal(
+        &self,
+        view: &ServiceView,
+        service: &Service,
+        settings: &Settings,
+    ) -> Option<String> {
+        if matches!(&self.scope, Scope::Namespaces(listed) if !listed.contains(&view.key.namespace))
+        {
+            return Some("its namespace is not allowed: add it to controller.namespaces".into());
+        }
+        let local = view.local.iter().filter(|_| settings.selector.is_some());
+        let wan = view.wan.iter().filter(|_| settings.wan.is_some());
+        if let Some(other) = local.chain(wan).find(|other| !view.owns(other)) {
+            let name = &other.metadata.name;
+            return Some(format!("the controller needs the name {name}: rename that Service"));
+        }
+        settings.ports(service).into_iter().find_map(|(name, _)| {
+            let owner = match name.as_str() {
+                "consul" => "the servers".to_owned(),
+                _ => self.name_owners.get(&name).filter(|owner| **owner != view.key)?.to_string(),
+            };
+            Some(format!(
+                "the name {name} belongs to {owner}: choose another one with causeway/name"
+            ))
+        })
+    }
+
+    fn claim(&mut self, key: &ObjectKey, names: Vec<String>) {
+        for name in self.owned_names.remove(key).unwrap_or_default() {
+            if self.name_owners.get(&name) == Some(key) {
+                self.name_owners.remove(&name);
+            }
+        }
+        if !names.is_empty() {
+            self.name_owners.extend(names.iter().map(|name| (name.clone(), key.clone())));
+            self.owned_names.insert(key.clone(), names);
+        }
+    }
+
+    /// Kubernetes keeps at least one slice for a Service with a selector, even if no pod matches. So
+    /// without a slice, the pods are unknown.
+    fn pod_slices(&self, view: &ServiceView) -> Option<Vec<Arc<EndpointSlice>>> {
+        let service = view.service.as_deref()?;
+        let needs_local = view.active().is_some_and(|(_, settings)| settings.selector.is_some());
+        let local = view.local.as_deref().filter(|local| view.owns(local));
+        let source = match local {
+            Some(local) => local,
+            None if needs_local || service.is_detached() => return None,
+            None => service,
+        };
+        let slices: Vec<_> = self
+            .slices_of(&source.metadata.key())
+            .filter(|slice| !slice.is_imported() && slice.address_type == service.family())
+            .collect();
+        (!slices.is_empty() || source.spec.selector.is_empty()).then_some(slices)
+    }
+
+    fn slices_of(&self, key: &ObjectKey) -> impl Iterator<Item = Arc<EndpointSlice>> {
+        self.slices.get(key).into_iter().flat_map(BTreeMap::values).cloned()
+    }
+
+    /// Returns the Service to which a companion belongs, and any other Service itself.
+    fn annotated_service(&self, key: &ObjectKey) -> ObjectKey {
+        let owner = self.services.get(key).and_then(|it| it.metadata.label(COMPANION_LABEL));
+        key.sibling(owner.unwrap_or(&key.name))
+    }
+
+    fn insert_slice(&mut self, slice: EndpointSlice) -> Option<ObjectKey> {
+        let key = slice.metadata.key();
+        let service = key.sibling(slice.metadata.label(SERVICE_NAME_LABEL)?);
+        self.slices.entry(service.clone()).or_default().insert(key.name.clone(), Arc::new(slice));
+        self.service_of_slice.insert(key, service.clone());
+        Some(service)
+    }
+
+    fn remove_slice(&mut self, slice: &EndpointSlice) -> Option<ObjectKey> {
+        let service = self.service_of_slice.remove(&slice.metadata.key())?;
+        let slices = self.slices.get_mut(&service)?;
+        slices.remove(&slice.metadata.name);
+        if slices.is_empty() {
+            self.slices.remove(&service);
+        }
+        Some(service)
+    }
+}

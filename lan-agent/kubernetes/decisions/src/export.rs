@@ -1,0 +1,200 @@
+//! Turns the pods of a Service into instances, and finds the transactions that register them.
+//!
+//! The servers know nothing about Kubernetes. To make `causeway federation ready` report a Service that
+//! cannot be drained, the controller registers a marker: a service whose name says so, and which only
+//! runs in this datacenter. The rule `nowhere` finds it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::{
+    names::{self, ObjectKey},
+    objects::{Labels, ServiceKind, ServicePort, nullable},
+    view::{Mode, Pod, ServiceView},
+};
+
+/// The key in `Meta` for the name of the port.
+pub const PORT_META: &str = "kubernetes-port";
+
+/// A transaction has up to 128 operations, and an instance needs two.
+const INSTANCES_PER_TRANSACTION: usize = 64;
+
+/// Stands in for a missing WAN address. Without one, other datacenters would get the address of the pod,
+/// which may belong to an unrelated pod there.
+const PENDING_ADDRESS: &str = "pending.invalid";
+
+/// By ID.
+pub type Instances = BTreeMap<String, Instance>;
+pub type Catalog = BTreeMap<ObjectKey, Instances>;
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Instance {
+    pub record: Record,
+    /// `None` if its check is missing, or if a write has an unknown outcome.
+    pub is_ready: Option<bool>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Record {
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub service: String,
+    pub address: String,
+    pub port: u16,
+    #[serde(deserialize_with = "nullable")]
+    pub tags: Vec<String>,
+    #[serde(deserialize_with = "nullable")]
+    pub meta: Labels,
+    #[serde(deserialize_with = "nullable")]
+    pub tagged_addresses: TaggedAddresses,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct TaggedAddresses {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wan: Option<WanAddress>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct WanAddress {
+    pub address: String,
+    pub port: u16,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Check {
+    #[serde(rename = "CheckID")]
+    id: String,
+    #[serde(rename = "Status")]
+    status: String,
+}
+
+#[derive(Debug, Default)]
+pub struct Export {
+    pub instances: Instances,
+    pub warning: Option<String>,
+}
+
+/// Groups what is registered on the node of the cluster by Service.
+pub fn catalog(records: Vec<Record>, checks: Vec<Check>) -> Catalog {
+    let ready: BTreeMap<_, _> =
+        checks.into_iter().map(|it| (it.id, it.status == "passing")).collect();
+    let mut catalog = Catalog::new();
+    for record in records {
+        let Some(key) = ObjectKey::parse(&record.id) else { continue };
+        let is_ready = ready.get(&record.id).copied();
+        catalog.entry(key).or_default().insert(record.id.clone(), Instance { record, is_ready });
+    }
+    catalog
+}
+
+/// Returns what the catalog should contain, or `None` if that is not known.
+pub fn decide(view: &ServiceView, datacenter: &str) -> Option<Export> {
+    let mut export = Export::default();
+    let Some((service, settings)) = view.active() else {
+        return (view.mode != Mode::Frozen).then_some(export);
+    };
+    view.pod_slices.as_ref()?;
+    let tags = Vec::from_iter(view.is_undrainable().then(|| names::undrainable_tag(datacenter)));
+    let mut markers = tags.clone();
+    let mut lacks_wan_address = false;
+    for (name, port) in settings.ports(service) {
+        for (address, pod) in view.pods(&port.name) {
+            let wan = settings.wan.map(|kind| {
+                wan_address(view, kind, port, &pod).unwrap_or_else(|| {
+                    lacks_wan_address = true;
+                    WanAddress { address: PENDING_ADDRESS.into(), port: port.port }
+                })
+            });
+            let record = Record {
+                id: format!("{}/{name}/{address}", view.key),
+                service: name.clone(),
+                address: address.ip().to_string(),
+                port: address.port(),
+                tags: tags.clone(),
+                meta: [(PORT_META.into(), port.name.clone())].into(),
+                tagged_addresses: TaggedAddresses { wan },
+            };
+            export.add(record, pod.is_ready);
+        }
+    }
+    if lacks_wan_address {
+        markers.push(format!("has-no-wan-address-in-{datacenter}"));
+        export.warning = view.wan.as_ref().map(|wan| {
+            let name = &wan.metadata.name;
+            format!(
+                "other datacenters cannot connect until {name} has an IP address: check its Events"
+            )
+        });
+    }
+    for marker in markers {
+        let id = format!("{}/{marker}", view.key);
+        let service = format!("{}-{marker}", settings.name);
+        export.add(Record { id, service, ..Record::default() }, true);
+    }
+    Some(export)
+}
+
+/// Returns the bodies for `PUT /v1/txn`. Ready instances come first and deletions last, so that a
+/// deployment that needs several transactions does not look like a failure in between.
+pub fn transactions(node: &str, registered: &Instances, wanted: &Instances) -> Vec<Vec<Value>> {
+    let mut changed: Vec<&Instance> =
+        wanted.values().filter(|it| registered.get(&it.record.id) != Some(it)).collect();
+    changed.sort_by_key(|instance| instance.is_ready != Some(true));
+    let writes = changed.into_iter().map(|Instance { record, is_ready }| {
+        let status = if *is_ready == Some(true) { "passing" } else { "critical" };
+        let check = json!({
+            "Node": node, "CheckID": record.id, "ServiceID": record.id,
+            "Name": "Kubernetes readiness", "Status": status,
+        });
+        vec![
+            json!({"Service": {"Verb": "set", "Node": node, "Service": record}}),
+            json!({"Check": {"Verb": "set", "Check": check}}),
+        ]
+    });
+    let deletions = registered
+        .values()
+        .filter(|it| !wanted.contains_key(&it.record.id))
+        .map(|it| vec![json!({"Service": {"Verb": "delete", "Node": node, "Service": it.record}})]);
+    let operations: Vec<Vec<Value>> = writes.chain(deletions).collect();
+    operations.chunks(INSTANCES_PER_TRANSACTION).map(<[_]>::concat).collect()
+}
+
+/// Returns what may be registered after a failed write. It may still have been applied, so the next
+/// attempt has to write or delete each instance that it touched.
+pub fn after_failure(registered: &Instances, wanted: &Instances) -> Instances {
+    let mut instances = registered.clone();
+    instances.extend(wanted.clone());
+    for (id, instance) in &mut instances {
+        if registered.get(id) != wanted.get(id) {
+            instance.is_ready = None;
+        }
+    }
+    instances
+}
+
+impl Export {
+    fn add(&mut self, record: Record, is_ready: bool) {
+        self.instances.insert(record.id.clone(), Instance { record, is_ready: Some(is_ready) });
+    }
+}
+
+fn wan_address(
+    view: &ServiceView,
+    kind: ServiceKind,
+    port: &ServicePort,
+    pod: &Pod<'_>,
+) -> Option<WanAddress> {
+    let wan = view.wan.as_ref()?;
+    let port = wan.spec.ports.iter().find(|other| other.name == port.name)?;
+    if kind == ServiceKind::NodePort {
+        let address = view.node_addresses.get(pod.node)?.clone();
+        return Some(WanAddress { address, port: port.node_port? });
+    }
+    let address = wan.status.load_balancer.ingress.iter().find_map(|ingress| ingress.ip.clone())?;
+    Some(WanAddress { address, port: port.port })
+}

@@ -1,0 +1,117 @@
+//! Turns the annotation `causeway/policy` into a resolver.
+//!
+//! A resolver applies to the whole federation, but each cluster has its own copy of the annotation. So
+//! that clusters do not overwrite each other, a resolver belongs to the cluster that has created it. The
+//! others warn if their annotation differs. A resolver that an operator has written is never changed.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use crate::{
+    names::{self, ObjectKey},
+    objects::nullable,
+    view::{Mode, ServiceView},
+};
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Resolver {
+    pub name: String,
+    #[serde(default, deserialize_with = "nullable")]
+    meta: Origin,
+}
+
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Origin {
+    #[serde(rename = "kubernetes-datacenter")]
+    datacenter: String,
+    #[serde(rename = "kubernetes-service")]
+    service: String,
+    /// A hash of the annotation. The servers normalise the policy, so it cannot be compared itself.
+    #[serde(rename = "kubernetes-policy")]
+    fingerprint: String,
+}
+
+pub type WantedPolicies = BTreeMap<ObjectKey, WantedPolicy>;
+
+/// What a Service asks for.
+#[derive(Debug, Clone, PartialEq)]
+pub enum WantedPolicy {
+    Policy {
+        names: Vec<String>,
+        text: String,
+    },
+    /// Its annotations cannot be read, so its resolvers stay.
+    Unknown,
+}
+
+#[derive(Debug, PartialEq)]
+pub enum PolicyWrite {
+    Create(Value),
+    Update(Value),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum PolicyError {
+    #[error(r#"{0}: write a JSON object such as {{"Datacenters": ["dc1", "dc2"]}}"#)]
+    Syntax(serde_json::Error),
+    #[error("an operator has written the resolver {0}: delete the resolver or the annotation")]
+    Operator(String),
+    #[error("the Service in {0} has set another policy: use the same annotation in all clusters")]
+    OtherCluster(String),
+}
+
+/// Returns the write that gives the service `name` the policy in `text`, if one is needed.
+pub fn decide(
+    datacenter: &str,
+    key: &ObjectKey,
+    name: &str,
+    text: &str,
+    existing: Option<&Resolver>,
+) -> Result<Option<PolicyWrite>, PolicyError> {
+    let policy: Map<String, Value> = serde_json::from_str(text).map_err(PolicyError::Syntax)?;
+    let mut policy = Value::Object(policy);
+    policy.sort_all_objects();
+    let origin = Origin {
+        datacenter: datacenter.into(),
+        service: key.to_string(),
+        fingerprint: names::fingerprint(&policy.to_string()),
+    };
+    let entry = json!({"Kind": "service-resolver", "Name": name, "Meta": origin, "Failover": {"*": policy}});
+    match existing.map(|resolver| &resolver.meta) {
+        None => Ok(Some(PolicyWrite::Create(entry))),
+        Some(old) if old.datacenter == datacenter => {
+            Ok((*old != origin).then_some(PolicyWrite::Update(entry)))
+        }
+        Some(old) if old.datacenter.is_empty() => Err(PolicyError::Operator(name.into())),
+        Some(old) if old.fingerprint == origin.fingerprint => Ok(None),
+        Some(old) => Err(PolicyError::OtherCluster(old.datacenter.clone())),
+    }
+}
+
+impl Resolver {
+    /// Tells whether this cluster has written the resolver, and no longer asks for it.
+    pub fn is_abandoned(&self, datacenter: &str, wanted: &WantedPolicies) -> bool {
+        self.meta.datacenter == datacenter
+            && match ObjectKey::parse(&self.meta.service).and_then(|key| wanted.get(&key)) {
+                Some(WantedPolicy::Policy { names, .. }) => !names.contains(&self.name),
+                Some(WantedPolicy::Unknown) => false,
+                None => true,
+            }
+    }
+}
+
+impl WantedPolicy {
+    pub fn of(view: &ServiceView) -> Option<Self> {
+        match &view.mode {
+            Mode::Active(settings) => {
+                Some(Self::Policy { names: view.names(), text: settings.policy.clone()? })
+            }
+            Mode::Frozen => Some(Self::Unknown),
+            Mode::LocalOnly(_) | Mode::Released => None,
+        }
+    }
+}

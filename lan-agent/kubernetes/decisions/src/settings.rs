@@ -1,0 +1,179 @@
+//! Reads the annotations of a Service.
+//!
+//! A mistake that leaves open what to export rejects all annotations. An unknown annotation only causes
+//! a warning, and a policy is checked when it is written, so that neither stops a failover.
+
+use crate::{
+    names::{ANNOTATION_PREFIX, NAME_LEN_MAX},
+    objects::{Labels, Service, ServiceKind, ServicePort},
+};
+
+const ANNOTATIONS: [&str; 6] = ["selector", "export", "name", "policy", "wan", "wan-annotations"];
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Settings {
+    /// The name in the catalog.
+    pub name: String,
+    /// `None` if the controller does not own the selector of the Service.
+    pub selector: Option<Labels>,
+    /// The type of the companion through which other datacenters connect; `None` for pod addresses.
+    pub wan: Option<ServiceKind>,
+    pub wan_annotations: Labels,
+    pub policy: Option<String>,
+}
+
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum SettingsError {
+    #[error("causeway/{annotation} is {value:?}: write {expected}")]
+    Invalid { annotation: &'static str, value: String, expected: &'static str },
+    #[error("the annotations have no effect: add causeway/selector, or causeway/export: \"true\"")]
+    NotEnabled,
+    #[error("a headless or ExternalName Service cannot fail over: annotate one with a cluster IP")]
+    NoClusterIp,
+    #[error("causeway/wan needs to know the pods: add causeway/selector")]
+    WanWithoutSelector,
+    #[error("causeway/export: \"false\" contradicts causeway/selector: remove one of them")]
+    Contradiction,
+}
+
+impl Settings {
+    /// Returns `None` if the Service does not ask for Causeway.
+    pub fn parse(service: &Service) -> Result<Option<Self>, SettingsError> {
+        let spec = &service.spec;
+        let export = read(service, "export", "\"true\" or \"false\"", |text| text.parse().ok())?;
+        let selector =
+            read(service, "selector", "labels such as app=web,tier=front", parse_labels)?;
+        match (export, &selector) {
+            (Some(false), Some(_)) => return Err(SettingsError::Contradiction),
+            (Some(false), None) => return Ok(None),
+            (None, None) if service.metadata.annotations.is_empty() => return Ok(None),
+            (None, None) => return Err(SettingsError::NotEnabled),
+            (Some(true), _) | (None, Some(_)) => {}
+        }
+        if spec.kind == ServiceKind::ExternalName || spec.cluster_ip == "None" {
+            return Err(SettingsError::NoClusterIp);
+        }
+        let wan = read(service, "wan", "NodePort or LoadBalancer", |text| match text {
+            "NodePort" => Some(ServiceKind::NodePort),
+            "LoadBalancer" => Some(ServiceKind::LoadBalancer),
+            _ => None,
+        })?;
+        if wan.is_some() && selector.is_none() && spec.selector.is_empty() {
+            return Err(SettingsError::WanWithoutSelector);
+        }
+        let wan_annotations =
+            read(service, "wan-annotations", "a JSON object of strings", |text| {
+                serde_json::from_str(text).ok()
+            })?;
+        let name =
+            read(service, "name", "up to 63 lower-case letters, digits and dashes", |text| {
+                (is_word(text, "-") && text == text.to_lowercase()).then(|| text.to_owned())
+            })?;
+        Ok(Some(Self {
+            name: name.unwrap_or_else(|| default_name(service)),
+            selector: selector.filter(|_| competing_manager(service).is_none()),
+            wan,
+            wan_annotations: wan_annotations.unwrap_or_default(),
+            policy: annotation(service, "policy").map(str::to_owned),
+        }))
+    }
+
+    /// Returns each port with its name in the catalog. The first port has no suffix, so that adding a
+    /// second one renames nothing.
+    pub fn ports<'a>(&self, service: &'a Service) -> Vec<(String, &'a ServicePort)> {
+        let named = service.spec.ports.iter().enumerate().map(|(position, port)| match position {
+            0 => (self.name.clone(), port),
+            _ => (format!("{}-{}", self.name, port.name), port),
+        });
+        named.collect()
+    }
+
+    /// Tells whether the controller can take the local endpoints out of the Service.
+    pub fn can_detach(&self, service: &Service) -> bool {
+        self.selector.is_some() && routing_obstacle(service).is_none()
+    }
+}
+
+/// Returns what the owner of an annotated Service should correct, although the Service is exported.
+pub fn warnings(service: &Service) -> Vec<String> {
+    let names = service.metadata.annotations.keys();
+    let unknown =
+        names.filter(|it| !ANNOTATIONS.contains(&it.trim_start_matches(ANNOTATION_PREFIX)));
+    let mut warnings: Vec<String> = unknown
+        .map(|name| format!("unknown annotation {name}: use one of {}", ANNOTATIONS.join(", ")))
+        .collect();
+    if let (Some(_), Some(manager)) = (annotation(service, "selector"), competing_manager(service))
+    {
+        warnings.push(format!(
+            "causeway/selector is ignored and the Service cannot be drained, because {manager} has set \
+             spec.selector: remove spec.selector from the manifest"
+        ));
+    }
+    warnings.extend(routing_obstacle(service).map(str::to_owned));
+    warnings
+}
+
+/// Returns who would get a conflict, or undo a drain, if the controller changed the selector. A detached
+/// selector is always the controller's, even if another program has restored it from a backup.
+fn competing_manager(service: &Service) -> Option<&str> {
+    let is_set = !service.spec.selector.is_empty() && !service.is_detached();
+    service.metadata.selector_manager.as_deref().filter(|_| is_set)
+}
+
+fn routing_obstacle(Service { spec, .. }: &Service) -> Option<&'static str> {
+    if spec.internal_traffic_policy == "Local" || spec.external_traffic_policy == "Local" {
+        Some("traffic with the policy Local neither fails over nor drains: set the policy Cluster")
+    } else if spec.ip_families.len() > 1 {
+        Some(
+            "only the first IP family fails over, and none drains: set ipFamilyPolicy: SingleStack",
+        )
+    } else {
+        None
+    }
+}
+
+fn default_name(Service { metadata, .. }: &Service) -> String {
+    match metadata.namespace.as_str() {
+        "default" => metadata.name.clone(),
+        namespace => format!("{}-{namespace}", metadata.name),
+    }
+}
+
+fn annotation<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
+    service.metadata.annotations.get(&format!("{ANNOTATION_PREFIX}{name}")).map(|text| text.trim())
+}
+
+fn read<T>(
+    service: &Service,
+    name: &'static str,
+    expected: &'static str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, SettingsError> {
+    let Some(text) = annotation(service, name) else { return Ok(None) };
+    let invalid = || SettingsError::Invalid { annotation: name, value: text.into(), expected };
+    parse(text).map(Some).ok_or_else(invalid)
+}
+
+fn parse_labels(text: &str) -> Option<Labels> {
+    let mut labels = Labels::new();
+    for pair in text.split(',') {
+        let (name, value) =
+            pair.split_once('=').map(|(name, value)| (name.trim(), value.trim()))?;
+        let is_valid = name.splitn(2, '/').all(|part| is_word(part, "-_."))
+            && !name.starts_with(ANNOTATION_PREFIX)
+            && (value.is_empty() || is_word(value, "-_."));
+        if !is_valid || labels.insert(name.into(), value.into()).is_some() {
+            return None;
+        }
+    }
+    Some(labels)
+}
+
+/// Tells whether the text consists of letters and digits, with `separators` between them.
+fn is_word(text: &str, separators: &str) -> bool {
+    let is_alphanumeric = |character: char| character.is_ascii_alphanumeric();
+    text.len() <= NAME_LEN_MAX
+        && text.starts_with(is_alphanumeric)
+        && text.ends_with(is_alphanumeric)
+        && text.chars().all(|it| is_alphanumeric(it) || separators.contains(it))
+}

@@ -1,0 +1,392 @@
+//! Tests the decisions together, from the JSON of the API server to the writes.
+
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::{
+    cluster::{Change, Cluster, Scope},
+    election::{Candidate, LEASE_DURATION, LeaseState},
+    export::{self, Instances},
+    import::{self, Entry, Import, ImportRules},
+    names::{self, ObjectKey},
+    objects::{EndpointSlice, Service},
+    policy::{self, PolicyError, PolicyWrite, Resolver, WantedPolicy},
+    routing::{self, Write},
+    settings::Settings,
+    view::{Mode, ServiceView},
+};
+
+const POD: &str = "10.1.0.1";
+
+/// The Service `web` in dc1, with one ready pod.
+struct Fixture {
+    cluster: Cluster,
+    service: Service,
+}
+
+fn parse<T: DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).unwrap()
+}
+
+fn key(name: &str) -> ObjectKey {
+    ObjectKey { namespace: "default".into(), name: name.into() }
+}
+
+fn service(name: &str, annotations: Value) -> Service {
+    parse(json!({
+        "metadata": {"name": name, "namespace": "default", "annotations": annotations},
+        "spec": {"ports": [{"name": "http", "port": 80}]},
+    }))
+}
+
+fn slice(service: &str, endpoints: Value) -> EndpointSlice {
+    parse(json!({
+        "metadata": {"name": service, "namespace": "default", "labels": {names::SERVICE_NAME_LABEL: service}},
+        "ports": [{"name": "http", "port": 8080}],
+        "endpoints": endpoints,
+    }))
+}
+
+fn pod(conditions: Value) -> Value {
+    json!([{"addresses": [POD], "conditions": conditions, "nodeName": "one"}])
+}
+
+fn entry(datacenter: &str, address: &str) -> Entry {
+    parse(json!({
+        "Node": {"Node": names::catalog_node(datacenter), "Address": "", "Datacenter": datacenter},
+        "Service": {"ID": "default/web/1", "Address": address, "Port": 8080, "Meta": null},
+    }))
+}
+
+fn remote() -> [Entry; 1] {
+    [entry("dc2", "10.2.0.1")]
+}
+
+fn addresses(import: &Import) -> Vec<&str> {
+    import.slices.iter().flat_map(|it| &it.endpoints).map(|it| it.addresses[0].as_str()).collect()
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let service = service("web", json!({"causeway/selector": "app=web"}));
+        let mut fixture = Self { cluster: Cluster::default(), service };
+        assert_eq!(fixture.step(&[]), ["attach", "apply companion"]);
+        fixture.set_endpoints("web", pod(json!({})));
+        fixture.set_endpoints("web-local", pod(json!({})));
+        fixture
+    }
+
+    fn drained() -> Self {
+        let mut fixture = Self::new();
+        assert_eq!(fixture.step(&remote()), ["apply slice", "detach"]);
+        fixture.set_endpoints("web", Value::Null);
+        fixture
+    }
+
+    fn set_endpoints(&mut self, service: &str, endpoints: Value) {
+        let affected = self.cluster.update_slices(Change::Applied(slice(service, endpoints)));
+        assert_eq!(affected, [key("web")].into());
+    }
+
+    fn annotate(&mut self, name: &str, value: &str) {
+        self.service.metadata.annotations.insert(format!("causeway/{name}"), value.into());
+    }
+
+    fn view(&mut self) -> ServiceView {
+        self.cluster.update_services(Change::Applied(self.service.clone()));
+        self.cluster.observe(&key("web"))
+    }
+
+    fn export(&mut self) -> Option<Instances> {
+        export::decide(&self.view(), "dc1").map(|export| export.instances)
+    }
+
+    fn import(&mut self, answer: &[Entry]) -> Option<Import> {
+        let networks = ["10.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "::/0"];
+        let rules: ImportRules = parse(json!({"datacenter": "dc1", "allowedNetworks": networks}));
+        import::decide(&self.view(), &[("web".into(), answer.to_vec())].into(), &rules)
+    }
+
+    /// Applies the writes that follow from an answer, and names them.
+    fn step(&mut self, answer: &[Entry]) -> Vec<&'static str> {
+        let writes = routing::decide(&self.view(), self.import(answer).as_ref());
+        writes.into_iter().map(|write| self.apply(write)).collect()
+    }
+
+    fn apply(&mut self, write: Write) -> &'static str {
+        match write {
+            Write::ApplySlice(slice) => {
+                self.cluster.update_slices(Change::Applied(parse(json!(slice))));
+                "apply slice"
+            }
+            Write::DeleteSlice(name) => {
+                self.cluster.update_slices(Change::Deleted(slice(&name, Value::Null)));
+                "delete slice"
+            }
+            Write::ApplyCompanion(mut companion) => {
+                companion.spec.ports[0].node_port = Some(30080);
+                self.cluster.update_services(Change::Applied(*companion));
+                "apply companion"
+            }
+            Write::DeleteCompanion(name) => {
+                self.cluster.update_services(Change::Deleted(service(&name, json!({}))));
+                "delete companion"
+            }
+            Write::SetSelector(selector) => {
+                self.service.spec.selector = selector;
+                if self.service.is_detached() { "detach" } else { "attach" }
+            }
+        }
+    }
+}
+
+#[test]
+fn idle_services_cause_no_writes() {
+    assert!(Fixture::new().step(&[entry("dc1", POD)]).is_empty());
+    assert!(Fixture::drained().step(&remote()).is_empty());
+    let instances = Fixture::new().export().unwrap();
+    assert!(export::transactions("node", &instances, &instances).is_empty());
+}
+
+#[test]
+fn imports_stay_until_kubernetes_lists_the_pods_again() {
+    let mut fixture = Fixture::drained();
+    let local = [entry("dc1", POD)];
+    assert_eq!(fixture.step(&local), ["attach"]);
+    assert!(fixture.step(&local).is_empty());
+    fixture.set_endpoints("web", pod(json!({})));
+    assert_eq!(fixture.step(&local), ["delete slice"]);
+}
+
+#[test]
+fn removing_the_annotation_during_a_drain_gives_the_service_back() {
+    let mut fixture = Fixture::drained();
+    fixture.service.metadata.annotations.clear();
+    assert_eq!(fixture.step(&remote()), ["attach"]);
+    assert!(fixture.step(&remote()).is_empty());
+    fixture.set_endpoints("web", pod(json!({})));
+    assert_eq!(fixture.step(&remote()), ["delete slice", "delete companion"]);
+    assert!(!fixture.view().is_modified());
+    assert_eq!(fixture.export(), Some(Instances::new()));
+}
+
+#[test]
+fn without_an_answer_the_traffic_stays_where_it_is() {
+    assert_eq!(routing::decide(&Fixture::drained().view(), None), []);
+    assert_eq!(routing::decide(&Fixture::new().view(), None), []);
+}
+
+#[test]
+fn missing_slices_deregister_nothing() {
+    let mut fixture = Fixture::new();
+    fixture.cluster.update_slices(Change::Listed(Vec::new()));
+    assert_eq!(fixture.export(), None);
+    assert_eq!(fixture.import(&remote()), None);
+}
+
+#[test]
+fn a_local_pod_gets_a_share_only_while_it_is_answered_and_ready() {
+    let mut fixture = Fixture::new();
+    let shared = [entry("dc1", POD), entry("dc1", "10.9.9.9"), entry("dc2", "10.2.0.1")];
+    assert_eq!(addresses(&fixture.import(&remote()).unwrap()), ["10.2.0.1"]);
+    assert_eq!(addresses(&fixture.import(&shared).unwrap()), [POD, "10.2.0.1"]);
+    fixture.set_endpoints("web-local", pod(json!({"ready": false})));
+    assert_eq!(addresses(&fixture.import(&shared).unwrap()), ["10.2.0.1"]);
+}
+
+#[test]
+fn forbidden_addresses_leave_the_service_with_its_pods() {
+    for address in ["192.0.2.1", "::ffff:192.0.2.1", "127.0.0.1", "169.254.1.1", "fd00::1", "vm"] {
+        let import = Fixture::new().import(&[entry("dc2", address)]).unwrap();
+        assert!(import.slices.is_empty() && !import.detach, "{address}");
+        assert!(import.warnings["dc2"].starts_with(address));
+    }
+}
+
+#[test]
+fn ports_in_another_order_are_not_mixed_up() {
+    let mut answer = remote();
+    answer[0].service.meta.insert(export::PORT_META.into(), "admin".into());
+    assert!(Fixture::new().import(&answer).unwrap().warnings["dc2"].contains("admin"));
+}
+
+#[test]
+fn slices_are_split_by_size_and_port_number() {
+    let entries = (0..1002).map(|it| entry("dc2", &format!("10.2.{}.{}", it / 256, it % 256)));
+    let mut answer: Vec<Entry> = entries.collect();
+    answer[0].service.port = 9000;
+    let slices = Fixture::new().import(&answer).unwrap().slices;
+    assert_eq!(Vec::from_iter(slices.iter().map(|it| it.endpoints.len())), [1000, 1, 1]);
+}
+
+#[test]
+fn a_selector_of_another_program_is_never_changed() {
+    let mut fixture = Fixture::new();
+    let fields = json!([{"manager": "helm", "fieldsV1": {"f:spec": {"f:selector": {}}}}]);
+    let managed: Service = parse(json!({"metadata": {"managedFields": fields}}));
+    fixture.service.metadata.selector_manager = managed.metadata.selector_manager;
+    assert_eq!(fixture.step(&remote()), ["apply slice", "delete companion"]);
+    assert!(fixture.view().warnings[0].contains("helm has set spec.selector"));
+    assert!(fixture.export().unwrap().contains_key("default/web/cannot-be-drained-in-dc1"));
+}
+
+#[test]
+fn a_local_traffic_policy_keeps_the_pods_attached() {
+    let mut fixture = Fixture::new();
+    fixture.service.spec.external_traffic_policy = "Local".into();
+    assert_eq!(fixture.step(&remote()), ["apply slice"]);
+    assert!(fixture.view().is_undrainable());
+}
+
+#[test]
+fn the_check_follows_the_probe_until_the_pod_terminates() {
+    let mut fixture = Fixture::new();
+    fixture.set_endpoints("web-local", pod(json!({"ready": true, "serving": false})));
+    assert_eq!(fixture.export().unwrap().pop_first().unwrap().1.is_ready, Some(false));
+    fixture.set_endpoints("web-local", pod(json!({"serving": true, "terminating": true})));
+    assert!(fixture.export().unwrap().is_empty());
+}
+
+#[test]
+fn the_pod_address_never_stands_in_for_a_wan_address() {
+    let mut fixture = Fixture::new();
+    let wan = |fixture: &mut Fixture| {
+        let instance = fixture.export().unwrap().pop_last().unwrap().1;
+        instance.record.tagged_addresses.wan.map(|it| format!("{}:{}", it.address, it.port))
+    };
+    fixture.annotate("wan", "NodePort");
+    assert_eq!(wan(&mut fixture).unwrap(), "pending.invalid:80");
+    assert_eq!(fixture.step(&[]), ["apply companion"]);
+    let status = json!({"addresses": [{"type": "InternalIP", "address": "10.7.0.1"}]});
+    let node = parse(json!({"metadata": {"name": "one"}, "status": status}));
+    fixture.cluster.update_nodes(Change::Applied(node));
+    assert_eq!(wan(&mut fixture).unwrap(), "10.7.0.1:30080");
+    assert!(fixture.step(&[]).is_empty());
+}
+
+#[test]
+fn a_write_with_an_unknown_outcome_is_repeated_or_undone() {
+    let wanted = Fixture::new().export().unwrap();
+    let unknown = export::after_failure(&Instances::new(), &wanted);
+    let verb =
+        |wanted| export::transactions("node", &unknown, wanted)[0][0]["Service"]["Verb"].clone();
+    assert_eq!(verb(&wanted), "set");
+    assert_eq!(verb(&Instances::new()), "delete");
+}
+
+#[test]
+fn large_exports_fit_into_transactions_and_delete_last() {
+    let mut fixture = Fixture::new();
+    let before = fixture.export().unwrap();
+    let pods = (0..65).map(|number| json!({"addresses": [format!("10.1.1.{number}")]}));
+    fixture.set_endpoints("web-local", pods.collect());
+    let transactions = export::transactions("node", &before, &fixture.export().unwrap());
+    assert_eq!(Vec::from_iter(transactions.iter().map(Vec::len)), [128, 3]);
+    assert_eq!(transactions[1][2]["Service"]["Verb"], "delete");
+}
+
+#[test]
+fn invalid_annotations_say_what_to_write() {
+    let selectors = ["", "app", "app: web", "app!=web", "app==web", "a=1,a=2", "a=1,"];
+    let others = [("export", "yes"), ("name", "a/b"), ("name", "Web"), ("wan", "ClusterIP")];
+    for (name, value) in selectors.map(|it| ("selector", it)).into_iter().chain(others) {
+        let mut fixture = Fixture::new();
+        fixture.annotate(name, value);
+        let error = Settings::parse(&fixture.service).unwrap_err().to_string();
+        assert!(error.starts_with(&format!("causeway/{name} is {value:?}: write ")), "{error}");
+    }
+}
+
+#[test]
+fn a_typing_error_deregisters_nothing_even_after_a_restart() {
+    let mut fixture = Fixture::new();
+    let before = fixture.export();
+    fixture.annotate("selector", "app");
+    assert_eq!(fixture.export(), before);
+    fixture.cluster = Cluster::default();
+    assert_eq!(fixture.export(), None);
+    assert_eq!(WantedPolicy::of(&fixture.view()), Some(WantedPolicy::Unknown));
+}
+
+#[test]
+fn names_contain_the_namespace_and_further_ports() {
+    let mut service = service("web", json!({"causeway/export": "true"}));
+    service.metadata.namespace = "shop".into();
+    service.spec.ports.push(parse(json!({"name": "admin"})));
+    let ports = Settings::parse(&service).unwrap().unwrap().ports(&service);
+    assert_eq!([&ports[0].0, &ports[1].0], ["web-shop", "web-shop-admin"]);
+}
+
+#[test]
+fn long_names_get_distinct_companions() {
+    let [first, second] = [62, 63].map(|len| names::with_suffix(&"a".repeat(len), "local"));
+    assert!(first != second && first.len() == names::NAME_LEN_MAX);
+}
+
+#[test]
+fn a_name_stays_with_its_service_across_a_restart() {
+    let catalog = [(key("web"), Fixture::new().export().unwrap())].into();
+    let mut cluster = Cluster::default();
+    let annotations = json!({"causeway/export": "true", "causeway/name": "web"});
+    cluster.update_services(Change::Applied(service("other", annotations)));
+    cluster.observe(&key("other"));
+    cluster.restore_names(&catalog);
+    assert!(cluster.observe(&key("other")).warnings[0].contains("belongs to default/web"));
+    cluster.observe(&key("web"));
+    assert_eq!(cluster.observe(&key("other")).names(), ["web"]);
+}
+
+#[test]
+fn a_foreign_service_with_the_name_of_a_companion_is_not_touched() {
+    let mut fixture = Fixture::new();
+    fixture.cluster.update_services(Change::Applied(service("web-local", json!({}))));
+    assert!(fixture.step(&remote()).is_empty());
+    assert!(fixture.view().warnings[0].contains("web-local"));
+}
+
+#[test]
+fn a_service_outside_the_allowed_namespaces_only_gets_its_selector() {
+    let mut fixture = Fixture::new();
+    fixture.cluster = Cluster::new(Scope::Namespaces(vec!["shop".into()]));
+    fixture.service.spec.selector.clear();
+    assert_eq!(fixture.step(&remote()), ["attach"]);
+    assert!(matches!(fixture.view().mode, Mode::LocalOnly(_)));
+}
+
+#[test]
+fn only_the_cluster_that_has_created_a_resolver_changes_it() {
+    let decide = |datacenter, text, old| policy::decide(datacenter, &key("web"), "web", text, old);
+    let Ok(Some(PolicyWrite::Create(entry))) = decide("dc1", r#"{"A":1,"B":2}"#, None) else {
+        panic!("a missing resolver is created");
+    };
+    let resolver: Resolver = parse(entry);
+    assert!(matches!(decide("dc2", r#"{"B": 2, "A": 1}"#, Some(&resolver)), Ok(None)));
+    assert!(matches!(decide("dc2", "{}", Some(&resolver)), Err(PolicyError::OtherCluster(_))));
+    assert!(matches!(decide("dc1", "{}", Some(&resolver)), Ok(Some(PolicyWrite::Update(_)))));
+    assert!(resolver.is_abandoned("dc1", &[].into()) && !resolver.is_abandoned("dc2", &[].into()));
+}
+
+#[test]
+fn the_resolver_of_an_operator_stays() {
+    let resolver: Resolver = parse(json!({"Name": "web"}));
+    let result = policy::decide("dc1", &key("web"), "web", "{}", Some(&resolver));
+    assert!(matches!(result, Err(PolicyError::Operator(_))));
+    assert!(!resolver.is_abandoned("dc1", &[].into()));
+}
+
+#[test]
+fn a_lease_expires_after_its_last_observed_renewal() {
+    let mut candidate = Candidate::default();
+    let mut may_acquire = |holder: &str, version: &str, seconds| {
+        let lease =
+            LeaseState { holder: holder.into(), version: version.into(), duration: LEASE_DURATION };
+        candidate.may_acquire("second", lease, Duration::from_secs(seconds))
+    };
+    assert!(!may_acquire("first", "1", 100));
+    assert!(!may_acquire("first", "2", 110));
+    assert!(!may_acquire("first", "2", 124));
+    assert!(may_acquire("first", "2", 125));
+    assert!(may_acquire("", "3", 126));
+}

@@ -1,0 +1,109 @@
+//! Everything that the cluster says about one Service: the input of the decisions about it.
+
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+
+use crate::{
+    names::{COMPANION_LABEL, ObjectKey},
+    objects::{EndpointSlice, Labels, Service},
+    settings::Settings,
+};
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ServiceView {
+    pub key: ObjectKey,
+    /// `None` if it has been deleted.
+    pub service: Option<Arc<Service>>,
+    pub mode: Mode,
+    /// The Services that have the names of its companions, whoever has created them.
+    pub local: Option<Arc<Service>>,
+    pub wan: Option<Arc<Service>>,
+    /// The slices of the Service itself, including imported ones.
+    pub slices: Vec<Arc<EndpointSlice>>,
+    /// The slices that list its pods; `None` until Kubernetes has written them.
+    pub pod_slices: Option<Vec<Arc<EndpointSlice>>>,
+    /// The WAN addresses of the nodes of its pods, if it uses node ports.
+    pub node_addresses: BTreeMap<String, String>,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub enum Mode {
+    Active(Settings),
+    /// The annotations are invalid, and no earlier ones are known. Nothing changes.
+    Frozen,
+    /// The Service may not take part. It still gets the selector of its annotation, so that it works.
+    LocalOnly(Labels),
+    /// Everything that the controller has written is removed.
+    #[default]
+    Released,
+}
+
+/// One port of a pod that is not terminating.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Pod<'a> {
+    pub is_ready: bool,
+    pub node: &'a str,
+}
+
+impl ServiceView {
+    pub fn active(&self) -> Option<(&Service, &Settings)> {
+        let Mode::Active(settings) = &self.mode else { return None };
+        Some((self.service.as_deref()?, settings))
+    }
+
+    /// Returns the names of its ports in the catalog.
+    pub fn names(&self) -> Vec<String> {
+        let ports =
+            self.active().into_iter().flat_map(|(service, settings)| settings.ports(service));
+        ports.map(|(name, _)| name).collect()
+    }
+
+    pub fn owns(&self, companion: &Service) -> bool {
+        companion.metadata.label(COMPANION_LABEL) == Some(&self.key.name)
+    }
+
+    pub fn imported_slices(&self) -> impl Iterator<Item = &Arc<EndpointSlice>> {
+        self.slices.iter().filter(|slice| slice.is_imported())
+    }
+
+    /// Tells whether the cluster contains anything that the controller has to undo in the end.
+    pub fn is_modified(&self) -> bool {
+        self.imported_slices().next().is_some()
+            || self.local.iter().chain(&self.wan).any(|companion| self.owns(companion))
+            || self.service.as_ref().is_some_and(|service| service.is_detached())
+    }
+
+    /// Tells whether local callers would keep using local endpoints during a drain.
+    pub fn is_undrainable(&self) -> bool {
+        self.active().is_some_and(|(service, settings)| !settings.can_detach(service))
+            && self.pod_slices.iter().flatten().any(|slice| !slice.endpoints.is_empty())
+    }
+
+    pub fn pods(&self, port_name: &str) -> BTreeMap<SocketAddr, Pod<'_>> {
+        pods_in(self.pod_slices.iter().flatten(), port_name)
+    }
+}
+
+/// Returns the pods behind a port. While a pod moves between slices, it is ready if either says so.
+pub fn pods_in<'a>(
+    slices: impl Iterator<Item = &'a Arc<EndpointSlice>>,
+    port_name: &str,
+) -> BTreeMap<SocketAddr, Pod<'a>> {
+    let mut pods = BTreeMap::new();
+    for slice in slices {
+        let port = slice.ports.iter().find(|port| port.name == port_name);
+        let Some(port) = port.and_then(|port| u16::try_from(port.port).ok()) else { continue };
+        for endpoint in slice.endpoints.iter().filter(|it| it.conditions.terminating != Some(true))
+        {
+            let Some(ip) = endpoint.addresses.first().and_then(|it| it.parse().ok()) else {
+                continue;
+            };
+            let unready = Pod { is_ready: false, node: &endpoint.node_name };
+            // With publishNotReadyAddresses, `ready` is always true, but `serving` follows the probe.
+            let is_ready =
+                endpoint.conditions.serving.or(endpoint.conditions.ready).unwrap_or(true);
+            pods.entry(SocketAddr::new(ip, port)).or_insert(unready).is_ready |= is_ready;
+        }
+    }
+    pods
+}

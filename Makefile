@@ -3,6 +3,7 @@
 # make release-aarch64   the same for arm64; on an arm64 machine, release-x86_64 builds for the other architecture
 # make dist              build programs, packages and images for ARCHITECTURES (x86_64 aarch64) in target/dist
 #                        (docs/start/installation.md)
+# make dist-kubernetes   add the Helm chart and the image of its controller to target/dist (docs/start/kubernetes.md)
 #
 # The three levels of checks (docs/internals/contributing.md):
 # make check             after each step: format, lints, unit tests, short simulations
@@ -28,6 +29,7 @@
 # make aws-test          test auto-join and snapshots in S3 against moto
 # make alerts            trigger every alert of docs/examples
 # make containers        run a federation, both kinds of proxy, and drills in containers
+# make kubernetes        test the Helm chart in two real clusters; SCENARIOS selects some, and --empty only starts the clusters
 # make dist-test         boot a clean Debian system, and use the package there; test the image with a shell
 # make fuzz              fuzz every parser of untrusted data for FUZZ_SECONDS (60) each
 # make advisories        check the dependencies for known vulnerabilities
@@ -48,6 +50,10 @@ ARCHITECTURES ?= $(SUPPORTED_ARCHITECTURES)
 CROSS_RELEASES := $(addprefix release-,$(filter-out $(MACHINE),$(SUPPORTED_ARCHITECTURES)))
 release_for = $(if $(filter $(MACHINE),$1),$(RELEASE),target/static/$1-unknown-linux-gnu/release/causeway)
 TESTED := $(or $(BINARY),target/debug/causeway)
+# The controller for Kubernetes is a workspace of its own.
+KUBERNETES := --manifest-path lan-agent/kubernetes/Cargo.toml
+KUBERNETES_BUILD := --locked $(KUBERNETES) --target-dir target/kubernetes
+CONTROLLER := target/kubernetes/$(TARGET)/release/causeway-controller
 # tests/install.sh puts programs here.
 TOOLS := $(CURDIR)/target/tools
 export PATH := $(PATH):$(TOOLS)/bin
@@ -56,7 +62,7 @@ export PYTHONDONTWRITEBYTECODE := 1
 .PHONY: demo release dist build envoy nextest check test release-check verify fmt clippy doc python generated shellcheck \
 	deny fix soak seed add-release tested static clients migration-test upgrade-test alerts containers dist-test fuzz \
 	advisories optimized bench drills screenshots guides reference compose aws-test compare dist-tools arm64-drill \
-	release-$(MACHINE) $(CROSS_RELEASES)
+	controller controller-test dist-kubernetes kubernetes release-$(MACHINE) $(CROSS_RELEASES)
 
 # Without incremental state, so that the first build is short.
 demo: export CARGO_INCREMENTAL = 0
@@ -99,6 +105,19 @@ dist: dist-tools $(addprefix release-,$(ARCHITECTURES))
 	set -e; for binary in $(foreach machine,$(ARCHITECTURES),$(call release_for,$(machine))); do \
 		dc-server/packaging/build.sh $$binary target/dist; done
 
+controller:
+	RUSTFLAGS='-C target-feature=+crt-static' $(CARGO) build $(KUBERNETES_BUILD) --release --target $(TARGET)
+
+dist-kubernetes: controller
+	lan-agent/kubernetes/package.sh $(CONTROLLER) target/dist
+
+# All unit tests of the controller are in the crate that does not need kube. tidy reads the licences of the rest.
+controller-test:
+	$(CARGO) fetch --locked $(KUBERNETES) --target $(TARGET)
+	$(CARGO) test $(KUBERNETES_BUILD) --package decisions --lib
+
+check test: controller-test
+
 # The process tests run the binary, so it must be built first.
 build:
 	$(CARGO) build --locked --workspace --bins --tests
@@ -127,9 +146,11 @@ verify: fmt shellcheck python generated clippy doc deny
 
 fmt:
 	$(CARGO) fmt --all --check
+	$(CARGO) fmt $(KUBERNETES) --all --check
 
 clippy:
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	$(CARGO) clippy $(KUBERNETES_BUILD) --workspace --all-targets --no-default-features -- -D warnings
 
 doc:
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc --locked --workspace --no-deps --document-private-items
@@ -164,7 +185,9 @@ fix:
 	@tests/install.sh python
 	$(TOOLS)/python/bin/python lan-agent/mesh/xds/messages.py
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace --all-targets
+	$(CARGO) clippy --fix --allow-dirty --allow-staged $(KUBERNETES_BUILD) --workspace --all-targets --no-default-features
 	$(CARGO) fmt --all
+	$(CARGO) fmt $(KUBERNETES) --all
 	$(TOOLS)/python/bin/ruff check --fix-only
 	$(TOOLS)/python/bin/ruff format
 
@@ -231,6 +254,10 @@ containers: static
 	tests/get_envoy.sh
 	tests/containers.sh $(TESTED) reports/containers
 
+kubernetes: tested controller
+	@tests/install.sh kubernetes
+	tests/kubernetes/run.sh $(TESTED) $(CONTROLLER) $(SCENARIOS)
+
 dist-test: static
 	@tests/install.sh dist containers
 	tests/dist.sh $(TESTED)
@@ -248,6 +275,8 @@ advisories:
 	$(CARGO) deny fetch db || echo "the advisory database could not be updated"
 	$(CARGO) fetch --locked
 	$(CARGO) deny --locked --offline check
+	$(CARGO) fetch --locked $(KUBERNETES)
+	$(CARGO) deny --locked --offline $(KUBERNETES) check --config .deny.toml
 
 optimized: release
 	$(BUILD_RELEASE) -p lan-agent --examples

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what a group of checks needs, unless it is there. Debian packages need root; the rest goes to target/tools.
 #
-#   tests/install.sh [nextest|deny|python|test|clients|migration|compare|alerts|containers|images|compose|moto|dist|cross-MACHINE]...
+#   tests/install.sh [nextest|deny|python|test|clients|migration|compare|alerts|containers|images|compose|kubernetes|moto|dist|cross-MACHINE]...
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=$PWD/target/tools
@@ -96,6 +96,28 @@ cross_tools() { # MACHINE
   debian_rust "$1"
 }
 
+# BusyBox is only unpacked, because its package would replace the BusyBox of this machine.
+kubernetes() {
+  local dir=$tools/kubernetes
+  debian containerd:containerd pgrep:procps runc:runc ip:iproute2 iptables:iptables openssl:openssl promtool:prometheus ca-certificates
+  if [ ! -x "$dir/bin/kubelet" ]; then
+    if ! command -v micromamba >/dev/null; then
+      echo "$0: Kubernetes is missing: install micromamba, which gets it from conda-forge" >&2
+      exit 1
+    fi
+    echo "installing Kubernetes"
+    micromamba create --quiet --yes --prefix "$dir" --channel conda-forge \
+      kubernetes-{server,node,client}=1.34.3 kubernetes-helm=4 etcd cni-plugins coredns >/dev/null
+  fi
+  [ ! -x "$dir/busybox" ] || return 0
+  (
+    cd "$dir"
+    apt-get download -qq busybox-static || { apt-get update -qq && apt-get download -qq busybox-static; }
+    dpkg --extract busybox-static_*.deb busybox-static
+    find busybox-static -type f -path '*/bin/busybox' -exec cp {} busybox \;
+  )
+}
+
 for group; do
   case $group in
     nextest) crate cargo-nextest 0.9.143 ;;
@@ -124,6 +146,7 @@ for group; do
       debian curl:curl ca-certificates
       required traefik 3.7
       ;;
+    kubernetes) kubernetes ;;
     moto) python moto 'moto[ec2,s3]==5.2.7' flask==3.1.3 flask-cors==6.0.5 ;;
     dist) debian ip:iproute2 mmdebstrap:mmdebstrap rpmbuild:rpm ;;
     cross-aarch64 | cross-x86_64) cross_tools "${group#cross-}" ;;

@@ -8,14 +8,14 @@ cd "$(dirname "$0")/.."
 
 binary=$1
 # These need the processors. The others mostly wait, so their groups run at the same time, and soak uses what they leave.
-first=(release dist advisories fuzz compare)
+first=(release dist advisories fuzz compare kubernetes)
 groups=("clients" "migration-test alerts dist-test" "guides aws-test compose containers upgrade-test" "soak")
 
 if [ "$(id -u)" != 0 ]; then
   echo "$0: run this as root: the checks install packages, and create network namespaces" >&2
   exit 1
 fi
-tests/install.sh nextest python clients compare migration alerts containers images compose moto dist
+tests/install.sh nextest python clients compare migration alerts containers images compose kubernetes moto dist
 [ -n "${CONSUL:-}" ] || tests/bench/get_peers.sh consul
 tests/get_envoy.sh
 

@@ -22,8 +22,13 @@ const FILE_LINES_MAX: usize = 700;
 /// Maximum lines per function.
 const FUNCTION_LINES_MAX: usize = 70;
 
+/// The directories that have a Cargo.lock.
+const WORKSPACES: [&str; 2] = [".", "lan-agent/kubernetes"];
+
 /// Each crate with the workspace crates that it may depend on.
-const CRATES: [(&str, &[&str]); 18] = [
+const CRATES: [(&str, &[&str]); 20] = [
+    ("decisions", &[]),
+    ("causeway-controller", &["decisions"]),
     ("seeds", &[]),
     ("simulated-network", &[]),
     ("topology", &["seeds", "simulated-network"]),
@@ -178,6 +183,8 @@ fn directory_of(name: &str) -> &str {
         "xds" => "lan-agent/mesh/xds",
         "drills" => "dc-server/drills",
         "web-ui" => "dc-server/ui",
+        "decisions" => "lan-agent/kubernetes/decisions",
+        "causeway-controller" => "lan-agent/kubernetes/controller",
         "seeds" => "tests/seeds",
         "simulated-network" => "tests/network",
         other => other,
@@ -190,6 +197,10 @@ fn crate_of(path: &str) -> &str {
     let nested =
         nested.into_iter().find(|name| path.starts_with(&format!("{}/", directory_of(name))));
     nested.unwrap_or_else(|| path.split('/').next().unwrap_or(path))
+}
+
+fn read_in_workspaces(name: &str) -> [String; 2] {
+    WORKSPACES.map(|dir| fs::read_to_string(root().join(dir).join(name)).expect("a readable file"))
 }
 
 /// Fails with all violations at once.
@@ -543,7 +554,7 @@ fn no_keys_or_certificates_are_committed() {
 #[test]
 fn no_package_registry_is_named() {
     let mut violations = Vec::new();
-    let lock = fs::read_to_string(root().join("Cargo.lock")).expect("a Cargo.lock");
+    let lock = read_in_workspaces("Cargo.lock").concat();
     let index = concat!("registry+https://github.com/rust-lang/crates", ".io-index");
     for line in lock.lines().filter(|line| line.starts_with("source = ")) {
         if line.trim_start_matches("source = ").trim_matches('"') != index {
@@ -579,6 +590,28 @@ fn architecture_document_lists_every_crate() {
     );
 }
 
+#[test]
+fn controller_and_chart_have_the_version_and_lints_of_the_agent() {
+    let [agent, controller] =
+        read_in_workspaces("Cargo.toml").map(|text| text.parse::<toml::Table>().unwrap());
+    for table in ["package", "lints"] {
+        assert_eq!(controller["workspace"][table], agent["workspace"][table]);
+    }
+    let version = agent["workspace"]["package"]["version"].as_str().unwrap();
+    for (path, text) in [
+        (
+            "lan-agent/kubernetes/chart/Chart.yaml",
+            format!("version: {version}\nappVersion: {version}\n"),
+        ),
+        ("docs/start/kubernetes.md", format!("causeway-{version}.tgz")),
+    ] {
+        assert!(
+            fs::read_to_string(root().join(path)).unwrap().contains(&text),
+            "{path} lacks {text}"
+        );
+    }
+}
+
 /// Checks what `.deny.toml` says of licences and banned crates, so that CI does not need cargo-deny.
 #[test]
 fn dependencies_are_allowed() {
@@ -589,13 +622,23 @@ fn dependencies_are_allowed() {
     let banned = rules["bans"]["deny"].as_array().expect("a list of crates");
     let banned: Vec<&str> = banned.iter().filter_map(|it| it["crate"].as_str()).collect();
     let cargo = env::var_os("CARGO").unwrap_or("cargo".into());
-    let output = Command::new(cargo)
-        .args(["tree", "--workspace", "--locked", "--offline", "--prefix=none", "--format={p}|{l}"])
-        .current_dir(root())
-        .output()
-        .expect("cargo runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let tree = String::from_utf8(output.stdout).expect("names are UTF-8");
+    let trees = WORKSPACES.map(|dir| {
+        let output = Command::new(&cargo)
+            .args([
+                "tree",
+                "--workspace",
+                "--locked",
+                "--offline",
+                "--prefix=none",
+                "--format={p}|{l}",
+            ])
+            .current_dir(root().join(dir))
+            .output()
+            .expect("cargo runs");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).expect("names are UTF-8")
+    });
+    let tree = trees.concat();
     let mut violations = Vec::new();
     for (package, license) in tree.lines().filter_map(|line| line.split_once('|')) {
         let name = package.split(' ').next().unwrap_or(package);

@@ -47,11 +47,18 @@ const USAGE: &str = "Usage: causeway-controller COMMAND
 
 The Helm chart runs these commands: see docs/start/kubernetes.md.";
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
+/// Threads for DNS. When a server restarts, thousands of lookups reconnect at once.
+const RESOLVER_THREADS_MAX: usize = 4;
+
+fn main() -> Result<()> {
     // kube would log each failed request a second time, without saying which one.
     let own = Targets::new().with_target(module_path!(), Level::INFO);
     tracing_subscriber::fmt().with_target(false).finish().with(own).init();
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().max_blocking_threads(RESOLVER_THREADS_MAX).build()?.block_on(run_command())
+}
+
+async fn run_command() -> Result<()> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["run", config, pod, address] => run(read_config(config)?, pod, address).await,

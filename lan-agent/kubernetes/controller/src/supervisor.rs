@@ -110,6 +110,7 @@ impl Supervisor {
         self.cluster.update_services(services);
         self.cluster.update_slices(slices);
         self.cluster.update_nodes(nodes);
+        self.refresh(self.cluster.served_keys());
         self.refresh(self.cluster.keys());
         let (snapshot_sender, snapshots) = mpsc::channel(1);
         let (policy_sender, policy_results) = mpsc::channel(1);

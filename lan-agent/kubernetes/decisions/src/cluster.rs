@@ -47,6 +47,7 @@ pub struct Cluster {
     last_valid: BTreeMap<ObjectKey, Settings>,
     name_owners: BTreeMap<String, ObjectKey>,
     owned_names: BTreeMap<ObjectKey, Vec<String>>,
+    are_names_restored: bool,
 }
 
 impl Cluster {
@@ -56,6 +57,17 @@ impl Cluster {
 
     pub fn keys(&self) -> BTreeSet<ObjectKey> {
         self.services.keys().cloned().collect()
+    }
+
+    /// Returns the Services that an earlier leader has served. Observing them first preserves their names
+    /// even if they have no pods, and therefore nothing in the catalog.
+    pub fn served_keys(&self) -> BTreeSet<ObjectKey> {
+        let mut keys = self.keys();
+        keys.retain(|key| {
+            self.annotated_service(&key.sibling(&companions::local_name(key))) == *key
+                || self.slices_of(key).any(|slice| slice.is_imported())
+        });
+        keys
     }
 
     pub fn update_services(&mut self, change: Change<Service>) -> BTreeSet<ObjectKey> {
@@ -112,8 +124,7 @@ impl Cluster {
 
     /// Gives each name to the Service that had it before the controller started.
     pub fn restore_names(&mut self, catalog: &Catalog) {
-        self.name_owners.clear();
-        self.owned_names.clear();
+        self.are_names_restored = true;
         for (key, instances) in catalog {
             self.claim(key, instances.values().map(|it| it.record.service.clone()).collect());
         }
@@ -158,7 +169,13 @@ impl Cluster {
         let Some(settings) = settings else { return };
         self.last_valid.insert(view.key.clone(), settings.clone());
         view.warnings.extend(settings::warnings(&service));
-        let refusal = self.refusal(view, &service, &settings);
+        let conflict = self.name_conflict(view, &service, &settings);
+        if conflict.is_some() && !self.are_names_restored && self.scope != Scope::Nothing {
+            // The catalog may still show that the name belongs to this Service.
+            view.mode = Mode::Frozen;
+            return;
+        }
+        let refusal = self.refusal(view, &settings).or(conflict);
         view.mode = if refusal.is_some() || self.scope == Scope::Nothing {
             settings.selector.map_or(Mode::Released, Mode::LocalOnly)
         } else {
@@ -167,12 +184,7 @@ impl Cluster {
         view.warnings.extend(refusal.map(|reason| format!("not exported, because {reason}")));
     }
 
-    fn refusal(
-        &self,
-        view: &ServiceView,
-        service: &Service,
-        settings: &Settings,
-    ) -> Option<String> {
+    fn refusal(&self, view: &ServiceView, settings: &Settings) -> Option<String> {
         if matches!(&self.scope, Scope::Namespaces(listed) if !listed.contains(&view.key.namespace))
         {
             return Some("its namespace is not allowed: add it to controller.namespaces".into());
@@ -183,6 +195,15 @@ impl Cluster {
             let name = &other.metadata.name;
             return Some(format!("the controller needs the name {name}: rename that Service"));
         }
+        None
+    }
+
+    fn name_conflict(
+        &self,
+        view: &ServiceView,
+        service: &Service,
+        settings: &Settings,
+    ) -> Option<String> {
         settings.ports(service).into_iter().find_map(|(name, _)| {
             let owner = match name.as_str() {
                 "consul" => "the servers".to_owned(),

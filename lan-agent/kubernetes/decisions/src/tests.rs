@@ -339,6 +339,17 @@ fn a_name_stays_with_its_service_across_a_restart() {
 }
 
 #[test]
+fn a_contested_name_ends_no_drain_before_the_catalog_is_read() {
+    let mut fixture = Fixture::drained();
+    let annotations = json!({"causeway/export": "true", "causeway/name": "contested"});
+    fixture.cluster.update_services(Change::Applied(service("other", annotations)));
+    fixture.cluster.observe(&key("other"));
+    fixture.annotate("name", "contested");
+    assert!(fixture.step(&[]).is_empty());
+    assert_eq!(fixture.cluster.served_keys(), [key("web")].into());
+}
+
+#[test]
 fn a_foreign_service_with_the_name_of_a_companion_is_not_touched() {
     let mut fixture = Fixture::new();
     fixture.cluster.update_services(Change::Applied(service("web-local", json!({}))));

@@ -29,7 +29,7 @@ pub struct ServiceView {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub enum Mode {
     Active(Settings),
-    /// The annotations are invalid, and no earlier ones are known. Nothing changes.
+    /// Nothing changes, because no valid annotations are known, or the owner of the name is not.
     Frozen,
     /// The Service may not take part. It still gets the selector of its annotation, so that it works.
     LocalOnly(Labels),

@@ -18,6 +18,8 @@ spec:
           args: [-c, "echo {{ .Values.datacenter }} >/www/index.html; touch /www/ready; httpd -p 9090 -h /www; exec httpd -f -p 8080 -h /www"]
           env: [{ name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }]
           readinessProbe: { httpGet: { path: /ready, port: 8080 }, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 1 }
+          # Without a request, the pods starve on a busy machine.
+          resources: { requests: { cpu: {{ div 300 (.Values.replicas | default 2) }}m } }
           lifecycle: { preStop: { sleep: { seconds: 5 } } }
           volumeMounts: [{ name: www, mountPath: /www, subPathExpr: $(POD) }]
       volumes: [{ name: www, hostPath: { path: {{ .Values.directory }} } }]

@@ -35,7 +35,7 @@ def wait_for(what: str, condition: Callable[[], object], seconds: float = 90, in
         try:
             if condition():
                 return time.monotonic()
-        except (OSError, AssertionError) as error:
+        except (OSError, KeyError, AssertionError) as error:
             cause = str(error)
         time.sleep(interval)
     raise AssertionError(f"waited {seconds} s for {what}\n{cause}")

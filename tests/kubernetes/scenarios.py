@@ -12,6 +12,7 @@ import re
 import signal
 import sys
 import time
+import traceback
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -40,10 +41,19 @@ def main() -> None:
     selected = set(names or known)
     if selected - {"chart", "zones", "quick-start"} and not Path("dc3.json").exists():
         selected.add("install")
+    failed = []
     for name in filter(selected.__contains__, known):
         began = time.monotonic()
-        result = known[name]()
+        try:
+            result = known[name]()
+        except (AssertionError, OSError):
+            if name == "install":
+                raise
+            failed.append(name)
+            result = f"FAILED\n{traceback.format_exc()}"
         print(f"{name:12} {time.monotonic() - began:4.0f} s  {result}", flush=True)
+    if failed:
+        sys.exit(f"failed: {', '.join(failed)}; the logs are in reports/kubernetes-logs.tar")
 
 
 def settle() -> None:
@@ -221,8 +231,10 @@ def restarts() -> str:
         leader = Path(f"/proc/{process_with(DC1.leader())}")
         api_server = process_with(f"--advertise-address={DC1.address}")
         os.kill(api_server, signal.SIGSTOP)
-        wait_for("the leader to give up its Lease", lambda: not leader.exists(), seconds=15)
-        os.kill(api_server, signal.SIGCONT)
+        try:
+            wait_for("the leader to give up its Lease", lambda: not leader.exists(), seconds=15)
+        finally:
+            os.kill(api_server, signal.SIGCONT)
     return f"both controllers, all servers, and a frozen API server: {traffic.expect_no_failure()}"
 
 
@@ -307,7 +319,7 @@ def scale() -> str:
     start = len(DC1.controller_requests())
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda it: DC1.create_service(f"s{it}", {"selector": "app=web"}, "many"), range(SERVICES)))
-    wait_for("the export", lambda: sum(it.startswith("many/") for it in DC1.instances()) == SERVICES, 400, interval=3)
+    wait_for("the export", lambda: sum(it.startswith("many/") for it in DC1.instances()) == SERVICES, 400, interval=5)
     assert DC1.causeway("/v1/health/service/s0-many?passing")
     checks = DC1.causeway("/v1/health/node/kubernetes-dc1")
     created = len(DC1.controller_requests())

@@ -4,6 +4,7 @@ import functools
 import http.client
 import threading
 import time
+import urllib.error
 import urllib.request
 from collections import Counter
 from collections.abc import Callable
@@ -48,6 +49,8 @@ class Traffic:
     def send(self, target: Callable[[], object]) -> None:
         try:
             answer = str(target())
+        except urllib.error.HTTPError as error:
+            answer = f"failed: {error}: {error.read().decode()}"
         except (OSError, ValueError, http.client.HTTPException) as error:
             answer = f"failed: {error}"
         self.results.append((time.monotonic(), answer))

@@ -45,8 +45,9 @@ spec:
   replicas: {{ .Values.server.replicas }}
   serviceName: {{ .Release.Name }}-server
   podManagementPolicy: Parallel
-  # Lets a server catch up, and the other datacenters reconnect, before the next one stops.
-  minReadySeconds: 10
+  # A server with a new address forwards requests at once, but only votes when the others have given up its old
+  # address. That has to happen before the next server stops.
+  minReadySeconds: 15
   selector: { matchLabels: {{ include "causeway.labels" $server }} }
   template:
     metadata:

@@ -285,6 +285,8 @@ def annotations() -> str:
 
 
 def one_of_30() -> str:
+    # Thirty pods with the usual request would not fit on the node.
+    DC1.deploy("cpu=10m")
     DC1.deploy("replicas=30")
     wait_for("the export", lambda: len(DC1.causeway("/v1/health/service/web?passing&no-failover")) == 30)
     settle()

@@ -19,7 +19,7 @@ spec:
           env: [{ name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }]
           readinessProbe: { httpGet: { path: /ready, port: 8080 }, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 1 }
           # Without a request, the pods starve on a busy machine.
-          resources: { requests: { cpu: {{ div 300 (.Values.replicas | default 2) }}m } }
+          resources: { requests: { cpu: {{ .Values.cpu | default "150m" }} } }
           lifecycle: { preStop: { sleep: { seconds: 5 } } }
           volumeMounts: [{ name: www, mountPath: /www, subPathExpr: $(POD) }]
       volumes: [{ name: www, hostPath: { path: {{ .Values.directory }} } }]

@@ -37,7 +37,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lan_agent::files::{self, DATA_DIR_LOCK};
+use host::files::{self, DATA_DIR_LOCK};
 use topology::{NodeId, NodeRole, text};
 use tracing::warn;
 use uuid::Uuid;

@@ -54,10 +54,6 @@ use crate::{
     tokens::{AgentTokens, cache::TokenCache},
 };
 
-/// The version of Consul that agents are compatible with. Nomad and other clients reject agents of
-/// versions that they consider too old.
-pub const CONSUL_VERSION: &str = "1.8.7";
-
 /// Key of Causeway's own version, in tags of members and metadata of services.
 pub const CAUSEWAY_VERSION_KEY: &str = "causeway_version";
 

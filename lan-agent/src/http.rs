@@ -11,7 +11,6 @@
 //! these types determine status codes. If a client disconnects, its handler and the pending request
 //! are dropped.
 
-pub mod activity;
 pub mod in_process;
 pub mod listen;
 pub mod network;

@@ -9,28 +9,26 @@
 //! remote_exec/   runs the commands of `causeway exec`
 //! path_checks    connects to the instances in other datacenters that would take over
 //! agent/         combines all parts below: lookup/, mesh/, registrations, anti_entropy, events, coordinates
-//! telemetry/     exports logs, metrics and traces
+//! telemetry/     exports metrics and traces
 //! checks/        runs the health checks
 //! cache/         answers of the servers
 //! local/         the services and checks of this node
 //! tokens/        the tokens of the agent itself, and what others permit
 //! servers/       requests to the servers: which one, over which link, and the fallback
 //! pool/          the LAN gossip pool, its keys and its events
-//! limits/, sockets/, files/, programs, metrics
+//! limits/, sockets/, metrics
 //! ```
 
 pub mod agent;
 pub mod cache;
 pub mod checks;
 pub mod dns;
-pub mod files;
 pub mod http;
 pub mod limits;
 pub mod local;
 pub mod metrics;
 pub mod path_checks;
 pub mod pool;
-pub mod programs;
 pub mod remote_exec;
 pub mod servers;
 pub mod sockets;

@@ -4,6 +4,7 @@
 //! [`coordinate`] estimates round-trip times. This crate opens no sockets and reads no clock: the
 //! current time and random seeds are arguments, and drivers carry out the requested actions.
 
+pub mod backoff;
 pub mod boolean;
 pub mod coordinate;
 pub mod deflate;
@@ -23,6 +24,7 @@ pub mod plan;
 pub mod primary;
 pub mod site;
 pub mod text;
+pub mod token_bucket;
 
 pub mod series;
 

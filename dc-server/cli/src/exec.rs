@@ -13,13 +13,12 @@ mod results;
 use std::{io::Write, time::Duration};
 
 use anyhow::{Context, ensure};
-use api::rpc::event::UserEvent;
+use api::{
+    remote_exec::{JobSpec, PREFIX, REMOTE_EXEC},
+    rpc::event::UserEvent,
+};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use lan_agent::{
-    agent::events::REMOTE_EXEC,
-    remote_exec::job::{JobSpec, PREFIX},
-};
 use tokio::time::Instant;
 use topology::duration;
 use uuid::Uuid;

@@ -4,7 +4,7 @@ mod error_rates;
 
 use std::io::Write;
 
-use lan_agent::telemetry::log::escape::escape;
+use host::log::escape::escape;
 use serde_json::{Value, json};
 use topology::letter_case::is_same_name;
 

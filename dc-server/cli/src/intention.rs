@@ -5,8 +5,8 @@ pub(super) mod create;
 use std::{collections::BTreeMap, io::Write};
 
 use anyhow::{Context, bail, ensure};
+use host::log::escape::escape;
 use hyper::StatusCode;
-use lan_agent::telemetry::log::escape::escape;
 use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339, macros::format_description};
 

@@ -65,7 +65,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use lan_agent::telemetry::log::escape::escape;
+use host::log::escape::escape;
 use serde::Serialize;
 use serde_json::{Map, Serializer, Value, ser::PrettyFormatter};
 use tokio::runtime::Builder;

@@ -20,7 +20,7 @@ use std::{
 };
 
 use api::rpc::span::ENDED_SPANS;
-use lan_agent::telemetry::log::{
+use host::log::{
     file::LogFileConfig,
     output::{NonBlockingOutput, OutputTarget},
     syslog::{SyslogConfig, SyslogSender},
@@ -52,13 +52,14 @@ pub struct LogOptions {
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Log targets of the crates of this project.
-const OWN_CRATES: [&str; 12] = [
+const OWN_CRATES: [&str; 13] = [
     "api",
     "causeway",
     "certs",
     "cli",
     "dc_server",
     "drills",
+    "host",
     "lan_agent",
     "proxy",
     "raft",

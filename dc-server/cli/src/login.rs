@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
-use lan_agent::files::{PRIVATE_FILE_MODE, new_file::NewFile};
+use host::files::{PRIVATE_FILE_MODE, new_file::NewFile};
 use serde_json::{Value, json};
 
 use super::{CliCommand, Invocation, response::ReadResponse, usage_error};

@@ -1,7 +1,7 @@
 //! `maint`: enables, disables and lists maintenance mode.
 
 use anyhow::ensure;
-use lan_agent::telemetry::log::escape::escape;
+use host::log::escape::escape;
 use serde_json::Value;
 
 use super::{

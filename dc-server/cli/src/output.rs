@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 
-use lan_agent::telemetry::log::escape::escape_lines;
+use host::log::escape::escape_lines;
 
 pub struct Output<'a>(&'a mut dyn Write);
 

@@ -1,6 +1,6 @@
 //! Formats tables with aligned columns, separated by two spaces.
 
-use lan_agent::telemetry::log::escape::escape;
+use host::log::escape::escape;
 
 /// Cells with more characters do not widen their column, so that a single long name does not make all
 /// lines long. IPv6 addresses and UUIDs are shorter.

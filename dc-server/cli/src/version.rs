@@ -1,6 +1,6 @@
 //! `version`
 
-use lan_agent::agent::CONSUL_VERSION;
+use api::versions::CONSUL_VERSION;
 use serde_json::json;
 
 use super::{CliCommand, FORMAT, Invocation};

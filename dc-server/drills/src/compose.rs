@@ -21,7 +21,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lan_agent::{agent::mesh::envoy_support::ENVOY_VERSIONS, files};
+use api::versions::ENVOY_VERSIONS;
+use host::files;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use topology::{

@@ -13,6 +13,7 @@ pub mod faults;
 use std::{convert::Infallible, future::Future, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use host::connection_activity::ConnectionActivity;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{
     Method, Request, Response, StatusCode,
@@ -22,7 +23,6 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::TokioIo;
-use lan_agent::http::activity::ConnectionActivity;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{

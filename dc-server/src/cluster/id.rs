@@ -9,7 +9,7 @@
 
 use std::{io, path::Path, path::PathBuf, sync::Arc};
 
-use lan_agent::files;
+use host::files;
 use raft::Raft;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use time::OffsetDateTime;

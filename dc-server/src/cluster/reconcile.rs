@@ -19,11 +19,14 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::catalog::{
-    CONSUL_SERVICE, CatalogNode, CatalogService, CheckStatus, Deregistration, DeregistrationTarget,
-    HealthCheck, Registration, SERF_HEALTH, StrMap,
+use api::{
+    catalog::{
+        CONSUL_SERVICE, CatalogNode, CatalogService, CheckStatus, Deregistration,
+        DeregistrationTarget, HealthCheck, Registration, SERF_HEALTH, StrMap,
+    },
+    versions::CONSUL_VERSION,
 };
-use lan_agent::agent::{CAUSEWAY_VERSION_KEY, CONSUL_VERSION};
+use lan_agent::agent::CAUSEWAY_VERSION_KEY;
 use raft::RaftServer;
 use state::{
     WriteOp,

@@ -26,10 +26,10 @@ use cli::{
 };
 use client::forward_proxy::ForwardProxies;
 use drills::processes::process::{PARENT_PIPE, allow_parent_to_trace, request_parent_death_signal};
+use host::{metrics::MetricsRegistry, process_limits};
 use lan_agent::{
     agent::process::{self, ProcessHandles, ReloadRequests, ReloadResult},
-    limits, pool,
-    telemetry::MetricsRegistry,
+    pool,
 };
 use time::OffsetDateTime;
 use tokio::{
@@ -123,10 +123,10 @@ pub(super) async fn run(args: &[String], revision: Revision) -> anyhow::Result<E
     if let Err(reason) = account::leave_root(&variables, &sources, &loaded.agent) {
         loaded.warnings.push(format!("the agent runs as root: {reason:#}"));
     }
-    limits::ignore_file_size_signal()?;
+    process_limits::ignore_file_size_signal()?;
     // Use the maximum that the system allows. Raft must be able to create log files even if
     // clients open many connections.
-    let _allowed = limits::raise_open_file_limit(u64::MAX);
+    let _allowed = process_limits::raise_open_file_limit(u64::MAX);
     api::poll::align();
     let registry = MetricsRegistry::default();
     // Must precede logging, which counts dropped lines.

@@ -25,7 +25,8 @@ use cli::{
     release,
 };
 use discovery::instance::HostPort;
-use lan_agent::{limits, sockets::address, telemetry::MetricsRegistry};
+use host::{metrics::MetricsRegistry, process_limits};
+use lan_agent::sockets::address;
 use proxy::{Limits, ProxyConfig, Role};
 use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
@@ -96,7 +97,7 @@ fn run(call: &mut Invocation<'_>, role: Role) -> anyhow::Result<()> {
 
 async fn serve(config: ProxyConfig) -> anyhow::Result<()> {
     let mut interrupt = Interrupt::listen()?;
-    limits::ignore_file_size_signal()?;
+    process_limits::ignore_file_size_signal()?;
     info!(version = release::VERSION, "proxy starting");
     let (ready, stopping) = (config.ready.clone(), config.stopping.clone());
     let systemd = ServiceManager::connect();
@@ -123,7 +124,7 @@ async fn serve(config: ProxyConfig) -> anyhow::Result<()> {
 
 fn log_options(args: &ParsedArgs) -> anyhow::Result<LogOptions> {
     let level = args.value("log-level").unwrap_or("info");
-    let level = lan_agent::telemetry::log::parse_level(level).with_context(|| {
+    let level = host::log::parse_level(level).with_context(|| {
         format!("-log-level: unknown level {level:?}: use trace, debug, info, warn or err")
     })?;
     Ok(LogOptions { level, json: args.is_set("log-json"), file: None })
@@ -134,7 +135,8 @@ fn connection_limits(args: &ParsedArgs) -> anyhow::Result<Limits> {
         args.value(flag).map_or(Ok(default), duration::parse).with_context(|| format!("-{flag}"))
     };
     // Each connection has two sockets.
-    let files = limits::raise_open_file_limit(OPEN_FILES_WANTED).saturating_sub(RESERVED_FILES);
+    let files =
+        process_limits::raise_open_file_limit(OPEN_FILES_WANTED).saturating_sub(RESERVED_FILES);
     let possible = usize::try_from(files / 2).unwrap_or(usize::MAX).clamp(1, CONNECTIONS_MAX);
     Ok(Limits {
         connections_max: args.number("max-connections")?.map_or(possible, NonZero::get),

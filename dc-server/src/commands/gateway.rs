@@ -13,7 +13,7 @@ use cli::{
     logging::{self, LogOptions, Logging},
     release, settings_file,
 };
-use lan_agent::limits;
+use host::process_limits;
 use serde::Deserialize;
 use topology::{Datacenter, NodeName};
 use tracing::info;
@@ -105,7 +105,7 @@ async fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     }
     let settings = settings(&args)?;
     let interrupt = Interrupt::listen()?;
-    limits::ignore_file_size_signal()?;
+    process_limits::ignore_file_size_signal()?;
     let logging = logging::start(&settings.log)?;
     let outcome = serve(settings, interrupt, &logging).await;
     Ok(logging.finish(outcome))
@@ -155,7 +155,7 @@ async fn serve(
 /// Limits the number of flows to the available file descriptors.
 fn flow_limits() -> FlowLimits {
     let defaults = FlowLimits::default();
-    let allowed = limits::raise_open_file_limit(defaults.flows as u64 + RESERVED_FILES);
+    let allowed = process_limits::raise_open_file_limit(defaults.flows as u64 + RESERVED_FILES);
     let flows = usize::try_from(allowed.saturating_sub(RESERVED_FILES)).unwrap_or(usize::MAX);
     let flows = flows.clamp(1, defaults.flows);
     FlowLimits { flows, unverified: defaults.unverified.min(flows.div_ceil(4)), ..defaults }
@@ -172,7 +172,7 @@ fn settings(args: &ParsedArgs) -> anyhow::Result<GatewaySettings> {
     let dc = dc.context("datacenter is missing: set it with -datacenter")?;
     let dc = Datacenter::new(dc).context("datacenter")?;
     let level = args.value("log-level").or(file.log_level.as_deref()).unwrap_or("info");
-    let level = lan_agent::telemetry::log::parse_level(level).with_context(|| {
+    let level = host::log::parse_level(level).with_context(|| {
         format!("log-level: unknown level {level:?}: use trace, debug, info, warn or err")
     })?;
     let flag = args.value("log-json").map(|_| args.is_set("log-json"));

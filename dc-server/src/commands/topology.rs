@@ -22,7 +22,7 @@ use drills::{
         services::ServiceInstance,
     },
 };
-use lan_agent::telemetry::log::output::{NonBlockingOutput, OutputTarget};
+use host::log::output::{NonBlockingOutput, OutputTarget};
 use topology::{map, plan::TopologyPlan};
 
 use crate::commands::plan_runner;

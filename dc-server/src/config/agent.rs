@@ -26,10 +26,8 @@ use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
 
 use api::{config_entry::ConfigEntryDefinition, failover_policy::FailoverPolicy, go_json};
 use cli::logging::LogOptions;
-use lan_agent::{
-    dns::settings::DnsSettings, path_checks::PathCheckSettings,
-    telemetry::log::syslog::SyslogConfig,
-};
+use host::log::syslog::SyslogConfig;
+use lan_agent::{dns::settings::DnsSettings, path_checks::PathCheckSettings};
 use serde::Serialize;
 use serde_json::Value;
 use topology::{

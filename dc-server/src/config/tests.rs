@@ -15,12 +15,12 @@ mod services;
 
 use std::{net::SocketAddr, time::Duration};
 
+use ::host::log::file::{LogFileConfig, LogRetention};
 use cli::{
     config_text::ConfigFormat,
     flags::{self as line, ArgumentCount},
 };
 use expect_test::{Expect, expect};
-use lan_agent::telemetry::log::file::{LogFileConfig, LogRetention};
 use proptest::prelude::*;
 
 use super::*;

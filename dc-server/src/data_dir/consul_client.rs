@@ -28,8 +28,8 @@ use api::{
     definition::{self, CheckDefinition, DefinitionError},
     json_record::FieldError,
 };
+use host::files::{self, DATA_DIR_LOCK};
 use lan_agent::{
-    files::{self, DATA_DIR_LOCK},
     local::{
         state::SavedResult,
         store::{CHECKS, RegistrationStore, SERVICES, StoreError, StoredService, TTL_STATUSES},

@@ -12,7 +12,7 @@ use std::{
     path::Path,
 };
 
-use lan_agent::files::{DATA_DIR_LOCK, PRIVATE_DIR_MODE, PRIVATE_FILE_MODE};
+use host::files::{DATA_DIR_LOCK, PRIVATE_DIR_MODE, PRIVATE_FILE_MODE};
 use rustix::{
     fs::{XattrFlags, setxattr},
     io::Errno,

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use lan_agent::files;
+use host::files;
 use tokio::{task::spawn_blocking, time::sleep};
 use topology::{Datacenter, PoolMember};
 use tracing::warn;

@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use lan_agent::files;
+use host::files;
 use tokio::{
     sync::Mutex,
     task::spawn_blocking,

@@ -16,7 +16,7 @@ use std::{
     sync::Arc,
 };
 
-use lan_agent::files;
+use host::files;
 use tokio::{
     task::spawn_blocking,
     time::{Duration, sleep},

@@ -8,10 +8,12 @@ use anyhow::Context;
 use certs::resolver::HostResolver;
 use cli::{logging::SpanExport, release};
 use client::forward_proxy::ForwardProxies;
-use lan_agent::telemetry::{
+use host::metrics::{
     MetricsRegistry,
-    sink::{MetricsSink, SinkTransport},
     statsd::{StatsdDialect, StatsdFormat},
+};
+use lan_agent::telemetry::{
+    sink::{MetricsSink, SinkTransport},
     traces::{self, ExportConfig},
 };
 use tokio_util::task::AbortOnDropHandle;

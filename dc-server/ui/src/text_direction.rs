@@ -3,7 +3,7 @@
 //! Names may contain marks for right-to-left text. These would also reverse the labels of the page.
 //! Values in forms stay as they are, because the browser sends them back.
 
-use lan_agent::telemetry::log::escape::escape_except;
+use host::log::escape::escape_except;
 
 /// Common in texts of several lines.
 const KEPT: [char; 3] = ['\n', '\r', '\t'];

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use api::{
     acl::{Resource, Secret},
+    remote_exec::REMOTE_EXEC,
     rpc::{
         Blocking, RpcError,
         event::{self, UserEvent},
@@ -28,9 +29,6 @@ use tracing::debug;
 use uuid::Uuid;
 
 use crate::{agent::Agent, pool::event_log::ReceivedEvent};
-
-/// Name of the events of remote execution. Only subscribers get them.
-pub const REMOTE_EXEC: &str = "_rexec";
 
 /// Index of an empty list. Clients send the index back, and 0 would not block.
 const EMPTY_INDEX: u64 = 1;

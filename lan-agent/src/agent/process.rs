@@ -13,12 +13,11 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{mpsc, oneshot};
-
-use crate::telemetry::{
-    MetricsRegistry,
+use host::{
     log::{LogSource, NoLog},
+    metrics::MetricsRegistry,
 };
+use tokio::sync::{mpsc, oneshot};
 
 /// Maximum number of queued requests.
 const WAITING_MAX: usize = 16;

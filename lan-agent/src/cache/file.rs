@@ -16,12 +16,12 @@ use std::{
 
 use api::rpc::{Answer, AnswerMeta, AnswerOutcome, Consistency};
 use bytes::Bytes;
+use host::files;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::{debug, info, warn};
 
 use super::{BYTES_MAX, Cache, CacheKey, entry::CacheEntry, restored};
-use crate::files;
 
 /// Maximum file size: all entries with their overhead.
 const FILE_LEN_MAX: u64 = 2 * BYTES_MAX as u64;

@@ -177,7 +177,7 @@ fn cached_answers_of_a_token_survive_a_restart_without_the_token() {
     for _ in 0..2 {
         let content = cache.content(2000, true).unwrap();
         assert!(!content.windows(6).any(|bytes| bytes == b"s3cret"));
-        crate::files::replace(&path, &content).unwrap();
+        host::files::replace(&path, &content).unwrap();
         cache = Cache::open(Some(path.clone()), 2000);
     }
     let hashed = restored::for_file(&with("s3cret"));

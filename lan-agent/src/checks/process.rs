@@ -22,6 +22,7 @@ use std::{
 };
 
 use api::catalog::Text;
+use host::{process_limits, programs};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::{
     io::AsyncReadExt,
@@ -35,7 +36,6 @@ use topology::duration;
 use tracing::warn;
 
 use super::output::OutputTail;
-use crate::{limits, programs};
 
 /// Most bytes that a program may print: hundreds of times more than a useful output.
 const OUTPUT_READ_MAX: u64 = 16 << 20;
@@ -179,7 +179,7 @@ impl ProcessTree {
             .spawn()?;
         let id = leader.id().and_then(|id| Pid::from_raw(id as i32));
         let id = id.ok_or_else(|| io::Error::other("the process has no ID"))?;
-        limits::limit_open_files_of_child(id);
+        process_limits::limit_open_files_of_child(id);
         Ok((Self { leader, id }, pipe))
     }
 

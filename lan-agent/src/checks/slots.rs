@@ -8,9 +8,8 @@
 use std::{collections::VecDeque, time::Duration};
 
 use api::catalog::Text;
+use host::process_limits;
 use tokio::time::Instant;
-
-use crate::limits;
 
 /// Most programs that run simultaneously. Each one is at least one process.
 const PROGRAMS_MAX: usize = 1024;
@@ -53,7 +52,7 @@ pub(super) struct RunSlots {
 impl RunLimits {
     /// Returns the limits for this process.
     pub(super) fn for_process() -> Self {
-        Self::for_open_files(limits::open_files())
+        Self::for_open_files(process_limits::open_files())
     }
 
     /// Returns the limits for a process with this open file limit.

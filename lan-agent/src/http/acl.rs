@@ -11,6 +11,7 @@ use api::{
             Confidential, TemplatedPolicyRead,
         },
     },
+    token_name::TokenName,
 };
 use axum::http::StatusCode;
 use serde::Deserialize;
@@ -23,7 +24,7 @@ use super::{
     go_json::{self, first_value},
     reply::{ApiReply, ApiResult, IndexHeader},
 };
-use crate::{agent::Agent, tokens::TokenName};
+use crate::agent::Agent;
 
 /// Explanation in 413 responses.
 const BODY_SETTING: &str = "The limit for ACLs is not configurable.";

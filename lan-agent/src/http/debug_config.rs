@@ -5,11 +5,12 @@
 
 use std::net::SocketAddr;
 
+use api::versions::CONSUL_VERSION;
 use serde_json::{Value, json};
 use topology::NodeRole;
 
 use super::profile;
-use crate::agent::{Agent, CONSUL_VERSION};
+use crate::agent::Agent;
 
 /// Port of an interface that is disabled.
 const DISABLED: i32 = -1;

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use api::acl::{Access, Permission, Resource};
+use api::{
+    acl::{Access, Permission, Resource},
+    versions::CONSUL_VERSION,
+};
 use axum::http::header;
 use serde_json::{Map, Value, json};
 use topology::{
@@ -19,11 +22,7 @@ use super::{
     reply::{ApiReply, ApiResult},
     stats::stats,
 };
-use crate::{
-    agent::{CAUSEWAY_VERSION_KEY, CONSUL_VERSION},
-    pool::LanPoolError,
-    sockets::address,
-};
+use crate::{agent::CAUSEWAY_VERSION_KEY, pool::LanPoolError, sockets::address};
 
 /// Consul's tag that tells whether a node has access control. Nodes without it do not set it.
 const ACLS_TAG: &str = "acls";

@@ -5,6 +5,7 @@ use std::{convert::Infallible, time::Duration};
 use axum::{body::Body, http::StatusCode};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use host::log::{self, LogFormat, LogLine};
 use serde_json::json;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -13,7 +14,6 @@ use super::{
     error::RequestError,
     reply::{ApiReply, ApiResult},
 };
-use crate::telemetry::log::{self, LogFormat, LogLine};
 
 /// Interval of streamed metrics, as in Consul.
 const METRICS_INTERVAL: Duration = Duration::from_secs(10);

@@ -19,6 +19,7 @@ use futures::{
     FutureExt,
     future::{BoxFuture, Either},
 };
+use host::connection_activity::{ConnectionActivity, ResponseBody};
 use hyper::{
     Request, Response,
     body::Incoming as Body,
@@ -41,7 +42,6 @@ use tracing::{debug, warn};
 
 use super::{
     AdjustableLimit, Config, Endpoints,
-    activity::{ConnectionActivity, ResponseBody},
     context::{HttpState, RemoteDatacenter},
     listen::{BoundAddress, HttpBindError, HttpListener, IncomingConnection},
     origin::OriginRules,

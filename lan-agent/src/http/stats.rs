@@ -5,17 +5,13 @@
 
 use std::time::Duration;
 
-use api::catalog::CheckStatus;
+use api::{catalog::CheckStatus, versions::CONSUL_VERSION};
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::runtime::Handle;
 use topology::{MemberStatus, NodeRole, PoolMember, duration};
 
-use crate::{
-    agent::{Agent, CONSUL_VERSION},
-    local::SyncStatus,
-    metrics::CacheStats,
-};
+use crate::{agent::Agent, local::SyncStatus, metrics::CacheStats};
 
 pub(super) fn stats(agent: &Agent, members: &[PoolMember]) -> Value {
     let me = &agent.config.me;

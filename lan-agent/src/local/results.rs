@@ -12,6 +12,7 @@ use api::{
     catalog::{HealthCheck, NodeServices, Text},
     definition::{CheckDefinition, Probe},
 };
+use host::files;
 use serde::{Deserialize, Serialize};
 use tokio::{
     task::spawn_blocking,
@@ -24,7 +25,6 @@ use super::{
     LocalServices,
     state::{NodeState, SavedResult},
 };
-use crate::files;
 
 /// Minimum time between two writes.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);

@@ -22,10 +22,10 @@ use api::{
     definition::CheckDefinition,
 };
 use aws_lc_rs::digest::{SHA256, digest};
+use host::files;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::state::SavedResult;
-use crate::files;
 
 /// Maximum file size. Services with all their metadata are much smaller.
 const FILE_LEN_MAX: u64 = 1024 * 1024;

@@ -520,9 +520,9 @@ async fn a_result_survives_a_restart_unless_the_probe_or_the_boot_differs() {
     results::run(&first, &stop).await;
     assert_eq!([status("a:1"), status("a:2")], [CheckStatus::Passing, CheckStatus::Critical]);
     let path = RegistrationStore::open(dir.path()).unwrap().results_path();
-    let mut saved: serde_json::Value = crate::files::read_json(&path, 4096).unwrap();
+    let mut saved: serde_json::Value = host::files::read_json(&path, 4096).unwrap();
     saved["boot"] = "earlier".into();
-    crate::files::replace_json(&path, &saved).unwrap();
+    host::files::replace_json(&path, &saved).unwrap();
     assert_eq!(status("a:1"), CheckStatus::Critical);
 }
 

@@ -6,9 +6,8 @@
 
 use std::{io, net::SocketAddr, path::PathBuf};
 
+use host::files;
 use topology::{NodeRole, PoolMember};
-
-use crate::files;
 
 /// Maximum number of saved addresses. A single one that answers is enough.
 const ADDRS_MAX: usize = 64;

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use api::{catalog::Text, wrapped_base64};
+use api::{catalog::Text, remote_exec::JobSpec, wrapped_base64};
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 use tokio::{
@@ -18,7 +18,6 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use super::job::JobSpec;
 use crate::checks::{ProcessTree, run_on_new_thread};
 
 const SHELL: &str = "/bin/sh";

@@ -10,19 +10,19 @@
 
 use std::{io, os::unix::process::ExitStatusExt, process::ExitStatus, sync::Arc, time::Duration};
 
-use api::rpc::{
-    Answer, AnswerOutcome, Blocking, Consistency, KvOp, KvVerb, Operation, RpcError, RpcRequest,
-    TxnOp,
-    session::{KvLock, LockVerb},
+use api::{
+    remote_exec::{JobKeys, JobSpec},
+    rpc::{
+        Answer, AnswerOutcome, Blocking, Consistency, KvOp, KvVerb, Operation, RpcError,
+        RpcRequest, TxnOp,
+        session::{KvLock, LockVerb},
+    },
 };
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
-use super::{
-    command::{CommandEvent, RunningCommand},
-    job::{JobKeys, JobSpec},
-};
+use super::command::{CommandEvent, RunningCommand};
 use crate::{agent::Agent, checks::truncate_output};
 
 /// Maximum output of a command in bytes. The servers keep it in memory until the client ends.

@@ -13,6 +13,7 @@ use arc_swap::ArcSwap;
 use certs::link::{
     GatewayRoutes, HeartbeatRate, LinkEndpoint, LinkRequest, LinkTarget, RequestKind,
 };
+use host::files;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 use topology::{Datacenter, NodeName};
@@ -23,7 +24,7 @@ use super::{
     rpc_client::RpcClient,
     server_status::{REPORTED_AFTER, ServerStatus},
 };
-use crate::{files, pool::LanPool};
+use crate::pool::LanPool;
 
 /// Link request kind: an [`RpcRequest`] from an agent of another datacenter.
 pub const FALLBACK_REQUEST: RequestKind = RequestKind(9);

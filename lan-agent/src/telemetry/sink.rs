@@ -7,6 +7,10 @@
 use std::{fmt, io, path::PathBuf, time::Duration};
 
 use certs::resolver::HostResolver;
+use host::metrics::{
+    MetricsRegistry,
+    statsd::{StatsdFormat, StatsdReporter, packets},
+};
 use serde::{Serialize, Serializer};
 use tokio::{
     io::AsyncWriteExt,
@@ -15,10 +19,6 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::{
-    MetricsRegistry,
-    statsd::{StatsdFormat, StatsdReporter, packets},
-};
 use crate::sockets::{address::split, connect_udp};
 
 /// Time between reports. Consul aggregates metrics for the same time, and statsd expects it.
@@ -119,7 +119,7 @@ impl MetricsSink {
     ) -> io::Result<()> {
         let connection = self.connect(resolver).await?;
         // Not earlier: the reporter regards everything that it returns as sent.
-        let lines = reporter.next(&registry.tables.lock());
+        let lines = reporter.next_report(registry);
         connection.send(lines).await
     }
 
@@ -173,11 +173,11 @@ impl SinkConnection {
 
 #[cfg(test)]
 mod tests {
+    use host::metrics::{prefix_filter::PrefixFilter, statsd::StatsdDialect};
     use tokio::{io::AsyncReadExt, net::TcpListener};
     use tokio_util::task::AbortOnDropHandle;
 
     use super::*;
-    use crate::telemetry::{prefix_filter::PrefixFilter, statsd::StatsdDialect};
 
     fn sink(address: &str, transport: SinkTransport) -> MetricsSink {
         MetricsSink {

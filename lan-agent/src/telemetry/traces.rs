@@ -268,7 +268,7 @@ mod tests {
 
     #[tokio::test]
     async fn full_queue_drops_spans_without_waiting() {
-        let registry = crate::telemetry::MetricsRegistry::default();
+        let registry = host::metrics::MetricsRegistry::default();
         let (queue, mut exporter) =
             metrics::with_local_recorder(&registry, || exporter(config(1.0)));
         (0..QUEUE_LEN_MAX + 3).for_each(|_| queue.push(EndedSpan::default()));

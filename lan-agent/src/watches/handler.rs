@@ -11,6 +11,7 @@ use std::{
 };
 
 use api::definition::HttpProbe;
+use host::{process_limits, programs};
 use rustix::process::Pid;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -21,10 +22,7 @@ use tokio::{
 use topology::duration;
 
 use super::{WatchConfig, WatchHandler};
-use crate::{
-    checks::{CallbackClient, OutputTail, drain, kill_tree, run_on_new_thread},
-    limits, programs,
-};
+use crate::checks::{CallbackClient, OutputTail, drain, kill_tree, run_on_new_thread};
 
 /// Length of the output that is logged, as in Consul.
 const OUTPUT_LEN_MAX: usize = 4 * 1024;
@@ -100,7 +98,7 @@ async fn run(
     let started = started.unwrap_or_else(|_| Err(io::Error::other("cannot create a thread")));
     let mut child = started.map_err(failed)?;
     let id = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-    id.into_iter().for_each(limits::limit_open_files_of_child);
+    id.into_iter().for_each(process_limits::limit_open_files_of_child);
     let stdin = child.stdin.take();
     let write_input = async {
         if let Some(mut stdin) = stdin {

@@ -26,7 +26,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 const WORKSPACES: [&str; 2] = [".", "lan-agent/kubernetes"];
 
 /// Each crate with the workspace crates that it may depend on.
-const CRATES: [(&str, &[&str]); 20] = [
+const CRATES: [(&str, &[&str]); 21] = [
     ("decisions", &[]),
     ("causeway-controller", &["decisions"]),
     ("seeds", &[]),
@@ -35,16 +35,17 @@ const CRATES: [(&str, &[&str]); 20] = [
     ("certs", &["simulated-network", "topology"]),
     ("api", &["topology"]),
     ("client", &["topology", "certs"]),
-    ("lan-agent", &["simulated-network", "topology", "certs", "api", "client"]),
+    ("host", &["topology"]),
+    ("lan-agent", &["simulated-network", "topology", "certs", "api", "client", "host"]),
     ("wan-federation", &["seeds", "simulated-network", "topology", "certs"]),
     ("state", &["topology", "api"]),
     ("raft", &["seeds", "simulated-network", "topology", "certs", "api", "state"]),
-    ("cli", &["topology", "certs", "api", "client", "lan-agent", "state"]),
+    ("cli", &["topology", "certs", "api", "client", "host", "lan-agent", "state"]),
     ("discovery", &["topology", "api", "client"]),
-    ("proxy", &["topology", "certs", "api", "lan-agent", "client", "discovery"]),
-    ("xds", &["topology", "certs", "api", "lan-agent", "client", "discovery"]),
-    ("drills", &["topology", "certs", "api", "client", "lan-agent", "wan-federation"]),
-    ("web-ui", &["topology", "api", "lan-agent", "drills"]),
+    ("proxy", &["topology", "certs", "api", "host", "client", "discovery"]),
+    ("xds", &["topology", "certs", "api", "host", "lan-agent", "client", "discovery"]),
+    ("drills", &["topology", "certs", "api", "client", "host", "wan-federation"]),
+    ("web-ui", &["topology", "api", "host", "lan-agent", "drills"]),
     (
         "dc-server",
         &[
@@ -53,6 +54,7 @@ const CRATES: [(&str, &[&str]); 20] = [
             "certs",
             "api",
             "client",
+            "host",
             "lan-agent",
             "wan-federation",
             "state",
@@ -74,6 +76,7 @@ const CRATES: [(&str, &[&str]); 20] = [
             "certs",
             "api",
             "client",
+            "host",
             "lan-agent",
             "wan-federation",
             "state",
@@ -175,6 +178,7 @@ fn directory_of(name: &str) -> &str {
     match name {
         "api" => "lan-agent/api",
         "client" => "lan-agent/client",
+        "host" => "lan-agent/host",
         "state" => "dc-server/state",
         "raft" => "dc-server/raft",
         "cli" => "dc-server/cli",
@@ -192,8 +196,19 @@ fn directory_of(name: &str) -> &str {
 }
 
 fn crate_of(path: &str) -> &str {
-    let nested =
-        ["api", "client", "state", "raft", "cli", "discovery", "proxy", "xds", "drills", "web-ui"];
+    let nested = [
+        "api",
+        "client",
+        "host",
+        "state",
+        "raft",
+        "cli",
+        "discovery",
+        "proxy",
+        "xds",
+        "drills",
+        "web-ui",
+    ];
     let nested =
         nested.into_iter().find(|name| path.starts_with(&format!("{}/", directory_of(name))));
     nested.unwrap_or_else(|| path.split('/').next().unwrap_or(path))
@@ -344,7 +359,7 @@ fn other_programs_start_without_the_secrets_of_the_agent() {
             let is_test = tests.iter().any(|item| item.contains(&position));
             if source.code[position..].starts_with("Command::new") && !is_test {
                 let line = source.line(position);
-                violations.push(format!("{path}:{line}: use lan_agent::programs::command"));
+                violations.push(format!("{path}:{line}: use host::programs::command"));
             }
         }
     }

@@ -1,7 +1,7 @@
 //! `acl set-agent-token`
 
 use anyhow::{Context, bail, ensure};
-use lan_agent::tokens::TokenName;
+use api::token_name::TokenName;
 use serde_json::json;
 use topology::text;
 

@@ -1,7 +1,7 @@
 //! Prints ACL records in Consul's formats.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use lan_agent::telemetry::log::escape::escape;
+use host::log::escape::escape;
 use serde_json::{Map, Value};
 
 use super::record::{Field, FieldValue, RecordKind, Shown};

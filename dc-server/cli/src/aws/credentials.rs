@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use lan_agent::files;
+use host::files;
 use topology::text;
 
 use super::{

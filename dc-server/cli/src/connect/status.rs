@@ -1,8 +1,8 @@
 //! `connect ca status`: the roots, and the intermediate certificate of every datacenter.
 
 use api::acl_record::Timestamp;
+use host::log::escape::escape;
 use hyper::StatusCode;
-use lan_agent::telemetry::log::escape::escape;
 use serde_json::{Value, json};
 
 use crate::{

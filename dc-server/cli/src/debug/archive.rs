@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context;
 use flate2::{Compression, write::GzEncoder};
-use lan_agent::files::{PRIVATE_FILE_MODE, new_file::NewFile};
+use host::files::{PRIVATE_FILE_MODE, new_file::NewFile};
 use serde_json::Value;
 
 /// A new directory that only its owner can read.

@@ -10,12 +10,9 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use api::remote_exec::{JobKeys, JobSpec, NodeKey, REMOTE_EXEC};
 use bytes::Bytes;
 use hyper::StatusCode;
-use lan_agent::{
-    agent::events::REMOTE_EXEC,
-    remote_exec::job::{JobKeys, JobSpec, NodeKey},
-};
 use serde_json::json;
 use tokio::time::Instant;
 use topology::duration;

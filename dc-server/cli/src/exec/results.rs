@@ -6,7 +6,7 @@ use std::{
     mem,
 };
 
-use lan_agent::remote_exec::job::NodeKey;
+use api::remote_exec::NodeKey;
 
 /// What the nodes have reported.
 #[derive(Debug, Default)]

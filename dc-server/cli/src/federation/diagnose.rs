@@ -1,7 +1,7 @@
 //! `federation diagnose`: tests the network paths between the servers.
 
 use anyhow::bail;
-use lan_agent::telemetry::log::escape::escape;
+use host::log::escape::escape;
 use serde_json::Value;
 use time::macros::format_description;
 

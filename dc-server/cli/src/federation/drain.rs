@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use lan_agent::telemetry::log::escape::escape;
+use host::log::escape::escape;
 use serde_json::{Value, json};
 
 use super::{DATE_AND_TIME, datacenter, format_time};

@@ -1,6 +1,6 @@
 //! `federation ready`, `federation accept`: whether datacenters can be lost now, and what may fail.
 
-use lan_agent::telemetry::log::escape::escape;
+use host::log::escape::escape;
 use serde_json::{Value, json};
 use time::macros::format_description;
 

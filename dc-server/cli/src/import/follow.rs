@@ -14,7 +14,7 @@ use std::{
 use anyhow::{Context, bail};
 use client::{AgentConnection, ApiRequest};
 use futures::{StreamExt, stream::FuturesUnordered};
-use lan_agent::telemetry::log::escape::escape;
+use host::log::escape::escape;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{

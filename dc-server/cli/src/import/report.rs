@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lan_agent::telemetry::log::escape::escape;
+use host::log::escape::escape;
 
 use super::{
     decision::Difference,

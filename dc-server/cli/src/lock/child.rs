@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use lan_agent::programs;
+use host::programs;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 use tokio::{
     process::{Child, Command},

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use lan_agent::telemetry::log::escape::escape;
+use host::log::escape::escape;
 use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use lan_agent::telemetry::log::{LogFormat, LogLines, LogSink, LogSource, channel};
+use host::log::{LogFormat, LogLines, LogSink, LogSource, channel};
 use parking_lot::Mutex;
 use tracing::{Level, Metadata};
 use tracing_subscriber::{
@@ -152,7 +152,7 @@ impl Write for LineWriter {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use lan_agent::telemetry::log::LogLine;
+    use host::log::LogLine;
     use tracing::Subscriber;
     use tracing_subscriber::{filter::LevelFilter, layer::SubscriberExt};
 

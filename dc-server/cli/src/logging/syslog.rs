@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use lan_agent::telemetry::log::{output::NonBlockingOutput, syslog::Facility};
+use host::log::{output::NonBlockingOutput, syslog::Facility};
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 

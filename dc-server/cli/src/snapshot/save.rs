@@ -12,7 +12,7 @@ use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use client::{AgentConnection, ApiRequest, go_error_text};
 use flate2::write::GzDecoder;
-use lan_agent::files::{PRIVATE_FILE_MODE, new_file::NewFile};
+use host::files::{PRIVATE_FILE_MODE, new_file::NewFile};
 use state::{consul_snapshot::RecordKind, snapshot::frames::FrameReader};
 
 use super::{consul, reader::SnapshotReader};

@@ -11,7 +11,7 @@ use certs::{
     ca::{Authority, CertificateSubject, CertificateValidity, KeyAlgorithm, San},
     identity::Identity,
 };
-use lan_agent::files;
+use host::files;
 use serde_json::Value;
 use time::{Duration, OffsetDateTime};
 

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use lan_agent::programs;
+use host::programs;
 use parking_lot::Mutex;
 use rustix::process::{
     PTracer, Pid, Resource, Rlimit, Signal, getppid, getrlimit, kill_process, prlimit,

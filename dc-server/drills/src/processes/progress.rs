@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use lan_agent::telemetry::log::output::{NonBlockingOutput, OutputTarget};
+use host::log::output::{NonBlockingOutput, OutputTarget};
 use parking_lot::Mutex;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

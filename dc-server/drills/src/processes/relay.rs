@@ -28,7 +28,7 @@ use std::{
     time::Duration,
 };
 
-use lan_agent::limits;
+use host::process_limits;
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
@@ -121,7 +121,7 @@ impl PacketRelay {
         let listeners = hosts.iter().map(|host| host.ports.len()).sum();
         // With a lower limit, the last senders get no socket, which is logged.
         let _allowed =
-            limits::raise_open_file_limit((listeners + FLOWS_MAX + FILES_RESERVED) as u64);
+            process_limits::raise_open_file_limit((listeners + FLOWS_MAX + FILES_RESERVED) as u64);
         let mut sockets = BTreeMap::new();
         for RelayedHost { bound, advertised, ports } in hosts {
             for port in ports {

@@ -20,7 +20,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lan_agent::files::DATA_DIR_LOCK;
+use host::files::DATA_DIR_LOCK;
 use tempfile::{NamedTempFile, TempDir};
 use time::{Duration, OffsetDateTime};
 

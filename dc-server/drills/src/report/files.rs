@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lan_agent::files::new_file;
+use host::files::new_file;
 
 use crate::report::{DrillReport, junit, page};
 

@@ -8,8 +8,11 @@
 
 use std::time::Duration;
 
-use api::acl::{AclSettings, DefaultPolicy, DownPolicy, Secret};
-use lan_agent::tokens::{TokenName, TokenValues};
+use api::{
+    acl::{AclSettings, DefaultPolicy, DownPolicy, Secret},
+    token_name::TokenName,
+};
+use lan_agent::tokens::TokenValues;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, json};
 use topology::duration;

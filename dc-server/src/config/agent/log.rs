@@ -1,7 +1,7 @@
 //! Settings of the log.
 
 use cli::logging::LogOptions;
-use lan_agent::telemetry::log::{
+use host::log::{
     self,
     file::{LogFileConfig, LogRetention},
     syslog::{Facility, SyslogConfig},

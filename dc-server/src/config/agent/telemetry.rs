@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use api::acl::Secret;
+use host::metrics::{prefix_filter::PrefixFilter, statsd::NAME_PREFIX};
 use hyper::Uri;
-use lan_agent::telemetry::{prefix_filter::PrefixFilter, sink::SinkAddress, statsd::NAME_PREFIX};
+use lan_agent::telemetry::sink::SinkAddress;
 use serde::{Serialize, Serializer};
 
 use crate::config::{

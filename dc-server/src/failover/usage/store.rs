@@ -5,7 +5,7 @@
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
-use lan_agent::files;
+use host::files;
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},

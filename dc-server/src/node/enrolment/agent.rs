@@ -17,7 +17,8 @@ use certs::{
     link::SocketFactory,
     store::{KeyStore, WallClock},
 };
-use lan_agent::{files, pool::LanPool, sockets::address::resolve, tokens::AgentTokens};
+use host::files;
+use lan_agent::{pool::LanPool, sockets::address::resolve, tokens::AgentTokens};
 use serde_json::Value;
 use topology::{NodeName, NodeRole, text};
 use tracing::warn;

@@ -17,6 +17,7 @@ use api::http_route::HeaderChanges;
 use bytes::Bytes;
 use discovery::ingress_ports::HEAD_TIMEOUT;
 use futures::future::{BoxFuture, OptionFuture};
+use host::connection_activity::ConnectionActivity;
 use http_body_util::{BodyExt, Full, combinators::BoxBody};
 use hyper::{
     Method, Request, Response, StatusCode, Version,
@@ -30,7 +31,6 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto,
 };
-use lan_agent::http::activity::ConnectionActivity;
 use parking_lot::Mutex;
 use tracing::debug;
 

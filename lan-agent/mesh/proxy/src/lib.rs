@@ -53,7 +53,7 @@ use std::{net::SocketAddr, sync::Arc};
 use api::config_entry::{GLOBAL, PROXY_DEFAULTS};
 use client::AgentConnection;
 use discovery::records::watch_entry;
-use lan_agent::telemetry::MetricsRegistry;
+use host::metrics::MetricsRegistry;
 use tokio_util::sync::CancellationToken;
 
 use self::{

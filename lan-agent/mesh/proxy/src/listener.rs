@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use lan_agent::limits::connection_slots::{Confirmation, ConnectionSlots};
+use host::connection_slots::{Confirmation, ConnectionSlots};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,

@@ -4,6 +4,7 @@ use std::{convert::Infallible, net::IpAddr, sync::Arc};
 
 use bytes::Bytes;
 use discovery::ingress_ports::HEAD_TIMEOUT;
+use host::{connection_activity::ConnectionActivity, metrics::MetricsRegistry};
 use http_body_util::Full;
 use hyper::{
     Request, Response, StatusCode,
@@ -13,7 +14,6 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::TokioIo;
-use lan_agent::{http::activity::ConnectionActivity, telemetry::MetricsRegistry};
 use tracing::debug;
 
 use crate::socket::Socket;

@@ -17,7 +17,7 @@ use std::{
 
 use certs::{initial::server_name_in_records, resolver::HostResolver};
 use client::exchange::IoStream;
-use lan_agent::limits::connection_slots::Confirmation;
+use host::connection_slots::Confirmation;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},

@@ -14,19 +14,17 @@ use std::{
 use api::acl::Secret;
 use client::exchange::IoStream;
 use futures::{StreamExt, future::join_all, stream::BoxStream};
+use host::{
+    connection_activity::ConnectionActivity,
+    connection_slots::{Confirmation, ConnectionSlots},
+};
 use hyper::{Request, Response, body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use lan_agent::{
     Agent,
     agent::mesh::envoy_support::GrpcPorts,
-    http::{
-        activity::ConnectionActivity,
-        listen::{BoundAddress, HttpListener, IncomingConnection, ListenConfig},
-    },
-    limits::{
-        self,
-        connection_slots::{Confirmation, ConnectionSlots},
-    },
+    http::listen::{BoundAddress, HttpListener, IncomingConnection, ListenConfig},
+    limits,
 };
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 use tokio_util::task::AbortOnDropHandle;

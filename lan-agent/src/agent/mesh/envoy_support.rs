@@ -1,9 +1,7 @@
 //! What an agent tells about its support for Envoy, as `xDS` in `/v1/agent/self`.
 
+use api::versions::ENVOY_VERSIONS;
 use serde_json::{Value, json};
-
-/// The newest patch release of each supported version. Nomad runs the image of the first one.
-pub const ENVOY_VERSIONS: [&str; 3] = ["1.38.3", "1.37.0", "1.36.4"];
 
 /// How Consul shows a port that is not open.
 const CLOSED: i32 = -1;

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use api::{
     acl::{DefaultPolicy, Resource, Rule, RuleName, Secret},
+    remote_exec::REMOTE_EXEC,
     rpc::{
         AnswerMeta, Blocking, Operation,
         event::{EventError, UserEvent},
@@ -14,11 +15,7 @@ use tokio::{sync::mpsc, task::JoinHandle};
 use uuid::Uuid;
 
 use crate::{
-    agent::{
-        Agent,
-        events::{EventQuery, REMOTE_EXEC},
-        fixture,
-    },
+    agent::{Agent, events::EventQuery, fixture},
     http::{
         self,
         listen::BoundAddress,

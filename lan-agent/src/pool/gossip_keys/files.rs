@@ -13,11 +13,12 @@ use api::{
     catalog::Text,
     rpc::{acl::Confidential, keyring::IndexedKeys},
 };
+use host::files;
 use serde::{Deserialize, Serialize};
 use topology::NodeName;
 use tracing::warn;
 
-use crate::{files, pool::encryption::KeyRing};
+use crate::pool::encryption::KeyRing;
 
 const KEYRING_FILE: &str = "serf/local.keyring";
 const INDEX_FILE: &str = "gossip-keys.json";

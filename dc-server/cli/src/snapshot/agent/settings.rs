@@ -136,7 +136,7 @@ impl Settings {
         let max_failures = options.number("max-failures", 3)?;
         ensure!(max_failures > 0, "-max-failures must be at least 1");
         let level = text("log-level", "info");
-        let level = lan_agent::telemetry::log::parse_level(&level).with_context(|| {
+        let level = host::log::parse_level(&level).with_context(|| {
             format!("-log-level: unknown level {level:?}: use trace, debug, info, warn or err")
         })?;
         let storage = match options.flag("aws-s3-bucket") {

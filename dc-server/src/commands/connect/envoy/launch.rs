@@ -11,9 +11,10 @@ use std::{
 };
 
 use anyhow::{Context, bail};
+use api::versions::ENVOY_VERSIONS;
 use cli::flags::{Flag, ParsedArgs};
 use drills::processes::process::PARENT_PIPE;
-use lan_agent::{agent::mesh::envoy_support::ENVOY_VERSIONS, programs};
+use host::programs;
 use rustix::{
     fs::{MemfdFlags, memfd_create},
     process::{Signal, set_parent_process_death_signal},

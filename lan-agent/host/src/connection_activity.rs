@@ -50,7 +50,7 @@ impl ConnectionActivity {
     }
 
     /// Restarts the idle timeout.
-    pub(super) fn touch(&self) {
+    pub fn touch(&self) {
         let now = duration::millis(self.start.elapsed());
         self.last_ms.store(now, Ordering::Relaxed);
     }
@@ -74,7 +74,7 @@ impl ConnectionActivity {
     }
 
     /// Waits until the connection has been idle for `limit`.
-    pub(super) async fn wait_idle(&self, limit: Duration) {
+    pub async fn wait_idle(&self, limit: Duration) {
         loop {
             let idle = match self.active_requests.load(Ordering::Relaxed) {
                 0 => {
@@ -114,7 +114,7 @@ impl HttpRequestActivity {
     }
 
     /// Tracks the response until the client has read it.
-    pub(super) fn respond(mut self, body: AxumBody) -> ResponseBody {
+    pub fn respond(mut self, body: AxumBody) -> ResponseBody {
         self.set_active(false);
         ResponseBody { body, rest: Bytes::new(), exchange: self }
     }
@@ -127,7 +127,7 @@ impl Drop for HttpRequestActivity {
 }
 
 /// Splits the body of a response into chunks.
-pub(super) struct ResponseBody {
+pub struct ResponseBody {
     body: AxumBody,
     /// Received from `body`, but not sent yet.
     rest: Bytes,

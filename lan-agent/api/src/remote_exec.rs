@@ -1,4 +1,4 @@
-//! The format of jobs, which is that of Consul.
+//! The format of the jobs of `causeway exec`, which is that of Consul.
 //!
 //! ```text
 //! event   {"Prefix":"_rexec","Session":"ID"}
@@ -11,6 +11,9 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+/// Name of the events of remote execution. Only subscribers get them.
+pub const REMOTE_EXEC: &str = "_rexec";
 
 /// Default prefix of the keys.
 pub const PREFIX: &str = "_rexec";
@@ -66,27 +69,27 @@ impl JobKeys {
         format!("{}job", self.directory())
     }
 
-    pub(super) fn acknowledgement(&self, node: &str) -> String {
+    pub fn acknowledgement(&self, node: &str) -> String {
         format!("{}{node}/ack", self.directory())
     }
 
-    pub(super) fn output(&self, node: &str, number: u32) -> String {
+    pub fn output(&self, node: &str, number: u32) -> String {
         format!("{}{node}/out/{number:05x}", self.directory())
     }
 
-    pub(super) fn exit_code(&self, node: &str) -> String {
+    pub fn exit_code(&self, node: &str) -> String {
         format!("{}{node}/exit", self.directory())
     }
 }
 
 impl JobSpec {
     /// Returns the time after which an agent reports that a command without output is still running.
-    pub(super) fn quiet_max(&self) -> Duration {
+    pub fn quiet_max(&self) -> Duration {
         Duration::from_nanos(self.wait).max(QUIET_MIN)
     }
 
     /// Returns what runs, for log messages.
-    pub(super) fn command_line(&self) -> String {
+    pub fn command_line(&self) -> String {
         match (&self.command, &self.args) {
             (Some(command), _) => command.clone(),
             (None, Some(args)) => args.join(" "),

@@ -21,7 +21,7 @@ use std::{
 };
 
 use super::{
-    MetricsTables, SeriesKey,
+    MetricsRegistry, SeriesKey,
     histogram::{BOUNDS, HistogramSnapshot},
     prefix_filter::PrefixFilter,
 };
@@ -57,19 +57,20 @@ pub struct StatsdFormat {
 }
 
 /// Creates reports about what changed since the last one.
-pub(super) struct StatsdReporter {
+pub struct StatsdReporter {
     format: StatsdFormat,
     counters: BTreeMap<SeriesKey, u64>,
     histograms: BTreeMap<SeriesKey, [u64; BOUNDS.len() + 1]>,
 }
 
 impl StatsdReporter {
-    pub(super) fn new(format: StatsdFormat) -> Self {
+    pub fn new(format: StatsdFormat) -> Self {
         Self { format, counters: BTreeMap::new(), histograms: BTreeMap::new() }
     }
 
     /// Returns the lines of the next report.
-    pub(super) fn next(&mut self, tables: &MetricsTables) -> Vec<String> {
+    pub fn next_report(&mut self, registry: &MetricsRegistry) -> Vec<String> {
+        let tables = registry.tables.lock();
         let mut lines = Vec::new();
         for (series, number) in &tables.counters {
             let Some(head) = self.format.head(series, None) else { continue };
@@ -186,7 +187,7 @@ fn quantiles(
 }
 
 /// Joins lines to packets.
-pub(super) fn packets(lines: Vec<String>) -> Vec<String> {
+pub fn packets(lines: Vec<String>) -> Vec<String> {
     let mut packets: Vec<String> = Vec::new();
     for line in lines {
         match packets.last_mut() {
@@ -200,7 +201,6 @@ pub(super) fn packets(lines: Vec<String>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::telemetry::MetricsRegistry;
 
     fn format(dialect: StatsdDialect) -> StatsdFormat {
         StatsdFormat {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     fn next(reporter: &mut StatsdReporter, registry: &MetricsRegistry) -> Vec<String> {
-        reporter.next(&registry.tables.lock())
+        reporter.next_report(registry)
     }
 
     #[test]

@@ -1,0 +1,23 @@
+//! What every Causeway process needs on its host, whether it is an agent, a proxy, a drill or a command.
+//!
+//! ```text
+//! files/                private files that are replaced atomically, and state that is saved in them
+//! log/                  where log lines go, and the escaping of untrusted text
+//! metrics/              the registry, and its formats
+//! programs              starts other programs without the secrets of the agent
+//! process_limits        open files and file sizes
+//! connection_slots      limits the connections of a listener
+//! connection_activity   notices idle and stalled HTTP connections
+//! cache_table           a lock-free cache with a limit on its size
+//! ```
+//!
+//! The crate knows neither the agent nor its API, so a change to those does not rebuild its other users.
+
+pub mod cache_table;
+pub mod connection_activity;
+pub mod connection_slots;
+pub mod files;
+pub mod log;
+pub mod metrics;
+pub mod process_limits;
+pub mod programs;

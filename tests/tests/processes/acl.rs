@@ -1,4 +1,8 @@
-//! Clusters with access control, and their records.
+//! Access control. This file has what its tests share: clusters with access control, and their records.
+
+mod federation;
+mod lifecycle;
+mod permissions;
 
 use serde_json::{Value, json};
 use tests::harness::{client::Client, cluster::Cluster, timeouts, until};

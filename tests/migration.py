@@ -552,7 +552,7 @@ def main():
         raise SystemExit(f"migration.py: {consul} is missing: run tests/bench/get_peers.sh consul, or set CONSUL")
     vault = shutil.which("vault", path=f"{os.environ['PATH']}:{ROOT}/target/tools/bin")
     if not vault:
-        raise SystemExit("migration.py: vault is missing: run tests/install.sh migration")
+        raise SystemExit("migration.py: vault is missing: run tests/tools/install.sh migration")
     if "ISOLATED" not in os.environ:
         # Ends all processes with this one.
         isolate = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]

@@ -19,7 +19,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent.parent
 TABLE = ROOT / "docs/reference/drill-results.md"
 PLANS = ["two-dc", "three-dc", "five-dc-gateways", "mesh", "mesh-envoy", "global", "callers", "callers-envoy"]
-# The flags for the plans with proxies. tests/get_envoy.sh fetches Envoy.
+# The flags for the plans with proxies. tests/tools/get_envoy.sh fetches Envoy.
 MESHES = {"mesh": ["-plan=mesh"], "mesh-envoy": ["-plan=mesh", "-proxy=envoy"]}
 MESHES |= {"callers": ["-plan=callers"], "callers-envoy": ["-plan=callers", "-proxy=envoy"]}
 CALLER_DRILLS = ["blocked-path", "failing-datacenter", "failing-everywhere", "overloaded-receiver"]

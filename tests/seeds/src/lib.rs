@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | none | the usual ones of the test, and those in `regressions.txt` |
 //! | `SEED=7`, `SEED=200..900` | only these |
-//! | `SOAK=n` | as many as usual, but fresh ones: `tests/soak.sh` chooses another `n` for each round |
+//! | `SOAK=n` | as many as usual, but fresh ones: `tests/tools/soak.sh` chooses another `n` for each round |
 //!
 //! With `SOAK_LOG=FILE`, each seed is appended to that file when it starts, and again if it fails.
 

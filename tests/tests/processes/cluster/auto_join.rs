@@ -1,4 +1,4 @@
-//! Agents that get all addresses from a program. `tests/aws.py` does the same with AWS.
+//! Agents that get all addresses from a program. `tests/aws/against_moto.py` does the same with AWS.
 
 use std::fs;
 

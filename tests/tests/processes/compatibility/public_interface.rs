@@ -1,6 +1,6 @@
 //! Commands, flags, routes, JSON fields and metrics of all releases still exist.
 //!
-//! `tests/interface/RELEASE` describes them; `tests/add_release.sh` records it. New ones may be added at
+//! `tests/interface/RELEASE` describes them; `tests/tools/add_release.sh` records it. New ones may be added at
 //! any time. Each release is compared on its own cluster, with the requests that it has answered.
 
 mod reference;

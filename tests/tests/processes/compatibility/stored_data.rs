@@ -2,9 +2,9 @@
 //!
 //! `tests/data/RELEASE` has the data directories of a server, a client agent and a server of another
 //! datacenter, and the answers of that release after a restart. The first server has a snapshot, and log
-//! entries after it. `tests/add_release.sh` records them.
+//! entries after it. `tests/tools/add_release.sh` records them.
 //!
-//! The repository contains no keys, so these directories have no mesh CA. `tests/upgrade.sh` covers it:
+//! The repository contains no keys, so these directories have no mesh CA. `tests/upgrade/run.sh` covers it:
 //! with `RELEASE_BINARY` set, the test records new data with that binary, and opens it.
 
 use std::{

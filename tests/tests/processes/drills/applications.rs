@@ -1,5 +1,5 @@
 //! Drills of an application whose faults are programs of the user. The application is a directory with one file for each
-//! record. `tests/application_drills.py` tests Compose projects.
+//! record. `tests/containers/application_drills.py` tests Compose projects.
 
 use std::{
     fs,

@@ -19,7 +19,7 @@ use crate::{
     mesh::envoy::fixture::Envoy,
 };
 
-/// Like `rotate-ca`, with time limits for a busy machine. `tests/containers.sh` kills a datacenter.
+/// Like `rotate-ca`, with time limits for a busy machine. `tests/containers/run.sh` kills a datacenter.
 const ROTATION: &str = r#"
 about = "Replace the certificate authorities"
 plan = "mesh"

@@ -22,7 +22,7 @@ const TWO_DATACENTERS: &str = "[[datacenter]]\nname = \"dc1\"\nservers = 3\nclie
                    [[service]]\nname = \"web\"\nfailover = \"nearest\"\n";
 
 /// One drill for both faults, because starting a federation takes longer than a fault. Other drills run
-/// in containers (`tests/containers.sh`).
+/// in containers (`tests/containers/run.sh`).
 const LEADER_THEN_WAN: &str = r#"
 about = "Kill a leader, then split the datacenters"
 

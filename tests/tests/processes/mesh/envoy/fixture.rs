@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 
 use crate::mesh::proxies::fixture::{ProxyProcess, at, put, register, serve};
 
-/// A version of Envoy that `tests/get_envoy.sh` has fetched.
+/// A version of Envoy that `tests/tools/get_envoy.sh` has fetched.
 pub(crate) struct Envoy(pub(crate) PathBuf);
 
 pub(crate) struct EnvoyProcess {
@@ -42,7 +42,7 @@ impl Envoy {
         if path.exists() {
             return Some(Self(path));
         }
-        tests::harness::skip("Envoy is missing: run tests/get_envoy.sh");
+        tests::harness::skip("Envoy is missing: run tests/tools/get_envoy.sh");
         None
     }
 

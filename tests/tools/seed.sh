@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs the simulations whose names contain TEST with one seed, or with a range without its end.
 #
-#   tests/seed.sh TEST SEED
+#   tests/tools/seed.sh TEST SEED
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 fail() {
   echo "$0: $1" >&2

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Compares a binary with the last two releases and with Consul (tests/compare).
+# Compares a binary with the last two releases and with Consul; __init__.py describes how.
 #
-#   tests/compare.sh BINARY [--only REGEX] [--verbose]
+#   tests/compare/run.sh BINARY [--only REGEX] [--verbose]
 set -euo pipefail
 binary=$(realpath "$1")
 shift
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 releases=()
 while read -r _ release; do
-  releases+=("$(tests/release_binary.sh "$release")")
+  releases+=("$(tests/tools/release_binary.sh "$release")")
 done < <(for dir in tests/data/*/; do
   echo "$(git rev-list --count "$(basename "$dir")" --) $(basename "$dir")"
 done | sort -rn | head -n 2)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Tests the container image: the commands of docs/start/containers.md, and files that were written for Consul.
 
-    tests/compose.py BINARY [SCENARIO]...
+    tests/compose/image.py BINARY [SCENARIO]...
 
 Needs root, Docker with Compose, curl and traefik. Builds its own images, and uses only internal networks.
 """
@@ -17,7 +17,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 NAME = f"causeway-compose-{os.getpid()}"
 IMAGE = f"{NAME}:agent"
 TRAEFIK = f"{NAME}:traefik"
@@ -106,7 +106,7 @@ def page(project: Project) -> None:
         return re.sub(r"traefik:v[\d.]+", TRAEFIK, text)
 
     project.write("docker-compose.yml", read("docs/examples/compose/first-step.yml"))
-    # The shop takes minutes to build, so shop.py tests it.
+    # The shop takes minutes to build, so tests/containers/shop.py tests it.
     first_step, _ = read("docs/start/containers.md").split("\n## A shop ")
     blocks = re.findall(r"```console\n(.*?)```", first_step, re.DOTALL)
     assert blocks

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Runs the commands of the guides as they are written: tests/guides.py BINARY [PAGE...]
+"""Runs the commands of the guides as they are written: tests/guides/follow.py BINARY [PAGE...]
 
 Each page in PAGES gets an empty directory, its own network, and new agents. A block that begins with `# NAME.hcl` is
 saved under this name. Each command of a `console` block must succeed and print the lines that follow it, apart from
 spacing, numbers and IDs; a last line `...` stands for any rest. Commands are repeated until then, because changes take
 a moment to spread. In all other blocks of all guides, the subcommands and options of `causeway` must exist.
 
-Needs curl, dig, jq, ip, Envoy (tests/get_envoy.sh), and permission to create namespaces.
+Needs curl, dig, jq, ip, Envoy (tests/tools/get_envoy.sh), and permission to create namespaces.
 """
 
 import functools
@@ -20,7 +20,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-DOCS = Path(__file__).resolve().parent.parent / "docs"
+DOCS = Path(__file__).resolve().parents[2] / "docs"
 ENVOY = DOCS.parent / "target/envoy/newest/envoy"
 FOLDERS = ("start", "failover", "use", "mesh", "operate")
 TIMEOUT_SECONDS = 45

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Tests `causeway drill -compose`: each fault does what it says, only to its targets, and is always cleared.
 
-    tests/application_drills.py BINARY [SCENARIO]...
+    tests/containers/application_drills.py BINARY [SCENARIO]...
 
 Needs root, and Docker with Compose. The drill itself runs without root and without a route to the containers. The image
 has no shell.
@@ -18,7 +18,7 @@ import time
 import uuid
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 NAME = f"causeway-application-{os.getpid()}"
 DATACENTERS = ["dc1", "dc2", "dc3"]
 NETWORK6 = f"fd00:ca05:{os.getpid() % 0xFFFF:x}::"

@@ -1,4 +1,4 @@
-# Agents that need a shell, curl or wget, as in many files for Consul's image. tests/shell_image.sh runs them.
+# Agents that need a shell, curl or wget, as in many files for Consul's image. tests/packaging/shell_image.sh runs them.
 x-agent: &agent
   image: ${IMAGE}
   environment: [CAUSEWAY_SHARED_SECRET]

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Installs what a group of checks needs, unless it is there. Debian packages need root; the rest goes to target/tools.
 #
-#   tests/install.sh [nextest|deny|python|test|clients|migration|compare|alerts|containers|images|compose|kubernetes|moto|dist|cross-MACHINE]...
+#   tests/tools/install.sh [nextest|deny|python|test|clients|migration|compare|alerts|containers|images|compose|kubernetes|moto|dist|cross-MACHINE]...
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 tools=$PWD/target/tools
 PATH=$PATH:/usr/sbin:$tools/bin
 # shellcheck source=dc-server/packaging/architecture.sh

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Builds the shop of docs/examples/compose, and runs drills on it: some that it must pass, and two that must fail.
 
-    tests/shop.py BINARY REPORTS [SCENARIO]...       REPORTS is a directory
+    tests/containers/shop.py BINARY REPORTS [SCENARIO]...       REPORTS is a directory
 
 Needs Docker with Compose, curl and mmdebstrap. Only the base image remains, see shop_base.sh. SHOP_PORT selects the
 port on 127.0.0.1; the default is a free one. Takes up to twelve minutes on a busy machine. The scenarios freeze and
@@ -21,7 +21,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 PROJECT = f"causeway-shop-{os.getpid()}"
 IMAGE = f"{PROJECT}:agent"
 DATACENTERS = ("dc1", "dc2", "dc3")
@@ -73,7 +73,7 @@ class Shop:
 
     def start(self) -> None:
         """Runs the first block of commands in the section about the shop."""
-        base = self.run(f"'{ROOT}/tests/shop_base.sh'")
+        base = self.run(f"'{ROOT}/tests/containers/shop_base.sh'")
         self.run(f"strip -o ../causeway '{self.binary}'")
         self.run(f"'{ROOT}/dc-server/packaging/image.sh' ../causeway {IMAGE} | docker load")
         version = self.run(f"'{self.binary}' version").split()[1].removeprefix("v")

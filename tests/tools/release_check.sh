@@ -2,9 +2,9 @@
 # Runs all checks that CI leaves out, with the optimised binary, and ends with a table. A check that has passed is not
 # repeated until a file changes; remove target/release-check to start over.
 #
-#   tests/release_check.sh BINARY       where `make release` puts it
+#   tests/tools/release_check.sh BINARY       where `make release` puts it
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 binary=$1
 # These need the processors. The others mostly wait, so their groups run at the same time, and soak uses what they leave.
@@ -15,9 +15,9 @@ if [ "$(id -u)" != 0 ]; then
   echo "$0: run this as root: the checks install packages, and create network namespaces" >&2
   exit 1
 fi
-tests/install.sh nextest python clients compare migration alerts containers images compose kubernetes moto dist
+tests/tools/install.sh nextest python clients compare migration alerts containers images compose kubernetes moto dist
 [ -n "${CONSUL:-}" ] || tests/bench/get_peers.sh consul
-tests/get_envoy.sh
+tests/tools/get_envoy.sh
 
 # Identifies the contents of all files, whether they are committed or not.
 sources=$(git ls-files --cached --others --exclude-standard -z | sort -zu | { xargs -0 sha256sum 2>/dev/null || true; } | sha256sum)
@@ -41,7 +41,7 @@ run() { # CHECK...: writes the seconds of each one to a file that is named after
 
 run "${first[@]}"
 # The builds of earlier releases would disturb the other groups. upgrade-test reports their errors.
-for release in tests/data/*/; do tests/release_binary.sh "$(basename "$release")" >/dev/null 2>&1 || true; done
+for release in tests/data/*/; do tests/tools/release_binary.sh "$(basename "$release")" >/dev/null 2>&1 || true; done
 # Unlike `&`, xargs lets the checks receive SIGINT.
 export -f run
 export dir binary

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Prints the path of the binary of a release. Builds it from the Git history the first time.
 #
-#   tests/release_binary.sh COMMIT
+#   tests/tools/release_binary.sh COMMIT
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 binary=$PWD/target/upgrade/causeway-$1
 if [ ! -x "$binary" ]; then

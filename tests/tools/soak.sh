@@ -2,13 +2,13 @@
 # Runs all simulations with fresh seeds, in rounds, until the time is over. Prints a command for each failing seed, and
 # adds it to tests/seeds/regressions.txt.
 #
-#   tests/soak.sh MINUTES
+#   tests/tools/soak.sh MINUTES
 #
 # The time begins after the build, and its end interrupts the current round. Most rounds run only the tests that inject
 # random faults, whose seeds differ most. The second round runs all tests without processes, and every tenth one those
 # that have asked for seeds.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 minutes=${1:-}
 [[ $minutes =~ ^0*[1-9][0-9]*$ ]] || {

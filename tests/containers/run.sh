@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
 # Runs the federation that `causeway topology render` writes in containers: sends requests between datacenters, kills
 # one datacenter and starts it again. Then kills a site of the plan `global`, calls services of the plan `mesh` through
-# the built-in proxies and through Envoy, runs drills in containers and keeps their reports. Ends with tests/application_drills.py
-# and tests/shop.py.
-# Needs Docker, docker-compose, mmdebstrap and tests/get_envoy.sh, removes everything except the reports and the base image
-# of the shop, and takes about twenty minutes.
+# the built-in proxies and through Envoy, runs drills in containers and keeps their reports. Ends with application_drills.py
+# and shop.py.
+# Needs Docker, docker-compose, mmdebstrap and tests/tools/get_envoy.sh, removes everything except the reports and the
+# base image of the shop, and takes about twenty minutes.
 #
-#   tests/containers.sh BINARY REPORTS       BINARY must be static, REPORTS is a directory
+#   tests/containers/run.sh BINARY REPORTS       BINARY must be static, REPORTS is a directory
 set -euo pipefail
 
 binary=$(realpath "$1")
 reports=$(realpath -m "$2")
-envoy=$(realpath "$(dirname "$0")/../target/envoy/newest/envoy")
-tests=$(realpath "$(dirname "$0")")
+envoy=$(realpath "$(dirname "$0")/../../target/envoy/newest/envoy")
+here=$(realpath "$(dirname "$0")")
 work=$(mktemp -d)
 project=causeway$$
 compose() {
@@ -166,5 +166,5 @@ failed = [limit for limit in limits if not limit["kept"]]
 sys.exit(any(limit["limit"] == "0" or limit["measured"].startswith("not in time") for limit in failed))' "$reports/$name/report.json"
 done
 
-"$tests/application_drills.py" "$binary"
-"$tests/shop.py" "$binary" "$reports/shop"
+"$here/application_drills.py" "$binary"
+"$here/shop.py" "$binary" "$reports/shop"

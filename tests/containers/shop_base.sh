@@ -3,10 +3,10 @@
 # registry. The image already has the packages of the Dockerfile and no package sources, so that the build needs no network either.
 # It stays loaded for the next run: remove it to get newer packages.
 #
-#   tests/shop_base.sh       needs Docker and mmdebstrap; MIRROR selects a Debian mirror
+#   tests/containers/shop_base.sh       needs Docker and mmdebstrap; MIRROR selects a Debian mirror
 set -euo pipefail
 
-dockerfile=$(dirname "$0")/../docs/examples/compose/Dockerfile
+dockerfile=$(dirname "$0")/../../docs/examples/compose/Dockerfile
 suite=$(sed -n 's/^FROM debian:\([a-z]*\).*/\1/p' "$dockerfile")
 packages=$(sed -n 's/^ARG PACKAGES="\(.*\)"/\1/p' "$dockerfile")
 image=causeway-shop-base:${suite:?}-$(sha256sum <<<"${packages:?}" | cut -c 1-8)

@@ -2,9 +2,9 @@
 # Records the stored data and the interface of a release in tests/data and tests/interface. From then on, `make test` and
 # `make upgrade-test` protect it.
 #
-#   tests/add_release.sh COMMIT
+#   tests/tools/add_release.sh COMMIT
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 release=${1:-}
 git rev-parse --verify --quiet "$release^{commit}" >/dev/null || {
@@ -19,7 +19,7 @@ for dir in tests/data/*/; do
     exit 1
   fi
 done
-binary=$(tests/release_binary.sh "$release")
+binary=$(tests/tools/release_binary.sh "$release")
 run() { ${CARGO:-cargo} nextest run --locked --workspace --no-capture "$@"; }
 trap 'rm -rf "tests/data/$release" "tests/interface/$release"' ERR
 set -o errtrace

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Tests the image with a shell: health checks with curl and wget, and an entrypoint that is a script. Part of
-# tests/dist.sh. Needs Docker with Compose, and mmdebstrap. Uses only an internal network.
+# tests/packaging/run.sh. Needs Docker with Compose, and mmdebstrap. Uses only an internal network.
 #
-#   tests/shell_image.sh BINARY
+#   tests/packaging/shell_image.sh BINARY
 set -euo pipefail
 binary=$(realpath "$1")
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 project=causeway-shell-$$
 export IMAGE=$project:shell
@@ -13,7 +13,7 @@ plain=$project:plain
 compose() {
   local program=(docker-compose)
   if docker compose version >/dev/null 2>&1; then program=(docker compose); fi
-  "${program[@]}" --project-name "$project" --file tests/shell_image.yml "$@"
+  "${program[@]}" --project-name "$project" --file tests/packaging/shell_image.yml "$@"
 }
 finish() {
   status=$?

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Runs a drill with a static program of another architecture under qemu. Needs Linux 6.7 or later.
 #
-#   tests/emulated_drill.sh BINARY [DRILL [FLAG]...]       default: lose-datacenter
+#   tests/packaging/emulated_drill.sh BINARY [DRILL [FLAG]...]       default: lose-datacenter
 #
 # A drill starts its own program again, so the kernel must know the emulator. This script registers the emulator in a
 # private user namespace, which has a binfmt_misc of its own. The rest of the machine is not affected.
 set -euo pipefail
 # shellcheck source=dc-server/packaging/architecture.sh
-. "$(dirname "$0")/../dc-server/packaging/architecture.sh"
+. "$(dirname "$0")/../../dc-server/packaging/architecture.sh"
 
 binary=$(realpath "$1")
 shift

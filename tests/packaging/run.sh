@@ -3,9 +3,9 @@
 # Runs as root. systemd has namespaces of its own, from which it cannot change this machine. Then tests the container image
 # with a shell. Needs mmdebstrap and Docker with Compose, and takes two minutes.
 #
-#   tests/dist.sh BINARY       BINARY must be static
+#   tests/packaging/run.sh BINARY       BINARY must be static
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 if [ "$1" = boot ]; then
   root=$2
@@ -81,7 +81,7 @@ rm "$root/dev/console" # This machine's.
 mkdir "$cgroup"
 (
   echo $BASHPID >"$cgroup/cgroup.procs"
-  exec unshare --fork --net --mount --pid --cgroup --ipc --uts tests/dist.sh boot "$root"
+  exec unshare --fork --net --mount --pid --cgroup --ipc --uts tests/packaging/run.sh boot "$root"
 ) >"$work/boot.log" 2>&1 &
 boot=$!
 await "systemd is running" inside systemctl is-active multi-user.target
@@ -139,4 +139,4 @@ for path in usr/bin/causeway etc/causeway.d/agent.hcl var/lib/causeway; do
 done
 echo "upgrades keep the configuration, removal keeps the data, purge deletes both"
 
-tests/shell_image.sh "$1"
+tests/packaging/shell_image.sh "$1"

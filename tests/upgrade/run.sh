@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Upgrades from each release in tests/data. Takes two minutes for each, plus its build the first time.
 #
-#   tests/upgrade.sh BINARY       the new version
+#   tests/upgrade/run.sh BINARY       the new version
 #
 # The drill rolling-upgrade replaces one node after the other under load; its reports are in reports/upgrade. Then the new
 # version opens data that the release has just written, with ACLs, sessions, a mesh CA, intentions, routes, a drain and a
 # failover. UPGRADE_FROM is the binary of one earlier version to use instead.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 new=$(realpath "$1")
 
 upgrade() { # NAME BINARY
@@ -25,6 +25,6 @@ if [ -n "${UPGRADE_FROM:-}" ]; then
 fi
 for dir in tests/data/*/; do
   release=$(basename "$dir")
-  binary=$(tests/release_binary.sh "$release")
+  binary=$(tests/tools/release_binary.sh "$release")
   upgrade "$release" "$binary"
 done

@@ -14,13 +14,18 @@ import subprocess
 import sys
 import tempfile
 import threading
-import time
 from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "bench"))
+from harness.cluster import until
+from harness.programs import await_output, run_agent
+from harness.systems import Node
+
 REGION = "eu-west-1"
+TIMEOUT_SECONDS = 60
 NETWORK = f"127.47.{os.getpid() % 250}"
 METADATA = {"placement/region": REGION, "iam/security-credentials/": "agent"}
 
@@ -91,34 +96,36 @@ def main(stack: ExitStack) -> None:
     verify_signatures(enabled=True)
     os.environ["CONSUL_HTTP_ADDR"] = f"{NETWORK}.11:8500"
     os.environ["CAUSEWAY_SHARED_SECRET"] = subprocess.check_output([binary, "keygen"], text=True)
-    log = Path(work, "log")
     source = 'provider=aws tag_key=role tag_value="dc1 server"'
-    for host, flags in {
-        11: ["-server", "-bootstrap"],
-        12: ["-retry-join", source],
-        13: ["-server", "-bootstrap", "-datacenter=dc2", "-retry-join-wan", source],
-        14: ["-retry-join", f"{source} access_key_id={key} secret_access_key={secret}x session_token={token}"],
-    }.items():
-        own = [f"-node=n{host}", f"-bind={NETWORK}.{host}", f"-client={NETWORK}.{host}", f"-data-dir={work}/{host}"]
-        output = stack.enter_context(log.open("a"))
-        agent = subprocess.Popen([binary, "agent", "-log-level=debug", *own, *flags], stdout=output)
-        stack.callback(stack.enter_context(agent).kill)
+    wrong_key = f"access_key_id={key} secret_access_key={secret}x session_token={token}"
+    nodes: list[Node] = []
+    for host, dc, is_server, flags in [
+        (11, "dc1", True, ["-bootstrap"]),
+        (12, "dc1", False, ["-retry-join", source]),
+        (13, "dc2", True, ["-bootstrap", "-retry-join-wan", source]),
+        (14, "dc1", False, ["-retry-join", f"{source} {wrong_key}"]),
+    ]:
+        node = Node(f"n{host}", dc, f"{NETWORK}.{host}", is_server, Path(work, str(host)))
+        stack.enter_context(run_agent(binary, node, "-log-level=debug", *flags))
+        nodes.append(node)
 
-    def wait_for(text: str, *command: str) -> None:
-        """Waits for a text in the output of a command, or else in the log."""
-        for _ in range(200):
-            result = command and subprocess.run([binary, *command], capture_output=True, text=True, check=False)
-            if text in (result.stdout if result else log.read_text()):
-                return
-            time.sleep(0.3)
-        sys.exit(f"{log.read_text()[-5000:]}\ntimed out: {text}")
+    def causeway(command: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run([binary, *command.split()], capture_output=True, text=True, check=False)
 
-    wait_for("n12", "catalog", "nodes")
-    wait_for("dc2", "catalog", "datacenters")
-    wait_for(f'found=["{NETWORK}.11"]')
-    wait_for("AuthFailure")
-    assert secret not in log.read_text()
-    assert token not in log.read_text()
+    def logs() -> str:
+        return "".join(node.log.read_text() for node in nodes)
+
+    try:
+        await_output(causeway, "catalog nodes", "n12", TIMEOUT_SECONDS, interval=0.3)
+        await_output(causeway, "catalog datacenters", "dc2", TIMEOUT_SECONDS, interval=0.3)
+        until(lambda: f'found=["{NETWORK}.11"]' in logs(), TIMEOUT_SECONDS, 0.3, "the address of the server in a log")
+        until(lambda: "AuthFailure" in logs(), TIMEOUT_SECONDS, 0.3, "the rejection of the wrong key")
+    except (AssertionError, RuntimeError):
+        for node in nodes:
+            print(f"the log of {node.name} ends with:\n{node.log.read_text()[-2000:]}")
+        raise
+    assert secret not in logs()
+    assert token not in logs()
     print("auto-join: both pools with the role of the instance; a wrong key is rejected")
 
     save = ["snapshot", "agent", "-interval=0", "-aws-s3-bucket=backups", f"-aws-s3-region={REGION}"]

@@ -13,9 +13,11 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "bench"))
+from harness.programs import await_output
 
 ROOT = Path(__file__).resolve().parents[2]
 NAME = f"causeway-compose-{os.getpid()}"
@@ -72,11 +74,7 @@ class Project:
         return result.stdout.strip()
 
     def expect(self, command: str, pattern: str) -> None:
-        """Repeats a command until its output matches."""
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while not re.search(pattern, output := self.attempt(command).stdout):
-            assert time.monotonic() < deadline, f"{command}\nexpected: {pattern}\n{output}"
-            time.sleep(0.5)
+        await_output(self.attempt, command, pattern, TIMEOUT_SECONDS, interval=0.5)
 
     def replace_consul(self, file: str, secret: dict[str, object] | None = None) -> None:
         """Starts a file with the image and the secret as its only changes."""

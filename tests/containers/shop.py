@@ -21,6 +21,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "bench"))
+from harness.programs import await_output
+
 ROOT = Path(__file__).resolve().parents[2]
 PROJECT = f"causeway-shop-{os.getpid()}"
 IMAGE = f"{PROJECT}:agent"
@@ -64,12 +67,7 @@ class Shop:
         return result.stdout.strip()
 
     def expect(self, command: str, pattern: str) -> str:
-        """Repeats a command until its output matches, and returns the output."""
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while not re.search(pattern, (result := self.attempt(command)).stdout):
-            assert time.monotonic() < deadline, f"{command}\nexpected: {pattern}\n{result.stdout}{result.stderr}"
-            time.sleep(1)
-        return result.stdout
+        return await_output(self.attempt, command, pattern, TIMEOUT_SECONDS, interval=1)
 
     def start(self) -> None:
         """Runs the first block of commands in the section about the shop."""

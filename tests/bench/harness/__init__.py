@@ -1,10 +1,13 @@
-"""Measures Consul and Causeway as a federation of two datacenters on loopback addresses.
+"""Starts agents and waits for conditions, for the benchmarks and for all tests that need other programs.
+
+The benchmarks measure Consul and Causeway as a federation of two datacenters on loopback addresses.
 
     peers        command line and runs; a script adds its scenarios to `peers.SCENARIOS`
     scenarios    measurements of a healthy federation
     failures     measurements with injected faults
     federation   what a scenario gets: the cluster, its data and the results
-    cluster      agents as processes
+    cluster      datacenters of agents as processes, and `until`, which waits for a condition
+    programs     single agents, and waiting for the output of a command
     systems      how to start an agent of each system
     network      network namespaces, and a slow line between them
     load         load generators
@@ -13,5 +16,5 @@
     machine      processes, CPU time and memory
     settings     paths and sizes from the environment
 
-It uses only Python's standard library, and the programs that tests/bench/get_peers.sh fetches.
+The harness uses only Python's standard library, and the programs that tests/bench/get_peers.sh fetches.
 """

@@ -56,7 +56,7 @@ class Cluster:
         for node in nodes:
             remotes = [other for other in self.nodes if other.server and other.dc != node.dc]
             argv = self.system.command(node, self.servers(node.dc), remotes)
-            node.process = spawn(argv, node.dir / "log", self.system.env(node), node.dir)
+            node.process = spawn(argv, node.log, self.system.env(node), node.dir)
 
     def kill(self, *nodes: Node) -> None:
         processes = [node.process for node in nodes if node.process]

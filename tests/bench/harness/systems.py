@@ -44,13 +44,17 @@ class Node:
         return self.dir / "data"
 
     @property
+    def log(self) -> Path:
+        return self.dir / "log"
+
+    @property
     def pid(self) -> int:
         assert self.process, f"{self.name} is not running"
         return self.process.pid
 
     def check_running(self) -> None:
         if self.process and (status := self.process.poll()) is not None:
-            log = (self.dir / "log").read_text(errors="replace").splitlines()[-10:]
+            log = self.log.read_text(errors="replace").splitlines()[-10:]
             raise RuntimeError("\n".join([f"{self.name} exited with status {status}; the end of its log:", *log]))
 
 

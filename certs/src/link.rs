@@ -31,7 +31,6 @@
 
 pub mod sockets;
 
-pub(crate) mod backoff;
 pub(crate) mod enrolment;
 
 mod admission;

@@ -14,6 +14,7 @@ use quinn::{EndpointConfig, TokioRuntime};
 use rand::{RngExt, rngs::SmallRng};
 use rustls::version::TLS13;
 use time::OffsetDateTime;
+use topology::backoff::Backoff;
 use tracing::warn;
 
 use super::{ChannelBinding, EnrolmentReply, EnrolmentRequest, decode, encode};
@@ -21,7 +22,7 @@ use crate::{
     ca::{CertificateValidity, SigningRequest},
     error::{CertError, EnrolmentError},
     identity::{Identity, IdentityDomains},
-    link::{ExpectedPeer, SocketFactory, backoff::DialBackoff, enrolment},
+    link::{ExpectedPeer, SocketFactory, enrolment},
     pem,
     store::{
         ActiveKeys, KeyFiles, KeySource, KeyStore, PemBundle, TlsClock, WallClock, root_store,
@@ -34,8 +35,7 @@ use crate::{
 };
 
 /// Delay between attempts. Thousands of agents can wait for a server at the same time.
-const RETRY: DialBackoff =
-    DialBackoff { first: Duration::from_secs(1), max: Duration::from_secs(60) };
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// Maximum number of servers that are asked in one attempt.
 const SERVERS_MAX: usize = 16;
@@ -149,7 +149,7 @@ impl EnrolmentClient {
                 warn!(reason, cause, "can't obtain a certificate, retrying");
                 last_reason = reason;
             }
-            tokio::time::sleep(RETRY.delay(failures, &mut random)).await;
+            tokio::time::sleep(RETRY.jittered_delay(failures, &mut random)).await;
         }
     }
 

@@ -33,7 +33,6 @@ use crate::{
         HeartbeatRate, LinkConfig, LinkReply, LinkRequest, LinkTarget, PeerPath, PeerService,
         SocketFactory,
         admission::HandshakeAdmission,
-        backoff::DialBackoff,
         call,
         certificate_monitor::peer_chain,
         channel::tcp,
@@ -114,7 +113,7 @@ impl LinkEndpoint {
         let tcp_sockets = sockets.tcp();
         let tcp = tcp::listen(&*tcp_sockets, &config, quic.local_addr().map_err(bind_error)?);
         let shared = Arc::new(EndpointState {
-            table: Mutex::new(PeerTable::new(DialBackoff::new(config.profile), random)),
+            table: Mutex::new(PeerTable::new(config.profile, random)),
             config,
             quic,
             tcp: tcp_sockets,

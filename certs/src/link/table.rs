@@ -14,19 +14,24 @@ use tokio::{
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
-use topology::Datacenter;
+use topology::{Datacenter, backoff::Backoff};
 
 use crate::{
     error::ConnectError,
     identity::Identity,
     link::{
-        ExpectedPeer, HeartbeatRate, LinkTarget, PathState, PeerPath,
-        backoff::DialBackoff,
+        ExpectedPeer, HeartbeatRate, LinkTarget, NetworkProfile, PathState, PeerPath,
         connection::LinkConnection,
         endpoint::release::STOP_TIME_MAX,
         heartbeat::{Initiator, RecentPings},
     },
 };
+
+/// Delay between connection attempts in a LAN. Restarted servers dial their peers themselves, so a
+/// long delay would only slow agents down.
+const LAN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
+
+const WAN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(3));
 
 /// Maximum number of remembered addresses without a connection. Addresses that should stay
 /// connected don't count.
@@ -47,7 +52,7 @@ pub(super) type DialOutcome = Arc<SetOnce<Result<(), ConnectError>>>;
 pub(super) struct PeerTable {
     entries: BTreeMap<SocketAddr, PeerEntry>,
     live: LiveConnections,
-    backoff: DialBackoff,
+    backoff: Backoff,
     /// See [`super::LinkEndpoint::spread_retries`].
     pub(super) retry_spread: Duration,
     /// Time of the latest spread retry that is scheduled while no peer is connected.
@@ -116,9 +121,19 @@ pub(super) enum DisplacedConnection {
 }
 
 impl PeerTable {
-    pub(super) fn new(backoff: DialBackoff, random: SmallRng) -> Self {
-        let (entries, live) = (BTreeMap::new(), LiveConnections::new());
-        Self { entries, live, backoff, retry_spread: Duration::ZERO, last_retry: None, random }
+    pub(super) fn new(profile: NetworkProfile, random: SmallRng) -> Self {
+        let backoff = match profile {
+            NetworkProfile::Lan => LAN_BACKOFF,
+            NetworkProfile::Wan => WAN_BACKOFF,
+        };
+        Self {
+            entries: BTreeMap::new(),
+            live: LiveConnections::new(),
+            backoff,
+            retry_spread: Duration::ZERO,
+            last_retry: None,
+            random,
+        }
     }
 
     pub(super) fn live(&self) -> &LiveConnections {
@@ -241,7 +256,8 @@ impl PeerTable {
         entry.dialing = None;
         let Some(reason) = failure else { return };
         entry.failures = entry.failures.saturating_add(1);
-        entry.not_before = Some(now + self.backoff.delay(entry.failures, &mut self.random));
+        entry.not_before =
+            Some(now + self.backoff.jittered_delay(entry.failures, &mut self.random));
         let since = entry.down.as_ref().map_or(now, |(since, _)| *since);
         entry.down = Some((since, reason));
         self.spread_retry(now, addr);
@@ -488,5 +504,22 @@ impl PeerEntry {
             inbound_attempt: self.inbound_attempt,
             heartbeat_payload: last.heartbeat_payload,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+
+    use super::*;
+
+    #[test]
+    fn delays_double_up_to_the_maximum_with_jitter() {
+        let mut random = SmallRng::seed_from_u64(7);
+        for (failures, full) in [(1, 100), (2, 200), (3, 400), (4, 800), (5, 1000), (99, 1000)] {
+            let wait = LAN_BACKOFF.jittered_delay(failures, &mut random);
+            let full = Duration::from_millis(full);
+            assert!(wait >= full / 2 && wait < full, "{failures}: {wait:?}");
+        }
     }
 }

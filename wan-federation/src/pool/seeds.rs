@@ -8,6 +8,8 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use topology::backoff::{Backoff, RetryDelays};
+
 /// The default port.
 pub const DEFAULT_PORT: u16 = 8302;
 
@@ -33,14 +35,16 @@ struct SeedEntry {
     host: String,
     addrs: Vec<SocketAddr>,
     due: Duration,
-    wait: Duration,
+    delays: RetryDelays,
     /// When to report it; `None` if it has responded since the last attempt.
     report_at: Option<Duration>,
 }
 
 impl Seeds {
-    /// Uses up to [`SEEDS_MAX`] entries of the form `host`, `host:port` or `[v6]:port`.
+    /// Uses up to [`SEEDS_MAX`] entries of the form `host`, `host:port` or `[v6]:port`. Panics if
+    /// `interval` is zero, which the configuration rejects.
     pub fn new(entries: &[String], interval: Duration) -> Self {
+        let backoff = Backoff::new(RETRY_MIN.min(interval), interval);
         let entries = entries
             .iter()
             .take(SEEDS_MAX)
@@ -48,7 +52,7 @@ impl Seeds {
                 host: with_port(entry),
                 addrs: Vec::new(),
                 due: Duration::ZERO,
-                wait: RETRY_MIN.min(interval),
+                delays: backoff.delays(),
                 report_at: None,
             })
             .collect();
@@ -64,13 +68,12 @@ impl Seeds {
                 continue;
             }
             if entry.addrs.iter().any(|addr| alive(*addr)) {
-                entry.wait = RETRY_MIN.min(self.interval);
+                entry.delays.reset();
                 entry.due = now + self.interval;
                 entry.report_at = None;
                 continue;
             }
-            entry.due = now + entry.wait;
-            entry.wait = (entry.wait * 2).min(self.interval);
+            entry.due = now + entry.delays.next_delay();
             entry.report_at.get_or_insert(now + REPORT_AFTER);
             due.push(entry.host.clone());
         }

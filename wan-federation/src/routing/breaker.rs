@@ -17,6 +17,8 @@
 
 use std::time::Duration;
 
+use topology::backoff::{Backoff, RetryDelays};
+
 /// Consecutive failures that open the breaker. Few, because each costs a caller up to 2 s, but more
 /// than one request can cause.
 pub const FAILURES_MAX: u32 = 5;
@@ -36,7 +38,7 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Breaker {
     state: BreakerState,
-    pause: Duration,
+    pauses: RetryDelays,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,7 +73,7 @@ pub enum CallOutcome {
 impl Default for Breaker {
     fn default() -> Self {
         let state = BreakerState::Closed { failures: 0, counted_at: Duration::ZERO };
-        Self { state, pause: PAUSE_MIN }
+        Self { state, pauses: Backoff::new(PAUSE_MIN, PAUSE_MAX).delays() }
     }
 }
 
@@ -117,7 +119,6 @@ impl Breaker {
             (CallOutcome::Failed, BreakerState::HalfOpen { .. })
                 if admission == BreakerDecision::Probe =>
             {
-                self.pause = (self.pause * 2).min(PAUSE_MAX);
                 self.open(now);
             }
             (CallOutcome::Abandoned, BreakerState::HalfOpen { .. })
@@ -136,7 +137,7 @@ impl Breaker {
     }
 
     fn open(&mut self, now: Duration) {
-        self.state = BreakerState::Open { until: now + self.pause };
+        self.state = BreakerState::Open { until: now + self.pauses.next_delay() };
     }
 }
 
@@ -211,16 +212,18 @@ mod tests {
     fn failed_probe_doubles_pause_up_to_maximum() {
         let mut breaker = opened();
         let mut now = PAUSE_MIN;
+        let mut pauses_ms = Vec::new();
         for _ in 0..10 {
             assert_eq!(breaker.admit(now), BreakerDecision::Probe);
             breaker.record(now, BreakerDecision::Probe, CallOutcome::Failed);
             let BreakerDecision::Reject { retry_after } = breaker.admit(now) else {
                 panic!("open after a failed probe");
             };
-            assert!(retry_after <= PAUSE_MAX);
+            pauses_ms.push(retry_after.as_millis());
             now += retry_after;
         }
-        assert_eq!(breaker.pause, PAUSE_MAX);
+        assert_eq!(pauses_ms[..3], [1000, 2000, 4000]);
+        assert_eq!(pauses_ms[3..], [PAUSE_MAX.as_millis(); 7]);
     }
 
     #[test]

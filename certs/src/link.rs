@@ -83,14 +83,16 @@ pub const REPLY_LEN_MAX: usize = 256 << 20;
 /// Longest heartbeat payload, so that a heartbeat fits into any packet.
 pub const HEARTBEAT_PAYLOAD_LEN_MAX: usize = 512;
 
-/// Half of the time after which firewalls forget a flow of UDP packets.
+/// Longest interval between rare heartbeats. It is half of the 30 s after which firewalls forget a
+/// flow of UDP packets, and after which QUIC closes an idle connection.
 pub const RARE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Longest deadline: slightly more than the longest blocking query (10 minutes plus jitter).
 pub const DEADLINE_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// A blocking query that has waited this long before its server failed starts its retries afresh. A rolling restart
-/// would otherwise use up the servers one by one.
+/// If a blocking query has waited this long at a server before the attempt fails, it may try the
+/// servers of its earlier attempts again. A rolling restart would otherwise use up the servers one
+/// by one.
 pub const RETRIES_RENEWED_AFTER: Duration = Duration::from_secs(1);
 
 /// Configuration of an endpoint.
@@ -101,6 +103,7 @@ pub struct LinkConfig {
     /// Identity of this node, which must match its certificate.
     pub me: Identity,
     pub keys: KeyStore,
+    /// Which peers may connect to this endpoint.
     pub accept: AcceptPolicy,
     pub profile: NetworkProfile,
     /// Seed for IDs and jitter; `None` uses the operating system's random numbers.
@@ -123,8 +126,9 @@ pub enum HeartbeatRate {
     /// No heartbeats, except for responses. The connection closes after 30 s without traffic.
     #[default]
     Off,
-    /// One in each interval of at most [`RARE_HEARTBEAT_INTERVAL`], for a peer that gossip monitors. In a
-    /// LAN only if the peer agrees; it then reports changes of its payload itself.
+    /// One heartbeat per given interval, for a peer that gossip already monitors. The interval must
+    /// not exceed [`RARE_HEARTBEAT_INTERVAL`]. In a LAN, this rate only applies after the peer has
+    /// agreed to it. The peer then reports changes of its payload without waiting for a ping.
     Rare(Duration),
     /// One per second: a failed peer is detected within 3 s.
     Normal,
@@ -138,8 +142,9 @@ pub struct LinkLimits {
     /// Maximum number of connections, including handshakes. The default allows for 10,000 agents
     /// that reconnect before their old connections have timed out.
     pub connections: usize,
-    /// Maximum number of handshakes that run or wait for their turn. Each takes about 1 ms of CPU time. Above an
-    /// eighth of it, addresses are validated first.
+    /// Maximum number of handshakes that run or wait for their turn. Each takes about 1 ms of CPU
+    /// time. From an eighth of this number (32 of 256), a new peer must first prove that its
+    /// address is not forged.
     pub handshakes: usize,
     /// Maximum number of simultaneous requests per connection, including blocking queries.
     pub streams: u32,
@@ -174,7 +179,8 @@ pub struct RequestKind(pub u16);
 #[derive(Debug, Clone)]
 pub struct LinkRequest {
     pub kind: RequestKind,
-    /// Sent to the peer as remaining time. A long transfer extends it ([`crate::progress`]).
+    /// When the caller stops waiting. It is sent as the remaining time, because clocks differ. A
+    /// long transfer extends the deadline ([`crate::progress`]).
     pub deadline: Instant,
     /// At most [`REQUEST_LEN_MAX`] bytes.
     pub body: Bytes,
@@ -185,7 +191,8 @@ pub struct LinkReply {
     pub body: Bytes,
 }
 
-/// Why a service rejects a request. Implies that it did not act on it.
+/// Why a service rejects a request. A rejection guarantees that the service did not act on the
+/// request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceRejection {
     /// At least [`ServiceRejection::SERVICE_MIN`]; lower codes are reserved for the link.
@@ -238,13 +245,15 @@ pub struct PeerPath {
     pub rtt: Option<Duration>,
     /// Number of recent heartbeats from both sides, at most 64 of each. Includes earlier connections to the same process.
     pub heartbeats: u32,
-    /// Number of these that were lost or not answered.
+    /// How many of `heartbeats` were lost or not answered.
     pub heartbeats_lost: u32,
+    /// When the peer last showed that it is alive, by a heartbeat or by the data of a long
+    /// transfer; `None` if there was no connection yet.
     pub last_heard: Option<Instant>,
     /// When the first unanswered heartbeat was sent; `None` if all are answered or none are sent.
     pub unanswered_since: Option<Instant>,
-    /// When the peer last tried to connect, successfully or not. Its address was not validated
-    /// then.
+    /// When the peer last tried to connect, successfully or not. Only recorded for peers that are
+    /// kept connected. The attempt is not authenticated, so its source address may be forged.
     pub inbound_attempt: Option<Instant>,
     /// Payload of the peer's last heartbeat.
     pub heartbeat_payload: Bytes,
@@ -271,7 +280,10 @@ impl PeerPath {
         matches!(self.state, PathState::Up { .. })
     }
 
-    /// Returns how long a heartbeat has been unanswered, without the time that an unusually long round trip explains.
+    /// Returns how long the oldest unanswered heartbeat has waited; `None` if there is none.
+    ///
+    /// The part of the round-trip time above 300 ms does not count: with a round trip of 500 ms, a
+    /// wait of 900 ms gives 700 ms.
     pub fn awaited_for(&self, now: Instant) -> Option<Duration> {
         let waited = now.saturating_duration_since(self.unanswered_since?);
         Some(waited.saturating_sub(heartbeat::excess_rtt(self.rtt.unwrap_or_default())))

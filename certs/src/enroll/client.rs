@@ -34,14 +34,15 @@ use crate::{
     },
 };
 
-/// Delay between attempts. Thousands of agents can wait for a server at the same time.
+/// Delay between attempts. It grows to a minute, because thousands of agents can wait for a server
+/// at the same time.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// Maximum number of servers that are asked in one attempt.
 const SERVERS_MAX: usize = 16;
 
-/// Interval at which the time of the renewal is checked, because the machine can be suspended and
-/// its clock can be changed.
+/// How often the agent checks whether a renewal is due. A single long timer would be wrong after
+/// the machine was suspended or its clock was changed.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Renewals are spread over this fraction of the validity, because many agents can start together.
@@ -78,7 +79,7 @@ pub struct EnrolmentClient(Arc<EnrolmentConfig>);
 /// A new certificate.
 pub struct EnrolledKeys {
     pub keys: KeyStore,
-    /// From the server's [`super::EnrolmentPolicy`].
+    /// Settings for the agent, as the server's [`super::EnrolmentPolicy`] has encoded them.
     pub settings: Bytes,
 }
 
@@ -160,12 +161,14 @@ impl EnrolmentClient {
         source: &impl EnrolmentSource,
         current: Option<&KeyStore>,
     ) -> Result<EnrolledKeys, EnrolmentError> {
-        let (config, current) = (Arc::clone(&self.0), current.cloned());
+        let config = Arc::clone(&self.0);
+        let current = current.cloned();
         let client = blocking(move || config.tls(current)).await?;
         let (signing_request, key) = SigningRequest::create(&self.0.me)?;
         let signing_request = Bytes::from(signing_request);
         let socket = self.0.sockets.udp(SocketAddr::new(self.0.bind, 0))?;
-        let (settings, runtime) = (EndpointConfig::default(), Arc::new(TokioRuntime));
+        let settings = EndpointConfig::default();
+        let runtime = Arc::new(TokioRuntime);
         let endpoint = quinn::Endpoint::new_with_abstract_socket(settings, None, socket, runtime)?;
         let name = self.0.expected_server().server_name();
         let mut reasons = Vec::new();
@@ -186,10 +189,10 @@ impl EnrolmentClient {
                 Err(reason) => reasons.push(format!("{addr}: {reason}")),
             }
         }
-        match reasons.is_empty() {
-            true => Err(EnrolmentError::NoServer),
-            false => Err(EnrolmentError::Rejected { reasons: reasons.join("; ") }),
+        if reasons.is_empty() {
+            return Err(EnrolmentError::NoServer);
         }
+        Err(EnrolmentError::Rejected { reasons: reasons.join("; ") })
     }
 }
 
@@ -205,7 +208,8 @@ impl EnrolmentConfig {
         if roots.is_empty() {
             return Err(CertError::NoAuthority);
         }
-        let (chain_provider, domains) = (Arc::clone(&provider), self.domains.clone());
+        let chain_provider = Arc::clone(&provider);
+        let domains = self.domains.clone();
         let expect = self.expected_server();
         let rule: Box<ServerRule> = Box::new(move |end_entity, intermediates, _, now| {
             let verify = || {
@@ -231,8 +235,11 @@ impl EnrolmentConfig {
 
     /// Opens the stored certificate.
     fn open(&self) -> Result<KeyStore, CertError> {
-        let (certificate, key) = (self.file.clone(), self.file.clone());
-        let files = KeyFiles { certificate, key, authorities: self.authorities.clone() };
+        let files = KeyFiles {
+            certificate: self.file.clone(),
+            key: self.file.clone(),
+            authorities: self.authorities.clone(),
+        };
         KeyStore::open(files.read()?, KeySource::Enrolment(files), self.domains.clone(), self.clock)
     }
 
@@ -257,8 +264,9 @@ impl EnrolmentConfig {
     }
 }
 
-/// Returns when to renew a certificate: after two thirds of its validity, or earlier by the fraction
-/// `advance` of it.
+/// Returns when to renew a certificate: after two thirds of its validity, or earlier by the
+/// fraction `advance` of the validity. With 72 hours and an advance of 0.1, that is after 48 - 7.2
+/// = 40.8 hours.
 fn renewal_time(validity: &CertificateValidity, advance: f64) -> OffsetDateTime {
     let lifetime = validity.not_after - validity.not_before;
     validity.not_before + lifetime * (2.0 / 3.0 - advance)

@@ -21,7 +21,8 @@ const ACTIVE_MAX: usize = 64;
 /// Maximum number of enrolments per second: Consul's default for `csr_max_per_second`.
 const PER_SECOND_MAX: usize = 50;
 
-/// One address can use this fraction of each limit. Many agents can share an address.
+/// One IP address may use each limit of enrolments divided by this: 16 at a time, and 12 per
+/// second. That is more than one agent needs, because many agents can share an address.
 const SHARE_OF_ADDRESS: usize = 4;
 
 /// Number of current handshakes, in total and by address.
@@ -38,7 +39,8 @@ pub(super) enum AdmissionDecision {
 }
 
 impl HandshakeAdmission {
-    /// Decides about a handshake, and counts it if it is admitted.
+    /// Decides about a handshake, and counts it if it is admitted. `open` is the number of open
+    /// connections, and `proven` tells whether the peer's address has been validated.
     pub(super) fn decide(
         &mut self,
         limits: &LinkLimits,
@@ -64,7 +66,7 @@ impl HandshakeAdmission {
     }
 }
 
-/// Counts an enrolment while it exists.
+/// Keeps an enrolment counted as active until it is dropped.
 pub(super) struct AdmittedEnrolment<'a> {
     limits: &'a Mutex<EnrolmentLimits>,
     from: IpAddr,
@@ -80,13 +82,13 @@ impl Drop for AdmittedEnrolment<'_> {
 #[derive(Debug, Default)]
 pub(super) struct EnrolmentLimits {
     active: AddressCounts,
-    /// Admitted since `second_began`.
+    /// The enrolments that were admitted since `second_began`, including those that have ended.
     recent: AddressCounts,
     second_began: Option<Instant>,
 }
 
 impl EnrolmentLimits {
-    /// Decides about an enrolment, and counts it until the result is dropped.
+    /// Admits an enrolment and counts it until the result is dropped; `None` if a limit is reached.
     pub(super) fn admit(
         limits: &Mutex<Self>,
         now: Instant,
@@ -118,7 +120,7 @@ fn is_below(limit: usize, counts: &AddressCounts, from: IpAddr) -> bool {
     counts.total < limit && counts.from(from) < limit / SHARE_OF_ADDRESS
 }
 
-/// Counts something in total and by address, to limit both.
+/// Counts handshakes or enrolments in total and by IP address, so that both numbers can be limited.
 #[derive(Debug, Default, PartialEq)]
 struct AddressCounts {
     total: usize,

@@ -92,6 +92,9 @@ pub(super) async fn call(
     exchanged.unwrap_or(Err(CallError::Deadline { sent }))
 }
 
+/// Sends a request on a channel if possible, and otherwise on a stream of its own. Sets `sent` as
+/// soon as the peer may have received the request, so that the caller still knows this after a
+/// timeout has dropped the future.
 async fn exchange(
     shared: &Arc<EndpointState>,
     connection: &Arc<LinkConnection>,
@@ -112,7 +115,8 @@ async fn exchange(
     }
     let reply = match reply {
         Some(reply) => reply,
-        // Boxed: few calls need it, but the futures of all would have room for it.
+        // Few calls need a stream. Without the box, this large future would be a part of the future
+        // of every call.
         None => Box::pin(exchange_on_stream(connection, &header, request.body, sent)).await?,
     };
     reply.map(|body| LinkReply { body }).map_err(|error| match error {
@@ -133,7 +137,8 @@ async fn exchange(
     })
 }
 
-/// Uses a stream for this request only.
+/// Sends a request on a new stream. The outer error means that sending failed, and the inner one
+/// that there is no successful reply.
 async fn exchange_on_stream(
     connection: &LinkConnection,
     header: &RequestHeader,
@@ -146,7 +151,8 @@ async fn exchange_on_stream(
     let mut outgoing = RequestStream { stream: send, complete: false };
     *sent = true;
     match outgoing.stream.write_all_chunks(&mut [header.encode(), body]).await {
-        // The peer replied without reading the complete request: it rejects it.
+        // A peer that stops the stream has rejected the request without reading all of it. Its
+        // reply says why.
         Ok(()) | Err(WriteError::Stopped(_)) => {}
         Err(_) => return Err(lost(true)),
     }
@@ -159,7 +165,9 @@ async fn exchange_on_stream(
 /// Why there is no successful reply.
 #[derive(Debug)]
 pub(super) enum ReplyError {
+    /// The connection or the channel has ended.
     Lost,
+    /// The peer gave up on the request, usually because its deadline had passed.
     Reset,
     TooLong,
     Rejected(ServiceRejection),
@@ -193,12 +201,13 @@ pub(super) enum ReadStreamError {
     Read(ReadError),
 }
 
-/// Reads a stream to its end.
+/// Reads a stream to its end, and records the progress of the transfer for the current request.
 pub(super) async fn read_to_end(
     receive: &mut RecvStream,
     len_max: usize,
 ) -> Result<Bytes, ReadStreamError> {
-    let (mut body, progress) = (BodyBuffer::default(), Progress::current());
+    let mut body = BodyBuffer::default();
+    let progress = Progress::current();
     while let Some(chunk) =
         receive.read_chunk(usize::MAX, true).await.map_err(ReadStreamError::Read)?
     {
@@ -215,7 +224,9 @@ pub(super) async fn read_to_end(
 /// A received body. Data in a single chunk is not copied.
 #[derive(Debug, Default)]
 pub(super) struct BodyBuffer {
+    /// The only chunk so far; empty after a second chunk has arrived.
     first: Bytes,
+    /// All chunks including the first one, as soon as there are two.
     rest: BytesMut,
 }
 
@@ -228,7 +239,8 @@ impl BodyBuffer {
         self.first.first().or_else(|| self.rest.first()).copied()
     }
 
-    /// Returns whether the chunk advances the transfer ([`crate::progress`]).
+    /// Appends a chunk. Returns whether enough bytes have arrived to count as progress
+    /// ([`progress::is_step`]).
     pub(super) fn push(&mut self, chunk: Bytes) -> bool {
         let is_step = progress::is_step(self.len(), self.len() + chunk.len());
         if self.len() == 0 {
@@ -243,6 +255,7 @@ impl BodyBuffer {
         is_step
     }
 
+    /// Removes and decodes the request header. Panics with fewer than [`HEADER_LEN`] bytes.
     pub(super) fn take_header(&mut self) -> Result<RequestHeader, impl std::error::Error + use<>> {
         if self.rest.is_empty() {
             RequestHeader::decode(&self.first.split_to(HEADER_LEN))

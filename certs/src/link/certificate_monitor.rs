@@ -17,8 +17,11 @@ use crate::{
     verify::{self, CertificateSide},
 };
 
-/// Minimum age of a connection before it is renewed, and interval between attempts.
+/// Minimum age of a connection before it is replaced because of a new certificate.
 const RENEWAL_AGE_MIN: Duration = Duration::from_secs(2);
+
+/// Time between two attempts to replace a connection. Also the longest time between two checks of a
+/// connection that is rarely pinged.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Result of a check.
@@ -31,17 +34,21 @@ pub(super) enum CertificateCheck {
     Invalid(String),
 }
 
-/// State of the last check.
+/// Remembers what was last verified for a connection, so that most checks need not verify anything.
 pub(super) struct CertificateMonitor {
+    /// Generation of the certificate that this node showed in the handshake, and of the authorities
+    /// against which the peer's chain was last verified.
     key_generation: KeyGeneration,
-    /// Expiry of the next certificate in the peer's chain, in seconds since 1970.
+    /// When the next certificate in the peer's chain expires, in seconds since 1970; `None` if no
+    /// readable certificate is still valid.
     next_expiry: Option<i64>,
     /// Earliest time of the next renewal.
     next_renewal: Instant,
 }
 
 impl CertificateMonitor {
-    /// `key_generation` is that at the start of the handshake.
+    /// `key_generation` must have been read before the handshake, so that a change of the keys
+    /// during the handshake is noticed.
     pub(super) fn new(
         keys: &KeyStore,
         key_generation: KeyGeneration,
@@ -85,7 +92,8 @@ impl CertificateMonitor {
         CertificateCheck::Valid
     }
 
-    /// Returns when to check again if the keys of this node stay the same.
+    /// Returns when to check again, unless this node's keys change earlier: just after the next
+    /// certificate expires, when a renewal becomes possible, or after [`RENEWAL_INTERVAL`].
     pub(super) fn next_check(&self, keys: &KeyStore) -> Instant {
         let now = Instant::now();
         let left = self.next_expiry.map(|until| until + 1 - keys.clock().now().unix_timestamp());
@@ -95,6 +103,7 @@ impl CertificateMonitor {
     }
 }
 
+/// Returns the certificates that the peer has shown, its own first; empty if it has shown none.
 pub(super) fn peer_chain(quic: &quinn::Connection) -> Vec<CertificateDer<'static>> {
     let identity = quic.peer_identity();
     let chain = identity.and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());

@@ -62,19 +62,23 @@ use crate::{
     progress::Progress,
 };
 
-/// Number of channels of a QUIC connection.
+/// Number of channels that a QUIC connection carries. A lost packet only delays the calls on one of
+/// them.
 const QUIC_CHANNELS: usize = 4;
 
 /// Time between the end of a channel and the next one.
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
 
-/// A channel over TCP that ends within this time has failed early.
+/// A TCP channel that lasts this long restarts the count towards [`TCP_FAILURES_MAX`]: its end is
+/// the first failure of a new series.
 const TCP_STABLE_AFTER: Duration = Duration::from_secs(60);
 
-/// After this many early failures in a row, the path treats TCP worse than UDP, and the connection carries the channels.
+/// After this many failures of TCP channels in a row, the path evidently treats TCP worse than UDP.
+/// The channels then use QUIC streams for as long as the connection lasts.
 const TCP_FAILURES_MAX: u32 = 3;
 
-/// Maximum number of calls that wait for their replies. Further ones get streams of their own.
+/// Maximum number of calls that wait for their replies on one channel. Further calls get streams of
+/// their own.
 const CALLS_MAX: usize = 4096;
 
 /// A client agent opens a channel in a LAN if it sends this many calls within [`COUNT_INTERVAL`].
@@ -86,10 +90,13 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct CallChannels {
     open: ArcSwap<Vec<Arc<CallChannel>>>,
+    /// Counts the calls, so that they use the open channels in turn.
     next: AtomicUsize,
-    /// Whether a task maintains them.
+    /// Whether the task that opens the channels was started. It is never started again, even if it
+    /// ends because the peer does not support channels.
     maintained: AtomicBool,
-    /// When the current interval began, and the calls since then.
+    /// When the current [`COUNT_INTERVAL`] began, and the number of calls without a channel since
+    /// then. Only client agents in a LAN count.
     counted: Mutex<Option<(Instant, u32)>>,
 }
 
@@ -97,8 +104,9 @@ pub(super) struct CallChannels {
 pub(super) struct CallChannel {
     outbox: Arc<Outbox>,
     calls: Mutex<PendingCalls>,
-    /// Both are `None` over TCP.
+    /// The QUIC stream that carries the channel; `None` over TCP.
     stream: Option<quinn::StreamId>,
+    /// Sends copies of short requests in datagrams; `None` over TCP.
     repeater: Option<Repeater>,
 }
 
@@ -106,11 +114,13 @@ pub(super) struct CallChannel {
 struct PendingCalls {
     next_id: u32,
     pending: BTreeMap<u32, PendingCall>,
+    /// Whether the channel has ended, and accepts no more calls.
     closed: bool,
 }
 
 #[derive(Debug)]
 struct PendingCall {
+    /// The parts of the reply that have arrived so far.
     received: BodyBuffer,
     progress: Progress,
     reply: oneshot::Sender<Result<Bytes, ReplyError>>,
@@ -154,16 +164,19 @@ impl CallChannels {
         counted.insert((began, calls.saturating_add(1))).1
     }
 
-    /// Opens channels when calls need them, and again after they have failed.
+    /// Starts the task that keeps channels open, unless it was started before. Called for each call
+    /// that finds no channel. A client agent in a LAN waits until it calls often.
     pub(super) fn open(shared: &Arc<EndpointState>, connection: &Arc<LinkConnection>) {
-        let (config, channels) = (&shared.config, &connection.channels);
+        let config = &shared.config;
+        let channels = &connection.channels;
         let is_rare = config.me.role == NodeRole::Client
             && config.profile == NetworkProfile::Lan
             && channels.count(Instant::now()) < CLIENT_CALLS_MIN;
         if is_rare || channels.maintained.swap(true, Relaxed) {
             return;
         }
-        let (shared, connection) = (Arc::clone(shared), Arc::clone(connection));
+        let shared = Arc::clone(shared);
+        let connection = Arc::clone(connection);
         shared.clone().spawn(async move {
             tokio::select! {
                 biased;
@@ -207,13 +220,15 @@ async fn maintain(shared: &Arc<EndpointState>, connection: &Arc<LinkConnection>)
     }
 }
 
+/// Opens [`QUIC_CHANNELS`] channels on streams of the connection, and runs them until one ends.
 async fn run_quic(shared: &EndpointState, connection: &Arc<LinkConnection>) -> OpenError {
     let within = LinkTimeouts::new(shared.config.profile).late_handshake;
     let mut streams = Vec::new();
     for _ in 0..QUIC_CHANNELS {
         let opened = async {
             let (send, receive) = connection.quic.open_bi().await.map_err(io::Error::from)?;
-            let (id, mut stream) = (send.id(), tokio::io::join(receive, send));
+            let id = send.id();
+            let mut stream = tokio::io::join(receive, send);
             greet(&mut stream, shared.instance).await.map(|()| (stream, Some(id)))
         };
         match timeout(within, opened).await {
@@ -230,7 +245,8 @@ async fn run_all<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     connection: &Arc<LinkConnection>,
     streams: Vec<(S, Option<quinn::StreamId>)>,
 ) -> OpenError {
-    let (mut drivers, mut channels) = (JoinSet::new(), Vec::new());
+    let mut drivers = JoinSet::new();
+    let mut channels = Vec::new();
     for (stream, id) in streams {
         let outbox = Arc::default();
         let repeater = id.map(|id| Repeater::new(connection, id, &outbox));
@@ -247,6 +263,7 @@ async fn run_all<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     }
 }
 
+/// Exchanges the hellos that open a channel. `me` is the instance number of this node.
 async fn greet(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     me: u64,
@@ -259,13 +276,15 @@ async fn greet(
 }
 
 impl CallChannel {
-    /// Sends a request and waits for its reply; `None` if the channel does not accept it.
+    /// Sends a request and waits for its reply. Returns `None`, without having sent anything, if
+    /// the channel is full or has ended. The request then needs a stream of its own.
     pub(super) async fn call(
         &self,
         header: &RequestHeader,
         body: &[u8],
     ) -> Option<Result<Bytes, ReplyError>> {
-        // A stream of its own waits until the peer reads again.
+        // The peer is not reading. The outbox would grow without a limit, whereas a separate stream
+        // makes the caller wait.
         if self.outbox.is_full() {
             return None;
         }
@@ -273,7 +292,8 @@ impl CallChannel {
         let id = {
             let mut calls = self.calls.lock();
             let id = calls.add(reply)?;
-            // With the lock, because the peer recognises late copies by the order of the IDs.
+            // Queue the request under the lock, so that IDs are sent in ascending order. The peer
+            // relies on that order to recognise late copies.
             self.outbox.push(|frames| frame::put_request(frames, id, header, body));
             id
         };
@@ -286,13 +306,15 @@ impl CallChannel {
 }
 
 impl PendingCalls {
+    /// Registers a call and returns its ID; `None` if the channel has ended or has too many calls.
     fn add(&mut self, reply: oneshot::Sender<Result<Bytes, ReplyError>>) -> Option<u32> {
         if self.closed || self.pending.len() >= CALLS_MAX {
             return None;
         }
         let id = self.next_id;
         self.next_id = id.wrapping_add(1);
-        let (received, progress) = (BodyBuffer::default(), Progress::current());
+        let received = BodyBuffer::default();
+        let progress = Progress::current();
         self.pending.insert(id, PendingCall { received, progress, reply });
         Some(id)
     }
@@ -323,7 +345,8 @@ impl FrameHandler for Replies {
             }
             return Ok(());
         }
-        // A copy, because stored replies would otherwise keep the whole buffer.
+        // Copy the part, because a cached reply would otherwise keep the whole receive buffer
+        // alive.
         let is_step = call.received.push(Bytes::copy_from_slice(part));
         if kind == PartKind::Advancing || (is_step && kind == PartKind::More) {
             call.progress.record();
@@ -338,7 +361,8 @@ impl FrameHandler for Replies {
         Ok(())
     }
 
-    /// Only complete replies are repeated, and the first one ends the call.
+    /// Handles a copy like the original. That is safe because only replies of a single frame are
+    /// repeated: whichever arrives first ends the call, and the other one is ignored.
     fn handle_copy(&mut self, id: u32, frame: &[u8]) -> Result<(), InvalidFrame> {
         self.handle(id, frame)
     }

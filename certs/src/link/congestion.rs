@@ -17,35 +17,42 @@ use std::{
 use quinn::congestion::{BbrConfig, Controller, ControllerFactory};
 use quinn_proto::RttEstimator;
 
-/// 25 Mbit/s with a round trip of 80 ms.
+/// The window in bytes that a connection keeps against other traffic, unless the queue exceeds
+/// [`QUEUE_MAX`] or overflows. With a round trip of 80 ms, it carries about 25 Mbit/s.
 const WINDOW_FAIR: f64 = (256 << 10) as f64;
 
-/// Six packets: enough to detect a loss without a timeout.
+/// Smallest window in bytes. Its six packets are enough to detect a loss without a timeout.
 const WINDOW_MIN: f64 = (8 << 10) as f64;
 
-/// The first window leaves before anything is known about the line. At 200 kbit/s it delays the heartbeats of all
-/// connections by 1.3 s, which they tolerate. Without a queue, it reaches [`WINDOW_FAIR`] in three round trips.
+/// Initial window in bytes, which is sent before anything is known about the line. At 200 kbit/s it
+/// delays the heartbeats of all connections by 1.3 s, which they tolerate. Without a queue, the
+/// window reaches [`WINDOW_FAIR`] in three round trips.
 const WINDOW_START: f64 = (32 << 10) as f64;
 
-/// The queue may add this share to the round-trip time.
+/// The tolerated queueing delay, as a share of the shortest round trip.
 const QUEUE_SHARE: f64 = 0.125;
 
-/// Busy processes cause shorter delays, too.
+/// A queueing delay up to this long is always tolerated, because a busy process causes such delays
+/// without any queue.
 const QUEUE_MIN: Duration = Duration::from_millis(10);
 
-/// The queue that a window below [`WINDOW_FAIR`] tolerates.
+/// The queueing delay that is tolerated while the window is below [`WINDOW_FAIR`].
 const QUEUE_MAX: Duration = Duration::from_millis(100);
 
-/// Without a queue, the window grows by a quarter in each round trip.
+/// How strongly the window reacts to the distance from the target round trip. Without a queue, a
+/// large window grows by `GAIN * QUEUE_SHARE`, a quarter, in each round trip.
 const GAIN: f64 = 2.0;
 
-/// The window shrinks by at most this share of the acknowledged bytes. The rest lets heartbeats pass.
+/// The window shrinks by at most this share of the acknowledged bytes. So each acknowledgement
+/// still frees some room, in which heartbeats can be sent.
 const SHRINK_MAX: f64 = 0.75;
 
-/// The delay only says something about the window if at least this share of it is in flight.
+/// The window only changes while at least this share of it is in flight. Otherwise, the delay says
+/// nothing about whether the window is too large or too small.
 const USED_SHARE_MIN: f64 = 0.25;
 
-/// The shortest round trip is forgotten after one to two such periods, because routes change.
+/// The shortest round trip is forgotten after one to two periods of this length, because routes
+/// change.
 const PERIOD: Duration = Duration::from_secs(30);
 
 pub(super) struct WanCongestion;
@@ -55,18 +62,24 @@ struct LimitedBbr {
     limit: QueueLimit,
 }
 
+/// An upper limit for BBR's window, which shrinks when the round trip shows a growing queue.
 #[derive(Clone)]
 struct QueueLimit {
+    /// Maximum number of bytes in flight; at least [`WINDOW_MIN`].
     window: f64,
-    /// Until when acknowledgements belong to a time in which the window was used.
+    /// Acknowledgements only change the window until this time: one round trip after
+    /// [`USED_SHARE_MIN`] of it was last in flight.
     used_until: Instant,
     period_end: Instant,
-    /// Of the last period, and of this one.
+    /// The shortest round trip of the previous [`PERIOD`], and of the current one.
     shortest: [Duration; 2],
-    /// Never forgotten, so that a standing queue does not become the normal state.
+    /// The shortest round trip of the connection. It is never forgotten, so that a standing queue
+    /// does not become the base to which [`QUEUE_MAX`] is added.
     shortest_ever: Duration,
+    /// The smoothed round-trip time at the last acknowledgement.
     latest: Duration,
-    /// Until when no long queue is tolerated, because it has overflowed.
+    /// Until this time, even a small window tolerates only a short queue, because the queue has
+    /// recently overflowed.
     careful_until: Instant,
 }
 
@@ -90,12 +103,17 @@ impl QueueLimit {
         }
     }
 
-    /// `rtt` is the smoothed round-trip time.
+    /// Adjusts the window after `bytes` were acknowledged. `rtt` is the smoothed round-trip time.
+    ///
+    /// With a target of 90 ms, a round trip of 80 ms adds 2 × (90/80 - 1) = 0.25 bytes for each
+    /// acknowledged byte, and a round trip of 120 ms removes 0.5 bytes.
     fn acknowledge(&mut self, now: Instant, bytes: u64, rtt: Duration) {
         if now >= self.period_end {
-            (self.shortest, self.period_end) = ([self.shortest[1], rtt], now + PERIOD);
+            self.shortest = [self.shortest[1], rtt];
+            self.period_end = now + PERIOD;
         }
-        (self.shortest[1], self.latest) = (self.shortest[1].min(rtt), rtt);
+        self.shortest[1] = self.shortest[1].min(rtt);
+        self.latest = rtt;
         self.shortest_ever = self.shortest_ever.min(rtt);
         if now < self.used_until && !rtt.is_zero() {
             let change =
@@ -104,7 +122,9 @@ impl QueueLimit {
         }
     }
 
-    /// A loss only says something if there is a queue: then it has probably overflowed.
+    /// Shrinks the window by the lost bytes if the round trip shows a queue, which has then
+    /// probably overflowed. Other losses are ignored, because distant paths also lose packets at
+    /// random.
     fn lose(&mut self, now: Instant, bytes: u64) {
         if self.latest > self.with_short_queue() {
             self.window = (self.window - bytes as f64).max(WINDOW_MIN);
@@ -120,11 +140,15 @@ impl QueueLimit {
         self.with_short_queue()
     }
 
+    /// Returns the shortest recent round trip plus the tolerated queueing delay: 160 + 20 ms, or 40
+    /// + 10 ms because of [`QUEUE_MIN`].
     fn with_short_queue(&self) -> Duration {
         let shortest = self.shortest[0].min(self.shortest[1]).min(self.latest);
         shortest + shortest.mul_f64(QUEUE_SHARE).max(QUEUE_MIN)
     }
 
+    /// Lets the acknowledgements of the next round trip change the window, if the `bytes` in flight
+    /// use enough of it.
     fn note_flight(&mut self, now: Instant, bytes: u64) {
         if bytes as f64 >= self.window * USED_SHARE_MIN {
             self.used_until = now + self.latest;

@@ -81,30 +81,32 @@ pub(super) struct LinkConnection {
     pub(super) instance: SetOnce<u64>,
     pub(super) heartbeat: Mutex<HeartbeatMonitor>,
     pub(super) heartbeat_rate: watch::Sender<HeartbeatRate>,
-    /// Whether both sides have agreed to [`HeartbeatRate::Rare`]. Versions before 0.3 never do.
+    /// Whether both sides have agreed to [`HeartbeatRate::Rare`]. Versions before 0.3 never agree.
     permits_rare_pings: AtomicBool,
-    /// Payload of the last heartbeat of this side.
+    /// The payload that this node last sent in a pong or a [`Datagram::Rare`]. If the current
+    /// payload differs, a peer that pings rarely must be told.
     sent_payload: Mutex<Bytes>,
     /// Limits the number of large bodies that are buffered.
     pub(super) large_bodies: Arc<Semaphore>,
-    /// Keys of this node when the handshake started.
+    /// Generation of this node's certificate and authorities when the handshake started.
     key_generation: KeyGeneration,
     /// Set when the peer has replaced the certificate that it showed.
     pub(super) peer_requests_renewal: AtomicBool,
-    /// Number of calls in both directions.
+    /// Number of running calls in both directions. A drained connection is closed when it is zero.
     active_calls: AtomicUsize,
     pub(super) channels: CallChannels,
     pub(super) stream_calls: StreamCalls,
     pub(super) repetitions: Repetitions,
-    /// Ends the peer's channel over TCP.
+    /// Cancelling this token ends the TCP channel on which this node answers the peer's requests.
     pub(super) tcp_channel: Mutex<CancellationToken>,
-    /// Parts of replies received on channels.
+    /// Number of reply frames received on channels. They show that the peer is alive, and QUIC's
+    /// statistics do not count those that arrive over TCP.
     replies: AtomicU64,
-    /// Reason if this side closed it.
+    /// Why this node closed the connection; unset if it has not.
     local_close_reason: OnceLock<Arc<str>>,
 }
 
-/// Counts a call while it exists.
+/// Keeps a call counted in [`LinkConnection::active_calls()`] until it is dropped.
 pub(super) struct ActiveCall(Arc<LinkConnection>);
 
 impl Drop for ActiveCall {
@@ -169,7 +171,8 @@ impl LinkConnection {
         self.quic.close(VarInt::from_u32(close as u32), reason.as_bytes());
     }
 
-    /// Returns the reason why it was closed. Calls can also be lost with their channel alone.
+    /// Returns why the connection was closed. If it is still open, the reason names the channel: a
+    /// call is also lost when only its channel ends.
     pub(super) fn close_reason(&self) -> Arc<str> {
         if let Some(reason) = self.local_close_reason.get() {
             return Arc::clone(reason);
@@ -180,18 +183,20 @@ impl LinkConnection {
         }
     }
 
-    /// Tells whether it was closed because it was idle for too long.
+    /// Tells whether QUIC's idle timeout has closed the connection.
     pub(super) fn timed_out(&self) -> bool {
         self.quic.close_reason() == Some(ConnectionError::TimedOut)
     }
 
-    /// Tells whether the peer has closed it because the peer stops.
+    /// Tells whether the peer has closed the connection because it is shutting down.
     pub(super) fn has_peer_stopped(&self) -> bool {
         let code = VarInt::from_u32(CloseCode::Shutdown as u32);
         matches!(self.quic.close_reason(), Some(ConnectionError::ApplicationClosed(close)) if close.error_code == code)
     }
 
-    /// Tells whether the peer has dialled and pings rarely. [`super::reminders`] then replaces most checks.
+    /// Tells whether the peer has dialled this connection and pings rarely. The heartbeat task then
+    /// sleeps for up to a minute, and [`super::reminders`] wakes it if the payload or the keys
+    /// change.
     pub(super) fn is_rarely_pinged(&self) -> bool {
         self.initiator == Initiator::Remote && self.permits_rare_pings.load(Ordering::Relaxed)
     }
@@ -221,6 +226,8 @@ async fn accept_streams(shared: &Arc<EndpointState>, connection: &Arc<LinkConnec
     let mut allowed = transport::STREAMS_START;
     while let Ok((send, receive)) = connection.quic.accept_bi().await {
         let busy = connection.begin_call();
+        // Streams use memory, so the peer's limit only doubles when half of it is in use: the 65th
+        // call raises it from 128 to 256.
         if connection.active_calls() > allowed as usize / 2 && allowed < limit {
             allowed = allowed.saturating_mul(2).min(limit);
             connection.quic.set_max_concurrent_bi_streams(allowed.into());
@@ -270,7 +277,8 @@ async fn receive_datagrams(shared: &Arc<EndpointState>, connection: &Arc<LinkCon
     }
 }
 
-/// Handles a heartbeat of the peer. `receive` returns whether the payload has changed.
+/// Handles a heartbeat of the peer; the first one brings the connection up. `receive` records the
+/// heartbeat, and returns whether the peer's payload has changed.
 fn handle_heartbeat(
     shared: &Arc<EndpointState>,
     connection: &Arc<LinkConnection>,
@@ -285,6 +293,8 @@ fn handle_heartbeat(
     }
 }
 
+/// Sends pings and checks certificates until the connection is closed. Closes it if the peer is
+/// silent or no longer trusted.
 async fn run_heartbeats(shared: &Arc<EndpointState>, connection: &Arc<LinkConnection>) {
     let keys = &shared.config.keys;
     let mut certificates =
@@ -322,9 +332,10 @@ async fn run_heartbeats(shared: &Arc<EndpointState>, connection: &Arc<LinkConnec
                 return;
             }
         }
-        next = match connection.is_rarely_pinged() {
-            true => certificates.next_check(keys),
-            false => actions.next_check,
+        next = if connection.is_rarely_pinged() {
+            certificates.next_check(keys)
+        } else {
+            actions.next_check
         };
         if let Some(seq) = actions.ping {
             connection.send(&Datagram::Ping(own_heartbeat(shared, seq)));
@@ -332,7 +343,10 @@ async fn run_heartbeats(shared: &Arc<EndpointState>, connection: &Arc<LinkConnec
     }
 }
 
-/// Returns the rate that applies. Asks for rare pings, or reports a new payload to a peer that sends them.
+/// Returns the heartbeat rate to use instead of `wanted`, and sends what rare pings need.
+///
+/// The dialling side asks for rare pings at each check, and uses the normal rate until the peer
+/// agrees. After agreeing, the accepting side sends each new payload without waiting for a ping.
 fn negotiate_rate(
     shared: &EndpointState,
     connection: &LinkConnection,
@@ -373,7 +387,8 @@ fn check_heartbeat(
     heartbeat.check(now, stats.udp_rx.datagrams, schedule, stats.path.rtt)
 }
 
-/// Returns a heartbeat of this node.
+/// Returns a heartbeat with the service's current payload, and records that payload for
+/// [`super::reminders`].
 pub(super) fn own_heartbeat(shared: &EndpointState, seq: u64) -> HeartbeatFrame {
     let mut payload =
         shared.service().map(|service| service.heartbeat_payload()).unwrap_or_default();
@@ -438,19 +453,19 @@ pub(super) fn is_other_protocol(error: &ConnectionError) -> bool {
     matches!(error, ConnectionError::ConnectionClosed(close) if close.error_code == TransportErrorCode::crypto(120))
 }
 
-/// Returns the reason of a rejected handshake, unless the certificate verifier has already counted
-/// it.
+/// Returns the reason under which the metrics count a rejected handshake; `None` if the error is no
+/// rejection, or if the certificate verifier has already counted it.
 pub(super) fn uncounted_rejection(error: &ConnectionError) -> Option<RejectionReason> {
     // Alerts that follow a verifier error: handshake failure, certificate errors, and decrypt error
     // for an invalid signature.
-    const JUDGED: [u64; 9] = [40, 42, 43, 44, 45, 46, 48, 49, 51];
+    const VERIFIER_ALERTS: [u64; 9] = [40, 42, 43, 44, 45, 46, 48, 49, 51];
     const CERTIFICATE_REQUIRED: u64 = 116;
     match (rejected_by(error)?, error) {
         (RejectedBy::Peer, _) => Some(RejectionReason::ByPeer),
         (RejectedBy::ThisNode, ConnectionError::TransportError(error)) => {
             match u64::from(error.code) - CRYPTO.start {
                 CERTIFICATE_REQUIRED => Some(RejectionReason::NoCertificate),
-                alert => (!JUDGED.contains(&alert)).then_some(RejectionReason::Protocol),
+                alert => (!VERIFIER_ALERTS.contains(&alert)).then_some(RejectionReason::Protocol),
             }
         }
         (RejectedBy::ThisNode, _) => None,

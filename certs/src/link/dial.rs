@@ -54,7 +54,7 @@ impl Drop for OutcomeReport {
 
 impl EndpointState {
     /// Returns the current connection to a peer, or an error if the peer has an unexpected
-    /// identity.
+    /// identity; `None` without a connection.
     pub(super) fn existing_connection(
         &self,
         to: &LinkTarget,
@@ -79,7 +79,8 @@ impl EndpointState {
                 Ok(Ok(())) => {}
                 // The peer has connected to this node in the meantime.
                 Ok(Err(_)) if self.existing_connection(to).is_some() => {}
-                // That attempt expected another identity: try again.
+                // Another caller started the attempt and expected another identity, so its failure
+                // says nothing about this target.
                 Ok(Err(_)) if dialing.expect != to.expect => {
                     self.table.lock().reset_backoff(to.addr)
                 }
@@ -99,9 +100,10 @@ impl EndpointState {
         if self.closing.is_cancelled() {
             return Err(ConnectError::ShuttingDown);
         }
-        let (state, new) = self.table.lock().dial_state(Instant::now(), to)?;
-        if let (DialState::Dialing(dialing), Some(retry_signal)) = (&state, new) {
-            let (shared, target) = (Arc::clone(self), to.clone());
+        let (state, retry_signal) = self.table.lock().dial_state(Instant::now(), to)?;
+        if let (DialState::Dialing(dialing), Some(retry_signal)) = (&state, retry_signal) {
+            let shared = Arc::clone(self);
+            let target = to.clone();
             let report = OutcomeReport(Arc::clone(&dialing.outcome));
             let attempt = async move {
                 let result = shared.attempt(&target, &retry_signal).await;
@@ -132,7 +134,8 @@ impl EndpointState {
         }
     }
 
-    /// Opens a connection and waits for the first heartbeat of the peer.
+    /// Opens a connection and waits for the first heartbeat of the peer. After a timeout, the
+    /// handshake continues in the background until [`LinkTimeouts::late_handshake`].
     async fn establish(self: &Arc<Self>, to: &LinkTarget) -> Result<(), ConnectError> {
         let LinkTimeouts { handshake: within, late_handshake, .. } =
             LinkTimeouts::new(self.config.profile);
@@ -140,9 +143,12 @@ impl EndpointState {
         if let Ok(result) = timeout(within, &mut handshake).await {
             return result;
         }
-        let (shared, addr, mut changes) = (Arc::clone(self), to.addr, self.changes.subscribe());
+        let shared = Arc::clone(self);
+        let addr = to.addr;
+        let mut changes = self.changes.subscribe();
         self.spawn(async move {
-            // A connection that completes is used like one that the peer has dialled.
+            // Nobody waits for this handshake any more. If it completes, the peer's first heartbeat
+            // brings the connection up. It is dropped if another connection comes up first.
             tokio::select! {
                 biased;
                 _ = handshake => {}
@@ -167,6 +173,8 @@ impl EndpointState {
         })
     }
 
+    /// Dials a peer and waits for its first heartbeat. Stores the connection in `made` as soon as
+    /// it exists, so that the caller can close it after a timeout.
     async fn handshake(
         self: &Arc<Self>,
         to: &LinkTarget,
@@ -209,8 +217,10 @@ impl EndpointState {
         let gateways = self.gateway_failures.lock().order(to.addr, &gateways.unwrap_or_default());
         let mut attempts = JoinSet::new();
         for (turn, gateway) in (0..).zip(&gateways) {
-            let (shared, to, gateway, client) =
-                (Arc::clone(self), to.clone(), *gateway, client.clone());
+            let shared = Arc::clone(self);
+            let to = to.clone();
+            let gateway = *gateway;
+            let client = client.clone();
             let attempt = async move {
                 tokio::time::sleep(ATTEMPT_DELAY * turn).await;
                 (gateway, shared.dial(&to, gateway, client).await)
@@ -222,7 +232,8 @@ impl EndpointState {
         while let Some(done) = attempts.join_next().await {
             match done {
                 Ok((gateway, Ok(quic))) => {
-                    let before = gateways.iter().position(|it| *it == gateway).unwrap_or_default();
+                    let before =
+                        gateways.iter().position(|tried| *tried == gateway).unwrap_or_default();
                     self.gateway_failures.lock().succeeded(
                         Instant::now(),
                         gateway,
@@ -239,6 +250,7 @@ impl EndpointState {
         Err(failure)
     }
 
+    /// Runs one QUIC handshake with `addr`, which is the peer itself or one of its gateways.
     async fn dial(
         &self,
         to: &LinkTarget,
@@ -253,6 +265,8 @@ impl EndpointState {
         connecting.await.map_err(|error| self.dial_error(to, &error))
     }
 
+    /// Converts the error of a handshake. If one side rejected the other, also counts and logs the
+    /// rejection.
     pub(super) fn dial_error(
         &self,
         to: &LinkTarget,
@@ -291,7 +305,8 @@ impl EndpointState {
     /// current certificates. The old one is drained. If this fails, the old one stays while its
     /// certificates are valid.
     pub(super) fn renew(self: &Arc<Self>, old: &Arc<LinkConnection>) {
-        let (shared, old) = (Arc::clone(self), Arc::clone(old));
+        let shared = Arc::clone(self);
+        let old = Arc::clone(old);
         self.spawn(async move {
             let wait = shared.table.lock().jitter(RENEWAL_SPREAD);
             tokio::time::sleep(wait).await;

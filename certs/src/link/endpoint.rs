@@ -74,9 +74,11 @@ pub(super) struct EndpointState {
     enrolment: SetOnce<EnrolmentAcceptor>,
     /// Random number of this start; distinguishes a restarted peer from a second connection.
     pub(super) instance: u64,
+    /// A copy of [`PeerTable::live()`], so that calls find their connection without a lock.
     pub(super) live_connections: ArcSwap<LiveConnections>,
-    /// Set by [`LinkEndpoint::release_clients`].
+    /// Whether new agents are refused, because [`LinkEndpoint::release_clients`] was called.
     is_stopping: AtomicBool,
+    /// Cancelled when the endpoint closes, which ends the tasks of [`Self::spawn`].
     pub(super) closing: CancellationToken,
     pub(super) routes: ArcSwap<GatewayRoutes>,
     pub(super) gateway_failures: Mutex<GatewayFailures>,
@@ -86,6 +88,7 @@ pub(super) struct EndpointState {
     warnings: Mutex<WarningLimiter>,
     admission: Mutex<HandshakeAdmission>,
     handshake_queue: HandshakeQueue,
+    /// The counter that [`LinkEndpoint::changes`] returns.
     pub(super) changes: watch::Sender<u64>,
 }
 
@@ -178,12 +181,12 @@ impl LinkEndpoint {
         drop(table);
         // A peer that connected through a gateway before the route was known must reconnect, so
         // that both sides use the same address for it.
-        let is_elsewhere = |connection: &&Arc<LinkConnection>| {
+        let has_other_addr = |connection: &&Arc<LinkConnection>| {
             let known = routes.addr_of(&connection.peer);
             connection.initiator == Initiator::Remote
                 && known.is_some_and(|known| known != connection.addr)
         };
-        for connection in live.values().filter(is_elsewhere).cloned() {
+        for connection in live.values().filter(has_other_addr).cloned() {
             let reason = "the peer has a new address";
             self.0.spawn(drain(connection, CloseCode::Duplicate, reason, || false));
         }
@@ -201,14 +204,15 @@ impl LinkEndpoint {
         }
     }
 
-    /// Keeps a connection to a peer on the WAN with this heartbeat rate, until
+    /// Keeps a connection to a peer with this heartbeat rate, until
     /// [`LinkEndpoint::stop_monitoring`] or [`LinkEndpoint::disconnect`].
     pub fn monitor(&self, to: &LinkTarget, rate: HeartbeatRate) {
         self.connect(to);
         self.set_heartbeat_rate(to.addr, rate);
     }
 
-    /// Has no effect unless the connection is kept ([`LinkEndpoint::connect`]).
+    /// Changes the heartbeat rate for a peer. Has no effect unless the peer is kept connected
+    /// ([`LinkEndpoint::connect`]).
     pub fn set_heartbeat_rate(&self, addr: SocketAddr, rate: HeartbeatRate) {
         self.0.table.lock().set_heartbeat_rate(addr, rate);
     }
@@ -218,7 +222,8 @@ impl LinkEndpoint {
         self.0.table.lock().stop_keeping(to.addr);
     }
 
-    /// Reverts [`LinkEndpoint::connect`] and closes the connection. Pending calls fail.
+    /// Reverts [`LinkEndpoint::connect`], and closes the connection if this node dialled it.
+    /// Pending calls then fail.
     pub fn disconnect(&self, to: &LinkTarget) {
         let connection = self.0.table.lock().disconnect(to.addr);
         if let Some(connection) = connection {
@@ -231,7 +236,8 @@ impl LinkEndpoint {
     /// no more calls, unless it is needed again.
     pub fn disconnect_when_idle(&self, to: &LinkTarget) {
         let Some(connection) = self.0.table.lock().disconnect_when_idle(to.addr) else { return };
-        let (shared, addr) = (Arc::clone(&self.0), to.addr);
+        let shared = Arc::clone(&self.0);
+        let addr = to.addr;
         let is_kept = move || shared.table.lock().is_wanted(addr);
         self.0.spawn(drain(
             connection,
@@ -291,9 +297,13 @@ impl LinkEndpoint {
         self.0.table.lock().paths()
     }
 
-    /// Lets peers that have failed be dialled again one at a time, each after a random part of this time, and
-    /// later while another one is connected. Until then, calls to them fail. Thousands of agents would otherwise
-    /// keep their servers busy with refusals. After the loss of the last connection, the other peers need not wait.
+    /// Spreads the retries to failed peers over time, because thousands of agents would otherwise
+    /// keep their servers busy with refusals. Zero turns this off.
+    ///
+    /// While no peer is connected, the peers are dialled one at a time, each after a random delay
+    /// of up to `spread`. While a peer is connected, the delay is up to eight times as long. Calls
+    /// to a peer fail until its retry is due. When the last connection is lost, the other peers may
+    /// be dialled at once.
     pub fn spread_retries(&self, spread: Duration) {
         self.0.table.lock().retry_spread = spread;
     }
@@ -386,14 +396,14 @@ impl EndpointState {
         }
     }
 
-    /// Logs a warning, unless the same one was logged recently.
+    /// Logs a warning, unless one with the same IP address and reason was logged recently.
     pub(super) fn warn_once(&self, addr: SocketAddr, what: &str, reason: &str) {
         if self.warnings.lock().should_log(Instant::now(), addr.ip(), reason) {
             warn!(%addr, reason, me = %self.config.me, "{what}");
         }
     }
 
-    /// Counts a rejected handshake.
+    /// Counts a rejected handshake in the metrics; does nothing for `None`.
     pub(super) fn count_rejection(&self, reason: Option<RejectionReason>) {
         if let Some(reason) = reason {
             self.config.keys.metrics().count_rejection(reason);
@@ -431,6 +441,7 @@ async fn drain(
     }
 }
 
+/// Fails if this node's certificate does not match its configured identity.
 fn check_identity(config: &LinkConfig) -> Result<(), EndpointError> {
     let certificate = config.keys.identity();
     let me = &config.me;

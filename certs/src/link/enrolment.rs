@@ -44,10 +44,12 @@ pub(crate) const REQUEST_LEN_MAX: usize = 64 << 10;
 /// Longest reply: a certificate and a few settings.
 const REPLY_LEN_MAX: usize = 64 << 10;
 
-/// Time for the request and its reply. The server may ask others about the credentials.
+/// Time for the request and its reply. It is long because the server may need requests of its own
+/// to check the credentials.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Interval at which a waiting agent shows that it still exists.
+/// Interval of QUIC's keep-alive packets while an agent waits for its reply. An enrolment has no
+/// heartbeats.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// TLS alert of a server that does not accept the protocol name (RFC 7301, section 3.2).
@@ -72,7 +74,7 @@ impl ChannelBinding {
         hmac::sign(&key, &self.0).as_ref().to_vec()
     }
 
-    /// Tells whether the other side knows a secret.
+    /// Tells whether `proof` was made by [`Self::prove`] with this secret on this connection.
     pub fn verify(&self, secret: &[u8], proof: &[u8]) -> bool {
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
         hmac::verify(&key, &self.0, proof).is_ok()
@@ -82,7 +84,7 @@ impl ChannelBinding {
 /// The agent at the other end of an enrolment.
 pub struct EnrolmentPeer {
     pub from: SocketAddr,
-    /// Identity in its certificate; `None` if it has shown none.
+    /// Identity in the agent's current certificate; `None` if it has shown none.
     pub holder: Option<Identity>,
     pub binding: ChannelBinding,
 }
@@ -96,12 +98,14 @@ pub trait EnrolmentService: Send + Sync + 'static {
 pub(super) struct EnrolmentAcceptor {
     service: Arc<dyn EnrolmentService>,
     limits: Mutex<EnrolmentLimits>,
-    /// For all connections. Their TLS settings are created one by one.
+    /// QUIC settings for all accepted connections. [`Self::accept`] adds new TLS settings to each
+    /// one.
     settings: ServerConfig,
 }
 
 impl EnrolmentAcceptor {
-    /// Changes the settings of the endpoint.
+    /// Also shrinks the receive window of the endpoint's new connections to the longest request.
+    /// [`Self::serve_if_requested`] restores it for links, whose peers have shown a certificate.
     pub(super) fn new(
         config: &LinkConfig,
         quic: &Endpoint,
@@ -111,7 +115,8 @@ impl EnrolmentAcceptor {
         let mut transport = transport::transport(config.profile);
         transport.receive_window(VarInt::from_u32(REQUEST_LEN_MAX as u32));
         settings.transport_config(Arc::new(transport));
-        // Both must encrypt address validation tokens with the same key.
+        // The endpoint and `accept` must use the same settings, because these contain the key for
+        // address validation tokens.
         quic.set_server_config(Some(settings.clone()));
         Ok(Self { service: Arc::new(service), limits: Mutex::default(), settings })
     }
@@ -135,8 +140,9 @@ impl EnrolmentAcceptor {
         }
     }
 
-    /// Serves a connection until it is closed if it is an enrolment. Returns whether it is.
-    /// `holder` is the identity in the peer's certificate, if it has shown one.
+    /// If the peer has asked for an enrolment, serves it, closes the connection and returns true.
+    /// Otherwise the connection is a link, and gets its full receive window. `holder` is the
+    /// identity in the peer's certificate, if it has shown one.
     pub(super) async fn serve_if_requested(
         &self,
         quic: &Connection,
@@ -221,7 +227,8 @@ pub(crate) async fn request(
 }
 
 async fn exchange(quic: &Connection, body: &[u8]) -> Result<Bytes, String> {
-    let closed = || quic.close_reason().map_or("connection lost".to_owned(), |it| reason(&it));
+    let closed =
+        || quic.close_reason().map_or("connection lost".to_owned(), |error| reason(&error));
     let (mut send, mut receive) = quic.open_bi().await.map_err(|error| reason(&error))?;
     // Fails if the server rejects the request before it has read all of it. The reply says why.
     let _ = send.write_all(body).await;

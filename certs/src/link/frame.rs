@@ -23,10 +23,10 @@ use crate::link::{DEADLINE_MAX, RequestKind, channel, probe::EchoReply};
 
 const VERSION: u8 = 1;
 
-/// Length of a request header.
+/// Bytes of the version, the kind and the deadline that precede the body of a request.
 pub(super) const HEADER_LEN: usize = 7;
 
-/// Length of a reply status.
+/// Bytes of the status that precedes the body of a reply.
 pub(super) const STATUS_LEN: usize = 2;
 
 /// Status of a successful reply.
@@ -45,6 +45,7 @@ const ECHO_REPLY: u8 = 8;
 /// Length of the tag before an application datagram.
 pub(super) const DATAGRAM_TAG_LEN: usize = 1;
 
+/// Bytes of the tag, the instance and the sequence number that precede the payload of a heartbeat.
 const HEARTBEAT_LEN: usize = 17;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -56,6 +57,8 @@ pub(super) struct RequestHeader {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct HeartbeatFrame {
     pub(super) instance: u64,
+    /// Number of a ping, starting at 1. A pong repeats the number of its ping, and
+    /// [`Datagram::Rare`] has 0.
     pub(super) seq: u64,
     pub(super) payload: Bytes,
 }

@@ -16,15 +16,18 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+/// Number of handshakes that may hold a turn at the same time.
 const TURNS: usize = 16;
 
-/// After this time, a handshake continues without its turn. Peers that stall must not stop the others.
+/// After this time, a handshake passes its turn on and continues without it, so that peers that
+/// stall cannot block the queue.
 const TURN_TIME: Duration = Duration::from_millis(400);
 
-/// Half of the time that a peer has for its handshake.
+/// Longest wait for a turn: half of the 2 s that a peer in a LAN allows for its handshake.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Enough to use each turn that becomes free.
+/// Maximum number of waiting handshakes during an overload. It is enough to fill each turn that
+/// becomes free.
 const OVERLOADED_WAITING_MAX: usize = TURNS / 2;
 
 pub(super) struct HandshakeQueue {
@@ -35,11 +38,13 @@ pub(super) struct HandshakeQueue {
 #[derive(Default)]
 struct QueueState {
     waiting: usize,
-    /// Extended by each refusal.
+    /// Until when the queue is kept short. A wait that times out starts an overload, and each
+    /// refusal extends it to [`WAIT_MAX`] from then.
     overloaded_until: Option<Instant>,
 }
 
-/// The default is that of a peer that need not wait.
+/// Permission to run a handshake. The default holds no permit, and is for peers that skip the
+/// queue.
 #[derive(Default)]
 pub(super) struct HandshakeTurn<'a>(Option<SemaphorePermit<'a>>);
 
@@ -50,7 +55,8 @@ impl HandshakeQueue {
 
     /// Tells whether a further peer may wait. The caller must refuse it otherwise.
     pub(super) fn admit(&self) -> bool {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         let is_overloaded = state.overloaded_until.is_some_and(|until| now < until);
         let is_full = is_overloaded && state.waiting >= OVERLOADED_WAITING_MAX;
         if is_full {
@@ -59,7 +65,8 @@ impl HandshakeQueue {
         !is_full
     }
 
-    /// Returns `None` if the handshake must be refused. Must only be cancelled when the endpoint closes.
+    /// Waits for a turn; `None` after [`WAIT_MAX`], when the handshake must be refused. The future
+    /// must only be dropped when the endpoint closes, because it would stay counted as waiting.
     pub(super) async fn wait(&self) -> Option<HandshakeTurn<'_>> {
         self.state.lock().waiting += 1;
         let permit = timeout(WAIT_MAX, self.turns.acquire()).await.ok().and_then(Result::ok);
@@ -73,7 +80,8 @@ impl HandshakeQueue {
 }
 
 impl HandshakeTurn<'_> {
-    /// Passes the turn on when the handshake has ended or takes too long.
+    /// Runs a handshake to its end, and passes the turn on then or after [`TURN_TIME`], whichever
+    /// is earlier.
     pub(super) async fn run<T>(self, handshake: impl Future<Output = T>) -> T {
         let mut handshake = std::pin::pin!(handshake);
         if let Ok(result) = timeout(TURN_TIME, &mut handshake).await {

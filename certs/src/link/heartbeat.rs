@@ -31,35 +31,43 @@ use crate::link::{HeartbeatRate, NetworkProfile, frame::HeartbeatFrame};
 /// How long a ping can remain unanswered before the connection has failed.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1900);
 
-/// The same if packets arrive, but no heartbeats.
+/// How long a ping can remain unanswered while other packets still arrive from the peer.
 const HANG_TIMEOUT: Duration = Duration::from_millis(4100);
 
-/// How long a peer that sends pings can be silent.
+/// How long the accepting side in a LAN waits for any packet before the connection has failed. It
+/// waits twice as long for a heartbeat.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(2200);
 
 /// Interval between pings after an unanswered one.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Additional time for an answer before pings are repeated: twice the round-trip time plus a
-/// margin, within these limits.
-const ANSWER_GRACE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(600));
+/// Limits of the time that a ping may stay unanswered before the quick retries begin. That time is
+/// twice the round trip plus 100 ms: 260 ms for a round trip of 80 ms.
+const ANSWER_GRACE_MIN: Duration = Duration::from_millis(200);
+const ANSWER_GRACE_MAX: Duration = Duration::from_millis(600);
 
-/// Interval of the checks if the peer sends pings.
+/// Longest time between two checks on a side that expects pings and sends none.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Interval of the checks without heartbeats, because certificates can expire.
+/// Longest time between any two checks. A connection without heartbeats needs them, too, because
+/// its certificates can expire.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A check that is later than this was delayed by this node, for example by suspension or overload.
+/// A check that runs at least this late was delayed by this node, for example by suspension or
+/// overload.
 const LOCAL_DELAY_MIN: Duration = Duration::from_millis(500);
 
-/// The timeouts allow for this round-trip time. A longer one extends them.
+/// The longest round trip that [`ANSWER_TIMEOUT`] and [`HANG_TIMEOUT`] allow for. A longer round
+/// trip extends both by the difference.
 const RTT_EXPECTED_MAX: Duration = Duration::from_millis(300);
 
-/// If this many bytes arrive between two checks, a long transfer is under way: at least 130 kbit/s.
+/// If this many bytes arrive between two checks, a long transfer is under way. With checks 250 ms
+/// apart, that is 130 kbit/s.
 const TRANSFER_LEN_MIN: u64 = 4 << 10;
 
-/// From this loss, a connection is pinged at the fast rate. A datacenter can only be lossy above it.
+/// Percentage of lost pings from which the fast rate replaces the normal rate. It is below the loss
+/// at which a datacenter counts as lossy, so that the recovery of a lossy datacenter is measured at
+/// the fast rate.
 const FAST_FROM_PERCENT: u32 = 7;
 
 /// Which side dialled the connection.
@@ -74,6 +82,7 @@ pub(super) enum Initiator {
 pub(super) struct HeartbeatSchedule {
     /// `None` if this side sends no pings.
     ping_interval: Option<Duration>,
+    /// Whether the connection fails if the peer's pings stop.
     expects_pings: bool,
     /// Whether this side sends no pings while the peer does.
     defers_to_peer: bool,
@@ -85,14 +94,19 @@ pub(super) struct HeartbeatMonitor {
     started: Instant,
     /// Scheduled time of the next check.
     next_check: Instant,
+    /// When the last heartbeat arrived, or the data of a long transfer that delays heartbeats.
     pub(super) last_heard: Instant,
-    /// When the first unanswered ping was sent.
+    /// When the first unanswered ping was sent; `None` if no answer is outstanding. Local delays
+    /// and long transfers move this time forward.
     pub(super) unanswered_since: Option<Instant>,
     last_ping: Option<Instant>,
     pings_sent: u64,
+    /// When the peer's last ping arrived; `None` if it has sent none.
     last_peer_ping: Option<Instant>,
-    /// Time of the last packet of any kind, and the number of packets.
+    /// When a packet of any kind was last noticed. Packets other than heartbeats are only noticed
+    /// at the next check.
     last_packet: Instant,
+    /// QUIC's totals of received packets and bytes at the last check.
     packets_received: u64,
     bytes_received: u64,
     pub(super) pings: RecentPings,
@@ -103,6 +117,7 @@ pub(super) struct HeartbeatMonitor {
 /// Which of the recent pings of both sides were received.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RecentPings {
+    /// Pings of this node; one counts as received when its pong arrives.
     own: LossWindow,
     peer: LossWindow,
 }
@@ -110,7 +125,7 @@ pub(super) struct RecentPings {
 /// Result of a check.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct HeartbeatActions {
-    /// Sequence number of the ping to send now.
+    /// Sequence number of the ping to send now; `None` if no ping is due.
     pub(super) ping: Option<u64>,
     pub(super) next_check: Instant,
 }
@@ -127,7 +142,8 @@ pub(super) enum PathFailure {
 }
 
 impl HeartbeatSchedule {
-    /// Returns the schedule for a connection. A new connection is always pinged.
+    /// Returns the schedule for a connection. `proven` tells whether a heartbeat of the peer has
+    /// arrived. Until then, the dialling side on the WAN pings fast, whatever `rate` says.
     pub(super) fn new(
         profile: NetworkProfile,
         initiator: Initiator,
@@ -150,7 +166,8 @@ impl HeartbeatSchedule {
                 let rate = if proven { rate } else { HeartbeatRate::Fast };
                 Self { ping_interval: rate.interval(), ..Self::default() }
             }
-            // Pings from the peer do not prove that requests reach it.
+            // The peer's pings do not prove that requests reach the peer. So they only replace this
+            // side's pings below the fast rate, which is used while requests are pending.
             (NetworkProfile::Wan, Initiator::Remote) => Self {
                 ping_interval: rate.interval(),
                 expects_pings: false,
@@ -175,7 +192,8 @@ impl HeartbeatRate {
     }
 }
 
-/// Returns how much longer than usual an answer takes with this round-trip time.
+/// Returns by how much a round trip exceeds [`RTT_EXPECTED_MAX`]: 200 ms for 500 ms, and zero for
+/// 80 ms.
 pub(super) fn excess_rtt(rtt: Duration) -> Duration {
     rtt.saturating_sub(RTT_EXPECTED_MAX)
 }
@@ -183,18 +201,24 @@ pub(super) fn excess_rtt(rtt: Duration) -> Duration {
 impl RecentPings {
     /// Returns the number of pings, and how many of them were lost.
     pub(super) fn counts(&self) -> (u32, u32) {
-        let ((own, own_lost), (peer, peer_lost)) = (self.own.counts(), self.peer.counts());
+        let (own, own_lost) = self.own.counts();
+        let (peer, peer_lost) = self.peer.counts();
         (own + peer, own_lost + peer_lost)
     }
 
-    /// Returns the rate to use instead of `wanted`. Fast pings show sooner that a lossy line is normal again.
+    /// Returns the fast rate instead of the normal one while many pings are lost, because fast
+    /// pings show sooner that the line has recovered.
+    ///
+    /// The loss refers to at least 64 pings, so a new connection needs five losses: 4 of 64 are
+    /// 6.25 %, and 5 are 7.8 %.
     pub(super) fn adjust(&self, wanted: HeartbeatRate) -> HeartbeatRate {
         let (count, lost) = self.counts();
         let is_lossy = lost * 100 >= FAST_FROM_PERCENT * count.max(window::LEN);
         if wanted == HeartbeatRate::Normal && is_lossy { HeartbeatRate::Fast } else { wanted }
     }
 
-    /// Adds the pings of the previous connection. A line that loses many packets also loses its connections.
+    /// Adds the pings of the previous connection. A line that loses many packets also loses its
+    /// connections, and would otherwise look healthy after each reconnect.
     pub(super) fn inherit(&mut self, earlier: &Self) {
         self.own.inherit(&earlier.own);
         self.peer.inherit(&earlier.peer);
@@ -236,7 +260,7 @@ impl HeartbeatMonitor {
         let mut actions = HeartbeatActions { ping: None, next_check: now + IDLE_CHECK_INTERVAL };
         if let Some(interval) = schedule.ping_interval {
             let failure_at = self.check_answer(now, excess_rtt(rtt))?;
-            let grace = (rtt * 2 + ANSWER_GRACE.0 / 2).clamp(ANSWER_GRACE.0, ANSWER_GRACE.1);
+            let grace = (rtt * 2 + ANSWER_GRACE_MIN / 2).clamp(ANSWER_GRACE_MIN, ANSWER_GRACE_MAX);
             if now >= self.next_ping(interval, grace, schedule.defers_to_peer) {
                 self.pings_sent += 1;
                 self.last_ping = Some(now);
@@ -268,7 +292,8 @@ impl HeartbeatMonitor {
 
     /// Handles a ping of the peer. Returns whether the payload has changed.
     pub(super) fn receive_ping(&mut self, now: Instant, heartbeat: &HeartbeatFrame) -> bool {
-        // Ignore sequence numbers that are impossible after this time.
+        // Ignore sequence numbers that the peer cannot have reached, even with a ping every 10 ms:
+        // after 2 s, those above 210. They would count as a long run of losses.
         let possible = now.duration_since(self.started).as_millis() as u64 / 10 + 10;
         if heartbeat.seq <= possible {
             self.pings.peer.receive(heartbeat.seq);
@@ -278,16 +303,19 @@ impl HeartbeatMonitor {
         self.receive(now, heartbeat)
     }
 
-    /// Takes the total number of received bytes, before each check. The data of a long transfer shows that the peer
-    /// is alive, while its heartbeats wait behind that data.
+    /// Restarts the wait for a pong if a long transfer is arriving. Its data shows that the peer is
+    /// alive, while the pong waits behind that data. Call this before each check, with the total
+    /// number of received bytes.
     pub(super) fn note_received_bytes(&mut self, now: Instant, bytes: u64) {
         let before = std::mem::replace(&mut self.bytes_received, bytes);
         if self.unanswered_since.is_some() && bytes - before >= TRANSFER_LEN_MIN {
-            (self.last_heard, self.unanswered_since) = (now, Some(now));
+            self.last_heard = now;
+            self.unanswered_since = Some(now);
         }
     }
 
-    /// Returns whether the payload has changed.
+    /// Records that a heartbeat of any kind has arrived. Returns whether its payload differs from
+    /// the previous one.
     pub(super) fn receive(&mut self, now: Instant, heartbeat: &HeartbeatFrame) -> bool {
         self.last_heard = now;
         self.last_packet = now;
@@ -299,8 +327,8 @@ impl HeartbeatMonitor {
         true
     }
 
-    /// A late check means that this node was delayed and has not processed all received packets
-    /// yet.
+    /// Extends the timeouts by the time that this check is late. This node was then delayed itself,
+    /// and may not have processed the peer's packets yet.
     fn compensate_local_delay(&mut self, now: Instant) {
         let late = now.saturating_duration_since(self.next_check);
         if late < LOCAL_DELAY_MIN {
@@ -312,7 +340,8 @@ impl HeartbeatMonitor {
             self.unanswered_since.map(|first_unanswered| (first_unanswered + late).min(now));
     }
 
-    /// Returns when the connection fails unless something is received.
+    /// Fails if a ping has been unanswered for too long. Otherwise returns when that will be the
+    /// case; `None` if no answer is outstanding. `excess` extends the timeouts.
     fn check_answer(&self, now: Instant, excess: Duration) -> Result<Option<Instant>, PathFailure> {
         let Some(first_unanswered) = self.unanswered_since else { return Ok(None) };
         let expected = first_unanswered + excess;
@@ -320,12 +349,14 @@ impl HeartbeatMonitor {
         self.check_timeouts(now, silence_timeout, expected + HANG_TIMEOUT).map(Some)
     }
 
-    /// The same for a peer that sends pings.
+    /// Fails if a peer that should send pings has been silent for too long. Otherwise returns when
+    /// that will be the case.
     fn check_silence(&self, now: Instant) -> Result<Instant, PathFailure> {
         let silence_timeout = self.last_packet.max(self.last_heard) + SILENCE_TIMEOUT;
         self.check_timeouts(now, silence_timeout, self.last_heard + SILENCE_TIMEOUT * 2)
     }
 
+    /// Fails if one of the two times has passed, and otherwise returns the earlier one.
     fn check_timeouts(
         &self,
         now: Instant,
@@ -345,9 +376,13 @@ impl HeartbeatMonitor {
     }
 
     /// Returns when to send the next ping.
+    ///
+    /// With an interval of 1 s and a grace of 260 ms, an unanswered ping at 0 ms is followed by
+    /// pings at 260, 510 and 760 ms. A side that defers to its peer only pings when the peer has
+    /// not done so for one and a half intervals.
     fn next_ping(&self, interval: Duration, grace: Duration, defers_to_peer: bool) -> Instant {
         let Some(pinged) = self.last_ping else {
-            // While the peer sends pings, none are necessary from the start.
+            // The first ping is due at once, unless this side defers to a peer that already pings.
             let peer = self.last_peer_ping.filter(|_| defers_to_peer);
             return peer.map_or(self.started, |peer| peer + interval * 3 / 2);
         };

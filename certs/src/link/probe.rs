@@ -19,7 +19,8 @@ use crate::{
     },
 };
 
-/// Leaves time for test packets within the usual deadline of a request.
+/// Longest wait for the connection of a probe. It leaves time for the test packets within the usual
+/// deadline of a request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The number of test packets, and the time between two of them.
@@ -43,9 +44,11 @@ pub struct PathMeasurement {
     pub certificate_expiry: Option<OffsetDateTime>,
     /// The largest packet that the peer has acknowledged, with IP and UDP headers.
     pub packet_len: u16,
-    /// Test packets without a response. Versions before 0.4 do not respond: for them, it is QUIC's own count.
-    /// `None` if the round trip has left no time for them.
+    /// Percentage of the test packets that got no response; `None` if the deadline left no time to
+    /// send any. Versions before 0.4 do not respond, so QUIC's own count of lost packets is used
+    /// for them.
     pub loss_percent: Option<u32>,
+    /// Median round-trip time of the test packets, or QUIC's estimate if none got a response.
     pub rtt: Duration,
     /// How far the peer's clock is ahead, to within half a round trip; `None` without a response.
     pub clock_ahead: Option<time::Duration>,
@@ -57,6 +60,7 @@ pub enum TcpResponse {
     Open,
     /// The machine, or a firewall, responds that the port is closed.
     Refused,
+    /// No response in time, or an error other than a refusal.
     None,
 }
 
@@ -85,22 +89,26 @@ impl LinkEndpoint {
         to: &LinkTarget,
         deadline: Instant,
     ) -> Result<PathMeasurement, ConnectError> {
-        let (addr, config) = (to.addr, &self.0.config);
+        let addr = to.addr;
+        let config = &self.0.config;
         let failed = |reason: String| ConnectError::Failed { addr, reason: reason.into() };
         let mut client = transport::client(&config.keys, config.profile, &to.expect)
             .map_err(|error| failed(error.to_string()))?;
-        // Only the WAN searches for the largest packet in small steps.
+        // Use the WAN's settings in a LAN, too: only they search for the largest packet size in
+        // small steps.
         client.transport_config(Arc::new(transport::transport(NetworkProfile::Wan)));
         let after = HANDSHAKE_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
         let connected = timeout(after, self.0.connect_quic(to, client)).await;
         let quic = connected.unwrap_or(Err(ConnectError::Timeout { addr, after }))?;
         let before = quic.stats();
         let exchanged = self.exchange_echoes(&quic, deadline).await;
-        let (stats, chain) = (quic.stats(), certificate_monitor::peer_chain(&quic));
+        let stats = quic.stats();
+        let chain = certificate_monitor::peer_chain(&quic);
         quic.close((CloseCode::Unwanted as u32).into(), b"the probe is over");
         // In TLS 1.3, the peer rejects this node's certificate only after the handshake has ended on this side.
         let (sent, mut samples) = exchanged.map_err(|error| self.0.dial_error(to, &error))?;
-        let (lost, of) = match samples.len() {
+        let (lost, total) = match samples.len() {
+            // The peer acknowledges the test packets without responding, as versions before 0.4 do.
             0 if sent > 0 && stats.frame_rx.acks > before.frame_rx.acks => (
                 stats.path.lost_packets - before.path.lost_packets,
                 stats.path.sent_packets - before.path.sent_packets,
@@ -112,10 +120,11 @@ impl LinkEndpoint {
         let expiry = certificate_monitor::next_expiry(&config.keys, &chain);
         Ok(PathMeasurement {
             peer: self.0.identity_of(&chain).map_err(failed)?,
-            certificate_expiry: expiry.and_then(|it| OffsetDateTime::from_unix_timestamp(it).ok()),
+            certificate_expiry: expiry
+                .and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok()),
             packet_len: stats.path.current_mtu
                 + if is_v4 { HEADERS_LEN_V4 } else { HEADERS_LEN_V6 },
-            loss_percent: (lost * 100).checked_div(of).map(|percent| percent.min(100) as u32),
+            loss_percent: (lost * 100).checked_div(total).map(|percent| percent.min(100) as u32),
             rtt: samples.get(samples.len() / 2).map_or(stats.path.rtt, |sample| sample.rtt),
             clock_ahead: samples.first().map(|fastest| fastest.clock_ahead),
         })
@@ -143,8 +152,10 @@ impl LinkEndpoint {
         deadline: Instant,
     ) -> Result<(usize, Vec<EchoSample>), quinn::ConnectionError> {
         let wait = quic.rtt() * 2 + ECHO_MARGIN;
-        let (mut pending, mut samples) = (BTreeMap::new(), Vec::new());
-        let (mut ticks, mut end) = (interval(ECHO_INTERVAL), deadline);
+        let mut pending = BTreeMap::new();
+        let mut samples = Vec::new();
+        let mut ticks = interval(ECHO_INTERVAL);
+        let mut end = deadline;
         loop {
             let sent = pending.len() + samples.len();
             let may_send = sent < ECHOES && Instant::now() + wait < deadline;
@@ -172,7 +183,11 @@ impl LinkEndpoint {
         }
     }
 
-    /// Assumes that the peer has read its clock in the middle of the round trip.
+    /// Measures the round trip and the offset of the peer's clock, assuming that the peer read its
+    /// clock halfway through the round trip.
+    ///
+    /// A packet leaves at 100 ms and returns at 140 ms with the peer's time of 150 ms. The peer
+    /// read its clock at 120 ms, so it is 30 ms ahead.
     fn sample(&self, sent_at: Instant, reply: EchoReply) -> EchoSample {
         let rtt = sent_at.elapsed();
         let own = micros(self.clock().now() - rtt / 2);

@@ -13,7 +13,8 @@ use crate::link::{connection::own_heartbeat, endpoint::EndpointState};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// 10,000 connections take two seconds.
+/// Number of connections that are woken together. With [`BATCH_PAUSE`] after each batch, 10,000
+/// connections take 200 × 10 ms = 2 s.
 const BATCH_LEN: usize = 50;
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
 
@@ -21,6 +22,7 @@ const BATCH_PAUSE: Duration = Duration::from_millis(10);
 #[derive(Debug, Default)]
 pub(super) struct OwnPayload {
     last: Bytes,
+    /// How often the payload has changed since the start.
     changes: u64,
 }
 
@@ -35,6 +37,7 @@ pub(super) async fn run(shared: Arc<EndpointState>) {
     let mut known = None;
     loop {
         sleep(CHECK_INTERVAL).await;
+        // Only called to record the current payload.
         own_heartbeat(&shared, 0);
         // Changes are counted, because a pong may have carried a payload that only lasted a moment.
         let current =
@@ -46,6 +49,7 @@ pub(super) async fn run(shared: Arc<EndpointState>) {
         let rare: Vec<_> = connections.values().filter(|it| it.is_rarely_pinged()).collect();
         for batch in rare.chunks(BATCH_LEN) {
             for connection in batch {
+                // The rate stays the same. The notification wakes the connection's heartbeat task.
                 connection.heartbeat_rate.send_modify(|_| {});
             }
             sleep(BATCH_PAUSE).await;

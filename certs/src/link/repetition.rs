@@ -28,24 +28,30 @@ use crate::link::{channel::driver::Outbox, connection::LinkConnection, frame::Da
 /// Longest body that fits into a datagram of every path, with its headers.
 const BODY_LEN_MAX: usize = 1100;
 
-/// Bodies from this length take a noticeable time on the wire.
+/// A body of at least this length delays the frames behind it, so those are repeated for
+/// [`AFTER_LONG_BODY`].
 const LONG_BODY_LEN: usize = 64 << 10;
 
-/// With a shorter round trip, nobody notices a second one.
+/// Nothing is repeated on a path with a shorter round trip, where a retransmission is too fast to
+/// be noticed.
 const RTT_MIN: Duration = Duration::from_millis(10);
 
-/// The copy follows after the round-trip time divided by this. Losses come in bursts.
+/// A copy follows its original after the round-trip time divided by this: 10 ms for 80 ms. Losses
+/// come in bursts, so an immediate copy would often be lost, too.
 const DELAY_DIVISOR: u32 = 8;
 
-/// How long frames are repeated after a loss. Heartbeats alone meet a loss of 1 % within this time.
+/// How long frames are repeated after a lost packet. The normal rate sends 300 heartbeats in this
+/// time, so at 1 % loss another packet is very likely lost, and repetition stays on.
 const AFTER_LOSS: Duration = Duration::from_secs(300);
 
 const AFTER_LONG_BODY: Duration = Duration::from_secs(5);
 
-/// Maximum number of copies that wait for their turn, so that they add little to a congested path.
+/// Maximum number of copies that wait to be sent on a connection. Further frames are not repeated,
+/// so that copies add little to a congested path.
 const WAITING_MAX: usize = 16;
 
-/// What the channels of a connection share.
+/// Decides for all channels of a connection whether frames are repeated, and passes received copies
+/// to their channels.
 #[derive(Debug)]
 pub(super) struct Repetitions {
     state: Mutex<RepetitionState>,
@@ -54,9 +60,11 @@ pub(super) struct Repetitions {
 
 #[derive(Debug, Default)]
 struct RepetitionState {
+    /// QUIC's total of lost packets at the last heartbeat check.
     lost_packets: u64,
+    /// Until when frames are repeated; `None` before the first loss or long body.
     needed_until: Option<Instant>,
-    /// The receivers of copies, by stream.
+    /// The outbox that receives the copies for each channel, by the ID of the channel's stream.
     channels: BTreeMap<u64, Weak<Outbox>>,
 }
 
@@ -68,7 +76,8 @@ pub(super) struct Repeater {
 }
 
 impl Repetitions {
-    /// Takes the number of packets that this side has lost so far.
+    /// Turns repetition on for [`AFTER_LOSS`] if `lost_packets`, the total number of packets that
+    /// this side has lost, has grown.
     pub(super) fn note_losses(&self, lost_packets: u64, now: Instant) {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.lost_packets, lost_packets) < lost_packets {
@@ -84,6 +93,8 @@ impl Repetitions {
         }
     }
 
+    /// Tells whether a frame with a body of this length should be repeated. A long body is not
+    /// repeated itself, but turns repetition on for the frames that follow it.
     fn is_needed(&self, body_len: usize, now: Instant) -> bool {
         let mut state = self.state.lock();
         if body_len >= LONG_BODY_LEN {
@@ -100,13 +111,15 @@ impl Default for Repetitions {
 }
 
 impl Repeater {
-    /// Also makes `outbox` the receiver of the peer's copies for this stream.
+    /// Creates the repeater for the channel on `stream`, and registers `outbox` to receive the
+    /// peer's copies for that channel.
     pub(super) fn new(
         connection: &Arc<LinkConnection>,
         stream: quinn::StreamId,
         outbox: &Arc<Outbox>,
     ) -> Self {
-        let (stream, mut state) = (u64::from(stream), connection.repetitions.state.lock());
+        let stream = u64::from(stream);
+        let mut state = connection.repetitions.state.lock();
         state.channels.retain(|_, outbox| outbox.strong_count() > 0);
         state.channels.insert(stream, Arc::downgrade(outbox));
         Self { connection: Arc::downgrade(connection), stream }

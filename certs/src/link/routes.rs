@@ -26,11 +26,13 @@ pub(super) const ATTEMPT_DELAY: Duration = Duration::from_secs(1);
 /// Gateways and virtual addresses of peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GatewayRoutes {
+    /// The addresses of each peer's gateways, by the address that identifies the peer.
     gateways: BTreeMap<SocketAddr, Arc<[SocketAddr]>>,
+    /// The address that identifies each server, by its datacenter and lower-case name.
     peer_addrs: BTreeMap<(Datacenter, NodeName), SocketAddr>,
 }
 
-/// Gateways that recently did not respond.
+/// When each gateway last failed to respond. A successful handshake removes its entry.
 #[derive(Debug, Default)]
 pub(super) struct GatewayFailures(BTreeMap<SocketAddr, Instant>);
 
@@ -58,13 +60,15 @@ impl GatewayRoutes {
         self.gateways.iter().filter(is_new).map(|(addr, _)| *addr)
     }
 
-    /// Returns the address of an authenticated server.
+    /// Returns the address that identifies an authenticated server; `None` for a client agent, or a
+    /// server without a route.
     pub(super) fn addr_of(&self, peer: &Identity) -> Option<SocketAddr> {
         let node = peer.node.as_ref().filter(|_| peer.role == topology::NodeRole::Server)?;
         self.peer_addrs.get(&key(&peer.dc, node)).copied()
     }
 }
 
+/// Returns the key of a server in `peer_addrs`. The name is converted to lower case, because
 /// Consul's certificates contain lower-case names.
 fn key(dc: &Datacenter, node: &NodeName) -> (Datacenter, NodeName) {
     let lower = NodeName::new(node.as_str().to_ascii_lowercase());
@@ -91,7 +95,8 @@ impl GatewayFailures {
         self.0.insert(gateway, now);
     }
 
-    /// Notes that a gateway worked, and that those tried before it did not.
+    /// Notes that a gateway worked, and that the gateways in `before`, which were tried earlier,
+    /// did not.
     pub(super) fn succeeded(&mut self, now: Instant, gateway: SocketAddr, before: &[SocketAddr]) {
         self.0.remove(&gateway);
         self.0.extend(before.iter().map(|gateway| (*gateway, now)));

@@ -26,13 +26,18 @@ use crate::{
     progress::{self, EXTENSION_MAX, Progress},
 };
 
-/// Maximum time in which a body does not advance, however late its deadline is.
+/// A request is abandoned if its body makes no progress for this long, however late its deadline
+/// is.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longest body whose number is only limited by the number of streams.
+/// Request bodies up to this length are read at once. A longer body needs one of the connection's
+/// few permits ([`super::LinkLimits::large_bodies`]), which limits the memory that a peer can
+/// occupy.
 const SMALL_BODY_LEN: usize = 64 << 10;
 
-/// A longer reply keeps a thin line busy for a noticeable time.
+/// Longest reply that counts as short. A longer reply keeps a thin line busy for a noticeable time.
+/// On the WAN it therefore gets a stream of its own ([`channel::long_reply`]), which is reset if
+/// the caller cancels.
 pub(super) const SHORT_REPLY_LEN_MAX: usize = 16 << 10;
 
 /// Longest reason of a rejection.
@@ -49,11 +54,12 @@ struct StreamStart {
 enum ReadRequestError {
     /// Reply with this rejection.
     Reject(ServiceRejection),
-    /// The caller has cancelled or violated the protocol.
+    /// Reset the stream without a reply: the caller has cancelled or is too slow, the deadline has
+    /// passed, or the endpoint is closing.
     Gone,
 }
 
-/// Answers the request of a stream, or those of a [`channel`].
+/// Answers the single request on a stream, or all requests if the stream carries a [`channel`].
 pub(super) async fn serve(
     shared: Arc<EndpointState>,
     busy: ActiveCall,
@@ -63,9 +69,11 @@ pub(super) async fn serve(
 ) {
     let mut start = match read_start(&shared, &mut receive).await {
         Ok(start) if start.body.first_byte() == Some(channel::frame::VERSION) => {
-            // Each of its requests is counted.
+            // The channel counts each of its requests. If the stream itself counted as a call, the
+            // connection would never finish draining.
             drop(busy);
-            let (id, stream) = (send.id(), tokio::io::join(receive, send));
+            let id = send.id();
+            let stream = tokio::io::join(receive, send);
             return channel::inbound::serve(&shared, connection, stream, Some(id)).await;
         }
         Ok(start) => start,
@@ -75,11 +83,13 @@ pub(super) async fn serve(
         Ok(header) => header,
         Err(error) => return refuse(&shared, &mut send, malformed(&error.to_string())).await,
     };
-    let (deadline, progress) = (start.began + time_left, Progress::default());
+    let deadline = start.began + time_left;
+    let progress = Progress::default();
     let answering = pin!(async {
         let (body, _large) = read_body(start, &connection, &mut receive).await?;
         let service = shared.service.wait().await.upgrade().ok_or(ReadRequestError::Gone)?;
-        // After a long transfer, the service still needs some time.
+        // A long request may have used up its time on the way. The service then has until the
+        // transfer would count as stalled.
         let deadline = progress.stalls_at().map_or(deadline, |at| at.max(deadline));
         let request = LinkRequest { kind, deadline, body };
         Ok(service.call(Arc::clone(&connection.peer), connection.addr, request).await)
@@ -92,7 +102,8 @@ pub(super) async fn serve(
         () = progress.report(deadline, || connection.send(&advancing)) => Err(ReadRequestError::Gone),
     };
     match answer {
-        // Only the caller sees whether the reply advances. It stops the stream otherwise.
+        // Only the caller can see whether the reply advances, and it stops the stream if not. So
+        // this side allows the longest extension of the deadline.
         Ok(answer) => write_reply(&mut send, answer, deadline + EXTENSION_MAX).await,
         Err(error) => refuse(&shared, &mut send, error).await,
     }
@@ -133,14 +144,16 @@ async fn read_start(
     }
 }
 
-/// Reads the rest of a request. A large body comes with a permit, which counts it until it is dropped.
+/// Reads the rest of a request. A large body comes with its permit, which the caller must keep for
+/// as long as the body is in use.
 async fn read_body(
     start: StreamStart,
     connection: &LinkConnection,
     receive: &mut RecvStream,
 ) -> Result<(Bytes, Option<OwnedSemaphorePermit>), ReadRequestError> {
     let StreamStart { began, mut body, mut ended } = start;
-    let (mut until, mut large) = (began + BODY_TIMEOUT, None);
+    let mut until = began + BODY_TIMEOUT;
+    let mut large = None;
     while !ended {
         if large.is_none() && body.len() > SMALL_BODY_LEN {
             let permit = Arc::clone(&connection.large_bodies).acquire_owned();
@@ -206,7 +219,7 @@ pub(super) fn encode_reply(answer: Result<Bytes, ServiceRejection>) -> ([u8; STA
         Ok(body) => (STATUS_OK, body),
         Err(ServiceRejection { code, mut message }) => {
             message.truncate(message.floor_char_boundary(MESSAGE_LEN_MAX));
-            // Zero means success.
+            // A rejection must not have the code 0, which means success.
             (code.max(ServiceRejection::MALFORMED).to_be_bytes(), message.into())
         }
     }

@@ -22,8 +22,9 @@ use tracing::debug;
 /// A TCP connection fails if the peer does not acknowledge data for this long.
 const TCP_ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// With IPv4, these segments make packets of 1228 bytes, which every path must carry for QUIC. Larger ones would be lost
-/// on tunnels that drop them without a notice. Both directions use the lower limit of the two sides.
+/// Maximum TCP segment size in bytes. With 40 bytes of IPv4 and TCP headers, a packet has 1228
+/// bytes, which every path that carries QUIC must support. Tunnels may drop larger packets without
+/// a notice. Both directions use the lower limit of the two sides.
 const TCP_SEGMENT_LEN_MAX: u16 = 1188;
 
 /// Size of the send and receive buffers: 3,000 full packets while the runtime is busy. The kernel

@@ -37,10 +37,12 @@ const WAN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::
 /// connected don't count.
 const FAILED_PEERS_MAX: usize = 1024;
 
-/// Newer attempts are not restarted, because QUIC retransmits its first packet in about this time.
+/// [`PeerTable::retry_now`] does not restart an attempt that is younger than this, because QUIC
+/// retransmits its first packet after about this time anyway.
 const NEW_ATTEMPT_MAX: Duration = Duration::from_millis(500);
 
-/// How many times longer spread retries wait while another peer is connected.
+/// While any peer is connected, retries to the other peers are not urgent, and are spread over this
+/// multiple of [`PeerTable::retry_spread`].
 const CONNECTED_SPREAD_FACTOR: u32 = 8;
 
 /// Current connections by address.
@@ -53,34 +55,46 @@ pub(super) struct PeerTable {
     entries: BTreeMap<SocketAddr, PeerEntry>,
     live: LiveConnections,
     backoff: Backoff,
-    /// See [`super::LinkEndpoint::spread_retries`].
+    /// Longest random delay between two retries while no peer is connected; zero if retries are not
+    /// spread. See [`super::LinkEndpoint::spread_retries`].
     pub(super) retry_spread: Duration,
-    /// Time of the latest spread retry that is scheduled while no peer is connected.
+    /// Time of the latest spread retry that was scheduled while no peer was connected. The next
+    /// retry is scheduled after it, so that the peers are dialled one at a time.
     last_retry: Option<Instant>,
     random: SmallRng,
 }
 
 #[derive(Default)]
 struct PeerEntry {
-    /// Set if the peer should stay connected, with its datacenter. Cancelling the token ends this.
+    /// `Some` if the peer should stay connected: the token that stops the task that reconnects, and
+    /// the datacenter in which the peer is expected.
     wanted: Option<(CancellationToken, Option<Datacenter>)>,
-    /// Wakes waiting callers and attempts when the peer may be reachable again.
+    /// Signals that the peer may be reachable again. A running attempt then starts over, and the
+    /// task that reconnects ends its pause.
     retry_signal: Arc<Notify>,
     heartbeat_rate: HeartbeatRate,
     inbound_attempt: Option<Instant>,
     live: Option<ActiveConnection>,
-    /// A duplicate that the peer has dialled. The peer keeps it if it has already lost the preferred one.
+    /// A second connection to the same process, which the peer has dialled and which is not used.
+    /// It replaces `live` if that ends first: a peer that had already lost the preferred connection
+    /// does not close the second one.
     spare: Option<Arc<LinkConnection>>,
     dialing: Option<DialAttempt>,
+    /// Number of attempts that have failed since the last connection came up.
     failures: u32,
+    /// Earliest time of the next attempt; `None` if it may start at once.
     not_before: Option<Instant>,
+    /// Since when the peer is unreachable, and the latest reason; `None` while it is connected, and
+    /// before the first failure.
     down: Option<(Instant, Arc<str>)>,
-    /// Set if the peer has closed the last connection because it stops.
+    /// Until when the peer probably refuses connections because it is shutting down; `None` if the
+    /// last connection ended for another reason.
     stopping_until: Option<Instant>,
     last_state: PeerSnapshot,
 }
 
 struct ActiveConnection {
+    /// Since when the peer is connected. Changing to a duplicate connection does not reset it.
     since: Instant,
     instance: u64,
     connection: Arc<LinkConnection>,
@@ -88,7 +102,10 @@ struct ActiveConnection {
 
 #[derive(Clone)]
 pub(super) struct DialAttempt {
+    /// When the attempt was started or last restarted.
     since: Instant,
+    /// The identity that the first caller expects. Callers that join the attempt may expect another
+    /// one.
     pub(super) expect: ExpectedPeer,
     pub(super) outcome: DialOutcome,
 }
@@ -112,7 +129,7 @@ pub(super) enum DialState {
 
 /// What to do with a connection that was replaced.
 pub(super) enum DisplacedConnection {
-    /// Nothing: there was none, or the other side closes it.
+    /// Leave it alone: no connection was replaced, or the peer has dialled it and will close it.
     None,
     /// Close it when it has no more calls.
     Drain(Arc<LinkConnection>),
@@ -140,8 +157,9 @@ impl PeerTable {
         &self.live
     }
 
-    /// Marks a peer to stay connected; `None` if it was already marked. The signal requests an
-    /// immediate retry.
+    /// Marks a peer to stay connected; `None` if it was already marked. Otherwise the caller must
+    /// start the task that reconnects. Returns the token that stops this task, and the signal that
+    /// asks it for an immediate retry.
     pub(super) fn keep_connected(
         &mut self,
         to: &LinkTarget,
@@ -187,13 +205,14 @@ impl PeerTable {
         }
     }
 
-    /// Ends keeping a peer connected. Returns the connection if this side dialled it.
+    /// Ends keeping a peer connected. Returns the connection to close if the peer was kept
+    /// connected and this node dialled it.
     pub(super) fn disconnect(&mut self, addr: SocketAddr) -> Option<Arc<LinkConnection>> {
         if self.is_wanted(addr) { self.disconnect_when_idle(addr) } else { None }
     }
 
-    /// Ends keeping a peer connected. Returns the connection if this side dialled it for any
-    /// reason.
+    /// Like [`Self::disconnect`], but also returns a connection that this node only dialled for a
+    /// call or a datagram.
     pub(super) fn disconnect_when_idle(&mut self, addr: SocketAddr) -> Option<Arc<LinkConnection>> {
         self.stop_keeping(addr);
         let up = self.entries.get(&addr)?.live.as_ref()?;
@@ -220,8 +239,11 @@ impl PeerTable {
         })
     }
 
-    /// Returns the connection to a peer, or registers an attempt if there is none. The caller must
-    /// start a new attempt, and restart it whenever the returned signal is notified.
+    /// Returns the connection to a peer or the running attempt, and registers a new attempt if
+    /// there is neither. Fails while the backoff after a failure lasts.
+    ///
+    /// A signal is only returned with a new attempt. The caller must then run the attempt, and
+    /// restart it whenever the signal is notified.
     pub(super) fn dial_state(
         &mut self,
         now: Instant,
@@ -264,7 +286,8 @@ impl PeerTable {
         self.evict_failed();
     }
 
-    /// Starts to use a connection, unless an existing duplicate is preferred.
+    /// Starts to use a connection, unless an existing duplicate is preferred. `me` is the instance
+    /// number of this node, and `instance` is that of the peer.
     pub(super) fn publish(
         &mut self,
         now: Instant,
@@ -303,15 +326,21 @@ impl PeerTable {
         entry.down = None;
         let is_first = self.live.is_empty();
         self.live.insert(connection.addr, Arc::clone(connection));
-        match self.retry_spread.is_zero() {
-            true if is_back => self.retry_now(now, &connection.peer.dc),
-            false if is_first => self.postpone_retries(now),
-            true | false => {}
+        let spreads_retries = !self.retry_spread.is_zero();
+        if is_back && !spreads_retries {
+            self.retry_now(now, &connection.peer.dc);
+        }
+        if is_first && spreads_retries {
+            self.postpone_retries(now);
         }
         displaced
     }
 
-    /// Schedules the next attempt for a peer that has failed, if retries are spread.
+    /// Delays the next attempt for a peer that has failed, if retries are spread.
+    ///
+    /// With a spread of 2 s and no connection, each retry follows 0 to 2 s after the previous retry
+    /// to any peer. While another peer is connected, it is due in 0 to 16 s. A longer backoff still
+    /// applies.
     fn spread_retry(&mut self, now: Instant, addr: SocketAddr) {
         if self.retry_spread.is_zero() {
             return;
@@ -327,7 +356,8 @@ impl PeerTable {
         }
     }
 
-    /// One peer is connected, so the others are no longer urgent.
+    /// Reschedules the waiting retries with the longer spread. Called when the first peer is
+    /// connected, because the other peers are then no longer urgent.
     fn postpone_retries(&mut self, now: Instant) {
         self.last_retry = None;
         let waiting = self.entries.iter().filter(|(_, entry)| entry.not_before.is_some());
@@ -336,7 +366,8 @@ impl PeerTable {
         }
     }
 
-    /// The last connection is lost, so the other peers are urgent.
+    /// Lets all waiting retries start at once. Called when the last connection is lost, because
+    /// this node then urgently needs another peer.
     fn resume_retries(&mut self) {
         for entry in self.entries.values_mut().filter(|entry| entry.dialing.is_none()) {
             if entry.not_before.take().is_some() {
@@ -375,7 +406,8 @@ impl PeerTable {
         else {
             return false;
         };
-        if let Some(spare) = entry.spare.take().filter(|it| it.quic.close_reason().is_none()) {
+        if let Some(spare) = entry.spare.take().filter(|spare| spare.quic.close_reason().is_none())
+        {
             let pings = connection.heartbeat.lock().pings;
             spare.heartbeat.lock().pings.inherit(&pings);
             spare.heartbeat_rate.send_replace(entry.heartbeat_rate);
@@ -388,8 +420,8 @@ impl PeerTable {
         entry.stopping_until = connection.has_peer_stopped().then(|| now + STOP_TIME_MAX);
         entry.last_state = PeerSnapshot::from_connection(connection);
         self.live.remove(&connection.addr);
-        // A client that connected to this node will use another port, and a connection that was
-        // idle for half a minute is not needed.
+        // The entry is forgotten if the peer dialled, because a client will come back from another
+        // port, or if the connection was idle for half a minute.
         let unused = connection.initiator == Initiator::Remote || connection.timed_out();
         let is_wanted = entry.wanted.is_some();
         if !is_wanted && entry.dialing.is_none() && unused {
@@ -423,6 +455,8 @@ impl PeerTable {
         longest.mul_f64(self.random.random_range(0.0..1.0))
     }
 
+    /// Forgets the unused peer that has been down the longest, if more than [`FAILED_PEERS_MAX`]
+    /// peers have no connection.
     fn evict_failed(&mut self) {
         let idle = |entry: &PeerEntry| {
             entry.wanted.is_none() && entry.live.is_none() && entry.dialing.is_none()
@@ -442,14 +476,15 @@ impl PeerTable {
     }
 }
 
-/// Tells which of two connections to the same instance is kept. Both sides decide the same: the one
-/// dialled by the smaller instance, or the newer one if one side dialled both.
+/// Tells whether a new connection replaces the old one to the same process. `me` and `peer` are
+/// instance numbers. Both sides keep the same connection: the one dialled by the smaller instance,
+/// or the newer one if one side dialled both.
 fn prefers_new(me: u64, peer: u64, old: Initiator, new: Initiator) -> bool {
     let preferred = if me <= peer { Initiator::Local } else { Initiator::Remote };
     old == new || new == preferred
 }
 
-/// The side that dialled a duplicate drains it.
+/// Returns what to do with an unused duplicate. Only the side that dialled it drains it.
 fn displaced_by(duplicate: &Arc<LinkConnection>) -> DisplacedConnection {
     match duplicate.initiator {
         Initiator::Local => DisplacedConnection::Drain(Arc::clone(duplicate)),
@@ -472,6 +507,7 @@ impl PeerSnapshot {
 }
 
 impl PeerEntry {
+    /// Returns `None` for a peer that was neither connected nor dialled yet.
     fn path(&self, addr: SocketAddr) -> Option<PeerPath> {
         let (state, rtt, last) = match (&self.live, &self.dialing, &self.down) {
             (Some(up), _, _) => {

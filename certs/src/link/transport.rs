@@ -32,7 +32,8 @@ use crate::{
 /// Initial limit for the streams of a peer. It is raised on demand, because streams use memory.
 pub(super) const STREAMS_START: u32 = 128;
 
-/// The number of streams for long replies on the WAN. Further replies use their channels.
+/// Maximum number of simultaneous streams for long replies on a WAN connection. Further long
+/// replies are sent on their channels.
 const LONG_REPLIES_MAX: u32 = 32;
 
 /// Flow control window of a stream in bytes: 16 MiB allow 160 MB/s at 100 ms.
@@ -49,11 +50,14 @@ const DATAGRAM_BUFFER_LEN: usize = 1 << 20;
 const INCOMING_MAX: usize = 1024;
 const INCOMING_BUFFER_LEN: u64 = 16 << 10;
 
-/// Minimum interval between stateless resets. Thousands of peers are notified within seconds after
-/// a restart, and responses to invalid packets are shorter than these.
+/// Minimum interval between stateless resets, which tell peers that their connections are gone. It
+/// is short so that thousands of peers are notified within seconds after a restart. That amplifies
+/// no attack, because a reset is shorter than the packet that it answers.
 const RESET_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// With this step, a single probe tries the packet size of Ethernet. A search takes four for each agent and direction.
+/// Smallest step in bytes by which path MTU discovery changes the packet size in a LAN. With this
+/// step, a single probe tries the packet size of Ethernet. The default search takes four probes for
+/// each agent and direction.
 const LAN_MTU_STEP: u16 = 200;
 
 /// Timeouts that depend on the kind of network.
@@ -62,9 +66,10 @@ pub(super) struct LinkTimeouts {
     pub(super) idle: Duration,
     /// Assumed round-trip time before the first measurement.
     pub(super) initial_rtt: Duration,
-    /// Includes the first heartbeat.
+    /// How long a caller waits for a new connection, including the peer's first heartbeat.
     pub(super) handshake: Duration,
-    /// A handshake that has timed out continues until then, so that a very slow path connects at last.
+    /// Total time for a handshake. After `handshake`, it continues in the background until this
+    /// limit, so that even a very slow path connects eventually.
     pub(super) late_handshake: Duration,
     /// Time for receiving the header of a request after its stream was opened.
     pub(super) header: Duration,
@@ -225,7 +230,8 @@ pub(super) fn quic_client(
 /// are gone.
 pub(super) fn endpoint(me: &Identity, keys: &KeyStore, random: &mut SmallRng) -> EndpointConfig {
     let reset_key = hmac::Key::new(hmac::HMAC_SHA256, &keys.current().secret);
-    let (mut seed, mut id_seed) = ([0; 32], [0; 32]);
+    let mut seed = [0; 32];
+    let mut id_seed = [0; 32];
     random.fill_bytes(&mut seed);
     random.fill_bytes(&mut id_seed);
     // A node without a name can't be reached through a gateway.

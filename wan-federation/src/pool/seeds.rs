@@ -10,13 +10,15 @@ use std::{net::SocketAddr, time::Duration};
 
 use topology::backoff::{Backoff, RetryDelays};
 
-/// The default port.
+/// The port of an entry that names none.
 pub const DEFAULT_PORT: u16 = 8302;
 
-/// The first retry interval; doubled up to the configured one.
+/// The first delay between attempts. It doubles up to the configured interval: with 30 s, the
+/// delays are 1, 2, 4, 8, 16 and then 30 s.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 
-/// How long an entry must not respond to be reported: longer than a restart, and than the slowest handshake.
+/// An entry is reported when nothing has responded at its addresses for this long. That is longer
+/// than a restart, and than the slowest handshake.
 const REPORT_AFTER: Duration = Duration::from_secs(15);
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
@@ -33,10 +35,12 @@ pub struct Seeds {
 #[derive(Debug, Clone)]
 struct SeedEntry {
     host: String,
+    /// The addresses to which `host` was last resolved; empty before the first lookup.
     addrs: Vec<SocketAddr>,
     due: Duration,
     delays: RetryDelays,
-    /// When to report it; `None` if it has responded since the last attempt.
+    /// When to report that the entry does not respond; `None` before the first attempt, and if it
+    /// has responded since the last one.
     report_at: Option<Duration>,
 }
 
@@ -80,8 +84,9 @@ impl Seeds {
         due
     }
 
-    /// Returns the entries to report now, each with one of its addresses. Must be called often, because a connection
-    /// to an address that is not a member's does not last.
+    /// Returns the entries to report as not responding, each with one of its addresses. Must be
+    /// called often to notice a response: a connection to an address that is not a member's is soon
+    /// closed again.
     pub fn overdue(
         &mut self,
         now: Duration,

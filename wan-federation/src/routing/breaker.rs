@@ -23,7 +23,8 @@ use topology::backoff::{Backoff, RetryDelays};
 /// than one request can cause.
 pub const FAILURES_MAX: u32 = 5;
 
-/// Concurrent requests that fail within this time fail together. About one heartbeat.
+/// A failure is not counted if it follows the last counted one within this time, and its request
+/// was already in progress then. This is about the interval of fast heartbeats.
 const BURST: Duration = Duration::from_millis(300);
 
 /// The first pause: about the duration of a leader election.
@@ -38,19 +39,30 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Breaker {
     state: BreakerState,
+    /// How long the breaker stays open each time: 0.5, 1, 2, 4 and then 5 s, until it closes.
     pauses: RetryDelays,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum BreakerState {
-    Closed { failures: u32, counted_at: Duration },
-    Open { until: Duration },
-    HalfOpen { since: Duration },
+    /// `failures` is the number of consecutive failures, and `counted_at` the time of the last one
+    /// that was counted.
+    Closed {
+        failures: u32,
+        counted_at: Duration,
+    },
+    Open {
+        until: Duration,
+    },
+    /// A probe was let through at `since`, and its outcome is not known yet.
+    HalfOpen {
+        since: Duration,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BreakerDecision {
-    /// The breaker is closed.
+    /// The breaker is closed. The time of the admission tells later which requests failed together.
     Allow { at: Duration },
     /// The outcome of this request decides whether the breaker closes.
     Probe,

@@ -19,24 +19,27 @@ use tokio_util::io::poll_read_buf;
 
 use super::frame::{InvalidFrame, next_frame, put_part, take_frame};
 
-/// Bytes that are read at once.
+/// Free space in bytes that the receive buffer has before each read.
 const READ_LEN: usize = 16 << 10;
 
-/// Larger empty buffers are freed.
+/// An empty send buffer with a larger capacity is freed, so that idle channels need little memory.
 const IDLE_BUFFER_LEN_MAX: usize = 4 << 10;
 
-/// If a peer does not read its replies, no more of its requests are read above these limits.
+/// An outbox is full above this many bytes of frames, or this many long replies. While it is full
+/// and the peer does not read, the driver reads nothing from the peer either.
 const WAITING_LEN_MAX: usize = 1 << 20;
 const WAITING_REPLIES_MAX: usize = 64;
 
-/// Further copies are dropped until the driver has handled these.
+/// Maximum number of received copies that wait for the driver. Further copies are dropped, which is
+/// harmless because the originals arrive on the stream.
 const WAITING_COPIES_MAX: usize = 64;
 
 /// Handles the frames that arrive.
 pub(super) trait FrameHandler: Unpin {
     fn handle(&mut self, id: u32, frame: &[u8]) -> Result<(), InvalidFrame>;
 
-    /// Handles the copy of a frame, which arrives before or after it ([`crate::link::repetition`]).
+    /// Handles the copy of a frame from a datagram ([`crate::link::repetition`]). It may arrive
+    /// before or after the original.
     fn handle_copy(&mut self, id: u32, frame: &[u8]) -> Result<(), InvalidFrame>;
 }
 
@@ -47,11 +50,13 @@ pub(in crate::link) struct Outbox(Mutex<WaitingFrames>);
 #[derive(Debug, Default)]
 struct WaitingFrames {
     frames: BytesMut,
-    /// Replies with several parts, which alternate.
+    /// The call ID and the unsent rest of each reply with several parts. They take turns, one part
+    /// at a time, so that a long reply does not block the other replies.
     long: VecDeque<(u32, Bytes)>,
-    /// Received copies of frames.
+    /// Copies of frames that have arrived in datagrams. They are not sent: they wait here because
+    /// only the driver may call the handler.
     copies: Vec<Bytes>,
-    /// Set while the driver has nothing to do.
+    /// Wakes the driver when something is added; set while the driver has nothing to do.
     driver: Option<Waker>,
 }
 
@@ -70,6 +75,7 @@ impl Outbox {
         self.add(|waiting| put(&mut waiting.frames));
     }
 
+    /// Appends the first part of a reply, and queues the rest if it has several parts.
     pub(super) fn push_reply(&self, id: u32, status: &[u8], mut body: Bytes) {
         self.add(|waiting| {
             put_part(&mut waiting.frames, id, status, &mut body);
@@ -98,7 +104,8 @@ impl Outbox {
         }
     }
 
-    /// Moves what is written next to an empty buffer. Returns whether there is anything.
+    /// Moves all waiting frames and one part of a long reply to `next`, which must be empty.
+    /// Returns whether there is anything to write.
     fn take(&self, next: &mut BytesMut) -> bool {
         let mut waiting = self.0.lock();
         std::mem::swap(&mut waiting.frames, next);
@@ -116,7 +123,8 @@ impl Outbox {
         waiting.frames.len() > WAITING_LEN_MAX || waiting.long.len() > WAITING_REPLIES_MAX
     }
 
-    /// Wakes the driver for the next frame. Returns false if there is one already.
+    /// Registers the driver to be woken by the next frame. Returns false, without registering it,
+    /// if something is already waiting.
     fn wait(&self, driver: &Waker) -> bool {
         let mut waiting = self.0.lock();
         let is_empty =
@@ -130,8 +138,7 @@ impl Outbox {
 
 impl<S: AsyncRead + AsyncWrite + Unpin, H: FrameHandler> Driver<S, H> {
     pub(super) fn new(stream: S, handler: H, outbox: Arc<Outbox>) -> Self {
-        let (received, sending) = (BytesMut::new(), BytesMut::new());
-        Self { stream, handler, outbox, received, sending }
+        Self { stream, handler, outbox, received: BytesMut::new(), sending: BytesMut::new() }
     }
 
     /// Reads and handles what has arrived; pending if there is nothing.

@@ -22,15 +22,17 @@ pub(in crate::link) const VERSION: u8 = 2;
 
 pub(in crate::link) const HELLO_LEN: usize = 9;
 
-/// Longest request. Longer ones get a stream of their own, so that they do not delay others.
+/// Longest request body on a channel. A longer request gets a stream of its own, so that it does
+/// not delay other calls.
 pub(in crate::link) const REQUEST_LEN_MAX: usize = 64 << 10;
 
 /// Longest part of a reply. Parts of several replies alternate.
 pub(super) const PART_LEN_MAX: usize = 32 << 10;
 
-/// Length of the header of each frame.
+/// Bytes of the length and the ID that start each frame.
 const FRAME_HEADER_LEN: usize = 8;
 
+/// Bytes of the kind and the deadline that precede the body of a request.
 const REQUEST_HEADER_LEN: usize = 6;
 
 /// Kind of a frame that cancels a request.
@@ -54,7 +56,8 @@ pub(super) enum RequestFrame<'a> {
 pub(super) enum PartKind {
     Last = 0,
     More = 1,
-    /// See [`crate::progress`].
+    /// Like `More`, and the peer waits for a transfer that advances. The caller therefore waits
+    /// beyond its deadline ([`crate::progress`]).
     Advancing = 2,
 }
 
@@ -82,7 +85,8 @@ pub(super) fn put_cancel(to: &mut BytesMut, id: u32) {
     to.put_u16(CANCEL);
 }
 
-/// Appends the first part of `rest`, and removes it there.
+/// Moves up to [`PART_LEN_MAX`] bytes from the start of `rest` into a frame at the end of `to`.
+/// `status` must be empty except in the first part of a reply.
 pub(super) fn put_part(to: &mut BytesMut, id: u32, status: &[u8], rest: &mut Bytes) {
     let part = rest.split_to(rest.len().min(PART_LEN_MAX));
     put_header(to, id, 1 + status.len() + part.len());
@@ -91,14 +95,14 @@ pub(super) fn put_part(to: &mut BytesMut, id: u32, status: &[u8], rest: &mut Byt
     to.put_slice(&part);
 }
 
-/// Appends an empty part that others will follow.
+/// Appends an empty part of a reply, which tells the caller that its request is still in progress.
 pub(super) fn put_progress(to: &mut BytesMut, id: u32, kind: PartKind) {
     put_header(to, id, 1);
     to.put_u8(kind as u8);
 }
 
 fn put_header(to: &mut BytesMut, id: u32, len: usize) {
-    // Frames are shorter than [`FRAME_LEN_MAX`].
+    // The cast loses nothing, because no frame is longer than `FRAME_LEN_MAX`.
     to.put_u32(len as u32);
     to.put_u32(id);
 }
@@ -108,14 +112,15 @@ pub(super) fn next_frame(mut received: &[u8]) -> Result<Option<(u32, usize)>, In
     if received.len() < FRAME_HEADER_LEN {
         return Ok(None);
     }
-    let (len, id) = (received.get_u32() as usize, received.get_u32());
+    let len = received.get_u32() as usize;
+    let id = received.get_u32();
     if len > FRAME_LEN_MAX {
         return Err(InvalidFrame);
     }
     Ok((received.len() >= len).then_some((id, len)))
 }
 
-/// Removes the next frame, whose length is known, and returns its content.
+/// Removes the next frame and returns it without its header. `len` comes from [`next_frame`].
 pub(super) fn take_frame(received: &mut BytesMut, len: usize) -> BytesMut {
     received.advance(FRAME_HEADER_LEN);
     received.split_to(len)

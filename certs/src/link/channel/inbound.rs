@@ -37,10 +37,12 @@ use crate::{
 /// After this time, the caller gets an empty part of the reply: the request is still in progress.
 const PROGRESS_AFTER: Duration = Duration::from_millis(200);
 
-/// How many requests a copy may be ahead of the stream.
+/// How far the ID of a copy may be ahead of the stream, and how many such IDs are remembered. Other
+/// copies are ignored: if the stream brings ID 10 next, only copies of 10 to 1033 start a request.
 const COPIES_AHEAD_MAX: u32 = 1024;
 
-/// Requests whose answers have to wait for something, by ID. Removing one cancels it.
+/// The requests that were not answered immediately, by ID. Removing an entry drops its sender,
+/// which cancels the request.
 type RunningRequests = Arc<Mutex<BTreeMap<u32, oneshot::Sender<()>>>>;
 
 struct Requests {
@@ -49,9 +51,11 @@ struct Requests {
     replies: Arc<ReplySender>,
     /// The ID of the next request on the stream.
     next_id: u32,
-    /// Requests whose copies have arrived first.
+    /// IDs of the requests that a copy has already started. Their originals are skipped when they
+    /// arrive on the stream.
     ahead: BTreeSet<u32>,
     running: RunningRequests,
+    /// Maximum length of `running`. A peer that exceeds it loses the channel.
     running_max: usize,
     timer: Arc<CoarseTimer>,
 }
@@ -59,8 +63,9 @@ struct Requests {
 struct ReplySender {
     outbox: Arc<Outbox>,
     connection: Arc<LinkConnection>,
-    /// Both are `None` over TCP.
+    /// The QUIC stream that carries the channel; `None` over TCP.
     stream: Option<quinn::StreamId>,
+    /// Sends copies of short replies in datagrams; `None` over TCP.
     repeater: Option<Repeater>,
 }
 
@@ -75,7 +80,8 @@ struct RunningRequest {
     _busy: ActiveCall,
 }
 
-/// Answers requests until the stream or the connection ends. The peer's hello has been read.
+/// Answers requests until the stream or the connection ends. The caller must have read the peer's
+/// hello. `id` is the ID of the QUIC stream; `None` over TCP.
 pub(in crate::link) async fn serve(
     shared: &EndpointState,
     connection: Arc<LinkConnection>,
@@ -110,7 +116,7 @@ pub(in crate::link) async fn serve(
     tokio::select! {
         biased;
         _ = connection.quic.closed() => {}
-        // The peer opens another channel.
+        // The error is ignored, because it is the peer's task to open another channel.
         _ = Driver::new(stream, requests, outbox) => {}
     }
 }
@@ -142,6 +148,8 @@ impl FrameHandler for Requests {
 }
 
 impl Requests {
+    /// Passes a request to the service. An error ends the channel: the endpoint is closing, or the
+    /// peer has too many running requests or has reused the ID of one.
     fn start(&self, id: u32, header: RequestHeader, body: &[u8]) -> Result<(), InvalidFrame> {
         let RequestHeader { kind, time_left } = header;
         // Without a service, the endpoint is closing.
@@ -158,7 +166,8 @@ impl Requests {
             self.replies.send(id, answer);
             return Ok(());
         }
-        let (replies, running) = (Arc::clone(&self.replies), Arc::clone(&self.running));
+        let replies = Arc::clone(&self.replies);
+        let running = Arc::clone(&self.running);
         let timer = Arc::clone(&self.timer);
         let request =
             RunningRequest { id, deadline, answer, progress, replies, running, timer, _busy: busy };
@@ -194,7 +203,8 @@ impl RunningRequest {
             biased;
             answer = progress.timeout_at(deadline, answer) => match answer {
                 Ok(answer) => replies.send(id, answer),
-                // An empty reply: the caller has stopped waiting, too.
+                // The deadline has passed. A reply without a status ends the call like a reset
+                // stream, in case the caller still waits.
                 Err(_) => replies.outbox.push_reply(id, &[], Bytes::new()),
             },
             _ = cancelled => {}

@@ -38,9 +38,11 @@ pub(super) fn send(
     if body.len() <= serve::SHORT_REPLY_LEN_MAX {
         return false;
     }
+    // Poll only once: the reply uses the channel rather than wait until the peer permits a stream.
     let opened = pin!(connection.quic.open_uni()).poll(&mut Context::from_waker(Waker::noop()));
     let Poll::Ready(Ok(mut stream)) = opened else { return false };
-    let (busy, body) = (connection.begin_call(), body.clone());
+    let busy = connection.begin_call();
+    let body = body.clone();
     tokio::spawn(async move {
         let _busy = busy;
         // Fails if the connection is lost, which ends the call.
@@ -63,7 +65,8 @@ pub(in crate::link) async fn accept(connection: &Arc<LinkConnection>) {
     }
 }
 
-/// Dropping the stream stops the transfer.
+/// Reads a long reply and passes it to its call. If the call has been cancelled, the stream is
+/// dropped, which tells the peer to stop sending.
 async fn receive(connection: Arc<LinkConnection>, mut stream: RecvStream) {
     let Some(PendingCall { progress, mut reply, .. }) = take_call(&connection, &mut stream).await
     else {
@@ -78,10 +81,13 @@ async fn receive(connection: Arc<LinkConnection>, mut stream: RecvStream) {
     let _ = reply.send(received);
 }
 
-/// Reads the header of a stream; `None` if its call has ended.
+/// Reads the header of a stream, and removes the call that it names from its channel; `None` if
+/// that call has ended or the header cannot be read.
 async fn take_call(connection: &LinkConnection, stream: &mut RecvStream) -> Option<PendingCall> {
-    let (channel, id) = (stream.read_u64().await.ok()?, stream.read_u32().await.ok()?);
+    let channel_stream = stream.read_u64().await.ok()?;
+    let id = stream.read_u32().await.ok()?;
     let channels = connection.channels.open.load();
-    let channel = channels.iter().find(|it| it.stream.map(u64::from) == Some(channel))?;
+    let channel =
+        channels.iter().find(|channel| channel.stream.map(u64::from) == Some(channel_stream))?;
     channel.calls.lock().pending.remove(&id)
 }

@@ -39,7 +39,8 @@ const PROTOCOL: &[u8] = b"causeway-calls/1";
 /// Pause after a connection could not be accepted, for example because of too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Listens next to the link of a server.
+/// Listens on the TCP port with the same address as the UDP socket `link`. Returns `None` unless
+/// this node is a server in a LAN, or if the port cannot be bound.
 pub(in crate::link) fn listen(
     sockets: &dyn TcpSockets,
     config: &LinkConfig,
@@ -87,7 +88,8 @@ async fn dial(
     Ok(stream)
 }
 
-/// Connects from the address of this node, like the link.
+/// Opens a plain TCP connection from the IP address of this node's UDP socket. If that socket is
+/// IPv6 and the peer is IPv4, the kernel selects the source address.
 pub(in crate::link) async fn open(shared: &EndpointState, to: SocketAddr) -> io::Result<TcpStream> {
     let local = match (shared.config.addr.ip(), to.ip()) {
         (IpAddr::V6(_), IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
@@ -117,16 +119,19 @@ pub(in crate::link) async fn accept(shared: &Arc<EndpointState>, listener: Box<d
                 continue;
             }
         };
-        // The peer uses its link, and tries again later.
+        // With too many handshakes, the TCP connection is dropped. The peer then opens its channels
+        // over QUIC.
         let Some(handshake) = shared.begin_handshake(from.ip()) else { continue };
-        let (shared, acceptor) = (Arc::clone(shared), acceptor.clone());
+        let shared = Arc::clone(shared);
+        let acceptor = acceptor.clone();
         shared.clone().spawn(async move {
             let within = LinkTimeouts::new(shared.config.profile).handshake;
             let greeted = timeout(within, greeted(&shared, &acceptor, stream)).await;
             drop(handshake);
             match greeted {
                 Ok(Ok((link, stream))) => {
-                    // Each link has one channel: a new one replaces a broken one.
+                    // A link has at most one TCP channel from its peer. The peer only opens a new
+                    // channel if the previous one is broken, so end the previous channel.
                     let replaced = CancellationToken::new();
                     std::mem::replace(&mut *link.tcp_channel.lock(), replaced.clone()).cancel();
                     let served = inbound::serve(&shared, link, stream, None);
@@ -139,7 +144,8 @@ pub(in crate::link) async fn accept(shared: &Arc<EndpointState>, listener: Box<d
     }
 }
 
-/// Completes the handshake. Returns the link that the channel belongs to.
+/// Completes the TLS handshake and reads the peer's hello. Returns the stream, and the link that
+/// has the same identity and instance number.
 async fn greeted(
     shared: &EndpointState,
     acceptor: &TlsAcceptor,

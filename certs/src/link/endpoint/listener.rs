@@ -33,7 +33,8 @@ use crate::{
 pub struct Listener {
     pub(super) _tasks: DropGuard,
     pub(super) shared: Arc<EndpointState>,
-    /// Accepts channels ([`crate::link::channel`]).
+    /// Accepts channels over TCP ([`crate::link::channel`]); `None` except on a server in a LAN
+    /// that could bind the TCP port.
     pub(super) tcp: Option<Box<dyn TcpListener>>,
 }
 
@@ -48,7 +49,7 @@ impl Listener {
     /// Accepts connections. `service` handles the requests on all of them, including those that
     /// this node dialled. It is passed here because it usually needs the endpoint itself.
     pub async fn serve(mut self, service: Arc<dyn PeerService>) {
-        // Can't be set yet, because this consumes the only listener.
+        // Cannot fail: only this method sets the service, and it consumes the only listener.
         let _ = self.shared.service.set(Arc::downgrade(&service));
         if let Some(listener) = self.tcp.take() {
             let shared = Arc::clone(&self.shared);
@@ -68,7 +69,7 @@ impl Drop for Listener {
     }
 }
 
-/// Counts a handshake while it exists.
+/// Keeps an admitted handshake counted against the limits until it is dropped.
 pub(in crate::link) struct HandshakeGuard {
     shared: Arc<EndpointState>,
     from: IpAddr,
@@ -123,20 +124,27 @@ impl EndpointState {
     }
 
     fn refuse(&self, incoming: Incoming) {
-        let (addr, reason) = (incoming.remote_address(), "too many connections or handshakes");
+        let addr = incoming.remote_address();
+        let reason = "too many connections or handshakes";
         self.count_rejection(Some(RejectionReason::Busy));
-        // One warning for all addresses: a crowd would displace all other warnings.
+        // The limiter gets this node's own address, so that all refusals share one warning.
+        // Thousands of refused agents would otherwise displace all other warnings.
         if self.warnings.lock().should_log(Instant::now(), self.config.addr.ip(), reason) {
             warn!(%addr, reason, me = %self.config.me, "connection refused");
         }
         incoming.refuse();
     }
 
-    /// Only agents wait. Servers need each other for an election, and on the WAN a handshake mostly waits for the line.
+    /// Tells whether a handshake from this address has to queue for a turn.
+    ///
+    /// Only agents in a LAN queue. The peer is not authenticated yet, so an address counts as an
+    /// agent's unless this node dials it, too. Servers skip the queue because elections need them.
+    /// On the WAN, a handshake mostly waits for the network, not for the processor.
     fn must_wait(&self, addr: SocketAddr) -> bool {
         self.config.profile == NetworkProfile::Lan && !self.table.lock().has_dialled(addr)
     }
 
+    /// Returns `None` if no turn became free in time, and the handshake must be refused.
     async fn wait_for_turn(&self, addr: SocketAddr) -> Option<HandshakeTurn<'_>> {
         if self.must_wait(addr) {
             return self.handshake_queue.wait().await;
@@ -149,11 +157,11 @@ impl EndpointState {
         let Some(turn) = self.wait_for_turn(addr).await else { return self.refuse(incoming) };
         let key_generation = self.config.keys.current().generation;
         let handshake_timeout = LinkTimeouts::new(self.config.profile).late_handshake;
-        // A packet of a handshake that started before this node's restart can't be read.
         let accepted = match self.enrolment.get() {
             Some(enrolment) => enrolment.accept(&self.config, incoming),
             None => incoming.accept(),
         };
+        // Fails for a packet of a handshake that started before this node's restart.
         let Ok(connecting) = accepted else { return };
         self.table.lock().note_inbound_attempt(Instant::now(), addr);
         let quic = match turn.run(timeout(handshake_timeout, connecting)).await {
@@ -188,7 +196,7 @@ impl EndpointState {
                     LinkConnection::new(&self, quic, addr, peer, Initiator::Remote, key_generation);
                 tokio::spawn(connection::run(self, connection));
             }
-            // The verifier has already read it; this is only a safeguard.
+            // The verifier has already read the identity, so this is only a safeguard.
             Err(reason) => {
                 quic.close(VarInt::from_u32(CloseCode::Refused as u32), reason.as_bytes())
             }

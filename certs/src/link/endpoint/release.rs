@@ -11,13 +11,16 @@ use topology::NodeRole;
 use super::LinkEndpoint;
 use crate::link::connection::CloseCode;
 
-/// The other servers accept this many agents at once, so these agents are served until the end.
+/// Number of agents that stay connected until the shutdown. The other servers can accept this many
+/// at once.
 const REMAINING_MAX: usize = 100;
 
-/// Time between two agents. Two other servers complete their handshakes at this pace.
+/// Time between closing the connections of two agents: 500 per second, which is the rate at which
+/// two other servers complete handshakes.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(2);
 
-/// More agents are released faster, so that a server ends within the ten seconds of `docker stop`.
+/// Longest time for releasing all agents, so that a server ends within the ten seconds of
+/// `docker stop`. Above 2,500 agents, the interval shrinks: 10,000 are released 0.5 ms apart.
 const RELEASE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// How long a peer may refuse connections after it has announced that it stops: the release, a transfer of the leadership,
@@ -29,7 +32,8 @@ impl LinkEndpoint {
     pub async fn release_clients(&self) {
         self.0.is_stopping.store(true, Relaxed);
         let connections = self.0.live_connections.load_full();
-        let clients = connections.values().filter(|it| it.peer.role == NodeRole::Client);
+        let clients =
+            connections.values().filter(|connection| connection.peer.role == NodeRole::Client);
         let clients: Vec<_> = clients.skip(REMAINING_MAX).collect();
         let interval = RELEASE_INTERVAL.min(RELEASE_TIME_MAX.div_f64(clients.len().max(1) as f64));
         let start = Instant::now();

@@ -6,13 +6,16 @@
 /// Number of tracked pings: a minute at the normal rate, 20 s at the fast rate.
 pub(super) const LEN: u32 = u64::BITS;
 
-/// After this many pings in the other direction alone, the pings of this direction are forgotten.
+/// The window is emptied after this many pings in the other direction without one in its own
+/// direction.
 const IDLE_MAX: u32 = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct LossWindow {
+    /// Highest received sequence number; 0 before the first ping.
     newest: u64,
-    /// Bit `n` tells whether the ping `newest - n` was received.
+    /// Bit `n` tells whether the ping `newest - n` was received. After the pings 1, 2 and 4, the
+    /// bits are `0b1101`.
     arrived: u64,
     /// The number of pings in the window, at most [`LEN`]. Includes pings of earlier connections.
     len: u32,
@@ -34,14 +37,16 @@ impl LossWindow {
         self.arrived |= 1_u64.checked_shl(age).unwrap_or(0);
     }
 
-    /// Adds the pings of the previous connection. Must be called at most once.
+    /// Adds the pings of the previous connection as if they had preceded ping 1 of this connection.
+    /// Must be called at most once.
     pub(super) fn inherit(&mut self, earlier: &Self) {
         let newer = u32::try_from(self.newest).unwrap_or(LEN);
         self.arrived |= earlier.arrived.checked_shl(newer).unwrap_or(0);
         self.len = (self.len + earlier.len).min(LEN);
     }
 
-    /// Notes a ping in the other direction. A side stops pinging while its peer does, and its losses must not count for ever.
+    /// Notes a ping in the other direction. A side stops pinging while its peer pings, so no new
+    /// pings displace its old losses. Without this, they would count for ever.
     pub(super) fn note_opposite_ping(&mut self) {
         self.idle = self.idle.saturating_add(1);
         if self.idle >= IDLE_MAX {

@@ -12,7 +12,8 @@ use tokio::net::{self, TcpSocket};
 
 use super::{TCP_SEGMENT_LEN_MAX, TcpConnecting, TcpListener, TcpSockets, TcpStream};
 
-/// Detects lost connections on which only blocking queries wait.
+/// TCP keepalive detects the loss of a connection that carries no data because only blocking
+/// queries wait on it.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(2));
 

@@ -94,21 +94,21 @@ impl Forwarder {
     /// Sends an envelope to its datacenter, by its deadline.
     pub(crate) async fn forward(&self, envelope: Envelope) -> Result<Forwarded, ForwardError> {
         let table = self.table.load_full();
-        let remote = match envelope.dc == self.dc {
-            true => None,
-            false => Some(find_remote(&table, &envelope.dc)?),
-        };
+        let remote =
+            if envelope.dc == self.dc { None } else { Some(find_remote(&table, &envelope.dc)?) };
         let envelope = envelope.with_hop(&self.dc)?;
         let mut attempt =
             ForwardAttempt::new(&*self.transport, &envelope, remote, CONNECT_TIMEOUT)?;
         let mut detours = DetourAttempt::new(self, &table, &attempt);
         let reachable = remote.filter(|remote| remote.verdict.health.accepts_requests());
-        // This server looks for its own leader: a server without a leader can't help.
+        // Without `remote`, the request is for this server's own leader, so only a server that
+        // knows the leader can help.
         let requirement = remote
             .map_or(ServerRequirement::Leader, |remote| remote.requirement(envelope.consistency));
         if let Some(remote) = reachable {
             let missed_heartbeat = attempt.missed_heartbeat.clone();
-            let (limiter, hedges) = (&remote.limiters.direct, Some(&*remote.limiters.hedges));
+            let limiter = &remote.limiters.direct;
+            let hedges = Some(&*remote.limiters.hedges);
             let direct =
                 attempt.ask_datacenter(limiter, hedges, ServerSelection::Suitable(requirement));
             let step = detours.run_alongside(direct, &missed_heartbeat, remote, requirement).await;
@@ -198,6 +198,7 @@ pub(crate) fn find_remote<'a>(
         .ok_or_else(|| ForwardError::UnknownDatacenter { dc: dc.clone() })
 }
 
+/// Returns the key under which a refusal of `server` to relay to `wanted` is remembered.
 fn relay_target(
     table: &RoutingTable,
     wanted: &Datacenter,
@@ -206,8 +207,13 @@ fn relay_target(
 ) -> RelayTarget {
     let onward = OnwardPath::of(&table.matrix, &server.dc, wanted, requirement);
     let reports_path = matches!(onward, OnwardPath::Open(_));
-    let (wanted, through) = (wanted.clone(), server.dc.clone());
-    RelayTarget { wanted, requirement, through, reports_path, server: Some(server.name.clone()) }
+    RelayTarget {
+        wanted: wanted.clone(),
+        requirement,
+        through: server.dc.clone(),
+        reports_path,
+        server: Some(server.name.clone()),
+    }
 }
 
 #[cfg(test)]

@@ -52,34 +52,41 @@ pub const DOWN_MIN: Duration = Duration::from_millis(400);
 /// How long there must be no leader before the datacenter is leaderless. An election takes less.
 pub const LEADERLESS_MIN: Duration = Duration::from_secs(2);
 
-/// How long some servers must be down before the datacenter is partial. If the datacenter is lost,
-/// all servers are down within this time.
+/// How long some servers must be down before the datacenter is partial. When a whole datacenter
+/// fails, its other servers follow within this time, so it becomes lost without being partial
+/// first.
 pub const PARTIAL_MIN: Duration = Duration::from_secs(1);
 
 /// How long a server must be up before its datacenter is no longer lost or degraded.
 pub const RECOVERY_MIN: Duration = Duration::from_secs(1);
 
-/// The same if no server reports a leader: the datacenter can answer stale reads.
+/// How long a server must be up before its datacenter is no longer lost, if no server reports a
+/// leader. Such a datacenter can still answer stale reads.
 pub const LEADERLESS_RECOVERY_MIN: Duration = Duration::from_secs(5);
 
 /// The heartbeat loss in percent that makes a datacenter lossy: requests become noticeably slower.
 /// A normal WAN may lose 2 % in each direction, which is 4 % of heartbeats and their responses.
 pub const LOSSY_PERCENT_MIN: u32 = 10;
 
-/// The datacenter is no longer lossy below this percentage: twice that of a normal WAN, so that it recovers there.
+/// A lossy datacenter recovers when the heartbeat loss falls below this percentage. It is twice the
+/// 4 % of a normal WAN, so that normal loss does not keep a datacenter lossy.
 pub const LOSSY_PERCENT_CLEARED: u32 = 8;
 
-/// The percentage refers to at least this many heartbeats; missing ones count as received. At 4 % loss, 10 of 100
-/// are lost once in 200 times.
+/// The loss is calculated over at least this many heartbeats, and missing ones count as received: 5
+/// lost of 20 are 5 %, not 25 %. A normal WAN with 4 % loss loses 10 of 100 heartbeats only about
+/// once in 200 times.
 pub const LOSSY_HEARTBEATS_MIN: u32 = 100;
 
-/// How long a loss or a long round trip must last. The effects of a short failure are over by then.
+/// How long high loss or a long round trip must last before the datacenter is lossy or slow. The
+/// effects of a short failure are over by then.
 pub const BAD_LINE_AFTER: Duration = Duration::from_secs(5);
 
-/// From this age, the mirror of a datacenter is behind. Normally it is about a second old.
+/// The local mirror of a datacenter counts as behind when its data is at least this old. Normally
+/// the data is about a second old.
 pub const MIRROR_LAG_MIN: Duration = Duration::from_secs(30);
 
-/// How long a mirror may be behind while its datacenter is reachable and has a leader: the time to catch up after an outage.
+/// How long a mirror may be behind before its datacenter is lagging. The time starts when the
+/// datacenter is reachable and has a leader, so that the mirror can catch up after an outage.
 pub const LAGGING_AFTER: Duration = Duration::from_secs(10);
 
 /// What operators see instead of the health of a reachable datacenter that rejects this one, for example
@@ -153,7 +160,7 @@ impl DatacenterHealth {
         Self::ALL.into_iter().find(|health| health.as_str() == name)
     }
 
-    /// Returns whether the datacenter has a problem. `Left` and `Unseen` are none.
+    /// Returns whether the datacenter has a problem. `Left` and `Unseen` do not count as problems.
     pub fn is_unhealthy(self) -> bool {
         match self {
             DatacenterHealth::Healthy
@@ -178,7 +185,7 @@ impl DatacenterHealth {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthVerdict {
     pub health: DatacenterHealth,
-    /// On the federation's clock.
+    /// When the datacenter got this health, on the federation's clock.
     pub since: Duration,
     /// The observations, and which servers made them.
     pub evidence: String,
@@ -208,7 +215,7 @@ pub struct Observation {
     pub rtt: Option<Duration>,
     /// The number of recent heartbeats.
     pub heartbeats: u32,
-    /// How many of them were lost.
+    /// How many of `heartbeats` were lost.
     pub heartbeats_lost: u32,
     /// The latest heartbeat payload, if the server is up.
     pub heartbeat: Option<Heartbeat>,
@@ -228,16 +235,16 @@ impl Observation {
     };
 }
 
-/// The observations of one server.
+/// What the local servers have observed about one remote server.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ObservedServer {
-    /// Whether it announced that it leaves.
+    /// Whether the server has announced that it leaves the WAN pool.
     pub left: bool,
-    /// By observer. Outdated observations are not included.
+    /// The current observations, by the local server that made them.
     pub observations: BTreeMap<NodeName, Observation>,
 }
 
-/// The observations of one datacenter.
+/// What the local servers have observed about one remote datacenter.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DatacenterObservations {
     /// The number of available observers, including this server.

@@ -63,20 +63,20 @@ use crate::{
 /// ms, and the same again.
 pub const DELAYED_AFTER: Duration = Duration::from_millis(600);
 
-/// How long until packet loss is no longer a likely explanation: four consecutive heartbeats were
-/// lost. Requests in progress give up on the server, so that one sent just before its datacenter
-/// failed still fails within 2 s.
+/// How long a heartbeat may be unanswered before packet loss is no longer a likely explanation:
+/// four consecutive heartbeats were lost. Requests in progress then give up on the server, so that
+/// a request sent just before its datacenter failed still fails within 2 s.
 pub const SILENT_AFTER: Duration = Duration::from_millis(1200);
 
-/// The silence after which the last heartbeat payload is no longer used. Longer than it lasts on
-/// any monitored connection.
+/// After this time without a heartbeat, a connected server counts as silent, and its last payload
+/// is no longer used. A working connection that is monitored is never silent for this long.
 pub const STALE_AFTER: Duration = Duration::from_secs(3);
 
 /// How long the first connection attempt to a server may take before it counts as down.
 pub const FIRST_DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long further changes may follow after a connection changed: slightly more than the longest
-/// time that a condition must last before the health changes.
+/// How long the monitor keeps checking often after a connection has changed. This is slightly more
+/// than the 5 s that a state of the connections may have to last before the health changes.
 const SETTLE_TIME: Duration = Duration::from_secs(6);
 
 /// The state of a connection according to the link.
@@ -95,7 +95,8 @@ pub enum LinkState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PathReport {
     pub link: LinkState,
-    /// Time since the last packet arrived.
+    /// Time since the server last showed that it is alive, by a heartbeat or by the data of a long
+    /// transfer.
     pub silent_for: Duration,
     /// How long the oldest heartbeat has been unanswered; `None`: all are answered.
     pub awaited_for: Option<Duration>,
@@ -104,7 +105,7 @@ pub struct PathReport {
     pub rtt: Option<Duration>,
     /// The number of recent heartbeats.
     pub heartbeats: u32,
-    /// How many of them were lost.
+    /// How many of `heartbeats` were lost.
     pub heartbeats_lost: u32,
     /// The latest heartbeat payload.
     pub heartbeat: Option<Heartbeat>,
@@ -114,7 +115,8 @@ pub struct PathReport {
 pub(crate) struct MonitorInput<'a> {
     /// The members of the WAN pool.
     pub(crate) members: &'a [PoolMember],
-    /// By server, because another one may have taken over an address.
+    /// The state of each connection. The key is the server and not its address, because another
+    /// server may have taken over the address.
     pub(crate) reports: &'a BTreeMap<ServerKey, PathReport>,
     /// The reachable local peers.
     pub(crate) peers: &'a BTreeSet<NodeName>,
@@ -134,7 +136,7 @@ pub(crate) struct MonitorOutput {
     /// New timeline events.
     pub(crate) events: Vec<TimelineNote>,
     pub(crate) table: RoutingTable,
-    /// By address. All other connections may close.
+    /// The connections to keep open, by address. All other connections may close.
     pub(crate) wanted_paths: BTreeMap<SocketAddr, WantedPath>,
     /// Observations to send to local peers.
     pub(crate) messages: Vec<(NodeName, Bytes)>,
@@ -206,7 +208,8 @@ impl DatacenterMonitor {
         let seen = self.own_observations(now);
         let changes = self.evaluate(now, &seen);
         let mut table = self.table();
-        let (row, sources) = (table.matrix_row(), self.row_sources());
+        let row = table.matrix_row();
+        let sources = self.row_sources();
         let row_requests = self.collector.step(now, row, &sources);
         table.matrix = self.collector.matrix.clone();
         table.drains = self.collector.reported_drains.clone();
@@ -295,7 +298,8 @@ impl DatacenterMonitor {
         let wanted_path = |(key, tracked): (&ServerKey, &TrackedServer)| {
             (tracked.addr, WantedPath { server: key.clone(), pace: tracked.pace })
         };
-        // Of two servers with the same address, the last one counts.
+        // If two servers have the same address, the later entry replaces the earlier one in the
+        // map. Alive servers therefore come last.
         let (alive, failed): (Vec<_>, Vec<_>) =
             self.monitored().partition(|(_, tracked)| tracked.is_alive);
         failed.into_iter().chain(alive).map(wanted_path).collect()
@@ -372,7 +376,9 @@ impl DatacenterMonitor {
 
     fn is_unsettled(&self, now: Duration) -> bool {
         self.datacenters.values().any(|datacenter| datacenter.activity.is_recent())
-            || self.monitored().any(|(_, it)| it.is_answer_delayed || now < it.since + SETTLE_TIME)
+            || self
+                .monitored()
+                .any(|(_, tracked)| tracked.is_answer_delayed || now < tracked.since + SETTLE_TIME)
     }
 
     fn table(&self) -> RoutingTable {

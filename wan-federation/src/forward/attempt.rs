@@ -26,7 +26,8 @@ use crate::{
 /// less than 2 s.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// The same if there may be another route. Connecting to the other side of the globe takes less.
+/// How long an attempt waits for a connection on either hop of a detour, where the sender may have
+/// other routes to try. Connecting to the other side of the globe takes less.
 pub const SHORT_CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// What a server should do with an envelope.
@@ -134,8 +135,8 @@ async fn wait_for_silence(
     }
 }
 
-/// Completes when a server has missed one or two heartbeats some time after the request was sent.
-/// It may have failed, but it takes longer to be certain.
+/// Completes when a server has missed a heartbeat, but not within the first
+/// [`SHORT_CONNECT_TIMEOUT`]. The server may have failed, although it takes longer to be certain.
 pub(crate) async fn wait_for_missed_heartbeat(
     mut reachability: watch::Receiver<ServerReachability>,
 ) {
@@ -156,6 +157,7 @@ pub(crate) async fn wait_for_missed_heartbeat(
 #[derive(Debug, Default)]
 pub(crate) struct AttemptLog {
     entries: Vec<String>,
+    /// Whether any of the attempts may have been executed.
     pub(crate) effect: RemoteEffect,
 }
 

@@ -54,7 +54,8 @@ pub(super) struct DetourAttempt<'a> {
     forwarder: &'a Forwarder,
     table: &'a RoutingTable,
     pub(super) relay_attempt: ForwardAttempt<'a>,
-    /// Whether they were tried.
+    /// Whether no detour is left to try, because detours have already been started or are turned
+    /// off.
     is_done: bool,
 }
 
@@ -77,7 +78,8 @@ impl<'a> DetourAttempt<'a> {
         remote: &RemoteDatacenter,
         requirement: ServerRequirement,
     ) -> AttemptStep<Forwarded> {
-        let (forwarder, envelope) = (self.forwarder, self.relay_attempt.envelope);
+        let forwarder = self.forwarder;
+        let envelope = self.relay_attempt.envelope;
         let direct_result = |step: AttemptStep<Bytes>| {
             step.map_break(|result| Ok(forwarder.forwarded(envelope, None, result?)))
         };
@@ -146,7 +148,8 @@ impl<'a> DetourAttempt<'a> {
         step
     }
 
-    /// Tries servers until one responds.
+    /// Tries servers until one responds. The outcome is for the circuit breaker if none does:
+    /// `Failed` if any server failed, and `Abandoned` if all of them only refused.
     async fn try_servers(
         &mut self,
         mut candidates: impl Iterator<Item = (&'a Datacenter, &'a RemoteServer)>,
@@ -179,9 +182,9 @@ impl<'a> DetourAttempt<'a> {
             };
             match self.relay_attempt.record_result(server, ForwardAction::Relay, result) {
                 ControlFlow::Break(result) => {
-                    let answer =
-                        |it| self.forwarder.forwarded(self.relay_attempt.envelope, Some(dc), it);
-                    return (ControlFlow::Break(result.map(answer)), outcome);
+                    let envelope = self.relay_attempt.envelope;
+                    let with_path = |answer| self.forwarder.forwarded(envelope, Some(dc), answer);
+                    return (ControlFlow::Break(result.map(with_path)), outcome);
                 }
                 ControlFlow::Continue(NoAnswer::Refused(retry_on)) => {
                     let mut target = relay_target(self.table, wanted, requirement, server);
@@ -246,7 +249,10 @@ impl Forwarder {
         RelayCandidate {
             rtt: remote.rtt(),
             onward: OnwardPath::of(&table.matrix, dc, wanted, requirement),
-            refused: servers.filter(|(_, it)| refused(it)).map(|(index, _)| index).collect(),
+            refused: servers
+                .filter(|(_, server)| refused(server))
+                .map(|(index, _)| index)
+                .collect(),
             servers: remote.servers.iter().map(RemoteServer::candidate).collect(),
         }
     }

@@ -28,10 +28,11 @@ use crate::{
     routing::{detour::Detours, ranking::ServerRequirement},
 };
 
-/// The reply contains the response.
+/// First byte of a reply whose rest is the response of the target datacenter.
 const ANSWER: u8 = 0;
 
-/// The request was sent, but the response was lost.
+/// First byte of a reply that says that the request was sent but got no response. The rest is the
+/// reason.
 const LOST: u8 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +54,8 @@ impl RelayReply {
         bytes.freeze()
     }
 
-    /// Invalid replies count as lost.
+    /// Returns the response in a reply. An invalid reply counts as a lost response, because the
+    /// request may have been executed.
     pub(crate) fn decode(mut bytes: Bytes) -> Result<Bytes, EnvelopeSendError> {
         match bytes.first() {
             Some(&ANSWER) => Ok(bytes.split_off(1)),
@@ -79,7 +81,8 @@ impl Forwarder {
         let remote = find_remote(&table, &envelope.dc).map_err(cannot_relay)?;
         let verdict = &remote.verdict;
         if !verdict.health.accepts_requests() {
-            let (health, evidence) = (verdict.health, &verdict.evidence);
+            let health = verdict.health;
+            let evidence = &verdict.evidence;
             // A server without contact to its peers does not answer for the whole datacenter.
             let code =
                 if table.is_only_observer { REFUSED_RELAY } else { REFUSED_RELAY_DATACENTER };
@@ -88,9 +91,10 @@ impl Forwarder {
                 format_args!("{health} from here as well: {evidence}"),
             ));
         }
-        let requirement = match envelope.returns_to_origin() {
-            true => ServerRequirement::Leader,
-            false => remote.requirement(envelope.consistency),
+        let requirement = if envelope.returns_to_origin() {
+            ServerRequirement::Leader
+        } else {
+            remote.requirement(envelope.consistency)
         };
         let envelope = envelope.with_hop(&self.dc).map_err(cannot_relay)?;
         let attempt =

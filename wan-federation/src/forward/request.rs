@@ -46,12 +46,13 @@ const COUNTED_DEADLINE_MIN: Duration = Duration::from_secs(1);
 /// Which servers of the target datacenter are considered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ServerSelection {
-    /// Those that can be expected to answer.
+    /// Servers that can be expected to answer: live ones, those that have missed a heartbeat or
+    /// two, and those that still have to be dialled while no other server has failed.
     Suitable(ServerRequirement),
-    /// Those that will answer soon or not at all: responsive ones, and those that still have to be
-    /// dialled.
+    /// Like `Suitable`, but without servers that have missed a heartbeat. A relay uses this,
+    /// because it has to answer or refuse quickly.
     Responsive(ServerRequirement),
-    /// All that are left.
+    /// All servers that have not been tried, including unresponsive ones.
     Remaining,
 }
 
@@ -71,11 +72,13 @@ pub(crate) struct ForwardAttempt<'a> {
     gives_up_early: bool,
     /// All servers of the target datacenter.
     servers: &'a [RemoteServer],
-    /// The number of failed servers. The others may have failed as well.
+    /// The number of servers of the target datacenter that did not receive the request or did not
+    /// respond. Each failure allows a further attempt. After the first, unconnected servers are
+    /// only tried as a last resort, because they may have failed as well.
     failures: usize,
     /// Servers of the target datacenter that have not been tried.
     pub(crate) remaining: Vec<&'a RemoteServer>,
-    /// How many of them were tried.
+    /// The number of servers of the target datacenter that were tried.
     pub(crate) attempts: usize,
     /// The answer of a server that rejected the request, although another one may accept it.
     refused: Option<ForwardError>,
@@ -87,9 +90,9 @@ pub(crate) type AttemptStep<T, C = ()> = ControlFlow<Result<T, ForwardError>, C>
 /// Why there is no response from a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NoAnswer {
-    /// It rejected the request.
+    /// The server rejected the request.
     Refused(RetryTarget),
-    /// It did not receive the request, or did not respond.
+    /// The server did not receive the request, or did not respond.
     Failed,
 }
 
@@ -124,7 +127,8 @@ impl<'a> ForwardAttempt<'a> {
         Self { gives_up_early: !self.envelope.blocking, ..self }
     }
 
-    /// Returns an attempt for the same envelope that does not use servers of the target datacenter.
+    /// Returns an attempt for the detours of the same envelope. It has its own log, and no servers
+    /// of the target datacenter.
     pub(crate) fn via_other_datacenters(&self) -> Self {
         Self {
             body: self.body.clone(),
@@ -139,7 +143,8 @@ impl<'a> ForwardAttempt<'a> {
         }
     }
 
-    /// Returns a number that differs between requests.
+    /// Returns a number that differs between requests, which distributes them among equally good
+    /// servers.
     pub(crate) fn spread(&self) -> u64 {
         self.envelope.request_id.as_u64_pair().1
     }
@@ -168,7 +173,8 @@ impl<'a> ForwardAttempt<'a> {
         // Writes and blocking queries are not hedged.
         let hedges = hedges.filter(|_| self.envelope.read_only && !self.envelope.blocking);
         let started = Instant::now();
-        let (mut next, mut failed) = (Some(first), Vec::new());
+        let mut next = Some(first);
+        let mut failed = Vec::new();
         while let Some(server) = next {
             let began = Instant::now();
             self.attempts += 1;
@@ -180,8 +186,11 @@ impl<'a> ForwardAttempt<'a> {
                 return ControlFlow::Break(result);
             }
             if self.envelope.blocking && began.elapsed() >= RETRIES_RENEWED_AFTER {
+                // The servers that failed earlier may have restarted by now, so only this failure
+                // still counts.
                 self.remaining.append(&mut failed);
-                (self.attempts, self.failures) = (1, 1);
+                self.attempts = 1;
+                self.failures = 1;
             }
             failed.push(server);
             next = self.next_server(choice);
@@ -215,8 +224,7 @@ impl<'a> ForwardAttempt<'a> {
         let Some(another) = another else {
             return self.record_result(server, ForwardAction::Answer, first.await);
         };
-        let (late, dc) = (&server.name, &server.dc);
-        debug!(%late, server = %another.name, %dc, "late response, trying a second server");
+        debug!(late = %server.name, server = %another.name, dc = %server.dc, "late response, trying a second server");
         self.attempts += 1;
         let mut second = Box::pin(self.attempt(another, ForwardAction::Answer));
         tokio::select! {
@@ -226,7 +234,8 @@ impl<'a> ForwardAttempt<'a> {
                 self.record_result(another, ForwardAction::Answer, second.await)
             }
             () = progress.wait() => {
-                // Two copies of a long response would share the line.
+                // The first response has begun to arrive. Cancel the second request, because two
+                // copies of a long response would share the line.
                 drop(second);
                 self.record_result(server, ForwardAction::Answer, first.await)
             }
@@ -237,16 +246,18 @@ impl<'a> ForwardAttempt<'a> {
         }
     }
 
-    /// Selects the best of the remaining servers.
+    /// Removes the best server from `remaining` and returns it; `None` if no server fits `choice`,
+    /// or the attempts are used up.
     fn next_server(&mut self, choice: ServerSelection) -> Option<&'a RemoteServer> {
         if self.attempts >= ATTEMPTS_MAX + self.failures {
             return None;
         }
-        // There is no time, or no reason, to wait for an unresponsive server.
+        // Only live servers get a late attempt, so that a request fails within 2 s when no server
+        // is left.
         let only_live =
             self.attempts >= ATTEMPTS_MAX || self.started_at.elapsed() > RECONNECT_WINDOW;
         let candidates: Vec<ServerCandidate> =
-            self.remaining.iter().map(|it| it.candidate()).collect();
+            self.remaining.iter().map(|server| server.candidate()).collect();
         let ranked = ranking::rank(&candidates, self.envelope.consistency, self.spread());
         let may_dial = self.failures == 0
             && ranking::none_unreachable(self.servers.iter().map(RemoteServer::reachability));
@@ -280,10 +291,11 @@ impl<'a> ForwardAttempt<'a> {
             ForwardAction::Answer => self.connect_timeout,
             ForwardAction::Relay => SHORT_CONNECT_TIMEOUT,
         };
-        let (transport, body, missed_heartbeat) =
-            (self.transport, self.body.clone(), self.missed_heartbeat.clone());
-        let (until, gives_up_early) =
-            ((connect_timeout, self.envelope.deadline), self.gives_up_early);
+        let transport = self.transport;
+        let body = self.body.clone();
+        let missed_heartbeat = self.missed_heartbeat.clone();
+        let until = (connect_timeout, self.envelope.deadline);
+        let gives_up_early = self.gives_up_early;
         async move {
             let missed = wait_for_missed_heartbeat(server.reachability.clone());
             let mut attempt = pin!(attempt(transport, server, action, body, until));
@@ -345,12 +357,13 @@ impl<'a> ForwardAttempt<'a> {
         if let (Some(refused), RemoteEffect::None) = (self.refused, effect) {
             return refused;
         }
-        let (dc, evidence) = (self.envelope.dc.clone(), self.log.summary());
-        ForwardError::Unreachable { dc, evidence, effect }
+        let dc = self.envelope.dc.clone();
+        ForwardError::Unreachable { dc, evidence: self.log.summary(), effect }
     }
 }
 
-/// Returns what the result of a request says about its route.
+/// Returns how the result of a request counts for the circuit breaker of its route. A request whose
+/// deadline was very short says nothing about the route.
 pub(crate) fn outcome_of<T>(result: &Result<T, ForwardError>, started: Instant) -> CallOutcome {
     match result {
         Err(ForwardError::Deadline { .. }) if started.elapsed() >= COUNTED_DEADLINE_MIN => {

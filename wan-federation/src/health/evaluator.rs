@@ -103,7 +103,8 @@ impl HealthEvaluator {
             seen == DatacenterHealth::Degraded(Degradation::Partial),
         );
         let bad_line = self.bad_line(now, tally);
-        // A further outage does not give the mirror more time.
+        // The mirror's time to catch up starts when there is a leader to copy from. Once started,
+        // it keeps running through further outages.
         let could_catch_up = tally.leader_known == Some(true) || self.lagging_since.is_some();
         let is_behind = tally.mirror_lag >= MIRROR_LAG_MIN && could_catch_up;
         let is_lagging =
@@ -119,7 +120,8 @@ impl HealthEvaluator {
             _ if leaderless > Some(LEADERLESS_MIN) => {
                 DatacenterHealth::Degraded(Degradation::Leaderless)
             }
-            // Before `Partial`: a line that is bad enough also loses some of its connections.
+            // A bad line takes precedence over `Partial`, because it also loses some of its
+            // connections.
             (_, Some(degradation)) => DatacenterHealth::Degraded(degradation),
             (DatacenterHealth::Degraded(Degradation::Partial), None) => {
                 self.with_servers_down(partial)
@@ -139,10 +141,13 @@ impl HealthEvaluator {
         )
     }
 
-    /// Returns the problem of the line. It need not last if the datacenter was unreachable: a line that keeps losing
-    /// its connections would be healthy after each new one.
+    /// Returns `Lossy` or `Slow` if the line has had that problem for [`BAD_LINE_AFTER`].
+    ///
+    /// The problem counts at once if the datacenter was unreachable until now. Otherwise, a line
+    /// that keeps losing its connections would be healthy after each reconnect.
     fn bad_line(&mut self, now: Duration, tally: &ObserverTally<'_>) -> Option<Degradation> {
-        let (health, was_unreachable) = (self.verdict.health, self.is_unreachable());
+        let health = self.verdict.health;
+        let was_unreachable = self.is_unreachable();
         let was = |degradation| health == DatacenterHealth::Degraded(degradation);
         if let Some(rtt) = tally.shortest_rtt {
             self.usual_rtt.record(now, rtt);
@@ -162,8 +167,8 @@ impl HealthEvaluator {
         })
     }
 
-    /// Returns the health if some servers are down. The others may follow, and the datacenter is
-    /// lost.
+    /// Returns the health while some servers are down. A reachable datacenter keeps its health for
+    /// [`PARTIAL_MIN`], because the other servers may be about to fail, too.
     fn with_servers_down(&self, down_for: Option<Duration>) -> DatacenterHealth {
         let partial = DatacenterHealth::Degraded(Degradation::Partial);
         match self.verdict.health {
@@ -175,9 +180,9 @@ impl HealthEvaluator {
         }
     }
 
-    /// Returns the health if there is no problem. A degraded datacenter has to stay like this
-    /// first.
-    fn with_all_servers_up(&self, well_for: Duration) -> DatacenterHealth {
+    /// Returns the health while there is no problem. A degraded datacenter only becomes healthy
+    /// after [`RECOVERY_MIN`] without a problem.
+    fn with_all_servers_up(&self, healthy_for: Duration) -> DatacenterHealth {
         match self.verdict.health {
             DatacenterHealth::Degraded(
                 Degradation::Partial
@@ -185,7 +190,7 @@ impl HealthEvaluator {
                 | Degradation::Lossy
                 | Degradation::Slow
                 | Degradation::Lagging,
-            ) if well_for < RECOVERY_MIN => self.verdict.health,
+            ) if healthy_for < RECOVERY_MIN => self.verdict.health,
             _ => DatacenterHealth::Healthy,
         }
     }

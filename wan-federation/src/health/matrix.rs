@@ -33,7 +33,7 @@ pub const CELLS_MAX: usize = 512;
 /// How one datacenter sees another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MatrixCell {
-    /// `None`: a value that this version does not know.
+    /// `None` if the sender has reported a health that only a later version knows.
     pub health: Option<DatacenterHealth>,
     /// `None`: not measured yet.
     pub rtt: Option<Duration>,
@@ -43,7 +43,8 @@ pub struct MatrixCell {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MatrixRow(pub BTreeMap<Datacenter, MatrixCell>);
 
-/// The versions of the drains that each datacenter has reported, by the drained datacenter.
+/// The versions of the drains that other datacenters know: first by the reporting datacenter, then
+/// by the drained one.
 pub(crate) type DrainVersions = BTreeMap<Datacenter, BTreeMap<Datacenter, u64>>;
 
 /// A row and its origin.
@@ -51,16 +52,17 @@ pub(crate) type DrainVersions = BTreeMap<Datacenter, BTreeMap<Datacenter, u64>>;
 pub struct ReportedRow {
     pub row: MatrixRow,
     pub reported_by: NodeName,
-    /// On the federation's clock.
+    /// When the row was stored, on the federation's clock.
     pub received_at: Duration,
-    /// Whether its datacenter is reachable now. Outdated rows are not used for decisions.
+    /// Whether the reporting datacenter is reachable now. If not, the row is displayed but not used
+    /// for decisions.
     pub current: bool,
 }
 
 /// The rows of all datacenters, including the own one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Matrix {
-    /// By the datacenter that reported it.
+    /// Each row by the datacenter that reported it.
     pub rows: BTreeMap<Datacenter, ReportedRow>,
 }
 
@@ -68,7 +70,7 @@ pub struct Matrix {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct EncodedRow {
     pub(crate) bytes: Bytes,
-    /// 0: there is no row.
+    /// A hash of `bytes` that heartbeats announce; 0 if there is no row yet.
     pub(crate) fingerprint: u32,
 }
 

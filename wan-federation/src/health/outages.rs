@@ -14,7 +14,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 pub(super) struct RecentOutages {
     /// When the last [`FLAPPING_OUTAGES`] outages began, oldest first.
     starts: VecDeque<Duration>,
-    /// `None` during an outage, and before the first one.
+    /// When the last outage ended; `None` during an outage, and before the first one.
     reachable_since: Option<Duration>,
     is_unreachable: bool,
 }
@@ -33,6 +33,9 @@ impl RecentOutages {
         }
     }
 
+    /// Returns whether the last [`FLAPPING_OUTAGES`] outages began within [`FLAPPING_PERIOD`]. The
+    /// flapping ends when the line has been up for [`STABLE_AFTER`], or when the last outage began
+    /// more than a period ago.
     pub(super) fn is_flapping(&self, now: Duration) -> bool {
         let Some(last) = self.starts.get(FLAPPING_OUTAGES - 1) else { return false };
         *last - self.starts[0] <= FLAPPING_PERIOD

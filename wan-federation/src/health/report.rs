@@ -59,11 +59,11 @@ pub struct ServerReport {
     /// The status according to gossip.
     pub status: MemberStatus,
     pub site: Option<Site>,
-    /// Measured by this server or by a local peer.
+    /// The round-trip time to the server, as this server or a local peer last measured it.
     pub rtt: Option<Duration>,
     /// The latest heartbeat payload.
     pub heartbeat: Option<Heartbeat>,
-    /// By the local server that monitors it.
+    /// The observations of the server, by the local server that made them.
     pub observations: BTreeMap<NodeName, Observation>,
 }
 
@@ -71,19 +71,22 @@ pub struct ServerReport {
 pub struct RouteStatus {
     /// Whether the circuit breaker rejects requests.
     pub breaker_open: bool,
+    /// The number of requests in progress on this route.
     pub under_way: usize,
 }
 
 impl DatacenterReport {
-    /// Returns its voters by their sites, according to the server that knows best. `None` if they have no
-    /// sites, or no server is reachable.
+    /// Returns how the datacenter's voters are distributed over sites. The leader's report is
+    /// preferred, then that of the most up-to-date server. `None` if the voters have no sites, or
+    /// no server is reachable.
     pub fn voter_layout(&self) -> Option<VoterLayout> {
         let heartbeats = self.servers.values().filter_map(|server| server.heartbeat.as_ref());
-        let best =
-            heartbeats.max_by_key(|it| (it.is_leader, it.leader_known, it.term, it.applied))?;
+        let best = heartbeats.max_by_key(|heartbeat| {
+            (heartbeat.is_leader, heartbeat.leader_known, heartbeat.term, heartbeat.applied)
+        })?;
         let servers = self.servers.values();
-        let reports =
-            servers.filter_map(|it| Some((it.site.as_ref()?, &it.heartbeat.as_ref()?.sites)));
+        let reports = servers
+            .filter_map(|server| Some((server.site.as_ref()?, &server.heartbeat.as_ref()?.sites)));
         let reports: Vec<_> = reports.filter(|(_, layout)| !layout.is_empty()).collect();
         (!best.sites.is_empty()).then(|| best.sites.clone().with_reports(&reports))
     }

@@ -5,18 +5,20 @@
 
 use std::time::Duration;
 
-/// The shortest round trip is forgotten after one to two such periods.
+/// The shortest round trip is forgotten after one to two periods of this length.
 const PERIOD: Duration = Duration::from_secs(3600);
 
-/// Half of the globe and back, or a satellite. A line that has always been slower is not normal either.
+/// Upper limit of the usual round trip: enough for the other side of the globe, or a satellite.
+/// Without it, a line that has always taken seconds would count as normal.
 const USUAL_MAX: Duration = Duration::from_millis(600);
 
-/// Busy machines and queues add less than this.
+/// How much a round trip must exceed twice the usual one to be slow. Busy machines and queues add
+/// less than this.
 const MARGIN: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct UsualRoundTrip {
-    /// Of the last period, and of this one.
+    /// The shortest round trip of the previous [`PERIOD`], and of the current one.
     shortest: [Duration; 2],
     period_end: Duration,
 }
@@ -28,7 +30,8 @@ impl UsualRoundTrip {
 
     pub(super) fn record(&mut self, now: Duration, rtt: Duration) {
         if now >= self.period_end {
-            (self.shortest, self.period_end) = ([self.shortest[1], USUAL_MAX], now + PERIOD);
+            self.shortest = [self.shortest[1], USUAL_MAX];
+            self.period_end = now + PERIOD;
         }
         self.shortest[1] = self.shortest[1].min(rtt);
     }
@@ -37,7 +40,8 @@ impl UsualRoundTrip {
         self.shortest[0].min(self.shortest[1])
     }
 
-    /// Returns whether a round trip is too long. The limit is lower if it was before.
+    /// Returns whether a round trip is too long. A datacenter that is already slow has a lower
+    /// limit, so that its health does not flap.
     pub(super) fn is_slow(&self, rtt: Duration, was_slow: bool) -> bool {
         rtt >= self.get() * 2 + if was_slow { MARGIN / 2 } else { MARGIN }
     }

@@ -13,19 +13,27 @@ use super::{
 /// The status of one server that the observers agree on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AgreedStatus {
+    /// No observer has seen the server down for [`DOWN_MIN`], and at least one sees it up or only
+    /// briefly down.
     Up,
+    /// Enough observers have seen the server down for [`DOWN_MIN`], and none sees it up.
     Down,
+    /// Some observers have seen the server down for [`DOWN_MIN`], but too few, or another observer
+    /// sees it up.
     Disputed,
+    /// No observer has a result yet.
     Unknown,
 }
 
 /// The status of all servers that have not left.
 pub(super) struct ObserverTally<'a> {
     servers: Vec<(&'a NodeName, &'a ObservedServer, AgreedStatus)>,
+    /// The number of servers that have left.
     left: usize,
     /// Whether any server that is up knows a leader; `None` if none has reported yet.
     pub(super) leader_known: Option<bool>,
-    /// Of all connections that are up: a transfer on one of them does not make the line slow.
+    /// The shortest round trip of all connections that are up. Using the shortest means that a long
+    /// transfer on one connection does not make the datacenter slow.
     pub(super) shortest_rtt: Option<Duration>,
     pub(super) mirror_lag: Duration,
     heartbeats: u32,
@@ -38,7 +46,8 @@ impl<'a> ObserverTally<'a> {
         let present = || observations.servers.iter().filter(|(_, server)| !server.left);
         let all = || present().flat_map(|(_, server)| server.observations.values());
         let up = || all().filter(|seen| seen.path == PathStatus::Up);
-        // While no connection is up, the loss is that of the last ones.
+        // The loss is counted on the connections that are up. If there are none, the last counts of
+        // the failed connections are used.
         let is_any_up = up().next().is_some();
         let counted = || all().filter(|seen| seen.path == PathStatus::Up || !is_any_up);
         Self {
@@ -95,15 +104,17 @@ impl<'a> ObserverTally<'a> {
             .any(|seen| seen.path == PathStatus::Up && seen.age >= needed)
     }
 
-    /// Returns whether the heartbeat loss is too high. The limit is lower if it was before.
-    pub(super) fn is_lossy(&self, was: bool) -> bool {
-        let bound = if was { LOSSY_PERCENT_CLEARED } else { LOSSY_PERCENT_MIN };
+    /// Returns whether the heartbeat loss is too high. A datacenter that is already lossy has a
+    /// lower limit, so that its health does not flap.
+    pub(super) fn is_lossy(&self, was_lossy: bool) -> bool {
+        let bound = if was_lossy { LOSSY_PERCENT_CLEARED } else { LOSSY_PERCENT_MIN };
         self.heartbeats_lost * 100 >= bound * self.heartbeats.max(LOSSY_HEARTBEATS_MIN)
     }
 
     /// Describes the observations that explain a health.
     pub(super) fn evidence(&self, health: DatacenterHealth, usual_rtt: Duration) -> String {
-        let (up, total) = (self.up(), self.servers.len());
+        let up = self.up();
+        let total = self.servers.len();
         match health {
             DatacenterHealth::Left => format!("all {} servers left", self.left),
             DatacenterHealth::Degraded(Degradation::Unseen) => "not connected yet".to_owned(),
@@ -161,7 +172,7 @@ impl<'a> ObserverTally<'a> {
     }
 
     fn all(&self, status: AgreedStatus) -> bool {
-        self.servers.iter().all(|(_, _, is)| *is == status)
+        self.servers.iter().all(|(_, _, agreed)| *agreed == status)
     }
 
     fn up(&self) -> usize {
@@ -205,6 +216,7 @@ impl<'a> ObserverTally<'a> {
     }
 }
 
+/// Combines the observations of one server. `needed` observers must agree that it is down.
 fn agreed_status(server: &ObservedServer, needed: usize) -> AgreedStatus {
     let count = |test: &dyn Fn(&Observation) -> bool| {
         server.observations.values().filter(|s| test(s)).count()

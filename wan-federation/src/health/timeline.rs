@@ -21,10 +21,11 @@ use std::{
 use serde::{Deserialize, Serialize};
 use topology::{Datacenter, NodeName};
 
-/// The maximum number of events: those of several hundred outages, in half a megabyte.
+/// The maximum number of events on a server's timeline. That is enough for several hundred outages,
+/// and takes about half a megabyte.
 pub const EVENTS_MAX: usize = 1024;
 
-/// The maximum number of observations among them.
+/// The maximum number of events of the kind `Observation`.
 pub const OBSERVATIONS_MAX: usize = EVENTS_MAX / 2;
 
 /// The maximum length of a text in bytes: enough for the evidence of a datacenter with a dozen
@@ -66,11 +67,12 @@ pub struct TimelineNote {
     pub summary: Option<EventSummary>,
 }
 
-/// Replaces a text with names for those who may not read them.
+/// A version of an event's text without names, for readers whose token may not read those names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventSummary {
     pub text: String,
-    /// The only name in the full text; `None` if it may contain any.
+    /// The service that the full text names, if it names nothing else; `None` if the full text may
+    /// contain any names.
     pub service: Option<String>,
 }
 
@@ -110,7 +112,8 @@ pub struct TimelineEvent {
     /// The name of a [`TimelineEventKind`], or one of a later version.
     pub kind: Cow<'static, str>,
     pub text: String,
-    /// Each server applies it to its own events.
+    /// The text for readers who may not see the full one. It is never sent: each server selects the
+    /// text for its own events before it answers.
     #[serde(skip)]
     pub summary: Option<EventSummary>,
 }

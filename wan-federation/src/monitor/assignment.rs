@@ -30,7 +30,8 @@ pub(crate) fn assigned_servers<'a>(
     remote: impl IntoIterator<Item = &'a ServerKey>,
 ) -> BTreeSet<ServerKey> {
     let mut assigned = BTreeSet::new();
-    let mut nearest: BTreeMap<&Datacenter, (u64, &ServerKey)> = BTreeMap::new();
+    // For each datacenter, the server with the largest weight is monitored in any case.
+    let mut heaviest: BTreeMap<&Datacenter, (u64, &ServerKey)> = BTreeMap::new();
     for server in remote {
         let weight = pair_weight(me, server);
         let before = |peer: &&NodeName| {
@@ -40,10 +41,10 @@ pub(crate) fn assigned_servers<'a>(
         if peers.iter().filter(|peer| **peer != me.1).filter(before).count() < WATCHERS_PER_SERVER {
             assigned.insert(server.clone());
         }
-        let best = nearest.entry(&server.0).or_insert((weight, server));
+        let best = heaviest.entry(&server.0).or_insert((weight, server));
         *best = (*best).max((weight, server));
     }
-    assigned.extend(nearest.into_values().map(|(_, server)| server.clone()));
+    assigned.extend(heaviest.into_values().map(|(_, server)| server.clone()));
     assigned
 }
 

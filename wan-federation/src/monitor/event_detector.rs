@@ -28,6 +28,7 @@ pub(crate) const DETOURS_IDLE_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct EventDetector {
+    /// The servers that the timeline last reported as unreachable.
     down: BTreeSet<ServerKey>,
     datacenters: BTreeMap<Datacenter, LastReported>,
     local_detours: DetourActivity,
@@ -43,9 +44,10 @@ struct LastReported {
 /// Detours to one datacenter.
 #[derive(Debug, Default)]
 struct DetourActivity {
-    /// The number of detours so far.
+    /// The total number of detours at the last check.
     count: u64,
-    /// When the last one was taken; `None` if detours have ended.
+    /// When a check last found a new detour; `None` before the first detour, and after detours have
+    /// ended.
     last_at: Option<Duration>,
 }
 
@@ -123,11 +125,10 @@ impl LastReported {
     ) {
         let is_open = limiters.direct.is_open();
         if std::mem::replace(&mut self.breaker_open, is_open) != is_open {
-            let text = match is_open {
-                true => {
-                    "the circuit breaker opened after repeated failures: most requests are rejected"
-                }
-                false => "the circuit breaker closed: requests are accepted again",
+            let text = if is_open {
+                "the circuit breaker opened after repeated failures: most requests are rejected"
+            } else {
+                "the circuit breaker closed: requests are accepted again"
             };
             events.push(TimelineNote::new(dc, TimelineEventKind::Effect, text));
         }
@@ -183,11 +184,13 @@ pub(crate) fn leader(remote: &RemoteDatacenter) -> Option<(&NodeName, u64)> {
 
 fn health_change(change: &HealthChange, events: &mut Vec<TimelineNote>) {
     let HealthChange { dc, before, lasted, verdict } = change;
-    let (after, evidence) = (verdict.health, &verdict.evidence);
+    let after = verdict.health;
+    let evidence = &verdict.evidence;
     let is_recovery = after == DatacenterHealth::Healthy && before.is_unhealthy();
-    let text = match is_recovery {
-        true => format!("{before} -> {after} after {:.1}s: {evidence}", lasted.as_secs_f64()),
-        false => format!("{before} -> {after}: {evidence}"),
+    let text = if is_recovery {
+        format!("{before} -> {after} after {:.1}s: {evidence}", lasted.as_secs_f64())
+    } else {
+        format!("{before} -> {after}: {evidence}")
     };
     let kind = if is_recovery { TimelineEventKind::Recovery } else { TimelineEventKind::Verdict };
     events.push(TimelineNote::new(dc, kind, text));

@@ -28,15 +28,15 @@ use crate::{
 /// The maximum number of servers in a message. A larger federation would need another design.
 pub const SERVERS_MAX: usize = 2048;
 
-/// The maximum length of a reason in bytes. The longest ones of the link fit. Some contain text from
-/// the network.
+/// The maximum length in bytes of the reason why a server is down. The link's own reasons fit, but
+/// some reasons include text that a peer has sent.
 const REASON_LEN_MAX: usize = 200;
 
 /// Orders the messages of a server, which may arrive in another order: its boot number, and the
 /// number of checks since then.
 pub type ObservationSequence = (u64, u64);
 
-/// The observations of one server.
+/// A message with the observations that one local server has made.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Observations {
     pub sequence: ObservationSequence,
@@ -45,6 +45,8 @@ pub struct Observations {
     pub servers: BTreeMap<ServerKey, Observation>,
 }
 
+/// [`Observations`] as they are sent. The names of the fields are part of the wire format: `turn`
+/// is `sequence`, and `whole` is `is_full`.
 #[derive(Serialize, Deserialize)]
 struct ObservationsWire {
     #[serde(default)]
@@ -55,11 +57,13 @@ struct ObservationsWire {
     servers: Vec<ObservationWire>,
 }
 
+/// An [`Observation`] as it is sent. The names of the fields are part of the wire format: `knocks`
+/// is `inbound_attempt`, `beats` is `heartbeats`, and `word` is `heartbeat`.
 #[derive(Serialize, Deserialize)]
 struct ObservationWire {
     dc: Datacenter,
     node: NodeName,
-    /// `None`: unknown yet.
+    /// Whether the server responds; `None` if it is too early to tell.
     #[serde(default)]
     up: Option<bool>,
     #[serde(default)]

@@ -21,7 +21,8 @@ pub(super) struct PeerObservations {
 #[derive(Debug, Default)]
 struct PeerState {
     received_at: Duration,
-    /// The sequence number of its last full update.
+    /// The sequence number of the peer's last full update. Messages with a lower number are
+    /// outdated.
     last_full: ObservationSequence,
     servers: BTreeMap<ServerKey, TimedObservation>,
 }
@@ -79,8 +80,8 @@ impl PeerObservations {
         })
     }
 
-    /// Returns the best observation of a server, and the latest of several: a peer with a
-    /// connection knows more than one without.
+    /// Returns the most favourable observation of a server: up, then unknown, then down, because a
+    /// peer with a connection knows more than one without. Among equal ones, the latest is used.
     pub(super) fn best_observation(&self, key: &ServerKey) -> Option<&Observation> {
         let of = self.peers.values().filter_map(|peer| peer.servers.get(key));
         let rank = |path: PathStatus| match path {

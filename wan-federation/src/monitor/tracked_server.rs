@@ -15,22 +15,28 @@ use crate::{
 pub(super) struct TrackedServer {
     pub(super) addr: SocketAddr,
     pub(super) left: bool,
-    /// According to gossip.
+    /// Whether gossip reports the server as alive.
     pub(super) is_alive: bool,
-    /// How closely it is monitored.
+    /// The heartbeat rate of the connection; `Off` if the remote server is not monitored from here.
     pub(super) pace: HeartbeatRate,
     /// The state of this server's own connection; unknown while it is not monitored.
     pub(super) path: PathStatus,
+    /// When `path` last changed, or when monitoring started or stopped.
     pub(super) since: Duration,
     /// Whether the response to a heartbeat is late.
     pub(super) is_answer_delayed: bool,
+    /// Why the connection is down; empty if it is not, or if the link gives no reason.
     pub(super) reason: String,
+    /// The last known round-trip time, from the own connection or else from a local peer.
     pub(super) rtt: Option<Duration>,
     pub(super) heartbeat: Option<Heartbeat>,
     pub(super) reachability: watch::Sender<ServerReachability>,
+    /// Whether the connection has been up since monitoring started. If so, its loss counts as down
+    /// at once, without waiting for [`FIRST_DIAL_TIMEOUT`].
     ever_up: bool,
     inbound_attempt: bool,
-    heartbeats: (u32, u32),
+    heartbeats: u32,
+    heartbeats_lost: u32,
 }
 
 impl TrackedServer {
@@ -49,11 +55,13 @@ impl TrackedServer {
             reachability: watch::Sender::new(ServerReachability::Dialing),
             ever_up: false,
             inbound_attempt: false,
-            heartbeats: (0, 0),
+            heartbeats: 0,
+            heartbeats_lost: 0,
         }
     }
 
-    /// Sets how closely it is monitored.
+    /// Sets the heartbeat rate. When monitoring starts or stops, the state of the connection
+    /// becomes unknown again.
     pub(super) fn set_pace(&mut self, now: Duration, pace: HeartbeatRate) {
         if (self.pace == HeartbeatRate::Off) != (pace == HeartbeatRate::Off) {
             self.path = PathStatus::Unknown;
@@ -77,12 +85,13 @@ impl TrackedServer {
         }
         self.inbound_attempt = report.is_some_and(|report| report.inbound_attempt);
         self.is_answer_delayed = up.is_some_and(|report| report.awaited_for >= Some(DELAYED_AFTER));
-        self.heartbeats =
-            report.map_or((0, 0), |report| (report.heartbeats, report.heartbeats_lost));
+        self.heartbeats = report.map_or(0, |report| report.heartbeats);
+        self.heartbeats_lost = report.map_or(0, |report| report.heartbeats_lost);
         let peer_up =
             peer_observation.filter(|peer_observation| peer_observation.path == PathStatus::Up);
         let responsive = up.filter(|report| report.silent_for < STALE_AFTER);
-        self.rtt = up.and_then(|report| report.rtt).or(peer_up.and_then(|it| it.rtt)).or(self.rtt);
+        self.rtt =
+            up.and_then(|report| report.rtt).or(peer_up.and_then(|seen| seen.rtt)).or(self.rtt);
         self.heartbeat = match responsive {
             Some(report) => report.heartbeat.clone(),
             None => peer_up.and_then(|peer_observation| peer_observation.heartbeat.clone()),
@@ -98,10 +107,12 @@ impl TrackedServer {
 
     fn update_path(&mut self, now: Duration, up: bool) {
         let waited = self.path == PathStatus::Unknown && now - self.since >= FIRST_DIAL_TIMEOUT;
-        let path = match up {
-            true => PathStatus::Up,
-            false if self.ever_up || self.path == PathStatus::Down || waited => PathStatus::Down,
-            false => PathStatus::Unknown,
+        let path = if up {
+            PathStatus::Up
+        } else if self.ever_up || self.path == PathStatus::Down || waited {
+            PathStatus::Down
+        } else {
+            PathStatus::Unknown
         };
         if path != self.path {
             self.path = path;
@@ -136,8 +147,8 @@ impl TrackedServer {
             reason: self.reason.clone(),
             inbound_attempt: self.inbound_attempt,
             rtt: self.rtt,
-            heartbeats: self.heartbeats.0,
-            heartbeats_lost: self.heartbeats.1,
+            heartbeats: self.heartbeats,
+            heartbeats_lost: self.heartbeats_lost,
             heartbeat: self.heartbeat.clone().filter(|_| self.path == PathStatus::Up),
         }
     }

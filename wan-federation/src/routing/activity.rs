@@ -26,7 +26,8 @@ pub(crate) const ACTIVITY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct RequestActivity {
     start: Instant,
     active: AtomicUsize,
-    /// In milliseconds since `start`. 0: there was none.
+    /// When a request last began or ended, in milliseconds since `start` plus 1; 0 if there was no
+    /// request yet.
     last_request_ms: AtomicU64,
     wake: Arc<Notify>,
 }
@@ -38,8 +39,12 @@ pub(crate) struct ActiveRequest(Arc<RequestActivity>);
 impl RequestActivity {
     /// `wake` is notified when requests start after a pause.
     pub(crate) fn new(wake: Arc<Notify>) -> Arc<Self> {
-        let (request, asked_ms) = (AtomicUsize::new(0), AtomicU64::new(0));
-        Arc::new(Self { start: Instant::now(), active: request, last_request_ms: asked_ms, wake })
+        Arc::new(Self {
+            start: Instant::now(),
+            active: AtomicUsize::new(0),
+            last_request_ms: AtomicU64::new(0),
+            wake,
+        })
     }
 
     /// Registers a request.

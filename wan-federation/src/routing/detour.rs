@@ -28,10 +28,10 @@ pub const ATTEMPTS_MAX: usize = 8;
 /// Whether requests may go through other datacenters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Detours {
-    /// They may, and requests of other datacenters are relayed.
+    /// Requests may take detours, and this server relays requests of other datacenters.
     #[default]
     On,
-    /// They may not, and nothing is relayed.
+    /// Requests take no detours, and this server relays nothing.
     Off,
 }
 
@@ -73,9 +73,9 @@ impl OnwardPath {
 /// A datacenter that may relay a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RelayCandidate {
-    /// `None`: not measured yet.
+    /// The round-trip time from this server to the relaying datacenter; `None` if not measured yet.
     pub rtt: Option<Duration>,
-    /// Its path to the target datacenter.
+    /// What the relaying datacenter reports about its path to the target datacenter.
     pub onward: OnwardPath,
     pub servers: Vec<ServerCandidate>,
     /// Indexes of the servers that recently refused to relay such a request.
@@ -110,7 +110,7 @@ impl RelayCandidate {
         let usable = match self.servers[server].reachability {
             ServerReachability::Live => true,
             ServerReachability::Dialing => {
-                ranking::none_unreachable(self.servers.iter().map(|it| it.reachability))
+                ranking::none_unreachable(self.servers.iter().map(|server| server.reachability))
             }
             ServerReachability::Delayed | ServerReachability::Silent | ServerReachability::Down => {
                 false

@@ -16,13 +16,14 @@ use std::time::Duration;
 /// enough to adapt within seconds.
 const SAMPLES: usize = 128;
 
-/// The minimum number of response times.
+/// No read is hedged until this many response times are known.
 const SAMPLES_MIN: usize = 16;
 
 /// The threshold is recomputed after this many responses.
 const RECOMPUTE_EVERY: usize = 8;
 
-/// The lower limit of the threshold: machines stall for this long.
+/// The lower limit of the threshold. Any machine stalls for this long now and then, so a shorter
+/// wait says nothing about the server.
 const THRESHOLD_MIN: Duration = Duration::from_millis(5);
 
 /// Added to the threshold, because timers have a resolution of milliseconds.
@@ -37,11 +38,13 @@ const HEDGES_MAX: u32 = 20;
 /// Tracks the response times of a datacenter and the budget for second requests.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hedge {
-    /// A ring buffer; the oldest is overwritten first.
+    /// The last [`SAMPLES`] response times, as a ring buffer.
     samples: Vec<Duration>,
+    /// The position in `samples` that the next response time takes.
     next: usize,
     threshold: Option<Duration>,
-    /// The budget, counted in reads.
+    /// The budget for second requests. Each read adds 1, and each second request costs
+    /// [`READS_PER_HEDGE`]: after 35 reads, three second requests can be sent.
     credit: u32,
     sent: u64,
 }
@@ -74,16 +77,18 @@ impl Hedge {
         true
     }
 
-    /// Returns the number of second requests.
+    /// Returns how many second requests were taken from the budget so far.
     pub fn sent(&self) -> u64 {
         self.sent
     }
 }
 
-fn percentile(duration: &[Duration], of_100: usize) -> Duration {
-    let mut duration = duration.to_vec();
-    let index = (duration.len() * of_100).div_ceil(100).saturating_sub(1);
-    *duration.select_nth_unstable(index).1
+/// Returns the smallest sample that `percent` percent of the samples do not exceed: for 95 % of 128
+/// samples, the 122nd smallest. Panics without samples.
+fn percentile(samples: &[Duration], percent: usize) -> Duration {
+    let mut samples = samples.to_vec();
+    let index = (samples.len() * percent).div_ceil(100).saturating_sub(1);
+    *samples.select_nth_unstable(index).1
 }
 
 #[cfg(test)]

@@ -29,8 +29,8 @@ use super::{
 /// that does not respond uses up to 80 MiB.
 pub const UNDER_WAY_MAX: usize = 8192;
 
-/// The same through detours. These use resources of the datacenter that relays them, which should
-/// have capacity left for others.
+/// The maximum number of requests in progress to one datacenter through detours. It is lower than
+/// [`UNDER_WAY_MAX`], because detours use resources of the datacenter that relays them.
 pub const DETOURS_UNDER_WAY_MAX: usize = 1024;
 
 /// The maximum number of requests that this server relays to one datacenter. One sender may use all

@@ -46,17 +46,18 @@ pub struct ServerCandidate {
     pub reachability: ServerReachability,
     /// `None`: not measured yet.
     pub rtt: Option<Duration>,
-    /// As reported by the server itself.
+    /// Whether the server's last heartbeat says that it is the leader.
     pub is_leader: bool,
-    /// As reported by the server itself.
+    /// Whether the server's last heartbeat says that it knows a leader.
     pub leader_known: bool,
 }
 
 /// What a server has to provide for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ServerRequirement {
+    /// The server only has to be reachable.
     Path,
-    /// It must also know the leader.
+    /// The server must be reachable and know the leader.
     Leader,
 }
 
@@ -120,8 +121,8 @@ pub fn rank(
     ranked
 }
 
-/// Returns the round-trip time of a datacenter: the median of its servers, or the upper one of two.
-/// `None` sorts last.
+/// Returns the round-trip time of a datacenter: the median of its servers' times, or the larger of
+/// the two middle ones. `None` if there are no times.
 pub fn median_rtt(mut rtts: Vec<Duration>) -> Option<Duration> {
     rtts.sort();
     rtts.get(rtts.len() / 2).copied()

@@ -21,7 +21,8 @@ use crate::{
     protocol::{envelope::EnvelopeConsistency, heartbeat::Heartbeat},
 };
 
-/// Smaller differences of distances do not matter for the order of datacenters.
+/// Round-trip times are rounded down to a multiple of this when datacenters are sorted by distance:
+/// 41 and 44 ms count as equal.
 const DISTANCE_PRECISION: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Clone)]
@@ -31,18 +32,19 @@ pub(crate) struct RemoteServer {
     pub(crate) addr: SocketAddr,
     pub(crate) rtt: Option<Duration>,
     pub(crate) heartbeat: Option<Heartbeat>,
-    /// Updated while requests are in progress.
+    /// The only field that is updated after the table was published, so that a request in progress
+    /// notices when the server fails.
     pub(crate) reachability: watch::Receiver<ServerReachability>,
     /// Why the server is unreachable; empty if it is not.
     pub(crate) reason: String,
-    /// The activity of its datacenter.
+    /// Counts the requests to the server's datacenter; shared by all servers there.
     pub(crate) activity: Arc<RequestActivity>,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct RemoteDatacenter {
     pub(crate) verdict: HealthVerdict,
-    /// Sorted by name, without those that have left.
+    /// The servers that have not left, sorted by name.
     pub(crate) servers: Vec<RemoteServer>,
     pub(crate) limiters: DatacenterLimiters,
 }
@@ -108,6 +110,8 @@ impl RoutingTable {
     /// that the order does not change with each measurement.
     pub(crate) fn by_distance(&self) -> Vec<(&Datacenter, &RemoteDatacenter)> {
         let mut remotes: Vec<_> = self.remotes.iter().collect();
+        // The own row is the only one that is not a remote datacenter's. Its times are preferred,
+        // because they only follow significant changes.
         let stable = self.matrix.rows.iter().find(|(dc, _)| !self.remotes.contains_key(*dc));
         let rtt = |(dc, remote): &(&Datacenter, &RemoteDatacenter)| {
             let reported = stable.and_then(|(_, own)| own.row.0.get(*dc)?.rtt);

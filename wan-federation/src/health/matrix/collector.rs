@@ -27,7 +27,8 @@ pub(crate) struct RowSource {
     pub(crate) node: NodeName,
     pub(crate) addr: SocketAddr,
     pub(crate) rtt: Option<Duration>,
-    /// The fingerprint of its current row. 0: none.
+    /// The fingerprint of the server's current row, from its last heartbeat; 0 if it has announced
+    /// none.
     pub(crate) fingerprint: u32,
 }
 
@@ -37,8 +38,9 @@ pub(crate) struct MatrixCollector {
     pub(crate) own_row: Arc<EncodedRow>,
     /// The drains in the own row.
     own_drains: Vec<DatacenterDrain>,
+    /// Whether `own_drains` has changed since `own_row` was encoded.
     has_new_drains: bool,
-    /// The latest drains that others have reported.
+    /// The latest drain of each datacenter among those that the received rows contained.
     pub(crate) reported_drains: Arc<BTreeMap<Datacenter, DatacenterDrain>>,
     pub(crate) drain_versions: Arc<DrainVersions>,
     /// The fingerprints of the stored rows.
@@ -67,7 +69,8 @@ impl MatrixCollector {
     pub(crate) fn receive(&mut self, now: Duration, dc: Datacenter, by: NodeName, bytes: &[u8]) {
         let decoded = MatrixRow::decode(bytes).filter(|_| dc != self.dc);
         let Some((row, drains)) = decoded else { return };
-        let versions = drains.iter().map(|it| (it.datacenter.clone(), it.version)).collect();
+        let versions =
+            drains.iter().map(|drain| (drain.datacenter.clone(), drain.version)).collect();
         if self.drain_versions.get(&dc) != Some(&versions) {
             Arc::make_mut(&mut self.drain_versions).insert(dc.clone(), versions);
         }
@@ -83,9 +86,10 @@ impl MatrixCollector {
     }
 
     fn store(&mut self, now: Duration, dc: Datacenter, by: NodeName, row: MatrixRow) {
-        // A row may be new only because of its drains. A new matrix would wake all who watch the health.
+        // A row also gets a new fingerprint if only its drains change. The matrix must then stay
+        // the same, or it would wake every task that watches the health.
         let known = self.matrix.rows.get(&dc);
-        if known.is_some_and(|it| it.current && it.row == row && it.reported_by == by) {
+        if known.is_some_and(|known| known.current && known.row == row && known.reported_by == by) {
             return;
         }
         let reported = ReportedRow { row, reported_by: by, received_at: now, current: true };
@@ -123,6 +127,9 @@ impl MatrixCollector {
         wanted
     }
 
+    /// Returns the server from which to request the row of `dc`; `None` if no request is due.
+    /// `here` are the responsive servers of `dc`. The server that sent the stored row is preferred,
+    /// then the nearest one.
     fn source_to_ask(
         &self,
         now: Duration,
@@ -142,7 +149,7 @@ impl MatrixCollector {
         is_new.then_some(source.addr)
     }
 
-    /// Sets whether a datacenter is reachable.
+    /// Marks the row of a datacenter as current or outdated ([`ReportedRow::current`]).
     fn set_current(&mut self, dc: &Datacenter, current: bool) {
         if self.matrix.rows.get(dc).is_some_and(|reported| reported.current != current) {
             let matrix = Arc::make_mut(&mut self.matrix);
@@ -152,7 +159,8 @@ impl MatrixCollector {
         }
     }
 
-    /// Removes datacenters without members.
+    /// Forgets the rows of datacenters that are no longer in the own row, because they have no
+    /// members.
     fn remove_unknown(&mut self, own: &MatrixRow) {
         let known = |dc: &Datacenter| *dc == self.dc || own.0.contains_key(dc);
         if !self.matrix.rows.keys().all(known) {

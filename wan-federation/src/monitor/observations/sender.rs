@@ -17,16 +17,17 @@ use crate::{health::Observation, monitor::assignment::ServerKey};
 /// How often all observations are sent. Values that are only displayed can be this old.
 pub(crate) const FULL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long the observations of a peer are used. After this time it has missed two full updates,
-/// although it is reachable.
+/// How long the observations of a peer are used after its last message. By then, two of its full
+/// updates are missing, although the peer is reachable.
 pub(crate) const OBSERVATION_TTL: Duration = Duration::from_secs(25);
 
 #[derive(Debug, Default)]
 pub(crate) struct ObservationSender {
     sequence: ObservationSequence,
-    /// What the peers in `up_to_date` know.
+    /// The observations as of their last significant change. The peers in `up_to_date` know them.
     sent: BTreeMap<ServerKey, Observation>,
     last_full: Option<Duration>,
+    /// The peers that only need changes. All other peers get a full update at the next step.
     up_to_date: BTreeSet<NodeName>,
 }
 
@@ -51,7 +52,8 @@ impl ObservationSender {
         }
         let removed = self.sent.keys().any(|key| !seen.contains_key(key));
         if removed {
-            // Rare: the assignment changed, or a server left.
+            // Only a full update can remove an observation. That is rarely needed: when the
+            // assignment changes, or a server leaves.
             self.up_to_date.clear();
         }
         let changed: BTreeMap<ServerKey, Observation> = seen
@@ -74,9 +76,10 @@ impl ObservationSender {
             messages.extend(others.map(|name| (name.clone(), body.clone())));
             self.up_to_date.clone_from(peers);
         }
-        match removed {
-            true => self.sent.clone_from(seen),
-            false => self.sent.extend(changed),
+        if removed {
+            self.sent.clone_from(seen);
+        } else {
+            self.sent.extend(changed);
         }
         messages
     }

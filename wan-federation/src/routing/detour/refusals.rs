@@ -9,9 +9,9 @@ use topology::{Datacenter, NodeName};
 
 use crate::routing::ranking::ServerRequirement;
 
-/// How long a refusal counts. Longer than it takes until all datacenters know about a loss, so that
-/// few requests repeat the attempt. A new path that no report announces may be used this much
-/// later.
+/// How long a server that refused is not asked again. This is longer than it takes until all
+/// datacenters know about a loss, so that few requests repeat the attempt. The cost is that a new
+/// path that no report announces may be used this much later.
 pub(crate) const REFUSAL_TTL: Duration = Duration::from_secs(5);
 
 /// The maximum number of remembered refusals: all servers of some dozen datacenters times as many
@@ -27,12 +27,14 @@ pub(crate) struct RelayTarget {
     pub(crate) requirement: ServerRequirement,
     /// The datacenter that was asked to relay.
     pub(crate) through: Datacenter,
-    /// Whether `through` reports a path to `wanted`. A refusal does not count after that changes.
+    /// Whether `through` reports a path to `wanted`. This is part of the key, so that a refusal no
+    /// longer applies when the report changes.
     pub(crate) reports_path: bool,
-    /// `None`: the refusal applies to all servers of `through`.
+    /// The server that refused; `None` if the refusal applies to all servers of `through`.
     pub(crate) server: Option<NodeName>,
 }
 
+/// The time of each recent refusal.
 #[derive(Debug, Default)]
 pub(crate) struct RelayRefusals(BTreeMap<RelayTarget, Duration>);
 

@@ -380,7 +380,8 @@ fn check_heartbeat(
     let rate = connection.heartbeat.lock().pings.adjust(rate);
     let schedule =
         HeartbeatSchedule::new(shared.config.profile, connection.initiator, rate, proven);
-    let (stats, now) = (connection.quic.stats(), Instant::now());
+    let stats = connection.quic.stats();
+    let now = Instant::now();
     connection.repetitions.note_losses(stats.path.lost_packets, now);
     let mut heartbeat = connection.heartbeat.lock();
     heartbeat.note_received_bytes(now, stats.udp_rx.bytes);

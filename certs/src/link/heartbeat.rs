@@ -106,8 +106,9 @@ pub(super) struct HeartbeatMonitor {
     /// When a packet of any kind was last noticed. Packets other than heartbeats are only noticed
     /// at the next check.
     last_packet: Instant,
-    /// QUIC's totals of received packets and bytes at the last check.
+    /// QUIC's total of received packets at the last check.
     packets_received: u64,
+    /// QUIC's total of received bytes at the last check.
     bytes_received: u64,
     pub(super) pings: RecentPings,
     /// Payload of the peer's last heartbeat.

@@ -420,8 +420,9 @@ impl PeerTable {
         entry.stopping_until = connection.has_peer_stopped().then(|| now + STOP_TIME_MAX);
         entry.last_state = PeerSnapshot::from_connection(connection);
         self.live.remove(&connection.addr);
-        // The entry is forgotten if the peer dialled, because a client will come back from another
-        // port, or if the connection was idle for half a minute.
+        // Unless the peer should stay connected, its entry is forgotten if the peer dialled (a
+        // client will come back from another port), or if the connection was idle for half a
+        // minute.
         let unused = connection.initiator == Initiator::Remote || connection.timed_out();
         let is_wanted = entry.wanted.is_some();
         if !is_wanted && entry.dialing.is_none() && unused {

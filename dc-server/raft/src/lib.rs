@@ -60,7 +60,10 @@ use state::{
 };
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use topology::NodeName;
+use topology::{
+    NodeName,
+    backoff::{Backoff, RetryDelays},
+};
 
 use self::{
     disk::{Disk, DiskError},
@@ -93,8 +96,9 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long to wait until a new leader has reached a quorum. This usually takes a few milliseconds.
 const NEW_LEADER_WAIT: Duration = Duration::from_secs(1);
 
-/// Longest delay between two attempts during this time.
-const NEW_LEADER_BACKOFF_MAX: Duration = Duration::from_millis(10);
+/// Delays between the attempts of a read or a write during [`NEW_LEADER_WAIT`].
+const NEW_LEADER_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(1), Duration::from_millis(10));
 
 /// How long a shutdown waits for the log to be closed. A disk that does not respond would block it
 /// forever.
@@ -280,7 +284,7 @@ impl Raft {
         }
         let started = Instant::now();
         let deadline = started + NEW_LEADER_WAIT;
-        let mut delay = Duration::from_millis(1);
+        let mut delays = NEW_LEADER_BACKOFF.delays();
         loop {
             let (run, stamp_ms) = (self.current_run(), self.stamp());
             let command = LogCommand { stamp_ms, ..command.clone() };
@@ -300,7 +304,7 @@ impl Raft {
                     other => return Err(self.write_error(other)),
                 },
             };
-            self.wait_or_redirect(forward, deadline, &mut delay).await?;
+            self.wait_or_redirect(forward, deadline, &mut delays).await?;
         }
     }
 
@@ -331,7 +335,7 @@ impl Raft {
             ReadConsistency::Index => ReadPolicy::ReadIndex.into(),
         };
         let deadline = Instant::now() + NEW_LEADER_WAIT;
-        let mut delay = Duration::from_millis(1);
+        let mut delays = NEW_LEADER_BACKOFF.delays();
         loop {
             let run = self.current_run();
             let forward = match run.raft.ensure_linearizable(policy.clone()).await {
@@ -346,7 +350,7 @@ impl Raft {
                     }
                 },
             };
-            self.wait_or_redirect(forward, deadline, &mut delay).await?;
+            self.wait_or_redirect(forward, deadline, &mut delays).await?;
         }
     }
 
@@ -368,15 +372,14 @@ impl Raft {
         &self,
         forward: ForwardToLeader<TypeConfig>,
         deadline: Instant,
-        delay: &mut Duration,
+        delays: &mut RetryDelays,
     ) -> Result<(), RaftError> {
         let leader = forward.leader_id.zip(forward.leader_node.map(|peer| peer.addr));
         let other = leader.filter(|(id, _)| *id != self.id);
         if other.is_some() || !self.is_new_leader() || Instant::now() >= deadline {
             return Err(RaftError::NotLeader { leader: other });
         }
-        sleep(*delay).await;
-        *delay = (*delay * 2).min(NEW_LEADER_BACKOFF_MAX);
+        sleep(delays.next_delay()).await;
         Ok(())
     }
 

@@ -14,6 +14,7 @@ use openraft::{
 use state::{ApplyError, ApplyResult, ChangeSet, ReplicatedState, view::StateView};
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use topology::backoff::Backoff;
 
 use super::{
     compaction::{LogMeter, ReplacedEntries},
@@ -26,11 +27,9 @@ use super::{
 /// wait while a long log is replayed.
 const BATCH_MAX: usize = 1024;
 
-/// Delay after the first failed snapshot.
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-
-/// Longest delay: the log grows until a snapshot succeeds.
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// Delays between attempts to write a snapshot. The maximum is low, because the log grows until an
+/// attempt succeeds.
+const SNAPSHOT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// The state machine. Nothing else changes the state.
 pub(super) struct StateMachine {
@@ -229,10 +228,11 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     /// Retries until it succeeds or the run ends. openraft would stop at an error, although without
     /// a snapshot only the log grows.
     async fn build_snapshot(&mut self) -> Result<StoredSnapshot, io::Error> {
-        let mut delay = BACKOFF_MIN;
+        let mut delays = SNAPSHOT_BACKOFF.delays();
         let oldest = catch_panic(async { Ok(self.store.next_replaced().await) });
         let oldest = self.health.unless_ended(oldest).await?.unwrap_or_default();
         loop {
+            let delay = delays.next_delay();
             let built = catch_panic(self.store.build(self.state.clone(), self.meta.clone()));
             match self.health.unless_ended(built).await? {
                 Ok(snapshot) => {
@@ -243,7 +243,6 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
                 Err(error) => tracing::warn!(%error, retry_in = ?delay, "cannot write a snapshot"),
             }
             self.health.unless_ended(sleep(delay)).await?;
-            delay = (delay * 2).min(BACKOFF_MAX);
         }
     }
 }

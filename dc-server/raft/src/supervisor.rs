@@ -19,6 +19,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
+use topology::backoff::Backoff;
 
 use super::{
     StartError,
@@ -41,11 +42,9 @@ const STALLED_CHECKS: u32 = 8;
 /// The same for a single server (10 s): nobody can take over, so giving up early has no benefit.
 const STALLED_CHECKS_SINGLE_SERVER: u32 = 40;
 
-/// Delay before the storage is tested after the first failure.
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-
-/// Longest delay. The server notices at most this much later that the storage works again.
-const BACKOFF_MAX: Duration = Duration::from_secs(4);
+/// Delays before the storage is tested after a failure. The server notices at most the longest
+/// delay later that the storage works again.
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 
 /// After a run of this length, a failure counts as a new one, and the delay starts from the
 /// minimum.
@@ -79,7 +78,7 @@ impl RaftSupervisor {
     }
 
     async fn supervise(&self) {
-        let mut delay = BACKOFF_MIN;
+        let mut failures = 0;
         let mut number = 0;
         loop {
             let started = Instant::now();
@@ -92,11 +91,11 @@ impl RaftSupervisor {
             // The run has ended, even if one of its tasks has panicked.
             drop(run.stop().await);
             if started.elapsed() >= STABLE_AFTER {
-                delay = BACKOFF_MIN;
+                failures = 0;
             }
             loop {
-                sleep(delay).await;
-                delay = (delay * 2).min(BACKOFF_MAX);
+                failures += 1;
+                sleep(RESTART_BACKOFF.delay(failures)).await;
                 number += 1;
                 match self.restart(number).await {
                     Ok(next) => {
@@ -105,7 +104,8 @@ impl RaftSupervisor {
                         break;
                     }
                     Err(error) => {
-                        tracing::warn!(%error, retry_in = ?delay, "Raft storage still fails");
+                        let retry_in = RESTART_BACKOFF.delay(failures + 1);
+                        tracing::warn!(%error, ?retry_in, "Raft storage still fails");
                         if is_permanent(&error) {
                             run.health
                                 .replace(RunFailure { message: error.to_string(), retry: false });

@@ -41,6 +41,7 @@ use uuid::Uuid;
 pub use self::packet::DATA_LEN_MAX;
 use self::packet::{EventContent, EventPacket, EventRecord, IDS_MAX, KnownId, MAGIC, pack};
 use super::{MemberPresence, timers::jittered};
+use crate::backoff::{Backoff, RetryDelays};
 
 /// Interval of push rounds.
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);
@@ -51,10 +52,8 @@ const FANOUT: usize = 3;
 /// Maximum number of different packets per round, and per answer to a request.
 const PACKETS_MAX: usize = 8;
 
-/// First interval of comparisons. It doubles until [`COMPARE_INTERVAL_MAX`].
-const COMPARE_INTERVAL_MIN: Duration = Duration::from_secs(1);
-
-const COMPARE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// Intervals between comparisons. Each new event restarts them at the shortest one.
+const COMPARE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// How long members compare and accept an event: longer than usual partitions.
 const RECENT_TIME: Duration = Duration::from_secs(180);
@@ -159,7 +158,7 @@ pub struct EventGossip {
     /// Limits the rate of push rounds.
     push_not_before: Duration,
     next_comparison: Option<Duration>,
-    compare_interval: Duration,
+    compare_intervals: RetryDelays,
     last_run: Duration,
     /// The last time for which the process was stopped, and until when it matters.
     pause: Option<(Duration, Duration)>,
@@ -177,7 +176,7 @@ impl EventGossip {
             next_push: None,
             push_not_before: Duration::ZERO,
             next_comparison: None,
-            compare_interval: COMPARE_INTERVAL_MIN,
+            compare_intervals: COMPARE_BACKOFF.delays(),
             last_run: Duration::ZERO,
             pause: None,
         }
@@ -316,8 +315,8 @@ impl EventGossip {
         }
         self.recent.push_back(RecentEvent { event, born, rounds: 0 });
         self.next_push.get_or_insert(now.max(self.push_not_before));
-        self.compare_interval = COMPARE_INTERVAL_MIN;
-        let soon = now + jittered(COMPARE_INTERVAL_MIN, &mut self.rng);
+        self.compare_intervals.reset();
+        let soon = now + jittered(self.compare_intervals.next_delay(), &mut self.rng);
         self.next_comparison = Some(self.next_comparison.map_or(soon, |at| at.min(soon)));
     }
 
@@ -354,8 +353,8 @@ impl EventGossip {
             let known = known.sample(&mut self.rng, IDS_MAX);
             out.push((*to, self.encode(EventContent::Summary(known))));
         }
-        self.compare_interval = (self.compare_interval * 2).min(COMPARE_INTERVAL_MAX);
-        self.next_comparison = Some(now + jittered(self.compare_interval, &mut self.rng));
+        let interval = jittered(self.compare_intervals.next_delay(), &mut self.rng);
+        self.next_comparison = Some(now + interval);
     }
 
     fn encode(&self, content: EventContent<'_>) -> Bytes {

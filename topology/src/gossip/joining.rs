@@ -27,6 +27,7 @@ use super::{
     verdicts::Verdicts,
 };
 use crate::{
+    backoff::Backoff,
     hash::rank,
     member::{MemberProfile, NodeRole},
 };
@@ -37,11 +38,9 @@ const CONTACTS_MAX: usize = 12;
 /// Number of calls to a contact that does not respond, if this node is already a member.
 const CALLS_MAX: u8 = 3;
 
-/// Delay after the first call. A server that is starting responds soon after.
-const CALL_INTERVAL_MIN: Duration = Duration::from_millis(500);
-
-/// Maximum delay; it doubles with each call.
-const CALL_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// Delay after a call, by the number of calls to that contact. It starts short, because a server
+/// that is starting responds soon.
+const CALL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
 
 /// Delay after a rejection: short, so that the node joins soon after the cause is fixed.
 const REJECTED_CALL_INTERVAL: Duration = Duration::from_secs(5);
@@ -215,17 +214,21 @@ impl GossipEngine {
         if self.now < self.next_call {
             return;
         }
-        // Busy servers take longer.
-        let interval_min = if self.is_queued() { CALL_INTERVAL_MAX } else { CALL_INTERVAL_MIN };
+        let is_queued = self.is_queued();
         let due = self.contacts.values_mut().filter(|contact| contact.not_before <= self.now);
         // The agent needs a connection to its preferred server anyway.
         let best =
             due.min_by_key(|it| (it.failures, it.calls, rank(self.seed, it.profile.name.as_str())));
         if let Some(contact) = best {
-            let interval = interval_min * 2_u32.saturating_pow(contact.calls.into());
             contact.calls = contact.calls.saturating_add(1);
+            // Servers that queue nodes are busy, and take longer to respond.
+            let interval = if is_queued {
+                CALL_BACKOFF.max()
+            } else {
+                CALL_BACKOFF.delay(contact.calls.into())
+            };
             out.push(GossipOutput::Pull { from: contact.profile.clone() });
-            self.next_call = self.now + jittered(interval.min(CALL_INTERVAL_MAX), &mut self.rng);
+            self.next_call = self.now + jittered(interval, &mut self.rng);
             // When many nodes join at the same time, gossip misses some of them.
             let next_pull = self.now + jittered(PULL_RETRY, &mut self.rng);
             self.pulls.next = self.pulls.next.max(next_pull);

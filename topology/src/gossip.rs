@@ -99,8 +99,8 @@ pub enum GossipInput {
     /// Join the pool through these addresses. They are contacted every second until they respond,
     /// or for a limited number of times if another member responds.
     Join(Vec<SocketAddr>),
-    /// Servers of the datacenter that are known from another LAN segment. Those that are not members
-    /// of this one are called.
+    /// Servers of the datacenter that are known from another LAN segment. This node asks them for
+    /// admission, unless they are already members of its own segment.
     ServersOfOtherSegment(Vec<MemberProfile>),
     /// Full state or rejection from a server, see [`GossipEngine::admit`].
     Sync(Bytes),
@@ -123,8 +123,8 @@ pub enum GossipInput {
     /// The connection to this address closed or could not be opened. A member there is suspected at
     /// once; a server there is called after the others for admission.
     PathDown(SocketAddr),
-    /// A connection to this address was opened. A failed member there is contacted at once. In a large
-    /// LAN pool, a server there is asked what has become of the servers.
+    /// A connection to this address was opened. A failed member there is contacted at once. In a
+    /// large LAN pool, this node pulls the state of the member there instead.
     PathUp(SocketAddr),
 }
 
@@ -141,11 +141,10 @@ pub enum GossipOutput {
         after: Duration,
         timer: GossipTimer,
     },
-    /// Report an event.
     Event(GossipEvent),
     /// Fetch the full state of this member over its link and pass it back as [`GossipInput::Sync`].
     Pull {
-        /// The member: a server (LAN: with a link address).
+        /// Always a server. In the LAN pool, its profile has a link address.
         from: MemberProfile,
     },
 }
@@ -153,7 +152,7 @@ pub enum GossipOutput {
 /// Membership event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GossipEvent {
-    /// A member is alive that was not before.
+    /// A member is alive that was unknown, had failed or had left.
     Joined(PoolMember),
     /// A member has changed its profile or started to leave.
     Updated(PoolMember),
@@ -193,20 +192,20 @@ enum TimerCause {
     Broadcast,
     /// Repeats the announcement that this node left.
     LeaveBroadcast {
-        /// Remaining repetitions.
+        /// Number of announcements that are still to be sent, including this one.
         rounds: u8,
     },
-    /// A member whose connection closed had time to refute the suspicion.
+    /// The time has passed in which a member whose connection closed could refute the suspicion.
     SuspicionTimeout {
         suspect: SwimIdentity,
-        /// Incarnation in which it was suspected.
+        /// The incarnation that was suspected. The member refutes with a higher one.
         incarnation: u16,
     },
     /// Continues a suspicion that needs confirmations.
     SuspicionCheck(SwimIdentity),
-    /// A member that others suspect had time to answer this node.
+    /// The time has passed in which a member that others suspect could answer this node.
     VerificationTimeout(SocketAddr),
-    /// A member that others have marked as failed had time to answer this node.
+    /// Asks a member again that another node has marked as failed, or accepts that verdict.
     VerdictCheck(SwimIdentity),
 }
 
@@ -214,14 +213,17 @@ enum TimerCause {
 enum EnginePhase {
     /// Joining or in the pool.
     Active,
+    /// The node has left. It ignores all inputs except the timer that repeats its announcement.
     Left,
 }
 
 /// Gossip state of one node.
 pub struct GossipEngine {
     config: GossipConfig,
+    /// Marks the packets of this pool. Packets with another hash are not merged.
     pool: PoolHash,
     phase: EnginePhase,
+    /// Time of the current input. All points in time in the engine are on this clock.
     now: Duration,
     swim: Swim,
     suspicions: Suspicions,
@@ -231,15 +233,20 @@ pub struct GossipEngine {
     /// Whether a [`TimerCause::Broadcast`] timer is scheduled.
     broadcast_scheduled: bool,
     rng: SmallRng,
-    /// Determines which server this node prefers.
+    /// Ranks the servers for this node ([`crate::hash::rank`]), so that it always prefers the same
+    /// server, while different nodes prefer different ones.
     seed: u64,
-    /// Incremented when this node resets its membership after a rejection.
+    /// Incremented when a rejection makes this node replace its SWIM state, so that the timers of
+    /// the previous state are ignored.
     swim_generation: u32,
     /// Addresses to join through.
     seeds: BTreeMap<SocketAddr, JoinSeed>,
     /// Servers to call for admission, by address.
     contacts: BTreeMap<SocketAddr, ServerContact>,
+    /// Earliest time of the next call to any of the `contacts`.
     next_call: Duration,
+    /// Until when a server's rejection of this node applies; `None` if there was none, or if a
+    /// server has admitted this node since.
     rejected_until: Option<Duration>,
     rejections: RejectedNodes,
     pulls: PullSchedule,
@@ -247,8 +254,9 @@ pub struct GossipEngine {
     join_queue: JoinQueue,
     next_reconnect: Duration,
     next_reap: Duration,
-    /// By name. Old ones are removed.
+    /// Members that this node has recently forced to leave, by name.
     forced_leaves: BTreeMap<String, ForcedLeave>,
+    /// Whether [`GossipEvent::JoinedPool`] was reported for the current membership.
     joined: bool,
     invalid_messages: u64,
 }
@@ -349,7 +357,7 @@ impl GossipEngine {
     /// Returns the part of the full state that is about some datacenters.
     pub fn export_datacenters(&self, is_wanted: impl Fn(&Datacenter) -> bool) -> Bytes {
         let entries = self.member_list.entries().map(|(_, entry)| entry);
-        let entries = Vec::from_iter(entries.filter(|it| is_wanted(&it.member.profile.dc)));
+        let entries = Vec::from_iter(entries.filter(|entry| is_wanted(&entry.member.profile.dc)));
         self.encode_state(None, &entries, None)
     }
 
@@ -359,12 +367,21 @@ impl GossipEngine {
         entries: &[&MemberEntry],
         sender: Option<SocketAddr>,
     ) -> Bytes {
-        let mut members = self.swim.members_at(entries.iter().map(|it| it.member.profile.addr));
+        let addrs = entries.iter().map(|entry| entry.member.profile.addr);
+        let mut members = self.swim.members_at(addrs);
         let me = self.swim.me();
         members.insert(me.addr, foca::Member::new(me, 0, foca::State::Alive));
-        let (entries, removals) = (entries.iter().copied(), self.member_list.removals());
-        let time = (self.config.reap_after, self.now);
-        state::encode(summary, entries, sender, removals, &members, time)
+        let entries = entries.iter().copied();
+        let removals = self.member_list.removals();
+        state::encode(
+            summary,
+            entries,
+            sender,
+            removals,
+            &members,
+            self.config.reap_after,
+            self.now,
+        )
     }
 
     fn handle_timer(&mut self, cause: TimerCause, out: &mut Vec<GossipOutput>) {
@@ -418,7 +435,8 @@ impl GossipEngine {
 
     /// Queues a member's record for gossip.
     fn queue_record(&mut self, key: &str, out: &mut Vec<GossipOutput>) {
-        // Without the list, all gossip of this node would go to the servers.
+        // A node that waits for the member list knows little more than the servers, so they would
+        // receive all of its gossip. It only spreads its own record.
         if self.awaits_list() && key != self.member_list.own_key() {
             return;
         }
@@ -426,6 +444,7 @@ impl GossipEngine {
         self.schedule_broadcast(out);
     }
 
+    /// Carries out what SWIM has requested. Its messages are sent in packets of this `kind`.
     fn apply_swim_effects(&mut self, kind: PacketKind, out: &mut Vec<GossipOutput>) {
         while let Some(effect) = self.swim.next_effect() {
             match effect {
@@ -439,7 +458,8 @@ impl GossipEngine {
                         SwimTimer::ProbeRandomMember(_) | SwimTimer::SendIndirectProbe { .. } => {
                             after * self.probe_factor()
                         }
-                        // Among many members, an answer rarely has the one that this node lacks.
+                        // An announcement is answered with one packet of members. In a large pool,
+                        // that packet rarely has a member that this node lacks.
                         SwimTimer::PeriodicAnnounce(_) if self.is_large() => {
                             self.config.pull_interval
                         }
@@ -465,7 +485,8 @@ impl GossipEngine {
                 self.update_liveness(identity, active, out);
             }
             Notice::Rejoin(identity) => {
-                // Nobody gossips to a failed member, and its server may have been cut off with it.
+                // This node was marked as failed, so it has received no gossip. It needs a pull,
+                // but not at once: its server may have been cut off, too.
                 self.plan_pull_after_changes();
                 self.rewrite_own_record(Stamp::first(identity.boot), out);
             }
@@ -477,6 +498,7 @@ impl GossipEngine {
         }
     }
 
+    /// Records whether SWIM considers a member alive, and reports a change of its status.
     fn update_liveness(
         &mut self,
         identity: SwimIdentity,
@@ -542,6 +564,8 @@ impl GossipEngine {
         self.send_records(to, PacketKind::Plain, [self.member_list.me().record()], out);
     }
 
+    /// Replaces and spreads this node's profile. Ignores a profile with another name, ID,
+    /// datacenter, address or segment.
     fn update(&mut self, profile: MemberProfile, out: &mut Vec<GossipOutput>) {
         let own = self.member_list.me();
         let old = &own.member.profile;
@@ -562,8 +586,8 @@ impl GossipEngine {
     }
 }
 
-/// Adds a record to a packet. Returns `true` for a record that can't be encoded, so that it is not
-/// retried.
+/// Adds a record to a packet. Returns `false` if it does not fit. A record that can't be encoded
+/// counts as added, so that it is not retried.
 fn push(packet: &mut PacketBuilder, record: &MemberRecord) -> bool {
     record.encode().is_none_or(|bytes| packet.push(&bytes))
 }

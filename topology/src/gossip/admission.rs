@@ -102,12 +102,12 @@ pub enum JoinRejection {
 impl JoinRejection {
     /// Returns the reason why `node` can't be a member while `holder` is one.
     pub(super) fn duplicate(holder: &MemberProfile, node: &MemberProfile) -> Self {
-        let (known, holder) = (holder, holder.addr);
-        let has_same_name = known.name.as_str().eq_ignore_ascii_case(node.name.as_str());
-        match (has_same_name, known.id == node.id) {
-            (true, true) => Self::Cloned { holder },
-            (true, false) => Self::NameTaken { holder },
-            (false, _) => Self::IdTaken { node: known.name.clone(), holder },
+        if !holder.name.as_str().eq_ignore_ascii_case(node.name.as_str()) {
+            Self::IdTaken { node: holder.name.clone(), holder: holder.addr }
+        } else if holder.id == node.id {
+            Self::Cloned { holder: holder.addr }
+        } else {
+            Self::NameTaken { holder: holder.addr }
         }
     }
 }
@@ -126,14 +126,18 @@ struct RejectedNode {
     /// Boot number of the rejected node.
     boot: u64,
     reason: JoinRejection,
+    /// Time of the first rejected attempt of this process.
     since: Duration,
+    /// Time of the latest rejected attempt.
     last: Duration,
 }
 
 impl RejectedNodes {
-    /// Adds a rejection. Returns whether to log it.
+    /// Adds a rejection. Returns whether to log it: only if the process or the reason is new, and
+    /// there is room to remember it.
     fn add(&mut self, node: &MemberRecord, reason: &JoinRejection, now: Duration) -> bool {
-        let (addr, boot) = (node.profile.addr, node.stamp.boot);
+        let addr = node.profile.addr;
+        let boot = node.stamp.boot;
         if let Some(known) = self.0.get_mut(&addr).filter(|known| is_same_process(known.boot, boot))
         {
             known.last = now;
@@ -201,8 +205,9 @@ impl GossipEngine {
         Ok(self.answer_comparison(summary, node.as_ref()))
     }
 
-    /// Sends the record of a new member to the other servers. Gossip goes to random members, so a
-    /// server that admits many nodes at once may reach only these, and they would stay apart.
+    /// Sends the record of a new member directly to the other servers. Gossip goes to random
+    /// members. If each server admits many nodes at once, its gossip may reach only the nodes that
+    /// it has admitted itself, and these groups would not learn of each other.
     fn send_to_servers(&self, node: &MemberRecord, out: &mut Vec<GossipOutput>) {
         let servers = self.member_list.other_servers().map(|server| server.member.profile.addr);
         for addr in servers.filter(|addr| *addr != node.profile.addr) {
@@ -210,8 +215,9 @@ impl GossipEngine {
         }
     }
 
-    /// Finds the record of the node that sent a full state. Earlier versions don't mark it. For
-    /// them it is the record with the name in the certificate, or the only new one.
+    /// Finds the record of the node that sent a full state. Earlier versions don't mark that
+    /// record, so the fallback is the record with the name in the certificate, or else the only
+    /// record of a non-member with the certificate's role.
     fn sender_of<'a>(
         &self,
         entries: &'a [StateEntry],
@@ -249,8 +255,10 @@ impl GossipEngine {
         }
         let own = &self.member_list.me().member.profile;
         if profile.addr == own.addr {
-            let (node, addr) = (own.name.clone(), own.addr);
-            return Ok(Some(JoinRejection::AddressTaken { node, addr }));
+            return Ok(Some(JoinRejection::AddressTaken {
+                node: own.name.clone(),
+                addr: own.addr,
+            }));
         }
         let is_member = self.member_list.is_member(node.identity());
         if let Some(conflict) = conflict_in_other_segment(profile, is_member, members) {
@@ -258,7 +266,8 @@ impl GossipEngine {
         }
         let Some(holder) = self.member_list.duplicate_of(node) else {
             let failed = self.member_list.failed_server(profile.id);
-            let copy = failed.filter(|it| it.addr != profile.addr && self.rejections.is_copy(node));
+            let copy = failed
+                .filter(|server| server.addr != profile.addr && self.rejections.is_copy(node));
             return Ok(copy.map(|server| JoinRejection::OutdatedCopy { node: server.name.clone() }));
         };
         let me = self.member_list.me();

@@ -13,7 +13,8 @@ pub(crate) struct BroadcastQueue {
 }
 
 impl BroadcastQueue {
-    /// Adds a name in front of those that were already sent.
+    /// Queues a member's record for `copies` transmissions, in front of all others. If the queue is
+    /// full, the last name is dropped.
     pub(crate) fn add(&mut self, key: &str, copies: usize) {
         self.queue.retain(|(queued, _)| queued != key);
         self.queue.push_front((key.to_owned(), copies));
@@ -24,8 +25,8 @@ impl BroadcastQueue {
         self.queue.is_empty()
     }
 
-    /// Offers each name at most once, until `take` declines one. Each accepted name counts as a
-    /// transmission.
+    /// Offers each name at most once, until `take` declines one. An accepted name counts as one
+    /// transmission, and moves to the back of the queue if it has more.
     pub(crate) fn offer(&mut self, mut take: impl FnMut(&str) -> bool) {
         let mut sent = Vec::new();
         while let Some((key, copies)) = self.queue.pop_front() {

@@ -17,7 +17,7 @@ use crate::member::MemberProfile;
 
 /// How long a datacenter name stays reserved after its last server stopped responding. A server
 /// that is wrongly marked as failed learns this from a notice of its accuser, or when it is
-/// contacted, which happens every five seconds. This is twice that time.
+/// contacted, which happens every five seconds. The name is reserved for two such intervals.
 pub(crate) const NAME_HOLD_DURATION: Duration = Duration::from_secs(10);
 
 /// A server that is rejected because another cluster uses its datacenter name.
@@ -40,7 +40,8 @@ impl ClusterConflict {
 impl fmt::Display for ClusterConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { profile, holder, .. } = self;
-        let (dc, name) = (&profile.dc, &profile.name);
+        let dc = &profile.dc;
+        let name = &profile.name;
         write!(f, "{dc} belongs to cluster {holder}, but {name} is in cluster {}", self.cluster())
     }
 }
@@ -61,7 +62,8 @@ impl GossipEngine {
         );
     }
 
-    /// Reports members that were replaced by others.
+    /// Reports members that were dropped from the list as reaped, unless users have never seen
+    /// them.
     pub(super) fn report_dropped(
         &mut self,
         dropped: Vec<DroppedMember>,

@@ -34,56 +34,68 @@ use crate::{
     name::NodeId,
 };
 
-/// Shorter lists are sent as a whole: they take about ten packets.
+/// Member lists up to this length are exchanged completely instead of compared by digest. Such a
+/// list takes about ten packets.
 const WHOLE_LIST_MAX: usize = 64;
 
-/// How long a server uses its digest and its encoded list, for each member. Encoding takes about a
-/// hundredth of this.
+/// How long a server reuses its digest and its encoded list, per member of the pool: 300 ms for
+/// 1,000 members. Encoding the list takes about a hundredth of that time.
 const REUSE_PER_MEMBER: Duration = Duration::from_micros(300);
 
-/// After a pause, a server sends the lists of this much time at once.
+/// How far a server may get ahead of its rate of lists. At 250,000 members per second, an idle
+/// server can send about ten lists of 5,000 members at once.
 const BURST: Duration = Duration::from_millis(200);
 
-/// Average time between two requests of all members that wait for a list.
+/// Average time between two requests for a list, if all members wait for one. Each member
+/// multiplies it by the size of the pool: one of 1,000 members asks every 5 s.
 const RETRY_SPACING: Duration = Duration::from_millis(5);
 
+/// Shortest interval at which a member asks for a list, before jitter.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 
-/// Longest inflated list: the largest pool with large profiles.
+/// Maximum length of an inflated list in bytes: enough for the largest pool with large profiles.
 const LIST_LEN_MAX: usize = 128 << 20;
 
-/// Describes a member list. The first entry of a state.
+/// Size and digest of the sender's member list, sent as the first entry of a state.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ListSummary {
+    /// Length of the list, including failed and left members.
     members: usize,
+    /// Wrapping sum of a hash of each member, so it does not depend on their order.
     digest: u64,
-    /// In answers: the whole state, deflated.
+    /// The server's full state, deflated. Only in answers, and only if the digests differ.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     list: Option<Bytes>,
-    /// In answers: the lists differ, but the server sends too many at the moment.
+    /// Set in an answer if the digests differ, but the server is too busy to send its list. The
+    /// member asks again later.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_deferred: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Comparisons {
-    /// Of a server: its summary and when it was made. The list is added on demand.
+    /// On a server: its cached summary, with the time at which it was computed. The deflated list
+    /// is added when the first member needs it.
     summary: Option<(Duration, ListSummary)>,
-    /// Of a server: when its rate has caught up with the lists that it has sent.
+    /// On a server: until when the lists that it has sent use up its rate. Each list adds its
+    /// length divided by `listed_per_second`.
     busy_until: Duration,
-    /// The number of members that a server has reported instead of its list.
+    /// Length of the server's list according to its last answer; 0 if that answer had no summary.
     awaited: usize,
-    /// The names of the members that the last list of a server has lacked.
+    /// Names of the members whose records the server's last answer lacked, or had in another
+    /// version. The next request sends these records.
     unreported: Vec<String>,
 }
 
 impl GossipEngine {
-    /// Returns the number of live members, or what a server has reported if most are not known yet.
+    /// Returns the size of the pool: the number of live members, or the length of the server's list
+    /// while this node still waits for that list.
     pub fn size(&self) -> usize {
         if self.awaits_list() { self.comparisons.awaited } else { self.alive() }
     }
 
-    /// Tells whether this node is admitted, but lacks most members.
+    /// Tells whether this node is admitted, but knows fewer than half of the members that its
+    /// server has reported.
     pub fn awaits_list(&self) -> bool {
         self.member_list.len() * 2 < self.comparisons.awaited
     }
@@ -91,7 +103,8 @@ impl GossipEngine {
     /// Returns the request to a server that admits this node or renews its admission
     /// ([`GossipEngine::admit`]).
     pub fn admission_request(&self) -> Bytes {
-        let (list, summary) = (&self.member_list, self.summarize());
+        let list = &self.member_list;
+        let summary = self.summarize();
         let entries: Vec<&MemberEntry> = if list.len() <= WHOLE_LIST_MAX {
             list.entries().map(|(_, entry)| entry).collect()
         } else {
@@ -101,20 +114,23 @@ impl GossipEngine {
         self.encode_state(Some(summary), &entries, Some(self.swim.me().addr))
     }
 
-    /// Returns the answer to a member whose request is merged.
+    /// Returns the answer to an admission request, after its records were merged. `theirs` is the
+    /// summary in the request; `None` for a version before 0.3. `node` is the sender, if it is
+    /// known.
     pub(super) fn answer_comparison(
         &mut self,
         theirs: Option<ListSummary>,
         node: Option<&MemberRecord>,
     ) -> Bytes {
-        let members = theirs.as_ref().map_or(0, |it| it.members).max(self.member_list.len());
+        let members =
+            theirs.as_ref().map_or(0, |theirs| theirs.members).max(self.member_list.len());
         let Some(theirs) = theirs.filter(|_| members > WHOLE_LIST_MAX) else {
             return self.export();
         };
         let mut summary = self.recent_summary();
         if summary.digest == theirs.digest {
             summary.list = None;
-        } else if node.is_some_and(|it| it.profile.role == NodeRole::Server)
+        } else if node.is_some_and(|node| node.profile.role == NodeRole::Server)
             || self.reserve_list(members)
         {
             summary.list.get_or_insert_with(|| deflate(&self.export()).into());
@@ -124,13 +140,15 @@ impl GossipEngine {
         } else {
             summary = ListSummary { list: None, is_deferred: true, ..summary };
         }
-        // The node may have to refute what is known about it.
-        let known = node.and_then(|it| self.member_list.get(&self.config.scope.key(&it.profile)));
+        // The answer includes the server's record of the node, which the node may have to refute.
+        let known =
+            node.and_then(|node| self.member_list.get(&self.config.scope.key(&node.profile)));
         let entries: Vec<&MemberEntry> = self.member_list.servers().chain(known).collect();
         self.encode_state(Some(summary), &entries, Some(self.swim.me().addr))
     }
 
-    /// Merges the answer of a server. Sends it the records that it lacks, or asks again later.
+    /// Merges the answer of a server. If the server has deferred its list, plans the next request.
+    /// If the server lacks records, sends them in one follow-up request.
     pub(super) fn merge_answer(
         &mut self,
         mut answer: DecodedState,
@@ -155,7 +173,9 @@ impl GossipEngine {
             self.pulls.next = self.now + jittered(self.list_retry_interval(), &mut self.rng);
         } else if let Some(server) = server.filter(|_| !was_follow_up) {
             let own = self.member_list.entries();
-            let own = own.filter(|(_, it)| has_list || it.member.profile.role == NodeRole::Server);
+            // An answer without a list only shows which servers the server knows.
+            let own =
+                own.filter(|(_, entry)| has_list || entry.member.profile.role == NodeRole::Server);
             let unreported = own.filter(|(_, entry)| !theirs.contains(&entry.fingerprint()));
             self.comparisons.unreported = unreported.map(|(key, _)| key.clone()).collect();
             if !self.comparisons.unreported.is_empty() {
@@ -176,19 +196,22 @@ impl GossipEngine {
         ListSummary { members: self.member_list.len(), digest, ..ListSummary::default() }
     }
 
+    /// Returns the cached summary, or computes a new one if it has expired ([`REUSE_PER_MEMBER`]).
     fn recent_summary(&mut self) -> ListSummary {
-        let (now, age_max) = (self.now, REUSE_PER_MEMBER.mul_f64(self.member_list.len() as f64));
+        let now = self.now;
+        let age_max = REUSE_PER_MEMBER.mul_f64(self.member_list.len() as f64);
         let recent = self.comparisons.summary.take().filter(|(made, _)| now < *made + age_max);
         let recent = recent.unwrap_or_else(|| (now, self.summarize()));
         self.comparisons.summary.insert(recent).1.clone()
     }
 
-    /// Counts a list towards the rate of this server. Returns `false` if the rate is exceeded.
+    /// Counts a list of this length towards the rate of this server. Returns `false`, and counts
+    /// nothing, if the rate is exceeded or nodes queue for their admission.
     fn reserve_list(&mut self, members: usize) -> bool {
         let busy_until = self.comparisons.busy_until.max(self.now);
         let is_permitted = busy_until <= self.now + BURST && !self.has_queue();
         if is_permitted {
-            // The number comes from the request.
+            // The length may come from the request, so it must be bounded.
             let members = members.min(super::member_list::MEMBERS_MAX) as f64;
             let time = Duration::from_secs_f64(members / self.config.listed_per_second);
             self.comparisons.busy_until = busy_until + time;
@@ -198,7 +221,9 @@ impl GossipEngine {
 }
 
 impl MemberEntry {
-    /// Each answer has the records of the servers. So their restart need not make all members fetch the list.
+    /// Returns what this member adds to the digest. For a server, only the node ID counts: each
+    /// answer contains the records of the servers anyway, and the restart of a server must not make
+    /// all members fetch the list.
     fn digest_part(&self) -> u64 {
         match self.member.profile.role {
             NodeRole::Server => fingerprint(self.member.profile.id, Stamp::first(0), false),
@@ -217,7 +242,8 @@ impl StateEntry {
     }
 }
 
-/// Hashes what all members eventually agree on. Incarnations and suspicions may differ for good.
+/// Hashes the properties of a member on which all nodes eventually agree. Incarnations and
+/// suspicions are left out, because they may differ permanently.
 fn fingerprint(id: NodeId, stamp: Stamp, is_silent: bool) -> u64 {
     let (high, low) = id.0.as_u64_pair();
     let state = (stamp.leave_state as u64) << 1 | u64::from(is_silent);

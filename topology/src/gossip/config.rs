@@ -26,12 +26,13 @@ const PACKET_LEN_MIN: usize = 256;
 /// factor of e.
 const TRANSMITS_PER_DIGIT: usize = 4;
 
-/// Up to this pool size, full states are pulled at the base interval. Each further doubling adds
-/// one interval, so that the traffic grows more slowly than the pool.
+/// Below this pool size, full states are pulled at the base interval. This size and each doubling
+/// of it add one interval, so that the traffic grows more slowly than the pool.
 const PULL_SCALE_FROM: usize = 32;
 
-/// Average time between two pulls in a large pool. While members change, each one has the size of the
-/// pool, so that their cost would otherwise grow with its square.
+/// Minimum average time between two pulls of any members of a pool. While members change, each pull
+/// transfers the whole list, so without this limit the traffic would grow with the square of the
+/// pool size.
 const PULL_SPACING_MIN: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
@@ -77,21 +78,23 @@ pub struct GossipConfig {
     pub probe_helpers: NonZeroUsize,
     /// How long a suspected member can refute before it is marked as failed, in a small pool.
     pub suspicion_timeout: Duration,
-    /// The same for a member whose connection closed.
+    /// How long a member can refute the suspicion that its closed connection has caused, in the WAN
+    /// pool or a small LAN pool.
     pub path_suspicion_timeout: Duration,
     /// Interval at which updates are sent.
     pub gossip_interval: Duration,
-    /// Number of members that receive them.
+    /// Number of members that receive updates in each gossip interval.
     pub gossip_fanout: NonZeroUsize,
     /// Interval at which a random member is asked for the members that it knows.
     pub announce_interval: Duration,
     /// Interval at which failed members are contacted, so that partitions heal.
     pub reconnect_interval: Duration,
-    /// Number of failed members per interval.
+    /// Number of failed members that are contacted in each reconnect interval.
     pub reconnect_fanout: usize,
     /// Interval of full state pulls in a small pool.
     pub pull_interval: Duration,
-    /// How many members a server sends to clients in each second, in all lists of a large pool together.
+    /// Limits the member lists that a server of a large pool sends to clients, in listed members
+    /// per second. 250,000 permits 50 lists of 5,000 members per second.
     pub listed_per_second: f64,
     /// How long failed and left members are remembered.
     pub reap_after: Duration,
@@ -128,7 +131,7 @@ impl GossipConfig {
             reconnect_interval: Duration::from_secs(5),
             reconnect_fanout: 2,
             pull_interval: Duration::from_secs(30),
-            // About 10 MB.
+            // About 10 MB per second.
             listed_per_second: 250_000.0,
             // Consul's `reconnect_timeout`.
             reap_after: Duration::from_secs(72 * 3600),
@@ -182,12 +185,15 @@ impl GossipConfig {
         }
     }
 
-    /// Returns the timeout of a confirmed suspicion. A refutation needs more rounds in a larger pool.
+    /// Returns the timeout of a fully confirmed suspicion. It grows with the logarithm of the pool
+    /// size, because a refutation needs more rounds to spread: in the LAN pool, 4 s up to 10
+    /// members, 8 s for 100 and 12 s for 1,000.
     pub(crate) fn suspicion_timeout_min(&self, members: usize) -> Duration {
         self.suspicion_timeout.mul_f64((members as f64).log10().max(1.0))
     }
 
-    /// Returns the interval of full state pulls for this number of members.
+    /// Returns the interval of full state pulls for this number of members. With a base interval of
+    /// 30 s, that is 60 s for 32 members, 90 s for 100 and 200 s for 1,000.
     pub fn pull_interval(&self, members: usize) -> Duration {
         let doublings = (members / PULL_SCALE_FROM).checked_ilog2().map_or(0, |n| n + 1);
         let members = u32::try_from(members).unwrap_or(u32::MAX);
@@ -195,7 +201,7 @@ impl GossipConfig {
     }
 }
 
-/// Returns how many times each member sends an update.
+/// Returns how many times each member sends an update: 4 times up to 9 members, 8 times up to 99.
 pub(crate) fn transmit_limit(members: usize) -> usize {
     TRANSMITS_PER_DIGIT * members.checked_ilog10().map_or(1, |n| n as usize + 1)
 }

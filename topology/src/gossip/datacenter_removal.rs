@@ -77,12 +77,14 @@ impl GossipEngine {
             let addr = member.member.profile.addr;
             let known = self.swim.member(addr);
             if let Some(known) = known.filter(|known| known.state() != foca::State::Down) {
-                let (boot, incarnation) = (known.id().boot, known.incarnation());
+                let boot = known.id().boot;
+                let incarnation = known.incarnation();
                 down.push(swim::new_member(addr, boot, incarnation, foca::State::Down));
             }
         }
         self.report_dropped(dropped, out);
-        // Other nodes drop the members themselves.
+        // The down states are not spread: every node drops these members when it learns of the
+        // removal.
         self.swim.apply(down, false);
         self.apply_swim_effects(PacketKind::Plain, out);
     }

@@ -70,7 +70,8 @@ impl Driver {
         state: &[u8],
         members: &[PoolMember],
     ) -> (Result<Bytes, NotJoined>, Actions) {
-        let (mut outputs, mut actions) = (Vec::new(), Actions::default());
+        let mut outputs = Vec::new();
+        let mut actions = Actions::default();
         let answer = self.engine.admit(now, peer, state, members, &mut outputs);
         self.sort(now, outputs, &mut actions);
         (answer, actions)
@@ -96,6 +97,8 @@ impl Driver {
         self.sort(now, outputs, actions);
     }
 
+    /// Schedules the timers and logs the events among the engine's outputs, and adds everything
+    /// that the caller needs to `actions`.
     fn sort(&mut self, now: Duration, outputs: Vec<GossipOutput>, actions: &mut Actions) {
         for output in outputs {
             match output {
@@ -119,16 +122,16 @@ impl Driver {
         };
         let member = |member: &PoolMember| name(&member.profile);
         match event {
-            GossipEvent::Joined(it) => {
-                info!(%pool, member = member(it), addr = %it.profile.addr, "member joined");
+            GossipEvent::Joined(joined) => {
+                info!(%pool, member = member(joined), addr = %joined.profile.addr, "member joined");
             }
-            GossipEvent::Updated(it) => {
-                debug!(%pool, member = member(it), status = %it.status, "member updated");
+            GossipEvent::Updated(updated) => {
+                debug!(%pool, member = member(updated), status = %updated.status, "member updated");
             }
-            GossipEvent::Failed(it) => warn!(%pool, member = member(it), "member failed"),
-            GossipEvent::Left(it) => info!(%pool, member = member(it), "member left"),
-            GossipEvent::Reaped(it) => {
-                info!(%pool, member = member(it), "member removed after its timeout")
+            GossipEvent::Failed(failed) => warn!(%pool, member = member(failed), "member failed"),
+            GossipEvent::Left(left) => info!(%pool, member = member(left), "member left"),
+            GossipEvent::Reaped(reaped) => {
+                info!(%pool, member = member(reaped), "member removed after its timeout")
             }
             GossipEvent::Removal(DatacenterRemoval { dc, is_lifted: false, by, .. }) => {
                 warn!(%dc, by, "datacenter removed from the federation: its servers are rejected");
@@ -149,7 +152,8 @@ impl Driver {
             GossipEvent::Unreadable { records, first_error } => {
                 debug!(%pool, records, reason = first_error, "ignored member records of another version");
             }
-            // The caller logs each reason once: servers repeat it at every attempt.
+            // A server has rejected this node. It repeats that at every attempt, so the caller logs
+            // each reason only once.
             GossipEvent::Rejected { reason: JoinRejection::ByServer(_), .. } => {}
             GossipEvent::Rejected { profile, reason } => {
                 let member = name(profile);

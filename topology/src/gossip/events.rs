@@ -61,16 +61,20 @@ const RECENT_TIME: Duration = Duration::from_secs(180);
 /// Maximum number of recent events. They need up to 1.3 MB.
 const RECENT_MAX: usize = 1024;
 
-/// Maximum number of events that wait for their first round. More can't be fired.
+/// Maximum number of events that wait for their first round. Beyond it, [`EventGossip::fire`]
+/// fails.
 const WAITING_MAX: usize = 256;
 
-/// Maximum number of remembered IDs, many times more than members compare.
+/// Maximum number of remembered event IDs. It is far above the number of recent events, so that IDs
+/// are normally remembered for longer than members compare them.
 const IDS_SEEN_MAX: usize = 16 * RECENT_MAX;
 
-/// Counts as age for each hop. Packets usually take less.
+/// Added to the age of an event for each hop through the network. Packets usually take less, so the
+/// age errs on the high side.
 const HOP_TIME: Duration = Duration::from_millis(10);
 
-/// A process that did not run for this time was stopped.
+/// A gap of this length between two calls of [`EventGossip::note_running`] means that the process
+/// was stopped, and that packets may have waited in its socket.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// How long a process needs to read the packets that arrived while it was stopped.
@@ -101,8 +105,9 @@ pub struct EventOutcome {
 #[derive(Debug)]
 struct RecentEvent {
     event: PoolEvent,
+    /// When the event was fired at the earliest, on this member's clock.
     born: Duration,
-    /// Number of rounds in which it was sent.
+    /// Number of push rounds in which this member has sent the event.
     rounds: u32,
 }
 
@@ -121,9 +126,11 @@ impl RecentEvent {
 #[derive(Debug, Default)]
 struct SeenIds {
     ids: BTreeSet<Uuid>,
-    /// With the time of the event, in the order in which they were received.
+    /// The IDs in the order in which they were received, each with the time at which its event was
+    /// fired.
     order: VecDeque<(Uuid, Duration)>,
-    /// IDs of events until this time may be forgotten.
+    /// The latest firing time among the IDs that were evicted; `None` if none was. Events up to
+    /// this time count as seen, because they may have been.
     forgotten_until: Option<Duration>,
 }
 
@@ -154,13 +161,18 @@ pub struct EventGossip {
     seen: SeenIds,
     /// Oldest first.
     recent: VecDeque<RecentEvent>,
+    /// When the next push round is due; `None` if all recent events have had their rounds.
     next_push: Option<Duration>,
-    /// Limits the rate of push rounds.
+    /// Earliest time of the next push round, so that new events cannot make rounds more frequent
+    /// than [`PUSH_INTERVAL`].
     push_not_before: Duration,
+    /// When the next comparison is due; `None` if there are no recent events.
     next_comparison: Option<Duration>,
     compare_intervals: RetryDelays,
+    /// Time of the last call of [`EventGossip::note_running`].
     last_run: Duration,
-    /// The last time for which the process was stopped, and until when it matters.
+    /// The length of the last pause of this process, and the time until which received packets may
+    /// have waited for that long. `None` if there was no pause.
     pause: Option<(Duration, Duration)>,
 }
 
@@ -196,8 +208,8 @@ impl EventGossip {
         self.last_run = now;
     }
 
-    /// Fires an event. This member has received it, too. Returns `None` if it had received the event
-    /// before: the request to fire it was repeated.
+    /// Fires an event, and returns it for delivery on this member. Returns `None` if the ID is
+    /// already known, because the request to fire it was repeated.
     pub fn fire(
         &mut self,
         now: Duration,
@@ -207,7 +219,7 @@ impl EventGossip {
         if self.seen.ids.contains(&id) {
             return Ok(None);
         }
-        if self.recent.iter().filter(|it| it.rounds == 0).count() >= WAITING_MAX {
+        if self.recent.iter().filter(|recent| recent.rounds == 0).count() >= WAITING_MAX {
             return Err(TooManyEvents);
         }
         self.clock = self.clock.saturating_add(1);
@@ -228,7 +240,7 @@ impl EventGossip {
 
     /// Returns the highest possible age of a recent event.
     pub fn age(&self, now: Duration, id: Uuid) -> Option<Duration> {
-        let event = self.recent.iter().rev().find(|it| it.event.id == id)?;
+        let event = self.recent.iter().rev().find(|recent| recent.event.id == id)?;
         Some(now.saturating_sub(event.born))
     }
 
@@ -237,7 +249,8 @@ impl EventGossip {
         self.next_push.is_some()
     }
 
-    /// Handles a received packet. `presence` tells for how long a member is alive.
+    /// Handles a received packet. `presence` returns since when the sender is alive; if it returns
+    /// `None`, the sender is no live member and the packet is ignored.
     pub fn handle_packet(
         &mut self,
         now: Duration,
@@ -261,17 +274,18 @@ impl EventGossip {
                 }
             }
             EventContent::Summary(known) => {
-                let is_missing = |it: &&KnownId| self.time_if_new(now, it, &sender).is_some();
-                let ids: Vec<Uuid> = known.iter().filter(is_missing).map(|it| it.id).collect();
+                let is_missing = |known: &&KnownId| self.time_if_new(now, known, &sender).is_some();
+                let ids: Vec<Uuid> =
+                    known.iter().filter(is_missing).map(|known| known.id).collect();
                 if !ids.is_empty() {
                     outcome.answers.push(self.encode(EventContent::Request(ids)));
                 }
             }
             EventContent::Request(ids) => {
-                let requested = self.recent.iter().filter(|it| ids.contains(&it.event.id));
-                let packets = pack(requested.map(|it| it.record(now))).into_iter();
-                let packets = packets.take(PACKETS_MAX);
-                outcome.answers = packets.map(|it| self.encode(EventContent::Events(it))).collect();
+                let requested = self.recent.iter().filter(|recent| ids.contains(&recent.event.id));
+                let packets = pack(requested.map(|recent| recent.record(now))).into_iter();
+                let encode = |records| self.encode(EventContent::Events(records));
+                outcome.answers = packets.take(PACKETS_MAX).map(encode).collect();
             }
         }
         outcome
@@ -294,14 +308,16 @@ impl EventGossip {
         out
     }
 
-    /// Returns when an event was fired; `None` if this member may have received it already.
+    /// Returns when an event was fired at the earliest; `None` if it is too old, or if this member
+    /// may have received it already.
     fn time_if_new(
         &self,
         now: Duration,
         known: &KnownId,
         sender: &MemberPresence,
     ) -> Option<Duration> {
-        let waited = self.pause.filter(|(_, until)| now < *until).map_or(Duration::ZERO, |it| it.0);
+        let pause = self.pause.filter(|(_, until)| now < *until);
+        let waited = pause.map_or(Duration::ZERO, |(length, _)| length);
         let age = sender.event_age(now, known.age() + HOP_TIME + waited)?;
         let born = now.saturating_sub(age);
         (age < RECENT_TIME && !self.seen.contains(known.id, born)).then_some(born)
@@ -324,32 +340,33 @@ impl EventGossip {
     fn push(&mut self, now: Duration, peers: &[SocketAddr], out: &mut Vec<(SocketAddr, Bytes)>) {
         let rounds_max = rounds(peers.len() + 1);
         let mut due: Vec<&RecentEvent> =
-            self.recent.iter().filter(|it| it.rounds < rounds_max).collect();
-        due.sort_by_key(|it| it.rounds);
+            self.recent.iter().filter(|recent| recent.rounds < rounds_max).collect();
+        due.sort_by_key(|recent| recent.rounds);
         let mut sent = BTreeSet::new();
-        for records in pack(due.iter().map(|it| it.record(now))).into_iter().take(PACKETS_MAX) {
+        let packets = pack(due.iter().map(|recent| recent.record(now)));
+        for records in packets.into_iter().take(PACKETS_MAX) {
             sent.extend(records.iter().map(|record| record.known.id));
             let packet = self.encode(EventContent::Events(records));
             let targets = peers.sample(&mut self.rng, FANOUT);
             out.extend(targets.map(|to| (*to, packet.clone())));
         }
-        for it in self.recent.iter_mut().filter(|it| sent.contains(&it.event.id)) {
-            it.rounds += 1;
+        for recent in self.recent.iter_mut().filter(|recent| sent.contains(&recent.event.id)) {
+            recent.rounds += 1;
         }
         self.push_not_before = now + PUSH_INTERVAL;
-        let is_done = self.recent.iter().all(|it| it.rounds >= rounds_max);
+        let is_done = self.recent.iter().all(|recent| recent.rounds >= rounds_max);
         self.next_push = (!is_done).then_some(self.push_not_before);
     }
 
     /// Sends the IDs of recent events to a random member.
     fn compare(&mut self, now: Duration, peers: &[SocketAddr], out: &mut Vec<(SocketAddr, Bytes)>) {
-        self.recent.retain(|it| now.saturating_sub(it.born) < RECENT_TIME);
+        self.recent.retain(|recent| now.saturating_sub(recent.born) < RECENT_TIME);
         if self.recent.is_empty() {
             self.next_comparison = None;
             return;
         }
         if let Some(to) = peers.choose(&mut self.rng) {
-            let known = self.recent.iter().map(|it| it.known_id(now));
+            let known = self.recent.iter().map(|recent| recent.known_id(now));
             let known = known.sample(&mut self.rng, IDS_MAX);
             out.push((*to, self.encode(EventContent::Summary(known))));
         }
@@ -362,8 +379,9 @@ impl EventGossip {
     }
 }
 
-/// Returns how many rounds an event needs in a pool of this size. With [`FANOUT`] copies per round,
-/// comparisons have to deliver fewer than 4 % of the events to one of the members.
+/// Returns how many push rounds an event needs: 2 below 16 members, 3 below 256, and 4 below 4,096.
+/// With [`FANOUT`] copies per round, fewer than 4 % of the events then miss a member and have to be
+/// delivered by a comparison.
 fn rounds(members: usize) -> u32 {
     2 + members.checked_ilog2().unwrap_or(0) / 4
 }

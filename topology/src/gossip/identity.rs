@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of renewals that can be missed. Each renewal increments the boot number by one; a
-/// restarted process has a boot number that is higher than this, because it counts milliseconds.
+/// Maximum difference between two boot numbers of the same process. A process adds one each time
+/// that it rejoins after being marked as failed. A restart adds more than this, because the first
+/// boot number of a process is its start time in milliseconds.
 const RENEWALS_MAX: u64 = 100;
 
 /// Tells whether two boot numbers for an address belong to the same process.

@@ -28,13 +28,15 @@ use super::{
 };
 use crate::member::NodeRole;
 
-/// Clients whose turn it is at the same time.
+/// Maximum number of clients that a server lets join at the same time. Further clients wait.
 const TURNS_MAX: usize = 32;
 
-/// After this time, the turn of a client passes to the next one: that of a handshake.
+/// How long a client keeps its turn without becoming a member: the time for a handshake. Then the
+/// turn passes to the next client.
 const TURN_TIME: Duration = Duration::from_secs(2);
 
-/// Admissions per second, from which a server estimates the wait.
+/// Assumed number of admissions per second, from which a server estimates the wait that it
+/// announces: 1 + 1,000 / 200 = 6 s if 1,000 clients wait.
 const EXPECTED_PER_SECOND: usize = 200;
 
 /// How long after its turn a node expects to be admitted.
@@ -42,16 +44,19 @@ const ADMISSION_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct JoinQueue {
-    /// Of a server: whose turn it is, and until when.
+    /// On a server: the clients that may join now, each with the end of its turn.
     turns: BTreeMap<SwimIdentity, Duration>,
+    /// On a server: the clients that wait for a turn, in the order of their arrival.
     waiting: VecDeque<SwimIdentity>,
-    /// The same, because packets are repeated.
+    /// The clients in `waiting` as a set, so that a repeated `Hello` does not queue a client twice.
     is_waiting: BTreeSet<SwimIdentity>,
-    /// Of a client: until when it waits for its turn.
+    /// On a client: the end of the wait that a server has announced; `None` if it does not wait.
     waits_until: Option<Duration>,
-    /// Of a client: until when it uses a turn, whatever other servers say.
+    /// On a client that was given a turn: until when it ignores `Wait` packets, so that other
+    /// servers cannot make it wait again.
     turn_until: Duration,
-    /// Of a client: until when it expects its admission.
+    /// On a client: until when it counts as queued, which is [`ADMISSION_TIME`] after the announced
+    /// start of its turn.
     queued_until: Duration,
 }
 
@@ -61,12 +66,14 @@ impl GossipEngine {
         self.now < self.join_queue.queued_until && self.swim.is_alone()
     }
 
-    /// Tells whether nodes wait for this server. Its member list then changes all the time.
+    /// Tells whether clients wait for a turn at this server. Its member list then changes all the
+    /// time.
     pub(super) fn has_queue(&self) -> bool {
         !self.join_queue.waiting.is_empty()
     }
 
-    /// Lets a client that wants to join wait if it is not its turn.
+    /// Gives a joining client a turn if one is free. Otherwise queues it and tells it how long to
+    /// wait. Does nothing unless this node is a server.
     pub(super) fn enqueue(&mut self, client: SwimIdentity, out: &mut Vec<GossipOutput>) {
         if self.member_list.me().member.profile.role != NodeRole::Server {
             return;
@@ -84,9 +91,11 @@ impl GossipEngine {
         self.send_wait(client.addr, seconds, out);
     }
 
-    /// Passes on the turns of those that are members now, or have not come.
+    /// Ends the turns of clients that have become members or have run out of time, and gives them
+    /// to the next clients in the queue.
     pub(super) fn advance_queue(&mut self, out: &mut Vec<GossipOutput>) {
-        let (members, now) = (&self.member_list, self.now);
+        let members = &self.member_list;
+        let now = self.now;
         self.join_queue.turns.retain(|client, until| now < *until && !members.is_member(*client));
         while self.join_queue.turns.len() < TURNS_MAX
             && let Some(client) = self.join_queue.waiting.pop_front()
@@ -99,29 +108,37 @@ impl GossipEngine {
         }
     }
 
-    /// Follows a server that this node has asked. The first one that gives it its turn counts.
+    /// Handles a `Wait` packet: postpones the calls for admission by `seconds`, or resumes them if
+    /// `seconds` is 0. The first announced wait counts, and so does the first turn that any server
+    /// gives. Packets from unknown addresses are ignored.
     pub(super) fn wait_for_turn(
         &mut self,
         server: SocketAddr,
         seconds: u16,
         out: &mut Vec<GossipOutput>,
     ) {
-        let (queue, now) = (&mut self.join_queue, self.now);
+        let queue = &mut self.join_queue;
+        let now = self.now;
         let was_asked =
             self.seeds.contains_key(&server) || self.member_list.known_boot(server).is_some();
         let wait = usize::from(seconds).min(1 + MEMBERS_MAX / EXPECTED_PER_SECOND);
         let until = now + Duration::from_secs(wait as u64);
         match (seconds, queue.waits_until) {
             _ if !was_asked || now < queue.turn_until => return,
-            (0, Some(_)) => (queue.waits_until, queue.turn_until) = (None, now + ADMISSION_TIME),
+            (0, Some(_)) => {
+                queue.waits_until = None;
+                queue.turn_until = now + ADMISSION_TIME;
+            }
             (1.., None) => queue.waits_until = Some(until),
             (0, None) | (1.., Some(_)) => return,
         }
-        (queue.queued_until, self.next_call) = (until + ADMISSION_TIME, until);
+        queue.queued_until = until + ADMISSION_TIME;
+        self.next_call = until;
         self.call_contacts(out);
     }
 
-    /// Starts the join over if no turn has come. The servers remember the place in their queue.
+    /// Drops the contacts if the announced wait has passed without a turn, so that this node sends
+    /// `Hello` again. The servers remember its place in their queues.
     pub(super) fn end_expired_wait(&mut self) {
         let expired = self.join_queue.waits_until.take_if(|until| self.now >= *until);
         if expired.is_some() && self.swim.is_alone() {

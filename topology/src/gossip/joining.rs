@@ -32,7 +32,7 @@ use crate::{
     member::{MemberProfile, NodeRole},
 };
 
-/// Maximum number of contacts: one response contains as many servers.
+/// Maximum number of contacts: as many servers as one `Welcome` response can contain.
 const CONTACTS_MAX: usize = 12;
 
 /// Number of calls to a contact that does not respond, if this node is already a member.
@@ -48,30 +48,35 @@ const REJECTED_CALL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a rejection is valid if it is not repeated.
 const OWN_REJECTION_TTL: Duration = Duration::from_secs(30);
 
-/// Delay before a client calls a restarted server. Usually other servers admit it earlier. Only if
-/// there are none, clients must send it the member list.
+/// Delay before a client calls a restarted server, if it knows another live server. That other
+/// server usually brings the restarted one back into the pool first. Without one, clients call at
+/// once, because only they can send it the member list.
 const RESTART_DELAY: Range<Duration> = Duration::from_millis(500)..Duration::from_secs(2);
 
 /// An address to join through.
 #[derive(Debug, Clone)]
 pub(super) struct JoinSeed {
-    /// Remaining attempts if this node is already a member.
+    /// Remaining attempts. They only count down while this node knows another live member.
     pub(super) tries: u8,
     /// The node that responded. The address counts as joined when that node is a member.
     pub(super) answered: Option<SwimIdentity>,
-    /// Name of the server that responded from another segment; likewise.
+    /// Name of the server that responded from another LAN segment. The address counts as joined
+    /// when that server is a live member of this segment.
     pub(super) server_in_other_segment: Option<String>,
 }
 
-/// A server that is not a known member.
+/// A server that this node has heard of but does not know as a member, and calls for admission.
 #[derive(Debug)]
 pub(super) struct ServerContact {
     profile: MemberProfile,
-    /// `None`: known from another segment, where it has another address and boot number.
+    /// Boot number of the server; `None` if it is only known from another segment, where it has
+    /// another address and boot number.
     boot: Option<u64>,
+    /// Earliest time of the first call.
     not_before: Duration,
     calls: u8,
-    /// Number of calls that did not reach it.
+    /// Number of calls for which the connection failed. Contacts with fewer failures are called
+    /// first.
     failures: u8,
 }
 
@@ -97,7 +102,9 @@ impl GossipEngine {
             PacketKind::Hello(reached) => {
                 let sender = packet.records.first().and_then(|bytes| MemberRecord::decode(bytes));
                 sender.iter().for_each(|sender| self.note_restart(sender));
-                if let Some(client) = sender.filter(|it| it.profile.role == NodeRole::Client) {
+                if let Some(client) =
+                    sender.filter(|record| record.profile.role == NodeRole::Client)
+                {
                     self.enqueue(SwimIdentity { addr: from, ..client.identity() }, out);
                 }
                 self.send_welcome(from, reached, out);
@@ -108,7 +115,8 @@ impl GossipEngine {
             PacketKind::Verify(_) | PacketKind::Silent(_) => {}
             PacketKind::Plain => {
                 if self.swim.is_outdated(packet.swim) {
-                    // This node has restarted and may need the member list from the others.
+                    // The sender still addresses this node's previous process. The new record tells
+                    // it about the restart, after which this node may need its member list.
                     self.send_own_record(from, out);
                 }
                 if let Some(ack) =
@@ -122,7 +130,8 @@ impl GossipEngine {
                     out.push(GossipOutput::Send { to: from, data });
                     self.note_missed_updates();
                 }
-                // Behind NAT, members send from unknown addresses.
+                // Behind NAT, members send from unknown addresses, so records about known members
+                // are merged even from such a packet.
                 for record in packet.records.iter().filter_map(|bytes| MemberRecord::decode(bytes))
                 {
                     if self.member_list.is_member(record.identity()) {
@@ -155,7 +164,8 @@ impl GossipEngine {
         self.report_joined_seeds(out);
     }
 
-    /// Notes that a server restarted, in case no other server admits it.
+    /// On a client, adds the sender to the contacts if it is a server that has restarted, in case
+    /// no other server brings it back into the pool ([`RESTART_DELAY`]).
     pub(super) fn note_restart(&mut self, sender: &MemberRecord) {
         if self.own_profile().role == NodeRole::Server {
             return;
@@ -200,9 +210,11 @@ impl GossipEngine {
         }
     }
 
-    /// Calls one of the contacts.
+    /// Drops the contacts that have become members or have used up their calls. Then, if a call is
+    /// due, asks the contact with the fewest failures and calls for admission.
     pub(super) fn call_contacts(&mut self, out: &mut Vec<GossipOutput>) {
-        let (member_list, is_alone) = (&self.member_list, self.swim.is_alone());
+        let member_list = &self.member_list;
+        let is_alone = self.swim.is_alone();
         let scope = self.config.scope;
         self.contacts.retain(|addr, contact| {
             let is_member = match contact.boot {
@@ -216,9 +228,10 @@ impl GossipEngine {
         }
         let is_queued = self.is_queued();
         let due = self.contacts.values_mut().filter(|contact| contact.not_before <= self.now);
-        // The agent needs a connection to its preferred server anyway.
-        let best =
-            due.min_by_key(|it| (it.failures, it.calls, rank(self.seed, it.profile.name.as_str())));
+        // Ties go to the preferred server, because the agent needs a connection to it anyway.
+        let best = due.min_by_key(|contact| {
+            (contact.failures, contact.calls, rank(self.seed, contact.profile.name.as_str()))
+        });
         if let Some(contact) = best {
             contact.calls = contact.calls.saturating_add(1);
             // Servers that queue nodes are busy, and take longer to respond.
@@ -229,7 +242,8 @@ impl GossipEngine {
             };
             out.push(GossipOutput::Pull { from: contact.profile.clone() });
             self.next_call = self.now + jittered(interval, &mut self.rng);
-            // When many nodes join at the same time, gossip misses some of them.
+            // The call counts as a pull. Another one follows soon, because gossip misses some nodes
+            // when many join at the same time.
             let next_pull = self.now + jittered(PULL_RETRY, &mut self.rng);
             self.pulls.next = self.pulls.next.max(next_pull);
             self.pulls.last = self.now;
@@ -256,7 +270,8 @@ impl GossipEngine {
 
     /// Handles the rejection of this node by a server.
     pub(super) fn handle_rejection(&mut self, reason: String, out: &mut Vec<GossipOutput>) {
-        let (profile, reason) = (self.own_profile().clone(), JoinRejection::ByServer(reason));
+        let profile = self.own_profile().clone();
+        let reason = JoinRejection::ByServer(reason);
         out.push(GossipOutput::Event(GossipEvent::Rejected { profile, reason }));
         self.rejected_until = Some(self.now + OWN_REJECTION_TTL);
         self.next_call = self.now + jittered(REJECTED_CALL_INTERVAL, &mut self.rng);

@@ -61,23 +61,25 @@ pub(crate) struct MemberEntry {
     /// As reported to users.
     pub(crate) member: PoolMember,
     pub(crate) stamp: Stamp,
-    /// When to remove it, if it has failed or left.
+    /// When to remove the member from the list; `None` unless it has failed or left.
     pub(crate) reap_at: Option<Duration>,
+    /// When this node saw the member fail or leave; `None` while it responds.
     silent_since: Option<Duration>,
-    /// `None` until it is alive for the first time.
+    /// Since when the member is alive and how long it was away; `None` until it is alive for the
+    /// first time.
     presence: Option<MemberPresence>,
-    /// Last reported state.
     reported: ReportedState,
 }
 
-/// What was last reported about a member.
+/// What the last [`GossipEvent`] about a member has told users, so that each change is reported
+/// once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReportedState {
-    /// Nothing, or that it was removed.
+    /// Users do not know the member: it is new, or was reported as reaped.
     Unreported,
-    /// Its status, with an old profile.
+    /// This status was reported, but the profile has changed since.
     Outdated(MemberStatus),
-    /// Its status, with the current profile.
+    /// This status was reported with the current profile.
     Current(MemberStatus),
 }
 
@@ -144,13 +146,13 @@ impl MemberEntry {
 pub(crate) enum RecordOutcome {
     /// The record is not new.
     Stale,
-    /// The record is about this node and newer than its own: to be refuted.
+    /// The record claims to replace this node's own record, so this node must refute it.
     Own,
     /// The member is rejected.
     Rejected(JoinRejection),
     /// The member is rejected because another cluster uses its datacenter name.
     ClusterConflict(ClusterConflict),
-    /// The record was merged. The status of both members must be updated.
+    /// The record was merged. The caller must update the status of `key` and of `displaced`.
     Accepted {
         /// Name of the member.
         key: String,
@@ -170,14 +172,18 @@ pub(crate) struct MemberList {
     owners: BTreeMap<SocketAddr, String>,
     /// Name that was last seen with each node ID.
     ids: BTreeMap<NodeId, String>,
-    /// Names that servers have had, so that finding them does not take a pass over all members.
+    /// Names of the members that are or were servers, so that finding the servers does not take a
+    /// pass over all members.
     servers: BTreeSet<String>,
     peers: BTreeMap<SocketAddr, PeerLiveness>,
-    /// Addresses that respond but whose profile is unknown.
+    /// Addresses to ask for their record: they respond, but their profile is unknown or belongs to
+    /// an earlier process of a server.
     unknown: BTreeSet<SocketAddr>,
+    /// Addresses whose rejection was reported. They are not asked for their record.
     rejected: BTreeSet<SocketAddr>,
     cluster_conflicts: BTreeMap<SocketAddr, cluster_conflicts::ConflictEntry>,
     removals: DatacenterRemovals,
+    /// Number of live members, including this node.
     alive: usize,
 }
 
@@ -293,7 +299,8 @@ impl MemberList {
         &self.unknown
     }
 
-    /// Tells from the header of a record whether it is known.
+    /// Tells from the header of a record whether the list has this version or a newer one, so that
+    /// the rest need not be decoded.
     pub(crate) fn is_known(&self, header: &RecordHeader<'_>) -> bool {
         let key = match self.scope {
             PoolScope::Lan => header.name.to_ascii_lowercase(),
@@ -312,7 +319,8 @@ impl MemberList {
         let owner = self.owners.get(&addr).cloned();
         let is_rejected =
             self.rejected.contains(&addr) || self.cluster_conflicts.contains_key(&addr);
-        // Gossip can miss a member. The record of a restarted server must not wait for the next full state.
+        // A restarted server is asked for its new record: gossip may miss this node, and the next
+        // pull would be too late.
         let is_outdated = |entry: &MemberEntry| {
             entry.member.profile.role == NodeRole::Server && entry.stamp.boot < boot
         };
@@ -360,17 +368,23 @@ impl MemberList {
         known: &MemberEntry,
         record: &MemberRecord,
     ) -> Option<RecordOutcome> {
-        match key == self.own_key {
-            // A copy of it has failed, so the boot numbers can't be compared.
-            false if self.replaces(known, record) => None,
-            _ if record.stamp <= known.stamp => Some(RecordOutcome::Stale),
-            // A copy of this node's data directory runs elsewhere; refuting it would never end.
-            true if self.answers_elsewhere(known, record) => {
-                Some(RecordOutcome::Rejected(known.conflict(record)))
-            }
-            true => Some(RecordOutcome::Own),
-            false => None,
+        let is_own = key == self.own_key;
+        if !is_own && self.replaces(known, record) {
+            // The known member is a silent copy at another address, so the boot numbers of the two
+            // can't be compared.
+            return None;
         }
+        if record.stamp <= known.stamp {
+            return Some(RecordOutcome::Stale);
+        }
+        if !is_own {
+            return None;
+        }
+        if self.answers_elsewhere(known, record) {
+            // A copy of this node's data directory runs elsewhere; refuting it would never end.
+            return Some(RecordOutcome::Rejected(known.conflict(record)));
+        }
+        Some(RecordOutcome::Own)
     }
 
     /// Compares a record with the known one of another node with the same name; `None` if it should
@@ -383,8 +397,9 @@ impl MemberList {
     ) -> Option<RecordOutcome> {
         if record.profile.addr == known.member.profile.addr && record.stamp.boot > known.stamp.boot
         {
-            // The node that responds there has replaced the known one. If this node does, the record is
-            // that of a former node, whose clock was ahead.
+            // A higher boot number at the same address means that a new node has replaced the known
+            // one. If the known one is this node, that is impossible: the record is from a former
+            // node whose clock was ahead, and must be refuted.
             return self.is_me(known).then_some(RecordOutcome::Own);
         }
         let holder_answers =
@@ -420,7 +435,8 @@ impl MemberList {
         addr != known.member.profile.addr && self.responds(addr)
     }
 
-    /// Returns the reason to reject a member, if its record contains one.
+    /// Returns why the node of a record does not belong in this pool, whatever the other members
+    /// are; `None` if it does.
     pub(crate) fn rejection(&self, record: &MemberRecord) -> Option<JoinRejection> {
         match self.scope {
             PoolScope::Lan if record.profile.dc != self.me().member.profile.dc => {
@@ -458,7 +474,8 @@ impl MemberList {
                 }
             }
             None => {
-                // The status is updated before anything is reported.
+                // `Left` is a placeholder: the caller derives the status before anything is
+                // reported.
                 let member = PoolMember { profile: profile.clone(), status: MemberStatus::Left };
                 self.entries.insert(
                     key.to_owned(),
@@ -488,7 +505,7 @@ impl MemberList {
         self.rejected.insert(addr)
     }
 
-    /// Tells whether a member has failed in this run, and has not left.
+    /// Tells whether the member's process with this boot number has the status failed.
     pub(crate) fn is_failed_run(&self, key: &str, boot: u64) -> bool {
         self.entries.get(key).is_some_and(|entry| {
             entry.member.status == MemberStatus::Failed && entry.stamp.boot == boot

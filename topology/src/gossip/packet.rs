@@ -21,7 +21,8 @@ use super::config::PoolScope;
 /// Version of the packet format.
 const VERSION: u8 = 1;
 
-/// Version, pool, kind with an IPv6 address and port, length.
+/// Maximum length of the header in bytes: the version, the pool hash, a kind with an IPv6 address
+/// and port, and the length of the SWIM message.
 pub(crate) const HEADER_LEN_MAX: usize = 1 + 4 + 22 + 2;
 
 /// Maximum number of records in a packet; a full packet has about a dozen.
@@ -44,9 +45,10 @@ pub(crate) enum PacketKind {
     Who,
     /// Request to probe a suspected member.
     Verify(SocketAddr),
-    /// Response to `Verify` if that member does not answer.
+    /// Response to `Verify`: the suspected member at this address did not answer.
     Silent(SocketAddr),
-    /// From a server that admits many nodes: when to call it at the latest.
+    /// From a server that admits many nodes: the client must wait for its turn, but at most this
+    /// long. 0 seconds gives it the turn.
     Wait {
         seconds: u16,
     },
@@ -73,7 +75,7 @@ impl PoolHash {
 pub(crate) struct GossipPacket<'a> {
     pub(crate) pool: PoolHash,
     pub(crate) kind: PacketKind,
-    /// Empty if there is none.
+    /// The SWIM message; empty if the packet has none.
     pub(crate) swim: &'a [u8],
     pub(crate) records: Vec<&'a [u8]>,
 }

@@ -27,7 +27,8 @@ pub(super) const TASK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of addresses to join through.
 const SEEDS_MAX: usize = 64;
 
-/// Number of attempts for an address that doesn't respond, if another one does.
+/// Number of attempts for an address to join through that doesn't respond, once this node knows
+/// another live member. An isolated node keeps trying.
 const SEED_TRIES: u8 = 10;
 
 /// Interval at which old failed and left members are removed.
@@ -44,16 +45,18 @@ pub(super) const PULL_RETRY: Duration = Duration::from_secs(3);
 /// time don't fit into the gossip packets, and some members miss some of them.
 const EARLY_PULL_CHANGES: u32 = 16;
 
-/// Number of signs of missed updates that triggers an early pull.
+/// Number of signs of missed updates ([`GossipEngine::note_missed_updates`]) that triggers an early
+/// pull.
 const EARLY_PULL_SIGNS: u32 = 3;
 
-/// An early pull waits for at least the regular interval divided by this.
+/// A pull because of missed updates comes no earlier after the last pull than the regular interval
+/// divided by this: 5 s instead of 30 s.
 const EARLY_PULL_DIVISOR: u32 = 6;
 
 /// Number of times that a leaving node announces it, one gossip interval apart.
 const LEAVE_ROUNDS: u8 = 4;
 
-/// Number of members that are informed each time; they spread it.
+/// Number of members that receive each announcement of a leaving node. They spread it by gossip.
 const LEAVE_FANOUT: usize = 8;
 
 /// How long a forced leave is repeated if a record of the member replaces it. Failures are detected
@@ -66,27 +69,32 @@ const ISOLATED_RECONNECT_FANOUT: usize = 3;
 /// A member that this node has forced to leave.
 #[derive(Debug)]
 pub(crate) struct ForcedLeave {
-    /// Boot number of the member.
+    /// Boot number of the process that was forced to leave. A restarted member is not affected.
     boot: u64,
     leave_state: LeaveState,
+    /// Until when the forced leave is repeated.
     until: Duration,
 }
 
 /// Determines when to pull the next full state.
 #[derive(Debug, Default)]
 pub(crate) struct PullSchedule {
+    /// When the next pull is due.
     pub(super) next: Duration,
+    /// When the last pull, or call for admission, was started.
     pub(super) last: Duration,
     /// Signs of missed updates since the last pull.
     signs: u32,
     /// Whether a full state was received; until then pulls are repeated quickly.
     pub(super) synced: bool,
-    /// Whether the last pull has had no answer.
+    /// Whether the last pull is still without an answer. The next one then goes to a random server
+    /// instead of the preferred one.
     pub(super) is_unanswered: bool,
     /// Status changes since the last pull.
     changes: u32,
     last_change: Duration,
-    /// When a burst of status changes has reached all servers. An earlier pull may miss a part of the burst.
+    /// When the latest burst of status changes is expected to have reached all servers. An earlier
+    /// pull may miss a part of the burst, so another pull is made at this time.
     settled: Duration,
 }
 
@@ -163,7 +171,8 @@ impl GossipEngine {
         }
     }
 
-    /// Requests the profiles of members that are only known by address or from an earlier run, unless the list will bring them.
+    /// Requests the records of members that are only known by address, or from an earlier process.
+    /// A node that waits for the member list requests none, because the list will contain them.
     fn request_missing_profiles(&mut self, out: &mut Vec<GossipOutput>) {
         if self.awaits_list() {
             return;
@@ -176,8 +185,9 @@ impl GossipEngine {
         }
     }
 
-    /// Pulls the full state of a server if a pull is due. In a large pool, a client asks the one that it
-    /// is connected to.
+    /// Pulls the full state of a random server if a pull is due. In a large pool, a client asks its
+    /// preferred server instead, to which it is connected anyway, unless the last pull got no
+    /// answer.
     fn pull(&mut self, out: &mut Vec<GossipOutput>) {
         if self.now < self.pulls.next {
             return;
@@ -211,19 +221,24 @@ impl GossipEngine {
         }
     }
 
+    /// Plans a pull after one to two settling times. The random delay keeps the members that saw
+    /// the same changes from pulling together.
     pub(super) fn plan_pull_after_changes(&mut self) {
         let time = self.settling_time();
         self.pulls.settled = self.now + self.rng.random_range(time..=2 * time);
         self.pulls.next = self.pulls.next.min(self.pulls.settled);
     }
 
-    /// Returns how long after a change every server has it, also a server that was cut off.
+    /// Returns how long a change may need to reach every server, including one that was cut off. By
+    /// default, that is 15 s. On a client in a pool of more than 6,000 members, it is half of the
+    /// interval at which the client may ask for a list.
     fn settling_time(&self) -> Duration {
         self.pull_interval().min(self.list_retry_interval().max(self.config.pull_interval)) / 2
     }
 
-    /// Counts a sign that gossip has missed this node: a probe from an unknown node, or a suspicion that was wrong,
-    /// as after a partition.
+    /// Counts a sign that gossip has missed this node, as after a partition: a probe from an
+    /// unknown node, or a suspicion that turned out to be wrong. [`EARLY_PULL_SIGNS`] of them bring
+    /// the next pull forward.
     pub(super) fn note_missed_updates(&mut self) {
         self.pulls.signs += 1;
         if self.pulls.signs == EARLY_PULL_SIGNS {
@@ -238,12 +253,16 @@ impl GossipEngine {
         if is_amid_burst {
             self.plan_pull_after_changes();
         }
-        (self.pulls.changes, self.pulls.signs, self.pulls.last) = (0, 0, self.now);
+        self.pulls.changes = 0;
+        self.pulls.signs = 0;
+        self.pulls.last = self.now;
         self.pulls.is_unanswered = true;
-        let interval = match (self.pulls.synced, self.awaits_list()) {
-            (false, _) => PULL_RETRY,
-            (true, true) => self.list_retry_interval(),
-            (true, false) => self.pull_interval(),
+        let interval = if !self.pulls.synced {
+            PULL_RETRY
+        } else if self.awaits_list() {
+            self.list_retry_interval()
+        } else {
+            self.pull_interval()
         };
         self.pulls.next = self.now + jittered(interval, &mut self.rng);
         if self.pulls.settled > self.now {
@@ -252,7 +271,8 @@ impl GossipEngine {
         out.push(GossipOutput::Pull { from });
     }
 
-    /// Servers are few, and the catalog depends on their lists.
+    /// Returns the regular interval of pulls. It grows with the pool, except on the servers of a
+    /// LAN pool: they are few, and the catalog depends on their member lists.
     fn pull_interval(&self) -> Duration {
         self.config.pull_interval(if self.is_lan_server() { 1 } else { self.size() })
     }
@@ -307,14 +327,15 @@ impl GossipEngine {
         }
     }
 
-    /// Suspects the member at an address.
+    /// Suspects the member at an address, because its connection has closed.
     pub(super) fn path_down(&mut self, addr: SocketAddr, out: &mut Vec<GossipOutput>) {
         let Some(member) =
             self.swim.member(addr).filter(|known| known.state() != foca::State::Down)
         else {
             return;
         };
-        let (suspect, incarnation) = (*member.id(), member.incarnation());
+        let suspect = *member.id();
+        let incarnation = member.incarnation();
         let suspicion = swim::new_member(addr, suspect.boot, incarnation, foca::State::Suspect);
         self.swim.apply([suspicion], true);
         self.apply_swim_effects(PacketKind::Plain, out);
@@ -328,7 +349,8 @@ impl GossipEngine {
         );
     }
 
-    /// Contacts the member at an address if it is marked as failed.
+    /// Reacts to a new connection. In a large pool, pulls from the member at that address.
+    /// Otherwise contacts that member if it is marked as failed.
     pub(super) fn path_up(&mut self, addr: SocketAddr, out: &mut Vec<GossipOutput>) {
         if let Some(server) = self.member_list.at(addr).filter(|_| self.is_large()) {
             // If all servers have restarted, they do not know this node, and gossip cannot tell it.
@@ -352,8 +374,9 @@ impl GossipEngine {
         }
     }
 
-    /// The last change of a member's profile may arrive after it was forced to leave, and replaces that,
-    /// as if the member was alive and had refuted it.
+    /// Repeats recent forced leaves of members that are listed as failed again. A member's last
+    /// change of its profile can arrive after the forced leave. Its higher version then replaces
+    /// the forced leave, as if the member were alive and had refuted it.
     fn repeat_forced_leaves(&mut self, out: &mut Vec<GossipOutput>) {
         let now = self.now;
         self.forced_leaves.retain(|_, leave| now < leave.until);
@@ -370,14 +393,16 @@ impl GossipEngine {
 
     pub(super) fn leave(&mut self, out: &mut Vec<GossipOutput>) {
         let me = self.member_list.me();
-        let (stamp, profile) = (me.stamp.next(LeaveState::Left), me.member.profile.clone());
+        let stamp = me.stamp.next(LeaveState::Left);
+        let profile = me.member.profile.clone();
         self.member_list.write_own(MemberRecord { stamp, profile }, MemberStatus::Leaving);
         out.push(GossipOutput::Event(GossipEvent::Updated(self.member_list.me().member.clone())));
         self.announce_leave(LEAVE_ROUNDS, out);
         self.phase = EnginePhase::Left;
     }
 
-    /// Announces that this node left.
+    /// Tells a few members that this node has left, and schedules the remaining `rounds - 1`
+    /// announcements.
     pub(super) fn announce_leave(&mut self, rounds: u8, out: &mut Vec<GossipOutput>) {
         let others: Vec<SocketAddr> = self
             .member_list

@@ -7,23 +7,24 @@ use std::{net::SocketAddr, time::Duration};
 
 use super::GossipEngine;
 
-/// A member is away for up to this time before it is marked as failed.
+/// How long a member may already have been away when it is marked as failed. Added to each absence.
 const DETECTION_TIME: Duration = Duration::from_secs(15);
 
-/// Times since the start of this node.
+/// When this node has seen a member alive. Points in time count from the start of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberPresence {
     /// When the member was first alive.
     first: Duration,
-    /// When it was last away and returned.
+    /// When the member returned from its last absence; equal to `first` if it was never away.
     returned: Duration,
-    /// How long it was away since `first`.
+    /// Total length of the member's absences, each including [`DETECTION_TIME`].
     away: Duration,
+    /// When the current absence was detected; `None` while the member is alive.
     left_at: Option<Duration>,
 }
 
 impl MemberPresence {
-    /// The member is alive for the first time.
+    /// Creates the presence of a member that is alive for the first time.
     pub fn new(now: Duration) -> Self {
         Self { first: now, returned: now, away: Duration::ZERO, left_at: None }
     }
@@ -43,6 +44,10 @@ impl MemberPresence {
 
     /// Returns the highest possible age of an event that the member reports as `age` old; `None` if
     /// the event may be older than this node's process.
+    ///
+    /// Example: a member was first alive 130 s ago, was away for 45 s in total, and returned 10 s
+    /// ago. A reported age of 5 s is exact, because it lies after the return. 20 s may really be
+    /// 65 s. 90 s may be 135 s, which is before this node knew the member, and gives `None`.
     pub(crate) fn event_age(&self, now: Duration, age: Duration) -> Option<Duration> {
         if age < now.saturating_sub(self.returned) {
             return Some(age);

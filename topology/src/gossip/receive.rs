@@ -21,8 +21,8 @@ use crate::member::{MemberProfile, NodeRole};
 /// Maximum number of records in a `Welcome` response: two full packets.
 const WELCOME_RECORDS_MAX: usize = 12;
 
-/// Maximum number of new members in a full state that are spread by gossip. More than that is a
-/// join, and other nodes pull the same state.
+/// Maximum number of changes in a full state that this node spreads by gossip. With more changes it
+/// spreads none: it has probably just joined, and other nodes pull the same state.
 const REBROADCAST_MAX: usize = 16;
 
 impl GossipEngine {
@@ -56,7 +56,8 @@ impl GossipEngine {
         for record in &packet.records {
             self.handle_record(sender, record, out);
         }
-        // SWIM ignores the updates of a failed sender, too.
+        // The verdicts were taken out of the SWIM message. Like SWIM, this node ignores them if
+        // their sender has failed.
         if let Some((_, verdicts)) = screened.filter(|_| self.member_list.responds(sender)) {
             for verdict in verdicts {
                 self.check_verdict(verdict, true, out);
@@ -130,6 +131,8 @@ impl GossipEngine {
         }
     }
 
+    /// Tells whether a record of the LAN pool is from a later process than any that is known at its
+    /// address.
     fn is_new_start(&self, record: &MemberRecord) -> bool {
         let SwimIdentity { addr, boot } = record.identity();
         let is_old = |known| boot <= known || is_same_process(boot, known);
@@ -230,8 +233,9 @@ impl GossipEngine {
         }
     }
 
-    /// Sends a joining node the records of this node, the servers and the joining node's own
-    /// address.
+    /// Sends a joining node the records of this node and of the live servers, and the record that
+    /// is known for the joining node's address. `reached` is the address that its `Hello` was sent
+    /// to.
     pub(super) fn send_welcome(
         &mut self,
         to: SocketAddr,
@@ -316,6 +320,8 @@ impl GossipEngine {
         }
         for entry in present {
             if sender == NodeRole::Server && !self.member_list.has_record(&entry.record) {
+                // A server's state settles conflicts between duplicates: the node that started
+                // first stays.
                 let duplicates = self.member_list.drop_duplicates(&entry.record);
                 self.report_dropped(duplicates, out);
             }
@@ -337,6 +343,8 @@ impl GossipEngine {
             }
         }
         if let Some(silent) = silent {
+            // The time until reaping counts from when the sender saw the member go silent.
+            // Otherwise each new node would keep the member for the full time again.
             let key = self.config.scope.key(&entry.record.profile);
             let reap_at = self.now + self.config.reap_after.saturating_sub(silent);
             self.member_list.reap_no_later(&key, reap_at);

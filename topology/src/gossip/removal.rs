@@ -38,7 +38,8 @@ pub(crate) struct DatacenterRemovals(BTreeMap<Datacenter, DatacenterRemoval>);
 impl DatacenterRemovals {
     /// Merges a removal from another node. Returns whether it was new.
     pub(crate) fn merge(&mut self, removal: DatacenterRemoval) -> bool {
-        let rank = |it: &DatacenterRemoval| (it.at_ms, it.is_lifted, it.by.clone());
+        let rank =
+            |removal: &DatacenterRemoval| (removal.at_ms, removal.is_lifted, removal.by.clone());
         let is_new = self.0.get(&removal.dc).is_none_or(|known| rank(known) < rank(&removal));
         if !is_new || removal.by.len() > LABEL_LEN_MAX {
             return false;
@@ -49,8 +50,8 @@ impl DatacenterRemovals {
         self.0.contains_key(&dc)
     }
 
-    /// Records a removal that was requested on this node. Returns it with a time that is higher
-    /// than that of known ones.
+    /// Records a removal that was requested on this node. Returns it with a time that is later than
+    /// that of the datacenter's known removal, so that it wins even if this node's clock is behind.
     pub(crate) fn record(&mut self, removal: DatacenterRemoval) -> DatacenterRemoval {
         let after = self.0.get(&removal.dc).map_or(0, |known| known.at_ms.saturating_add(1));
         let removal = DatacenterRemoval { at_ms: removal.at_ms.max(after), ..removal };
@@ -69,8 +70,8 @@ impl DatacenterRemovals {
 
     fn evict_oldest(&mut self) {
         while self.0.len() > REMOVALS_MAX {
-            let oldest = self.0.values().min_by_key(|it| (!it.is_lifted, it.at_ms));
-            let Some(dc) = oldest.map(|it| it.dc.clone()) else { return };
+            let oldest = self.0.values().min_by_key(|removal| (!removal.is_lifted, removal.at_ms));
+            let Some(dc) = oldest.map(|removal| removal.dc.clone()) else { return };
             self.0.remove(&dc);
         }
     }

@@ -79,7 +79,8 @@ pub(super) fn conflict_in_other_segment(
     };
     let has_priority =
         |other: &MemberProfile| !is_member || (other.id, other.addr) < (node.id, node.addr);
-    let mut others = members.iter().filter(|it| it.is_alive()).map(|it| &it.profile);
+    let mut others =
+        members.iter().filter(|member| member.is_alive()).map(|member| &member.profile);
     let holder = others.find(|other| is_holder(other) && has_priority(other))?;
     Some(JoinRejection::duplicate(holder, node))
 }

@@ -26,7 +26,7 @@ pub(super) const VERSION: u8 = 1;
 /// Prefix of a rejection, which a server sends instead of its state. Earlier versions ignore it.
 const REJECTION: &[u8] = b"\xffrejected:";
 
-/// Longest reason of a rejection.
+/// Maximum length of a received reason for a rejection, in bytes. Longer reasons are truncated.
 const REASON_LEN_MAX: usize = 1024;
 
 /// SWIM states as numbers, which later versions may extend.
@@ -56,7 +56,8 @@ struct RemovalEntry {
     removal: DatacenterRemoval,
 }
 
-/// Likewise an additional entry.
+/// The summary of the sender's member list. Sent as an additional entry, which earlier versions
+/// skip.
 #[derive(Debug, Serialize, Deserialize)]
 struct SummaryEntry {
     summary: ListSummary,
@@ -66,6 +67,7 @@ struct SummaryEntry {
 pub(crate) struct SwimState {
     pub(super) boot: u64,
     pub(super) incarnation: u16,
+    /// [`ALIVE`], [`SUSPECT`] or [`DOWN`].
     pub(super) state: u8,
 }
 
@@ -79,7 +81,8 @@ impl SwimState {
         Self { boot: member.id().boot, incarnation: member.incarnation(), state }
     }
 
-    /// Returns the SWIM state of the member at `addr`; `None` if it was written by a later version.
+    /// Returns the SWIM state of the member at `addr`; `None` for a state that only a later version
+    /// knows.
     pub(crate) fn to_member(&self, addr: SocketAddr) -> Option<SwimMember> {
         let state = match self.state {
             ALIVE => foca::State::Alive,
@@ -101,13 +104,17 @@ enum EncodedEntry {
 }
 
 /// Encodes a full state. `sender` marks the member that sends it.
+///
+/// How long a member has been silent follows from its time of reaping: with a `reap_after` of 72
+/// hours, a member that is reaped in 70 hours has been silent for 2 hours.
 pub(crate) fn encode<'a>(
     summary: Option<ListSummary>,
     entries: impl Iterator<Item = &'a MemberEntry>,
     sender: Option<SocketAddr>,
     removals: impl Iterator<Item = &'a DatacenterRemoval>,
     swim_members: &BTreeMap<SocketAddr, SwimMember>,
-    (reap_after, now): (Duration, Duration),
+    reap_after: Duration,
+    now: Duration,
 ) -> Bytes {
     let encoded = entries
         .map(|entry| StateEntry {

@@ -30,34 +30,44 @@ use crate::member::{MemberStatus, NodeRole};
 /// Multiples of the minimum timeout after 0, 1 and 2 confirmations: 6 - 5 log(n + 1) / log 3.
 const TIMEOUT_FACTORS: [f64; 3] = [6.0, 2.85, 1.0];
 
+/// Number of confirmations that reduce a suspicion to its minimum timeout.
 const CONFIRMATIONS: usize = TIMEOUT_FACTORS.len() - 1;
 
-/// A slow member takes at most eight times as long for a probe.
+/// Upper limit of [`Suspicions::slowness`]: the probes of a slow node take at most 1 + 7 = 8 times
+/// as long.
 const SLOWNESS_MAX: u32 = 7;
 
 /// How long agents check their connections after a server has started or failed: several heartbeat timeouts.
 const SERVER_CHANGE_TIME: Duration = Duration::from_secs(10);
 
-/// The maps have at most one entry for each member.
+/// The suspicions of this node, and its rating of its own health. Each map has at most one entry
+/// for each member.
 #[derive(Debug, Default)]
 pub(super) struct Suspicions {
+    /// Suspicions that this node has raised in a large pool.
     own: BTreeMap<SwimIdentity, Suspicion>,
     /// Suspects that this node probes for others, and their accusers.
     verifying: BTreeMap<SocketAddr, BTreeSet<SocketAddr>>,
-    /// 0 while this node works in time.
+    /// How much this node doubts its own timing, from 0 (healthy) to [`SLOWNESS_MAX`]. Each
+    /// periodic check adds 2 if it is late or no packets arrive, and otherwise subtracts 1.
     slowness: u32,
+    /// When the local health was last checked; `None` before the first check.
     last_check: Option<Duration>,
+    /// When the last packet of a member arrived.
     last_packet: Duration,
+    /// When a server of a large pool last started or failed.
     last_server_change: Duration,
 }
 
 #[derive(Debug)]
 struct Suspicion {
     incarnation: u16,
-    /// Moved by the pauses of this node.
+    /// Start of the suspicion. A pause of this node moves it forward by the length of the pause,
+    /// because the node could not have received a refutation meanwhile.
     since: Duration,
     confirmed_by: BTreeSet<SocketAddr>,
-    /// Whether another process answers at the address. Further questions would only keep it from starting.
+    /// Whether a newer process answers at the suspect's address. The suspect is then no longer
+    /// probed, because that would only delay the start of the new process.
     is_replaced: bool,
 }
 
@@ -75,11 +85,14 @@ impl GossipEngine {
         self.config.scope == PoolScope::Lan && self.size() > SMALL_POOL_MAX
     }
 
-    /// Returns by how much the timers of probes are stretched.
+    /// Returns the factor by which the timers of probes are stretched: 1, unless this node is slow
+    /// and the pool is large.
     pub(super) fn probe_factor(&self) -> u32 {
         if self.is_large() { 1 + self.suspicions.slowness } else { 1 }
     }
 
+    /// Records a packet of a member. It shows that this node can receive, and ends any verification
+    /// of the sender.
     pub(super) fn note_packet(&mut self, sender: SocketAddr) {
         self.suspicions.last_packet = self.now;
         self.suspicions.verifying.remove(&sender);
@@ -102,13 +115,15 @@ impl GossipEngine {
         }
     }
 
-    /// Rates this node itself. Must be called once in each [`TASK_INTERVAL`].
+    /// Updates the slowness of this node, and extends its suspicions by the time for which it was
+    /// paused. Must be called once in each [`TASK_INTERVAL`].
     pub(super) fn check_local_health(&mut self) {
         if self.awaits_list() {
-            // It sends no probes, so silence means nothing.
+            // A node that waits for the member list sends no probes, so it cannot expect packets.
             self.suspicions.last_packet = self.now;
         }
-        let (pause, factor) = (self.current_pause(), self.probe_factor());
+        let pause = self.current_pause();
+        let factor = self.probe_factor();
         let state = &mut self.suspicions;
         let is_deaf = self.now > state.last_packet + self.config.probe_period * (1 + factor);
         state.slowness = if pause.is_some() || is_deaf {
@@ -129,11 +144,15 @@ impl GossipEngine {
         incarnation: u16,
         out: &mut Vec<GossipOutput>,
     ) {
-        if self.suspicions.own.get(&suspect).is_some_and(|it| it.incarnation >= incarnation) {
+        if self.suspicions.own.get(&suspect).is_some_and(|known| known.incarnation >= incarnation) {
             return;
         }
-        let (since, confirmed_by) = (self.now, BTreeSet::new());
-        let suspicion = Suspicion { incarnation, since, confirmed_by, is_replaced: false };
+        let suspicion = Suspicion {
+            incarnation,
+            since: self.now,
+            confirmed_by: BTreeSet::new(),
+            is_replaced: false,
+        };
         if self.suspicions.own.insert(suspect, suspicion).is_none() {
             schedule(self.config.probe_period, TimerCause::SuspicionCheck(suspect), out);
         }
@@ -142,13 +161,15 @@ impl GossipEngine {
     /// Ends a suspicion that is refuted or has expired. Otherwise asks for the missing confirmations.
     pub(super) fn check_suspicion(&mut self, suspect: SwimIdentity, out: &mut Vec<GossipOutput>) {
         let Some(suspicion) = self.suspicions.own.get(&suspect) else { return };
-        let (incarnation, confirmations) = (suspicion.incarnation, suspicion.confirmed_by.len());
+        let incarnation = suspicion.incarnation;
+        let confirmations = suspicion.confirmed_by.len();
         let minimum = self.config.suspicion_timeout_min(self.size());
         let timeout = minimum.mul_f64(TIMEOUT_FACTORS[confirmations]);
         let end = suspicion.since + self.current_pause().unwrap_or_default() + timeout;
         if self.now >= end || !self.is_unrefuted(suspect, incarnation) {
             self.suspicions.own.remove(&suspect);
-            if self.swim.member(suspect.addr).is_some_and(|it| it.state() == foca::State::Alive) {
+            let member = self.swim.member(suspect.addr);
+            if member.is_some_and(|member| member.state() == foca::State::Alive) {
                 self.note_missed_updates();
             }
             return self.end_suspicion(suspect, incarnation, out);
@@ -156,7 +177,7 @@ impl GossipEngine {
         if suspicion.is_replaced {
             return schedule(end - self.now, TimerCause::SuspicionCheck(suspect), out);
         }
-        let alive = self.member_list.others(MemberStatus::Alive).map(|it| it.profile.addr);
+        let alive = self.member_list.others(MemberStatus::Alive).map(|member| member.profile.addr);
         let others = alive.filter(|addr| *addr != suspect.addr);
         for to in others.sample(&mut self.rng, CONFIRMATIONS - confirmations) {
             self.send(to, PacketKind::Verify(suspect.addr), &[], out);
@@ -183,6 +204,8 @@ impl GossipEngine {
         }
     }
 
+    /// Confirms a suspicion to its accusers if the suspect has not answered. A node that is slow
+    /// itself confirms nothing, because it may have missed the answer.
     pub(super) fn end_verification(&mut self, suspect: SocketAddr, out: &mut Vec<GossipOutput>) {
         let accusers = self.suspicions.verifying.remove(&suspect).unwrap_or_default();
         if self.suspicions.slowness == 0 && self.current_pause().is_none() {
@@ -225,7 +248,7 @@ impl GossipEngine {
     }
 
     fn is_server(&self, addr: SocketAddr) -> bool {
-        self.member_list.at(addr).is_some_and(|it| it.member.profile.role == NodeRole::Server)
+        self.member_list.at(addr).is_some_and(|entry| entry.member.profile.role == NodeRole::Server)
     }
 
     /// Returns by how much the periodic check is overdue, if that is enough to miss an answer.

@@ -29,7 +29,7 @@ pub(crate) enum SwimEffect {
     Notify(OwnedNotification<SwimIdentity>),
 }
 
-/// Profiles are sent next to SWIM messages, not inside them.
+/// Disables foca's own broadcasts: profiles are sent next to SWIM messages, not inside them.
 #[derive(Debug)]
 struct NoBroadcasts;
 
@@ -50,6 +50,7 @@ impl BroadcastHandler<SwimIdentity> for NoBroadcasts {
 pub(crate) struct Swim {
     foca: Foca<SwimIdentity, PostcardCodec, SmallRng, NoBroadcasts>,
     effects: AccumulatingRuntime<SwimIdentity>,
+    /// The size of the pool at the last [`Swim::resize`].
     members: usize,
 }
 
@@ -74,13 +75,14 @@ impl Swim {
         self.foca.iter_membership_state().map(|member| (member.id().addr, member.clone())).collect()
     }
 
-    /// The same for some of them.
+    /// Returns the SWIM state of the other members at these addresses.
     pub(crate) fn members_at(
         &self,
         addrs: impl Iterator<Item = SocketAddr>,
     ) -> BTreeMap<SocketAddr, SwimMember> {
         let addrs: BTreeSet<SocketAddr> = addrs.collect();
-        let members = self.foca.iter_membership_state().filter(|it| addrs.contains(&it.id().addr));
+        let members =
+            self.foca.iter_membership_state().filter(|member| addrs.contains(&member.id().addr));
         members.map(|member| (member.id().addr, member.clone())).collect()
     }
 
@@ -89,7 +91,8 @@ impl Swim {
     }
 
     pub(crate) fn suspects(&self) -> impl Iterator<Item = SocketAddr> {
-        self.foca.iter_members().filter(|it| it.state() == State::Suspect).map(|it| it.id().addr)
+        let suspects = self.foca.iter_members().filter(|member| member.state() == State::Suspect);
+        suspects.map(|member| member.id().addr)
     }
 
     /// Sends a join request to an address.
@@ -98,8 +101,8 @@ impl Swim {
         self.foca.announce(SwimIdentity { addr: to, boot: 0 }, &mut self.effects)
     }
 
-    /// Handles a message. `reached` accepts a join request that was sent to another address of this
-    /// node.
+    /// Handles a SWIM message. If `reached` is set, a join request is accepted even if it was sent
+    /// to another address of this node than the advertised one.
     pub(crate) fn handle(&mut self, message: &[u8], reached: bool) -> Result<(), foca::Error> {
         let result = match self.with_own_destination(message).filter(|_| reached) {
             Some(message) => self.foca.handle_data(&message, &mut self.effects),
@@ -138,7 +141,7 @@ impl Swim {
     pub(crate) fn is_outdated(&self, message: &[u8]) -> bool {
         let header = postcard::take_from_bytes::<foca::Header<SwimIdentity>>(message);
         let me = self.me();
-        header.is_ok_and(|(it, _rest)| it.dst.addr == me.addr && it.dst.boot < me.boot)
+        header.is_ok_and(|(header, _rest)| header.dst.addr == me.addr && header.dst.boot < me.boot)
     }
 
     pub(crate) fn handle_timer(&mut self, timer: SwimTimer) -> Result<(), foca::Error> {
@@ -182,7 +185,8 @@ impl Swim {
     /// Adapts the number of transmissions to the size of the pool.
     pub(crate) fn resize(&mut self, config: &GossipConfig, members: usize) {
         if members.checked_ilog10() != self.members.checked_ilog10() {
-            // Fails only if a period changes.
+            // foca only rejects a configuration that changes its periods, and these do not depend
+            // on the size.
             let _same_periods = self.foca.set_config(config.swim(members));
         }
         self.members = members;
@@ -213,7 +217,8 @@ pub(crate) fn take_updates(
     let (_, after_header) =
         postcard::take_from_bytes::<foca::Header<SwimIdentity>>(message).ok()?;
     let (count, mut rest) = after_header.split_first_chunk()?;
-    let (mut kept, mut taken) = (Vec::new(), Vec::new());
+    let mut kept = Vec::new();
+    let mut taken = Vec::new();
     for _ in 0..u16::from_be_bytes(*count) {
         let (update, after) = postcard::take_from_bytes::<SwimMember>(rest).ok()?;
         if is_taken(&update) {

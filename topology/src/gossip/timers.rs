@@ -8,8 +8,9 @@ use rand::{Rng, RngExt};
 /// Timers of one task. Times are relative to any fixed moment.
 #[derive(Debug)]
 pub struct Timers<T> {
-    /// By time, and by the number of timers that were scheduled before.
+    /// The key is the time of expiry and a sequence number, which orders timers for the same time.
     pending: BTreeMap<(Duration, u64), T>,
+    /// Number of timers that were ever scheduled: the next sequence number.
     scheduled: u64,
 }
 

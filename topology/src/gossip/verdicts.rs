@@ -22,22 +22,27 @@ use super::{
     swim::{self, SwimMember},
 };
 
-/// A suspicion that is older than this many of the shortest timeouts was refuted unnoticed.
+/// A suspicion is ignored once it is this many times as old as the shortest suspicion timeout. Even
+/// an unconfirmed suspicion ends after six times that timeout, so it must have been refuted without
+/// this node noticing.
 const SUSPICION_AGE_FACTOR_MAX: u32 = 8;
 
-/// The maps have at most one entry for each member.
+/// What this node has heard from others about suspected and failed members. Each map has at most
+/// one entry for each member.
 #[derive(Debug, Default)]
 pub(super) struct Verdicts {
     /// The latest suspicion of each member, and when this node first heard of it.
     suspicions: BTreeMap<SocketAddr, (SwimMember, Duration)>,
+    /// Verdicts that this node has not accepted yet, because it still asks the member.
     pending: BTreeMap<SocketAddr, PendingVerdict>,
 }
 
 #[derive(Debug)]
 struct PendingVerdict {
     verdict: SwimMember,
-    /// When it is accepted, unless the member answers.
+    /// When the verdict is accepted, unless the member answers before.
     due: Duration,
+    /// Whether to spread the verdict once it is accepted.
     rebroadcast: bool,
 }
 
@@ -59,7 +64,9 @@ impl Verdicts {
 }
 
 impl GossipEngine {
-    /// Looks at an update of another node. Returns whether it is a verdict that needs [`Self::check_verdict`].
+    /// Tells whether a SWIM update from another node is a verdict that needs
+    /// [`Self::check_verdict`] before it is applied. If the update is a suspicion, records when
+    /// this node first heard of it.
     pub(super) fn is_doubtful(&mut self, update: &SwimMember) -> bool {
         let member = *update.id();
         if update.state() == State::Alive || !self.is_active(member) {
@@ -75,7 +82,8 @@ impl GossipEngine {
         false
     }
 
-    /// Begins to ask the member of a verdict. `rebroadcast` spreads the verdict once it is accepted.
+    /// Starts to ask the member that a verdict declares failed. `rebroadcast` spreads the verdict
+    /// once it is accepted.
     pub(super) fn check_verdict(
         &mut self,
         verdict: SwimMember,
@@ -112,7 +120,11 @@ impl GossipEngine {
         peer.is_some_and(|peer| peer.active && peer.boot == member.boot)
     }
 
-    /// Returns from when a verdict counts: half of the shortest suspicion leaves time for it to have reached this node.
+    /// Returns from when a verdict about a member is accepted: half of the shortest suspicion
+    /// timeout after this node heard of the suspicion, or after now if it has heard of none.
+    ///
+    /// With a timeout of 4 s, a real verdict comes at least 4 s after the suspicion was raised. It
+    /// is accepted without delay if the suspicion needed at most 2 s to reach this node.
     fn verdict_due(&self, member: SwimIdentity) -> Duration {
         let timeout = self.config.suspicion_timeout_min(self.size());
         let is_current = |(suspicion, since): &&(SwimMember, Duration)| {

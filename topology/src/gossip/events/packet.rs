@@ -23,7 +23,8 @@ const VERSION: u8 = 1;
 /// Maximum length of a packet in bytes, as for gossip.
 pub(super) const PACKET_LEN_MAX: usize = 1340;
 
-/// Longest encoding of everything before the records.
+/// Longest encoding of everything before the records: magic and version, an IPv6 address with its
+/// port, the Lamport time, and the kind and count of the content.
 const HEADER_LEN_MAX: usize = 2 + 20 + 10 + 2;
 
 /// Longest encoding of an event without its data: ID, age, Lamport time and length.
@@ -32,12 +33,14 @@ const RECORD_LEN_MAX: usize = 17 + 5 + 10 + 2;
 /// Maximum length of the data of an event: it must fit into one packet.
 pub const DATA_LEN_MAX: usize = PACKET_LEN_MAX - HEADER_LEN_MAX - RECORD_LEN_MAX;
 
-/// Maximum number of IDs in a summary or a request.
+/// Maximum number of IDs in a summary or a request: as many pairs of an ID (17 bytes) and an age (5
+/// bytes) as fit into one packet.
 pub(super) const IDS_MAX: usize = (PACKET_LEN_MAX - HEADER_LEN_MAX) / (17 + 5);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EventPacket<'a> {
     pub(super) sender: SocketAddr,
+    /// Lamport time of the sender.
     pub(super) clock: u64,
     #[serde(borrow)]
     pub(super) content: EventContent<'a>,
@@ -58,6 +61,7 @@ pub(super) struct EventRecord<'a> {
     pub(super) data: &'a [u8],
 }
 
+/// The ID of an event that the sender knows, with the event's age when the packet was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct KnownId {
     pub(super) id: Uuid,

@@ -26,6 +26,7 @@ const CLUSTER_CONFLICTS_MAX: usize = 256;
 pub(super) struct ConflictEntry {
     conflict: ClusterConflict,
     stamp: Stamp,
+    /// Since when the server does not respond; `None` while it does.
     silent_since: Option<Duration>,
 }
 
@@ -34,9 +35,9 @@ pub(super) struct ConflictEntry {
 enum NameClaim {
     /// No other cluster uses the name.
     Free,
-    /// The previous owner is gone.
+    /// Another cluster had the name, but its servers have been silent for long enough to lose it.
     Inherits,
-    /// Another cluster with this ID owns the name.
+    /// Another cluster owns the name. Contains the ID of that cluster.
     Taken(String),
     /// The record is outdated, or its member does not respond.
     Stale,
@@ -58,7 +59,8 @@ impl MemberList {
         let is_superseded_by_record = |key: &str, entry: &MemberEntry| match claim {
             NameClaim::Stale => false,
             NameClaim::Inherits if has_cluster_conflict(entry, record) => true,
-            // Its earlier record without a cluster ID is obsolete.
+            // The server is rejected, so even its own earlier record, which had no cluster ID yet,
+            // is removed.
             NameClaim::Taken(_) => is_superseded(entry, record),
             NameClaim::Free | NameClaim::Inherits => key != name && is_superseded(entry, record),
         };
@@ -91,8 +93,8 @@ impl MemberList {
         }
     }
 
-    /// Tells whether a silent member keeps its name against a node without a cluster ID or with
-    /// another one. Only where clusters matter.
+    /// Tells whether a silent member keeps its node name against a node without a cluster ID or
+    /// with another one. Always `false` in the LAN pool, which ignores clusters.
     pub(super) fn holds_name(
         &self,
         known: &MemberEntry,
@@ -114,7 +116,8 @@ impl MemberList {
             list.scope == PoolScope::Wan && has_cluster_conflict(entry, &me)
         });
         let addrs = dropped.iter().map(|dropped| dropped.member.profile.addr);
-        // Request their profiles again, to reject them.
+        // Servers that still respond are asked for their records again, so that they are rejected
+        // and reported as conflicts.
         let responding: Vec<_> = addrs.filter(|addr| self.responds(*addr)).collect();
         self.unknown.extend(responding);
         dropped
@@ -151,8 +154,8 @@ impl MemberList {
         self.cluster_conflicts.remove(&addr).map(|stored| stored.conflict)
     }
 
-    /// Removes conflicts with servers that are gone or whose datacenter name is free. The latter
-    /// are asked for their profile again.
+    /// Removes and returns the conflicts whose server is gone or whose datacenter name has become
+    /// free. Servers that still respond are asked for their records again, so that they can join.
     pub(crate) fn review_cluster_conflicts(&mut self, now: Duration) -> Vec<ClusterConflict> {
         for (addr, stored) in &mut self.cluster_conflicts {
             let responds = self.peers.get(addr).is_some_and(|peer| peer.active);
@@ -175,6 +178,7 @@ impl MemberList {
         resolved.iter().filter_map(|(addr, _)| self.remove_cluster_conflict(*addr)).collect()
     }
 
+    /// Tells whether another cluster still reserves the datacenter name of a rejected server.
     fn is_taken(&self, conflict: &ClusterConflict, now: Duration) -> bool {
         let mut others = self.clusters(&conflict.profile.dc);
         others.any(|(cluster, entry)| {
@@ -188,7 +192,8 @@ impl MemberList {
         entries.filter_map(|entry| Some((entry.member.profile.cluster()?, entry)))
     }
 
-    /// Tells whether a record is about another node, in a pool where clusters matter.
+    /// Tells whether a record is subject to the check of clusters: it is about another node, and
+    /// this is the WAN pool.
     fn is_other_node(&self, record: &MemberRecord) -> bool {
         self.scope == PoolScope::Wan && !self.is_own(record)
     }
@@ -226,6 +231,8 @@ impl MemberList {
         rejected_later || owner.is_some_and(is_later)
     }
 
+    /// Like [`is_superseded`], except that no record supersedes a member at this node's own
+    /// address.
     fn is_superseded_for(&self, entry: &MemberEntry, record: &MemberRecord) -> bool {
         is_superseded(entry, record) && entry.member.profile.addr != self.me().member.profile.addr
     }
@@ -238,7 +245,8 @@ fn holds_datacenter_name(entry: &MemberEntry, now: Duration) -> bool {
 
 /// Tells whether member and record have different cluster IDs in the same datacenter.
 fn has_cluster_conflict(entry: &MemberEntry, record: &MemberRecord) -> bool {
-    let (known, new) = (&entry.member.profile, &record.profile);
+    let known = &entry.member.profile;
+    let new = &record.profile;
     known.dc == new.dc
         && known.cluster().zip(new.cluster()).is_some_and(|(known, new)| known != new)
 }

@@ -30,8 +30,9 @@ impl MemberList {
     /// of a full state.
     pub(crate) fn has_record(&self, record: &MemberRecord) -> bool {
         let owner = self.at(record.profile.addr);
-        let is_same =
-            |it: &MemberEntry| it.stamp == record.stamp && it.member.profile == record.profile;
+        let is_same = |entry: &MemberEntry| {
+            entry.stamp == record.stamp && entry.member.profile == record.profile
+        };
         self.scope == PoolScope::Lan && owner.is_some_and(is_same)
     }
 
@@ -64,22 +65,26 @@ impl MemberList {
         self.entries.get(self.ids.get(&id)?).filter(|entry| entry.member.profile.id == id)
     }
 
-    /// Checks a record against the live node with its name or node ID; `None` if there is none.
+    /// Checks a record of the LAN pool against a live node at another address with the same name or
+    /// node ID; `None` if no such node prevents the merge.
     pub(super) fn check_duplicate(&self, record: &MemberRecord) -> Option<RecordOutcome> {
         if self.scope != PoolScope::Lan {
             return None;
         }
         let holder = self.duplicate_of(record)?;
-        match self.responds(record.profile.addr) {
-            true => Some(RecordOutcome::Rejected(holder.conflict(record))),
-            // A record about a previous address of this node is refuted.
-            false if self.is_own(record) => None,
-            // It is asked for its profile when it responds.
-            false => Some(RecordOutcome::Stale),
+        if self.responds(record.profile.addr) {
+            Some(RecordOutcome::Rejected(holder.conflict(record)))
+        } else if self.is_own(record) {
+            // A record about a previous address of this node passes, so that it can be refuted.
+            None
+        } else {
+            // If the address ever responds, it is asked for its record again.
+            Some(RecordOutcome::Stale)
         }
     }
 
-    /// Removes nodes that started later and have the same name or node ID.
+    /// Removes live members that have the name or node ID of a record's node and started after it,
+    /// provided that the record's node responds. Never removes this node.
     pub(crate) fn drop_duplicates(&mut self, record: &MemberRecord) -> Vec<DroppedMember> {
         let mut dropped = Vec::new();
         while self.scope == PoolScope::Lan
@@ -97,7 +102,8 @@ impl MemberList {
         dropped
     }
 
-    /// Tells whether a live node has the name of a silent one.
+    /// Tells whether the node of a record takes over the name of a failed or left member of the LAN
+    /// pool, because it responds at another address.
     pub(super) fn replaces(&self, known: &MemberEntry, record: &MemberRecord) -> bool {
         let is_silent = matches!(known.member.status, MemberStatus::Failed | MemberStatus::Left);
         let is_elsewhere = known.member.profile.addr != record.profile.addr;
@@ -114,6 +120,8 @@ impl MemberEntry {
         JoinRejection::duplicate(&self.member.profile, &other.profile)
     }
 
+    /// Tells whether the node of `other` started before this member. Node ID and address break
+    /// ties, so that all servers decide alike.
     pub(crate) fn is_preceded_by(&self, other: &MemberRecord) -> bool {
         let start = |boot, profile: &MemberProfile| (boot, profile.id, profile.addr);
         start(other.stamp.boot, &other.profile) < start(self.stamp.boot, &self.member.profile)

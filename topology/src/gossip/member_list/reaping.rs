@@ -6,14 +6,14 @@ use super::{MemberEntry, MemberList};
 use crate::member::PoolMember;
 
 impl MemberList {
-    /// Limits the time at which a silent member is removed.
+    /// Moves the removal of a failed or left member forward to `at`, if it was planned for later.
     pub(crate) fn reap_no_later(&mut self, key: &str, at: Duration) {
         if let Some(reap_at) = self.entries.get_mut(key).and_then(|entry| entry.reap_at.as_mut()) {
             *reap_at = at.min(*reap_at);
         }
     }
 
-    /// Removes members that are due. Returns those that were visible.
+    /// Removes the members whose time has expired, and returns those that were visible to users.
     pub(crate) fn reap(&mut self, now: Duration) -> Vec<PoolMember> {
         let is_due = |entry: &MemberEntry| entry.reap_at.is_some_and(|at| at <= now);
         let due: Vec<MemberEntry> =
@@ -24,8 +24,8 @@ impl MemberList {
         due.into_iter().filter(MemberEntry::is_reported).map(|entry| entry.member).collect()
     }
 
-    /// Forgets the SWIM state of an address that belongs to no member. Returns whether that was the
-    /// case.
+    /// Forgets the SWIM state of an address, unless a member owns the address. Returns whether it
+    /// is unowned.
     pub(crate) fn forget_unowned(&mut self, addr: SocketAddr) -> bool {
         let is_unowned = !self.owners.contains_key(&addr);
         if is_unowned {

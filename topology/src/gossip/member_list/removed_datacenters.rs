@@ -28,7 +28,8 @@ impl MemberList {
         is_new
     }
 
-    /// Records a removal that was requested on this node. Returns it with its final time.
+    /// Records a removal that was requested on this node. Returns it with the time that was stored,
+    /// which is later than that of the known removal of this datacenter.
     pub(crate) fn record_removal(&mut self, removal: DatacenterRemoval) -> DatacenterRemoval {
         let removal = self.removals.record(removal);
         self.retry_rejected();
@@ -63,7 +64,7 @@ impl MemberList {
 /// A member that was removed from the list.
 #[derive(Debug)]
 pub(crate) struct DroppedMember {
-    /// Whether it was visible to users.
+    /// Whether the member was visible to users, who then need an event about its removal.
     pub(crate) was_reported: bool,
     pub(crate) member: PoolMember,
 }

@@ -9,6 +9,8 @@ use crate::{
 };
 
 impl MemberList {
+    /// Returns the status according to the table in [`crate::gossip::member_list`]. A member whose
+    /// address now belongs to another node counts as silent.
     pub(super) fn derive_status(&self, key: &str, entry: &MemberEntry) -> MemberStatus {
         let addr = entry.member.profile.addr;
         let answers = self
@@ -36,24 +38,17 @@ impl MemberList {
         let was_alive = entry.member.is_alive();
         entry.member.status = status;
         let answers = matches!(status, MemberStatus::Alive | MemberStatus::Leaving);
-        entry.reap_at = match (answers, entry.reap_at) {
-            (true, _) => None,
-            (false, None) => Some(now + self.reap_after),
-            (false, known) => known,
-        };
+        entry.reap_at = (!answers).then(|| entry.reap_at.unwrap_or_else(|| now + self.reap_after));
         entry.silent_since = (!answers).then(|| entry.silent_since.unwrap_or(now));
         let event = entry.take_event();
-        match (was_alive, status == MemberStatus::Alive) {
-            (false, true) => {
-                entry.presence.get_or_insert_with(|| MemberPresence::new(now)).return_at(now);
-                self.alive += 1;
-            }
-            (true, false) => {
-                entry.presence.iter_mut().for_each(|presence| presence.leave(now));
-                self.alive -= 1;
-                self.retry_rejected();
-            }
-            (true, true) | (false, false) => {}
+        let is_alive = status == MemberStatus::Alive;
+        if is_alive && !was_alive {
+            entry.presence.get_or_insert_with(|| MemberPresence::new(now)).return_at(now);
+            self.alive += 1;
+        } else if was_alive && !is_alive {
+            entry.presence.iter_mut().for_each(|presence| presence.leave(now));
+            self.alive -= 1;
+            self.retry_rejected();
         }
         event
     }

@@ -23,11 +23,11 @@ use super::{
     protocol::{LogEntry, TypeConfig},
 };
 
-/// Entries in an interval, unless they are large.
+/// Number of entries after which a snapshot is written, unless their size requires one earlier.
 pub const SNAPSHOT_ENTRIES: u64 = 8192;
 
-/// Average size of the entries up to which only their number counts. With [`SNAPSHOT_ENTRIES`], an
-/// interval may have at least 64 MiB.
+/// Average size of the entries in bytes up to which only their number ends an interval. With
+/// [`SNAPSHOT_ENTRIES`], size ends an interval at 8,192 × 8 KiB = 64 MiB at the earliest.
 const ENTRY_LEN_TYPICAL: u64 = 8 * 1024;
 
 /// What was applied since the last snapshot.
@@ -36,7 +36,8 @@ struct LogInterval {
     entries: u64,
     /// Size of the entries in bytes.
     len: u64,
-    /// The last entry that belongs to the restore of a snapshot by a user.
+    /// Index of the last entry of a user's restore of a snapshot; `None` if this interval has no
+    /// restore.
     restored: Option<u64>,
 }
 
@@ -44,9 +45,9 @@ struct LogInterval {
 #[derive(Debug, Clone, Copy, Default)]
 struct CompactionRequest {
     is_snapshot_due: bool,
-    /// The last entry in the newest snapshot.
+    /// Index of the last entry in the newest snapshot that this run has built; 0 before the first.
     snapshot: u64,
-    /// The last entry that is no longer needed.
+    /// Index up to which the log can be purged; 0 if nothing can.
     obsolete: u64,
 }
 
@@ -64,11 +65,13 @@ pub(super) struct LogCompactor {
 
 /// The entries that a new snapshot replaces.
 pub(super) struct ReplacedEntries {
+    /// Index of the last entry of a user's restore, if the new snapshot contains one.
     restored: Option<u64>,
     requests: OrderedSender<CompactionRequest>,
 }
 
-/// Creates both ends. `entries_max` is the number of entries in an interval.
+/// Creates the meter for the state machine, and the compactor that carries out its requests.
+/// `entries_max` is the number of entries in an interval.
 pub(super) fn channel(entries_max: u64) -> (LogMeter, LogCompactor) {
     let (sender, requests) = ordered_watch::channel(CompactionRequest::default());
     let meter = LogMeter { entries_max, interval: LogInterval::default(), requests: sender };
@@ -76,7 +79,8 @@ pub(super) fn channel(entries_max: u64) -> (LogMeter, LogCompactor) {
 }
 
 impl LogInterval {
-    /// Returns whether a snapshot is due. The last one had `snapshot_len` bytes.
+    /// Returns whether a snapshot is due. `snapshot_len` is the size of the last snapshot in bytes:
+    /// if that was 200 MiB, size alone ends the interval only after 200 MiB of entries.
     fn is_complete(&self, entries_max: u64, snapshot_len: u64) -> bool {
         let len_max = snapshot_len.max(entries_max.saturating_mul(ENTRY_LEN_TYPICAL));
         self.entries >= entries_max || self.len >= len_max || self.restored.is_some()
@@ -89,15 +93,17 @@ impl LogMeter {
         self.interval.len += entry_size(entry) as u64;
     }
 
-    /// Records that a user has restored a snapshot, with entries up to this one.
+    /// Records that a user has restored a snapshot. `last` is the index up to which the log
+    /// contains its parts.
     pub(super) fn record_restore(&mut self, last: u64) {
         self.interval.restored = Some(last);
     }
 
-    /// Requests a snapshot if it is due. The last one had `snapshot_len` bytes.
+    /// Requests a snapshot if it is due. `snapshot_len` is the size of the last snapshot in bytes.
     pub(super) fn request_snapshot(&self, snapshot_len: u64) {
         let is_due = self.interval.is_complete(self.entries_max, snapshot_len);
-        // Repeated while it is due: openraft ignores requests while it writes another one.
+        // The request is repeated while a snapshot is due, because openraft ignores requests while
+        // it writes one.
         self.requests.send_if_modified(|request| {
             request.is_snapshot_due = is_due;
             is_due
@@ -113,12 +119,15 @@ impl LogMeter {
 }
 
 impl ReplacedEntries {
-    /// Requests their removal. `snapshot` is the last entry in the new snapshot, and `oldest` the
-    /// last one in the snapshot that was removed for it.
+    /// Requests that the log is purged up to `oldest`, or up to the end of a user's restore.
+    ///
+    /// `snapshot` is the last index in the new snapshot. `oldest` is the last index in the snapshot
+    /// file that was deleted to make room for it; `None` if there was none.
     pub(super) fn remove(&self, snapshot: u64, oldest: Option<u64>) {
         let obsolete = self.restored.or(oldest).unwrap_or_default();
         self.requests.send_if_modified(|request| {
-            (request.snapshot, request.obsolete) = (snapshot, obsolete);
+            request.snapshot = snapshot;
+            request.obsolete = obsolete;
             true
         });
     }
@@ -127,11 +136,13 @@ impl ReplacedEntries {
 impl LogCompactor {
     /// Handles requests until Raft stops.
     pub(super) async fn run(mut self, raft: OpenRaft) -> Result<(), Fatal<TypeConfig>> {
-        let (mut metrics, mut removed) = (raft.metrics(), 0);
+        let mut metrics = raft.metrics();
+        let mut removed = 0;
         while self.requests.changed().await.is_ok() {
             let CompactionRequest { is_snapshot_due, snapshot, obsolete } =
                 *self.requests.borrow_and_update();
-            // Before, openraft starts no other snapshot, and keeps the entries that this one replaces.
+            // Wait until openraft has registered the new snapshot. Until then, it would neither
+            // start another snapshot nor purge the entries that this one replaces.
             let is_known = |now: &RaftMetrics<TypeConfig>| {
                 now.snapshot.map_or(0, |last| last.index) >= snapshot
             };

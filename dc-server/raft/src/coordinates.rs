@@ -28,7 +28,7 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(5);
 /// again later.
 const UPDATES_MAX: usize = 4096;
 
-/// Receives whether the catalog knows the node.
+/// Tells the sender of an update, once it is written, whether the catalog knows its node.
 type UpdateReply = oneshot::Sender<Result<bool, RaftError>>;
 
 /// Writes coordinate updates in batches.

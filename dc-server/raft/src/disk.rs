@@ -79,8 +79,9 @@ pub trait Disk: Send + Sync + 'static {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoredLogState {
     pub vote: Option<Vote>,
-    /// The last entry known to be committed. It may be outdated.
+    /// The last entry known to be committed. It may be outdated, because saving it causes no flush.
     pub committed: Option<LogId>,
+    /// The last entry that compaction has removed; `None` if the log is complete from its start.
     pub purged: Option<LogId>,
     /// The last entry, or the last purged one if there is none.
     pub last: Option<LogId>,

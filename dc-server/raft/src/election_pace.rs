@@ -11,14 +11,16 @@ use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::time::Instant;
 
-/// The longest pause, also after a server was suspended.
+/// Upper limit of a pause, because a vote can seem to take arbitrarily long, for example if the
+/// server was suspended.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// Clones share it.
+/// The time for which this server starts no election; clones share it.
 #[derive(Clone)]
 pub(super) struct ElectionPace(Arc<Mutex<Pause>>);
 
 struct Pause {
+    /// End of the pause; `None` if there was no vote since the last message of a leader.
     until: Option<Instant>,
     random: SmallRng,
 }
@@ -28,10 +30,12 @@ impl ElectionPace {
         Self(Arc::new(Mutex::new(Pause { until: None, random: SmallRng::seed_from_u64(seed) })))
     }
 
-    /// Records a vote that was requested at `started`, and is complete now.
+    /// Pauses elections after a vote that was requested at `started` and is complete now. The pause
+    /// is 3 to 5 times as long as the vote took: 0.6 to 1 s after a vote of 200 ms.
     pub(super) fn record_vote(&self, started: Instant) {
         let mut pause = self.0.lock();
-        // The winner flushes its vote again, and then its followers do.
+        // The election needs time for further flushes: the winner stores its vote again, and then
+        // its followers do.
         let length = started.elapsed().mul_f64(pause.random.random_range(3.0..5.0));
         pause.until = pause.until.max(Some(Instant::now() + length.min(PAUSE_MAX)));
     }

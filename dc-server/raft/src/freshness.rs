@@ -24,36 +24,43 @@ use tokio::time::Instant;
 /// that, a new message replaces the last one, and the state seems older than it is.
 const PENDING_MAX: usize = 64;
 
-/// How long the fastest message of a leader is used, because clocks drift apart.
+/// Length of the windows in which the fastest message of a leader is determined. Only the last two
+/// windows count, because the clocks of the two servers drift apart.
 const FASTEST_WINDOW: Duration = Duration::from_secs(10);
 
 /// How long a leader must have been sending messages before its send times count. The first
-/// messages may all have been delayed, by up to the uptime of this server.
+/// messages may all have been delayed, so until then they count as sent at the start of this
+/// server.
 const CALIBRATION_TIME: Duration = Duration::from_millis(250);
 
-/// The messages received from leaders; clones share them.
+/// Tells how old this server's state may be, from the messages of leaders; clones share the data.
 #[derive(Debug, Clone, Default)]
 pub(super) struct StateFreshness(Arc<Mutex<CommitReports>>);
 
-/// Messages from leaders, in the order of their commit indexes.
+/// What leaders have reported as committed, and when.
 #[derive(Debug)]
 struct CommitReports {
-    /// When this server started. No message was sent to it before.
+    /// When this server started. No message counts as older than this.
     start: Instant,
-    /// When the current state was up to date; `None` if unknown, because the state on disk can have
-    /// any age.
+    /// The latest time at which the applied state is known to have been up to date; `None` until it
+    /// has caught up with a leader, because the state on disk can have any age.
     caught_up: Option<Instant>,
+    /// Send time and commit index of the messages that the state may not have caught up with yet,
+    /// sorted by commit index.
     pending: VecDeque<(Instant, u64)>,
+    /// Transit times of the latest leader; `None` before its first message with a send time.
     transit: Option<TransitTimes>,
 }
 
 /// Transit times of a leader's messages, plus the unknown offset between both clocks.
 #[derive(Debug)]
 struct TransitTimes {
-    /// Its term and ID.
+    /// Term and ID of the leader. A leader in another term starts a new measurement.
     leader: (u64, u64),
+    /// When the first message of this leader arrived. Arrival times are counted from here.
     first: Instant,
-    /// The fastest of the previous and of the current window, in microseconds.
+    /// The shortest transit time in the previous and in the current window, in microseconds. It can
+    /// be negative, because it includes the offset between the clocks.
     fastest: [i128; 2],
     /// Start of the current window.
     since: Instant,
@@ -67,9 +74,9 @@ impl StateFreshness {
         let is_full = pending.len() >= PENDING_MAX;
         // Messages may arrive out of order.
         match pending.back_mut() {
-            Some(last) if committed <= last.1 => {
-                if committed == last.1 {
-                    last.0 = last.0.max(at);
+            Some((last_at, last_committed)) if committed <= *last_committed => {
+                if committed == *last_committed {
+                    *last_at = (*last_at).max(at);
                 }
             }
             Some(last) if is_full => *last = (at, committed),
@@ -77,7 +84,12 @@ impl StateFreshness {
         }
     }
 
-    /// Returns the earliest time at which a message can have been sent, based on its send time.
+    /// Estimates when a message was sent, on this server's clock. `leader` is the sender's term and
+    /// ID, and `sent_us` the send time on the sender's clock.
+    ///
+    /// Example: arrival time minus send time is 7 ms for the fastest recent message, and 507 ms for
+    /// this one. The offset between the clocks cancels out: this message counts as sent 500 ms
+    /// before it was `received`.
     pub(super) fn estimate_sent(
         &self,
         leader: (u64, u64),
@@ -120,7 +132,8 @@ impl StateFreshness {
             && committed <= applied
         {
             *caught_up = (*caught_up).max(Some(at));
-            // The last one stays, so that a repeated message needs no new entry.
+            // The last report stays in the queue, so that a heartbeat with the same commit index
+            // only has to update its time.
             if pending.len() == 1 {
                 break;
             }

@@ -47,6 +47,8 @@ impl RunHealth {
         }
     }
 
+    /// Records a failure unless there already is one, and ends the run. Returns whether it was the
+    /// first.
     fn set(&self, message: String, retry: bool) -> bool {
         let failure = Some(Arc::new(RunFailure { message, retry }));
         let first = self.failure.compare_and_swap(&None::<Arc<RunFailure>>, failure).is_none();
@@ -54,7 +56,7 @@ impl RunHealth {
         first
     }
 
-    /// Replaces the reason of the failure.
+    /// Replaces the recorded failure, when an attempt to restart has found a permanent one.
     pub(super) fn replace(&self, failure: RunFailure) {
         self.failure.store(Some(Arc::new(failure)));
     }

@@ -29,7 +29,7 @@ pub enum RaftMessageError {
     UnknownKind(u16),
     #[error("invalid Raft message of kind {kind}: {why}")]
     Malformed { kind: u16, why: String },
-    /// It was sent to a previous server at this address.
+    /// The message was meant for a previous server at this address.
     #[error("the Raft message is for server ID {to}, but this server has ID {me}")]
     WrongServer {
         /// The ID of the intended server.
@@ -40,6 +40,8 @@ pub enum RaftMessageError {
     /// This server has just restarted, and may have granted a lease to a leader before.
     #[error("this server has just restarted and does not vote yet")]
     JustStarted,
+    /// This server knows of a committed entry that neither the candidate's log nor its own state
+    /// contains ([`crate::known_commit`]).
     #[error("the candidate lacks committed entries")]
     OutdatedCandidate,
     #[error("Raft has stopped on this server: {0}")]
@@ -56,7 +58,8 @@ pub(super) struct InboundMessages {
     pub(super) pace: ElectionPace,
     pub(super) known_commit: KnownCommit,
     pub(super) receiver: Arc<SnapshotReceiver>,
-    /// When any lease that was granted before the restart has expired.
+    /// This server grants no votes before this time, when any lease that it granted before its
+    /// restart has expired.
     pub(super) votes_from: Instant,
 }
 
@@ -80,8 +83,9 @@ impl InboundMessages {
         }
     }
 
-    /// Reads a request for a vote. If this server's own log has the committed entries, openraft decides: its
-    /// response tells the candidate the current term.
+    /// Reads a request for a vote, and rejects a candidate that lacks an entry which is known to be
+    /// committed. If this server has applied that entry itself, the request passes: openraft then
+    /// refuses the vote, and its response tells the candidate the current term.
     fn read_candidacy(
         &self,
         kind: u16,
@@ -122,19 +126,20 @@ impl InboundMessages {
         let received = Instant::now();
         let append: AppendMessage = self.read(APPEND, body)?;
         let committed = (!append.unsure).then(|| append.committed());
-        let (leader, sent_us, lacks_quorum) =
-            (append.leader(), append.sent_us, append.lacks_quorum);
-        let sent = self.freshness.estimate_sent(leader, sent_us, received);
+        let (term, leader_id) = append.leader();
+        let lacks_quorum = append.lacks_quorum;
+        let sent = self.freshness.estimate_sent((term, leader_id), append.sent_us, received);
         let request = append.into_request();
         let leader_commit = request.leader_commit;
         let result = self.raft.append_entries(request).await.map_err(|fatal| {
-            // This server does not participate, but can still forward requests to the leader.
-            self.leader_contact.record(leader.1, received, lacks_quorum);
+            // Raft has stopped here, but this server must still know the leader to forward requests
+            // to it.
+            self.leader_contact.record(leader_id, received, lacks_quorum);
             stopped(fatal)
         })?;
         let answer = AppendResponse::from(result);
         if !matches!(answer, AppendResponse::HigherVote(_)) {
-            self.leader_contact.record(leader.1, received, lacks_quorum);
+            self.leader_contact.record(leader_id, received, lacks_quorum);
             self.pace.resume();
             self.known_commit.record(leader_commit);
             if let Some(committed) = committed {

@@ -14,8 +14,10 @@ use tokio::time::Instant;
 #[derive(Debug, Clone)]
 pub(super) struct LeaderContact {
     start: Instant,
+    /// Time of the last contact in nanoseconds since `start`; 0 if there was none.
     nanos: Arc<AtomicU64>,
     leader: Arc<AtomicU64>,
+    /// Whether the leader said in its last message that it has lost its quorum.
     lacks_quorum: Arc<AtomicBool>,
 }
 
@@ -54,7 +56,7 @@ impl LeaderContact {
             && !self.lacks_quorum.load(Ordering::Relaxed)
     }
 
-    /// Returns the ID of that leader.
+    /// Returns the ID of the leader that sent the last message; `None` if there was none.
     pub(super) fn leader(&self) -> Option<u64> {
         self.has_occurred().then(|| self.leader.load(Ordering::Relaxed))
     }

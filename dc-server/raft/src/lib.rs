@@ -87,7 +87,7 @@ pub use timing::RaftTiming;
 
 type OpenRaft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Maximum number of entries in a message. Their size is limited as well.
+/// Maximum number of entries in a message. [`network::APPEND_LEN_MAX`] limits their size.
 const APPEND_ENTRIES_MAX: u64 = 1024;
 
 /// Time limit for the transfer of a snapshot.
@@ -117,7 +117,8 @@ pub struct Config {
     pub snapshot_entries: u64,
     /// Seed for the election timeouts: entropy, or the seed of a simulation.
     pub seed: u64,
-    /// Start time in milliseconds since 1970: the value of the very first stamp.
+    /// Start time of this server in milliseconds since 1970. If it becomes the first leader of the
+    /// datacenter, the stamps of commands start from this value.
     pub boot_ms: u64,
 }
 
@@ -136,13 +137,13 @@ pub enum RaftError {
     /// Another server is the leader, or there is none. Nothing was changed.
     #[error("this server is not the leader")]
     NotLeader {
-        /// The leader, if it is known.
+        /// ID and address of the leader; `None` if it is unknown.
         leader: Option<(u64, SocketAddr)>,
     },
     /// The write may have been applied, or may still be applied.
     #[error("the outcome of the write is unknown")]
     OutcomeUnknown,
-    /// This is not possible, for the given reason. Nothing was changed.
+    /// The request is not possible, for the given reason. Nothing was changed.
     #[error("{0}")]
     Refused(String),
     /// The storage of this server currently fails. The write may have been applied, or another
@@ -156,9 +157,9 @@ pub enum RaftError {
 /// How a read makes sure that there is no other leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadConsistency {
-    /// With the leader's lease: no messages.
+    /// Rely on the leader's lease, which needs no messages but depends on clocks.
     Lease,
-    /// By asking a quorum (ReadIndex).
+    /// Ask a quorum (ReadIndex), which takes a round trip but needs no clock.
     Index,
 }
 
@@ -167,19 +168,22 @@ pub enum ReadConsistency {
 pub struct Raft {
     id: u64,
     timing: RaftTiming,
-    /// Replaced after each storage failure.
+    /// The current run. The supervisor replaces it after each storage failure.
     current: Arc<ArcSwap<RaftRun>>,
     transport: Arc<dyn RaftTransport>,
     view: StateView,
     leader_contact: LeaderContact,
     freshness: StateFreshness,
     leadership: OrderedReceiver<LeadershipStatus>,
-    /// The last term in which this server has transferred its leadership; 0 if it never has.
+    /// The last term in which this server has started to transfer its leadership; 0 if it never
+    /// has. The lease is not valid in that term, because the successor does not wait for it to
+    /// expire.
     transferred_term: Arc<AtomicU64>,
     removed: RemovedServers,
     read_rounds: Arc<ReadRounds>,
     stamps: Arc<Mutex<Stamps>>,
-    /// Cancelled to stop Raft permanently, at the latest with the last handle.
+    /// Its token is cancelled to stop Raft permanently: by [`Raft::shutdown`], or when the last
+    /// handle is dropped.
     stop: Arc<DropGuard>,
 }
 
@@ -192,9 +196,11 @@ impl Raft {
         disk: Arc<dyn Disk>,
         transport: Arc<dyn RaftTransport>,
     ) -> Result<Self, StartError> {
-        let (id, timing) = (config.id, RaftTiming::new(config.multiplier));
+        let id = config.id;
+        let timing = RaftTiming::new(config.multiplier);
         let stamps = Arc::new(Mutex::new(Stamps::new(config.boot_ms)));
-        let (view, leader_contact) = (StateView::default(), LeaderContact::new());
+        let view = StateView::default();
+        let leader_contact = LeaderContact::new();
         let freshness = StateFreshness::default();
         let context = RunContext {
             config,
@@ -277,7 +283,9 @@ impl Raft {
         }
         if let Some(group) = command.group() {
             self.check_support(group)?;
-            // Until `WriteOp::FenceLocks`, a lock could get the fencing number of a forgotten one.
+            // After a recovery, a new lock could get the fencing number of a lock that only the
+            // lost servers knew. So these commands are refused until `WriteOp::FenceLocks` and then
+            // the membership are in the log.
             if group == CommandGroup::Sessions && self.has_unlogged_membership() {
                 return Err(RaftError::NotLeader { leader: None });
             }
@@ -286,13 +294,15 @@ impl Raft {
         let deadline = started + NEW_LEADER_WAIT;
         let mut delays = NEW_LEADER_BACKOFF.delays();
         loop {
-            let (run, stamp_ms) = (self.current_run(), self.stamp());
+            let run = self.current_run();
+            let stamp_ms = self.stamp();
             let command = LogCommand { stamp_ms, ..command.clone() };
-            // Boxed: the futures of all requests would have room for this one.
+            // Boxed, because this large future would otherwise enlarge the future of every request.
             let result = Box::pin(run.raft.client_write(command)).await;
             let forward = match result {
                 Ok(result) => {
-                    // Everything that was acknowledged before this write precedes it in the log.
+                    // Everything that was acknowledged before this write precedes it in the log, so
+                    // the state is at least as fresh as the start of the write.
                     self.freshness.record(started, result.log_id.index);
                     return Ok(result.data);
                 }
@@ -313,7 +323,7 @@ impl Raft {
     pub async fn confirm_leadership(&self, read: ReadConsistency) -> Result<(), RaftError> {
         match read {
             ReadConsistency::Lease if self.holds_lease() => Ok(()),
-            // Boxed: the futures of all requests would have room for this one.
+            // Boxed, because this large future would otherwise enlarge the future of every request.
             ReadConsistency::Lease => Box::pin(self.ask_for_confirmation(read)).await,
             ReadConsistency::Index => {
                 let ask = || {
@@ -327,7 +337,8 @@ impl Raft {
 
     async fn ask_for_confirmation(&self, read: ReadConsistency) -> Result<(), RaftError> {
         let policy = match read {
-            // Without waiting, like openraft's own policy, but with a margin for clock drift.
+            // Like openraft's own policy for leases, this does not wait for a quorum. It uses a
+            // shorter lease, as a margin for clock drift.
             ReadConsistency::Lease => {
                 LinearizerOption::new(Some(self.timing.leader_lease()), false)
                     .with_wait_timeout(Duration::ZERO)
@@ -354,20 +365,23 @@ impl Raft {
         }
     }
 
-    /// Returns the stamp for a command of this leader, once it has applied the commands that
-    /// earlier leaders have stamped.
+    /// Returns the stamp for a new command. `None` unless this server is the leader and has applied
+    /// the commands of earlier leaders, from whose last stamp it continues.
     fn stamp(&self) -> Option<u64> {
         let term = self.applied_own_term()?;
         let last_ms = self.view.load().clock().stamp_ms();
         let now = Instant::now();
-        // Copied, because a borrowed value is a lock. If it is outdated, the term has just begun.
+        // The status is copied, because borrowing it holds a lock. If it still shows an earlier
+        // term, this term has just begun.
         let leadership = *self.leadership.borrow();
         let since = if leadership.term == term { leadership.since } else { now };
         let mut stamps = self.stamps.lock();
         Some(stamps.next(term, since, last_ms, now))
     }
 
-    /// Waits a moment if this server was just elected. Otherwise fails with the current leader.
+    /// Handles openraft's refusal to act as the leader. If this server was just elected, waits for
+    /// the next delay, so that the caller can retry. Otherwise, or after `deadline`, fails with
+    /// [`RaftError::NotLeader`].
     async fn wait_or_redirect(
         &self,
         forward: ForwardToLeader<TypeConfig>,
@@ -383,9 +397,11 @@ impl Raft {
         Ok(())
     }
 
-    /// Returns whether this server was elected and has not reached a quorum yet.
+    /// Returns whether this server was elected within [`NEW_LEADER_WAIT`], or leads and has not
+    /// reached a quorum yet.
     fn is_new_leader(&self) -> bool {
-        // Copied, because a borrowed value is a lock, and borrowing it twice can deadlock.
+        // The status is copied, because borrowing it holds a lock, and a second borrow can
+        // deadlock.
         let leadership = *self.leadership.borrow();
         leadership.role == RaftRole::Leader && leadership.since.elapsed() < NEW_LEADER_WAIT
             || self.raft().as_leader().is_ok_and(|leader| leader.last_quorum_acked().is_none())

@@ -61,7 +61,8 @@ pub(super) struct LogStore {
     health: RunHealth,
     /// Cancelled when the log is closed and can be opened again.
     pub(super) closed: CancellationToken,
-    /// Learns how long a vote takes to flush.
+    /// Is told how long each vote takes to flush; `None` while the log is used without elections,
+    /// as in a recovery.
     pub(super) pace: Option<ElectionPace>,
 }
 
@@ -75,10 +76,13 @@ impl LogStore {
         let (requests, received) = unbounded_channel();
         let (reply, opened) = oneshot::channel();
         let closed = CancellationToken::new();
-        let (log_disk, sender) = (disk.clone(), requests.clone());
-        let (writer_health, guard) = (health.clone(), closed.clone().drop_guard());
+        let log_disk = disk.clone();
+        let sender = requests.clone();
+        let writer_health = health.clone();
+        let guard = closed.clone().drop_guard();
         let run = async move {
-            // Dropped after the log.
+            // Declared first and therefore dropped last: `closed` is cancelled after the log has
+            // been closed.
             let _guard = guard;
             let opened = log_disk.open_log().map(|wal| LogWriter::new(wal, writer_health, &sender));
             drop((log_disk, sender));
@@ -95,7 +99,8 @@ impl LogStore {
         disk.run(Box::pin(run)).map_err(io_error)?;
         let panicked = |_| io_error(io::Error::other("the thread that opens the log has crashed"));
         opened.await.map_err(panicked)??;
-        let (recent, progress) = (Arc::default(), FlushProgress::default());
+        let recent = Arc::default();
+        let progress = FlushProgress::default();
         Ok(Self { pace: None, id, requests, recent, progress, health, closed })
     }
 
@@ -122,7 +127,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Sends a request. After the end of the run, it is dropped.
+    /// Sends a request to the writer, and counts it as pending if it needs a flush. After the end
+    /// of the run, the request is dropped.
     fn send(&self, request: WriterRequest) {
         let flushed = matches!(request, WriterRequest::SaveVote(..) | WriterRequest::Purge(..));
         let pending = flushed.then(|| self.progress.begin());
@@ -206,9 +212,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Box::pin(futures::StreamExt::flatten(chunks))
     }
 
-    /// Returns the last vote, but never as that of a leader if it was this server. Otherwise
-    /// openraft would continue as the leader with the commit index that happens to be saved, and
-    /// answer reads without the writes that it acknowledged last. A new election prevents this.
+    /// Returns the last vote. If it made this server the leader, it is returned as not committed,
+    /// which forces a new election. Otherwise openraft would continue as the leader with the commit
+    /// index that happens to be saved, and answer reads without the writes that it acknowledged
+    /// last.
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let is_own = |vote: &Vote| vote.leader_id.node_id == self.id;
         let vote = self.stored_state().await?.vote;

@@ -21,7 +21,8 @@ use super::{Raft, RaftError, RaftServer, protocol::RaftNode, protocol::TypeConfi
 /// How long a leader waits for its successor.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Time to stop a server after its removal from the cluster. Consul adds it again within a minute.
+/// How long autopilot does not add a server again that an operator has removed, so that the
+/// operator has time to stop it. Consul adds such a server again within a minute.
 const REJOIN_DELAY: Duration = Duration::from_secs(60);
 
 impl Raft {
@@ -56,8 +57,9 @@ impl Raft {
         }
     }
 
-    /// Fails if a server of an earlier version would stop at a command of this group. Once there was
-    /// such a command, all servers know them: a failed server does not prevent further ones.
+    /// Fails if any server does not announce support for a group of commands, because an earlier
+    /// version stops at a command that it does not know. Once the group is in use, the check always
+    /// passes: all servers knew it then, and a failed server must not block further commands.
     pub fn check_support(&self, group: CommandGroup) -> Result<(), RaftError> {
         if group.is_in_use(&self.view.load()) {
             return Ok(());
@@ -67,16 +69,18 @@ impl Raft {
         };
         let outdated = self.servers().into_iter().filter(is_outdated);
         let names: Vec<String> = outdated.map(|server| server.name.to_string()).collect();
-        match names.is_empty() {
-            true => Ok(()),
-            // The leader decides. This server may not know all others yet.
-            false if !self.is_leader() => Err(RaftError::NotLeader { leader: None }),
-            false => Err(RaftError::Refused(format!(
-                "{}, because some servers do not support it: upgrade or remove {}",
-                group.limitation(),
-                names.join(", ")
-            ))),
+        if names.is_empty() {
+            return Ok(());
         }
+        if !self.is_leader() {
+            // Only the leader refuses: this server may not have heard from all others yet.
+            return Err(RaftError::NotLeader { leader: None });
+        }
+        Err(RaftError::Refused(format!(
+            "{}, because some servers do not support it: upgrade or remove {}",
+            group.limitation(),
+            names.join(", ")
+        )))
     }
 
     /// Returns whether the membership comes from a recovery and has no log entry yet.
@@ -118,15 +122,16 @@ impl Raft {
         self.change(ChangeMembers::RemoveNodes(ids)).await
     }
 
-    /// Removes a server on behalf of an operator, after a change to other `voters` if there are some. If it
-    /// is still running, autopilot adds it again after [`REJOIN_DELAY`], or when another server becomes the
-    /// leader.
+    /// Removes a server on behalf of an operator. If `voters` is given, these servers become the
+    /// voters first. If the removed server is still running, autopilot adds it again after
+    /// [`REJOIN_DELAY`], or when another server becomes the leader.
     pub async fn remove_by_operator(
         &self,
         id: u64,
         voters: Option<BTreeSet<u64>>,
     ) -> Result<(), RaftError> {
-        // Before the removal, which has several steps.
+        // Recorded first: the removal has several steps, and autopilot must not undo them
+        // meanwhile.
         self.removed.current().insert(id, Instant::now());
         let remove = async {
             if let Some(voters) = voters {
@@ -149,7 +154,9 @@ impl Raft {
     async fn change(&self, change: ChangeMembers<u64, RaftNode>) -> Result<(), RaftError> {
         const RETAIN_AS_LEARNER: bool = true;
         if self.has_unlogged_membership() {
-            // A recovery begins with the start of the servers.
+            // The first change after a recovery fences the locks that the lost servers may have
+            // granted. The time of the recovery is the start of this server, which read
+            // `peers.json` then.
             let written_ms = Some(self.stamps.lock().boot_ms());
             self.write(LogCommand { written_ms, ..LogCommand::new(None, &WriteOp::FenceLocks {}) })
                 .await?;
@@ -170,7 +177,8 @@ impl Raft {
                     .zip(forward.leader_node.map(|peer| peer.addr))
                     .filter(|(id, _)| *id != self.id),
             },
-            // Autopilot and an operator have made a change at the same time. The caller decides again.
+            // Autopilot and an operator have made a change at the same time. `NotLeader` makes the
+            // caller retry, and decide again with the new membership.
             ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
                 RaftError::NotLeader { leader: None }
             }
@@ -182,9 +190,10 @@ impl Raft {
     /// Transfers leadership before this server stops. Does nothing unless this server is the leader
     /// and another voter responds.
     pub async fn step_down(&self) -> Result<(), RaftError> {
-        match self.is_leader() && self.successor(None).is_some() {
-            true => self.transfer_leadership(None).await,
-            false => Ok(()),
+        if self.is_leader() && self.successor(None).is_some() {
+            self.transfer_leadership(None).await
+        } else {
+            Ok(())
         }
     }
 
@@ -243,7 +252,8 @@ impl Raft {
 pub(super) struct RemovedServers(Arc<Mutex<BTreeMap<u64, Instant>>>);
 
 impl RemovedServers {
-    /// Returns those that must not be added yet.
+    /// Drops the removals that are older than [`REJOIN_DELAY`], and returns the remaining ones by
+    /// server ID.
     fn current(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
         let mut removed = self.0.lock();
         removed.retain(|_, when| when.elapsed() < REJOIN_DELAY);

@@ -69,8 +69,9 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Additional time for each KiB that a follower has to receive and to store.
 const TIME_PER_KIB: Duration = Duration::from_millis(1);
 
-/// Time limit for a chunk of a small snapshot. The response to the last one is sent after the snapshot
-/// has been checked and installed.
+/// Time limit for the response to a chunk of a snapshot. [`processing_time`] of the whole file is
+/// added, because the last chunk is only answered after the snapshot has been checked and
+/// installed.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Delay before a chunk is sent again to a follower that is busy with another one.
@@ -115,16 +116,20 @@ pub trait RaftTransport: Send + Sync + 'static {
     ) -> SendFuture<Result<Bytes, RaftTransportError>>;
 }
 
-/// The metrics of this server's Raft, as soon as it runs.
+/// The metrics of this server's Raft. Empty until openraft has started, because it needs the
+/// network before it can provide metrics.
 pub(super) type RaftMetricsCell = Arc<OnceLock<OrderedReceiver<RaftMetrics<TypeConfig>>>>;
 
 /// What this server has to know about itself to send messages as the leader.
 #[derive(Clone, Default)]
 pub(super) struct LocalLeader {
+    /// How long a response of the quorum confirms the leadership ([`RaftTiming::leader_lease`]).
     lease: Duration,
+    /// Time without a response after which the quorum is lost ([`RaftTiming::leader_timeout`]).
     timeout: Duration,
     metrics: RaftMetricsCell,
     freshness: StateFreshness,
+    /// Origin of the send times in messages; `None` only in the default value, which tests use.
     start: Option<Instant>,
 }
 
@@ -134,30 +139,35 @@ impl LocalLeader {
         metrics: RaftMetricsCell,
         freshness: StateFreshness,
     ) -> Self {
-        let (lease, timeout) = (timing.leader_lease(), timing.leader_timeout());
+        let lease = timing.leader_lease();
+        let timeout = timing.leader_timeout();
         Self { lease, timeout, metrics, freshness, start: Some(Instant::now()) }
     }
 
-    /// Returns the send time for a message: microseconds of a clock of this server, always more
-    /// than 0.
+    /// Returns the send time for a message, in microseconds since the start of this run. It is at
+    /// least 1, because 0 means that a message has no send time.
     fn time_us(&self) -> u64 {
         let elapsed = self.start.map(|start| start.elapsed()).unwrap_or_default();
         u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX - 1) + 1
     }
 
-    /// Returns whether this server may be leading without a quorum, or without having applied what
-    /// earlier leaders have acknowledged. Otherwise, records the last response of the quorum as the
-    /// freshness of the state, for the time when this server is no longer the leader.
+    /// Returns whether followers must not take a message with this commit index as proof of a fresh
+    /// state. That is the case if this server may be leading without a quorum, or has not applied
+    /// what earlier leaders have acknowledged.
     ///
-    /// A message that was created a moment ago may contain an older commit index than what has been
-    /// committed and acknowledged since, for example by the entry that has just confirmed a new
-    /// leader. So it only counts if nothing beyond its commit index has been applied.
+    /// It is also the case if an entry beyond `leader_commit` has been applied: the message was
+    /// created a moment ago, and more may have been acknowledged since, for example the entry that
+    /// has just confirmed a new leader.
+    ///
+    /// On a confirmed leader, this also records the last response of the quorum as the freshness of
+    /// its own state, for the time when it is no longer the leader.
     fn is_uncertain(&self, leader_commit: Option<LogId>) -> bool {
         let Some(metrics) = self.metrics.get() else { return false };
         let metrics = metrics.borrow_watched();
         let is_sure = is_confirmed_leader(&metrics, self.lease);
-        if let (true, Some(acked), Some(applied)) =
-            (is_sure, metrics.last_quorum_acked, metrics.last_applied)
+        if is_sure
+            && let Some(acked) = metrics.last_quorum_acked
+            && let Some(applied) = metrics.last_applied
         {
             self.freshness.record(Instant::now() - acked.elapsed(), applied.index);
         }
@@ -169,8 +179,8 @@ impl LocalLeader {
         *self.metrics.get()?.borrow_watched().replication.as_ref()?.get(&id)?
     }
 
-    /// Returns whether no quorum has responded for so long that this server no longer calls itself the
-    /// leader. openraft goes on sending messages then.
+    /// Returns whether no quorum has responded within the leader timeout, so that this server no
+    /// longer reports itself as the leader. openraft still sends messages in that state.
     fn lacks_quorum(&self) -> bool {
         self.metrics.get().is_some_and(|metrics| {
             let metrics = metrics.borrow_watched();
@@ -206,14 +216,17 @@ pub(super) struct AppendMessage {
     prev_log_id: Option<LogId>,
     entries: Vec<LogEntry>,
     leader_commit: Option<LogId>,
-    /// Whether another leader may have committed more, as far as the sender knows.
+    /// Whether more than `leader_commit` may have been acknowledged
+    /// ([`LocalLeader::is_uncertain`]). The receiver then does not count the message for the
+    /// freshness of its state.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) unsure: bool,
     /// Whether the sender has lost its quorum, so that the receiver must not name it as the leader.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) lacks_quorum: bool,
-    /// When the message was sent, by a clock of the leader. If it took longer than others, the
-    /// state is older by the difference. 0: unknown.
+    /// When the message was sent, in microseconds on a clock of the leader; 0 from earlier
+    /// versions. If the message took longer than others, the receiver's state is older by the
+    /// difference.
     #[serde(default)]
     pub(super) sent_us: u64,
 }
@@ -341,7 +354,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let acknowledged = self.network.local_leader.acknowledged_by(self.id);
         let response: AppendResponse = self.call(APPEND, &message, timeout).await?;
         if matches!(response, AppendResponse::Conflict) && previous <= acknowledged {
-            let (server, index) = (&self.peer.name, acknowledged.map(|id| id.index));
+            let server = &self.peer.name;
+            let index = acknowledged.map(|id| id.index);
             warn!(%server, index, "a server has lost log entries that it had acknowledged; sending them again. Check whether its disk was reverted, or ignores flushes");
         }
         let invalid = || unreachable_at(&self.peer, "conflict before the first entry").into();
@@ -412,7 +426,8 @@ fn encode<Q: Serialize>(message: &Q, target: u64) -> Result<Vec<u8>, rmp_serde::
     Ok(body)
 }
 
-/// Returns how long a follower may take for data of this length.
+/// Returns the additional time that a follower gets to receive and store `len` bytes: about 1 s for
+/// each MiB.
 fn processing_time(len: u64) -> Duration {
     TIME_PER_KIB * u32::try_from(len / 1024).unwrap_or(u32::MAX)
 }

@@ -25,10 +25,12 @@ pub struct RaftNode {
     pub name: NodeName,
     /// The address for Raft messages (QUIC).
     pub addr: SocketAddr,
-    /// Recorded here, because the site of a failed voter still counts when gossip has forgotten it.
+    /// The server's site; `None` if it has none. It is stored in the membership, because the site
+    /// of a failed voter still counts when gossip has forgotten the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<Site>,
-    /// Whether it only leads until a better server can.
+    /// Whether the server is a witness, which votes but only leads until another server can take
+    /// over.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_witness: bool,
 }
@@ -39,7 +41,8 @@ impl RaftNode {
         Self { name, addr, site: None, is_witness: false }
     }
 
-    /// Returns what a member of the LAN pool announces; `None` if it is no server.
+    /// Returns the server as a member of the LAN pool announces it; `None` for a client, which has
+    /// no link address.
     pub fn of(member: &MemberProfile) -> Option<Self> {
         let node = Self::new(member.name.clone(), member.link?);
         Some(Self { site: member.site(), is_witness: member.is_witness(), ..node })

@@ -22,20 +22,24 @@ type Round = Shared<BoxFuture<'static, Result<(), RaftError>>>;
 
 #[derive(Default)]
 pub(super) struct ReadRounds {
+    /// The round that has not begun yet, and that new reads join; `None` if no read waits.
     next: Mutex<Option<Round>>,
-    /// Locked during a round.
+    /// Locked while a round asks the quorum, so that only one round runs at a time.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl ReadRounds {
-    /// Returns the result of a question that is asked after this call. `ask` is only used for a new round.
+    /// Returns the result of a round that begins after this call. `ask` creates the request to the
+    /// quorum, and is only called if no round is waiting yet.
     pub(super) fn join<F>(self: &Arc<Self>, ask: impl FnOnce() -> F) -> Round
     where
         F: Future<Output = Result<(), RaftError>> + Send + 'static,
     {
         let new_round = || {
-            let (rounds, question) = (self.clone(), ask());
-            // A task, so that its steps do not wake all reads.
+            let rounds = self.clone();
+            let question = ask();
+            // The round runs as a task. In the shared future itself, each of its steps would wake
+            // all reads.
             let round = tokio::spawn(async move {
                 let _turn = rounds.turn.lock().await;
                 rounds.next.lock().take();

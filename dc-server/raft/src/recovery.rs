@@ -117,7 +117,7 @@ async fn replace_membership(
     let mut log = LogStore::open(me.0, disk, health.clone()).await.map_err(StartError::Disk)?;
     let closed = log.closed.clone();
     let written = write_snapshot(me, &mut log, disk, peers).await;
-    // Raft opens the log again.
+    // Wait until the log is closed, because Raft opens it again after the recovery.
     health.end();
     closed.cancelled().await;
     written
@@ -146,10 +146,11 @@ async fn write_snapshot(
     Ok(meta.last_membership)
 }
 
-/// The state after a membership change.
+/// The state and the members right after a membership change, or in a snapshot.
 #[derive(Clone)]
 struct MembershipPoint {
     state: ReplicatedState,
+    /// The last entry that `state` contains; `None` for the empty state.
     last: Option<LogId>,
     members: BTreeMap<u64, RaftNode>,
 }
@@ -166,7 +167,8 @@ async fn last_membership_change(
     let end = log.stored_state().await?.last.map_or(0, |last| last.index + 1);
     let start = base.last.map_or(0, |last| last.index + 1);
     // A clone of the state is cheap.
-    let (mut state, mut point) = (base.state.clone(), base);
+    let mut state = base.state.clone();
+    let mut point = base;
     let mut entries = pin!(log.entries_stream(start..end).await);
     while let Some(entry) = entries.try_next().await? {
         let id = entry.log_id();
@@ -186,7 +188,9 @@ async fn last_membership_change(
     Ok(point)
 }
 
-/// Returns the membership from the file. It has no log entry yet.
+/// Returns the membership that `peers` describes, without a log ID, because it is not in the log
+/// yet. Names and sites come from the membership `before` the recovery, and for this server from
+/// `own`.
 fn new_membership(
     (me, own): (u64, &RaftNode),
     before: &BTreeMap<u64, RaftNode>,
@@ -196,7 +200,7 @@ fn new_membership(
         let node = match before.get(&peer.id) {
             _ if peer.id == me => own.clone(),
             Some(node) => node.clone(),
-            // Until the LAN pool knows the server.
+            // An unknown server is named after its ID until the LAN pool knows it.
             None => RaftNode::new(peer.label.clone(), peer.addr),
         };
         (peer.id, RaftNode { addr: peer.addr, ..node })

@@ -16,8 +16,9 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
-    Config, OpenRaft, StartError, compaction,
-    disk::{Disk, DiskError},
+    Config, OpenRaft, StartError,
+    compaction::{self, LogCompactor},
+    disk::{Disk, DiskError, StoredLogState},
     election_pace::ElectionPace,
     freshness::StateFreshness,
     health::RunHealth,
@@ -33,7 +34,8 @@ use super::{
     timing::RaftTiming,
 };
 
-/// How long openraft may take to finish its work, before the log stops responding to it.
+/// How long openraft may take to shut down. Then the log is closed, which fails the operations that
+/// openraft still waits for.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// What all runs share.
@@ -49,7 +51,8 @@ pub(super) struct RunContext {
 
 pub(super) struct RaftRun {
     pub(super) raft: OpenRaft,
-    /// Read several times for each request: creating a receiver each time would cost more than that.
+    /// A receiver of openraft's metrics. It is kept, because each request reads the metrics several
+    /// times, and creating a receiver costs more than reading.
     pub(super) metrics: OrderedReceiver<RaftMetrics<TypeConfig>>,
     pub(super) inbound: InboundMessages,
     pub(super) health: RunHealth,
@@ -58,7 +61,7 @@ pub(super) struct RaftRun {
     log_closed: CancellationToken,
     /// Cancelled when this run can no longer change the published state.
     machine_stopped: CancellationToken,
-    /// Ends the run with the last handle to it.
+    /// Ends the run when this value is dropped.
     _end: DropGuard,
 }
 
@@ -76,14 +79,16 @@ impl RaftRun {
         let restored = store.restore(&stored).await?;
         let snapshot = restored.as_ref().and_then(|(meta, _)| meta.last_log_id);
         log.start_after(snapshot).await.map_err(unreadable)?;
-        let (progress, log_closed) = (log.progress.clone(), log.closed.clone());
+        let progress = log.progress.clone();
+        let log_closed = log.closed.clone();
         let (meter, compactor) = compaction::channel(config.snapshot_entries);
         let state_machine =
             StateMachine::new(view.clone(), store.clone(), health.clone(), restored, meter);
         let machine_stopped = state_machine.stopped();
         let metrics = network::RaftMetricsCell::default();
         let local_leader = LocalLeader::new(timing, metrics.clone(), freshness.clone());
-        let (transport, pace) = (transport.clone(), ElectionPace::new(config.seed));
+        let transport = transport.clone();
+        let pace = ElectionPace::new(config.seed);
         log.pace = Some(pace.clone());
         let known_commit = KnownCommit::default();
         let network = RaftNetwork {
@@ -96,20 +101,16 @@ impl RaftRun {
         let mut openraft_config = timing.openraft_config()?;
         // A server that has never voted or written cannot have granted a lease.
         let may_have_lease = stored.vote.is_some() || stored.last.is_some();
-        // A former leader has granted none to another server. If it is the only one, it leads at once.
-        let has_led =
-            stored.vote.is_some_and(|it| it.committed && it.leader_id.node_id == config.id);
-        openraft_config.enable_elect = !may_have_lease || has_led;
+        openraft_config.enable_elect = !may_have_lease || has_led(&stored, config.id);
         let started =
             OpenRaft::new(config.id, Arc::new(openraft_config), network, log, state_machine);
         let raft = Runtime::seeded(config.seed.wrapping_add(number), started)
             .await
             .map_err(|fatal| StartError::Raft(fatal.to_string()))?;
-        // Nothing else sets it.
+        // This cannot fail, because nothing else fills the cell.
         let _ = metrics.set(raft.metrics());
         let metrics = raft.metrics();
-        let (compacted, run_health) = (compactor.run(raft.clone()), health.clone());
-        tokio::spawn(async move { run_health.unless_ended(compacted).await });
+        spawn_compactor(compactor, &raft, health.clone());
         let votes_from = delay_elections(&raft, may_have_lease.then(|| timing.follower_lease()));
         let inbound = InboundMessages {
             id: config.id,
@@ -141,10 +142,12 @@ impl RaftRun {
     /// Ends the run: first openraft, then the log. This continues even if nothing waits for it, and
     /// takes as long as the disk needs to respond.
     pub(super) fn stop(&self) -> JoinHandle<()> {
-        let (raft, health) = (self.raft.clone(), self.health.clone());
-        let (log_closed, machine_stopped) = (self.log_closed.clone(), self.machine_stopped.clone());
+        let raft = self.raft.clone();
+        let health = self.health.clone();
+        let log_closed = self.log_closed.clone();
+        let machine_stopped = self.machine_stopped.clone();
         tokio::spawn(async move {
-            // Must complete before it is dropped: openraft relies on that.
+            // openraft requires that this future completes, so the timeout below must not drop it.
             let mut finish = std::pin::pin!(raft.shutdown());
             let finished = tokio::select! {
                 biased;
@@ -164,10 +167,25 @@ impl RaftRun {
     }
 }
 
-/// Allows a restarted server to start elections after a lease that it may have granted. Returns that time.
+/// Returns whether server `id` was the leader according to its last vote. It has then granted no
+/// lease to another server, and may start an election without delay. So a single server leads at
+/// once after a restart.
+fn has_led(stored: &StoredLogState, id: u64) -> bool {
+    stored.vote.is_some_and(|vote| vote.committed && vote.leader_id.node_id == id)
+}
+
+/// Compacts the log in a task of its own until the run ends.
+fn spawn_compactor(compactor: LogCompactor, raft: &OpenRaft, health: RunHealth) {
+    let compacted = compactor.run(raft.clone());
+    tokio::spawn(async move { health.unless_ended(compacted).await });
+}
+
+/// Enables elections when a `lease` that this server may have granted before its restart has
+/// expired. Returns that time, from which the server may also vote; without a lease, that is now.
 fn delay_elections(raft: &OpenRaft, lease: Option<Duration>) -> Instant {
     let Some(lease) = lease else { return Instant::now() };
-    let (raft, from) = (raft.clone(), Instant::now() + lease);
+    let raft = raft.clone();
+    let from = Instant::now() + lease;
     tokio::spawn(async move {
         sleep_until(from).await;
         raft.runtime_config().elect(true);

@@ -34,8 +34,8 @@ impl Runtime {
     }
 }
 
-/// Steps of SplitMix64: the child of a task and the next draw of the task itself use different
-/// sequences.
+/// Increments for SplitMix64: `CHILD` derives the seed of a spawned task, and `NEXT` advances the
+/// seed of the current task. They differ, so that the two tasks draw different sequences.
 const CHILD: u64 = 0x9e37_79b9_7f4a_7c15;
 const NEXT: u64 = 0x6a09_e667_f3bc_c908;
 
@@ -43,6 +43,7 @@ fn mix(seed: u64, step: u64) -> u64 {
     hash::mix(seed.wrapping_add(step))
 }
 
+/// Returns the seed of the current task and advances it; `None` outside of [`Runtime::seeded`].
 fn draw() -> Option<u64> {
     SEED.try_with(|cell| cell.replace(mix(cell.get(), NEXT))).ok()
 }

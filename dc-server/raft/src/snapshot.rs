@@ -27,7 +27,8 @@ pub type StoredSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 pub struct SnapshotFile {
     pub name: String,
     pub len: u64,
-    /// The state in the file, if it was just read.
+    /// The decoded state if the file was just received, so that installing it need not read the
+    /// file again. Otherwise `None`.
     pub state: Option<Arc<ReplicatedState>>,
 }
 
@@ -35,22 +36,23 @@ pub struct SnapshotFile {
 mod tests;
 
 impl Raft {
-    /// Returns the published state as an archive, with the index of its last command: a snapshot that
-    /// users save, and restore in any datacenter. It has no recent requests and gossip keys, but all
-    /// tokens.
+    /// Returns the published state as an archive, with the index of its last command. An archive is
+    /// a snapshot that users save, and can restore in any datacenter. It omits recent requests and
+    /// gossip keys, but contains all tokens.
     pub fn archive(&self) -> (SnapshotEncoder, u64) {
         let (state, meta) = self.archived();
         let index = state.applied();
         (SnapshotEncoder::new(state, meta), index)
     }
 
-    /// Returns the same state with its metadata, for a snapshot in another format.
+    /// Returns the state of [`Raft::archive`] with its metadata, for a snapshot in another format.
     pub fn archived(&self) -> (ReplicatedState, SnapshotMeta) {
         let state = self.view().load().archived();
         let index = state.applied();
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
-        // The metrics may be a moment ahead of the state or behind it.
+        // The metrics may be a moment ahead of the state or behind it, so the index is taken from
+        // the state.
         let last_log_id = metrics.last_applied.map(|last| LogId { index, ..last });
         let last_membership = (*metrics.membership_config).clone();
         (state, SnapshotMeta { last_log_id, last_membership })

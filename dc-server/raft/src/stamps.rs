@@ -12,8 +12,11 @@ use tokio::time::Instant;
 
 #[derive(Debug)]
 pub(super) struct Stamps {
-    /// The value of the very first stamp of the datacenter.
+    /// Start time of this server in milliseconds since 1970. The stamps start from it if the
+    /// datacenter has none yet.
     first_ms: u64,
+    /// The clock of the last term in which this server has stamped a command; `None` before the
+    /// first.
     term_clock: Option<TermClock>,
 }
 
@@ -21,7 +24,9 @@ pub(super) struct Stamps {
 #[derive(Debug)]
 struct TermClock {
     term: u64,
+    /// The stamp at the instant `since`, in milliseconds.
     from_ms: u64,
+    /// When this server became the leader of the term.
     since: Instant,
 }
 
@@ -38,6 +43,9 @@ impl Stamps {
 
     /// Returns the stamp of a command in a term that this server has led `since`. `last_ms` is the
     /// last stamp that was applied here; 0 before the first.
+    ///
+    /// Example: the previous leader's last stamp was 5,000. Two seconds after its election, this
+    /// server stamps 7,000, however long the election took.
     pub(super) fn next(&mut self, term: u64, since: Instant, last_ms: u64, now: Instant) -> u64 {
         if self.term_clock.as_ref().is_none_or(|clock| clock.term != term) {
             let from_ms = if last_ms == 0 { self.first_ms } else { last_ms };

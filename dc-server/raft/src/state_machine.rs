@@ -40,6 +40,7 @@ pub(super) struct StateMachine {
     log: LogMeter,
     store: SnapshotStore,
     health: RunHealth,
+    /// Cancels its token when the state machine is dropped ([`StateMachine::stopped()`]).
     stopped: DropGuard,
 }
 
@@ -48,6 +49,7 @@ pub(super) struct StateMachine {
 struct AppliedBatch {
     touched: ChangeSet,
     responses: Vec<(ApplyResponder<TypeConfig>, ApplyResult)>,
+    /// Number of applied entries, including those for which no caller waits here.
     len: usize,
 }
 
@@ -80,7 +82,7 @@ impl StateMachine {
         self.stopped.token().clone()
     }
 
-    /// Publishes a state that does not continue the previous one.
+    /// Publishes a state that comes from a snapshot, unless readers have already seen a newer one.
     fn replace(&self) {
         if self.state.applied() >= self.view.load().applied() {
             self.view.replace(self.state.clone());
@@ -129,13 +131,14 @@ impl StateMachine {
         }
         self.log.request_snapshot(self.store.newest_len());
         let is_newer = self.state.applied() > self.view.load().applied();
-        match batch.touched.replaced {
-            // A snapshot was restored. Everybody has to read the state again.
-            true if is_newer => self.view.replace(self.state.clone()),
-            false if is_newer => self.view.publish(self.state.clone()),
-            _ => {}
+        if is_newer && batch.touched.replaced {
+            // A user has restored a snapshot, so all readers have to read the state again.
+            self.view.replace(self.state.clone());
+        } else if is_newer {
+            self.view.publish(self.state.clone());
         }
-        // Callers first: waking a thousand watchers would delay them.
+        // The writers get their responses first, because waking a thousand watchers would delay
+        // them.
         for (responder, applied) in batch.responses {
             responder.send(applied);
         }
@@ -196,7 +199,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.state = ReplicatedState::clone(&state);
         self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        // openraft removes the entries that the snapshot replaces.
+        // The result is not needed: openraft itself purges the entries that a received snapshot
+        // replaces.
         let _replaced = self.log.start_interval();
         self.replace();
         Ok(())
@@ -225,8 +229,8 @@ async fn catch_panic<T>(work: impl Future<Output = io::Result<T>>) -> io::Result
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
-    /// Retries until it succeeds or the run ends. openraft would stop at an error, although without
-    /// a snapshot only the log grows.
+    /// Writes the snapshot, and retries until that succeeds or the run ends. An error would stop
+    /// openraft, although a missing snapshot only makes the log grow.
     async fn build_snapshot(&mut self) -> Result<StoredSnapshot, io::Error> {
         let mut delays = SNAPSHOT_BACKOFF.delays();
         let oldest = catch_panic(async { Ok(self.store.next_replaced().await) });

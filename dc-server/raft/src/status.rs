@@ -25,7 +25,7 @@ pub struct RaftLeader {
 }
 
 topology::named_enum! {
-    /// The names are those of Consul's `info`.
+    /// The role of a server in Raft. The texts are those that Consul's `info` shows.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum RaftRole {
         Leader = "Leader",
@@ -46,7 +46,7 @@ pub struct LeadershipStatus {
     /// The ID of the leader, if it is known.
     pub leader: Option<u64>,
     pub term: u64,
-    /// When this status began.
+    /// When the role, the leader or the term last changed.
     pub since: Instant,
 }
 
@@ -57,26 +57,28 @@ pub struct RaftServer {
     pub name: NodeName,
     /// The address for Raft messages.
     pub addr: SocketAddr,
-    /// Its entry in the Raft membership. Outdated until a leader has updated it.
+    /// The server's entry in the Raft membership. Unlike `name` and `addr`, it stays outdated after
+    /// a change until a leader has updated it.
     pub logged: RaftNode,
     pub voter: bool,
     pub leader: bool,
-    /// Whether it has responded to this leader within the leader timeout.
+    /// Whether the server has responded to this leader within the leader timeout. Always `false`
+    /// unless this server is the leader.
     pub responsive: bool,
-    /// Only known to the leader.
+    /// How much of the log the server has; `None` unless this server is the leader.
     pub progress: Option<LogProgress>,
 }
 
 /// How much of the leader's log a server has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogProgress {
-    /// The term of its last entry.
+    /// The term of the last entry that the server has acknowledged; 0 if there is none.
     pub term: u64,
-    /// The index of its last entry.
+    /// The index of the last entry that the server has acknowledged; 0 if there is none.
     pub index: u64,
-    /// The number of entries that it lacks.
+    /// The number of entries in the leader's log after `index`.
     pub lag: u64,
-    /// The time since its last response; `None` if there was none.
+    /// The time since the server's last response; `None` if there was none.
     pub contact: Option<Duration>,
 }
 
@@ -89,18 +91,18 @@ pub struct RaftStatus {
     /// The last entry known to be committed.
     pub commit_index: u64,
     pub applied_index: u64,
-    /// The last entry in the newest snapshot.
+    /// The index of the last entry in the newest snapshot; 0 without a snapshot.
     pub snapshot_index: u64,
-    /// The term of that entry.
+    /// The term of the last entry in the newest snapshot; 0 without a snapshot.
     pub snapshot_term: u64,
     /// The number of other voters.
     pub peers: usize,
     /// The number of other voters that have not responded to this leader within the leader timeout.
     /// 0 on other servers.
     pub unresponsive: usize,
-    /// The time since the last contact with the leader.
+    /// The maximum age of this server's state ([`Raft::last_contact`]).
     pub last_contact: Duration,
-    /// Why this server does not participate, if that is so.
+    /// Why this server does not participate in Raft; `None` while it does.
     pub failure: Option<String>,
 }
 
@@ -192,8 +194,9 @@ impl Raft {
         self.leadership.clone()
     }
 
-    /// Returns whether this server is the leader, and a quorum has recently confirmed it. Only
-    /// [`Raft::confirm_leadership`] makes sure.
+    /// Returns whether this server is the leader, and has not been without a response of its quorum
+    /// for the leader timeout. Another leader may exist nevertheless: only
+    /// [`Raft::confirm_leadership`] rules that out.
     pub fn is_leader(&self) -> bool {
         let run = self.current.load();
         let Ok(leader) = run.raft.as_leader() else { return false };
@@ -245,9 +248,10 @@ impl Raft {
             }?;
             (id, metrics.membership_config.get_node(&id)?.clone())
         };
-        let is_leading = match id == self.id {
-            true => self.is_leader(),
-            false => self.leader_contact.is_led(self.timing.leader_timeout()),
+        let is_leading = if id == self.id {
+            self.is_leader()
+        } else {
+            self.leader_contact.is_led(self.timing.leader_timeout())
         };
         let RaftNode { name, addr, .. } = self.transport.locate(id, &peer);
         is_leading.then_some(RaftLeader { id, name, addr })
@@ -273,7 +277,7 @@ impl Raft {
     /// is, and has no contact with another leader, this determines the age of its state. Has to be
     /// called regularly.
     pub fn refresh_own_contact(&self) {
-        // Taken before another server can become the leader.
+        // The time is taken before the check, because another server may be elected right after it.
         let now = Instant::now();
         if self.applied_own_term().is_some() && self.is_leader() {
             self.freshness.record(now, self.view.load().applied());
@@ -281,7 +285,7 @@ impl Raft {
     }
 
     /// Returns whether this server has caught up with a leader since it started, or is the leader.
-    /// Stale reads are refused before.
+    /// Until then, its state can have any age, and stale reads are refused.
     pub fn ever_contacted(&self) -> bool {
         self.freshness.age(self.view.load().applied()).is_some()
             || self.applied_own_term().is_some()
@@ -296,8 +300,8 @@ impl Raft {
         self.state().applied()
     }
 
-    /// Returns why this server currently does not participate, if that is so: what failed, why, and
-    /// what to do.
+    /// Returns why this server currently does not participate in Raft: what failed, why, and what
+    /// to do. `None` while it participates.
     pub fn failure(&self) -> Option<String> {
         self.current_run().health.failure().map(|failure| failure.message.clone())
     }
@@ -314,7 +318,8 @@ impl Raft {
             let matched = metrics.replication.as_ref()?.get(id).copied();
             if *id == self.id {
                 // The last entry of a leader is one of its own term.
-                let (term, contact) = (metrics.current_term, Some(Duration::ZERO));
+                let term = metrics.current_term;
+                let contact = Some(Duration::ZERO);
                 return Some(LogProgress { term, index: last, lag: 0, contact });
             }
             let (term, index) = matched?.map_or((0, 0), |id| (id.leader_id.term, id.index));
@@ -323,8 +328,10 @@ impl Raft {
         };
         let server = |(id, logged): (&u64, &RaftNode)| {
             let RaftNode { name, addr, .. } = self.transport.locate(*id, logged);
-            let (voter, leader) = (voters.contains(id), leader == Some(*id));
-            let (progress, responsive) = (progress(id), self.is_responsive(&metrics, *id));
+            let voter = voters.contains(id);
+            let leader = leader == Some(*id);
+            let progress = progress(id);
+            let responsive = self.is_responsive(&metrics, *id);
             RaftServer {
                 id: *id,
                 name,

@@ -39,7 +39,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// within 5 s.
 const STALLED_CHECKS: u32 = 8;
 
-/// The same for a single server (10 s): nobody can take over, so giving up early has no benefit.
+/// Replaces [`STALLED_CHECKS`] if this server is the only voter (10 s): nobody can take over, so
+/// giving up early has no benefit.
 const STALLED_CHECKS_SINGLE_SERVER: u32 = 40;
 
 /// Delays before the storage is tested after a failure. The server notices at most the longest
@@ -53,8 +54,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// The file that is written to test the storage.
 const TEST_FILE: &str = "test.part";
 
-/// Its length: as large as a new log file, so that the next run does not fail immediately on a disk
-/// that is almost full.
+/// Length of [`TEST_FILE`] in bytes. It is as large as a new log file, so that the next run does
+/// not fail immediately on a disk that is almost full.
 const TEST_LEN: usize = 4 * 1024 * 1024;
 
 /// Starts a new run after each failure.
@@ -88,7 +89,7 @@ impl RaftSupervisor {
             if run.health.failure().is_some_and(|failure| !failure.retry) {
                 return self.stop.cancelled().await;
             }
-            // The run has ended, even if one of its tasks has panicked.
+            // An error means that a task of the run has panicked. The run has ended nevertheless.
             drop(run.stop().await);
             if started.elapsed() >= STABLE_AFTER {
                 failures = 0;
@@ -164,7 +165,7 @@ async fn test_storage(disk: &dyn Disk) -> io::Result<()> {
         disk.publish(TEST_FILE, TEST_FILE).await
     };
     let written = written.await;
-    // Also removes a partial file, because others need the space.
+    // The file is removed even after a failed write, because the log needs the space.
     let removed = disk.remove(TEST_FILE).await;
     written.and(removed)
 }

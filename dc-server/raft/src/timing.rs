@@ -17,18 +17,20 @@ use openraft::SnapshotPolicy;
 
 use super::{APPEND_ENTRIES_MAX, SNAPSHOT_TIMEOUT, StartError};
 
-/// The leader lease is shorter than the follower lease by one part in this number. Clock speeds may
-/// differ by 5 %, a hundred times more than those of quartz clocks.
+/// The leader lease is shorter than the follower lease by one part in this number: 570 ms instead
+/// of 600 ms. So the speeds of two clocks may differ by 5 %, a hundred times more than those of
+/// quartz clocks.
 const DRIFT_PARTS: u32 = 20;
 
-/// The timeouts for a multiplier.
+/// The timeouts of Raft, scaled by Consul's `raft_multiplier`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftTiming {
     /// Interval between two heartbeats of a leader.
     pub heartbeat: Duration,
     /// Minimum time without a heartbeat after which a server starts an election.
     pub election_min: Duration,
-    /// Maximum of that time, and the duration of the follower lease.
+    /// Maximum time without a heartbeat after which a server starts an election. It is also the
+    /// duration of the follower lease.
     pub election_max: Duration,
 }
 
@@ -54,12 +56,14 @@ impl RaftTiming {
         self.election_max
     }
 
-    /// Returns the time without contact after which a follower considers the leader gone.
+    /// Returns the time without contact after which a follower considers the leader gone, and a
+    /// leader its quorum: 600 + 2 × 150 = 900 ms with a multiplier of 1.
     pub fn leader_timeout(&self) -> Duration {
         self.election_max + self.heartbeat * 2
     }
 
-    /// Returns how long a server that has lost its leader usually waits for the next one, at most.
+    /// Returns the longest time that a server usually waits for a new leader after it has lost one:
+    /// 1 s with a multiplier of 1.
     pub fn election_time(&self) -> Duration {
         self.election_max * 5 / 3
     }
@@ -81,7 +85,7 @@ impl RaftTiming {
             // A follower that returns with an older disk gets the entries again. See `known_commit`.
             allow_log_reversion: Some(true),
             install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
-            // See `compaction`.
+            // The module `compaction` decides when to write snapshots and to purge the log.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: APPEND_ENTRIES_MAX,

@@ -16,8 +16,8 @@ use rustix::fs::{FallocateFlags, fallocate};
 /// and large enough that new files are rare.
 pub(super) const FILE_LEN_MAX: u64 = 4 * 1024 * 1024;
 
-/// Reserved file descriptors for new files: enough for 32 MiB of entries while the process has no
-/// others.
+/// Number of file descriptors that are kept open in reserve. If the process runs out of
+/// descriptors, the log can still start 8 files, which hold 32 MiB of entries.
 const DESCRIPTORS_RESERVED: usize = 8;
 
 pub(super) trait Directory: Send + 'static {
@@ -43,7 +43,7 @@ pub(super) trait Directory: Send + 'static {
 
     fn sync(&self) -> io::Result<()>;
 
-    /// Reserves what [`Self::create`] needs, as far as it is available.
+    /// Reserves file descriptors for [`Self::create`], as far as any are available.
     fn reserve(&mut self) {}
 }
 
@@ -67,7 +67,9 @@ pub(super) trait OpenFile: Send + 'static {
 #[derive(Debug)]
 pub(super) struct SystemDirectory {
     path: PathBuf,
+    /// The open directory, so that syncing it needs no new descriptor.
     handle: File,
+    /// Descriptors of `/dev/null`. One is closed before each new file, to make room for it.
     reserved: Vec<File>,
 }
 

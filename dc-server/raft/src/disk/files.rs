@@ -74,7 +74,9 @@ impl Disk for FileDisk {
     }
 
     fn publish(&self, from: &str, to: &str) -> SendFuture<io::Result<()>> {
-        let (from, to, dir) = (self.path(from), self.path(to), self.snapshots.clone());
+        let from = self.path(from);
+        let to = self.path(to);
+        let dir = self.snapshots.clone();
         blocking(move || {
             File::open(&from)?.sync_all()?;
             fs::rename(from, to)?;

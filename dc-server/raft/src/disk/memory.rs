@@ -44,7 +44,7 @@ pub struct MemoryDisk {
 
 struct FlushTiming {
     latency: Option<FlushLatency>,
-    /// Added to the latency.
+    /// Injected fault that is added to the latency of each flush ([`MemoryDisk::set_delay`]).
     delay: Duration,
     rng: SmallRng,
 }
@@ -105,8 +105,9 @@ impl MemoryDisk {
         self.timing.lock().delay = delay;
     }
 
-    /// Completes the operations on a directory so far after the time of a flush, and then calls
-    /// `done`. After a crash, it is not called.
+    /// Waits for the simulated time of a flush, completes the directory's operations up to this
+    /// call, and calls `done`. If the disk crashes or the log is reopened meanwhile, `done` is not
+    /// called.
     fn complete(&self, directory: MemoryDirectory, done: impl FnOnce() + Send + 'static) {
         let operations = directory.operations();
         let wait = self.timing.lock().next_wait();
@@ -115,7 +116,7 @@ impl MemoryDisk {
             if !wait.is_zero() {
                 tokio::time::sleep(wait).await;
             }
-            // Without the disk, nothing waits for the flush.
+            // The wait only fails if the disk was dropped, and then nothing waits for the flush.
             drop(stalled.wait_for(|stalled| !stalled).await);
             if directory.complete(operations) {
                 done();
@@ -123,7 +124,8 @@ impl MemoryDisk {
         });
     }
 
-    /// Changes the snapshots without a sync, which takes no time unless it follows one in flight.
+    /// Changes the snapshot directory without a sync. The change completes at once, unless earlier
+    /// operations are still in flight: then it completes with a later sync.
     fn change_snapshots(
         &self,
         change: impl FnOnce(&mut MemoryDirectory) -> io::Result<()>,
@@ -140,7 +142,7 @@ impl MemoryDisk {
 
 impl FlushTiming {
     fn next_wait(&mut self) -> Duration {
-        let latency = self.latency.map(|it| self.rng.random_range(it.min..=it.max));
+        let latency = self.latency.map(|latency| self.rng.random_range(latency.min..=latency.max));
         latency.unwrap_or_default() + self.delay
     }
 }
@@ -244,7 +246,8 @@ impl Wal for MemoryLog {
     }
 
     fn flush(&mut self, done: FlushCallback) -> io::Result<()> {
-        let (disk, directory) = (self.disk.clone(), self.directory.clone());
+        let disk = self.disk.clone();
+        let directory = self.directory.clone();
         self.log.flush(Box::new(move |result| disk.complete(directory, move || done(result))))
     }
 }

@@ -21,13 +21,16 @@ use super::directory::{Directory, OpenFile};
 /// The unit that a disk writes completely or not at all.
 const SECTOR_LEN: usize = 512;
 
-/// Small, because each write copies its file, and so that short simulations start and remove many.
+/// Length at which the log starts a new file. It is small, because each write copies its file, and
+/// so that even short simulations create and remove many files.
 const FILE_LEN_MAX: u64 = 8 * 1024;
 
-/// Clones share the contents. A clone stops working at the next power failure or [`Self::reopen`].
+/// A handle to a directory in memory; clones share the contents. All existing handles stop working
+/// at the next power failure or [`Self::reopen`].
 #[derive(Clone)]
 pub(super) struct MemoryDirectory {
     state: Arc<Mutex<DirectoryState>>,
+    /// The handle works while this equals the generation of the state.
     generation: u64,
 }
 
@@ -37,11 +40,16 @@ pub(super) struct MemoryFile {
 }
 
 struct DirectoryState {
+    /// The contents after all operations so far, which is what reads see.
     newest: DirectoryImage,
-    /// The images before the operations that are not completed, oldest first.
+    /// The contents before each operation that is not completed yet, oldest first. A power failure
+    /// can go back to any of them.
     earlier: VecDeque<DirectoryImage>,
+    /// Number of completed operations.
     completed: u64,
+    /// ID of the file that was created last.
     created: FileId,
+    /// Incremented by each power failure and each reopening, which invalidates older handles.
     generation: u64,
     is_full: bool,
     rng: SmallRng,
@@ -52,6 +60,7 @@ type FileId = u64;
 #[derive(Clone, Default)]
 struct DirectoryImage {
     names: OrdMap<String, FileId>,
+    /// The names at the last sync of the directory.
     durable_names: OrdMap<String, FileId>,
     files: OrdMap<FileId, FileImage>,
 }
@@ -60,7 +69,7 @@ struct DirectoryImage {
 struct FileImage {
     written: Arc<Vec<u8>>,
     durable: Arc<Vec<u8>>,
-    /// What the next sync stores.
+    /// Byte ranges that have changed since the last sync, and that the next sync makes durable.
     dirty: Vec<Range<usize>>,
 }
 
@@ -70,7 +79,8 @@ impl MemoryDirectory {
         let mut state = self.state.lock();
         let copy = Self::new(state.rng.random());
         let mut copied = copy.state.lock();
-        (copied.newest, copied.created) = (state.newest.clone(), state.created);
+        copied.newest = state.newest.clone();
+        copied.created = state.created;
         drop(copied);
         copy
     }
@@ -88,7 +98,7 @@ impl MemoryDirectory {
         Self { state: Arc::new(Mutex::new(state)), generation: 0 }
     }
 
-    /// Returns a handle that works.
+    /// Returns a handle of the current generation, even if this handle has stopped working.
     pub(super) fn current(&self) -> Self {
         Self { state: self.state.clone(), generation: self.state.lock().generation }
     }
@@ -110,7 +120,8 @@ impl MemoryDirectory {
         self.state.lock().earlier.is_empty()
     }
 
-    /// Completes the first `operations`. Returns `false` if this handle has stopped working.
+    /// Completes operations until `operations` of them are completed, so that no power failure goes
+    /// back to before them. Returns `false` if this handle has stopped working.
     pub(super) fn complete(&self, operations: u64) -> bool {
         let mut state = self.state.lock();
         if state.generation != self.generation {
@@ -122,6 +133,8 @@ impl MemoryDirectory {
         true
     }
 
+    /// Simulates a power failure before a random operation that is not completed, or after the last
+    /// one.
     pub(super) fn fail_power(&self) {
         let state = &mut *self.state.lock();
         let moment = state.rng.random_range(0..=state.earlier.len());
@@ -214,7 +227,7 @@ impl Directory for MemoryDirectory {
         self.change(|state| {
             let image = &mut state.newest;
             image.durable_names = image.names.clone();
-            // Only removed files are not named.
+            // Drop the contents of removed files: they are the only files without a name.
             if image.files.len() > image.names.len() {
                 image.files =
                     image.names.values().map(|id| (*id, image.files[id].clone())).collect();
@@ -307,13 +320,15 @@ impl DirectoryImage {
 
 impl FileImage {
     fn write(&mut self, offset: usize, bytes: &[u8]) {
-        let (written, end) = (Arc::make_mut(&mut self.written), offset + bytes.len());
+        let written = Arc::make_mut(&mut self.written);
+        let end = offset + bytes.len();
         resize(written, end.max(written.len()));
         written[offset..end].copy_from_slice(bytes);
         self.dirty.push(offset..end);
     }
 
-    /// Returns the durable contents with another length and these parts of the written ones.
+    /// Returns what the disk would contain if it stored the length `len` and these `parts` of the
+    /// written data on top of the durable data.
     fn stored(&self, len: usize, parts: impl Iterator<Item = Range<usize>>) -> Vec<u8> {
         let mut stored = self.durable.to_vec();
         resize(&mut stored, len);

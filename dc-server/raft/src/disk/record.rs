@@ -29,6 +29,8 @@ pub(super) const RECORD_LEN_MIN: usize = KIND_LEN + 1 + CHECKSUM_LEN;
 /// Version of the content of a checkpoint.
 const CHECKPOINT_VERSION: u8 = 1;
 
+/// Value in a checkpoint which announces that each flush of the file begins with a vote. Recovery
+/// uses these votes to tell damage from an incomplete last flush.
 const FLUSH_MARKS: u64 = 1;
 
 #[derive(Debug, Clone)]
@@ -229,14 +231,14 @@ impl<'a> RecordReader<'a> {
     }
 
     fn entry(&mut self) -> io::Result<LogEntry> {
-        // It is also in the map.
+        // The position is skipped, because the encoded entry contains it again.
         let _position = self.position()?;
         let len = u32::from_be_bytes(self.read()?) as usize;
         if len > ENTRY_LEN_MAX {
             return Err(invalid(format!("invalid log entry length {len}")));
         }
         let content = self.slice(len)?;
-        // Before the expensive part.
+        // Verify the checksum first, so that no time is spent on decoding a damaged entry.
         self.check()?;
         rmp_serde::from_slice(content).map_err(invalid)
     }
@@ -255,7 +257,8 @@ impl<'a> RecordReader<'a> {
         Ok(LogRecord::Checkpoint { state, flush_marks })
     }
 
-    /// Checks the checksum that follows.
+    /// Compares the checksum of the bytes that were read so far with the stored one that follows
+    /// them.
     fn check(&self) -> io::Result<()> {
         let mut rest = RecordReader { bytes: self.bytes, at: self.at };
         let stored = rest.number()?;

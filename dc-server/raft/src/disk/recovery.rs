@@ -47,7 +47,8 @@ pub struct DamagedLogFile {
 pub(super) fn recover(dir: &impl Directory) -> Result<Vec<String>, DiskError> {
     let mut files = dir.list().map_err(|source| DiskError::io(dir.path(), source))?;
     files.retain(|name| name.ends_with(".wal"));
-    // The names have equal length.
+    // The names contain the offset with a fixed number of digits, so this sorts the files by
+    // offset.
     files.sort();
     remove_empty_files(dir, &mut files)?;
     let Some((newest, ended)) = files.split_last() else { return Ok(files) };
@@ -64,8 +65,8 @@ pub(super) fn recover(dir: &impl Directory) -> Result<Vec<String>, DiskError> {
             let evidence = format!("there is a valid record at offset {valid}");
             return Err(damage(&path, unreadable, &evidence));
         }
-        let (offset, removed) =
-            (unreadable.offset, used_len(&bytes).saturating_sub(unreadable.offset));
+        let offset = unreadable.offset;
+        let removed = used_len(&bytes).saturating_sub(unreadable.offset);
         if removed > 0 {
             tracing::warn!(file = %path.display(), offset, removed, why = unreadable.why, "removing an incomplete record from the Raft log");
         }
@@ -78,7 +79,8 @@ pub(super) fn recover(dir: &impl Directory) -> Result<Vec<String>, DiskError> {
 /// Removes the files at the end of the log that have no complete first record.
 fn remove_empty_files(dir: &impl Directory, files: &mut Vec<String>) -> Result<(), DiskError> {
     while let Some(last) = files.last() {
-        let (path, bytes) = (dir.path().join(last), read(dir, last)?);
+        let path = dir.path().join(last);
+        let bytes = read(dir, last)?;
         if LogRecord::decode(&bytes).is_ok() || readable_after(&bytes, 0).next().is_some() {
             return Ok(());
         }
@@ -96,6 +98,7 @@ fn remove_empty_files(dir: &impl Directory, files: &mut Vec<String>) -> Result<(
 }
 
 /// Returns the name of the file that starts at an offset of the log: 20 digits in groups of three.
+/// The offset 4,194,304 gives `r-00_000_000_000_004_194_304.wal`.
 pub(super) fn file_name(start: u64) -> String {
     let digits = format!("{start:020}");
     let groups: Vec<&str> =
@@ -103,7 +106,7 @@ pub(super) fn file_name(start: u64) -> String {
     format!("r-{}.wal", groups.join("_"))
 }
 
-/// Returns the offset of a file in the log, which is its name.
+/// Returns the offset in the log at which a file starts. It is encoded in the file's name.
 pub(super) fn file_start(name: &str) -> io::Result<u64> {
     let digits: String = name.chars().filter(char::is_ascii_digit).collect();
     digits.parse().map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "its name is no offset"))
@@ -126,7 +129,8 @@ fn first_unreadable(bytes: &[u8]) -> Option<UnreadableRecord> {
     None
 }
 
-/// Returns the offset of a record that was written when everything up to `offset` was durable.
+/// Returns the offset of a later record which proves that the unreadable record at `offset` was
+/// durable, and so is damaged. `None` if it may be part of an incomplete last flush.
 fn proof_of_damage(bytes: &[u8], offset: usize) -> Option<usize> {
     let has_flush_marks =
         LogRecord::decode(bytes).is_ok_and(|(first, _)| first.announces_flush_marks());

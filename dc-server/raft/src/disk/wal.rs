@@ -27,9 +27,9 @@ use crate::protocol::{LogEntry, LogId, Vote};
 pub(super) struct FileLog<D: Directory> {
     dir: D,
     state: StoredLogState,
-    /// At least one; the last one is written.
+    /// The files, oldest first. An open log has at least one, and appends to the last.
     files: VecDeque<LogFile<D::File>>,
-    /// The entries after the last purged one.
+    /// Where each entry after the last purged one is stored, in the order of their indexes.
     entries: VecDeque<EntryLocation>,
     /// Records that are not in the file yet.
     buffer: Vec<u8>,
@@ -37,24 +37,27 @@ pub(super) struct FileLog<D: Directory> {
     is_dirty: bool,
     /// Whether an operation has failed: the content of the disk is unknown.
     is_failed: bool,
-    /// Files without entries, removed after the next flush.
+    /// Names of files whose entries are all purged. They are removed after the next flush, which
+    /// makes the purge durable.
     obsolete: Vec<String>,
 }
 
 struct LogFile<F> {
     file: F,
-    /// Offset in the log.
+    /// Offset of the file in the log, which is the concatenation of all files.
     start: u64,
-    /// Length of the records in the file.
+    /// Length of the records in the file in bytes, without the preallocated space.
     len: u64,
-    /// The last entry of the log at the end of this file.
+    /// The last entry of the log at the end of this file. The file is obsolete once this entry is
+    /// purged. Not kept up to date while the file is written.
     last: Option<LogId>,
-    /// Whether each flush begins with a vote. Not so in files of version 0.1.0.
+    /// Whether each flush begins with a vote; `false` for files of version 0.1.0.
     has_flush_marks: bool,
 }
 
 impl<F: OpenFile> LogFile<F> {
-    /// Allocates space. Without it, the file grows with each flush.
+    /// Preallocates the file. A failure is only logged, because the file then simply grows with
+    /// each flush.
     fn allocate(&self, len: u64) {
         if let Err(error) = self.file.allocate(len) {
             tracing::debug!(%error, "cannot allocate space for the Raft log");
@@ -65,7 +68,7 @@ impl<F: OpenFile> LogFile<F> {
 #[derive(Debug)]
 struct EntryLocation {
     id: LogId,
-    /// Offset in the log.
+    /// Offset of the entry's record in the log.
     start: u64,
     len: usize,
 }
@@ -96,21 +99,24 @@ impl<D: Directory> FileLog<D> {
         Ok(log)
     }
 
-    /// Reads the records of a file.
+    /// Applies the records of a file to the state, and adds the file to the log.
     fn replay(&mut self, name: &str) -> io::Result<()> {
-        let (start, bytes) = (file_start(name)?, self.dir.read(name)?);
+        let start = file_start(name)?;
+        let bytes = self.dir.read(name)?;
         if self.files.back().is_some_and(|previous| previous.start + previous.len != start) {
             return Err(invalid("the file before this one is missing or incomplete"));
         }
         let file = self.dir.open(name)?;
-        let (mut at, mut has_flush_marks) = (0, false);
+        let mut at = 0;
+        let mut has_flush_marks = false;
         while at < bytes.len() {
             let (record, len) = LogRecord::decode(&bytes[at..])?;
             has_flush_marks |= record.announces_flush_marks();
             self.apply(record, start + at as u64, len)?;
             at += len;
         }
-        let (len, last) = (bytes.len() as u64, self.state.last);
+        let len = bytes.len() as u64;
+        let last = self.state.last;
         self.files.push_back(LogFile { file, start, len, last, has_flush_marks });
         Ok(())
     }
@@ -138,13 +144,16 @@ impl<D: Directory> FileLog<D> {
 
     fn try_write(&mut self, record: LogRecord) -> io::Result<()> {
         match (&record, self.state.vote) {
-            // Only the first record of a flush is a vote.
+            // A vote marks the start of a flush for recovery. So a new vote must wait for the
+            // earlier records to be durable, and any other record that starts a flush is preceded
+            // by the current vote.
             (LogRecord::Vote(_), _) => self.sync()?,
             (_, Some(vote)) if !self.is_dirty => LogRecord::Vote(vote).encode(&mut self.buffer)?,
             _ => {}
         }
         self.is_dirty = true;
-        let (start, before) = (self.end(), self.buffer.len());
+        let start = self.end();
+        let before = self.buffer.len();
         record.encode(&mut self.buffer)?;
         self.apply(record, start, self.buffer.len() - before)?;
         let Some(file) = self.files.back() else { return Ok(()) };
@@ -162,7 +171,8 @@ impl<D: Directory> FileLog<D> {
         self.files.back().map_or(0, end_of)
     }
 
-    /// Applies a record that is at an offset of the log to the state.
+    /// Updates the state and the locations of the entries for a record of `len` bytes at offset
+    /// `start` of the log.
     fn apply(&mut self, record: LogRecord, start: u64, len: usize) -> io::Result<()> {
         let state = &mut self.state;
         match record {
@@ -173,7 +183,8 @@ impl<D: Directory> FileLog<D> {
                     return Err(invalid(format!("entry {id} does not follow the last one")));
                 }
                 state.last = Some(id);
-                // Entries of an earlier leader that a snapshot has replaced.
+                // Any stored entries from this index on come from an earlier leader, and were
+                // replaced by a snapshot.
                 while self.entries.pop_back_if(|entry| entry.id.index >= id.index).is_some() {}
                 self.entries.push_back(EntryLocation { id, start, len });
             }
@@ -233,7 +244,7 @@ impl<D: Directory> FileLog<D> {
         file.file.sync_all()
     }
 
-    /// Gives up the files whose entries are all purged.
+    /// Marks the files whose entries are all purged as obsolete, except for the last file.
     fn retire_files(&mut self) {
         let purged = self.state.purged;
         while self.files.len() > 1
@@ -243,8 +254,8 @@ impl<D: Directory> FileLog<D> {
         }
     }
 
-    /// Removes these files as soon as the purge is durable. Each removal is durable before the next
-    /// one: otherwise, a power failure could leave a gap between the files.
+    /// Removes the obsolete files. The purge must be durable. Each removal is made durable before
+    /// the next one: otherwise, a power failure could leave a gap between the files.
     fn remove_obsolete(&mut self) -> io::Result<()> {
         for name in self.obsolete.drain(..) {
             self.dir.remove(&name)?;

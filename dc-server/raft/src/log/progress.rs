@@ -7,8 +7,8 @@ use std::sync::{
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Maximum size of the entries that wait to become durable, in KiB. Clients have to wait for a
-/// slower disk.
+/// Maximum size of the entries that wait to become durable, in KiB. Beyond it, appending waits, so
+/// that a slow disk slows down the clients instead of filling the memory.
 const PENDING_KIB_MAX: usize = 64 * 1024;
 
 /// Counts the requests that end with a flush; clones share the counts. Other requests say nothing
@@ -16,6 +16,7 @@ const PENDING_KIB_MAX: usize = 64 * 1024;
 #[derive(Debug, Clone)]
 pub(crate) struct FlushProgress {
     counts: Arc<FlushCounts>,
+    /// One permit for each KiB of entries that may still be added ([`PENDING_KIB_MAX`]).
     room: Arc<Semaphore>,
 }
 
@@ -73,7 +74,9 @@ impl Drop for PendingRequest {
 /// when it resumes, although much time has passed. So the disk gets a chance to respond.
 #[derive(Debug, Default)]
 pub(crate) struct StallDetector {
+    /// Number of completed requests at the last observation; `None` if no request was pending.
     done: Option<u64>,
+    /// Number of consecutive observations in which requests were pending and none had completed.
     unchanged: u32,
 }
 

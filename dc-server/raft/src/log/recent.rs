@@ -15,13 +15,14 @@ use crate::{
 /// Maximum number of entries: as many as fit in one message.
 const ENTRIES_MAX: usize = 1024;
 
-/// Maximum size of the entries. The log itself caches about as much.
+/// Maximum size of the entries in bytes, as estimated by [`entry_size`].
 const LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// Consecutive entries up to the last one of the log.
 #[derive(Debug, Default)]
 pub(super) struct RecentEntries {
     entries: VecDeque<LogEntry>,
+    /// Total size of `entries` in bytes, as estimated by [`entry_size`].
     len: usize,
 }
 

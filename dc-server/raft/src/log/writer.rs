@@ -38,16 +38,19 @@ pub(super) enum WriterRequest {
     /// Reads entries: first index, end index (exclusive), approximate size limit.
     Read(u64, u64, usize, oneshot::Sender<io::Result<Vec<LogEntry>>>),
     GetStoredState(oneshot::Sender<StoredLogState>),
+    /// The result of the flush in flight. It comes from the disk's callback.
     Flushed(io::Result<()>),
 }
 
-/// A request, which counts as pending until this is dropped.
+/// A request with its guard, which counts it as pending until it is dropped. Requests that need no
+/// flush have no guard.
 pub(super) type TrackedRequest = (WriterRequest, Option<PendingRequest>);
 
 pub(super) struct LogWriter {
     wal: Box<dyn Wal>,
     health: RunHealth,
-    /// Weak, so that the log is closed when no other sender is left.
+    /// Lets the callback of a flush send [`WriterRequest::Flushed`]. The sender is weak, so that
+    /// the log is closed when no other sender is left.
     requests: WeakUnboundedSender<TrackedRequest>,
     /// Requests that wait for the next flush.
     waiting: Vec<(DurableCallback, Option<PendingRequest>)>,
@@ -101,7 +104,7 @@ impl LogWriter {
                 self.wal.purge(&upto)?;
                 self.waiting.push((durable, pending));
             }
-            // The receiver may be gone.
+            // A reply can't be delivered if the caller has stopped waiting, which is harmless.
             WriterRequest::Read(from, to, bytes_max, reply) => {
                 drop(reply.send(self.wal.read(from, to, bytes_max)));
             }
@@ -114,8 +117,9 @@ impl LogWriter {
         self.flush()
     }
 
-    /// Removes the entries that the leader does not have. If one of them is committed, this server has
-    /// data of another history: it was lost, and the others were recovered without it.
+    /// Removes the entries after `last`, which the leader does not have. If one of them is
+    /// committed, Raft stops permanently instead: this server's log belongs to another history,
+    /// because the other servers were recovered without it.
     fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let first = last.map_or(0, |last| last.index + 1);
         let committed = self.wal.stored_state().committed;

@@ -16,17 +16,19 @@ use tokio::time::{Duration, timeout};
 
 use crate::protocol::TypeConfig;
 
-/// How long a commit index waits for new entries. Stale reads at followers are older by this.
+/// How long a new commit index waits for entries with which it can be sent. Stale reads at
+/// followers can be older by this time.
 const DELAY_MAX: Duration = Duration::from_millis(1);
 
-/// Replaces messages that only contain a commit index by the next message, if it follows within
-/// [`DELAY_MAX`]. Its response also confirms the previous message.
+/// Replaces a message that only contains a commit index by the next message, if that follows within
+/// [`DELAY_MAX`]. The response to the next message also confirms the omitted one.
 pub(super) fn join_commits(
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static {
     let joined = stream::unfold((requests.fuse(), true), |(mut requests, is_first)| async move {
         let mut request = requests.next().await?;
-        // The first message of a stream is a heartbeat, or asks which entries the follower has.
+        // The first message of a stream is never delayed: it is a heartbeat, or asks which entries
+        // the follower has.
         if !is_first
             && request.entries.is_empty()
             && let Ok(Some(next)) = timeout(DELAY_MAX, requests.next()).await

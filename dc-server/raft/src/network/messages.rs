@@ -9,9 +9,13 @@ use crate::protocol::{LogId, TypeConfig, Vote};
 pub(crate) struct VoteMessage {
     vote: Vote,
     last_log_id: Option<LogId>,
-    /// Only for versions before 0.3.0. Unlike the next field, it would end the lease of any leader.
+    /// Whether a leader has asked the candidate to take over. Only sent for versions before 0.3.0,
+    /// and ignored when received: it does not name that leader, so it would end the lease of any
+    /// leader.
     #[serde(default)]
     leadership_transfer: bool,
+    /// The vote of the leader that has asked the candidate to take over; `None` in a normal
+    /// election.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     leadership_transfer_from: Option<Vote>,
 }
@@ -50,8 +54,9 @@ impl From<AppendResult<TypeConfig>> for AppendResponse {
 }
 
 impl AppendResponse {
-    /// `previous` precedes the entries of the request, and `last` is its end. Returns `None` if the response cannot
-    /// belong to that request.
+    /// Converts the response for openraft. `previous` is the entry before those of the request, and
+    /// `last` is the last entry of the request, or `previous` if it had none. Returns `None` for a
+    /// conflict without a previous entry, which is an invalid response.
     pub(super) fn into_result(
         self,
         previous: Option<LogId>,

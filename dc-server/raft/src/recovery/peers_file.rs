@@ -12,9 +12,10 @@ const EXAMPLE: &str = r#"[{"id": "...", "address": "10.0.0.1:8300", "non_voter":
 /// A server in the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Peer {
-    /// Raft ID.
+    /// The server's ID in Raft, derived from its node ID.
     pub(super) id: u64,
-    /// The ID as written in the file.
+    /// The ID as written in the file. It serves as the name of a server that the old membership
+    /// does not contain.
     pub(super) label: NodeName,
     pub(super) addr: SocketAddr,
     pub(super) voter: bool,
@@ -29,7 +30,8 @@ struct PeerEntry {
     non_voter: bool,
 }
 
-/// Parses the file on the server `me`. An error contains the reason.
+/// Parses and checks the file. `me` is this server, which the file must list. The error is the
+/// reason for the operator.
 pub(super) fn parse(text: &[u8], me: NodeId) -> Result<Vec<Peer>, String> {
     let entries: Vec<Value> = serde_json::from_slice(text)
         .map_err(|error| format!("it is not a JSON list of servers such as {EXAMPLE}: {error}"))?;

@@ -28,8 +28,9 @@ pub struct SnapshotChunk {
     pub len: u64,
     /// Offset of the data in the file.
     pub offset: u64,
-    /// Empty to ask for the offset to continue from.
+    /// A part of the file. The leader sends none to ask for the offset to continue from.
     pub data: Bytes,
+    /// CRC-32 of `data`.
     pub crc: u32,
 }
 
@@ -70,7 +71,9 @@ enum TransferSlot {
 
 struct PartialSnapshot {
     meta: SnapshotMeta,
+    /// Length of the whole file in bytes.
     len: u64,
+    /// Number of bytes that are stored so far.
     offset: u64,
 }
 
@@ -125,9 +128,10 @@ impl SnapshotReceiver {
     }
 }
 
-/// Restores the slot, even if the caller is dropped.
+/// Ends the busy state of the receiver when a chunk is done, even if that fails or is cancelled.
 struct SlotGuard<'a> {
     receiver: &'a SnapshotReceiver,
+    /// What the receiver's slot becomes: free, unless the transfer continues.
     slot: Option<TransferSlot>,
 }
 

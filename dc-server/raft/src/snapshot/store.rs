@@ -50,8 +50,8 @@ pub enum SnapshotError {
 #[derive(Clone)]
 pub struct SnapshotStore {
     disk: Arc<dyn Disk>,
-    /// The number of the current run. An earlier run may still be writing, if the disk did not
-    /// respond.
+    /// The number of the current run. It is part of the names of partial files, because an earlier
+    /// run may still be writing its own if the disk did not respond.
     run: u64,
     newest: Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>,
 }
@@ -75,19 +75,21 @@ impl SnapshotStore {
         newest.as_ref().map_or(0, |(_, file)| file.len)
     }
 
-    /// Returns the last log entry in the snapshot that the next one will replace. `None` if there is
-    /// no such snapshot, or if the disk fails.
+    /// Returns the index of the last entry in the snapshot that will be deleted when the next one
+    /// is published. `None` if too few snapshots exist for that, or if the disk fails.
     pub async fn next_replaced(&self) -> Option<u64> {
         let name = self.names().await.ok()?.into_iter().nth(SNAPSHOTS_KEPT - 1)?;
         name.split_once('-')?.0.parse().ok()
     }
 
-    /// Returns the name of a file that is being written. `what` says why.
+    /// Returns the name of a file that is still being written: `building-3.part` if `what` is
+    /// `building` in run 3.
     pub fn partial_name(&self, what: &str) -> String {
         format!("{what}-{}{PARTIAL_SUFFIX}", self.run)
     }
 
-    /// Removes the partial files of earlier runs. The server can start without this.
+    /// Removes the partial files of earlier runs. They only waste space, so the server can start
+    /// even if this fails.
     async fn remove_partial_files(&self) -> io::Result<()> {
         for (name, _) in self.disk.list().await? {
             if name.ends_with(PARTIAL_SUFFIX) {
@@ -238,7 +240,8 @@ impl SnapshotStore {
     }
 }
 
-/// Returns the file name of a snapshot. Names sort like the snapshots.
+/// Returns the file name of a snapshot: its last index and term, padded with zeros so that names
+/// sort from the oldest snapshot to the newest.
 pub(super) fn file_name(meta: &SnapshotMeta) -> String {
     let (index, term) =
         meta.last_log_id.map_or((0, 0), |last| (last.index, last.committed_leader_id().term));

@@ -101,17 +101,23 @@ pub struct Failover {
     mirrors: Mirrors,
     federation: Option<Federation>,
     decisions: ArcSwap<cache::Decisions>,
-    /// The length of the filters in `decisions`.
+    /// The total length in bytes of the names and filters in the keys of `decisions`. Callers choose these
+    /// texts, so the cache is emptied when they exceed a limit.
     filters_len: AtomicUsize,
     usage: Usage,
     signals: Signals,
     share_log: Mutex<ShareLog>,
-    /// When the answers for restricted tokens have last changed.
+    /// Remembers when each answer last changed for tokens with restricted access, so that their indexes do
+    /// not reveal changes of hidden instances.
     changes: VisibleChanges,
     observations: ArcSwap<Observations>,
-    /// Counts the changes of the observations that no change of a catalog announces.
+    /// Increases when `observations` change in a way that no catalog version shows, such as a drain that
+    /// another datacenter reports. That invalidates cached decisions and wakes blocking queries.
     observations_version: watch::Sender<u64>,
+    /// When this server started. Points in time of the type `Duration` in this module count from here.
     start: Instant,
+    /// The next random seed, for the jitter of blocking queries and the draws of prepared queries. Each use
+    /// adds 1.
     jitter: AtomicU64,
 }
 
@@ -125,7 +131,7 @@ pub struct LocalState {
 /// Who has sent a lookup.
 #[derive(Clone, Copy)]
 pub struct LookupCaller<'a> {
-    /// The datacenter of a client agent that uses this server as a fallback.
+    /// The caller's datacenter if its agent uses this server as a fallback server; `None` for local callers.
     pub remote: Option<&'a Datacenter>,
     pub agent: CallingAgent,
     pub access: &'a RequestAccess,
@@ -195,6 +201,8 @@ impl Failover {
             .with_observations(self.observations.load_full())
     }
 
+    /// Returns the view for the callers in `remote_caller`, or for local callers if it is `None`. Fails if
+    /// this server has no mirror of the callers' datacenter.
     fn view_for(
         &self,
         states: &mut RequestStates<'_>,
@@ -276,7 +284,8 @@ impl Failover {
         Ok(DecisionKey { remote_caller: remote_caller.cloned(), subject })
     }
 
-    /// Waits until the index differs from the one that the client has seen.
+    /// Waits until the index of the answer, as the caller's token sees it, differs from `blocking.index`, or
+    /// the wait time ends. Changes of instances that the token may not read do not end the wait.
     async fn wait_for_visible(
         self: &Arc<Self>,
         request: LookupRequest<'_>,
@@ -285,7 +294,7 @@ impl Failover {
         if request.access.here().is_unrestricted() {
             return self.wait(request, blocking).await;
         }
-        // Returns the index of the decision, unless the answer has changed.
+        // Returns the index of the decision, to wait on, or `None` if the caller's answer has changed.
         let unchanged = move |this: &Self, request: LookupRequest<'_>| {
             let mut states = this.states();
             let Some(cached) = this.decide_cached(&mut states, request.key)? else {
@@ -305,13 +314,15 @@ impl Failover {
     }
 }
 
-/// Adds the time since the contact with the leader. The oldest part of an answer counts.
+/// Sets the age of an answer to the time since the last contact with the leader, unless a mirror in the
+/// answer is even older.
 fn with_contact(answer: Answer, last_contact: Duration) -> Answer {
     let last_contact = answer.meta.last_contact.max(last_contact);
     Answer { meta: AnswerMeta { last_contact, ..answer.meta }, ..answer }
 }
 
-/// With this error, agents answer from their caches.
+/// Returns the error for a datacenter that has no mirror yet. It is `NoServer` because agents react to that
+/// error by answering from their caches.
 fn no_mirror(dc: &Datacenter) -> RpcError {
     RpcError::NoServer { dc: dc.clone(), reason: format!("no mirror of {dc} yet: retry later") }
 }

@@ -29,7 +29,7 @@ use crate::query::{AnswerSubject, CATALOG, InstancePortion, InstanceSample, Quer
 
 /// A target in the answer for one agent.
 pub(super) struct ServedTarget<'a> {
-    /// Its position among the candidates.
+    /// The index of the target in [`Decision::candidates`].
     position: usize,
     pub(super) target: &'a FailoverTarget,
     pub(super) dc: &'a Datacenter,
@@ -37,6 +37,8 @@ pub(super) struct ServedTarget<'a> {
 }
 
 impl Failover {
+    /// Reads the instances of each target that answers, from the local state or a mirror, and merges them
+    /// into one body. Fails if the decision needs a mirror that does not exist yet.
     pub(super) fn build_answer(
         &self,
         states: &mut RequestStates<'_>,
@@ -101,7 +103,8 @@ impl Failover {
         Ok(Answer { outcome: AnswerOutcome::Found, meta, body })
     }
 
-    /// Returns the targets that an agent gets, with their portions.
+    /// Returns the targets in the answer for one agent, each with the portion of its instances that the agent
+    /// gets.
     pub(super) fn served_targets<'a>(
         &self,
         states: &mut RequestStates<'_>,
@@ -130,8 +133,9 @@ impl Failover {
         all
     }
 
-    /// Load balancers identify an instance by the name of its node. So the nodes of a remote target get the name
-    /// of their datacenter, if the callers' datacenter or that of an earlier target has one of their names.
+    /// Marks the remote targets whose nodes are shown as `NODE.DATACENTER`. Load balancers identify an
+    /// instance by its node name, so a target is marked if one of its node names also exists in the callers'
+    /// datacenter or in the datacenter of an earlier target.
     fn qualify_repeated_nodes(
         &self,
         states: &mut RequestStates<'_>,
@@ -156,7 +160,8 @@ impl Failover {
         }
     }
 
-    /// Returns the parts in the answer. A query is answered by one datacenter, which is drawn by the shares.
+    /// Returns the parts of a decision that go into the answer: all of them for a service. A prepared query
+    /// is answered by a single datacenter, which is drawn at random with its share as the probability.
     fn answering_parts<'a>(&self, decision: &'a Decision) -> &'a [TargetPart] {
         if decision.query.is_none() || decision.parts.len() < 2 {
             return &decision.parts;
@@ -170,8 +175,8 @@ impl Failover {
         std::slice::from_ref(&decision.parts[drawn.unwrap_or(0)])
     }
 
-    /// Returns which instances of a target are shown; `None` for all of them in the usual order.
-    /// `ordered`: they are sorted by distance.
+    /// Returns which instances of a target are shown; `None` for all of them in the usual order. The
+    /// instances of a prepared query are shuffled, unless `ordered` says that they are sorted by distance.
     fn sample(
         &self,
         lookup: &CatalogLookup,
@@ -196,8 +201,8 @@ impl Failover {
     }
 }
 
-/// Replaces `near = "_ip"` of the request or the query by the node that has the client's address. A
-/// client without an address of the network is on the machine of its agent.
+/// Replaces `near = "_ip"` in the request or the prepared query with the node that has the client's address.
+/// If no node has it, a client with a loopback or unknown address counts as being on the node of its agent.
 fn locate_client<'a>(
     state: &CurrentState,
     request: &'a CatalogLookup,

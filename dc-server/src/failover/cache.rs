@@ -32,13 +32,14 @@ use crate::query::{self, StateVersion};
 /// number must be limited.
 const DECISIONS_MAX: usize = 16 * 1024;
 
-/// Maximum total length of their filters, in bytes.
+/// Maximum total length in bytes of the names and filters in the keys of cached decisions.
 const FILTERS_LEN_MAX: usize = 16 * 1024 * 1024;
 
-/// How often a repeated lookup is recorded as used. That takes a lock.
+/// Minimum time between two entries of the same lookup in the usage table. Writing an entry takes a lock,
+/// which is too slow for every request.
 const RECORD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Every lookup with a policy hashes its key, so the hash function is a fast one.
+/// The cached decisions. Every lookup with a policy hashes its key, so the map uses a fast hash function.
 pub(super) type Decisions =
     GenericHashMap<DecisionKey, Arc<CachedDecision>, RandomState, DefaultSharedPtr>;
 
@@ -54,18 +55,20 @@ pub(super) struct CachedDecision {
     pub(super) decision: Decision,
     /// The datacenter of the callers.
     pub(super) caller: Datacenter,
-    /// Set if the answer is not known without the mirror of this datacenter.
+    /// A datacenter whose mirror the answer needs, but which has none yet. The lookup then fails.
     pub(super) missing_mirror: Option<Datacenter>,
-    /// Index of the answer.
+    /// The index that clients get for blocking queries. It grows whenever the answer may have changed.
     pub(super) index: u64,
     rules: RulesVersion,
-    /// The version is `None` if there is no mirror of the datacenter.
+    /// The parts of catalogs that the decision has read, each with its version at that time; `None` if the
+    /// datacenter had no mirror.
     versions: Vec<(Datacenter, CatalogPart, Option<StateVersion>)>,
-    /// When its use without and with `passing` is recorded next, in seconds since the start of the server.
+    /// The earliest times at which the lookup is recorded in the usage table again, in seconds since the
+    /// start of the server: first for callers that accept warnings, then for callers that ask for `passing`.
     record_at: [AtomicU64; 2],
 }
 
-/// Versions of everything but the instances.
+/// The versions of all inputs of a decision except the catalogs. If one differs, the decision is outdated.
 #[derive(Debug, PartialEq, Eq)]
 struct RulesVersion {
     /// Counts the changes of the federation.
@@ -74,12 +77,15 @@ struct RulesVersion {
     rules: u64,
     /// Index of the service's recorded failover; 0 if there is none.
     failover: u64,
+    /// Index of the last change of the stored drains.
     drains: u64,
+    /// The value of [`Failover::observations_version`].
     observations: u64,
 }
 
 impl CachedDecision {
-    /// Returns the version of the answer. It is not related to those of the state.
+    /// Returns the index of the answer as a version. Its lineage is always 0, because the index is calculated
+    /// by this server and does not belong to any replicated state.
     pub(super) fn version(&self) -> StateVersion {
         StateVersion { lineage: 0, index: self.index }
     }
@@ -113,7 +119,9 @@ impl Failover {
         Ok(Some(cached))
     }
 
-    /// Records a lookup that has instances, if the forecast of its service does not cover it.
+    /// Records a lookup of a local caller in the usage table, so that readiness checks forecast it
+    /// separately. Skips lookups that the forecast of the whole service covers, and lookups that match no
+    /// instance.
     pub(super) fn record_use(
         &self,
         lookup: &CatalogLookup,
@@ -122,7 +130,8 @@ impl Failover {
     ) {
         let decision = &cached.decision;
         let requested = decision.candidates[0].status.count;
-        // Only the requested instances may answer with warnings.
+        // `passing` only makes a difference if requested instances have warnings: substitutes must always
+        // pass.
         let passing = matches!(lookup.subject, LookupSubject::Health { passing: true, .. })
             && requested.available > requested.healthy;
         if key.remote_caller.is_some() || !(passing || key.subject.needs_own_forecast()) {
@@ -167,8 +176,9 @@ impl Failover {
     }
 }
 
-/// Adds the versions that a decision depends on, and an index that differs from that of the decision
-/// `before` if the answer may differ.
+/// Turns a decision into a cache entry, with the versions of the catalog parts that it has read. `before` is
+/// the previous entry for the same lookup: its index is kept if the answer is the same, and exceeded
+/// otherwise.
 fn with_versions(
     view: &FederationView,
     decision: Decision,

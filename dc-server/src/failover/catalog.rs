@@ -33,7 +33,7 @@ use crate::{
 /// Pause before a blocking query calculates its answer again. Changes within it are seen together.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Clients in JavaScript cannot represent larger indexes.
+/// The highest index of an answer. Clients in JavaScript cannot represent larger integers exactly.
 const INDEX_MAX: u64 = (1 << 53) - 1;
 
 /// Upper estimate of what a node adds to an answer, in bytes.
@@ -68,6 +68,8 @@ impl Failover {
         }
     }
 
+    /// Builds the present answer: the callers' catalog, in which each service with moved lookups has the
+    /// instances that answer them.
     async fn read_catalog(
         &self,
         request: &CatalogLookup,
@@ -133,6 +135,7 @@ impl Failover {
         Ok(ServedPart { catalog: visible_catalog(view, dc, access)?, lookup, portion })
     }
 
+    /// Encodes the answer, and sets its index to a hash of the body.
     async fn encode(
         &self,
         catalog: ServedCatalog,
@@ -153,6 +156,7 @@ impl Failover {
                 meta.last_contact = meta.last_contact.max(mirror_age(&mirror));
             }
         }
+        // Regular expressions are slow however short the answer is, so they count as the highest cost.
         let len = if filter::has_patterns(&request.selection.filter) { usize::MAX } else { len };
         let (client, request) = (Arc::clone(&catalog.home.authorizer), request.clone());
         let encode = move || {

@@ -26,25 +26,30 @@ use super::decision::Reason;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TargetStatus {
     pub count: InstanceCount,
-    /// The sum of the weights of its healthy instances when nothing has failed. Never below the present sum.
+    /// The normal capacity: the sum of the weights of the target's instances when none has failed. Invariant:
+    /// `normal >= count.healthy_weight`, if both are about the same instances.
     pub normal: u64,
-    /// Whether the caller can reach its datacenter.
+    /// Whether the callers can reach the target's datacenter, and the mesh gateways that they need for that
+    /// work.
     pub reachable: bool,
-    /// Whether its datacenter is lossy, slow or has no leader.
+    /// Whether the target's datacenter is lossy, slow or has no leader.
     pub is_degraded: bool,
-    /// Whether the path checks of several agents fail.
+    /// Whether the path checks of several agents cannot connect to the target's instances.
     pub is_blocked: bool,
-    /// The percentage of its lookups that it keeps because of its errors.
+    /// The percentage of its lookups that the target keeps while errors move the rest away; `None` without
+    /// such a move.
     pub errors: Option<u8>,
-    /// The percentage of its lookups that a drain moves.
+    /// The percentage of the target's lookups that a drain moves away; 0 without a drain.
     pub drained: u8,
-    /// Its entry in the `weights` of the policy.
+    /// The weight of the target's datacenter in the `weights` of the policy; 0 if it is not listed.
     pub weight: u32,
-    /// The percentage of its [`StoredCeiling`].
+    /// The percentage of the [`StoredCeiling`] that the leader has stored for the target; `None` if there is
+    /// none.
     pub stored: Option<u8>,
 }
 
-/// The limits of a target, each from 0 to 1.
+/// The limits on the lookups of a target, one for each row of the table in the module documentation. Each is
+/// between 0 (accepts no lookups) and 1 (accepts all), and [`Ceiling::value`] is the lowest.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Ceiling {
     pub drain: f64,
@@ -57,18 +62,19 @@ pub struct Ceiling {
 }
 
 impl TargetStatus {
-    /// Returns whether it has an instance that can answer.
+    /// Returns whether the target is reachable and has at least one healthy instance.
     pub fn is_usable(&self) -> bool {
         self.reachable && self.count.healthy > 0
     }
 
-    /// Returns whether it meets `min_healthy`.
+    /// Returns whether the target is reachable and meets `min_healthy`.
     pub fn is_sufficient(&self, policy: &FailoverPolicy) -> bool {
         self.reachable && policy.min_healthy.fulfilment(self.count, self.normal) >= 1.0
     }
 
-    /// Returns whether it meets `return_healthy`, and can take lookups back. With `spill`, it may be smaller than
-    /// `min_healthy` for good.
+    /// Returns whether the target has recovered enough to take lookups back: it meets both `return_healthy`
+    /// and `min_healthy`. With `spill`, one healthy instance replaces `min_healthy`, because the target may
+    /// be smaller than that minimum by design.
     pub fn is_complete(&self, policy: &FailoverPolicy) -> bool {
         let may_answer = if policy.spill { self.is_usable() } else { self.is_sufficient(policy) };
         may_answer && self.health(policy) >= 1.0
@@ -80,7 +86,8 @@ impl TargetStatus {
         Self { count: InstanceCount { total, total_weight, ..InstanceCount::default() }, ..self }
     }
 
-    /// Returns the status without any limit. A target that never had instances still has none.
+    /// Returns the status that the target would have if nothing limited it: reachable, not drained, and at
+    /// its normal capacity. A target that never had instances still has none.
     pub fn intact(self) -> Self {
         let normal = self.normal;
         let mean = self.count.total_weight.checked_div(self.count.total as u64).unwrap_or(1);
@@ -93,7 +100,8 @@ impl TargetStatus {
         Self { stored: stored.map(|ceiling| ceiling.percent), ..self }
     }
 
-    /// Returns how much of `return_healthy` it meets.
+    /// Returns the healthy capacity divided by the capacity that `return_healthy` requires. With a normal
+    /// capacity of 10 and 80 %, a healthy capacity of 6 gives 6 / 8 = 0.75, and one of 10 gives 1.25.
     fn health(&self, policy: &FailoverPolicy) -> f64 {
         let required = self.normal * u64::from(policy.return_healthy.0);
         (self.count.healthy_weight * 100) as f64 / required.max(1) as f64
@@ -128,7 +136,7 @@ impl Ceiling {
         self.damage().min(self.drain).min(self.stored)
     }
 
-    /// Returns the lowest of the limits that come from failures.
+    /// Returns the lowest limit that a present failure causes, leaving out the drain and the stored ceiling.
     pub fn damage(&self) -> f64 {
         self.reach.min(self.instances).min(self.degraded).min(self.path).min(self.errors)
     }
@@ -148,7 +156,12 @@ impl Ceiling {
     }
 }
 
-/// Returns the ceilings of all targets. The first one is the requested target.
+/// Returns the ceilings of all targets, including the limits that depend on the other targets. `targets[0]`
+/// is the requested target.
+///
+/// A degraded target, or one with errors, still answers, so it keeps the lookups that its substitutes cannot
+/// carry. If its normal capacity is 10, `return_healthy` is 80 %, and the substitute has a capacity of 6, it
+/// keeps at least 1 - 6 / 8 = 25 %.
 pub fn ceilings(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<Ceiling> {
     let mut ceilings = Vec::from_iter(targets.iter().map(|target| Ceiling::of(policy, target)));
     let own = ceilings.clone();
@@ -173,7 +186,8 @@ pub fn ceilings(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<Ceilin
     ceilings
 }
 
-/// Returns the capacity that the lookups of a degraded target, or of one with errors, would go to.
+/// Returns the capacity (a sum of weights) that the `others` offer for the lookups of a target that is
+/// degraded or has errors; 0 if none of them accepts all lookups.
 fn carried<'a>(
     policy: &FailoverPolicy,
     others: impl Iterator<Item = (&'a TargetStatus, &'a Ceiling)>,
@@ -187,7 +201,8 @@ fn carried<'a>(
             .map(|(capacity, _)| capacity)
             .sum();
     }
-    // Each target gets some, up to the first one that accepts all. The smallest of them sets the limit.
+    // The lookups pass through the targets in order, up to the first that accepts all. Each of these gets
+    // some, so the smallest one sets the limit.
     let mut smallest = u64::MAX;
     for (capacity, accepts_all) in receivers {
         smallest = smallest.min(capacity);

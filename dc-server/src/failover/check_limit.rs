@@ -10,7 +10,12 @@ use topology::Datacenter;
 
 use super::{decision::Candidate, view::FederationView};
 
-/// Returns the record of a service if its checks are ignored. `failing_percent` calls [`failing_percent`].
+/// Returns the record to store for a service whose requested instances must answer although their checks
+/// fail; `None` if the checks apply as usual. `known` is the present record.
+///
+/// The protection begins when a service falls below `min_healthy` and at least half of its recently healthy
+/// instances fail their checks, while the federation exceeds `max_failing`. `failing_percent` is a closure
+/// because [`failing_percent()`] visits all services, and is rarely needed.
 pub(super) fn ignoring_checks(
     view: &FederationView,
     policy: &FailoverPolicy,

@@ -40,18 +40,20 @@ use super::{
 #[derive(Debug, Clone)]
 pub struct Decision {
     pub plan: FailoverPlan,
-    /// `None` for a service.
+    /// The prepared query that is executed; `None` for a lookup of a service.
     pub query: Option<QuerySpec>,
-    /// The targets that mattered, in order of preference, with the instances that match the lookup.
+    /// The targets in order of preference, each with the count of its instances that match the lookup. Only
+    /// the requested target is listed if the decision did not need the others.
     pub candidates: Vec<Candidate>,
     /// The candidates that answer. If none can, the requested target answers with its failed instances.
     pub parts: Vec<TargetPart>,
     pub reason: Reason,
-    /// The percentage of the lookups that other targets answer than usual.
+    /// The percentage of the lookups that go to other targets than they would if all targets were intact.
     pub moved: u8,
-    /// The positions of the candidates whose ceilings move lookups, with these ceilings.
+    /// The ceilings that take lookups away from their targets, each with the target's index in `candidates`.
     pub limited: Vec<(usize, Ceiling)>,
-    /// How many targets of the plan were read. The others do not affect the decision.
+    /// How many targets at the start of the plan were evaluated. Changes of later targets cannot affect the
+    /// decision, so the cache ignores them.
     pub targets_read: usize,
 }
 
@@ -59,7 +61,7 @@ pub struct Decision {
 #[derive(Debug, Clone)]
 pub struct Candidate {
     pub target: FailoverTarget,
-    /// The name in records and messages.
+    /// The name of the target in records and messages, such as `web in dc2`.
     pub name: Text,
     pub status: TargetStatus,
     pub stored: Option<StoredCeiling>,
@@ -68,9 +70,9 @@ pub struct Candidate {
 /// A candidate that answers.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct TargetPart {
-    /// Its position among the candidates.
+    /// The index of the target in [`Decision::candidates`].
     pub target: usize,
-    /// Above 0, and at most 1.
+    /// The part of the lookups that the target answers: above 0, and at most 1.
     pub share: f64,
 }
 
@@ -118,7 +120,7 @@ pub enum Reason {
     /// There is no instance, but a datacenter without a mirror may have some.
     #[display("there is no mirror of a datacenter yet")]
     NoMirror,
-    /// From a server of another version.
+    /// A reason that this version does not know, or that a server of another version has not sent.
     #[default]
     #[serde(other)]
     #[display("the servers of the callers have another version")]
@@ -132,12 +134,13 @@ pub struct AnsweringInstances {
     pub datacenter: Datacenter,
     /// Differs from the requested service if a resolver names another one.
     pub service: Text,
-    /// Number of instances that get lookups, at least 1. A single answer may have fewer.
+    /// The number of instances that get lookups, at least 1. The answer for a single agent may list fewer.
     pub instances: usize,
-    /// The sum of their weights; 0 if a server of version 0.1 has answered.
+    /// The sum of the weights of these instances; 0 if a server of version 0.1 has answered.
     #[serde(default)]
     pub weight: u64,
-    /// Their percentage of the lookups; `None` from servers before 0.4, and behind routers and splitters.
+    /// The percentage of the lookups that these instances get; `None` from servers before 0.4, and behind
+    /// routers and splitters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share: Option<u8>,
 }
@@ -195,8 +198,8 @@ impl Decision {
         self.parts.iter().map(|part| (&self.candidates[part.target].target, part.share))
     }
 
-    /// Returns whether the instances that answer replace the requested ones, or share their lookups. Then they
-    /// must pass all checks.
+    /// Returns whether any target but the requested one answers. The answer then only has instances that pass
+    /// all checks.
     pub fn has_substitutes(&self) -> bool {
         self.parts.iter().any(|part| part.target != 0)
     }
@@ -212,7 +215,7 @@ impl Decision {
         let group = |part: &TargetPart| {
             let Candidate { target, status, .. } = &self.candidates[part.target];
             let count = status.count;
-            // A query has its own rule for checks, which `healthy` follows.
+            // For a prepared query, `healthy` is already counted by the query's own rule for checks.
             let only_healthy =
                 passing || target.only_passing || self.has_substitutes() || self.query.is_some();
             let (all, weight) = match only_healthy && !self.ignores_checks() {
@@ -237,8 +240,8 @@ impl Decision {
         is_requested && self.candidates[0].target.is_all_of(service)
     }
 
-    /// Returns the number of reachable targets before one that answers, or of all substitutes if it has no
-    /// instance.
+    /// Returns the field `Failovers` of a prepared query: the number of reachable candidates before the one
+    /// at index `answering`. If that candidate has no usable instance either, all substitutes count as tried.
     pub fn failovers(&self, answering: usize) -> usize {
         if !self.candidates[answering].status.is_usable() {
             return self.candidates.len() - 1;
@@ -267,12 +270,13 @@ impl TargetPart {
 }
 
 impl AnsweringInstances {
-    /// Returns the sum of their weights, as far as it is known.
+    /// Returns the sum of the weights of the instances, or their number if the server has sent no weights.
     pub fn capacity(&self) -> f64 {
         (if self.weight == 0 { self.instances as u64 } else { self.weight }) as f64
     }
 
-    /// Returns their part of the lookups that `all` groups answer, from 0 to 1.
+    /// Returns this group's part of the lookups that `all` groups answer, from 0 to 1. Capacities stand in
+    /// for shares that are not known.
     pub fn share_among(&self, all: &[Self]) -> f64 {
         let size = |group: &Self| group.share.map_or_else(|| group.capacity(), f64::from);
         size(self) / all.iter().map(size).sum::<f64>()
@@ -284,10 +288,12 @@ impl AnsweringInstances {
 struct Evaluation<'a> {
     view: &'a FederationView,
     plan: &'a FailoverPlan,
-    /// Which instances count; `None` for all.
+    /// The tags and filter that instances must match to count; `None` counts all instances.
     filter: Option<&'a InstanceFilter>,
+    /// The stored failover of the service; `None` decides without stored ceilings, and so without a hold-down
+    /// time.
     record: Option<&'a ServiceFailover>,
-    /// Whether the lookup asks for the targets that would answer next.
+    /// Whether the lookup asks for the targets that would answer if the present ones failed.
     is_standby: bool,
 }
 
@@ -304,6 +310,8 @@ impl Outcome {
         Self { parts: vec![TargetPart::REQUESTED], reason, moved: 0, limited: Vec::new() }
     }
 
+    /// Divides the lookups among targets with these statuses. The reason is a placeholder that the caller
+    /// replaces.
     fn of(policy: &FailoverPolicy, statuses: &[TargetStatus]) -> Self {
         let shares = divide(policy, statuses);
         let mut limited = Vec::from_iter(ceilings(policy, statuses).into_iter().enumerate());
@@ -323,6 +331,8 @@ impl Outcome {
 }
 
 impl Evaluation<'_> {
+    /// Returns the evaluated candidates and who answers. In the common case that the requested target answers
+    /// alone, the other targets are not counted at all.
     fn run(self) -> Result<(Vec<Candidate>, Outcome), RpcError> {
         let policy = &self.plan.policy;
         let requested = self.candidate(&self.plan.targets[0])?;
@@ -366,7 +376,8 @@ impl Evaluation<'_> {
             count,
             normal: self.normal(target, count, stored.as_ref())?,
             reachable: health.accepts_requests() && self.has_gateways(dc)?,
-            // Missing servers or an old mirror are not missing instances.
+            // A datacenter that only lacks a server or has an old mirror keeps its lookups: its instances
+            // still work.
             is_degraded: matches!(
                 health,
                 DatacenterHealth::Degraded(
@@ -384,7 +395,9 @@ impl Evaluation<'_> {
         Ok(Candidate { target: target.clone(), name, status, stored })
     }
 
-    /// Returns the normal capacity of the instances that `count` is about.
+    /// Returns the normal capacity of the instances that `count` covers. The first known value counts: the
+    /// capacity in the stored ceiling, the history of the service, or the weights of the registered
+    /// instances.
     fn normal(
         self,
         target: &FailoverTarget,
@@ -393,7 +406,9 @@ impl Evaluation<'_> {
     ) -> Result<u64, RpcError> {
         let dc = target.datacenter(self.view);
         if target.selection.connect {
-            // The history and the record are about the service. The same part of its proxies is missing.
+            // The history and the record count instances, not proxies, so assume that the same part of the
+            // proxies is missing. With a normal capacity of 10, and 5 registered instances with 5 proxies, 10
+            // proxies are normal.
             let mut service = target.clone();
             service.selection.connect = false;
             let instances = self.view.count(dc, &service.count_lookup(self.filter))?;
@@ -405,7 +420,7 @@ impl Evaluation<'_> {
         let is_intact = count.healthy == count.total && count.total > 0;
         let settled = history.get(dc, &service).filter(|_| is_intact).map(|it| it.settled_size());
         let stored = stored.map(|stored| stored.normal.min(settled.unwrap_or(u64::MAX)));
-        // The history is about all instances of a service, and a restart forgets it.
+        // The history only knows whole services, so it says nothing about a subset or a filter.
         let is_whole = self.filter.is_none() && target.selection == Default::default();
         let normal =
             stored.or_else(|| history.normal(dc, &service).filter(|_| is_whole)).unwrap_or(0);
@@ -415,7 +430,7 @@ impl Evaluation<'_> {
 
     /// Returns whether the mesh gateways work that callers need to reach a datacenter.
     fn has_gateways(self, dc: &Datacenter) -> Result<bool, RpcError> {
-        // Without a mirror, it is not known.
+        // Without a mirror, the gateways of a datacenter are assumed to work.
         let works = |dc| {
             let count = self.view.count(dc, &gateway_lookup(dc == self.view.home()))?;
             Ok::<_, RpcError>(count.healthy > 0 || self.view.state(dc).is_none())
@@ -428,6 +443,8 @@ impl Evaluation<'_> {
         })
     }
 
+    /// Returns the one reason that best explains an outcome. Reasons why lookups cannot move come first, then
+    /// a drain, then the ceiling of the most preferred target that has lost lookups.
     fn reason(self, candidates: &[Candidate], Outcome { parts, limited, .. }: &Outcome) -> Reason {
         let (view, policy) = (self.view, &self.plan.policy);
         let answering = || parts.iter().map(|part| candidates[part.target].status);

@@ -33,11 +33,13 @@ use wan_federation::{
     health::timeline::{TimelineEventKind, TimelineNote},
 };
 
-/// A change usually needs a heartbeat in each direction and a check of the other leader: 1.5 s.
+/// How long a command waits for all healthy datacenters to store its change. That usually takes 1.5 s: a
+/// heartbeat in each direction, and one check by the remote leader.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(3);
 const SPREAD_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Stores drains in this datacenter. The others learn of them from its row of the reachability matrix.
+/// Stores drains in this datacenter. The other datacenters learn of them from this datacenter's row of the
+/// reachability matrix.
 pub async fn store(raft: &Raft, drains: Vec<DatacenterDrain>) -> Result<(), RpcError> {
     let command = LogCommand::new(None, &WriteOp::SetDrains { drains });
     let written = raft.write(command).await;
@@ -58,7 +60,8 @@ pub async fn wait_until_spread(federation: &Federation, drain: &DatacenterDrain)
     }
 }
 
-/// Adds an event to the timeline. Only its details may name services.
+/// Adds an event about a drain to the timeline. Only `details` may name services, because `text` is also
+/// shown to tokens that may not read them.
 pub async fn record(federation: &Federation, dc: &Datacenter, text: String, details: &str) {
     let note = TimelineNote::with_details(dc, TimelineEventKind::Drain, text, details);
     // Fails only when the server stops.

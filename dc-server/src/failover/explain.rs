@@ -29,8 +29,8 @@ use crate::{
     },
 };
 
-/// Cost of explaining where the lookups of a service go, expressed in encoded bytes: its instances are
-/// counted for each target.
+/// The estimated cost of the forecast for one service, which counts the instances of each target. The unit is
+/// bytes of an encoded answer, by which the query engine judges all its work.
 const SERVICE_COST: usize = 16 * 1024;
 
 impl FailoverRequests {
@@ -94,7 +94,8 @@ impl FailoverRequests {
         services * SERVICE_COST
     }
 
-    /// Combines the forecasts of all datacenters. Returns whether services were hidden.
+    /// Asks all datacenters for their forecasts and combines them. Also returns whether services were hidden
+    /// from the token.
     async fn failover_report(
         &self,
         request: &RpcRequest,
@@ -157,7 +158,8 @@ impl FailoverRequests {
         self.context.queries.run(&client, cost, combine).await
     }
 
-    /// Returns the complete report about the loss of a datacenter.
+    /// Returns the report about the loss of a datacenter, with all services, whatever the request's token may
+    /// read.
     pub(crate) async fn loss_report(
         &self,
         request: &RpcRequest,
@@ -182,8 +184,8 @@ impl FailoverRequests {
         known.any(|(name, verdict)| name == *dc && verdict.health == DatacenterHealth::Lost)
     }
 
-    /// Returns the datacenters with a drain that are no members of the federation. They have left to be
-    /// switched off, or all servers that knew them have restarted since.
+    /// Returns the datacenters that have an active drain but are not members of the federation. Either they
+    /// have left to be switched off, or all servers that knew them have restarted since.
     pub(crate) fn absent_drained_datacenters(&self) -> Vec<Datacenter> {
         let view = self.failover.view();
         let drained =

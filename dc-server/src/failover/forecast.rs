@@ -37,7 +37,7 @@ use crate::context::access::{HIDDEN, engine::RequestAccess};
 #[serde(rename_all = "PascalCase")]
 pub struct DatacenterForecast {
     pub datacenter: Datacenter,
-    /// Services that are registered there or reached through a policy, by name.
+    /// The services that are registered in this datacenter or reached through a policy, sorted by name.
     pub services: Vec<ServiceForecast>,
     /// Lookups that are in use, and go to other datacenters than those of their whole service.
     #[serde(default)]
@@ -61,35 +61,36 @@ pub struct ServiceForecast {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Answers {
-    /// What it selects, such as `tag primary`; empty for the whole service.
+    /// What the lookup selects, such as `tag primary`; empty for the whole service.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub lookup: String,
     /// Whether a failover policy or a resolver applies.
     pub policy: bool,
     /// Instances that answer now.
     pub now: Vec<AnsweringInstances>,
-    /// Why they do.
+    /// Why the instances in `now` answer.
     #[serde(default)]
     pub reason: Reason,
-    /// The percentage of the lookups that other targets answer than usual.
+    /// The percentage of the lookups that go to other targets than they would if all targets were intact.
     #[serde(default)]
     pub moved: u8,
-    /// The causes of that.
+    /// The ceilings that have moved these lookups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ceilings: Vec<TargetCeiling>,
     /// The targets of the policy whose path checks fail, whether they answer now or not.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_paths: Vec<FailedPath>,
-    /// Set if lookups have left a better target, and the leader has recorded that.
+    /// What the return of the lookups waits for; `None` unless the leader has stored a ceiling for a target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_return: Option<PendingReturn>,
     /// Instances that would answer if the given datacenters were lost.
     pub then: Vec<AnsweringInstances>,
-    /// The same if they were drained; `None` if there are none, or from a server of version 0.2.
+    /// Who would answer if the given datacenters were drained instead of lost; `None` if no datacenters are
+    /// given, or from a server of version 0.2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drained: Option<DrainedAnswer>,
-    /// Whether the instances are the proxies of the service: if none of them would remain, if the
-    /// service only has proxies, or if it has a router or a splitter.
+    /// Whether the counted instances are the proxies of the service. A forecast shows proxies if the loss
+    /// would leave none of them, if the service only has proxies, or if it has a router or a splitter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub proxies: bool,
     /// The shares of the last hour. Only in answers about the present state of a single service.
@@ -127,7 +128,9 @@ pub struct FailedPath {
 /// The sum of the weights of the instances without a critical check, by service and datacenter.
 pub type AvailableWeights = BTreeMap<Text, BTreeMap<Datacenter, u64>>;
 
-/// Returns the forecast for the callers of a view, for one service or all. `used` are their lookups.
+/// Returns where the lookups of the view's callers go now, and would go without the `lost` datacenters, for
+/// one service or all. `used` are the lookups with tags, subsets or queries that these callers have sent
+/// recently.
 pub fn forecast(
     view: &FederationView,
     service: Option<&Text>,
@@ -181,7 +184,7 @@ pub fn available_weights(
 
 impl DatacenterForecast {
     /// Removes services that a token may not read, and instances that it may not read in their own
-    /// datacenter. Returns whether there were any.
+    /// datacenter. Returns whether anything was hidden.
     pub fn retain_visible(&mut self, access: &RequestAccess) -> bool {
         let mut has_hidden = false;
         let mut is_visible = |dc: &Datacenter, service: &Text| {
@@ -216,7 +219,8 @@ impl DatacenterForecast {
 }
 
 impl ServiceForecast {
-    /// Returns whether there are instances, here or where lookups go.
+    /// Returns whether the service is worth listing: it has instances in the callers' datacenter or where its
+    /// lookups go.
     fn has_instances(&self) -> bool {
         self.registered > 0
             || self.is_redirected_to_lost
@@ -231,6 +235,7 @@ impl Answers {
         !self.now.is_empty() && self.then.is_empty()
     }
 
+    /// Returns whether instances in `dc` answer the lookup now.
     pub fn uses(&self, dc: &Datacenter) -> bool {
         self.now.iter().any(|group| group.datacenter == *dc)
     }
@@ -240,7 +245,7 @@ impl Answers {
         self.ceilings.iter().any(|it| it.datacenter == *dc && it.reason == Reason::Drained)
     }
 
-    /// Returns the datacenters that answer in each view.
+    /// Returns the datacenters that answer now, after the loss, and after the drain.
     fn places(&self) -> [BTreeSet<&Datacenter>; 3] {
         let drained = self.drained.as_ref().map_or(&[][..], |it| &it.instances);
         [&*self.now, &self.then, drained].map(|all| all.iter().map(|it| &it.datacenter).collect())
@@ -249,12 +254,15 @@ impl Answers {
 
 struct Views<'a> {
     now: &'a FederationView,
-    /// After the loss, and after the drain.
+    /// The view after the loss of the given datacenters, and the view after their drain; `None` if none are
+    /// given.
     changed: Option<(FederationView, FederationView)>,
 }
 
 impl Views<'_> {
-    /// Returns the forecast for the instances of a service, or for its proxies if that says more.
+    /// Returns the forecast for the instances of a service. Returns the forecast for its proxies instead if
+    /// only proxies answer now, or if instances would remain but the proxies would not or follow a router or
+    /// splitter.
     fn whole_service(&self, name: &Text) -> Result<ServiceForecast, RpcError> {
         let plain = self.subject(&FailoverSubject::service(name))?.unwrap_or_default();
         let proxies = FailoverSubject::proxies(name, TargetSelection::default());
@@ -269,8 +277,8 @@ impl Views<'_> {
         Ok(if is_decisive && !mesh.answers.now.is_empty() { mesh } else { plain })
     }
 
-    /// Returns the instances of all targets. A service would be unavailable if a route lost the instances
-    /// of all its splits.
+    /// Adds up the forecasts for all targets of a service's routes. `then` is empty, which means unavailable,
+    /// if any route would lose the instances of all its splits.
     fn routes(&self, routes: &[Route]) -> Result<Answers, RpcError> {
         let mut targets = BTreeMap::new();
         for split in routes.iter().flat_map(|route| &route.splits) {
@@ -308,7 +316,7 @@ impl Views<'_> {
         })
     }
 
-    /// Returns `None` for a query that does not exist.
+    /// Returns the forecast for one lookup; `None` for a prepared query that does not exist.
     fn subject(&self, subject: &FailoverSubject) -> Result<Option<ServiceForecast>, RpcError> {
         let view = self.now;
         let Some(decision) = decide(view, subject)? else { return Ok(None) };
@@ -321,10 +329,11 @@ impl Views<'_> {
             // The clients are lost with their datacenter.
             let decision =
                 decide(lost, subject)?.filter(|_| lost.health(lost.home()).accepts_requests());
-            then = decision.map(|it| it.answering(lost, passing)).unwrap_or_default();
-            drained = decide(assumed, subject)?.map(|it| DrainedAnswer {
-                instances: it.answering(assumed, passing),
-                reason: it.reason,
+            then =
+                decision.map(|after_loss| after_loss.answering(lost, passing)).unwrap_or_default();
+            drained = decide(assumed, subject)?.map(|after_drain| DrainedAnswer {
+                instances: after_drain.answering(assumed, passing),
+                reason: after_drain.reason,
             });
         }
         let has_resolver = view.rules().config_entries().resolver(&service).is_some();
@@ -392,7 +401,8 @@ fn routes(view: &FederationView, service: &Text) -> Vec<Route> {
     if chain.is_routed() { chain.routes() } else { Vec::new() }
 }
 
-/// Returns one group for each service in each datacenter.
+/// Merges groups of the same service and datacenter by adding up their instances and weights. Shares are
+/// dropped.
 fn add_up<'a>(groups: impl Iterator<Item = &'a AnsweringInstances>) -> Vec<AnsweringInstances> {
     let mut sums = BTreeMap::new();
     for group in groups {

@@ -18,13 +18,13 @@ pub(crate) fn hide_in_findings(dc: &Datacenter, findings: &mut [Finding], access
         if finding.rule == ReadinessRule::Path
             && (is_hidden || !access.here().allows_all(Resource::Node, Access::Read))
         {
-            // It names addresses and nodes.
+            // The text of a failed path names addresses and nodes.
             "callers cannot reach instances that would take over".clone_into(&mut finding.text);
         }
         if is_hidden {
             finding.subject = HIDDEN.into();
             if finding.rule == ReadinessRule::Nowhere {
-                // It may name tags and queries.
+                // The text of this finding may name tags and prepared queries.
                 "has lookups that cannot move".clone_into(&mut finding.text);
             }
         }

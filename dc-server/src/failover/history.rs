@@ -19,14 +19,17 @@ use state::{
 };
 use topology::Datacenter;
 
-/// Longer than most deployments pause, and than a scheduler needs to replace instances.
+/// How long a smaller size must last to become the normal capacity. This is longer than most deployments
+/// pause, and than a scheduler needs to replace instances.
 pub const SETTLING_TIME: Duration = Duration::from_secs(10 * 60);
 
-/// The highest numbers are kept for the current period, and for enough earlier ones to cover the settling time.
+/// The number of periods whose extreme values are kept: the current one, and five of two minutes that cover
+/// the settling time. A value is therefore forgotten after 10 to 12 minutes.
 const PERIODS: usize = 6;
 const PERIOD: Duration = Duration::from_secs(SETTLING_TIME.as_secs() / (PERIODS as u64 - 1));
 
-/// Cheap to clone.
+/// The recent capacity of each service in each datacenter. Clones share their data, so each view can have
+/// one.
 #[derive(Debug, Clone, Default)]
 pub struct HealthHistory {
     services: OrdMap<(FoldedKey, Datacenter), RecentHealth>,
@@ -38,21 +41,26 @@ pub struct HealthHistory {
 #[derive(Debug, Default)]
 pub struct HistoryWriter {
     pub history: HealthHistory,
-    /// The catalogs at the last update, with their lineages.
+    /// The catalog of each datacenter at the last update, to find the services that have changed since. A
+    /// catalog is only compared with one of the same lineage, which is stored beside it.
     catalogs: BTreeMap<Datacenter, (u64, Catalog)>,
     period_began: Duration,
 }
 
+/// The present and recent capacity of one service in one datacenter.
 #[derive(Debug, Clone, Copy)]
 pub struct RecentHealth {
     count: InstanceCount,
     /// When the healthy capacity has last changed.
     changed_at: Duration,
-    /// The normal capacity at that time, and since when it was normal.
+    /// The normal capacity as of `changed_at`, and the time since which it has been normal.
+    /// [`Self::normal_at`] returns the present value.
     normal: (u64, Duration),
-    /// The lowest healthy capacity in each period, the current one first. Unknown ones have 0.
+    /// The lowest healthy capacity in each period, the current one first. Periods that were not fully
+    /// observed have 0, so that they cannot raise the normal capacity.
     lowest: [u64; PERIODS],
-    /// The highest registered capacity in each period. Unknown ones have the maximum.
+    /// The highest registered capacity in each period. Periods before the service was first seen have
+    /// `u64::MAX`, so that they cannot lower the normal capacity.
     registered: [u64; PERIODS],
     /// The highest number of healthy instances in each period.
     healthy: [usize; PERIODS],
@@ -83,8 +91,8 @@ impl HistoryWriter {
         self.catalogs.insert(dc.clone(), (state.lineage(), state.catalog().clone()));
     }
 
-    /// Forgets numbers that are too old. Returns the services whose settled size has changed. Call it before the
-    /// updates.
+    /// Begins a new period if one is due, which forgets the oldest one. Returns the services whose settled
+    /// size has changed. Call it before [`Self::update`], so that new counts go into the new period.
     pub fn expire(&mut self, now: Duration) -> BTreeSet<FoldedKey> {
         let mut changed = BTreeSet::new();
         self.history.now = now;
@@ -105,7 +113,8 @@ impl HistoryWriter {
         changed
     }
 
-    /// Accepts a smaller size of a service, because an operator says so. Returns whether it is smaller.
+    /// Lowers the normal capacity of a service to `size` at once, because an operator has accepted that size.
+    /// Returns whether the capacity was higher before.
     pub fn accept_size(&mut self, dc: &Datacenter, service: &FoldedKey, size: u64) -> bool {
         let health = self.history.services.get_mut(&(service.clone(), dc.clone()));
         let Some(health) = health.filter(|health| size < health.normal.0) else { return false };
@@ -129,8 +138,12 @@ impl HealthHistory {
         self.services.iter().map(|((service, dc), health)| (service, dc, health.count))
     }
 
-    /// Returns the percentage of the instances that count which health checks alone have
-    /// removed in the last minutes, or longer ago if `recorded` returns the earlier number of a service.
+    /// Returns the percentage of the recently healthy instances that health checks alone have removed.
+    /// `counts` selects the services to include. `recorded` returns a service's healthy instances from before
+    /// a failure that is older than the history, or 0.
+    ///
+    /// Example: two services had 10 healthy instances each. One now has 4 healthy and 5 failing instances,
+    /// and has lost one with its node. The result is 5 / 20 = 25 %.
     pub fn failing_percent(
         &self,
         counts: impl Fn(&Datacenter, &FoldedKey) -> bool,
@@ -154,7 +167,8 @@ impl RecentHealth {
         Self { count, changed_at: now, normal, lowest, registered, healthy }
     }
 
-    /// Returns the highest registered capacity within the settling time.
+    /// Returns the highest registered capacity within the settling time; `u64::MAX` until the service has
+    /// been observed for that long.
     pub fn settled_size(&self) -> u64 {
         self.registered.into_iter().max().unwrap_or(0)
     }
@@ -164,6 +178,11 @@ impl RecentHealth {
         self.healthy.into_iter().max().unwrap_or(0)
     }
 
+    /// Returns the normal capacity at `now`, and since when it has been normal.
+    ///
+    /// A larger healthy capacity becomes normal once it has lasted as long as the previous one had, at most
+    /// [`SETTLING_TIME`]. If a service has 10 for three minutes and then grows to 20, then 20 is normal three
+    /// minutes later.
     fn normal_at(&self, now: Duration) -> (u64, Duration) {
         let (normal, since) = self.normal;
         let required = self.changed_at.saturating_sub(since).min(SETTLING_TIME);
@@ -185,7 +204,8 @@ impl RecentHealth {
     }
 
     fn begin_period(&mut self) {
-        // A service that has grown may never keep one size for long.
+        // A growing service may never keep one size for long, so the lowest capacity of all periods becomes
+        // normal, too.
         let lasting = self.lowest.into_iter().min().unwrap_or(0);
         self.lowest.rotate_right(1);
         self.registered.rotate_right(1);

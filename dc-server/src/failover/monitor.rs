@@ -27,7 +27,7 @@ pub(super) struct ChangeWatcher {
     changed: Vec<BoxFuture<'static, ()>>,
     /// When to check again even without a notification.
     retry_at: Option<Instant>,
-    /// Keeps the registrations alive.
+    /// The watches behind `changed`. Dropping a watch would end its notifications.
     watches: Vec<StateWatch>,
 }
 
@@ -53,7 +53,8 @@ impl ChangeWatcher {
 }
 
 impl Failover {
-    /// Waits until the index differs from the one that the client has seen, and the answer is known.
+    /// Waits until the index of the decision differs from `blocking.index`, or the wait time ends. A decision
+    /// that lacks a mirror does not end the wait, because its answer would be an error.
     pub(super) async fn wait(
         self: &Arc<Self>,
         request: LookupRequest<'_>,
@@ -78,13 +79,15 @@ impl Failover {
         Ok(())
     }
 
+    /// Returns when a blocking query times out. Jitter keeps clients from all asking again at the same
+    /// moment.
     pub(super) fn wait_end(&self, blocking: Blocking) -> Instant {
         let seed = self.jitter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         Instant::now() + with_jitter(blocking.wait, seed)
     }
 
-    /// Registers for all changes that can affect the decision. Must be called before the state is
-    /// read.
+    /// Registers for all changes that can affect the decision. Call it before reading the state, or a change
+    /// in between would be missed.
     pub(super) fn watch_changes(&self, key: &DecisionKey) -> Result<ChangeWatcher, RpcError> {
         let mut watcher = self.watch_rules(key.subject.topics());
         let view = self.view_for(&mut self.states(), key.remote_caller.as_ref())?;
@@ -96,7 +99,8 @@ impl Failover {
         Ok(watcher)
     }
 
-    /// The same for the decisions of all services.
+    /// Registers for all changes that can affect the decision for any service, for answers that list the
+    /// catalog.
     pub(super) fn watch_catalogs(&self) -> ChangeWatcher {
         let mut watcher = self.watch_rules(vec![WatchTopic::Drains]);
         for dc in self.view().datacenters() {

@@ -25,10 +25,10 @@ use crate::metrics::FailoverMetrics;
 /// thousands, which would displace other events. The others share one event for each reason.
 const EVENTS_MAX: usize = 20;
 
-/// Number of services between two pauses for other tasks.
+/// Number of services to process before yielding to other tasks.
 const BATCH_LEN: usize = 256;
 
-/// The values of the label `reason`.
+/// The reasons that the gauge of moved lookups reports, each with its value of the label `reason`.
 const METRIC_REASONS: [(Reason, &str); 7] = [
     (Reason::TooFewHealthy, "too-few-healthy"),
     (Reason::Unreachable, "unreachable"),
@@ -45,8 +45,10 @@ pub(super) struct MoveReporter {
     metrics: FailoverMetrics,
 }
 
+/// Where the lookups of a service go, as last told to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Move {
+    /// The percentage of the lookups that have left their usual targets.
     percent: u8,
     reason: Reason,
     /// Who answers, such as `are answered by web in dc2`.
@@ -68,14 +70,17 @@ impl MoveReporter {
         self.metrics.limited.set(limited as f64);
     }
 
-    /// Called while this server is not the leader.
+    /// Forgets all reports and resets their gauges. Only the leader reports moves, so other servers call
+    /// this.
     pub(super) fn forget(&mut self) {
         if !std::mem::take(&mut self.moves).is_empty() {
             self.set_gauges();
         }
     }
 
-    /// Reports what has changed for the `checked` services. A new leader only reports the `written` ones.
+    /// Logs the moves of the `checked` services that differ from their last report, and adds them to the
+    /// timeline. A service without an earlier report is only announced if its record was just `written`, so
+    /// that a new leader does not repeat the events of its predecessor.
     pub(super) async fn report(
         &mut self,
         failover: &Failover,
@@ -101,7 +106,8 @@ impl MoveReporter {
             };
             let now = Move::of(&view, &decision);
             if is_followed
-                && before.is_none_or(|it| (it.percent, &it.answer) != (now.percent, &now.answer))
+                && before
+                    .is_none_or(|last| last.percent != now.percent || last.answer != now.answer)
             {
                 info!("lookups of {service} {now}");
                 events.push((service.clone(), now.clone()));

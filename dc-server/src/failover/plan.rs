@@ -29,13 +29,13 @@ use super::{
 };
 use crate::query::service_parts;
 
-/// Sorts by distance from the node that has the address of the client.
+/// The value of `near` that sorts instances by distance from the node that has the client's address.
 pub const NEAR_CLIENT: &str = "_ip";
 
 /// Instances of a service in one datacenter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailoverTarget {
-    /// `None` for the local datacenter.
+    /// The datacenter of the instances; `None` for the callers' own datacenter.
     pub dc: Option<Datacenter>,
     pub service: Text,
     pub selection: Selection,
@@ -53,7 +53,8 @@ pub struct FailoverPlan {
     pub gateway: GatewayMode,
 }
 
-/// Returns the plan of a lookup, and its prepared query if it has one; `None` if that does not exist.
+/// Returns the plan of a lookup, with its prepared query if it executes one; `None` if that query does not
+/// exist.
 pub fn plan_subject(
     view: &FederationView,
     subject: &FailoverSubject,
@@ -89,8 +90,9 @@ fn check_subset(entries: &impl ConfigEntries, target: &ServiceTarget) -> Result<
     Err(RpcError::Bad(format!("service {service:?} does not have a subset named {subset:?}")))
 }
 
-/// Returns the lookup that counts working mesh gateways as healthy. Callers have no alternative to those of
-/// their own datacenter, so these also work while their nodes are in maintenance mode.
+/// Returns the lookup that counts working mesh gateways as healthy. `is_of_callers` is set for the gateways
+/// of the callers' own datacenter: callers have no alternative to these, so they also count on nodes in
+/// maintenance mode.
 pub fn gateway_lookup(is_of_callers: bool) -> CatalogLookup {
     let mut lookup = FailoverTarget::local(MESH_GATEWAY.into()).count_lookup(None);
     lookup.selection.by_kind = true;
@@ -104,7 +106,8 @@ impl FailoverPlan {
         Self { policy, targets: deduplicate(targets), gateway: GatewayMode::None }
     }
 
-    /// Returns the parts of the catalogs that the status of the first targets depends on.
+    /// Returns the parts of the catalogs that a decision reads for the first `targets` targets of the plan:
+    /// their instances, and any mesh gateways on the route to them.
     pub fn catalog_parts(
         &self,
         view: &FederationView,
@@ -137,7 +140,8 @@ pub fn plan(
 ) -> FailoverPlan {
     let (requested, resolver) = start.resolve(entries);
     let local = target(home, &requested, resolver);
-    // The servers of other datacenters have other keys, locks and sessions.
+    // The service `consul` never fails over: the servers of other datacenters have other keys, locks and
+    // sessions.
     if requested.service.eq_ignore_ascii_case(CONSUL_SERVICE) {
         return FailoverPlan::new(FailoverPolicy::default(), [local].into_iter());
     }
@@ -151,8 +155,8 @@ pub fn plan(
     }
     let policy = default.cloned().unwrap_or_default();
     let dcs = match (default.map(|it| &it.to), &local.dc) {
-        // The resolver redirects to this datacenter on purpose, so the default policy does not
-        // apply.
+        // There is no default policy, or a resolver redirects to a remote datacenter on purpose, which the
+        // default policy must not override.
         (None, _) | (_, Some(_)) => Vec::new(),
         (Some(DatacenterPreference::These(dcs)), None) => dcs.clone(),
         (Some(DatacenterPreference::Nearest(limit)), None) => nearest(*limit),
@@ -237,7 +241,8 @@ impl FailoverTarget {
     }
 
     /// Tells whether the instances of this target, which are in `dc`, are shown with their WAN addresses.
-    /// `translate_wan` is the setting of this server, which applies to agents without it.
+    /// `translate_wan` is this server's `translate_wan_addrs`, which applies unless the request names the
+    /// datacenter outside of which it wants WAN addresses.
     pub fn shows_wan(&self, request: &Selection, dc: &Datacenter, translate_wan: bool) -> bool {
         match &request.wan_outside_of {
             Some(own) => own != dc,
@@ -283,7 +288,7 @@ impl FailoverTarget {
         matches!(subject, LookupSubject::Health { service, .. } if self.is_all_of(service))
     }
 
-    /// Tells whether it has all local instances of a service, and no others.
+    /// Tells whether the target consists of exactly the local instances of `service`, without a subset.
     pub fn is_all_of(&self, service: &str) -> bool {
         let is_whole = !self.only_passing && self.selection.filter.is_empty();
         self.dc.is_none() && is_whole && is_same_name(service, &self.service)
@@ -300,8 +305,9 @@ impl FailoverTarget {
         CatalogLookup { subject, selection, format: AnswerFormat::Json }
     }
 
-    /// Returns the node to sort by distance from. Nodes of the local datacenter have no distance to
-    /// those of another one.
+    /// Returns the node from which a prepared query sorts this target's instances by distance; empty for no
+    /// sorting. Remote targets are never sorted, because distances between nodes of different datacenters are
+    /// not known.
     fn near(&self, run: &PreparedQueryRun, requested: &Text) -> Text {
         let near = if requested.is_empty() { &self.selection.near } else { requested };
         match &**near {

@@ -17,25 +17,33 @@ use crate::query::{InstancePortion, PortionWeights};
 /// The highest weight for clients that may ignore weights. Templates pass it on to HAProxy, which accepts 256.
 const WEIGHT_MAX: f64 = 100.0;
 
-/// HAProxy divides the weights of SRV records by 256, so they are multiples of that.
+/// The factor for weights in SRV records. HAProxy divides these weights by 256, so they must be multiples of
+/// 256.
 const SRV_UNIT: u16 = 256;
+/// The highest weight for proxies and DNS. Multiplied by [`SRV_UNIT`], it still fits into the 16 bits of an
+/// SRV weight.
 const FINE_WEIGHT_MAX: f64 = 255.0;
 
-/// The highest ratio of the weights in different targets. It leaves 8 as the lowest weight, so that rounding
-/// changes a share by at most a sixteenth of itself.
+/// The highest ratio between the weights of instances in different targets; beyond it, some of the lighter
+/// instances are left out. The lowest weight is then about 255 / 32 = 8, so rounding changes a share by at
+/// most a sixteenth of itself.
 const WEIGHT_RATIO_MAX: f64 = 32.0;
 
-/// The standard deviation of a share from one agent to the next that is no reason for a shorter answer.
+/// How much a share may vary between the answers of different agents, as a standard deviation: 1.5 percentage
+/// points. Above this, [`even_len`] looks for a shorter answer that needs less rounding.
 const DEVIATION_MAX: f64 = 0.015;
 
 /// How the readers of an answer divide their requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Balancing {
-    /// By weights: proxies, and the DNS interface. They get all instances.
+    /// The readers follow weights, as proxies and the DNS interface do, so answers need not leave instances
+    /// out to carry the shares.
     Weights,
-    /// Evenly: load balancers that read the catalog. Some agents get no instance of a small share.
+    /// The readers treat all instances alike, as load balancers that read the catalog do, so the numbers of
+    /// instances carry the shares. Some agents get no instance of a small share.
     Instances,
-    /// Either way. Each answer has an instance of each target, so that its weights are exact.
+    /// The readers may or may not follow weights. The numbers of instances carry the shares, but each answer
+    /// has at least one instance of each target, so that its weights are exact.
     Unknown,
 }
 
@@ -51,8 +59,9 @@ impl Balancing {
     }
 }
 
-/// Returns the portion of each target, or `None` if this agent gets no instance of it. The shares add up
-/// to 1, and each target has a healthy instance.
+/// Returns the portion of each target's instances that one agent gets; `None` if it gets no instance of that
+/// target. `targets` has each target's share and instances: the shares must add up to 1, and each target must
+/// have a healthy instance. `seed` identifies the agent.
 pub(super) fn portions(
     targets: &[(f64, InstanceCount)],
     balancing: Balancing,
@@ -60,6 +69,8 @@ pub(super) fn portions(
     seed: u32,
 ) -> Vec<Option<InstancePortion>> {
     let numbers = numbers(targets, balancing, seed);
+    // Find the largest share of a single instance. It gets the highest weight, and all other weights scale
+    // with it.
     let heaviest = |((share, count), number): (&(f64, InstanceCount), &usize)| {
         let of_all = f64::from(count.weight_max) / count.healthy_weight.max(1) as f64;
         share * of_all.max(1.0 / (*number).max(1) as f64)
@@ -80,10 +91,13 @@ pub(super) fn portions(
 
 /// Returns how many instances of each target an answer has.
 fn numbers(targets: &[(f64, InstanceCount)], balancing: Balancing, seed: u32) -> Vec<usize> {
-    // The longest answer in which all instances get the same share.
+    // The length of the longest answer in which all instances get the same share. With shares of 75 and 25 %
+    // and 6 and 10 healthy instances, it is min(6 / 0.75, 10 / 0.25) = 8.
     let longest = targets.iter().map(|(share, count)| count.healthy as f64 / share);
     let longest = (longest.reduce(f64::min).unwrap_or(1.0) + EPSILON).floor();
     let even_len = even_len(targets, longest as usize) as f64;
+    // Lay the shares end to end from an offset between 0 and 1 that depends on the agent. Each target gets
+    // one instance for each whole number that it crosses, so rounding evens out over the agents.
     let mut position = f64::from((mix(seed.into()) >> 32) as u32) / 2_f64.powi(32);
     position = position.clamp(2.0 * EPSILON * even_len, 1.0 - 2.0 * EPSILON * even_len);
     let number = |(share, count): &(f64, InstanceCount)| {
@@ -100,8 +114,9 @@ fn numbers(targets: &[(f64, InstanceCount)], balancing: Balancing, seed: u32) ->
     targets.iter().map(number).collect()
 }
 
-/// Returns the length of an answer. It is up to half shorter than `longest` if its numbers then need less
-/// rounding: 9 and 1 instances carry 90 and 10 % for each agent, but 11 instances only on average.
+/// Returns the number of instances in an answer, between half of `longest` and `longest`. A shorter answer is
+/// chosen if it needs less rounding: 10 instances carry 90 and 10 % exactly for each agent, but 11 only on
+/// average.
 fn even_len(targets: &[(f64, InstanceCount)], longest: usize) -> usize {
     let deviation = |len: &usize| {
         let fractions = targets.iter().map(|(share, _)| (share * *len as f64).fract());

@@ -53,7 +53,8 @@ impl ProgressMemory {
     }
 }
 
-/// Returns the stored ceilings at the time `now`. The first candidate is the requested target.
+/// Returns the ceilings that the leader should store at the time `now`, and updates the timers in `memory`.
+/// The first candidate is the requested target.
 pub fn advance(
     policy: &FailoverPolicy,
     candidates: &[Candidate],
@@ -72,7 +73,8 @@ pub fn advance(
     for (at, candidate) in candidates.iter().enumerate() {
         let Some(mut stored) = next[at].take() else { continue };
         let shares = divide(policy, &statuses);
-        // If its lookups are forced on targets that wait for an operator, they leave them without one.
+        // If this failure pushes lookups onto targets that all wait for an operator, nobody has chosen those
+        // targets, so the lookups may return here without an operator.
         stored.may_return |= setbacks[at] && are_all_waiting(policy, candidates, &shares, at);
         let is_new = candidate.stored.is_none();
         next[at] = is_needed(policy, &statuses, &shares, at, &stored, is_new).then_some(stored);
@@ -84,11 +86,13 @@ pub fn advance(
     next.into_iter().flatten().collect()
 }
 
-/// Returns the hold-down time of a target.
+/// Returns the hold-down time of a target, which doubles with each relapse: a `hold_down` of 30 s becomes 60,
+/// 120 and at most 240 s.
 pub fn hold_down(policy: &FailoverPolicy, stored: &StoredCeiling) -> Duration {
     policy.hold_down.saturating_mul(1 << stored.relapses.min(RELAPSES_MAX))
 }
 
+/// Returns whether the ceiling may only rise after an operator has run `causeway failover return`.
 pub fn needs_permission(policy: &FailoverPolicy, stored: &StoredCeiling) -> bool {
     policy.returns == ReturnMode::Manual && !stored.may_return
 }
@@ -117,7 +121,8 @@ fn are_all_waiting(
     others.peek().is_some() && others.all(waits)
 }
 
-/// Returns whether the ceiling of the target `at` is worth a record. `statuses` have the new ceilings.
+/// Returns whether the ceiling of the target at index `at` must be stored: it moves lookups, or it is stored
+/// already and the target still waits for its return. `statuses` already contain the new ceilings.
 fn is_needed(
     policy: &FailoverPolicy,
     statuses: &[TargetStatus],
@@ -128,7 +133,8 @@ fn is_needed(
 ) -> bool {
     let usual = intact_share(policy, statuses, at);
     let moves_lookups = usual > shares[at] + EPSILON && shares.iter().any(|share| *share > 0.0);
-    // A target may have to answer although it waits. It then keeps its lookups only if it is fit to.
+    // A waiting target answers if no other one can. Its ceiling then moves nothing, but must stay until the
+    // target is complete and may take its lookups back.
     let waits = !statuses[at].is_complete(policy) || needs_permission(policy, stored);
     // A lost datacenter may have lost its place among the nearest ones.
     let has_had_lookups = usual > 0.0 || (!statuses[at].reachable && shares[0] < 1.0 - EPSILON);
@@ -137,15 +143,17 @@ fn is_needed(
 
 struct Timers<'a> {
     policy: &'a FailoverPolicy,
-    /// The next steps from the last check. Only the steps of ceilings that may still rise remain.
+    /// When each ceiling was to rise next, as of the last check. [`Self::raise`] puts the entries of ceilings
+    /// that may still rise back into `memory`, so all other timers are cancelled.
     due: BTreeMap<Text, Duration>,
     memory: &'a mut ProgressMemory,
     now: Duration,
 }
 
 impl Timers<'_> {
-    /// Lowers or raises the stored ceiling of a target towards the present one. Also returns whether this is a
-    /// setback: the target has just failed, for the first time or during its return.
+    /// Lowers or raises the stored ceiling of a target towards the `present` one. Returns the new ceiling, or
+    /// `None` once it is 100 %, and whether this is a setback: the target has just failed, for the first time
+    /// or during its return.
     fn follow(
         &mut self,
         candidate: &Candidate,
@@ -184,7 +192,9 @@ impl Timers<'_> {
         ((next.percent < 100).then_some(next), is_setback)
     }
 
-    /// Takes the steps that are due, up to `limit`.
+    /// Raises a ceiling by the steps that are due, up to `limit` percent. The first step follows the
+    /// hold-down time, and each further one a tenth of `return_over`. Reaching the limit begins the time in
+    /// which a failure is a relapse.
     fn raise(&mut self, mut stored: StoredCeiling, limit: u8) -> StoredCeiling {
         let Self { policy, now, .. } = *self;
         if needs_permission(policy, &stored) {
@@ -193,7 +203,7 @@ impl Timers<'_> {
         let step = policy.return_over() / u32::from(100 / STEP_PERCENT);
         let wait = if stored.is_rising { step } else { hold_down(policy, &stored) };
         let first = now.saturating_add(wait);
-        // An operator may have reset the relapses.
+        // Take the earlier time: an operator may have reset the relapses, which shortens the hold-down time.
         let mut due = self.due.get(&stored.target).map_or(first, |due| first.min(*due));
         while due <= now && stored.percent < limit {
             stored.percent = (stored.percent + STEP_PERCENT).min(limit);

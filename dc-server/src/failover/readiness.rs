@@ -41,13 +41,14 @@ use super::{
 };
 use crate::{context::stretched::StretchedDatacenter, mesh::traffic::ServiceTraffic};
 
-/// What nobody but the operator can know.
+/// What Causeway cannot check. Every report lists these, so that the operator does.
 const NOT_CHECKED: [&str; 4] = ["free CPU", "databases", "public DNS", "autoscaling"];
 
-/// Number of names in a finding.
+/// Maximum number of names in [`Finding::examples`].
 const EXAMPLES: usize = 3;
 
-/// What other datacenters may depend on: the names of one and of several, and what is done with them.
+/// The kinds of things that other datacenters may depend on, each with the words for its finding: singular,
+/// plural and verb. The plural is also the subject of the finding.
 const DEPENDENCIES: [(UseKind, &str, &str, &str); 5] = [
     (UseKind::Service, "service", "services", "looked up"),
     (UseKind::Query, "prepared query", "prepared queries", "executed"),
@@ -56,7 +57,7 @@ const DEPENDENCIES: [(UseKind, &str, &str, &str); 5] = [
     (UseKind::Session, "session", "sessions", "renewed"),
 ];
 
-/// A certificate that expires earlier is reported.
+/// A server certificate that expires within this time is a finding.
 const CERTIFICATE_LIFE_MIN: Duration = Duration::from_secs(3 * 24 * 60 * 60);
 
 topology::named_enum! {
@@ -84,7 +85,7 @@ topology::named_enum! {
         Majority = "majority",
         /// A certificate expires soon.
         Certificate = "certificate",
-        /// A drain must end.
+        /// A drain has no end, would last too long, or would end before its last step.
         Expiry = "expiry",
     }
 }
@@ -95,7 +96,7 @@ topology::named_enum! {
 pub enum Readiness {
     No,
     Unknown,
-    /// Yes, if the text is true.
+    /// The datacenter can be lost, provided that any condition in the finding's text holds.
     Yes,
 }
 
@@ -104,16 +105,19 @@ pub enum Readiness {
 pub struct Finding {
     pub answer: Readiness,
     pub rule: ReadinessRule,
-    /// A service, a datacenter, or a kind of record.
+    /// What the finding is about: a service, a datacenter, or a kind of dependency such as `keys`.
     pub subject: Text,
     pub text: String,
-    /// Names of what is used, for tokens that may read everything.
+    /// Some names of the keys, services or queries in a dependency. Only shown to tokens that may read all of
+    /// them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub examples: Vec<Text>,
-    /// The percentage of its capacity that a service may use.
+    /// The highest percentage of its capacity that the service may use now if the remaining instances are to
+    /// carry its load. Only set in capacity findings, and only if the real use is not measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub use_max: Option<u8>,
-    /// The reason of the operator who has accepted it. Then the answer is yes.
+    /// The reason that an operator gave for accepting the finding, which turns `answer` into yes; `None` if
+    /// it is not accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted: Option<String>,
 }
@@ -128,14 +132,16 @@ pub struct ReadinessReport {
     /// Set if the datacenter is not healthy or has a drain, such as `lost` or `draining`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// Whether its servers stand beside other datacenters. Then the question is whether any one site can be lost.
+    /// Whether the report is about the loss of any one site instead of the whole datacenter. That applies to
+    /// a datacenter without services whose servers share sites with other datacenters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stretched: bool,
-    /// The last practice.
+    /// The result of the last practice of this datacenter's loss; `None` if there was none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub practised: Option<PracticeResult>,
-    /// The numbers of services and of failover policies that are new or changed since then.
+    /// The number of services that were first registered in the datacenter after the last practice.
     pub new_services: usize,
+    /// The number of resolvers that have changed since the last practice began.
     pub changed_policies: usize,
     pub not_checked: Vec<String>,
     /// When this was calculated, in milliseconds since 1970.
@@ -144,21 +150,22 @@ pub struct ReadinessReport {
     pub data_age_ms: u64,
 }
 
-/// What is known about another datacenter.
+/// What is known about one of the datacenters that would remain.
 #[derive(Debug, Clone)]
 pub struct OtherDatacenter {
     pub name: Datacenter,
-    /// Why it cannot take over everything, for example because it is lost or drained.
+    /// Why the datacenter cannot take over, for example because it is lost or drained; `None` if it can.
     pub problem: Option<String>,
-    /// The age of the local copy of its catalog; `None` if there is none.
+    /// The age of this server's copy of the datacenter's catalog; `None` if there is no copy.
     pub data_age: Option<Duration>,
-    /// What its callers use in other datacenters.
+    /// What the datacenter's callers use in other datacenters, or why it has not answered.
     pub usage: Result<Arc<UsageReport>, String>,
 }
 
 /// The percentages of their capacity that services use in each datacenter, as their checks report.
 pub type MeasuredUse = BTreeMap<FoldedKey, BTreeMap<Datacenter, u8>>;
 
+/// Everything that decides whether the datacenter `dc` can be lost.
 pub struct ReadinessFacts<'a> {
     pub dc: &'a Datacenter,
     /// Where lookups would go without the datacenter.
@@ -169,17 +176,18 @@ pub struct ReadinessFacts<'a> {
     pub traffic: ServiceTraffic,
     /// What the callers of each datacenter use and report.
     pub(crate) usage: &'a UsageByDatacenter,
-    /// All other datacenters, including the local one.
+    /// All datacenters but `dc`. The datacenter of this server is among them, unless it is `dc`.
     pub others: &'a [OtherDatacenter],
     /// All datacenters whose servers have sites.
     pub stretched: &'a [StretchedDatacenter],
-    /// Data that is older does not count.
+    /// A copy of a catalog that is older than this makes the answer unknown.
     pub data_age_max: Duration,
     pub is_primary: bool,
     pub accepted: Vec<AcceptedFinding>,
 }
 
-/// Returns everything that is to be known before a datacenter is lost, the worst first.
+/// Returns all findings about the loss of a datacenter, the worst first. Accepted findings have the answer
+/// yes.
 pub fn findings(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
     let mut findings = facts.as_stretched().map(majority::without_each_site).unwrap_or_default();
     if !facts.is_about_sites() {
@@ -195,8 +203,9 @@ pub fn findings(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
 }
 
 impl ReadinessFacts<'_> {
-    /// Returns the datacenter if its servers stand beside other ones, so that it is not lost as a whole. Sites
-    /// with other names, such as availability zones, may all be lost together.
+    /// Returns the sites and voters of the examined datacenter if one of its sites is named after another
+    /// datacenter, so that its servers are not lost together. Sites with other names, such as availability
+    /// zones, may all be lost at once.
     fn as_stretched(&self) -> Option<&StretchedDatacenter> {
         let own = self.stretched.iter().find(|it| it.name == *self.dc)?;
         self.others.iter().any(|other| own.sites.contains(&other.name)).then_some(own)
@@ -241,13 +250,14 @@ fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Returns whether a name of the form `RULE:SUBJECT` is that of a finding.
+/// Returns whether `name`, in the form `RULE:SUBJECT`, refers to the finding with this rule and subject.
 pub fn names_finding(name: &str, rule: ReadinessRule, subject: &str) -> bool {
     let parts = name.split_once(':');
     parts.is_some_and(|(of, about)| of == rule.as_str() && is_same_name(about, subject))
 }
 
-/// Fails if no finding can have this name, which is probably misspelled.
+/// Fails if a name of the form `RULE:SUBJECT` has an unknown rule, service or kind of dependency. Such a name
+/// is probably misspelled, and would never match a finding.
 pub fn check_subject(name: &str, services: &BTreeSet<Text>) -> Result<(), String> {
     let (rule, Some(subject)) = parse_finding(name)? else { return Ok(()) };
     let kinds = DEPENDENCIES.map(|(_, _, subject, _)| subject);
@@ -292,7 +302,8 @@ pub(super) fn describe_lookups(CallerReport { datacenter, answers, .. }: &Caller
     }
 }
 
-/// Returns the lookups of a service that have instances now, and would have none.
+/// Returns the findings for a service that only runs in the examined datacenter, or whose lookups have
+/// instances now and would have none without it.
 fn lost_lookups(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Vec<Finding> {
     let (dc, name) = (facts.dc, &service.service);
     let would_fail =
@@ -300,8 +311,8 @@ fn lost_lookups(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Vec<Find
     let callers = service.callers.iter().filter(would_fail);
     let callers: Vec<&str> = callers.map(|it| it.datacenter.as_str()).collect();
     let places = || facts.weights.get(name).into_iter().flat_map(BTreeMap::keys);
-    let is_only_here =
-        places().any(|it| it == dc) && places().all(|it| facts.failover.lost.contains(it));
+    let is_only_here = places().any(|place| place == dc)
+        && places().all(|place| facts.failover.lost.contains(place));
     let texts = match (callers.join(", ").as_str(), is_only_here) {
         ("", true) if service.outcome == LookupOutcome::Nowhere => {
             vec![format!("runs only in {dc}")]
@@ -321,6 +332,8 @@ fn lost_lookups(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Vec<Find
         .collect()
 }
 
+/// Returns the findings about a datacenter that would remain: whether it can take over, and what its callers
+/// use in the examined datacenter.
 fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<Finding> {
     let name = other.name.as_str();
     let mut findings = Vec::new();
@@ -390,7 +403,8 @@ impl ReadinessRule {
 }
 
 impl ReadinessReport {
-    /// `calculated_ms` is the present time.
+    /// Evaluates the facts. `calculated_ms` is the present time, in milliseconds since 1970. The caller adds
+    /// the state of the datacenter and its last practice.
     pub fn new(facts: &ReadinessFacts<'_>, calculated_ms: u64) -> Self {
         let findings = findings(facts);
         let age = facts.others.iter().filter_map(|other| other.data_age).max().unwrap_or_default();

@@ -6,7 +6,8 @@ use state::failovers::{ReturningLookups, ServiceFailover, StoredCeiling};
 
 use super::decision::Candidate;
 
-/// Returns the stored ceiling of the target with this name and these instances.
+/// Returns the stored ceiling of the target `name`; `None` if it has none. A record from before 0.4 counts
+/// instances instead of weights, so the mean weight in `count` converts it.
 pub(super) fn stored_ceiling(
     record: &ServiceFailover,
     name: &Text,
@@ -15,7 +16,8 @@ pub(super) fn stored_ceiling(
     if !record.ceilings.is_empty() || record.ignores_checks {
         return record.ceilings.iter().find(|it| it.target == *name).cloned();
     }
-    let (_, instances) = record.left.iter().find(|it| it.0 == *name && it.0 != record.target)?;
+    let (_, instances) =
+        record.left.iter().find(|(left, _)| *left == *name && *left != record.target)?;
     let returning = record.returning.as_ref().filter(|it| it.target == *name);
     Some(StoredCeiling {
         target: name.clone(),
@@ -33,7 +35,8 @@ pub(super) fn with_ceilings(
     candidates: &[Candidate],
     shares: &[f64],
 ) -> Option<ServiceFailover> {
-    // Earlier versions work out a partial failure by themselves.
+    // The old form only lists targets that lookups have left entirely or are returning to. Versions before
+    // 0.4 calculate the shares of a partial failure by themselves.
     let left = Vec::from_iter(ceilings.iter().filter(|it| it.percent == 0 || it.is_rising));
     let has_left = |candidate: &Candidate| left.iter().any(|it| it.target == candidate.name);
     let answering =

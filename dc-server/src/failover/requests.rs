@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{context::Context, federation::mirror::Mirrors, mesh::traffic::TrafficTable};
 
-/// Number of permitted returns in one command.
+/// Maximum number of services whose return is permitted in one Raft command.
 const RETURNS_BATCH_LEN: usize = 256;
 
 pub struct FailoverRequests {
@@ -27,7 +27,8 @@ pub struct FailoverRequests {
     pub(crate) failover: Arc<Failover>,
     pub(crate) mirrors: Mirrors,
     pub(crate) traffic: Arc<TrafficTable>,
-    /// The last reports about all datacenters.
+    /// The cached readiness reports of all datacenters, and when they were last renewed. Changing a drain
+    /// clears them.
     pub(crate) readiness: Mutex<Option<(Instant, Vec<ReadinessReport>)>>,
 }
 
@@ -51,7 +52,8 @@ impl FailoverRequests {
         may_apply && self.failover.applies_to(lookup)
     }
 
-    /// Waits until a policy applies to a lookup. For blocking queries that have begun without one.
+    /// Waits until a policy applies to a lookup. A blocking query that began without a policy must end when
+    /// its service gets one.
     pub(crate) async fn wait_for_policy(
         &self,
         request: &RpcRequest,
@@ -69,7 +71,8 @@ impl FailoverRequests {
         }
     }
 
-    /// Permits the lookups of a service to return, or of all if the name is empty.
+    /// Permits the lookups of a service to return, or those of all services if the name is empty. Answers
+    /// `true` if any service had a stored failover or a move because of errors.
     pub(crate) async fn permit_return(&self, service: &Text) -> Result<Answer, RpcError> {
         let wanted = fold(service);
         let has_ended_moves = self.end_error_moves(&wanted).await?;

@@ -29,16 +29,18 @@ use super::{
 
 const RETENTION: Duration = Duration::from_secs(3600);
 
-/// Changes of all services together: the 20 steps of a drain for 800 services, in about 8 MB.
+/// Maximum number of logged changes of all services together. That is enough for the 20 steps of a drain of
+/// 800 services, and takes about 8 MB.
 const CHANGES_MAX: usize = 16_384;
 
-/// Changes of one service in an answer, so that a flapping service does not make it large.
+/// Maximum number of changes of one service in an answer, so that a flapping service does not make the answer
+/// large.
 const ANSWERED_MAX: usize = 240;
 
 /// Minimum time between two samples, which limits the work in a busy catalog.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Number of services between two pauses for other tasks.
+/// Number of services to sample before yielding to other tasks.
 const BATCH_LEN: usize = 256;
 
 /// The shares of one service for the callers in one datacenter.
@@ -67,15 +69,16 @@ pub struct ShareChange {
 pub struct TargetShare {
     pub datacenter: Datacenter,
     pub service: Text,
-    /// In percent.
+    /// The percentage of the lookups that the target answered.
     pub share: u8,
 }
 
-/// Times count from the start of the server.
+/// The recent samples of each service, oldest first. Times count from the start of the server.
 #[derive(Default)]
 pub(super) struct ShareLog {
     samples: BTreeMap<FoldedKey, VecDeque<(Duration, Sample)>>,
-    /// When a sample was replaced by the next one of its service, oldest first.
+    /// One entry for each sample that has a successor: when it was replaced, and its service. The oldest
+    /// entry comes first, and tells which sample to drop next.
     replaced: VecDeque<(Duration, FoldedKey)>,
 }
 
@@ -130,8 +133,8 @@ impl ShareSampler {
 }
 
 impl ShareLog {
-    /// Returns `None` if nothing is logged, or if the history names a target that is not visible. `now_ms` is
-    /// the same moment as `now`, by the wall clock.
+    /// Returns the recent changes of a service's shares; `None` if nothing is logged, or if the history names
+    /// a target that the token may not see. `now_ms` is the same moment as `now`, in milliseconds since 1970.
     pub(super) fn history(
         &self,
         service: &Text,
@@ -179,7 +182,8 @@ impl ShareLog {
         let Some(samples) = self.samples.get_mut(&service) else { return };
         samples.pop_front();
         samples.shrink_to(2 * samples.len());
-        // This is how deregistered services leave the log.
+        // Forget a service whose only remaining sample has no instances, so that deregistered services leave
+        // the log.
         if samples.len() == 1 && samples[0].1.shares.is_empty() {
             self.samples.remove(&service);
         }
@@ -189,7 +193,7 @@ impl ShareLog {
 impl Sample {
     fn of(view: &FederationView, service: &FoldedKey) -> Self {
         let Ok(Some(decision)) = decide(view, &FailoverSubject::service(service)) else {
-            // Lookups fail in the same way.
+            // Lookups of the service fail with the same error, so no target has a share.
             return Self { shares: Vec::new(), reason: Reason::Requested, causes: Vec::new() };
         };
         let shares = decision.answering(view, false).into_iter().map(|group| TargetShare {

@@ -26,7 +26,8 @@ use super::ceiling::{Ceiling, TargetStatus, ceilings};
 /// Smaller differences between shares are rounding errors.
 pub(super) const EPSILON: f64 = 1e-9;
 
-/// For each round, the limits that still count. They are never lower than in the round before.
+/// How each round of [`divide`] relaxes the ceilings: not at all, then without drains, then also without
+/// degradation and stored ceilings. No limit is ever lower than in the round before.
 const ROUNDS: [fn(Ceiling) -> Ceiling; 3] = [
     |ceiling| ceiling,
     |ceiling| Ceiling { drain: 1.0, ..ceiling },
@@ -43,6 +44,7 @@ pub(super) fn divide(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<f
     }
     let ceilings = ceilings(policy, targets);
     let mut division = Division { shares: vec![0.0; targets.len()], rest: 1.0 };
+    // The ceiling of each target in the previous round.
     let mut offered = vec![0.0; targets.len()];
     let healthy = |target: &TargetStatus| match target.reachable && !target.is_blocked {
         true => target.count.healthy_weight as f64,
@@ -50,7 +52,8 @@ pub(super) fn divide(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<f
     };
     for round in ROUNDS {
         let ceilings = Vec::from_iter(ceilings.iter().copied().map(round));
-        // The rest was declined in the last round, so only the increase of a ceiling counts.
+        // The rest was declined in the last round, so only the increase of a ceiling counts. A ceiling that
+        // rises from 0.5 to 0.75 accepts 0.25 / (1 - 0.5), or half, of what it is offered now.
         let increases = zip(&ceilings, &offered).map(|(ceiling, before)| ceiling.value() - before);
         let accepts =
             zip(increases.clone(), &offered).map(|(it, before)| it / (1.0 - before).max(EPSILON));
@@ -74,14 +77,16 @@ pub(super) fn divide(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<f
     division.shares
 }
 
-/// Returns the share that a target would get without its own limits.
+/// Returns the share that the target at index `at` would get if it were intact, while the others stay as they
+/// are.
 pub(super) fn intact_share(policy: &FailoverPolicy, targets: &[TargetStatus], at: usize) -> f64 {
     let mut targets = targets.to_vec();
     targets[at] = targets[at].intact();
     divide(policy, &targets)[at]
 }
 
-/// Returns the part of the lookups that other targets answer than if all were intact.
+/// Returns the part of the lookups, from 0 to 1, that go to other targets than they would if all were intact.
+/// Usual shares of 90 and 10 % that are now 45 and 55 % give 0.45.
 pub(super) fn moved(policy: &FailoverPolicy, targets: &[TargetStatus], shares: &[f64]) -> f64 {
     let usual = divide(policy, &Vec::from_iter(targets.iter().copied().map(TargetStatus::intact)));
     zip(shares, usual).map(|(share, usual)| (share - usual).max(0.0)).sum()
@@ -96,8 +101,9 @@ pub(super) fn percent(share: f64) -> u8 {
     }
 }
 
-/// Offers each target its part of the `weights`, or without weights everything to the first one. What a
-/// target declines is offered to the others, in order of preference.
+/// Returns the part of an offer that each target takes. Each target is offered its part of the `weights`;
+/// without weights, the first is offered everything. `accepts` is the fraction that each one takes, and what
+/// it declines goes to the others in order of preference.
 fn in_order(targets: &[TargetStatus], accepts: &[f64]) -> Vec<f64> {
     let weight = |at: usize| f64::from(targets[at].weight);
     let weights: f64 = (0..targets.len()).map(weight).sum();
@@ -115,7 +121,8 @@ fn in_order(targets: &[TargetStatus], accepts: &[f64]) -> Vec<f64> {
     shares
 }
 
-/// Lets each target in turn fill what is still missing of the `offer`. Here, a ceiling is a part of all lookups.
+/// Returns the part of the `offer` that each target takes when each in turn fills what is still missing.
+/// Here, a ceiling is a part of all lookups: for an offer of 1, ceilings of 0.6 and 1 give 0.6 and 0.4.
 fn spill(ceilings: impl Iterator<Item = f64>, offer: f64) -> Vec<f64> {
     let mut missing = offer;
     let fill = |ceiling: f64| {
@@ -126,12 +133,17 @@ fn spill(ceilings: impl Iterator<Item = f64>, offer: f64) -> Vec<f64> {
     ceilings.map(fill).collect()
 }
 
-/// Offers everything to the first target. The others share what it declines by their usable capacity, but
-/// none gets a larger part of it than its ceiling.
+/// Returns the part of an offer that each target takes with `by_capacity`. The first target takes the
+/// fraction `accepts[0]`. The others divide the remainder by their usable capacity, but none gets a larger
+/// part of the remainder than it accepts.
+///
+/// Example: the first target accepts 0.75, and two intact others have capacities of 30 and 20. They get 0.25
+/// * 30 / 50 = 0.15 and 0.25 * 20 / 50 = 0.1.
 fn by_capacity(targets: &[TargetStatus], accepts: &[f64]) -> Vec<f64> {
     let usable = |at: usize| targets[at].normal as f64 * accepts[at];
     let mut others = Vec::from_iter((1..targets.len()).filter(|at| usable(*at) > 0.0));
-    // The largest reach their ceilings first, and leave more to the smaller ones.
+    // The largest targets reach their ceilings first. Handling them first leaves their excess to the smaller
+    // ones.
     others.sort_by_key(|at| std::cmp::Reverse(targets[*at].normal));
     let mut capacity: f64 = others.iter().copied().map(usable).sum();
     let mut shares = vec![0.0; targets.len()];
@@ -146,6 +158,7 @@ fn by_capacity(targets: &[TargetStatus], accepts: &[f64]) -> Vec<f64> {
     shares
 }
 
+/// The shares while they are being assigned. Invariant: `shares` and `rest` add up to 1.
 struct Division {
     shares: Vec<f64>,
     /// The lookups that no target has accepted yet.
@@ -153,16 +166,18 @@ struct Division {
 }
 
 impl Division {
-    /// Gives each target a part of the rest.
+    /// Gives each target its fraction, in `parts`, of the lookups that are still unassigned.
     fn add(&mut self, parts: &[f64]) {
         let offer = self.rest;
-        for (share, part) in zip(&mut self.shares, parts).filter(|it| offer * it.1 > EPSILON) {
+        for (share, part) in
+            zip(&mut self.shares, parts).filter(|(_, part)| offer * **part > EPSILON)
+        {
             *share += offer * part;
             self.rest -= offer * part;
         }
     }
 
-    /// Divides the whole rest by capacity, if there is any.
+    /// Divides all unassigned lookups in proportion to the capacities. Does nothing if all capacities are 0.
     fn spread(&mut self, capacities: impl Iterator<Item = f64> + Clone) {
         let sum: f64 = capacities.clone().sum();
         if sum > 0.0 {

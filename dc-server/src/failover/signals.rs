@@ -28,7 +28,7 @@ use state::caller_limits::LimitKey;
 
 use self::{error_moves::MoveNote, error_table::ErrorTable, paths::PathTable};
 
-/// The observations of the leader.
+/// What agents and proxies have reported to this server while it is the leader.
 #[derive(Debug, Default)]
 pub(crate) struct Signals {
     paths: Mutex<PathTable>,

@@ -19,7 +19,8 @@ impl<'a> RequestStates<'a> {
         Self { local, mirrors, loaded: Vec::new() }
     }
 
-    /// Returns `None` if there is no mirror of the datacenter.
+    /// Returns the mirrored state of a datacenter as it was when this request first read it; `None` if there
+    /// is no mirror.
     pub(super) fn mirror(&mut self, dc: &Datacenter) -> Option<Arc<CurrentState>> {
         if let Some((_, state)) = self.loaded.iter().find(|(name, _)| name == dc) {
             return state.clone();

@@ -17,6 +17,7 @@ pub(super) struct LookupRequest<'a> {
 }
 
 impl Failover {
+    /// Runs `step` directly, or on a separate thread if the lookup's filter has regular expressions.
     pub(super) async fn run_step<T: Send + 'static>(
         self: &Arc<Self>,
         request: LookupRequest<'_>,
@@ -25,7 +26,7 @@ impl Failover {
         if !filter::has_patterns(&request.lookup.selection.filter) {
             return step(self, request);
         }
-        // Boxed: the futures of all lookups would have room for the copies.
+        // Box this rare branch: otherwise the future of every lookup would reserve room for the copies.
         Box::pin(async {
             let (this, lookup) = (self.clone(), request.lookup.clone());
             let (key, agent, access) = (request.key.clone(), request.agent, request.access.clone());

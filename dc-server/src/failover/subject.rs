@@ -20,7 +20,8 @@ use uuid::Uuid;
 
 use crate::query::lan_segment;
 
-/// Number of characters that messages show of the ID of a query. The whole ID permits to execute it.
+/// Number of characters of a prepared query's ID that messages show. Whoever knows the whole ID can execute
+/// the query.
 const QUERY_ID_SHOWN: usize = 8;
 
 /// Everything in a lookup that its decision depends on.
@@ -44,11 +45,12 @@ pub enum FailoverSubject {
 #[serde(default)]
 pub struct ServiceSubject {
     pub name: Text,
-    /// Whether it asks for the proxies of the service.
+    /// Whether the lookup asks for the proxies of the service instead of its instances.
     pub connect: bool,
     pub target: TargetSelection,
     pub filter: Option<Box<InstanceFilter>>,
-    /// Whether the caller rejects instances with warnings. Only forecasts depend on it, and no decision.
+    /// Whether the caller rejects instances with warnings. Only forecasts read this field; decisions ignore
+    /// it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub passing: bool,
 }
@@ -78,7 +80,8 @@ impl FailoverSubject {
         })
     }
 
-    /// Returns `None` for lookups without failover. The name of a service is in lower case.
+    /// Returns the subject of a lookup, with the service name in lower case; `None` for lookups without
+    /// failover.
     pub fn from_lookup(lookup: &CatalogLookup, state: &ReplicatedState) -> Option<Self> {
         let Selection { connect, no_failover, target, tags, node_meta, filter, .. } =
             &lookup.selection;
@@ -127,7 +130,8 @@ impl FailoverSubject {
         *connect
     }
 
-    /// Returns the length of its texts in bytes.
+    /// Returns the total length in bytes of the subject's name, segment, tags and filters. Callers choose
+    /// these texts, so the tables that store subjects limit their size by this length.
     pub fn text_len(&self) -> usize {
         match self {
             Self::Service(ServiceSubject { name, filter, .. }) => {
@@ -141,7 +145,8 @@ impl FailoverSubject {
         }
     }
 
-    /// Returns whether its forecast may differ from that of the service as a whole.
+    /// Returns whether the lookup may go elsewhere than a lookup of its whole service, so that it needs a
+    /// forecast of its own.
     pub fn needs_own_forecast(&self) -> bool {
         self.as_service().is_none_or(|it| !it.target.standby && *self != Self::service(&it.name))
     }
@@ -154,7 +159,8 @@ impl FailoverSubject {
         }
     }
 
-    /// Returns the topics that are notified about changes of the rules.
+    /// Returns the topics that announce changes of the lookup's rules: its resolvers and stored failover or
+    /// its prepared query, and drains.
     pub fn topics(&self) -> Vec<WatchTopic> {
         let own = match self {
             Self::Service(service) => {
@@ -167,7 +173,7 @@ impl FailoverSubject {
     }
 }
 
-/// Describes how it differs from a lookup of all instances, such as `tag primary`.
+/// Describes how the subject differs from a lookup of all instances, such as `tag primary`.
 impl fmt::Display for FailoverSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ServiceSubject { connect, target, filter, passing, .. } = match self {
@@ -217,8 +223,9 @@ pub fn query_body(
         );
         return Ok([before.as_bytes(), nodes, after.as_bytes()].concat().into());
     }
-    // [`api::catalog::PreparedQueryResult`] as a map. The value of its last field is already
-    // encoded.
+    // Write an `api::catalog::PreparedQueryResult` as a MessagePack map by hand, because `nodes`, the value
+    // of its last field, is already encoded. 0x83 and 0x84 begin maps of three and four fields, 0xa1 begins a
+    // key of one letter, and 0xc3 is `true`.
     let seconds = query.dns_ttl.as_ref().map(Duration::as_secs);
     let ttl = seconds.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX));
     let service = rmp_serde::to_vec(&query.service).map_err(|error| failed(error.to_string()))?;

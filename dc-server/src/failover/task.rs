@@ -52,14 +52,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after a check, so that frequent changes are checked together.
 const CHECK_PAUSE: Duration = Duration::from_millis(20);
 
-/// How long after its start a server waits for mirrors of other datacenters. By then, there are those of
-/// all that are reachable.
+/// How long after its start a server waits for the mirrors of other datacenters. By then, every reachable
+/// datacenter has a mirror. Until then, the leader does not change records whose targets it does not know
+/// yet.
 pub(super) const MIRRORS_WAIT: Duration = Duration::from_secs(15);
 
 /// How often to check whether health checks alone still remove too many instances.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Number of services in a command, and between two pauses for other tasks.
+/// Maximum number of services in one Raft command, and to check before yielding to other tasks.
 const BATCH_LEN: usize = 256;
 
 pub struct FailoverRecorder {
@@ -69,17 +70,20 @@ pub struct FailoverRecorder {
     memories: BTreeMap<FoldedKey, ProgressMemory>,
     /// When to check services again although nothing has changed.
     next_checks: BTreeMap<FoldedKey, Duration>,
-    /// The index of each record at the last check.
+    /// The modify index of each service's stored failover at the last check, to notice which ones were
+    /// written or removed.
     records: BTreeMap<FoldedKey, u64>,
-    /// What all failovers depend on, at the last check as the leader.
+    /// The rules at the last check as the leader. All services are checked again if the present rules differ,
+    /// or if this is `None`.
     checked: Option<FailoverRules>,
     moves: MoveReporter,
     shares: ShareSampler,
-    /// The rules at the last check in any role.
+    /// The rules at the last check, as leader or follower. If the present rules differ, the shares of all
+    /// services are sampled again.
     sampled: Option<FailoverRules>,
 }
 
-/// A change of these may affect every service.
+/// The inputs that all services share. If one of them changes, every service must be checked again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct FailoverRules {
     /// The datacenters in order of their distance, with their health and whether they have a mirror.
@@ -117,11 +121,13 @@ impl FailoverRecorder {
             }
             self.shares.sample(&self.failover).await;
             sleep(CHECK_PAUSE).await;
-            // Without a record, lookups would return as soon as an instance recovers.
+            // Wake up as soon as the catalog changes. A failure must be stored before the instances recover,
+            // or lookups would return without a hold-down time.
             let _no_change = timeout(api::poll::delay(CHECK_INTERVAL), changed).await;
         }
     }
 
+    /// Updates the history, and on the leader also stores the ceilings of the services that may have changed.
     async fn check(&mut self) -> Result<(), RpcError> {
         let now = self.failover.start.elapsed();
         let (view, mut due) = self.observe(now)?;
@@ -167,7 +173,8 @@ impl FailoverRecorder {
         self.moves.report(&self.failover, due, &changed).await
     }
 
-    /// Publishes new observations. Returns the view with them, and the services whose instances, records or limits have
+    /// Updates the history and publishes it to lookups, with the reported drains and the stored limits.
+    /// Returns the view with these observations, and the services whose instances, records or limits have
     /// changed.
     fn observe(
         &mut self,
@@ -223,7 +230,8 @@ impl FailoverRecorder {
         view: &FederationView,
         service: &FoldedKey,
     ) -> Result<bool, RpcError> {
-        let is_permitted = |it: &&ServiceFailover| it.ceilings.iter().any(|it| it.may_return);
+        let is_permitted =
+            |record: &&ServiceFailover| record.ceilings.iter().any(|ceiling| ceiling.may_return);
         let Some(record) = view.failover(service).filter(is_permitted) else { return Ok(false) };
         let Some((plan, _)) = plan_subject(view, &FailoverSubject::service(service))? else {
             return Ok(false);
@@ -238,7 +246,8 @@ impl FailoverRecorder {
         Ok(has_changed)
     }
 
-    /// Returns the record that a service should have now.
+    /// Returns the record that a service should have now; `None` if it needs none. Also schedules the
+    /// service's next check if a timer is running.
     fn next(
         &mut self,
         view: &FederationView,
@@ -280,7 +289,8 @@ impl FailoverRecorder {
             it.status.with_stored(ceilings.iter().find(|stored| stored.target == it.name))
         };
         let shares = divide(policy, &Vec::from_iter(candidates.iter().map(status)));
-        // A lost datacenter may drop out of the nearest ones. Its lookups still return by the rules.
+        // A lost datacenter may drop out of the nearest ones, and so out of the plan. Keep its ceiling, so
+        // that its lookups still return by the rules.
         let is_awaited =
             |it: &&StoredCeiling| !is_planned(&it.target) && !it.may_return && shares[0] == 0.0;
         ceilings.extend(known.iter().flat_map(|known| &known.ceilings).filter(is_awaited).cloned());
@@ -294,7 +304,8 @@ fn is_unknown(view: &FederationView, target: &FailoverTarget) -> bool {
     dc.is_none_or(|dc| dc.health.accepts_requests() && dc.state.is_none())
 }
 
-/// Adds the services whose lookups are sent to one of the changed ones.
+/// Adds the services whose resolvers redirect or fail over to a changed service, directly or through other
+/// resolvers.
 fn add_dependents(state: &CurrentState, changed: &mut BTreeSet<FoldedKey>) {
     while !changed.is_empty() {
         let resolvers = state.config_entries().of_kind(SERVICE_RESOLVER);

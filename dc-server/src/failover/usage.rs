@@ -30,30 +30,33 @@ use super::{
 };
 use crate::mesh::traffic::TrafficTotals;
 
-/// How long a use counts.
+/// How long a lookup or remote use is remembered after its last request.
 const MEMORY: Duration = Duration::from_secs(60 * 60);
 
-/// A session lives longer than the requests for it: a lock counts while it is held, at most this long.
+/// How long a remote lock is remembered after its acquisition, unless it is released earlier. This is longer
+/// than [`MEMORY`] because holding a lock needs no further requests for its key.
 const LOCK_MEMORY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Maximum number of remembered remote uses. More would not fit into a report that people read.
 const USES_MAX: usize = 4096;
 
-/// Longer names of remote uses are cut.
+/// Maximum length of the name of a remote use, in bytes. Longer names are truncated.
 const NAME_LEN_MAX: usize = 256;
 
-/// How long a remote use counts that is not repeated, if there are too many.
+/// When the table is full, remote uses with too few requests to be a dependency are dropped after this time.
 const RARE_MEMORY: Duration = Duration::from_secs(60);
 
-/// Remote requests are only counted as a dependency from this number on. People try things, too.
+/// The number of requests from which a remote use counts as a dependency. Fewer may be a person trying a
+/// command.
 const REQUESTS_MIN: u32 = 3;
 
-/// Maximum size of the remembered lookups in bytes, so that they fit into a message. The limit for each
-/// service keeps its callers from displacing those of others.
+/// Maximum size of all remembered lookups in bytes, so that they fit into a message.
 const LOOKUPS_LEN_MAX: usize = 1024 * 1024;
+/// Maximum size of the remembered lookups of one service, so that its callers cannot displace those of other
+/// services.
 const SERVICE_LOOKUPS_LEN_MAX: usize = LOOKUPS_LEN_MAX / 32;
 
-/// The size of an encoded lookup without its texts.
+/// The estimated size in bytes of an encoded lookup without its names and filters.
 const LOOKUP_LEN_MIN: usize = 192;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -66,47 +69,51 @@ pub enum UseKind {
     Session,
 }
 
-/// What is used in another datacenter.
+/// A service, prepared query, key, lock or session in a remote datacenter that local callers use.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RemoteUse {
     pub dc: Datacenter,
     pub kind: UseKind,
-    /// That of a tree of keys ends with `*`.
+    /// The name of the service, query or key, or the ID of the session. The prefix of a tree of keys ends
+    /// with `*`.
     pub name: Text,
-    /// The holder of a lock.
+    /// The session that holds the lock, or the session itself; empty for the other kinds.
     #[serde(default, skip_serializing_if = "str::is_empty")]
     pub session: Text,
 }
 
+/// What the callers of one server use, or of all servers of a datacenter after [`Self::merge`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageReport {
     pub uses: Vec<RemoteUse>,
-    /// Only sent to servers of the same datacenter.
+    /// The recent lookups that need forecasts of their own. Only sent to servers of the same datacenter.
     #[serde(default)]
     pub lookups: Vec<FailoverSubject>,
     /// How many milliseconds ago a lookup was last answered with instances of each datacenter.
     pub answered_ms: BTreeMap<Datacenter, u64>,
-    /// How many milliseconds the first certificate to expire remains valid. Set by the sender.
+    /// How many milliseconds remain until the first server certificate expires. Each server adds this when it
+    /// sends its report.
     pub certificate_life_ms: Option<u64>,
-    /// Number of services whose answers contain instances with failing checks. Set by the sender.
+    /// The number of services whose answers contain instances with failing checks, because of
+    /// `failover.max_failing`.
     #[serde(default)]
     pub limited_services: usize,
-    /// What proxies report. Set by the leader.
+    /// The traffic that proxies report. Only the leader has it; it is empty in the reports of other servers.
     #[serde(default)]
     pub traffic: TrafficTotals,
-    /// The reports about targets with errors. Set by the leader.
+    /// What witnesses report about the targets with errors. Only the leader has these reports.
     #[serde(default)]
     pub errors: Vec<TargetWitnesses>,
-    /// Set by the leader.
+    /// How many paths are checked; `None` if the report does not include that of the leader.
     #[serde(default)]
     pub paths: Option<PathCoverage>,
-    /// How many milliseconds the intermediate of the mesh CA remains valid, if that is less than the
-    /// life of a leaf. Set by the sender.
+    /// How many milliseconds the intermediate of the mesh CA remains valid; `None` unless it expires before a
+    /// new leaf certificate would.
     #[serde(default)]
     pub intermediate_life_ms: Option<u64>,
 }
 
-/// The content of the file, with the remaining time of each entry in seconds.
+/// The content of `usage.json`. The last element of each entry is the number of seconds until it expires.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct SavedUsage {
     uses: Vec<(RemoteUse, u64)>,
@@ -115,12 +122,15 @@ pub struct SavedUsage {
 
 #[derive(Debug, Default)]
 pub struct Usage {
-    /// The number of requests, and until when the last one counts.
+    /// For each remote use: the number of its requests, and when it expires.
     uses: Mutex<HashMap<RemoteUse, (u32, Instant)>>,
-    /// The service, and until when the lookup counts.
+    /// For each lookup: its service, and when it expires.
     lookups: Mutex<HashMap<FailoverSubject, (FoldedKey, Instant)>>,
+    /// When a lookup was last answered with instances of each datacenter. Only recorded while a drain is
+    /// active.
     answered: Mutex<BTreeMap<Datacenter, Instant>>,
-    /// Counts the entries that were added to a report or removed from it.
+    /// Increases when an entry begins to count or is forgotten, which tells that the file must be saved
+    /// again.
     version: AtomicU64,
 }
 
@@ -152,7 +162,8 @@ impl Usage {
     fn record(&self, used: RemoteUse) {
         let (now, mut uses) = (Instant::now(), self.uses.lock());
         if uses.len() >= USES_MAX && !uses.contains_key(&used) {
-            // Keys that are used once would displace the dependencies.
+            // Make room by dropping expired and rare uses. Otherwise keys that are used once would keep real
+            // dependencies out.
             uses.retain(|used, (count, end)| {
                 let is_recent = *end + RARE_MEMORY > now + used.kind.memory();
                 is_recent || (*end > now && *count >= used.kind.requests_min())
@@ -186,7 +197,8 @@ impl Usage {
         self.version.fetch_add(removed as u64, Relaxed);
     }
 
-    /// Records a lookup of a service that a decision has answered.
+    /// Remembers a lookup for [`MEMORY`]. If the lookups of its service, or of all services, then exceed
+    /// their size limit, the least recently used ones are dropped.
     pub fn record_lookup(&self, service: &Text, subject: &FailoverSubject) {
         let (service, now) = (fold(service), Instant::now());
         let mut lookups = self.lookups.lock();
@@ -204,7 +216,7 @@ impl Usage {
             }
             let mut oldest: Vec<_> = selected.map(|(it, (_, end))| (*end, it.clone())).collect();
             oldest.sort_unstable();
-            // Make room for more than one, so that this is rare.
+            // Shrink to seven eighths of the limit, so that the next new lookup does not have to sort again.
             for (_, subject) in oldest {
                 if total > len_max * 7 / 8 {
                     total -= len(&subject);
@@ -243,7 +255,7 @@ impl Usage {
         self.version.load(Relaxed)
     }
 
-    /// Returns the entries that count, sorted.
+    /// Returns the entries that have not expired and have had enough requests to count, sorted.
     fn to_saved(&self) -> SavedUsage {
         let now = Instant::now();
         let rest = |end: &Instant| (*end > now).then(|| (*end - now).as_secs());
@@ -344,8 +356,10 @@ impl RemoteUse {
         uses
     }
 
-    /// Returns the session of a lock or session, and the key that it must hold, if that is known.
+    /// Returns the session of a lock or session, and the key that the session must hold; `None` for other
+    /// uses. The key is empty for a plain session, and for a lock whose name may have been truncated.
     pub fn session_and_key(&self) -> Option<(Text, Text)> {
+        // Truncation stops at a character boundary, so it can leave a name up to three bytes below the limit.
         let is_whole = self.kind == UseKind::Lock && self.name.len() + 4 <= NAME_LEN_MAX;
         let key = if is_whole { self.name.clone() } else { Text::default() };
         (!self.session.is_empty()).then(|| (self.session.clone(), key))

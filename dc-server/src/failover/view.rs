@@ -27,13 +27,14 @@ use crate::query;
 
 #[derive(Debug, Clone)]
 pub struct FederationView {
-    /// That of the callers first, then the others by distance.
+    /// All known datacenters: the callers' datacenter first, then the others by distance. Never empty.
     datacenters: Vec<DatacenterView>,
-    /// The source of resolvers, prepared queries and drains.
+    /// The local state of this server, from which resolvers, prepared queries and drains are read.
     rules: Arc<CurrentState>,
-    /// For services without failover settings of their own.
+    /// The policy for services without failover settings of their own; `None` if they do not fail over.
     default: Option<Arc<FailoverPolicy>>,
-    /// Those of the callers' datacenter.
+    /// The failovers that the leader of the callers' datacenter has stored. Empty for the callers of a remote
+    /// datacenter.
     failovers: FailoverTable,
     observations: Arc<Observations>,
     /// Datacenters that count as completely drained, whatever their records say.
@@ -46,7 +47,8 @@ pub struct Observations {
     pub history: HealthHistory,
     /// The drains that other datacenters report. Servers without a leader or with full disks cannot store them.
     pub drains: Arc<BTreeMap<Datacenter, DatacenterDrain>>,
-    /// A copy from the state, so that lookups, which are cached, and forecasts follow a change at the same time.
+    /// The stored limits for failed paths and errors. Decisions read this copy instead of the state, so that
+    /// cached lookups and forecasts see a change at the same time.
     pub limits: CallerLimitTable,
 }
 
@@ -82,12 +84,14 @@ impl FederationView {
         Self { observations, ..self }
     }
 
-    /// Returns the view for callers in another datacenter, whose own servers are away. Its recorded
-    /// failovers are unknown. `None` if there is no mirror of it.
+    /// Returns the view for callers in a remote datacenter that use this server as a fallback server; `None`
+    /// if there is no mirror of that datacenter. The view has no stored failovers or limits, because those of
+    /// the remote datacenter are not known here.
     pub fn for_callers_in(mut self, dc: &Datacenter) -> Option<Self> {
         let at = self.datacenters.iter().position(|it| it.name == *dc && it.state.is_some())?;
         self.datacenters[..=at].rotate_right(1);
-        // The caller itself runs, so its instances may run as well.
+        // The datacenter may be marked as lost, but its agent has just sent a request, so its instances may
+        // still run.
         self.datacenters[0].health = DatacenterHealth::Healthy;
         let observations = Observations {
             limits: CallerLimitTable::default(),
@@ -159,7 +163,8 @@ impl FederationView {
         self.failovers.get(&fold(service)).map(|stored| &stored.failover)
     }
 
-    /// Returns what callers experience with the instances of a service in a datacenter.
+    /// Returns the limits that failed path checks and errors put on the instances of a service in a
+    /// datacenter; `None` if there are none.
     pub fn caller_limit(&self, dc: &Datacenter, service: &Text) -> Option<&CallerLimit> {
         self.observations.limits.get(&(fold(service), dc.clone()))
     }
@@ -180,8 +185,8 @@ impl FederationView {
         self.state(dc).map_or(Ok(InstanceCount::default()), |it| query::count(it, dc, lookup))
     }
 
-    /// Returns the percentage of the lookups of a service that should leave a datacenter. The servers
-    /// are never drained: those of other datacenters have other keys, locks and sessions.
+    /// Returns the percentage of a service's lookups that a drain moves away from `dc`. The service `consul`
+    /// is never drained, because the servers of other datacenters have other keys, locks and sessions.
     pub fn drained_percent(&self, dc: &Datacenter, service: &str) -> u8 {
         if service.eq_ignore_ascii_case(CONSUL_SERVICE) {
             return 0;
@@ -193,19 +198,21 @@ impl FederationView {
         drain.map_or(0, |drain| drain.share_for(service, dc == self.home()))
     }
 
-    /// Returns the worst status of the health checks with this name or ID in all datacenters; `None` if
-    /// there is none.
+    /// Returns the worst status of the health checks with this name or ID in all datacenters; `None` if there
+    /// is no such check. If `owners` is set, only the checks of those services count.
     pub fn worst_check(&self, name: &str, owners: Option<&[String]>) -> Option<CheckStatus> {
         let counts = |(owner, _): &(String, _)| owners.is_none_or(|owners| owners.contains(owner));
         self.checks_named(name).filter(counts).map(|(_, status)| status).max()
     }
 
-    /// Returns the checks with a name or ID, each with its service in lower case.
+    /// Returns the status of each check with this name or ID, beside the name of its service in lower case.
+    /// That name is empty for a node check.
     pub fn checks_named(&self, name: &str) -> impl Iterator<Item = (String, CheckStatus)> {
         let states = self.datacenters.iter().filter_map(|dc| dc.state.as_deref());
         states.flat_map(|it| it.catalog().hosts()).flat_map(move |host| {
-            let named =
-                host.checks().filter(move |it| *it.value.name == *name || *it.value.id == *name);
+            let named = host
+                .checks()
+                .filter(move |check| *check.value.name == *name || *check.value.id == *name);
             named.map(|check| {
                 let service =
                     host.instance(&check.value.service_id).map(|it| &it.service().value.name);
@@ -234,8 +241,8 @@ impl FederationView {
     }
 }
 
-/// Returns the names that clients look up: that of its service instead of a proxy's, and none of a
-/// gateway. They may be repeated.
+/// Returns the service names that clients look up. A proxy counts under the name of the service that it
+/// represents, and gateways are left out. A name may appear more than once.
 fn application_names(state: &CurrentState) -> impl Iterator<Item = Text> + '_ {
     state.catalog().names().iter().filter_map(|(name, _)| {
         let (_, instance) = state.catalog().instances(name).next()?;

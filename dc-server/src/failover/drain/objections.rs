@@ -13,12 +13,13 @@ use crate::failover::{
     usage::is_internal_service,
 };
 
-/// A drain is refused if a service must use less than this percentage of its capacity, unless its use is
-/// known.
+/// If the use of a service is not measured, a drain is refused when the receivers could only carry the load
+/// of a service that uses less than this percentage of its capacity. So a drain may double the load of the
+/// receivers, but no more.
 const DRAINED_USE_MIN: u8 = 50;
 
-/// Returns the findings that forbid a drain. Everything in a drained datacenter continues to run, so
-/// its other users are not affected.
+/// Returns the findings that forbid a drain of `services`, or of all services if that list is empty.
+/// Dependencies are no objection, because everything in a drained datacenter continues to run.
 pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Finding> {
     let is_drained = |name: &str| {
         services.is_empty() || services.iter().any(|service| is_same_name(service, name))
@@ -62,16 +63,18 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
     objections
 }
 
-/// Returns whether one of the names, each `RULE` or `RULE:SUBJECT`, covers an objection.
+/// Returns whether one of the operator's `overrides`, each `RULE` or `RULE:SUBJECT`, covers an objection.
 pub fn is_overridden(overrides: &[String], Finding { rule, subject, .. }: &Finding) -> bool {
     overrides.iter().any(|name| name == rule.as_str() || names_finding(name, *rule, subject))
 }
 
-/// Returns why a drained datacenter would still answer a lookup.
+/// Returns why `dc` would still answer a lookup after its drain; `None` if the lookup would move.
 fn reason_to_stay(dc: &Datacenter, caller: &CallerReport) -> Option<Reason> {
     let answers = &caller.answers;
     match &answers.drained {
-        Some(it) => it.instances.iter().any(|group| group.datacenter == *dc).then_some(it.reason),
+        Some(drained) => {
+            drained.instances.iter().any(|group| group.datacenter == *dc).then_some(drained.reason)
+        }
         // Servers of version 0.2 only tell whether there is a policy.
         None => (answers.uses(dc) && !answers.policy).then_some(Reason::NoPolicy),
     }
@@ -80,27 +83,32 @@ fn reason_to_stay(dc: &Datacenter, caller: &CallerReport) -> Option<Reason> {
 /// Whether a running drain would be refused now.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum RuleCheck {
+    /// No check has had a clear result yet.
     #[default]
     Unknown,
     Passed,
+    /// The drain would be refused, with this objection.
     Refused(String),
 }
 
-/// Follows the objections to a drain while it runs. It begins again with each request of an operator.
+/// Follows the objections to a drain while it runs. Each request of an operator replaces the watch with a new
+/// one.
 #[derive(Debug, Default)]
 pub struct ObjectionWatch {
     /// The objections of the last check; `None` before the first one.
     last: Option<Vec<Finding>>,
-    /// The services that lacked capacity at the first check. An operator who resumes a drain accepts that.
+    /// The services that lacked capacity at the first check after an operator's request. The request accepts
+    /// the present capacity, so these findings do not pause the drain.
     accepted: Vec<Text>,
     pub result: RuleCheck,
-    /// An objection which says that callers fail at the instances that take over.
+    /// The text of a repeated objection about failed paths or errors at the instances that take over. It
+    /// makes a practice fail, whereas other objections only interrupt it.
     pub harm: Option<String>,
 }
 
 impl ObjectionWatch {
-    /// Takes the objections of a check. One counts if the last check had it too, so that a single lost answer
-    /// pauses nothing.
+    /// Updates `result` with the objections that a check has `found`. An objection only counts if the
+    /// previous check had it too, so that a single lost answer does not pause the drain.
     pub fn update(&mut self, drain: &DatacenterDrain, mut found: Vec<Finding>) {
         let is_capacity = |finding: &Finding| finding.rule == ReadinessRule::Capacity;
         if self.last.is_none() && !drain.paused_by_rule {
@@ -116,7 +124,8 @@ impl ObjectionWatch {
             .find(|it| matches!(it.rule, ReadinessRule::Path | ReadinessRule::Errors));
         self.harm = harm.map(|finding| name(finding) + &finding.text);
         match harm.or(repeated.next()) {
-            // The text may contain figures that change with each check.
+            // Keep the stored text for the same objection. Its figures may change with each check, and each
+            // new text would be a write.
             Some(finding) if drain.paused.starts_with(&name(finding)) => {
                 self.result = RuleCheck::Refused(drain.paused.clone());
             }

@@ -27,30 +27,35 @@ const EXPIRES_MAX: Duration = Duration::from_secs(EXPIRES_HOURS_MAX * 60 * 60);
 /// What the coordinator knows about the federation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DrainFacts {
-    /// Whether the datacenter has a leader, so that lookups can return.
+    /// Whether the drained datacenter is reachable and has a leader, so that lookups can return to it.
     pub is_healthy: bool,
-    /// Whether its services are known to have enough instances.
+    /// Whether the last forecast confirms that the drained services have enough healthy instances for a
+    /// return.
     pub has_instances: bool,
-    /// Whether it is lost.
+    /// Whether the drained datacenter is marked as lost.
     pub is_lost: bool,
-    /// Why other datacenters cannot take more lookups.
+    /// The services whose instances that take over have begun to fail.
     pub shortages: Vec<Shortage>,
-    /// Why other datacenters are needed now: one of them is lost.
+    /// A text such as `dc3 is lost` if another datacenter is lost. No further lookups may move then, and a
+    /// practice ends.
     pub emergency: Option<String>,
     pub rules: RuleCheck,
-    /// Why callers fail at the instances that take over.
+    /// The objection that callers cannot reach the instances that take over, or get errors from them; `None`
+    /// without one.
     pub harm: Option<String>,
     /// A lookup that the loss of the datacenter would leave without instances.
     pub stranded_lookup: Option<String>,
     /// Whether the datacenter has left the federation. It may only be switched off, so a return waits.
     pub is_gone: bool,
-    /// A health check of the practice that does not pass.
+    /// Describes a health check that the practice watches, and that is critical or missing.
     pub failed_check: Option<String>,
-    /// The index of the datacenter's catalog.
+    /// The index of the drained datacenter's catalog. The result of a practice stores it, to count the
+    /// services that are registered later.
     pub catalog_index: u64,
 }
 
-/// Returns the next step of a drain at `now_ms`, in milliseconds since 1970; `None` if there is none yet.
+/// Returns the next version of a drain at `now_ms`, in milliseconds since 1970; `None` if nothing is to
+/// change yet.
 pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<DatacenterDrain> {
     if !drain.is_active() {
         return None;
@@ -73,7 +78,8 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
     if let Some(suspended) = suspend(drain, facts, now_ms) {
         return Some(suspended);
     }
-    // After the last step of a datacenter with a fast clock, the next one would be due much later.
+    // The last step may have been taken by a datacenter with a fast clock. The absolute difference keeps such
+    // a time in the future from delaying the next step for long.
     let interval_ms = drain.over_ms * u64::from(STEP_PERCENT) / 100;
     let is_due = now_ms.abs_diff(drain.stepped_ms) >= interval_ms;
     match drain.state {
@@ -145,13 +151,16 @@ fn may_return(drain: &DatacenterDrain, facts: &DrainFacts) -> bool {
     facts.is_healthy && (facts.has_instances || !waits_for_instances(drain))
 }
 
-/// Returns whether lookups only return when most instances are healthy: prepared queries would go to the
-/// first one. `return -now` does not wait, and a practice stops no instance.
+/// Returns whether the return waits until the drained datacenter has enough healthy instances. Otherwise all
+/// prepared queries would go to the first instance that starts. `return -now` does not wait, and neither does
+/// a practice, which stops no instance.
 pub fn waits_for_instances(drain: &DatacenterDrain) -> bool {
     drain.practice.is_none() && !(drain.state == DrainState::Returning && drain.over_ms == 0)
 }
 
-/// Lets the services whose receivers have collapsed use the datacenter again.
+/// Pauses the drain, and lets the services whose receivers have collapsed use the drained datacenter again;
+/// `None` if there are no new such services. If their names do not fit into the record, all lookups move
+/// back.
 fn suspend(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<DatacenterDrain> {
     let is_new = |it: &&Shortage| it.is_collapse && !drain.is_suspended(&it.service);
     let collapsed = || facts.shortages.iter().filter(is_new);
@@ -288,7 +297,7 @@ fn start(
     }
 }
 
-/// Accepts a finding with a reason, or no longer without one.
+/// Accepts a finding for the given reason, or withdraws the acceptance if `reason` is `None`.
 fn accept(
     mut drain: DatacenterDrain,
     finding: &str,
@@ -314,7 +323,8 @@ fn accept(
         None if count == drain.accepted.len() => return Err(format!("{finding} is not accepted")),
         None => {}
     }
-    // Drains need room in the same record.
+    // Accepted findings may only fill half of the record's text, because a drain needs room in the same
+    // record.
     let len: usize = drain.accepted.iter().map(|it| it.finding.len() + it.reason.len()).sum();
     if reason.is_some() && (len > TEXT_LEN_MAX / 2 || !drain.is_within_limits()) {
         return Err("too many accepted findings: shorten their reasons, or undo some".to_owned());
@@ -333,7 +343,8 @@ fn check_over(over: Duration) -> Result<(), String> {
     }
 }
 
-/// Returns why the end of a drain is not permitted without an override.
+/// Fails if a drain would have no end, or would last longer than [`EXPIRES_MAX`]. An operator can override
+/// that.
 pub fn check_expiry(expires: Option<Duration>) -> Result<(), String> {
     match expires {
         None => Err("the drain has no end: set -expires".to_owned()),
@@ -345,7 +356,8 @@ pub fn check_expiry(expires: Option<Duration>) -> Result<(), String> {
     }
 }
 
-/// Returns the next version of the drain. A pause ends with any change.
+/// Returns a copy of the drain with the next version and `now_ms` as the time of its last step. The copy is
+/// not paused: a caller that wants to keep a pause sets it again.
 fn stepped(drain: &DatacenterDrain, now_ms: u64) -> DatacenterDrain {
     let version = drain.version + 1;
     let (paused, paused_by_rule) = (String::new(), false);
@@ -380,14 +392,16 @@ fn end_practice(
     DatacenterDrain { practised, ..next }
 }
 
-/// Returns the version of a request. The steps that were taken meanwhile are fewer than the difference, so
-/// the request wins, although clocks differ.
+/// Returns the version for an operator's request: the present time, but at least 1000 above the known
+/// `version`. A step only adds 1, so the request supersedes steps that another datacenter takes meanwhile,
+/// even if clocks differ.
 fn later(version: u64, now_ms: u64) -> u64 {
     now_ms.max(version + 1000)
 }
 
 impl DrainFacts {
-    /// Returns why a practice must end now.
+    /// Returns the outcome and the reason if a practice must end now; `None` if it can continue. A real loss
+    /// takes precedence over a failure of the practice, and a failure over a rule that would refuse it.
     fn interruption(&self, dc: &Datacenter) -> Option<(PracticeOutcome, String)> {
         let emergency =
             self.emergency.clone().or(self.is_lost.then(|| format!("{dc} is really lost")));

@@ -14,27 +14,30 @@ use crate::failover::{
     decision::Reason, forecast::report::FailoverReport, usage::is_internal_service,
 };
 
-/// No further step is taken with less than this percentage of the instances.
+/// The drain pauses if less than this percentage of a service's expected receiving instances is healthy.
 const SHORTAGE_PERCENT: usize = 80;
 
-/// With less than this percentage, lookups use the drained datacenter again.
+/// A service's lookups use the drained datacenter again if less than this percentage of its expected
+/// receiving instances is healthy.
 const COLLAPSE_PERCENT: usize = 50;
 
 #[derive(Debug, Default)]
 pub struct ReceiverWatch {
     /// The datacenters that receive the lookups of each service, or have done so.
     receivers: BTreeMap<FoldedKey, BTreeSet<Datacenter>>,
-    /// The instances that should be healthy.
+    /// How many instances of each service and datacenter should be healthy: the highest healthy number since
+    /// the last reset, but no more than are registered.
     expected: BTreeMap<(FoldedKey, Datacenter), usize>,
 }
 
 /// A service whose receiving instances have begun to fail.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shortage {
-    /// In lower case.
+    /// The name of the service, in lower case.
     pub service: String,
     pub text: String,
-    /// Whether most of them have failed, and the drained datacenter has healthy ones.
+    /// Whether most receiving instances have failed, while the drained datacenter has healthy instances to go
+    /// back to.
     pub is_collapse: bool,
 }
 
@@ -52,7 +55,8 @@ impl ReceiverWatch {
         }
     }
 
-    /// Takes the present numbers of all instances, and returns the shortages.
+    /// Updates the expected numbers with the present `counts`, and returns the services whose receivers fall
+    /// short. With 10 expected instances, 7 healthy ones are a shortage, and 4 are a collapse.
     pub fn update<'a>(
         &mut self,
         drained: &Datacenter,
@@ -65,11 +69,12 @@ impl ReceiverWatch {
             let known = before.get(&key).copied().unwrap_or(0);
             let expected = known.max(count.healthy).min(count.total);
             self.expected.insert(key, expected);
-            let sum = sums.entry(service).or_default();
+            let (healthy_sum, expected_sum, can_return) = sums.entry(service).or_default();
             if dc == drained {
-                sum.2 = count.healthy > 0;
+                *can_return = count.healthy > 0;
             } else if self.receivers.get(service).is_some_and(|it| it.contains(dc)) {
-                (sum.0, sum.1) = (sum.0 + count.healthy, sum.1 + expected);
+                *healthy_sum += count.healthy;
+                *expected_sum += expected;
             }
         }
         let shortage = |(service, (healthy, expected, can_return)): (&FoldedKey, (_, _, bool))| {
@@ -83,7 +88,7 @@ impl ReceiverWatch {
         sums.into_iter().filter_map(shortage).collect()
     }
 
-    /// Accepts the present numbers.
+    /// Forgets the expected numbers, so that the next update takes the present ones as normal.
     pub fn reset(&mut self) {
         self.expected.clear();
     }

@@ -20,19 +20,21 @@ use crate::{
 #[serde(rename_all = "PascalCase")]
 pub struct RemainingLookup {
     pub service: Text,
-    /// What it selects; empty for the whole service.
+    /// What the lookup selects, such as `tag primary`; empty for the whole service.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub lookup: String,
     pub callers: Datacenter,
     pub reason: String,
-    /// Whether it cannot move, and the operator has accepted or overridden its service by name.
+    /// Whether the lookup may stay: it cannot move, and the operator has accepted or overridden
+    /// `nowhere:SERVICE` for it.
     pub accepted: bool,
     /// Whether the loss of the datacenter would leave callers that survive it without instances.
     #[serde(skip)]
     pub would_fail: bool,
 }
 
-/// Returns the lookups that the datacenter answers, the accepted ones last. `report` is about its loss.
+/// Returns the lookups that a drained datacenter still answers, the accepted ones last. `report` must be the
+/// forecast for the loss of that datacenter.
 pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<RemainingLookup> {
     let (dc, rule) = (&drain.datacenter, ReadinessRule::Nowhere);
     let stays = report.callers().filter(|(service, caller)| {
@@ -40,7 +42,8 @@ pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<Remain
     });
     let lookups = stays.map(|(service, caller)| {
         let drained = caller.answers.drained.as_ref();
-        let can_move = drained.is_some_and(|it| it.instances.iter().all(|it| it.datacenter != *dc));
+        let can_move = drained
+            .is_some_and(|answer| answer.instances.iter().all(|group| group.datacenter != *dc));
         let is_named = is_accepted(&drain.accepted, rule, service).is_some()
             || drain.overrides.iter().any(|name| names_finding(name, rule, service));
         RemainingLookup {
@@ -70,8 +73,9 @@ pub fn is_drained(
     remaining.iter().all(|lookup| lookup.accepted) && unconfirmed_by(drain, report).next().is_none()
 }
 
-/// Returns the datacenters that must confirm a drain, and have not answered. The drained datacenter must, even
-/// if it is lost: it may only be cut off.
+/// Returns the datacenters that must confirm a drain, but have not answered. The drained datacenter must
+/// confirm even if it is marked as lost, because it may only be disconnected and still answer its own
+/// callers.
 pub fn unconfirmed_by<'a>(
     drain: &'a DatacenterDrain,
     report: &'a FailoverReport,
@@ -79,7 +83,8 @@ pub fn unconfirmed_by<'a>(
     report.missing().chain(report.disconnected.iter().filter(|dc| **dc == drain.datacenter))
 }
 
-/// Returns the other datacenters whose leader stands in the site that a drain empties. Their autopilot moves it.
+/// Returns the other datacenters whose leader still runs in the site that a drain empties. Their autopilot
+/// will move the leadership to another site.
 pub fn leaders_in_site(
     drain: &DatacenterDrain,
     stretched: &[StretchedDatacenter],
@@ -96,7 +101,7 @@ pub fn leaders_in_site(
         .collect()
 }
 
-/// Returns why a datacenter cannot take lookups back.
+/// Returns why a datacenter with this health cannot take lookups back; `None` if it can.
 pub fn health_obstacle(dc: &Datacenter, health: DatacenterHealth) -> Option<String> {
     match health {
         DatacenterHealth::Healthy
@@ -108,8 +113,8 @@ pub fn health_obstacle(dc: &Datacenter, health: DatacenterHealth) -> Option<Stri
     }
 }
 
-/// Returns why the lookups do not return: a service is not complete, or that is
-/// not known.
+/// Returns why lookups cannot return to a drained datacenter yet: a service has too few healthy instances
+/// there, or the datacenter does not answer. `None` if they can return.
 pub fn instances_obstacle(drain: &DatacenterDrain, report: &FailoverReport) -> Option<String> {
     let dc = &drain.datacenter;
     let incomplete = report.callers().find(|(service, caller)| {

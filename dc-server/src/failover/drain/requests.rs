@@ -30,16 +30,17 @@ use crate::failover::{
     requests::FailoverRequests,
 };
 
-/// Checks that more services have are meant for all of them.
+/// Maximum number of services that a practice stores as the owners of its health checks. If more services
+/// have a check of such a name, the checks of all services count.
 const CHECK_OWNERS_MAX: usize = 8;
 
 /// The answer to a request.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct DrainAnswer {
-    /// `None`: the datacenter cannot be drained.
+    /// The drain after the request; `None` if it was refused.
     drain: Option<DrainStatus>,
-    /// Why not, or what the operator has overridden.
+    /// Why the drain was refused, or the objections that the operator has overridden.
     objections: Vec<Finding>,
 }
 
@@ -119,8 +120,8 @@ impl FailoverRequests {
         Ok(found)
     }
 
-    /// Returns who answers the lookups of a drained datacenter, and what would refuse its drain now. Servers
-    /// without a leader answer, too.
+    /// Returns the forecast for the loss of a drained datacenter, and the objections to its drain that are
+    /// not overridden. Reads are stale, so that datacenters without a leader answer, too.
     pub(super) async fn examine_drain(
         &self,
         drain: &DatacenterDrain,
@@ -173,6 +174,8 @@ impl FailoverRequests {
         Ok(())
     }
 
+    /// Stores which services have the health checks of a new practice, so that a service that later registers
+    /// a check of the same name cannot end the practice.
     fn set_check_owners(&self, drain: &mut DatacenterDrain) {
         let is_new = |it: &&mut Practice| it.owners.is_none() && !it.checks.is_empty();
         let Some(practice) = drain.practice.as_mut().filter(is_new) else { return };

@@ -23,10 +23,11 @@ pub const WINDOW_FORMAT: &str =
 /// How long all datacenters must have been healthy, unless practices are more frequent.
 const CALM_MIN: Duration = Duration::from_secs(30 * 60);
 
-/// How long the end of a drain may take to reach all datacenters. They would object to the next one.
+/// How long a practice waits after the end of a drain, in milliseconds. A datacenter that has not learned of
+/// the end yet would object to the practice.
 const END_SPREADS_MS: u64 = 3000;
 
-/// When a practice that did not start is tried again.
+/// How long to wait after a practice that could not start, unless the schedule's interval is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 const WEEKDAYS: [(&str, Weekday); 7] = [
@@ -43,6 +44,7 @@ const WEEKDAYS: [(&str, Weekday); 7] = [
 pub struct PracticeSchedule {
     /// Time between two practices of the same datacenter.
     pub interval: Duration,
+    /// How long each practice lasts until its lookups return.
     pub lasts: Duration,
     /// When practices may start; empty: at any time.
     pub windows: Vec<PracticeWindow>,

@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-/// Maximum number of listed lookups.
+/// Maximum number of remaining lookups that a status lists.
 const REMAINING_MAX: usize = 100;
 
 #[derive(Debug, Serialize)]
@@ -42,9 +42,9 @@ pub(crate) struct DrainStatus {
     /// The lookups that the datacenter answers after the last step.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     remaining: Vec<RemainingLookup>,
-    /// Their number, including those that are not listed.
+    /// The number of remaining lookups, including those beyond [`REMAINING_MAX`] that are not listed.
     remaining_count: usize,
-    /// The datacenters whose leader has not left the site of this one yet.
+    /// The datacenters whose leader still runs in the site of the drained datacenter.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     leader_of: Vec<Datacenter>,
     /// Why lookups do not return although they should.
@@ -54,16 +54,16 @@ pub(crate) struct DrainStatus {
     /// servers know. They only record it during a drain.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_lookup_ms: Option<u64>,
-    /// The connections to its services that proxies report; `None` if no proxy does.
+    /// The open connections to the drained services, as proxies report them; `None` if no proxy does.
     #[serde(skip_serializing_if = "Option::is_none")]
     open_connections: Option<u64>,
-    /// New connections or requests per second, from the same reports.
+    /// New connections or requests per second to the drained services; `None` if no proxy reports them.
     #[serde(skip_serializing_if = "Option::is_none")]
     rate: Option<f64>,
     /// Whether all steps are taken, but a datacenter has not confirmed that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     unconfirmed: bool,
-    /// Whether the reason is that the drained datacenter is lost.
+    /// Whether the drain is unconfirmed because the drained datacenter is marked as lost.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     cut_off: bool,
     /// The datacenters that did not answer.
@@ -158,7 +158,9 @@ impl DrainStatus {
         }
     }
 
-    /// Lists what remains after the last step. The state is only `drained` if that is nothing.
+    /// After the last step, lists the lookups that the datacenter still answers. The state is shown as
+    /// `draining` until all datacenters confirm that only accepted lookups remain, and no leader is left in
+    /// the site.
     fn check_drained(&mut self, report: Option<&FailoverReport>, access: &RequestAccess) {
         if self.drain.state != DrainState::Drained {
             return;

@@ -35,7 +35,8 @@ use crate::{
 /// How often drains are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The pause between two forecasts is this many times as long as the last one took, within these bounds.
+/// The pause between two rounds of forecasts is this many times as long as the last round took, so that a
+/// large federation spends little time on them. The next two constants bound the pause.
 const FORECAST_PAUSE_FACTOR: u32 = 10;
 const FORECAST_PAUSE_MIN: Duration = Duration::from_secs(1);
 const FORECAST_PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -43,7 +44,8 @@ const FORECAST_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// How long the last step may take to reach all datacenters, before remaining lookups are reported.
 const STEP_SPREADS: Duration = Duration::from_secs(5);
 
-/// How often a leader evaluates whether its datacenter can be lost, per datacenter of the federation.
+/// The time between two evaluations of the readiness metric is this interval times the number of datacenters,
+/// which counts as at least three.
 const READINESS_INTERVAL: Duration = Duration::from_secs(10);
 
 pub struct DrainCoordinator {
@@ -58,15 +60,19 @@ type Memories = Mutex<BTreeMap<Datacenter, DrainMemory>>;
 
 #[derive(Default)]
 struct DrainMemory {
-    /// The version of the record after the last check. Another one comes from a request.
+    /// The version of the drain after the last check. If the stored version differs, an operator has sent a
+    /// request, and the watches begin again.
     version: u64,
     receivers: ReceiverWatch,
     /// Whether the services of the datacenter had enough instances in the last forecast.
     has_instances: bool,
     objections: ObjectionWatch,
+    /// The name of a remaining lookup that a real loss of the datacenter would leave without instances.
     stranded_lookup: Option<String>,
-    /// Whether the timeline says that the datacenter is drained; `None` if it says neither.
+    /// What the timeline last said after the last step: drained (`true`), or still answering lookups
+    /// (`false`). `None` if it has said neither.
     is_reported_drained: Option<bool>,
+    /// When a forecast first saw the drain at its last step; `None` before that step.
     last_step_seen: Option<Instant>,
 }
 
@@ -119,6 +125,8 @@ impl DrainCoordinator {
         }
     }
 
+    /// Stores the newer drains that other datacenters report. If there are none and this datacenter is the
+    /// coordinator, takes the steps that are due and starts a scheduled practice.
     async fn check(
         &self,
         view: &FederationView,
@@ -180,16 +188,20 @@ impl DrainCoordinator {
         }
         let mut others = view.datacenters().iter().filter(|it| it.name != *dc);
         let lost = others.find(|it| it.health == DatacenterHealth::Lost);
-        let mut checks =
-            drain.practice.iter().flat_map(|it| it.checks.iter().map(move |name| (it, name)));
-        let failed_check =
-            checks.find_map(|(it, name)| match view.worst_check(name, it.owners.as_deref()) {
+        let mut checks = drain
+            .practice
+            .iter()
+            .flat_map(|practice| practice.checks.iter().map(move |name| (practice, name)));
+        let failed_check = checks.find_map(|(practice, name)| {
+            match view.worst_check(name, practice.owners.as_deref()) {
                 Some(CheckStatus::Critical) => Some(format!("check {name} is critical")),
                 None => Some(format!("there is no check {name}")),
                 Some(CheckStatus::Passing | CheckStatus::Warning) => None,
-            });
+            }
+        });
         let shortages = memory.receivers.update(dc, view.history().counts());
-        // After the last step, there is no step left that a shortage could hold up.
+        // After the last step, a shortage has no step left to hold up, so it pauses the drain like a failed
+        // rule.
         let rules = match shortages.first().filter(|_| drain.state == DrainState::Drained) {
             Some(shortage) => RuleCheck::Refused(shortage.text.clone()),
             None => memory.objections.result.clone(),
@@ -209,7 +221,8 @@ impl DrainCoordinator {
         }
     }
 
-    /// Asks who answers the lookups of the drained datacenters, again and again.
+    /// Periodically asks all datacenters who answers the lookups of each drained datacenter, and stores the
+    /// results in `memories`.
     async fn follow_lookups(&self, memories: &Memories) {
         let mut pause = FORECAST_PAUSE_MIN;
         loop {
@@ -267,7 +280,8 @@ impl DrainCoordinator {
 }
 
 impl DrainMemory {
-    /// Takes a new forecast. Returns an event if the datacenter has become drained, or is not.
+    /// Updates the memory from a new forecast. Returns the text and details of a timeline event if the
+    /// datacenter has become drained, or turns out to still answer lookups after the last step.
     fn update(
         &mut self,
         drain: &DatacenterDrain,

@@ -27,7 +27,8 @@ pub struct PendingReturn {
 }
 
 impl PendingReturn {
-    /// Describes the first target that is complete again, or else the first of all.
+    /// Describes the return to the first target with a stored ceiling that is complete again, or else to the
+    /// first with a stored ceiling at all; `None` if no target has one.
     pub(super) fn of(view: &FederationView, decision: &Decision) -> Option<Self> {
         let (policy, candidates) = (&decision.plan.policy, &decision.candidates);
         let statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
@@ -58,7 +59,9 @@ impl PendingReturn {
     }
 }
 
-/// Describes what a target lacks, in instances if they have the same weight. It had `before` instances.
+/// Describes what an incomplete target needs before lookups return: a number of instances if all have the
+/// same weight, and otherwise a sum of weights. `before` is the highest number of instances that were
+/// recently healthy.
 fn shortage(
     policy: &FailoverPolicy,
     dc: &Datacenter,
@@ -88,7 +91,8 @@ fn shortage(
     format!("lookups move back when {dc} has {required} healthy instances (now {healthy})")
 }
 
-/// Describes the return to a target that is complete.
+/// Describes what still delays the return to a target that has recovered: an operator, a drain, the steps or
+/// the hold-down time.
 fn delay(policy: &FailoverPolicy, status: &TargetStatus, stored: &StoredCeiling) -> String {
     if needs_permission(policy, stored) {
         "lookups move back when an operator runs causeway failover return".to_owned()

@@ -26,10 +26,12 @@ pub struct FailoverReport {
     /// Datacenters whose servers have no majority without the sites of the lost ones.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub no_majority: Vec<Datacenter>,
-    /// Datacenters that are assumed to be lost and have not answered, although they are not lost.
+    /// Datacenters that the forecast assumes to be lost and that have not answered, although they are not
+    /// marked as lost.
     #[serde(skip)]
     pub silent: Vec<Datacenter>,
-    /// Datacenters that are lost now. If they are only cut off, they still answer their own callers.
+    /// Datacenters that are marked as lost and have not answered. If they are only disconnected, they still
+    /// answer their own callers.
     #[serde(skip)]
     pub disconnected: Vec<Datacenter>,
 }
@@ -85,7 +87,8 @@ pub struct UnreachableDatacenter {
     pub reason: String,
 }
 
-/// An instance counts as overloaded if its load exceeds `overload` times the present maximum.
+/// Combines the forecasts of all datacenters into one report for each service. A service counts as overloaded
+/// if its busiest instance would get more than `overload` times the load of the busiest one now.
 pub fn report(
     lost: &[Datacenter],
     overload: f64,
@@ -93,7 +96,7 @@ pub fn report(
     available_weights: &AvailableWeights,
     unknown: Vec<UnreachableDatacenter>,
 ) -> FailoverReport {
-    // By name in lower case: datacenters may spell it differently.
+    // The keys are in lower case, because datacenters may spell a service name differently.
     let mut reports: BTreeMap<String, ServiceReport> = BTreeMap::new();
     for service in available_weights.keys() {
         reports.entry(service.to_lowercase()).or_insert_with(|| ServiceReport::new(service));
@@ -134,7 +137,9 @@ pub fn report(
 impl FailoverReport {
     /// Returns all lookups of all datacenters, with their services.
     pub fn callers(&self) -> impl Iterator<Item = (&Text, &CallerReport)> {
-        self.services.iter().flat_map(|it| it.all_lookups().map(|caller| (&it.service, caller)))
+        self.services
+            .iter()
+            .flat_map(|report| report.all_lookups().map(|caller| (&report.service, caller)))
     }
 
     /// Returns the datacenters that may have callers, but have not answered.
@@ -159,8 +164,8 @@ impl ServiceReport {
         self.callers.iter().chain(&self.lookups)
     }
 
-    /// `only_in_lost`: all instances are in lost datacenters. Returns `None` if the service exists, but
-    /// is only looked up by datacenter.
+    /// Sets the worst outcome and the load of the service. `only_in_lost` tells that all its instances are in
+    /// lost datacenters. Returns `None` for a service that would survive but has no callers in the report.
     fn with_outcome(self, overload: f64, only_in_lost: bool) -> Option<Self> {
         let load = load(&self.callers);
         // A selection that has no instances now says nothing about the service.
@@ -186,15 +191,17 @@ fn outcome(datacenter: &Datacenter, answers: &Answers, lost: &[Datacenter]) -> L
     }
 }
 
-/// Returns the load of the busiest instance relative to the present maximum.
+/// Returns the load of the busiest instance after the loss, divided by that of the busiest one now; `None` if
+/// no instance answers in one of the two cases.
 fn load(callers: &[CallerReport]) -> Option<f64> {
     let now = highest_load(callers.iter().map(|caller| &*caller.answers.now))?;
     let then = highest_load(callers.iter().map(|caller| &*caller.answers.then))?;
     Some(then / now)
 }
 
-/// Returns the highest load of an instance, in datacenters per unit of weight. Each datacenter divides
-/// its requests by the shares, and within a target by the weights.
+/// Returns the highest load per unit of weight, where the requests of one datacenter's callers are a load of
+/// 1. Each datacenter divides its requests by the shares, and within a target by the weights. If two
+/// datacenters send everything to four instances of weight 1, the result is 2 / 4 = 0.5.
 fn highest_load<'a>(callers: impl Iterator<Item = &'a [AnsweringInstances]>) -> Option<f64> {
     let mut loads: BTreeMap<(&Datacenter, &Text), (f64, f64)> = BTreeMap::new();
     for groups in callers {

@@ -18,16 +18,23 @@ use crate::failover::{
 /// A datacenter that would get load.
 struct Receiver<'a> {
     dc: &'a Datacenter,
-    /// The load that it would get, as a part of its own capacity, if the lost instances were fully used.
+    /// The load that the receiver would get, as a part of its own capacity, if the lost instances were fully
+    /// used. It is 0.5 if a capacity of 10 moves entirely to a receiver with a capacity of 20.
     added: f64,
 }
 
-/// Returns `None` if no load would move.
+/// Returns whether the receivers can carry the load of a service; `None` if no load would move.
+///
+/// Example: a capacity of 10 moves to a receiver with 20. If both are 60 % used, the receiver would be 60 +
+/// 60 * 0.5 = 90 % used. Without measurements, the finding states the highest use that is safe: 100 / (1 +
+/// 0.5) = 66 %.
 pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Option<Finding> {
     let (name, receivers) = (&service.service, receivers(facts, service)?);
     let measured = facts.measured_use.get(&fold(name));
     let use_in =
         |dc: &Datacenter| measured.and_then(|uses| uses.get(dc)).map(|percent| f64::from(*percent));
+    // Returns the receiver's use after the loss and the present use of the lost instances, in percent. If
+    // only one of the two datacenters is measured, both are assumed to be equally busy.
     let use_then = |it: &Receiver<'_>| {
         let moved = use_in(facts.dc).or(use_in(it.dc))?;
         Some((use_in(it.dc).unwrap_or(moved) + moved * it.added, moved))
@@ -58,7 +65,8 @@ pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Op
     Some(Finding { use_max: use_then(worst).is_none().then_some(max), ..finding })
 }
 
-/// Returns the receivers for each caller that uses the datacenter; `None` if the service does not run there.
+/// Returns the receivers for each datacenter whose callers use the examined one; `None` if the service does
+/// not run in the examined datacenter.
 fn receivers<'a>(
     facts: &ReadinessFacts<'a>,
     service: &'a ServiceReport,
@@ -71,7 +79,8 @@ fn receivers<'a>(
     for caller in &users {
         let drained = caller.answers.drained.as_ref().map_or(&[][..], |it| &it.instances);
         let groups = if caller.datacenter == *facts.dc { drained } else { &caller.answers.then };
-        // Receivers keep the share that they have now, so only the increase is load that moves. After a drain, it has moved.
+        // Only the increase of a receiver's share is load that moves. If a drain has already moved the
+        // lookups, the whole share counts.
         let now = if caller.answers.uses(facts.dc) { &*caller.answers.now } else { &[] };
         let increase = |group: &AnsweringInstances| {
             let is_same = |it: &&AnsweringInstances| {

@@ -14,7 +14,8 @@ use crate::failover::{
     signals::evidence::{CLEARLY_WORSE, Evidence},
 };
 
-/// For how many samples a receiver must have errors. A pause costs less than a move, so it comes one sample sooner.
+/// The number of samples in a row with errors that make a receiver a finding. A move needs three, but pausing
+/// a drain costs less than moving lookups, so the finding comes one sample sooner.
 const ERROR_SAMPLES: usize = 2;
 
 pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> BTreeSet<Finding> {
@@ -48,6 +49,7 @@ pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> B
     findings
 }
 
+/// Returns the evidence about the errors of `service` in `dc` that counts for the callers in `callers`.
 fn evidence(
     facts: &ReadinessFacts<'_>,
     callers: &Datacenter,

@@ -13,7 +13,8 @@ use topology::{
 use super::{Finding, Readiness, ReadinessRule};
 use crate::context::stretched::StretchedDatacenter;
 
-/// Returns what the loss of a datacenter means for the majority of `dc`, if they may share a site.
+/// Returns what the loss of the datacenter `lost` means for the majority of the voters of `dc`; `None` if the
+/// two cannot share a site, or are the same datacenter with a site of that name.
 ///
 /// Sites that are named after none of the `datacenters` are taken for availability zones if `dc` has
 /// services. Otherwise any of them may be beside the lost datacenter.
@@ -71,7 +72,8 @@ fn without_site(dc: &StretchedDatacenter, site: &Site) -> Finding {
     }
 }
 
-/// States the condition that a server of the datacenter itself cannot check.
+/// Returns a finding that the majority remains. A server of `dc` itself cannot check whether the other sites
+/// reach each other, so its finding states that as a condition.
 fn keeps_majority(dc: &StretchedDatacenter, text: &str) -> Finding {
     const CONDITION: &str = "if the other sites reach each other (ask in another datacenter)";
     let text = if dc.is_local { format!("{CONDITION}, it {text}") } else { text.to_owned() };

@@ -42,7 +42,7 @@ use crate::{
 /// with a percentage.
 const USE_CHECK: &str = "utilization";
 
-/// How long a report is used again, and how often blocking queries check for a new one.
+/// How long the readiness reports are cached, and how often blocking queries check for a change.
 const REPORT_LIFE: Duration = Duration::from_secs(10);
 
 /// Number of datacenters that are examined at the same time.
@@ -56,7 +56,8 @@ pub(crate) struct FederationFacts {
     stretched: Vec<StretchedDatacenter>,
 }
 
-/// Everything about the loss of a datacenter that is asked for elsewhere.
+/// The facts about the loss of one datacenter that take requests to other datacenters. [`ReadinessFacts`]
+/// borrows from them.
 pub(crate) struct GatheredFacts {
     pub(crate) failover: FailoverReport,
     federation: Arc<FederationFacts>,
@@ -111,8 +112,9 @@ impl FailoverRequests {
         Ok(reports)
     }
 
-    /// Returns the last reports about all datacenters, unless they are old. Then the caller renews them,
-    /// and others get the old ones meanwhile.
+    /// Returns the cached reports about all datacenters; `None` if there are none or they are too old, and
+    /// the caller must renew them. Old reports count as fresh again meanwhile, so that only one request does
+    /// that work.
     fn recent_reports(&self) -> Option<Vec<ReadinessReport>> {
         let mut recent = self.readiness.lock();
         let (when, reports) = recent.as_mut()?;
@@ -163,7 +165,7 @@ impl FailoverRequests {
         }))
     }
 
-    /// Asks all datacenters where their lookups would go without one.
+    /// Asks all datacenters where their lookups would go without `dc`.
     pub(crate) async fn gather_readiness(
         &self,
         request: &RpcRequest,
@@ -198,7 +200,8 @@ impl FailoverRequests {
         }
     }
 
-    /// Returns what is special about a datacenter now. Only the status of a drain says "drained".
+    /// Returns a text such as `lost and in a drain`; `None` for a healthy datacenter without a drain. It
+    /// never says "drained", because only the status of a drain checks that no lookups remain.
     fn datacenter_state(&self, dc: &Datacenter) -> Option<String> {
         let view = self.failover.view();
         let health = Some(view.health(dc)).filter(|health| *health != DatacenterHealth::Healthy);
@@ -224,7 +227,8 @@ impl FailoverRequests {
                 DatacenterHealth::Healthy => format!("is {state}"),
                 _ => format!("is {state}: {}", verdict.evidence),
             });
-            // Failed servers in its sites are counted by the rule for its majority.
+            // A datacenter with voters in the site of `dc` is not reported for missing servers: the rule
+            // `majority` counts those.
             let is_beside = stretched.iter().any(|it| it.name == name && it.sites.contains(dc));
             let is_partial = verdict.health == DatacenterHealth::Degraded(Degradation::Partial);
             let problem = problem.filter(|_| !(is_beside && is_partial));
@@ -279,7 +283,8 @@ fn changed_policies(entries: &ConfigEntryTable, practised: &PracticeResult) -> u
     resolvers.filter(|entry| entry.modified > since).count()
 }
 
-/// Adds the use that the health checks of a datacenter report: the average of each service.
+/// Adds to `measured` the percentage of its capacity that each service uses in `dc`: the average of what its
+/// checks named [`USE_CHECK`] report.
 fn add_measured_use(dc: &Datacenter, state: &CurrentState, measured: &mut MeasuredUse) {
     let mut uses: BTreeMap<FoldedKey, Vec<u8>> = BTreeMap::new();
     for host in state.catalog().hosts() {

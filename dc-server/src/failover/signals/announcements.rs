@@ -14,15 +14,18 @@ use crate::{
     metrics::SignalMetrics,
 };
 
-/// Most targets with metrics of their own. The series of a process are never removed.
+/// Maximum number of targets with metrics of their own. A limit is needed because a process never removes a
+/// series.
 const METRIC_TARGETS_MAX: usize = 2000;
 
-/// Most names in an event.
+/// Maximum number of services that a timeline event names.
 const NAMES_MAX: usize = 10;
 
 pub(super) struct Announcements {
     metrics: SignalMetrics,
+    /// The targets that have metrics, so that these can be reset to 0 when the reports stop.
     targets: BTreeSet<LimitKey>,
+    /// The remote datacenters that have a metric of failed paths.
     datacenters: BTreeSet<Datacenter>,
 }
 
@@ -85,7 +88,8 @@ impl Announcements {
         self.metrics.latency.with(labels).set(latency_ms / 1000.0);
     }
 
-    /// Reports the paths that have changed, and the `notes` that differ from the last ones.
+    /// Logs the paths that have failed or recovered, and the proven `notes` that differ from the last ones,
+    /// and adds both to the timeline. The `notes` replace the last ones, also for the status.
     pub(super) async fn announce(
         &self,
         failover: &Failover,

@@ -18,23 +18,26 @@ use crate::failover::{
     shares::{EPSILON, divide},
 };
 
-/// The ceilings of a move. The last one leaves enough requests to notice the recovery.
+/// The percentage of its lookups that a target with errors keeps after each step. The last step leaves it
+/// enough requests to notice its recovery.
 const STEPS: [u8; 3] = [75, 40, 5];
 
 /// How long after a step the samples of the receivers show its effect.
 const STEP_EFFECT: Duration = Duration::from_secs(3);
 
-/// How long lookups stay after a move was stopped or ended, although the errors continue.
+/// How long a stopped or ended move rests before it may continue, if the errors last.
 const RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
 
+/// What the leader knows when it decides on the move away from one target.
 pub(super) struct MoveFacts<'a> {
     pub(super) policy: &'a FailoverPolicy,
-    /// The targets of the plan, each with the evidence about it.
+    /// The status of each target of the plan, in order of preference.
     pub(super) statuses: &'a [TargetStatus],
+    /// The evidence about the errors of each target, in the order of `statuses`.
     pub(super) evidence: &'a [Evidence],
-    /// The position of the target that may have errors.
+    /// The index in `statuses` of the target that lookups may move away from.
     pub(super) source: usize,
-    /// Whether another service may begin to move.
+    /// Whether the limits on simultaneous moves permit this move.
     pub(super) has_room: bool,
     /// The time since the move has last changed.
     pub(super) unchanged_for: Duration,
@@ -70,13 +73,15 @@ pub(super) enum MoveNote {
 }
 
 impl MoveNote {
-    /// Unproven errors are only shown in the status. Otherwise any token could fill the log and the timeline.
+    /// Returns whether the errors behind this note are proven. Unproven errors are only shown in the status,
+    /// because any token could otherwise fill the log and the timeline.
     pub(super) fn is_proven(self) -> bool {
         !matches!(self, Self::NoMajority | Self::Unconfirmed)
     }
 }
 
-/// Returns the move as it should be now, and what to tell operators.
+/// Returns the move that should be stored now, and the note for operators. `known` is the stored move. No
+/// move means that errors do not limit the target.
 pub(super) fn next(
     known: Option<ErrorMove>,
     facts: &MoveFacts<'_>,
@@ -101,7 +106,8 @@ pub(super) fn next(
     (next, note)
 }
 
-/// Returns [`MoveNote::Moving`] if a move begins; `None` if there is nothing to decide.
+/// Decides whether a move begins: returns [`MoveNote::Moving`] if so, and otherwise the reason why not.
+/// Returns `None` if the policy ignores errors, or the target has no lookups or no lasting errors.
 fn begin(facts: &MoveFacts<'_>) -> Option<MoveNote> {
     if facts.policy.on_errors == ErrorResponse::Off || facts.shares(100)[facts.source] == 0.0 {
         return None;
@@ -113,7 +119,8 @@ fn begin(facts: &MoveFacts<'_>) -> Option<MoveNote> {
         Err(Doubt::Unconfirmed) => return Some(MoveNote::Unconfirmed),
     };
     let receivers = facts.receivers(100, STEPS[0]);
-    // The errors may be an overload by that move. Passing it on would overload the next datacenter.
+    // While another target's lookups have moved, these errors may be an overload from that move. Passing it
+    // on would overload the next datacenter.
     let is_moved = |status: &TargetStatus| status.errors.is_some_and(|percent| percent < 100);
     Some(if facts.statuses.iter().any(is_moved) {
         MoveNote::IsReceiver
@@ -130,10 +137,12 @@ fn begin(facts: &MoveFacts<'_>) -> Option<MoveNote> {
     })
 }
 
-/// Continues a move while the source has errors at this `rate`.
+/// Continues a move while the source still has errors at this `rate`. Takes a step back if the receivers have
+/// errors too, and a step forward once they have shown that they cope. Returns `None` when a move that was
+/// taken back completely has rested for [`RETRY_AFTER`].
 fn advance(known: ErrorMove, rate: f64, facts: &MoveFacts<'_>) -> Option<ErrorMove> {
     let (present, unchanged_for) = (facts.receivers(100, known.percent), facts.unchanged_for);
-    // Two samples, so that a restart at a receiver only delays the move.
+    // Require two bad samples, so that a restart at a receiver only delays the move instead of stopping it.
     if present.iter().any(|it| it.is_as_bad_as(rate, 2, unchanged_for)) {
         let before = STEPS.into_iter().rfind(|step| *step > known.percent);
         return Some(ErrorMove { percent: before.unwrap_or(100), stage: MoveStage::Stopped });

@@ -18,54 +18,65 @@ use topology::{Datacenter, duration::millis};
 
 use super::evidence::{ErrorSample, Reporter, SAMPLES_MAX, TargetWitnesses, Witness};
 
-/// With fewer requests, chance decides whether a sample has errors.
+/// Minimum number of requests in a sample. With fewer, chance would decide whether a sample has errors.
 const SAMPLE_REQUESTS_MIN: u64 = 30;
 
 /// How often proxies report.
 const REPORT_PERIOD: Duration = Duration::from_secs(5);
 
-/// A report that arrives a little early still ends a sample.
+/// Minimum duration of a sample. It is slightly below [`REPORT_PERIOD`], so that a report that arrives a
+/// little early still ends a sample.
 const SAMPLE_TIME_MIN: Duration = Duration::from_millis(4500);
 
-/// A witness without requests for this long says nothing about the present.
+/// After this time without requests, a witness no longer counts as current, and its next report begins a new
+/// series.
 const SILENCE_MAX: Duration = Duration::from_secs(2 * 60);
 
-/// How long a silent witness is remembered. A drain compares its receivers with the drained datacenter.
+/// How long a silent witness is remembered. A drain needs the old error rate of the drained datacenter, which
+/// gets no requests any more, to compare the receivers with it.
 const MEMORY: Duration = Duration::from_secs(60 * 60);
 
-/// The time that the status is about.
+/// The recent period that the error rates in the status and the metrics cover.
 pub(super) const STATUS_WINDOW: Duration = Duration::from_secs(30);
 
-/// Most witnesses in all, about 100 MiB. The limits for a token leave room for the others.
+/// Maximum number of witnesses of all targets, which take about 100 MiB.
 const WITNESSES_MAX: usize = 200_000;
+/// Maximum number of witnesses that one ordinary token may create, so that it leaves room for other tokens.
 const TOKEN_WITNESSES_MAX: usize = 20_000;
+/// Maximum number of witnesses of one target. The service's own reports are accepted even beyond it.
 const TARGET_WITNESSES_MAX: usize = 64;
+/// Maximum number of witnesses that one ordinary token may create for one target.
 const TARGET_TOKEN_WITNESSES_MAX: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct ErrorTable {
-    /// The witnesses of each target by the calling service. The name of its own instances is empty.
+    /// The witnesses of each target, by the name of the calling service. The target's own instances have the
+    /// empty name.
     targets: BTreeMap<LimitKey, BTreeMap<FoldedKey, WitnessSeries>>,
     /// The targets with a witness whose last sample has errors.
     suspects: BTreeSet<LimitKey>,
     /// How many witnesses each token has created.
     created: BTreeMap<Reporter, usize>,
+    /// The total number of witnesses in `targets`.
     witnesses: usize,
 }
 
 /// The requests to a target in the [`STATUS_WINDOW`].
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RecentCounts {
-    /// As the local callers report them.
+    /// The requests that local callers report having sent to the target.
     pub(super) callers: RequestCounts,
+    /// The requests that the target's own instances report having received.
     pub(super) instances: RequestCounts,
 }
 
 #[derive(Debug)]
 struct WitnessSeries {
+    /// The token whose report created this witness, and against whose limits it counts.
     creator: Reporter,
-    /// The last one first.
+    /// The completed samples, newest first; at most [`SAMPLES_MAX`].
     samples: VecDeque<Sample>,
+    /// The sample that is still collecting reports.
     open: Sample,
     /// Since the last report with an error.
     clean_requests: u64,
@@ -75,12 +86,14 @@ struct WitnessSeries {
 
 #[derive(Debug, Clone, Copy)]
 struct Sample {
+    /// When the sample began, as time since the start of the server.
     began: Duration,
-    /// The time of its last report.
+    /// When the last report of the sample arrived.
     ended: Duration,
     counts: RequestCounts,
-    /// The token of the report with the most errors, and this number. A token cannot hide behind the honest
-    /// reports of another one for the same service.
+    /// The token of the report with the most errors, and the number of those errors. The sample is attributed
+    /// to this token, so that false reports cannot hide behind honest ones of another token for the same
+    /// service.
     source: (Reporter, u64),
 }
 
@@ -97,7 +110,9 @@ impl ErrorTable {
         let upstreams = report.upstreams.iter().map(|(dc, service, traffic)| {
             ((fold(service), dc.clone()), caller.clone(), traffic.counts)
         });
-        for (key, witness, counts) in upstreams.chain([inbound]).filter(|it| !it.2.is_empty()) {
+        for (key, witness, counts) in
+            upstreams.chain([inbound]).filter(|(_, _, counts)| !counts.is_empty())
+        {
             let Some(series) = self.series(&key, witness, reporter, now) else { continue };
             if series.add(counts, reporter, now) && series.has_errors() {
                 self.suspects.insert(key);
@@ -105,7 +120,7 @@ impl ErrorTable {
         }
     }
 
-    /// Returns `None` if there is no room for a new witness.
+    /// Returns the series of a witness, and creates it if it is new; `None` if a limit leaves no room for it.
     fn series(
         &mut self,
         key: &LimitKey,
@@ -188,7 +203,7 @@ impl WitnessSeries {
         Self { creator, samples: VecDeque::new(), open, clean_requests: 0, recent: VecDeque::new() }
     }
 
-    /// Returns whether the report has ended a sample.
+    /// Adds a report to the open sample. Returns whether that has completed the sample.
     fn add(&mut self, counts: RequestCounts, reporter: Reporter, now: Duration) -> bool {
         if now >= self.open.ended + SILENCE_MAX {
             *self = Self::new(self.creator, now);
@@ -223,6 +238,7 @@ impl Sample {
         Self { began, ended: began, counts: RequestCounts::default(), source: (reporter, 0) }
     }
 
+    /// Converts the sample to the form that datacenters exchange, with ages at `now` instead of times.
     fn at(&self, now: Duration) -> ErrorSample {
         let age = |time: Duration| millis(now.saturating_sub(time));
         let RequestCounts { requests, errors, .. } = self.counts;

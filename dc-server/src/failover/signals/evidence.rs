@@ -14,15 +14,17 @@ use serde::{Deserialize, Serialize};
 use state::caller_limits::LimitKey;
 use topology::duration::millis;
 
-/// The samples of a witness that are kept. Errors must last through all of them before lookups move.
+/// The number of samples that are kept for each witness. Errors must last through all of them before lookups
+/// move.
 pub(super) const SAMPLES_MAX: usize = 3;
 
-/// A sample has errors if it reaches both. With 0.5 % of errors, one in 2,000 of the smallest samples does.
+/// A sample has errors if it reaches both this rate and [`ERRORS_MIN`]. A service that normally fails 0.5 %
+/// of its requests reaches both by chance in one of 2,000 samples of 30 requests.
 const ERROR_RATE_MIN: f64 = 0.05;
 const ERRORS_MIN: u64 = 3;
 
-/// Errors have ended if a witness has seen none in so many requests that it would have expected this number. That happens
-/// by chance less than once in 100,000 times.
+/// Errors have ended if a witness has seen none where its earlier rate predicts this many: at a rate of 20 %,
+/// after 70 clean requests. That happens by chance less than once in 100,000 times.
 const MISSING_ERRORS: f64 = 14.0;
 
 /// A rate is clearly worse than another one if it is more than this many times as high.
@@ -32,9 +34,10 @@ pub const CLEARLY_WORSE: f64 = 3.0;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reporter {
-    /// It may change every service anyway, as everybody may without ACLs.
+    /// A token with `service:write` on all services, or any token without ACLs. Its reports need no
+    /// confirmation, because it could change every service anyway.
     Trusted,
-    /// A hash of its accessor ID.
+    /// Any other token, identified by a hash of its accessor ID.
     Token(u32),
 }
 
@@ -45,14 +48,16 @@ pub struct TargetWitnesses {
     pub witnesses: Vec<Witness>,
 }
 
+/// A source of reports about a target: the target's own instances, or one service that calls them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Witness {
     /// The calling service; `None` if the service reports about itself.
     pub caller: Option<Text>,
     pub reporter: Reporter,
-    /// Whether it still reports requests.
+    /// Whether the witness has reported requests recently. Silent witnesses only count for
+    /// [`Evidence::last_known_rate`].
     pub is_current: bool,
-    /// The last one first.
+    /// The completed samples, newest first.
     pub samples: Vec<ErrorSample>,
     /// The number of requests since its last report with an error.
     pub clean_requests: u64,
@@ -62,8 +67,10 @@ pub struct Witness {
 pub struct ErrorSample {
     pub requests: u64,
     pub errors: u64,
-    /// How long ago it began and ended. The clocks of datacenters may differ.
+    /// How many milliseconds ago the sample began. Ages are sent instead of times, because the clocks of
+    /// datacenters may differ.
     pub began_ms: u64,
+    /// How many milliseconds ago the sample ended.
     pub ended_ms: u64,
 }
 
@@ -80,20 +87,23 @@ pub enum Doubt {
 pub struct Evidence(Vec<Witness>);
 
 impl Evidence {
-    /// `local` are the witnesses in the datacenter of the callers. `remote` are those in the datacenter of the target,
-    /// whose callers only count if there are no local ones: the errors may come from the line.
+    /// Selects the witnesses that count. `local` are those in the callers' datacenter, and `remote` those in
+    /// the target's datacenter. Remote callers only count if there are no current local ones, because they do
+    /// not see errors that come from the link between the datacenters.
     pub fn new(local: &[Witness], remote: &[Witness]) -> Self {
         let has_callers = local.iter().any(|it| it.is_current && it.caller.is_some());
         let remote = remote.iter().filter(|it| !has_callers || it.caller.is_none());
         Self(local.iter().chain(remote).filter(|it| !it.samples.is_empty()).cloned().collect())
     }
 
-    /// Returns the error rate, if confirmed errors have lasted for this many samples.
+    /// Returns the error rate, from 0 to 1, if a witness has had errors in each of its last `samples`
+    /// samples, most callers agree, and the errors are confirmed. Otherwise returns what is missing.
     pub fn lasting_errors(&self, samples: usize) -> Result<f64, Doubt> {
         let failing = Vec::from_iter(self.current().filter(|it| it.fails_steadily(samples)));
         let onset_ms = failing.iter().map(|it| it.samples[samples - 1].began_ms).max();
         let onset_ms = onset_ms.ok_or(Doubt::NoErrors)?;
-        // A quiet caller whose last sample is older than the errors has no opinion yet.
+        // Count the callers that see no errors. A quiet caller whose last sample began before the errors does
+        // not count.
         let dissent = self.voices(|last| !last.has_errors() && last.began_ms <= onset_ms);
         if dissent > 0 && self.voices(ErrorSample::has_errors) <= dissent {
             return Err(Doubt::NoMajority);
@@ -103,14 +113,17 @@ impl Evidence {
         is_confirmed.then(|| lowest_rate(&failing, samples)).ok_or(Doubt::Unconfirmed)
     }
 
-    /// Returns the error rate, unless the errors have ended.
+    /// Returns the error rate while the witnesses that have not recovered still confirm errors; `None` once
+    /// the errors have ended.
     pub(super) fn remaining_errors(&self) -> Option<f64> {
         let failing = Vec::from_iter(self.current().filter(|it| !it.has_recovered()));
         self.is_confirmed(&failing, &failing).then(|| lowest_rate(&failing, SAMPLES_MAX))
     }
 
-    /// Returns whether the target is not clearly better than one with this error rate, in its last `samples`. Only
-    /// witnesses count whose last sample began `within` this time. A single ordinary token cannot stop a move either.
+    /// Returns whether this target, a receiver, has errors at more than a third of `rate` in each of its last
+    /// `samples` samples, so that moving lookups to it would not help. Only witnesses whose last sample began
+    /// `within` this time count. The errors must be reported by the service itself, or by a majority of
+    /// callers that is more than a single ordinary token.
     pub(super) fn is_as_bad_as(&self, rate: f64, samples: usize, within: Duration) -> bool {
         let is_bad = |it: &ErrorSample| it.has_errors() && it.rate() * CLEARLY_WORSE > rate;
         let is_failing = |it: &&Witness| {
@@ -144,6 +157,8 @@ impl Evidence {
         voices(self.current().filter(|witness| condition(&witness.samples[0])))
     }
 
+    /// Returns whether errors are confirmed in one of the ways that the module documentation lists. `failing`
+    /// are the witnesses that claim the errors, and `agreeing` all witnesses that see errors now.
     fn is_confirmed(&self, failing: &[&Witness], agreeing: &[&Witness]) -> bool {
         let is_contradicted =
             self.current().any(|it| it.caller.is_none() && !agreeing.contains(&it));
@@ -155,7 +170,8 @@ impl Evidence {
     }
 }
 
-/// Counts callers. Those with the same token count once: a token may be valid for many names.
+/// Counts the independent callers among the witnesses. Callers with the same ordinary token count once,
+/// because one token may be valid for many service names.
 fn voices<'a>(witnesses: impl Iterator<Item = &'a Witness>) -> usize {
     let voices = witnesses.filter_map(|witness| {
         let caller = witness.caller.as_ref()?;
@@ -175,15 +191,18 @@ fn lowest_rate(witnesses: &[&Witness], samples: usize) -> f64 {
 }
 
 impl Witness {
-    /// A short burst, such as a restart, reaches into the samples before and after it, but with far fewer errors.
+    /// Returns whether each of the last `samples` samples has errors, with at least a third of the highest
+    /// rate among them. That excludes a short burst, such as a restart, which reaches into the neighbouring
+    /// samples with far fewer errors.
     fn fails_steadily(&self, samples: usize) -> bool {
         let Some(last) = self.samples.get(..samples) else { return false };
         let highest = highest_rate(last);
         last.iter().all(|sample| sample.has_errors() && sample.rate() * CLEARLY_WORSE >= highest)
     }
 
-    /// The limit of a sample is half of that at which errors begin. After a move, two samples of the remaining requests
-    /// take long, so a series without errors also counts.
+    /// Returns whether the witness's errors have ended: its last two samples are below half of
+    /// [`ERROR_RATE_MIN`], or it has had a long run without errors ([`MISSING_ERRORS`]). The second rule is
+    /// needed because few requests remain after a move, so two samples take long.
     fn has_recovered(&self) -> bool {
         let is_clean = |sample: &ErrorSample| sample.rate() < ERROR_RATE_MIN / 2.0;
         self.samples.iter().take(2).all(is_clean)
@@ -200,7 +219,7 @@ impl TargetWitnesses {
         self.witnesses.iter().any(|it| it.samples.first().is_some_and(ErrorSample::has_errors))
     }
 
-    /// Returns the witnesses as they are this much later.
+    /// Returns the witnesses with the ages of their samples increased `by` the time since they were received.
     pub(super) fn aged(&self, by: Duration) -> Vec<Witness> {
         let mut witnesses = self.witnesses.clone();
         for sample in witnesses.iter_mut().flat_map(|witness| &mut witness.samples) {

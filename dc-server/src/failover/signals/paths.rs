@@ -23,17 +23,19 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often each agent must fail in a row. One lost connection is no failed path.
 const FAILURES_MIN: u32 = 2;
 
-/// How many agents with the same services check paths, and how many in all. Further agents are spares.
+/// Maximum number of checking agents with the same scope of services. Further agents are spares.
 const AGENTS_PER_SCOPE_MAX: usize = 3;
+/// Maximum number of checking agents of all scopes together.
 const AGENTS_MAX: usize = 12;
 
-/// An agent that has not asked for this long has stopped. A round with timeouts takes up to eleven seconds.
+/// An agent that has not asked for an assignment for this long is considered stopped. A round of probes that
+/// all time out takes up to eleven seconds.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long an agent does not get a path again whose addresses it may not connect to.
+/// How long a path is withheld from an agent that has skipped it because it may not connect to its addresses.
 const SKIP_TIME: Duration = Duration::from_secs(60);
 
-/// Longer errors are cut.
+/// Maximum length of the stored error of a probe, in bytes. Longer errors are truncated.
 const ERROR_LEN_MAX: usize = 256;
 
 #[derive(Debug, Default)]
@@ -44,10 +46,10 @@ pub(super) struct PathTable {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum PathVerdict {
-    /// An agent will check it.
+    /// An agent is responsible for the path, but there is no result yet.
     #[default]
     Pending,
-    /// No agent checks it.
+    /// No agent is responsible for the path.
     Unchecked,
     Open,
     Failed(PathFailure),
@@ -60,31 +62,33 @@ pub struct PathCoverage {
     pub paths: usize,
     /// The paths without a result.
     pub untested: usize,
-    /// How many of those an agent would check if its token permitted that.
+    /// How many of the untested paths an agent would check if its token permitted that.
     pub denied: usize,
 }
 
 #[derive(Debug)]
 struct CheckingAgent {
     scope: ServiceScope,
-    /// When it got its last assignment.
+    /// When the agent last got an assignment, as time since the start of the server.
     assigned_at: Duration,
-    /// The paths in its scope whose instances its token may not read.
+    /// The paths in the agent's scope whose instances its token may not read.
     denied: BTreeSet<ServicePath>,
 }
 
 #[derive(Debug, Default)]
 struct PathState {
     route: PathRoute,
+    /// When the next routine probe of the path is due.
     due: Duration,
     verdict: PathVerdict,
     /// The failures of each agent since the last success.
     failures: BTreeMap<Text, u32>,
-    /// The results of probes that were assigned earlier are outdated.
+    /// Failures of probes that were assigned before this time are ignored: the path has worked since, or its
+    /// addresses have changed.
     valid_from: Duration,
     /// A hash of the addresses that `failures` is about.
     addresses: u64,
-    /// Until when each agent skips it.
+    /// The agents that have skipped the path, and until when each of them is not asked again.
     skipped: BTreeMap<Text, Duration>,
 }
 
@@ -97,12 +101,14 @@ impl PathTable {
         }
     }
 
+    /// Forgets the agents that have stopped, and returns whether any remain.
     pub(super) fn has_agents(&mut self, now: Duration) -> bool {
         self.agents.retain(|_, agent| now < agent.assigned_at + AGENT_TIMEOUT);
         !self.agents.is_empty()
     }
 
-    /// Lets an agent check paths. Returns `false` if it is a spare.
+    /// Registers an agent for path checks, or updates its scope. Returns `false` if there are enough agents,
+    /// so that this one is a spare.
     pub(super) fn admit(&mut self, node: &Text, scope: &ServiceScope, now: Duration) -> bool {
         self.has_agents(now);
         let peers = self.agents.values().filter(|agent| agent.scope == *scope).count();
@@ -134,7 +140,8 @@ impl PathTable {
         agent.denied.first().cloned()
     }
 
-    /// Takes a result of the last assignment of an admitted agent.
+    /// Records the outcome of a probe from an agent's last assignment. One success opens the path. It fails
+    /// once every responsible agent has failed [`FAILURES_MIN`] times.
     pub(super) fn record(
         &mut self,
         node: &Text,
@@ -178,14 +185,16 @@ impl PathTable {
             let own = state.failures_of(node);
             let is_routine = state.failures.is_empty() || own >= FAILURES_MIN;
             let agents = || state.agents(path, &self.agents, now);
-            // The agents take turns at a failed path, so that a broken one cannot hide its repair.
+            // The agents take turns at a failed path, so that an agent with a broken network cannot hide the
+            // path's repair.
             let is_due = || now >= state.due && agents().all(|it| state.failures_of(it) >= own);
             if (!is_routine || is_due()) && agents().any(|it| it == node) {
                 wanted.push((is_routine, state.due, path));
             }
         }
         wanted.sort_unstable();
-        let wanted = Vec::from_iter(wanted.into_iter().take(PROBES_MAX).map(|it| it.2.clone()));
+        let wanted =
+            Vec::from_iter(wanted.into_iter().take(PROBES_MAX).map(|(_, _, path)| path.clone()));
         let assign = |path: ServicePath| {
             let state = self.paths.get_mut(&path)?;
             state.due = now + CHECK_INTERVAL;
@@ -194,7 +203,8 @@ impl PathTable {
         wanted.into_iter().filter_map(assign).collect()
     }
 
-    /// Notes the addresses of a probe. Failures at other addresses do not count: a deployment may have replaced them.
+    /// Notes the hash of the addresses that a path's probes test. If it has changed, earlier failures are
+    /// forgotten, because a deployment may have replaced the instances.
     pub(super) fn set_addresses(&mut self, path: &ServicePath, addresses: u64, now: Duration) {
         if let Some(state) = self.paths.get_mut(path).filter(|it| it.addresses != addresses) {
             state.failures.clear();

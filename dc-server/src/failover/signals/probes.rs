@@ -28,12 +28,14 @@ use crate::{
 pub(super) enum PathRoute {
     #[default]
     Instances,
-    /// To their proxies. The instances themselves often only listen on their loopback address.
+    /// Callers connect to the proxies of the instances, directly or through mesh gateways. The instances
+    /// themselves often only listen on their loopback address.
     Mesh(GatewayMode),
 }
 
 /// The modes of mesh gateways in the registrations of the local proxies.
 pub(super) struct LocalProxies {
+    /// The mode that local proxies use for each upstream service, where their registrations set one.
     by_upstream: BTreeMap<FoldedKey, GatewayMode>,
     /// The mode for a service that no proxy calls yet; `None` if there are no proxies.
     usual: Option<GatewayMode>,
@@ -56,6 +58,9 @@ impl LocalProxies {
         Self { by_upstream, usual }
     }
 
+    /// Returns how callers would connect along a path: through the mesh if both ends have proxies. The
+    /// gateway mode is that of a registered upstream, or else of the configuration entries, or else the usual
+    /// one.
     fn route(&self, view: &FederationView, path: &ServicePath) -> PathRoute {
         let proxies = view.count(&path.dc, &instances_lookup(&path.service, true));
         let Some(usual) = self.usual.filter(|_| proxies.is_ok_and(|it| it.total > 0)) else {

@@ -43,19 +43,19 @@ use crate::{
 /// Maximum number of failing targets in an answer to another datacenter, and of services in its request.
 pub(super) const TARGETS_MAX: usize = 512;
 
-/// Number of limits in one command.
+/// Maximum number of changed limits in one Raft command.
 const CHANGES_BATCH_LEN: usize = 256;
 
-/// How often an operator's request is repeated if a step of the move gets in between.
+/// How often ending the moves is attempted. An attempt fails if the leader changes a limit at the same time.
 const END_ATTEMPTS: usize = 3;
 
 /// The answer of `/v1/federation/failover/errors`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct ErrorRates {
-    /// The time that the numbers are about.
+    /// The recent period that the numbers cover.
     window_seconds: u64,
-    /// The highest percentage of errors first.
+    /// One row for each target and source of reports, the highest percentage of errors first.
     rates: Vec<ErrorRate>,
     /// Datacenters whose reports are missing.
     #[serde(default)]
@@ -96,6 +96,7 @@ impl FailoverRequests {
         }
     }
 
+    /// Records the results of an agent's path checks, and answers with its next probes.
     fn check_paths(
         &self,
         request: &RpcRequest,
@@ -122,7 +123,8 @@ impl FailoverRequests {
         for (path, route) in table.assign(&node, now) {
             let probe =
                 probes::probe(&view, path, route, *translates_wan || self.failover.translate_wan);
-            // Not by the addresses in the probe: agents may differ in `translates_wan`.
+            // Hash the untranslated addresses instead of those in the probe: agents may differ in
+            // `translates_wan`, and each different hash would reset the failures.
             let sample = probes::probe(&view, probe.path.clone(), route, false).addresses;
             let bytes =
                 sample.iter().flat_map(|(host, port)| host.bytes().chain(port.to_be_bytes()));
@@ -151,6 +153,8 @@ impl FailoverRequests {
         self.witnesses(self.suspects(&self.failover.view()))
     }
 
+    /// Answers a remote leader with the witnesses of local targets: all that have errors, and those of the
+    /// requested `services`.
     fn local_witnesses(&self, services: &[Text]) -> Result<Answer, RpcError> {
         let home = &self.context.home;
         let mut keys = self.suspects(&self.failover.view());
@@ -283,7 +287,7 @@ impl FailoverRequests {
             });
             let mut keys = BTreeSet::from_iter(moves.map(|(key, _)| key.clone()));
             has_moved |= !keys.is_empty();
-            // The moves that wait for room would take the place of the ended ones.
+            // Also end the moves that wait for room. Otherwise they would begin in place of the ended ones.
             let notes = self.failover.signals.notes.lock().clone();
             let waiting = notes.into_iter().filter(|(_, note)| *note == MoveNote::TooManyMoves);
             keys.extend(waiting.map(|(key, _)| key).filter(is_wanted));
@@ -302,7 +306,8 @@ impl FailoverRequests {
         Err(RpcError::Busy("the lookups are moving right now: repeat the request".to_owned()))
     }
 
-    /// Returns `false` if a limit had changed meanwhile.
+    /// Writes changed limits through Raft. Returns `false` if a stored limit no longer matched the `before`
+    /// of its change.
     pub(super) async fn store_limits(&self, changes: &[LimitChange]) -> Result<bool, RpcError> {
         let mut is_complete = true;
         for batch in changes.chunks(CHANGES_BATCH_LEN) {

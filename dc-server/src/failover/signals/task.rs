@@ -45,32 +45,38 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the paths are planned, and the metrics are updated.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often the other datacenters are asked for their errors, and how long their answers count.
+/// How often the other datacenters are asked for the errors of their instances.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the answer of another datacenter about its errors counts.
 const EXCHANGE_LIFE: Duration = Duration::from_secs(30);
 
 /// How long a new leader keeps limits for which it has no observations. Spare agents ask every 30 s.
 const LEADER_GRACE: Duration = Duration::from_secs(45);
 
-/// Most targets whose lookups have moved because of errors. More errors have a common cause, which an operator should see.
+/// Maximum number of targets whose lookups move because of errors at the same time. Errors of more targets
+/// probably have a common cause, which an operator should look at.
 const MOVES_MAX: usize = 10;
 
-/// Number of services between two pauses for other tasks.
+/// Number of services to process before yielding to other tasks.
 const BATCH_LEN: usize = 256;
 
 pub struct SignalRecorder {
     requests: Arc<FailoverRequests>,
-    /// What other datacenters have been told about their own instances, and when they said so.
+    /// The witnesses that remote datacenters have for their own instances, each with the time at which they
+    /// arrived here.
     remote: Mutex<BTreeMap<LimitKey, (Instant, TargetWitnesses)>>,
-    /// The services to ask them for.
+    /// The services whose witnesses are requested from remote datacenters even without errors, because a move
+    /// depends on them.
     wanted: Mutex<BTreeSet<Text>>,
 }
 
 /// What a leader remembers between two checks.
 struct LeaderMemory {
+    /// When this server began to act as the leader. [`LEADER_GRACE`] counts from here.
     since: Instant,
+    /// When the paths and metrics were last refreshed; `None` before the first check.
     refreshed: Option<Instant>,
-    /// Each move as it was last seen, and since when it is so.
+    /// Each stored move as it was last seen, and since when it has been unchanged.
     moves: BTreeMap<LimitKey, (ErrorMove, Instant)>,
 }
 
@@ -146,6 +152,7 @@ impl SignalRecorder {
         table.lock().set_paths(routes);
     }
 
+    /// Returns the limits whose path has newly failed, been confirmed as failed, or recovered.
     fn path_limits(&self, view: &FederationView, memory: &LeaderMemory) -> NewLimits {
         let (table, now) =
             (self.requests.failover.signals.paths.lock(), self.requests.failover.start.elapsed());
@@ -159,7 +166,8 @@ impl SignalRecorder {
             let before = stored(view, &key);
             let is_confirmed = before.path.as_ref().map(PathFailure::is_confirmed);
             let path = match verdict {
-                // The error may differ with each probe, and is not worth a write.
+                // Only store a failure that is new or newly confirmed (`None < Some(false) < Some(true)`).
+                // Its error text may differ with each probe, which is not worth a write.
                 PathVerdict::Failed(failure) if Some(failure.is_confirmed()) > is_confirmed => {
                     Some(failure)
                 }
@@ -174,7 +182,8 @@ impl SignalRecorder {
         limits
     }
 
-    /// Adds the moves that begin, change or end. Returns what is done about each target with errors.
+    /// Adds the moves that begin, change or end to `limits`. Returns what is done about each target with
+    /// errors.
     fn add_error_limits(
         &self,
         view: &FederationView,
@@ -219,7 +228,8 @@ impl SignalRecorder {
         Ok(notes)
     }
 
-    /// Adds the services whose errors matter for the decision to `wanted`.
+    /// Returns the next state of the move away from the target `key`, and the note for operators. Adds the
+    /// services of all targets in its plan to `wanted`, because their errors affect the decision.
     fn next_move(
         &self,
         view: &FederationView,
@@ -234,8 +244,9 @@ impl SignalRecorder {
             return Ok((None, None));
         };
         let candidates = candidates(view, &plan, view.failover(&key.0))?;
-        let key_of =
-            |it: &Candidate| (fold(&it.target.service), it.target.datacenter(view).clone());
+        let key_of = |Candidate { target, .. }: &Candidate| {
+            (fold(&target.service), target.datacenter(view).clone())
+        };
         let keys = Vec::from_iter(candidates.iter().map(key_of));
         let Some(source) = keys.iter().position(|it| it == key) else { return Ok((None, None)) };
         wanted.extend(keys.iter().map(|(service, _)| service.clone()));
@@ -285,7 +296,8 @@ impl SignalRecorder {
                     continue;
                 };
                 let mut remote = self.remote.lock();
-                // A new leader there has no reports yet. What its predecessor knew counts until it expires.
+                // Keep entries that the answer lacks until they expire: a new leader in that datacenter has
+                // no reports yet.
                 let own = targets.into_iter().filter(|target| target.key.1 == dc);
                 remote.extend(own.map(|target| (target.key.clone(), (Instant::now(), target))));
             }
@@ -297,7 +309,8 @@ fn stored(view: &FederationView, key: &LimitKey) -> CallerLimit {
     view.rules().caller_limits().get(key).cloned().unwrap_or_default()
 }
 
-/// Returns whether another service may move away from a datacenter: at most half of its services do, or the only one.
+/// Returns whether another service may begin to move away from `dc`. At most [`MOVES_MAX`] targets move in
+/// all, and at most half of a datacenter's services, but always at least one.
 fn has_room(view: &FederationView, moves: &BTreeMap<LimitKey, ErrorMove>, dc: &Datacenter) -> bool {
     let moved = || moves.iter().filter(|(_, it)| it.percent < 100);
     let from_there = moved().filter(|((_, source), _)| source == dc).count();

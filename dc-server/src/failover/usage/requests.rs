@@ -25,7 +25,7 @@ use crate::{
     mesh::traffic::{self, ServiceTraffic},
 };
 
-/// What callers in each datacenter use in others.
+/// The usage report of each datacenter, or the reason why it has not answered.
 pub(crate) type UsageByDatacenter = BTreeMap<Datacenter, Result<Arc<UsageReport>, String>>;
 
 impl FailoverRequests {
@@ -101,7 +101,8 @@ impl FailoverRequests {
         let request =
             RpcRequest { dc: None, blocking: None, deadline, operation, ..request.clone() };
         for (_, answer) in self.context.ask_local_servers(&request).await {
-            // The callers of a server that does not answer repeat their requests at others.
+            // Skip a server that does not answer: its callers repeat their requests at other servers, which
+            // record them.
             if let Ok(other) = answer.and_then(|it| decode(&it)) {
                 usage.merge(other);
             }
@@ -146,7 +147,8 @@ impl FailoverRequests {
         }
     }
 
-    /// Answers [`Operation::HeldLocks`].
+    /// Answers [`Operation::HeldLocks`]: for each pair, whether the session exists and holds the key. An
+    /// empty key only asks for the session.
     pub(crate) fn held_locks(
         &self,
         sessions_and_keys: &[(Text, Text)],

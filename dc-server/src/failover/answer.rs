@@ -59,7 +59,9 @@ impl Failover {
             Some(query) => locate_client(&states.local, lookup, query),
             None => Cow::Borrowed(lookup),
         };
-        let (mut views, mut bodies, mut sorted) = (Vec::new(), Vec::new(), false);
+        let mut views = Vec::new();
+        let mut bodies = Vec::new();
+        let mut sorted = false;
         let served = self.served_targets(states, lookup, agent, cached);
         for &ServedTarget { target, dc, portion, .. } in &served {
             let wan = target.shows_wan(&request.selection, dc, self.translate_wan);
@@ -112,7 +114,8 @@ impl Failover {
         agent: CallingAgent,
         CachedDecision { decision, caller, .. }: &'a CachedDecision,
     ) -> Vec<ServedTarget<'a>> {
-        let (parts, balancing) = (self.answering_parts(decision), Balancing::of(lookup, agent));
+        let parts = self.answering_parts(decision);
+        let balancing = Balancing::of(lookup, agent);
         let served = |part: &TargetPart, portion| {
             let target = &decision.candidates[part.target].target;
             let dc = target.dc.as_ref().unwrap_or(caller);
@@ -142,9 +145,8 @@ impl Failover {
         caller: &Datacenter,
         served: &mut [ServedTarget<'_>],
     ) {
-        let mut state_of = |dc: &Datacenter| match dc == self.home() {
-            true => Some(states.local.clone()),
-            false => states.mirror(dc),
+        let mut state_of = |dc: &Datacenter| {
+            if dc == self.home() { Some(states.local.clone()) } else { states.mirror(dc) }
         };
         let mut earlier = Vec::from_iter(state_of(caller).map(|state| (caller, state)));
         for ServedTarget { target, dc, portion, .. } in

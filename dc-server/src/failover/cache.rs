@@ -137,8 +137,8 @@ impl Failover {
         if key.remote_caller.is_some() || !(passing || key.subject.needs_own_forecast()) {
             return;
         }
-        let (now, record_at) =
-            (self.start.elapsed().as_secs(), &cached.record_at[usize::from(passing)]);
+        let now = self.start.elapsed().as_secs();
+        let record_at = &cached.record_at[usize::from(passing)];
         if now >= record_at.load(Relaxed)
             && decision.candidates.iter().any(|it| it.status.count.total > 0)
         {
@@ -156,9 +156,12 @@ impl Failover {
         key: &DecisionKey,
     ) -> bool {
         let rules = self.rules_version(&states.local, key);
-        let mut version = |dc: &Datacenter, part| match dc == self.home() {
-            true => Some(query::version(&states.local, part)),
-            false => Some(query::version(&*states.mirror(dc)?, part)),
+        let mut version = |dc: &Datacenter, part| {
+            if dc == self.home() {
+                Some(query::version(&states.local, part))
+            } else {
+                Some(query::version(&*states.mirror(dc)?, part))
+            }
         };
         cached.rules == rules
             && cached.versions.iter().all(|(dc, part, known)| version(dc, part) == *known)

@@ -51,7 +51,8 @@ impl Failover {
         let Some(blocking) = blocking.filter(|blocking| blocking.index > 0) else {
             return self.read_catalog(request, caller).await;
         };
-        let (_permit, until) = (self.local.queries.blocking_permit()?, self.wait_end(blocking));
+        let _permit = self.local.queries.blocking_permit()?;
+        let until = self.wait_end(blocking);
         loop {
             let changes = match &request.subject {
                 LookupSubject::Service(name) => {
@@ -144,7 +145,8 @@ impl Failover {
         let is_list = !matches!(request.subject, LookupSubject::Service(_));
         let home = (is_list || catalog.moved.is_empty()).then_some(&catalog.home);
         let remote = catalog.moved.values().flatten().map(|part| &part.catalog);
-        let (mut meta, mut len) = (AnswerMeta::default(), 0);
+        let mut meta = AnswerMeta::default();
+        let mut len = 0;
         for VisibleCatalog { dc, state, .. } in home.into_iter().chain(remote) {
             if meta.served.contains(dc) {
                 continue;
@@ -158,7 +160,8 @@ impl Failover {
         }
         // Regular expressions are slow however short the answer is, so they count as the highest cost.
         let len = if filter::has_patterns(&request.selection.filter) { usize::MAX } else { len };
-        let (client, request) = (Arc::clone(&catalog.home.authorizer), request.clone());
+        let client = Arc::clone(&catalog.home.authorizer);
+        let request = request.clone();
         let encode = move || {
             let served = catalog.body(&request)?;
             let body = merge::lists(AnswerFormat::Json, served.parts)?;

@@ -25,7 +25,8 @@ pub(super) fn ignoring_checks(
 ) -> Option<ServiceFailover> {
     let Percentage(max) = policy.max_failing?;
     let history = view.history().get(target.datacenter(view), &fold(&target.service))?;
-    let (count, is_sufficient) = (status.count, status.is_sufficient(policy));
+    let count = status.count;
+    let is_sufficient = status.is_sufficient(policy);
     let known = known.filter(|known| known.ignores_checks);
     let recorded = known.and_then(|known| known.left.first()).map(|(_, before)| *before as usize);
     let before = recorded.unwrap_or_else(|| history.healthy_before());

@@ -218,9 +218,10 @@ impl Decision {
             // For a prepared query, `healthy` is already counted by the query's own rule for checks.
             let only_healthy =
                 passing || target.only_passing || self.has_substitutes() || self.query.is_some();
-            let (all, weight) = match only_healthy && !self.ignores_checks() {
-                true => (count.healthy, count.healthy_weight),
-                false => (count.available, count.available_weight),
+            let (all, weight) = if only_healthy && !self.ignores_checks() {
+                (count.healthy, count.healthy_weight)
+            } else {
+                (count.available, count.available_weight)
             };
             let instances = all + if self.ignores_checks() { count.failing } else { 0 };
             (status.reachable && instances > 0).then(|| AnsweringInstances {
@@ -366,8 +367,10 @@ impl Evaluation<'_> {
 
     fn candidate(self, target: &FailoverTarget) -> Result<Candidate, RpcError> {
         let Self { view, plan: FailoverPlan { policy, .. }, .. } = self;
-        let (dc, name) = (target.datacenter(view), target.name(view.home()));
-        let (count, health) = (view.count(dc, &target.count_lookup(self.filter))?, view.health(dc));
+        let dc = target.datacenter(view);
+        let name = target.name(view.home());
+        let count = view.count(dc, &target.count_lookup(self.filter))?;
+        let health = view.health(dc);
         let stored = self.record.and_then(|record| stored_ceiling(record, &name, count));
         let limit = view.caller_limit(dc, &target.service);
         let errors =
@@ -416,7 +419,8 @@ impl Evaluation<'_> {
             let scaled = scaled.checked_div(instances.total_weight);
             return Ok(scaled.unwrap_or(count.total_weight).max(count.healthy_weight));
         }
-        let (history, service) = (self.view.history(), fold(&target.service));
+        let history = self.view.history();
+        let service = fold(&target.service);
         let is_intact = count.healthy == count.total && count.total > 0;
         let settled = history.get(dc, &service).filter(|_| is_intact).map(|it| it.settled_size());
         let stored = stored.map(|stored| stored.normal.min(settled.unwrap_or(u64::MAX)));
@@ -446,7 +450,8 @@ impl Evaluation<'_> {
     /// Returns the one reason that best explains an outcome. Reasons why lookups cannot move come first, then
     /// a drain, then the ceiling of the most preferred target that has lost lookups.
     fn reason(self, candidates: &[Candidate], Outcome { parts, limited, .. }: &Outcome) -> Reason {
-        let (view, policy) = (self.view, &self.plan.policy);
+        let view = self.view;
+        let policy = &self.plan.policy;
         let answering = || parts.iter().map(|part| candidates[part.target].status);
         let lacks_mirror = |it: &Candidate| {
             it.status.reachable && view.state(it.target.datacenter(view)).is_none()

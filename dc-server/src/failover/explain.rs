@@ -63,7 +63,9 @@ impl FailoverRequests {
         explain: &FailoverExplain,
         access: &RequestAccess,
     ) -> Result<(DatacenterForecast, bool), RpcError> {
-        let (failover, explain, access) = (self.failover.clone(), explain.clone(), access.clone());
+        let failover = self.failover.clone();
+        let explain = explain.clone();
+        let access = access.clone();
         let used = self.datacenter_usage(request).await.lookups;
         let cost = self.explain_cost(&explain) + used.len() * SERVICE_COST;
         let client = access.here().clone();
@@ -120,8 +122,11 @@ impl FailoverRequests {
             self.context.ask_datacenters(&others, request_to)
         );
         let (local, mut filtered) = local?;
-        let (mut callers, mut lost) = (vec![local], lost.clone());
-        let (mut unknown, mut silent, mut disconnected) = (Vec::new(), Vec::new(), Vec::new());
+        let mut callers = vec![local];
+        let mut lost = lost.clone();
+        let mut unknown = Vec::new();
+        let mut silent = Vec::new();
+        let mut disconnected = Vec::new();
         for (datacenter, answer) in answers {
             match answer.and_then(|answer| Ok((decode(&answer)?, answer.meta.filtered))) {
                 Ok((remote, is_filtered)) => {
@@ -138,8 +143,10 @@ impl FailoverRequests {
                 }
             }
         }
-        let (failover, access) = (self.failover.clone(), access.clone());
-        let (client, cost) = (access.here().clone(), self.explain_cost(explain));
+        let failover = self.failover.clone();
+        let access = access.clone();
+        let client = access.here().clone();
+        let cost = self.explain_cost(explain);
         let FailoverExplain { service, overload_percent, is_complete, .. } = explain.clone();
         let combine = move || {
             let mut available = available_weights(&failover.view(), service.as_ref())?;

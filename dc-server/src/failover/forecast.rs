@@ -324,7 +324,8 @@ impl Views<'_> {
         let service = named.unwrap_or(&decision.plan.targets[0].service).clone();
         let passing = subject.as_service().is_some_and(|it| it.passing);
         let now = decision.answering(view, passing);
-        let (mut then, mut drained) = (now.clone(), None);
+        let mut then = now.clone();
+        let mut drained = None;
         if let Some((lost, assumed)) = &self.changed {
             // The clients are lost with their datacenter.
             let decision =
@@ -364,7 +365,8 @@ impl Views<'_> {
 
 fn target_ceilings(view: &FederationView, decision: &Decision) -> Vec<TargetCeiling> {
     let limited = decision.limited.iter().map(|(at, ceiling)| {
-        let (dc, reason) = (decision.candidates[*at].target.datacenter(view), ceiling.reason());
+        let dc = decision.candidates[*at].target.datacenter(view);
+        let reason = ceiling.reason();
         let percent = percent(ceiling.value());
         TargetCeiling { datacenter: dc.clone(), percent, reason, text: reason.about(dc) }
     });
@@ -375,7 +377,8 @@ fn failed_paths(view: &FederationView, decision: &Decision) -> Vec<FailedPath> {
     let failed = |FailoverTarget { dc, service, .. }: &FailoverTarget| {
         let datacenter = dc.clone()?;
         let failure = view.caller_limit(&datacenter, service)?.path.as_ref()?;
-        let (error, agents) = (&failure.error, failure.agents.join(", "));
+        let error = &failure.error;
+        let agents = failure.agents.join(", ");
         let error = if failure.is_confirmed() {
             format!("{error}, from {agents}")
         } else {

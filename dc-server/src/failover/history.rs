@@ -149,7 +149,8 @@ impl HealthHistory {
         counts: impl Fn(&Datacenter, &FoldedKey) -> bool,
         recorded: impl Fn(&Datacenter, &FoldedKey) -> usize,
     ) -> usize {
-        let (mut failing, mut all) = (0, 0);
+        let mut failing = 0;
+        let mut all = 0;
         for ((service, dc), health) in self.services.iter().filter(|(it, _)| counts(&it.1, &it.0)) {
             let before = health.healthy_before().max(recorded(dc, service));
             all += before;
@@ -163,7 +164,9 @@ impl RecentHealth {
     fn new(count: InstanceCount, now: Duration) -> Self {
         let mut registered = [u64::MAX; PERIODS];
         registered[0] = 0;
-        let (normal, lowest, healthy) = ((count.total_weight, now), [0; PERIODS], [0; PERIODS]);
+        let normal = (count.total_weight, now);
+        let lowest = [0; PERIODS];
+        let healthy = [0; PERIODS];
         Self { count, changed_at: now, normal, lowest, registered, healthy }
     }
 
@@ -195,7 +198,8 @@ impl RecentHealth {
 
     fn update(&mut self, count: InstanceCount, now: Duration) {
         if count.healthy_weight != self.count.healthy_weight {
-            (self.normal, self.changed_at) = (self.normal_at(now), now);
+            self.normal = self.normal_at(now);
+            self.changed_at = now;
         }
         self.count = count;
         self.lowest[0] = self.lowest[0].min(count.healthy_weight);
@@ -211,8 +215,9 @@ impl RecentHealth {
         self.registered.rotate_right(1);
         self.healthy.rotate_right(1);
         let InstanceCount { healthy, healthy_weight, total_weight, .. } = self.count;
-        (self.lowest[0], self.registered[0], self.healthy[0]) =
-            (healthy_weight, total_weight, healthy);
+        self.lowest[0] = healthy_weight;
+        self.registered[0] = total_weight;
+        self.healthy[0] = healthy;
         self.normal.0 = self.normal.0.max(lasting).min(self.settled_size());
     }
 }

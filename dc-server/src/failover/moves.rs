@@ -90,13 +90,14 @@ impl MoveReporter {
         if checked.is_empty() {
             return Ok(());
         }
-        let (view, mut events) = (failover.view(), Vec::new());
+        let view = failover.view();
+        let mut events = Vec::new();
         for (position, service) in checked.into_iter().enumerate() {
             if position % BATCH_LEN == BATCH_LEN - 1 {
                 yield_now().await;
             }
-            let (before, has_record) =
-                (self.moves.remove(&service), view.failover(&service).is_some());
+            let before = self.moves.remove(&service);
+            let has_record = view.failover(&service).is_some();
             let is_followed = before.is_some() || written.contains(&service);
             if !is_followed && !has_record {
                 continue;

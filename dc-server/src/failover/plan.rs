@@ -113,7 +113,8 @@ impl FailoverPlan {
         view: &FederationView,
         targets: usize,
     ) -> Vec<(Datacenter, CatalogPart)> {
-        let (home, unknown) = (view.home(), Catalog::default());
+        let home = view.home();
+        let unknown = Catalog::default();
         let mut parts = Vec::new();
         let gateways = || CatalogPart::Health(kind_group(MESH_GATEWAY));
         for FailoverTarget { dc, service, selection, .. } in self.targets.iter().take(targets) {

@@ -167,8 +167,8 @@ impl Timers<'_> {
         let unlimited =
             || StoredCeiling { target: name.clone(), percent: 100, ..Default::default() };
         let mut next = stored.clone().unwrap_or_else(unlimited);
-        let (falls, is_returning) =
-            (limit < next.percent, next.is_rising || self.due.contains_key(name));
+        let falls = limit < next.percent;
+        let is_returning = next.is_rising || self.due.contains_key(name);
         let is_setback =
             if is_returning { falls || !is_complete } else { falls && stored.is_none() };
         if is_setback {
@@ -176,7 +176,8 @@ impl Timers<'_> {
             next.relapses = (next.relapses + u8::from(next.is_rising)).min(RELAPSES_MAX);
         }
         if falls {
-            (next.percent, next.normal) = (limit, status.normal);
+            next.percent = limit;
+            next.normal = status.normal;
             let probation = self.memory.probations.get(name);
             next.relapses = probation.map_or(next.relapses, |(_, it)| (it + 1).min(RELAPSES_MAX));
         }

@@ -305,7 +305,8 @@ pub(super) fn describe_lookups(CallerReport { datacenter, answers, .. }: &Caller
 /// Returns the findings for a service that only runs in the examined datacenter, or whose lookups have
 /// instances now and would have none without it.
 fn lost_lookups(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Vec<Finding> {
-    let (dc, name) = (facts.dc, &service.service);
+    let dc = facts.dc;
+    let name = &service.service;
     let would_fail =
         |it: &&CallerReport| it.outcome == LookupOutcome::Nowhere && it.answers.would_fail();
     let callers = service.callers.iter().filter(would_fail);
@@ -341,7 +342,8 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
         findings.push(Finding::new(Readiness::No, ReadinessRule::Datacenter, name, problem));
         return findings;
     }
-    let (unknown, rule) = (Readiness::Unknown, ReadinessRule::Unreachable);
+    let unknown = Readiness::Unknown;
+    let rule = ReadinessRule::Unreachable;
     match other.data_age {
         Some(age) if age <= facts.data_age_max => {}
         Some(age) => {
@@ -384,7 +386,8 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
         if names.is_empty() {
             continue;
         }
-        let (count, dc) = (names.len(), facts.dc);
+        let count = names.len();
+        let dc = facts.dc;
         let (noun, verb) = if count == 1 { (one, "is") } else { (subject, "are") };
         let text = format!("{count} {noun} in {dc} {verb} {what} from {name}");
         let finding = Finding::new(Readiness::No, ReadinessRule::Dependency, subject, &text);

@@ -84,9 +84,10 @@ impl FailoverRequests {
             {
                 let targets = candidates(&view, &plan, Some(known))?;
                 let ceilings: Vec<_> = targets.iter().filter_map(permit_return).collect();
-                let record = match ceilings.is_empty() && !known.ignores_checks {
-                    true => ServiceFailover::default(),
-                    false => ServiceFailover { ceilings, may_return: true, ..known.clone() },
+                let record = if ceilings.is_empty() && !known.ignores_checks {
+                    ServiceFailover::default()
+                } else {
+                    ServiceFailover { ceilings, may_return: true, ..known.clone() }
                 };
                 services.push((name.clone(), record));
             }

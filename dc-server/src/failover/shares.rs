@@ -46,9 +46,12 @@ pub(super) fn divide(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<f
     let mut division = Division { shares: vec![0.0; targets.len()], rest: 1.0 };
     // The ceiling of each target in the previous round.
     let mut offered = vec![0.0; targets.len()];
-    let healthy = |target: &TargetStatus| match target.reachable && !target.is_blocked {
-        true => target.count.healthy_weight as f64,
-        false => 0.0,
+    let healthy = |target: &TargetStatus| {
+        if target.reachable && !target.is_blocked {
+            target.count.healthy_weight as f64
+        } else {
+            0.0
+        }
     };
     for round in ROUNDS {
         let ceilings = Vec::from_iter(ceilings.iter().copied().map(round));

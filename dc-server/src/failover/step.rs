@@ -28,8 +28,11 @@ impl Failover {
         }
         // Box this rare branch: otherwise the future of every lookup would reserve room for the copies.
         Box::pin(async {
-            let (this, lookup) = (self.clone(), request.lookup.clone());
-            let (key, agent, access) = (request.key.clone(), request.agent, request.access.clone());
+            let this = self.clone();
+            let lookup = request.lookup.clone();
+            let key = request.key.clone();
+            let agent = request.agent;
+            let access = request.access.clone();
             let work = move || {
                 step(&this, LookupRequest { lookup: &lookup, key: &key, agent, access: &access })
             };

@@ -89,10 +89,12 @@ impl FailoverSubject {
             LookupSubject::Health { service, .. } if !no_failover => {
                 let is_filtered = !(tags.is_empty() && node_meta.is_empty() && filter.is_empty());
                 let filter = is_filtered.then(|| {
-                    let (tags, node_meta) = (tags.clone(), node_meta.clone());
+                    let tags = tags.clone();
+                    let node_meta = node_meta.clone();
                     Box::new(InstanceFilter { tags, node_meta, expression: filter.clone() })
                 });
-                let (name, target) = (fold(service), target.clone());
+                let name = fold(service);
+                let target = target.clone();
                 Some(Self::Service(ServiceSubject {
                     name,
                     connect: *connect,
@@ -216,7 +218,8 @@ pub fn query_body(
 ) -> Result<Bytes, RpcError> {
     let failed = |error: String| RpcError::Failed(format!("could not encode the answer: {error}"));
     if form == AnswerFormat::Json {
-        let (service, ttl) = (Value::from(&*query.service), Value::from(&*query.dns_ttl_text));
+        let service = Value::from(&*query.service);
+        let ttl = Value::from(&*query.dns_ttl_text);
         let before = format!("{{\"Service\":{service},\"Nodes\":");
         let after = format!(
             ",\"DNS\":{{\"TTL\":{ttl}}},\"Datacenter\":\"{dc}\",\"Failovers\":{failovers}}}"

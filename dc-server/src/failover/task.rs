@@ -153,7 +153,8 @@ impl FailoverRecorder {
             self.checked = Some(rules);
         }
         due.extend(self.next_checks.extract_if(.., |_, at| now >= *at).map(|(service, _)| service));
-        let (mut changes, mut failing) = (Vec::new(), None);
+        let mut changes = Vec::new();
+        let mut failing = None;
         for (position, service) in due.iter().enumerate() {
             if position % BATCH_LEN == BATCH_LEN - 1 {
                 yield_now().await;
@@ -205,8 +206,8 @@ impl FailoverRecorder {
             changed.insert(service);
         }
         let drains = self.failover.federation.as_ref().map(Federation::drains).unwrap_or_default();
-        let (before, limits) =
-            (self.failover.observations.load_full(), view.rules().caller_limits().clone());
+        let before = self.failover.observations.load_full();
+        let limits = view.rules().caller_limits().clone();
         let limited = Vec::from_iter(
             limits.changed_since(&before.limits).map(|(service, _)| service.clone()),
         );
@@ -239,7 +240,8 @@ impl FailoverRecorder {
         let mut has_changed = false;
         for Candidate { target, stored, .. } in candidates(view, &plan, Some(record))? {
             if let Some(stored) = stored.filter(|stored| stored.may_return) {
-                let (dc, service) = (target.datacenter(view), fold(&target.service));
+                let dc = target.datacenter(view);
+                let service = fold(&target.service);
                 has_changed |= self.history.accept_size(dc, &service, stored.normal);
             }
         }
@@ -259,7 +261,8 @@ impl FailoverRecorder {
         let Some((plan, _)) = plan_subject(view, &FailoverSubject::service(service))? else {
             return Ok(None);
         };
-        let (policy, targets) = (&plan.policy, &plan.targets);
+        let policy = &plan.policy;
+        let targets = &plan.targets;
         let is_planned = |name: &_| targets.iter().any(|target| target.name(view.home()) == *name);
         let is_incomplete = known.is_some_and(|known| {
             targets.len() < 2

@@ -160,7 +160,8 @@ impl Usage {
     }
 
     fn record(&self, used: RemoteUse) {
-        let (now, mut uses) = (Instant::now(), self.uses.lock());
+        let now = Instant::now();
+        let mut uses = self.uses.lock();
         if uses.len() >= USES_MAX && !uses.contains_key(&used) {
             // Make room by dropping expired and rare uses. Otherwise keys that are used once would keep real
             // dependencies out.
@@ -174,7 +175,8 @@ impl Usage {
         }
         let kind = used.kind;
         let (count, end) = uses.entry(used).or_insert((0, now));
-        (*count, *end) = (count.saturating_add(1), now + kind.memory());
+        *count = count.saturating_add(1);
+        *end = now + kind.memory();
         self.version.fetch_add(u64::from(*count == kind.requests_min()), Relaxed);
     }
 
@@ -200,7 +202,8 @@ impl Usage {
     /// Remembers a lookup for [`MEMORY`]. If the lookups of its service, or of all services, then exceed
     /// their size limit, the least recently used ones are dropped.
     pub fn record_lookup(&self, service: &Text, subject: &FailoverSubject) {
-        let (service, now) = (fold(service), Instant::now());
+        let service = fold(service);
+        let now = Instant::now();
         let mut lookups = self.lookups.lock();
         if lookups.insert(subject.clone(), (service.clone(), now + MEMORY)).is_some() {
             return;
@@ -228,7 +231,8 @@ impl Usage {
 
     /// Records that a lookup was answered with instances of a datacenter.
     pub fn record_answer(&self, dc: &Datacenter) {
-        let (mut answered, now) = (self.answered.lock(), Instant::now());
+        let mut answered = self.answered.lock();
+        let now = Instant::now();
         match answered.get_mut(dc) {
             Some(last) => *last = now,
             None => drop(answered.insert(dc.clone(), now)),

@@ -85,13 +85,13 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
     match drain.state {
         DrainState::Planned | DrainState::Draining | DrainState::Drained if has_expired => {
             let next = stepped(drain, now_ms);
-            let (ended, over_ms) = match is_practising {
-                true => {
-                    let (outcome, index) = (PracticeOutcome::Passed, facts.catalog_index);
-                    let ended = end_practice(next, outcome, String::new(), index, now_ms);
-                    (ended, millis(PRACTICE_RETURN))
-                }
-                false => (next, drain.over_ms),
+            let (ended, over_ms) = if is_practising {
+                let outcome = PracticeOutcome::Passed;
+                let index = facts.catalog_index;
+                let ended = end_practice(next, outcome, String::new(), index, now_ms);
+                (ended, millis(PRACTICE_RETURN))
+            } else {
+                (next, drain.over_ms)
             };
             may_return(drain, facts).then(|| returning(ended, over_ms))
         }
@@ -233,9 +233,10 @@ pub fn apply(
             let ended = interrupt_practice(next, catalog_index, now_ms);
             let over_ms = over.map_or(ended.over_ms, millis);
             let next = returning(ended, over_ms);
-            Ok(match next.share == 0 || *over == Some(Duration::ZERO) {
-                true => DatacenterDrain { state: DrainState::Returned, share: 0, ..next },
-                false => next,
+            Ok(if next.share == 0 || *over == Some(Duration::ZERO) {
+                DatacenterDrain { state: DrainState::Returned, share: 0, ..next }
+            } else {
+                next
             })
         }
         DrainChange::Start(_) | DrainChange::Accept { .. } => Err("unexpected request".to_owned()),
@@ -253,7 +254,8 @@ fn start(
     check_over(*over)?;
     if practice.is_some() && known.is_active() && known.practice.is_none() {
         // The end of the practice would end the drain.
-        let (dc, state) = (&known.datacenter, known.state);
+        let dc = &known.datacenter;
+        let state = known.state;
         return Err(format!(
             "{dc} is already {state}: let its lookups return first (causeway federation return {dc})"
         ));
@@ -291,9 +293,10 @@ fn start(
         }),
         ..known
     };
-    match drain.is_within_limits() {
-        true => Ok(drain),
-        false => Err("too many services or too long texts: drain all services instead".to_owned()),
+    if drain.is_within_limits() {
+        Ok(drain)
+    } else {
+        Err("too many services or too long texts: drain all services instead".to_owned())
     }
 }
 
@@ -337,9 +340,10 @@ fn has_overridden(drain: &DatacenterDrain, rule: ReadinessRule) -> bool {
 }
 
 fn check_over(over: Duration) -> Result<(), String> {
-    match over > EXPIRES_MAX {
-        true => Err(format!("lookups must move within {EXPIRES_HOURS_MAX} hours")),
-        false => Ok(()),
+    if over > EXPIRES_MAX {
+        Err(format!("lookups must move within {EXPIRES_HOURS_MAX} hours"))
+    } else {
+        Ok(())
     }
 }
 
@@ -360,7 +364,8 @@ pub fn check_expiry(expires: Option<Duration>) -> Result<(), String> {
 /// not paused: a caller that wants to keep a pause sets it again.
 fn stepped(drain: &DatacenterDrain, now_ms: u64) -> DatacenterDrain {
     let version = drain.version + 1;
-    let (paused, paused_by_rule) = (String::new(), false);
+    let paused = String::new();
+    let paused_by_rule = false;
     DatacenterDrain { version, stepped_ms: now_ms, paused, paused_by_rule, ..drain.clone() }
 }
 

@@ -36,7 +36,8 @@ pub struct RemainingLookup {
 /// Returns the lookups that a drained datacenter still answers, the accepted ones last. `report` must be the
 /// forecast for the loss of that datacenter.
 pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<RemainingLookup> {
-    let (dc, rule) = (&drain.datacenter, ReadinessRule::Nowhere);
+    let dc = &drain.datacenter;
+    let rule = ReadinessRule::Nowhere;
     let stays = report.callers().filter(|(service, caller)| {
         caller.answers.uses(dc) && drain.selects(service) && !is_internal_service(service)
     });

@@ -54,23 +54,27 @@ impl FailoverRequests {
     ) -> Result<Answer, RpcError> {
         let federation = self.context.require_federation()?;
         self.check_datacenters(std::slice::from_ref(dc), &self.context.remote_datacenters())?;
-        let (mut objections, mut is_refused, mut is_dry_run) = (Vec::new(), false, false);
+        let mut objections = Vec::new();
+        let mut is_refused = false;
+        let mut is_dry_run = false;
         if let DrainChange::Start(options) = change {
             objections = self.drain_objections(request, dc, options).await?;
             is_refused = !objections.iter().all(|it| is_overridden(&options.overrides, it));
             is_dry_run = options.is_dry_run;
         }
-        let (access, overridden) =
-            (self.context.request_access(request, authorizer), objections.clone());
+        let access = self.context.request_access(request, authorizer);
+        let overridden = objections.clone();
         hide_in_findings(dc, &mut objections, &access);
         if is_refused {
             return self.context.federation_answer(1, &DrainAnswer { drain: None, objections });
         }
-        let (view, by) = (self.failover.view(), federation.me().name.wan_name(&self.context.home));
+        let view = self.failover.view();
+        let by = federation.me().name.wan_name(&self.context.home);
         if let DrainChange::Accept { finding, reason: Some(_) } = change {
             check_subject(&finding.to_lowercase(), &view.service_names()).map_err(RpcError::Bad)?;
         }
-        let (known, index) = (view.rules().drains().get(dc), view.catalog_version(dc));
+        let known = view.rules().drains().get(dc);
+        let index = view.catalog_version(dc);
         let next = progress::apply(dc, known, change, &by, index, self.context.unix_time_ms());
         let mut next = next.map_err(RpcError::Bad)?;
         self.set_check_owners(&mut next);
@@ -151,15 +155,19 @@ impl FailoverRequests {
             Err(RpcError::Bad(reason)) => Some(reason),
             Err(error) => return Err(error),
         };
-        let (state, now_ms) = (self.context.raft.view().load(), self.context.unix_time_ms());
-        let (change, known) = (DrainChange::Start(options), state.drains().get(&dc));
+        let state = self.context.raft.view().load();
+        let now_ms = self.context.unix_time_ms();
+        let change = DrainChange::Start(options);
+        let known = state.drains().get(&dc);
         let mut next =
             progress::apply(&dc, known, &change, "schedule", 0, now_ms).map_err(RpcError::Bad)?;
         self.set_check_owners(&mut next);
-        let (mut text, mut details) = ("scheduled practice begins", String::new());
+        let mut text = "scheduled practice begins";
+        let mut details = String::new();
         if let Some(reason) = obstacle {
             warn!(%dc, reason, "scheduled practice not started");
-            (text, details) = ("practice not started", format!(": {reason}"));
+            text = "practice not started";
+            details = format!(": {reason}");
             next.state = DrainState::Returned;
             next.practised = Some(PracticeResult {
                 outcome: PracticeOutcome::NotStarted,

@@ -68,12 +68,14 @@ impl PracticeWindow {
         let (days, times) = text.split_once(' ')?;
         let day = |name: &str| WEEKDAYS.iter().position(|(known, _)| *known == name);
         let (first, last) = days.split_once('-').unwrap_or((days, days));
-        let (first, last) = (day(first)?, day(last)?);
+        let first = day(first)?;
+        let last = day(last)?;
         let count = (last + WEEKDAYS.len() - first) % WEEKDAYS.len() + 1;
         let days = WEEKDAYS.iter().cycle().skip(first).take(count).map(|(_, day)| *day);
         let (from, until) = times.trim().split_once('-')?;
         let time = |text| Time::parse(text, format_description!("[hour]:[minute]")).ok();
-        let (from, until) = (time(from)?, time(until)?);
+        let from = time(from)?;
+        let until = time(until)?;
         (from < until).then(|| Self { days: days.collect(), from, until })
     }
 

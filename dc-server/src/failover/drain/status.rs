@@ -77,8 +77,8 @@ impl FailoverRequests {
         authorizer: &Arc<Authorizer>,
     ) -> Result<Answer, RpcError> {
         self.context.require_federation()?;
-        let (state, access) =
-            (self.context.raft.view().load(), self.context.request_access(request, authorizer));
+        let state = self.context.raft.view().load();
+        let access = self.context.request_access(request, authorizer);
         let statuses =
             self.statuses(request, state.drains().all().cloned().collect(), &access).await;
         self.context.federation_answer(state.drains().index().max(1), &statuses)
@@ -100,9 +100,10 @@ impl FailoverRequests {
         let is_overdue =
             |it: &DatacenterDrain| it.is_active() && it.expires_ms.is_some_and(|end| now_ms >= end);
         let usage = async {
-            match drains.iter().any(DatacenterDrain::is_active) {
-                true => self.remote_usage_by_datacenter(request).await,
-                false => UsageByDatacenter::new(),
+            if drains.iter().any(DatacenterDrain::is_active) {
+                self.remote_usage_by_datacenter(request).await
+            } else {
+                UsageByDatacenter::new()
             }
         };
         let reports = join_all(drains.iter().map(async |drain| {
@@ -119,10 +120,10 @@ impl FailoverRequests {
             let awaited = report.as_ref().filter(|_| waits_for_instances(&drain));
             let instances = || instances_obstacle(&drain, awaited?);
             let obstacle = health_obstacle(dc, view.health(dc)).or_else(|| {
-                match access.here().view(&[Resource::Service]) == 0 {
-                    true => instances(),
-                    false => instances()
-                        .map(|_| format!("a service has too few healthy instances in {dc}")),
+                if access.here().view(&[Resource::Service]) == 0 {
+                    instances()
+                } else {
+                    instances().map(|_| format!("a service has too few healthy instances in {dc}"))
                 }
             });
             let mut status = DrainStatus::new(drain, &usage);
@@ -181,7 +182,8 @@ impl DrainStatus {
         self.remaining.truncate(REMAINING_MAX);
         for lookup in &mut self.remaining {
             if !access.may_read_service(&self.drain.datacenter, &lookup.service) {
-                (lookup.service, lookup.lookup) = (HIDDEN.into(), String::new());
+                lookup.service = HIDDEN.into();
+                lookup.lookup = String::new();
             }
         }
     }

@@ -84,9 +84,10 @@ impl DrainCoordinator {
             // Each datacenter asks all others, so many of them have to ask less often.
             let count = u32::try_from(federation.datacenters().len()).unwrap_or(u32::MAX);
             sleep(READINESS_INTERVAL * count.max(3)).await;
-            let value = match requests.context.raft.is_leader() {
-                true => requests.own_readiness().await.unwrap_or(Readiness::Unknown),
-                false => Readiness::Unknown,
+            let value = if requests.context.raft.is_leader() {
+                requests.own_readiness().await.unwrap_or(Readiness::Unknown)
+            } else {
+                Readiness::Unknown
             };
             let value = match value {
                 Readiness::Yes => 1.0,
@@ -104,7 +105,8 @@ impl DrainCoordinator {
     }
 
     async fn take_steps(&self, memories: &Memories) {
-        let (metrics, mut healthy_since) = (DrainMetrics::resolve(), Instant::now());
+        let metrics = DrainMetrics::resolve();
+        let mut healthy_since = Instant::now();
         let mut tick = api::poll::interval(CHECK_INTERVAL);
         loop {
             tick.tick().await;
@@ -136,7 +138,8 @@ impl DrainCoordinator {
         if self.requests.context.raft.check_support(CommandGroup::Failover).is_err() {
             return Ok(());
         }
-        let (drains, reported) = (view.rules().drains(), self.federation.drains());
+        let drains = view.rules().drains();
+        let reported = self.federation.drains();
         let is_new = |drain: &&DatacenterDrain| {
             drains.get(&drain.datacenter).is_none_or(|known| drain.supersedes(known))
         };
@@ -177,7 +180,8 @@ impl DrainCoordinator {
         drain: &DatacenterDrain,
         memory: &mut DrainMemory,
     ) -> DrainFacts {
-        let (dc, health) = (&drain.datacenter, view.health(&drain.datacenter));
+        let dc = &drain.datacenter;
+        let health = view.health(&drain.datacenter);
         if memory.version != drain.version {
             memory.receivers.reset();
             memory.objections = ObjectionWatch::default();
@@ -227,7 +231,8 @@ impl DrainCoordinator {
         let mut pause = FORECAST_PAUSE_MIN;
         loop {
             sleep(pause).await;
-            let (began, state) = (Instant::now(), self.requests.context.raft.view().load());
+            let began = Instant::now();
+            let state = self.requests.context.raft.view().load();
             let followed: Vec<Datacenter> = memories.lock().keys().cloned().collect();
             for drain in followed.iter().filter_map(|dc| state.drains().get(dc)) {
                 let dc = &drain.datacenter;
@@ -293,7 +298,8 @@ impl DrainMemory {
         let open = || remaining.iter().filter(|it| !it.accepted);
         self.stranded_lookup = open().find(|it| it.would_fail).map(|it| it.name());
         if drain.state != DrainState::Drained {
-            (self.is_reported_drained, self.last_step_seen) = (None, None);
+            self.is_reported_drained = None;
+            self.last_step_seen = None;
             return None;
         }
         let is_spreading =

@@ -30,14 +30,17 @@ impl PendingReturn {
     /// Describes the return to the first target with a stored ceiling that is complete again, or else to the
     /// first with a stored ceiling at all; `None` if no target has one.
     pub(super) fn of(view: &FederationView, decision: &Decision) -> Option<Self> {
-        let (policy, candidates) = (&decision.plan.policy, &decision.candidates);
+        let policy = &decision.plan.policy;
+        let candidates = &decision.candidates;
         let statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
         let left = (0..candidates.len()).filter(|at| candidates[*at].stored.is_some());
         let (complete, incomplete): (Vec<_>, Vec<_>) =
             left.partition(|at| statuses[*at].is_complete(policy));
         let at = *complete.first().or(incomplete.first())?;
         let datacenter = |at: usize| candidates[at].target.datacenter(view);
-        let (dc, status, stored) = (datacenter(at), &statuses[at], candidates[at].stored.as_ref()?);
+        let dc = datacenter(at);
+        let status = &statuses[at];
+        let stored = candidates[at].stored.as_ref()?;
         let present = ceilings(policy, &statuses)[at];
         let text = if !status.reachable {
             format!("lookups move back when {dc} is reachable")

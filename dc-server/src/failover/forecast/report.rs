@@ -103,7 +103,8 @@ pub fn report(
     }
     for DatacenterForecast { datacenter, services, lookups } in callers {
         for forecast in services.iter().chain(lookups) {
-            let (name, answers) = (&forecast.service, forecast.answers.clone());
+            let name = &forecast.service;
+            let answers = forecast.answers.clone();
             let report =
                 reports.entry(name.to_lowercase()).or_insert_with(|| ServiceReport::new(name));
             let list =
@@ -150,7 +151,8 @@ impl FailoverReport {
 
 impl ServiceReport {
     fn new(service: &Text) -> Self {
-        let (callers, lookups) = (Vec::new(), Vec::new());
+        let callers = Vec::new();
+        let lookups = Vec::new();
         Self {
             service: service.clone(),
             outcome: LookupOutcome::Lost,

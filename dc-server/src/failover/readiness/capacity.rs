@@ -29,7 +29,8 @@ struct Receiver<'a> {
 /// 60 * 0.5 = 90 % used. Without measurements, the finding states the highest use that is safe: 100 / (1 +
 /// 0.5) = 66 %.
 pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Option<Finding> {
-    let (name, receivers) = (&service.service, receivers(facts, service)?);
+    let name = &service.service;
+    let receivers = receivers(facts, service)?;
     let measured = facts.measured_use.get(&fold(name));
     let use_in =
         |dc: &Datacenter| measured.and_then(|uses| uses.get(dc)).map(|percent| f64::from(*percent));

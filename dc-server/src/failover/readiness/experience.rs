@@ -38,7 +38,8 @@ pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> B
             let rate = evidence(facts, callers, &receiver.service, &receiver.datacenter)
                 .lasting_errors(ERROR_SAMPLES);
             if let Some(rate) = rate.ok().filter(|rate| *rate > usual * CLEARLY_WORSE) {
-                let (dc, percent) = (&receiver.datacenter, (rate * 100.0).round());
+                let dc = &receiver.datacenter;
+                let percent = (rate * 100.0).round();
                 let text = format!(
                     "its instances in {dc} would take over, and fail {percent} % of their requests"
                 );
@@ -67,7 +68,8 @@ fn evidence(
 
 /// Describes the paths that were not tested.
 pub(super) fn untested_paths(facts: &ReadinessFacts<'_>) -> Vec<String> {
-    let (mut without_agents, mut texts) = (Vec::new(), Vec::new());
+    let mut without_agents = Vec::new();
+    let mut texts = Vec::new();
     for (dc, usage) in facts.usage {
         match usage.as_ref().map(|usage| usage.paths.unwrap_or_default()) {
             Ok(coverage) if coverage.agents == 0 => without_agents.push(dc.as_str()),

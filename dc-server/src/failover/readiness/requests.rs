@@ -87,7 +87,8 @@ impl FailoverRequests {
                 hide_in_findings(datacenter, findings, &access);
                 hide_in_result(practised, &access);
             }
-            let (index, next) = (content_index(&reports), Instant::now() + REPORT_LIFE);
+            let index = content_index(&reports);
+            let next = Instant::now() + REPORT_LIFE;
             match waits {
                 Some((known, until)) if known == index && next < until => sleep_until(next).await,
                 _ => return self.context.federation_answer(index, &reports),
@@ -153,7 +154,8 @@ impl FailoverRequests {
         let mut usage = self.remote_usage_by_datacenter(request).await;
         self.remove_ended_locks(request, &mut usage).await;
         let stretched = self.context.stretched_datacenters().await;
-        let (view, mut measured_use) = (self.failover.view(), MeasuredUse::new());
+        let view = self.failover.view();
+        let mut measured_use = MeasuredUse::new();
         for dc in view.datacenters() {
             dc.state.iter().for_each(|state| add_measured_use(&dc.name, state, &mut measured_use));
         }
@@ -232,9 +234,10 @@ impl FailoverRequests {
             let is_beside = stretched.iter().any(|it| it.name == name && it.sites.contains(dc));
             let is_partial = verdict.health == DatacenterHealth::Degraded(Degradation::Partial);
             let problem = problem.filter(|_| !(is_beside && is_partial));
-            let data_age = match name == *home {
-                true => Some(self.context.raft.last_contact()),
-                false => self.mirrors.get(&name).and_then(|mirror| mirror.age()),
+            let data_age = if name == *home {
+                Some(self.context.raft.last_contact())
+            } else {
+                self.mirrors.get(&name).and_then(|mirror| mirror.age())
             };
             let usage = usage.get(&name).cloned().unwrap_or_else(|| Err("no answer".to_owned()));
             OtherDatacenter { name, problem, data_age, usage }
@@ -255,12 +258,12 @@ impl FailoverRequests {
         let drain = state.drains().get(&report.datacenter);
         let Some(practised) = drain.and_then(|drain| drain.practised.clone()) else { return };
         report.changed_policies = changed_policies(state.config_entries(), &practised);
-        report.new_services = match report.datacenter == self.context.home {
-            true => new_services(&state, practised.index),
-            false => self
-                .mirrors
+        report.new_services = if report.datacenter == self.context.home {
+            new_services(&state, practised.index)
+        } else {
+            self.mirrors
                 .get(&report.datacenter)
-                .map_or(0, |mirror| new_services(&mirror.view().load(), practised.index)),
+                .map_or(0, |mirror| new_services(&mirror.view().load(), practised.index))
         };
         report.practised = Some(practised);
     }

@@ -141,7 +141,8 @@ fn begin(facts: &MoveFacts<'_>) -> Option<MoveNote> {
 /// errors too, and a step forward once they have shown that they cope. Returns `None` when a move that was
 /// taken back completely has rested for [`RETRY_AFTER`].
 fn advance(known: ErrorMove, rate: f64, facts: &MoveFacts<'_>) -> Option<ErrorMove> {
-    let (present, unchanged_for) = (facts.receivers(100, known.percent), facts.unchanged_for);
+    let present = facts.receivers(100, known.percent);
+    let unchanged_for = facts.unchanged_for;
     // Require two bad samples, so that a restart at a receiver only delays the move instead of stopping it.
     if present.iter().any(|it| it.is_as_bad_as(rate, 2, unchanged_for)) {
         let before = STEPS.into_iter().rfind(|step| *step > known.percent);
@@ -174,13 +175,15 @@ impl MoveFacts<'_> {
     fn shares(&self, percent: u8) -> Vec<f64> {
         let mut statuses = self.statuses.to_vec();
         let source = &mut statuses[self.source];
-        (source.errors, source.stored) = (Some(percent), None);
+        source.errors = Some(percent);
+        source.stored = None;
         divide(self.policy, &statuses)
     }
 
     /// Returns the evidence about the targets that get more lookups if the limit falls from one percentage to another.
     fn receivers(&self, from: u8, to: u8) -> Vec<&Evidence> {
-        let (before, after) = (self.shares(from), self.shares(to));
+        let before = self.shares(from);
+        let after = self.shares(to);
         let growing = (0..before.len()).filter(|at| after[*at] > before[*at] + EPSILON);
         growing.map(|at| &self.evidence[at]).collect()
     }

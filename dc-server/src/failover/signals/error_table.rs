@@ -216,7 +216,8 @@ impl WitnessSeries {
         let clean_requests = self.clean_requests.saturating_add(counts.requests);
         self.clean_requests = if counts.errors == 0 { clean_requests } else { 0 };
         let open = &mut self.open;
-        (open.counts, open.ended) = (open.counts.plus(counts), now);
+        open.counts = open.counts.plus(counts);
+        open.ended = now;
         if counts.errors >= open.source.1 {
             open.source = (reporter, counts.errors);
         }

@@ -156,7 +156,8 @@ impl PathTable {
             _ if agent.denied.contains(path) => {}
             PathOutcome::Open => {
                 state.failures.clear();
-                (state.verdict, state.valid_from) = (PathVerdict::Open, now);
+                state.verdict = PathVerdict::Open;
+                state.valid_from = now;
             }
             PathOutcome::Skipped => {
                 state.skipped.insert(node.clone(), now + SKIP_TIME);
@@ -208,7 +209,8 @@ impl PathTable {
     pub(super) fn set_addresses(&mut self, path: &ServicePath, addresses: u64, now: Duration) {
         if let Some(state) = self.paths.get_mut(path).filter(|it| it.addresses != addresses) {
             state.failures.clear();
-            (state.addresses, state.valid_from) = (addresses, now);
+            state.addresses = addresses;
+            state.valid_from = now;
         }
     }
 

@@ -43,7 +43,8 @@ pub(super) struct LocalProxies {
 
 impl LocalProxies {
     pub(super) fn of(view: &FederationView) -> Self {
-        let (mut by_upstream, mut usual) = (BTreeMap::new(), None);
+        let mut by_upstream = BTreeMap::new();
+        let mut usual = None;
         for (_, instance) in view.rules().catalog().instances_in(&kind_group(CONNECT_PROXY)) {
             let proxy = &instance.service().value.proxy;
             let own = proxy.value("").and_then(GatewayMode::of);

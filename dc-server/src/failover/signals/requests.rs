@@ -108,9 +108,10 @@ impl FailoverRequests {
                 "path checks name more than {SCOPE_NAMES_MAX} services"
             )));
         }
-        let (view, access) =
-            (self.failover.view(), self.context.request_access(request, authorizer));
-        let (node, now) = (fold(node), self.failover.start.elapsed());
+        let view = self.failover.view();
+        let access = self.context.request_access(request, authorizer);
+        let node = fold(node);
+        let now = self.failover.start.elapsed();
         let mut table = self.failover.signals.paths.lock();
         let is_spare = !table.admit(&node, scope, now);
         let denied =
@@ -172,7 +173,8 @@ impl FailoverRequests {
     }
 
     fn witnesses(&self, keys: BTreeSet<LimitKey>) -> Vec<TargetWitnesses> {
-        let (table, now) = (self.failover.signals.errors.lock(), self.failover.start.elapsed());
+        let table = self.failover.signals.errors.lock();
+        let now = self.failover.start.elapsed();
         let all = keys.iter().map(|key| table.witnesses(key, now));
         all.filter(|target| !target.witnesses.is_empty()).collect()
     }
@@ -185,7 +187,8 @@ impl FailoverRequests {
         authorizer: &Arc<Authorizer>,
     ) -> Result<Answer, RpcError> {
         let access = self.context.request_access(request, authorizer);
-        let (mut rates, mut unknown) = (self.local_rates(service), Vec::new());
+        let mut rates = self.local_rates(service);
+        let mut unknown = Vec::new();
         let all = rates.len();
         rates.retain(|rate| access.may_read_service(&rate.datacenter, &rate.service));
         let mut filtered = rates.len() < all;
@@ -234,8 +237,9 @@ impl FailoverRequests {
     }
 
     fn local_rates(&self, wanted: Option<&Text>) -> Vec<ErrorRate> {
-        let (view, signals, wanted) =
-            (self.failover.view(), &self.failover.signals, wanted.map(fold));
+        let view = self.failover.view();
+        let signals = &self.failover.signals;
+        let wanted = wanted.map(fold);
         let is_wanted = |key: &LimitKey| {
             wanted.as_ref().is_none_or(|it| *it == key.0) && is_registered(&view, key)
         };

@@ -94,8 +94,10 @@ impl SignalRecorder {
     }
 
     async fn record(&self) {
-        let (raft, signals) = (&self.requests.context.raft, &self.requests.failover.signals);
-        let (mut memory, mut announcements) = (None, Announcements::new());
+        let raft = &self.requests.context.raft;
+        let signals = &self.requests.failover.signals;
+        let mut memory = None;
+        let mut announcements = Announcements::new();
         let mut tick = api::poll::interval(CHECK_INTERVAL);
         loop {
             tick.tick().await;
@@ -139,7 +141,8 @@ impl SignalRecorder {
     }
 
     async fn plan_paths(&self, view: &FederationView) {
-        let (table, mut routes) = (&self.requests.failover.signals.paths, BTreeMap::new());
+        let table = &self.requests.failover.signals.paths;
+        let mut routes = BTreeMap::new();
         if table.lock().has_agents(self.requests.failover.start.elapsed()) {
             let proxies = LocalProxies::of(view);
             for (position, service) in view.service_names().iter().enumerate() {
@@ -154,8 +157,8 @@ impl SignalRecorder {
 
     /// Returns the limits whose path has newly failed, been confirmed as failed, or recovered.
     fn path_limits(&self, view: &FederationView, memory: &LeaderMemory) -> NewLimits {
-        let (table, now) =
-            (self.requests.failover.signals.paths.lock(), self.requests.failover.start.elapsed());
+        let table = self.requests.failover.signals.paths.lock();
+        let now = self.requests.failover.start.elapsed();
         let known = view.rules().caller_limits().all().filter(|(_, limit)| limit.path.is_some());
         let known = known
             .map(|((service, dc), _)| ServicePath { service: service.clone(), dc: dc.clone() });
@@ -206,7 +209,8 @@ impl SignalRecorder {
                 .map(|(_, it)| it.key.clone()),
         );
         keys.extend(moves.keys().cloned());
-        let (mut notes, mut wanted) = (BTreeMap::new(), BTreeSet::new());
+        let mut notes = BTreeMap::new();
+        let mut wanted = BTreeSet::new();
         for key in keys {
             let known = moves.get(&key).copied();
             let unchanged_for = known.map_or(Duration::ZERO, |known| {

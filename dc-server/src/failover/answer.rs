@@ -128,7 +128,11 @@ impl Failover {
             let counts =
                 parts.iter().map(|it| (it.share, decision.candidates[it.target].status.count));
             let portions = portions(&Vec::from_iter(counts), balancing, lookup.format, agent.seed);
-            parts.iter().zip(portions).filter_map(|(part, it)| Some(served(part, it?))).collect()
+            parts
+                .iter()
+                .zip(portions)
+                .filter_map(|(part, portion)| Some(served(part, portion?)))
+                .collect()
         };
         if balancing == Balancing::Instances && decision.query.is_none() {
             self.qualify_repeated_nodes(states, caller, &mut all);

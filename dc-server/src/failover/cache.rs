@@ -103,7 +103,7 @@ impl Failover {
         if let Some(cached) = before.as_ref().filter(|it| self.is_current(it, states, key)) {
             return Ok(Some(cached.clone()));
         }
-        // Read these first, so that a concurrent change invalidates the decision.
+        // Read the versions before the view, so that a concurrent change invalidates the decision.
         let rules = self.rules_version(&states.local, key);
         let view = self.view_for(states, key.remote_caller.as_ref())?;
         let Some(decision) = decide(&view, &key.subject)? else { return Ok(None) };
@@ -180,8 +180,8 @@ impl Failover {
 }
 
 /// Turns a decision into a cache entry, with the versions of the catalog parts that it has read. `before` is
-/// the previous entry for the same lookup: its index is kept if the answer is the same, and exceeded
-/// otherwise.
+/// the previous entry for the same lookup. The new entry keeps that index if the answer is the same, and gets
+/// a higher one otherwise.
 fn with_versions(
     view: &FederationView,
     decision: Decision,
@@ -194,7 +194,11 @@ fn with_versions(
         (dc, part, version)
     });
     let versions: Vec<_> = versions.collect();
-    let sum = versions.iter().flat_map(|it| it.2).map(|version| version.index).sum::<u64>();
+    let sum = versions
+        .iter()
+        .flat_map(|(_, _, version)| *version)
+        .map(|version| version.index)
+        .sum::<u64>();
     let sum = sum + FAILOVER_INDEX_MIN;
     let is_same = |it: &CachedDecision| {
         it.versions == versions

@@ -30,7 +30,8 @@ use crate::{
     },
 };
 
-/// Pause before a blocking query calculates its answer again. Changes within it are seen together.
+/// Pause before a blocking query calculates its answer again, so that a burst of changes costs one
+/// calculation.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The highest index of an answer. Clients in JavaScript cannot represent larger integers exactly.

@@ -22,7 +22,7 @@ use state::failovers::StoredCeiling;
 
 use super::decision::Reason;
 
-/// The facts about a target.
+/// The facts about a target from which its ceiling is calculated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TargetStatus {
     pub count: InstanceCount,
@@ -80,7 +80,7 @@ impl TargetStatus {
         may_answer && self.health(policy) >= 1.0
     }
 
-    /// Returns the status after all its instances have failed.
+    /// Returns the status that the target would have if all its instances failed.
     pub fn failed(self) -> Self {
         let InstanceCount { total, total_weight, .. } = self.count;
         Self { count: InstanceCount { total, total_weight, ..InstanceCount::default() }, ..self }

@@ -76,7 +76,8 @@ pub struct TargetPart {
     pub share: f64,
 }
 
-/// Why these instances answer, from the most to the least ordinary reason.
+/// Why the instances of a decision answer. The variants are ordered from the most to the least ordinary
+/// reason, so the maximum of several is the one to report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[derive(derive_more::Display)]
 #[serde(rename_all = "kebab-case")]
@@ -338,7 +339,8 @@ impl Evaluation<'_> {
         let policy = &self.plan.policy;
         let requested = self.candidate(&self.plan.targets[0])?;
         let TargetStatus { reachable, drained, is_degraded, count, .. } = requested.status;
-        // The instances of a drained datacenter fail because they are stopped.
+        // A drain overrides `max_failing`: the checks in a drained datacenter fail because its instances are
+        // stopped.
         let ignores_checks =
             self.record.is_some_and(|it| it.ignores_checks && it.target == requested.name)
                 && reachable

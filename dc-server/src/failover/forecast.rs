@@ -110,7 +110,7 @@ pub struct DrainedAnswer {
 #[serde(rename_all = "PascalCase")]
 pub struct TargetCeiling {
     pub datacenter: Datacenter,
-    /// The percentage of its usual lookups that it accepts.
+    /// The percentage of its usual lookups that the target accepts.
     pub percent: u8,
     pub reason: Reason,
     pub text: String,
@@ -121,7 +121,8 @@ pub struct TargetCeiling {
 pub struct FailedPath {
     pub datacenter: Datacenter,
     pub service: Text,
-    /// An address, its error, and the agents that have tested it. Only for tokens that may read all nodes.
+    /// A failed address, its error, and the agents that have tested it. Hidden from tokens that may not read
+    /// all nodes.
     pub error: String,
 }
 
@@ -327,7 +328,7 @@ impl Views<'_> {
         let mut then = now.clone();
         let mut drained = None;
         if let Some((lost, assumed)) = &self.changed {
-            // The clients are lost with their datacenter.
+            // If the callers' own datacenter is lost, the callers are lost too, and nothing answers them.
             let decision =
                 decide(lost, subject)?.filter(|_| lost.health(lost.home()).accepts_requests());
             then =

@@ -151,7 +151,9 @@ impl HealthHistory {
     ) -> usize {
         let mut failing = 0;
         let mut all = 0;
-        for ((service, dc), health) in self.services.iter().filter(|(it, _)| counts(&it.1, &it.0)) {
+        for ((service, dc), health) in
+            self.services.iter().filter(|((service, dc), _)| counts(dc, service))
+        {
             let before = health.healthy_before().max(recorded(dc, service));
             all += before;
             failing += before.saturating_sub(health.count.healthy).min(health.count.failing);

@@ -21,8 +21,8 @@ use super::{
 };
 use crate::metrics::FailoverMetrics;
 
-/// Maximum number of services of one check that get events of their own. If a datacenter is lost, there may be
-/// thousands, which would displace other events. The others share one event for each reason.
+/// Maximum number of services that get their own timeline events in one check. The loss of a datacenter may
+/// move thousands, which would displace all other events. Further services share one event for each reason.
 const EVENTS_MAX: usize = 20;
 
 /// Number of services to process before yielding to other tasks.

@@ -17,8 +17,7 @@ use crate::query::{InstancePortion, PortionWeights};
 /// The highest weight for clients that may ignore weights. Templates pass it on to HAProxy, which accepts 256.
 const WEIGHT_MAX: f64 = 100.0;
 
-/// The factor for weights in SRV records. HAProxy divides these weights by 256, so they must be multiples of
-/// 256.
+/// All weights in SRV records are multiples of this number, because HAProxy divides them by it.
 const SRV_UNIT: u16 = 256;
 /// The highest weight for proxies and DNS. Multiplied by [`SRV_UNIT`], it still fits into the 16 bits of an
 /// SRV weight.

@@ -41,7 +41,8 @@ const PROBATION_FACTOR: u32 = 10;
 pub struct ProgressMemory {
     /// When the ceiling of each target rises next.
     next_steps: BTreeMap<Text, Duration>,
-    /// For targets whose lookups have returned: until when a failure is a relapse, and their relapses so far.
+    /// For each target whose lookups have returned: until when a new failure counts as a relapse, and the
+    /// number of its relapses so far.
     probations: BTreeMap<Text, (Duration, u8)>,
 }
 
@@ -73,8 +74,8 @@ pub fn advance(
     for (at, candidate) in candidates.iter().enumerate() {
         let Some(mut stored) = next[at].take() else { continue };
         let shares = divide(policy, &statuses);
-        // If this failure pushes lookups onto targets that all wait for an operator, nobody has chosen those
-        // targets, so the lookups may return here without an operator.
+        // If this failure forces the lookups onto targets that all wait for an operator, they may later leave
+        // those targets and return here without an operator.
         stored.may_return |= setbacks[at] && are_all_waiting(policy, candidates, &shares, at);
         let is_new = candidate.stored.is_none();
         next[at] = is_needed(policy, &statuses, &shares, at, &stored, is_new).then_some(stored);
@@ -136,7 +137,8 @@ fn is_needed(
     // A waiting target answers if no other one can. Its ceiling then moves nothing, but must stay until the
     // target is complete and may take its lookups back.
     let waits = !statuses[at].is_complete(policy) || needs_permission(policy, stored);
-    // A lost datacenter may have lost its place among the nearest ones.
+    // An unreachable datacenter may have dropped back among the nearest ones, so that its usual share is now
+    // 0. It still counts as having had lookups while the requested target does not answer all of them.
     let has_had_lookups = usual > 0.0 || (!statuses[at].reachable && shares[0] < 1.0 - EPSILON);
     moves_lookups || (!is_new && waits && has_had_lookups)
 }
@@ -179,7 +181,8 @@ impl Timers<'_> {
             next.percent = limit;
             next.normal = status.normal;
             let probation = self.memory.probations.get(name);
-            next.relapses = probation.map_or(next.relapses, |(_, it)| (it + 1).min(RELAPSES_MAX));
+            next.relapses =
+                probation.map_or(next.relapses, |(_, relapses)| (relapses + 1).min(RELAPSES_MAX));
         }
         let is_only_errors = status.errors.is_some() && present.errors <= present.damage();
         next.follows_errors = is_only_errors && (next.follows_errors || stored.is_none());

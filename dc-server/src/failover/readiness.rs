@@ -81,7 +81,7 @@ topology::named_enum! {
         Datacenter = "datacenter",
         /// The datacenter is the primary one.
         Primary = "primary",
-        /// A datacenter with voters in the site of this one needs them for its majority.
+        /// Another datacenter has voters in the site of this one, and may lose its majority without them.
         Majority = "majority",
         /// A certificate expires soon.
         Certificate = "certificate",

@@ -58,8 +58,8 @@ pub(super) fn divide(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<f
         // The rest was declined in the last round, so only the increase of a ceiling counts. A ceiling that
         // rises from 0.5 to 0.75 accepts 0.25 / (1 - 0.5), or half, of what it is offered now.
         let increases = zip(&ceilings, &offered).map(|(ceiling, before)| ceiling.value() - before);
-        let accepts =
-            zip(increases.clone(), &offered).map(|(it, before)| it / (1.0 - before).max(EPSILON));
+        let accepts = zip(increases.clone(), &offered)
+            .map(|(increase, before)| increase / (1.0 - before).max(EPSILON));
         division.add(&match policy {
             FailoverPolicy { by_capacity: true, .. } => {
                 by_capacity(targets, &Vec::from_iter(accepts))
@@ -140,8 +140,8 @@ fn spill(ceilings: impl Iterator<Item = f64>, offer: f64) -> Vec<f64> {
 /// fraction `accepts[0]`. The others divide the remainder by their usable capacity, but none gets a larger
 /// part of the remainder than it accepts.
 ///
-/// Example: the first target accepts 0.75, and two intact others have capacities of 30 and 20. They get 0.25
-/// * 30 / 50 = 0.15 and 0.25 * 20 / 50 = 0.1.
+/// Example: the first target accepts 0.75, and two intact others have capacities of 30 and 20. They divide
+/// the remaining 0.25 into 0.15 and 0.1.
 fn by_capacity(targets: &[TargetStatus], accepts: &[f64]) -> Vec<f64> {
     let usable = |at: usize| targets[at].normal as f64 * accepts[at];
     let mut others = Vec::from_iter((1..targets.len()).filter(|at| usable(*at) > 0.0));

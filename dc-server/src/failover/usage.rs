@@ -129,8 +129,8 @@ pub struct Usage {
     /// When a lookup was last answered with instances of each datacenter. Only recorded while a drain is
     /// active.
     answered: Mutex<BTreeMap<Datacenter, Instant>>,
-    /// Increases when an entry begins to count or is forgotten, which tells that the file must be saved
-    /// again.
+    /// Increases when an entry begins to count or a request removes one, so that the file is saved soon.
+    /// Expiry does not change it.
     version: AtomicU64,
 }
 
@@ -217,7 +217,8 @@ impl Usage {
             if total <= len_max {
                 continue;
             }
-            let mut oldest: Vec<_> = selected.map(|(it, (_, end))| (*end, it.clone())).collect();
+            let mut oldest: Vec<_> =
+                selected.map(|(subject, (_, end))| (*end, subject.clone())).collect();
             oldest.sort_unstable();
             // Shrink to seven eighths of the limit, so that the next new lookup does not have to sort again.
             for (_, subject) in oldest {
@@ -280,7 +281,8 @@ impl Usage {
         let end = |seconds| Instant::now() + Duration::from_secs(seconds).min(LOCK_MEMORY);
         let uses = uses.into_iter().map(|(used, rest)| (used, (REQUESTS_MIN, end(rest))));
         self.uses.lock().extend(uses);
-        let lookups = lookups.into_iter().map(|(service, it, rest)| (it, (service, end(rest))));
+        let lookups =
+            lookups.into_iter().map(|(service, subject, rest)| (subject, (service, end(rest))));
         self.lookups.lock().extend(lookups);
     }
 }

@@ -45,7 +45,8 @@ pub struct FederationView {
 #[derive(Debug, Clone, Default)]
 pub struct Observations {
     pub history: HealthHistory,
-    /// The drains that other datacenters report. Servers without a leader or with full disks cannot store them.
+    /// The drains that other datacenters report. Decisions follow them before they are stored, because
+    /// servers without a leader or with full disks cannot store them.
     pub drains: Arc<BTreeMap<Datacenter, DatacenterDrain>>,
     /// The stored limits for failed paths and errors. Decisions read this copy instead of the state, so that
     /// cached lookups and forecasts see a change at the same time.

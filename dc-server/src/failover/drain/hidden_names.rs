@@ -15,7 +15,8 @@ pub(super) fn hide_in_drain(drain: &mut DatacenterDrain, access: &RequestAccess)
     let is_hidden = |service: &str| !access.may_read_service(dc, service);
     services.iter_mut().chain(suspended).filter(|it| is_hidden(it)).for_each(hide);
     let hide_subject = |finding: &mut String| {
-        let Some((rule, _)) = finding.split_once(':').filter(|it| is_hidden(it.1)) else {
+        let Some((rule, _)) = finding.split_once(':').filter(|(_, subject)| is_hidden(subject))
+        else {
             return false;
         };
         *finding = format!("{rule}:{HIDDEN}");

@@ -13,9 +13,8 @@ use crate::failover::{
     usage::is_internal_service,
 };
 
-/// If the use of a service is not measured, a drain is refused when the receivers could only carry the load
-/// of a service that uses less than this percentage of its capacity. So a drain may double the load of the
-/// receivers, but no more.
+/// A drain is refused if the use of a service is not measured and its [`Finding::use_max`] is below this
+/// percentage. At 50 %, the capacity that moves to a receiver equals the receiver's own.
 const DRAINED_USE_MIN: u8 = 50;
 
 /// Returns the findings that forbid a drain of `services`, or of all services if that list is empty.

@@ -34,7 +34,7 @@ pub struct DrainFacts {
     pub has_instances: bool,
     /// Whether the drained datacenter is marked as lost.
     pub is_lost: bool,
-    /// The services whose instances that take over have begun to fail.
+    /// The services whose receiving instances in other datacenters have begun to fail.
     pub shortages: Vec<Shortage>,
     /// A text such as `dc3 is lost` if another datacenter is lost. No further lookups may move then, and a
     /// practice ends.
@@ -45,7 +45,8 @@ pub struct DrainFacts {
     pub harm: Option<String>,
     /// A lookup that the loss of the datacenter would leave without instances.
     pub stranded_lookup: Option<String>,
-    /// Whether the datacenter has left the federation. It may only be switched off, so a return waits.
+    /// Whether the drained datacenter has left the federation. It may only be switched off for a while, so
+    /// its drain continues until it expires, and then ends without steps.
     pub is_gone: bool,
     /// Describes a health check that the practice watches, and that is critical or missing.
     pub failed_check: Option<String>,
@@ -181,8 +182,9 @@ fn suspend(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<D
     Some(next)
 }
 
-/// Applies the request of an operator; `by` is the server that received it. `catalog_index` is the
-/// present one of the datacenter. Fails if the request does not match the current state.
+/// Returns the drain of `dc` after an operator's request. `known` is the stored drain, `by` the server that
+/// received the request, and `catalog_index` the present index of the datacenter's catalog. Fails if the
+/// request does not fit the state of the drain.
 pub fn apply(
     dc: &Datacenter,
     known: Option<&DatacenterDrain>,

@@ -51,10 +51,12 @@ pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<Remain
             service: service.clone(),
             lookup: caller.answers.lookup.clone(),
             callers: caller.datacenter.clone(),
-            reason: match (drain.is_suspended(service), can_move) {
-                (true, _) => "the instances that took over have failed".to_owned(),
-                (_, true) => "the last step has not reached the callers' servers".to_owned(),
-                _ => caller.answers.reason.to_string(),
+            reason: if drain.is_suspended(service) {
+                "the instances that took over have failed".to_owned()
+            } else if can_move {
+                "the last step has not reached the callers' servers".to_owned()
+            } else {
+                caller.answers.reason.to_string()
             },
             accepted: is_named && !can_move && !drain.is_suspended(service),
             would_fail: caller.datacenter != *dc && caller.answers.would_fail(),

@@ -47,7 +47,7 @@ pub(crate) struct DrainStatus {
     /// The datacenters whose leader still runs in the site of the drained datacenter.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     leader_of: Vec<Datacenter>,
-    /// Why lookups do not return although they should.
+    /// What the return waits for, if the drain has expired or is returning; `None` if nothing holds it up.
     #[serde(skip_serializing_if = "Option::is_none")]
     return_waits_for: Option<String>,
     /// How many milliseconds ago a lookup was last answered with instances of the datacenter, as far as
@@ -60,7 +60,7 @@ pub(crate) struct DrainStatus {
     /// New connections or requests per second to the drained services; `None` if no proxy reports them.
     #[serde(skip_serializing_if = "Option::is_none")]
     rate: Option<f64>,
-    /// Whether all steps are taken, but a datacenter has not confirmed that.
+    /// Whether all steps are taken, but a datacenter has not answered to confirm that the lookups have moved.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     unconfirmed: bool,
     /// Whether the drain is unconfirmed because the drained datacenter is marked as lost.

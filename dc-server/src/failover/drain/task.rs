@@ -260,11 +260,11 @@ impl DrainCoordinator {
     async fn report(&self, before: &DatacenterDrain, next: &DatacenterDrain) {
         let DatacenterDrain { datacenter: dc, state, share, paused, .. } = next;
         info!(%dc, %state, share, paused, "drain continues");
-        let (text, reason) = match (&next.practised, paused.is_empty()) {
-            (Some(result), _) if before.practised != next.practised => {
+        let (text, reason) = match &next.practised {
+            Some(result) if before.practised != next.practised => {
                 (format!("practice {}", result.outcome), &*result.reason)
             }
-            (_, false) => (format!("drain paused at {share} %"), &**paused),
+            _ if !paused.is_empty() => (format!("drain paused at {share} %"), &**paused),
             _ if before.state == *state && before.share == *share => {
                 ("drain continues".to_owned(), "")
             }

@@ -23,7 +23,7 @@ struct Receiver<'a> {
     added: f64,
 }
 
-/// Returns whether the receivers can carry the load of a service; `None` if no load would move.
+/// Returns a finding that tells whether the receivers can carry the load of a service; `None` if no load moves.
 ///
 /// Example: a capacity of 10 moves to a receiver with 20. If both are 60 % used, the receiver would be 60 +
 /// 60 * 0.5 = 90 % used. Without measurements, the finding states the highest use that is safe: 100 / (1 +

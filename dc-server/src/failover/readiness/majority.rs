@@ -14,7 +14,7 @@ use super::{Finding, Readiness, ReadinessRule};
 use crate::context::stretched::StretchedDatacenter;
 
 /// Returns what the loss of the datacenter `lost` means for the majority of the voters of `dc`; `None` if the
-/// two cannot share a site, or are the same datacenter with a site of that name.
+/// names of its sites give no reason for a finding.
 ///
 /// Sites that are named after none of the `datacenters` are taken for availability zones if `dc` has
 /// services. Otherwise any of them may be beside the lost datacenter.

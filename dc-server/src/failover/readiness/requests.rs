@@ -56,8 +56,7 @@ pub(crate) struct FederationFacts {
     stretched: Vec<StretchedDatacenter>,
 }
 
-/// The facts about the loss of one datacenter that take requests to other datacenters. [`ReadinessFacts`]
-/// borrows from them.
+/// The answers of all datacenters about the loss of one of them. [`ReadinessFacts`] borrows from these.
 pub(crate) struct GatheredFacts {
     pub(crate) failover: FailoverReport,
     federation: Arc<FederationFacts>,
@@ -96,7 +95,8 @@ impl FailoverRequests {
         }
     }
 
-    /// Returns the reports about all datacenters. They are shared for a while: web pages ask often.
+    /// Returns the reports about all datacenters. They are cached for [`REPORT_LIFE`], because the web UI
+    /// asks often.
     async fn all_reports(&self, request: &RpcRequest) -> Result<Vec<ReadinessReport>, RpcError> {
         if let Some(reports) = self.recent_reports() {
             return Ok(reports);

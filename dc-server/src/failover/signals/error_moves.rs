@@ -22,7 +22,8 @@ use crate::failover::{
 /// enough requests to notice its recovery.
 const STEPS: [u8; 3] = [75, 40, 5];
 
-/// How long after a step the samples of the receivers show its effect.
+/// How long a step needs to take effect. The next step waits for a sample of each receiver that has ended at
+/// least this long after the step.
 const STEP_EFFECT: Duration = Duration::from_secs(3);
 
 /// How long a stopped or ended move rests before it may continue, if the errors last.

@@ -78,9 +78,10 @@ struct WitnessSeries {
     samples: VecDeque<Sample>,
     /// The sample that is still collecting reports.
     open: Sample,
-    /// Since the last report with an error.
+    /// The number of requests since the last report with an error.
     clean_requests: u64,
-    /// The reports within the [`STATUS_WINDOW`], added up by their periods.
+    /// The reports within the [`STATUS_WINDOW`], oldest first. Reports of the same period share one entry,
+    /// which has the time of the first.
     recent: VecDeque<(Duration, RequestCounts)>,
 }
 

@@ -68,7 +68,8 @@ struct ErrorRate {
     service: FoldedKey,
     /// The datacenter that has answered the requests.
     datacenter: Datacenter,
-    /// The datacenter of the callers that have reported them; `None` if the instances have.
+    /// The datacenter of the callers that have reported these numbers; `None` if the instances themselves
+    /// have.
     #[serde(skip_serializing_if = "Option::is_none")]
     callers: Option<Datacenter>,
     requests: u64,
@@ -268,7 +269,8 @@ impl FailoverRequests {
                 );
             }
         }
-        // The errors of these targets were reported in their own datacenters.
+        // The remaining notes are about targets without local reports, whose errors were reported in their
+        // own datacenters. Add rows without numbers, so that the action is shown.
         let unreported = notes.into_iter().filter(|(key, _)| is_wanted(key));
         rates.extend(
             unreported.map(|(key, note)| {

@@ -218,7 +218,7 @@ impl SignalRecorder {
             });
             let has_room = || has_room(view, &moves, &key.1);
             let (next, note) =
-                self.next_move(view, &key, (known, unchanged_for), has_room, &mut wanted)?;
+                self.next_move(view, &key, known, unchanged_for, has_room, &mut wanted)?;
             if next.is_none() && known.is_some() && memory.since.elapsed() < LEADER_GRACE {
                 continue;
             }
@@ -238,7 +238,8 @@ impl SignalRecorder {
         &self,
         view: &FederationView,
         key: &LimitKey,
-        (known, unchanged_for): (Option<ErrorMove>, Duration),
+        known: Option<ErrorMove>,
+        unchanged_for: Duration,
         has_room: impl FnOnce() -> bool,
         wanted: &mut BTreeSet<Text>,
     ) -> Result<(Option<ErrorMove>, Option<MoveNote>), RpcError> {

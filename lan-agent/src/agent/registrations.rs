@@ -22,6 +22,7 @@ use topology::Datacenter;
 
 use super::Agent;
 use crate::{
+    blocking,
     checks::truncate_output,
     local::{
         LocalError, LocalServices, ServiceWatch, ignore_unknown,
@@ -220,9 +221,10 @@ impl Agent {
         &self,
         change: impl FnOnce(&LocalServices) -> Result<(), LocalError> + Send + 'static,
     ) -> Result<(), RpcError> {
-        let (changes, local) = (self.local.changes(), self.local.clone());
-        // Writes to disk.
-        let changed = tokio::task::spawn_blocking(move || change(&local)).await;
+        let changes = self.local.changes();
+        let local = self.local.clone();
+        // The change blocks, because it writes to disk.
+        let changed = blocking::spawn(move || change(&local)).await;
         let changed = changed.map_err(|error| RpcError::Failed(error.to_string()))?;
         changed.map_err(|error| RpcError::Failed(error.to_string()))?;
         // A TTL check with an unchanged result has nothing to sync.

@@ -24,7 +24,7 @@ use super::{
     go_json::{self, first_value},
     reply::{ApiReply, ApiResult, IndexHeader},
 };
-use crate::agent::Agent;
+use crate::{agent::Agent, blocking};
 
 /// Explanation in 413 responses.
 const BODY_SETTING: &str = "The limit for ACLs is not configurable.";
@@ -264,7 +264,7 @@ pub(super) async fn set_agent_token(mut cx: RequestContext) -> ApiResult {
         return Err(RequestError::new(StatusCode::NOT_FOUND, text));
     };
     let tokens = cx.agent.config.tokens.clone();
-    let saved = tokio::task::spawn_blocking(move || tokens.set(name, token)).await;
+    let saved = blocking::spawn(move || tokens.set(name, token)).await;
     saved?.map_err(|error| {
         RequestError::internal(format!("The token is set, but could not be saved: {error}"))
     })?;

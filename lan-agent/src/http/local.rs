@@ -22,7 +22,7 @@ use super::{
     reply::{ApiReply, ApiResult},
     stats::stats,
 };
-use crate::{agent::CAUSEWAY_VERSION_KEY, pool::LanPoolError, sockets::address};
+use crate::{agent::CAUSEWAY_VERSION_KEY, blocking, pool::LanPoolError, sockets::address};
 
 /// Consul's tag that tells whether a node has access control. Nodes without it do not set it.
 const ACLS_TAG: &str = "acls";
@@ -125,7 +125,7 @@ pub(super) async fn version(cx: RequestContext) -> ApiResult {
 /// `/v1/agent/host`.
 pub(super) async fn host(cx: RequestContext) -> ApiResult {
     let now_ms = cx.agent.now_ms();
-    let text = tokio::task::spawn_blocking(move || host::describe(now_ms).to_string()).await?;
+    let text = blocking::spawn(move || host::describe(now_ms).to_string()).await?;
     Ok(ApiReply::json(text))
 }
 

@@ -13,7 +13,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
 };
 use pprof::{ProfilerGuard, ProfilerGuardBuilder, Report};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 
 use self::format::Stack;
 use super::{
@@ -21,6 +21,7 @@ use super::{
     error::RequestError,
     reply::{ApiReply, ApiResult},
 };
+use crate::blocking;
 
 /// Not a multiple of the frequency of common timers, whose work would always or never be sampled.
 const FREQUENCY: i32 = 99;
@@ -49,12 +50,12 @@ pub(super) async fn cpu(cx: RequestContext) -> ApiResult {
         },
     };
     let duration = Duration::from_secs(seconds);
-    let guard = spawn_blocking(start).await??;
+    let guard = blocking::spawn(start).await??;
     tokio::select! {
         () = sleep(duration) => {}
         () = cx.agent.stopping().cancelled() => {}
     }
-    let profile = spawn_blocking(move || finish(&guard, duration)).await??;
+    let profile = blocking::spawn(move || finish(&guard, duration)).await??;
     let reply = ApiReply::stream(Body::from(profile));
     let content_type = HeaderValue::from_static("application/octet-stream");
     Ok(reply.with_header(header::CONTENT_TYPE, content_type))

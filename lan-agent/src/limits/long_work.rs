@@ -13,10 +13,9 @@ use std::{collections::HashMap, hash::Hash, sync::Arc};
 
 use api::rpc::RpcError;
 use parking_lot::Mutex;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    task::spawn_blocking,
-};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::blocking;
 
 /// Maximum number of waiting requests of a client. More would not be processed within the 10 s that a
 /// request may take.
@@ -43,6 +42,12 @@ struct ClientRequest<C: Eq + Hash> {
     client: C,
 }
 
+/// The right to run work. Dropping it lets the next request run.
+struct Turn<C: Eq + Hash> {
+    _permits: [Option<OwnedSemaphorePermit>; 2],
+    _request: ClientRequest<C>,
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum LongWorkError {
     #[error("too many large answers are waiting to be encoded: retry later")]
@@ -59,17 +64,22 @@ impl<C: Eq + Hash + Clone + Send + 'static> LongWork<C> {
         client: &C,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, LongWorkError> {
+        let turn = self.wait_for_turn(client).await?;
+        let working = blocking::spawn(move || {
+            let result = work();
+            drop(turn);
+            result
+        });
+        Ok(working.await?)
+    }
+
+    async fn wait_for_turn(&self, client: &C) -> Result<Turn<C>, LongWorkError> {
         let Some((request, first)) = self.enqueue(client) else {
             api::limits::exceeded("large_answers_waiting");
             return Err(LongWorkError::Busy);
         };
-        let turns = [acquire(first).await, acquire(self.0.turn.clone()).await];
-        let working = spawn_blocking(move || {
-            let result = work();
-            drop((turns, request));
-            result
-        });
-        Ok(working.await?)
+        let permits = [acquire(first).await, acquire(self.0.turn.clone()).await];
+        Ok(Turn { _permits: permits, _request: request })
     }
 
     /// Returns `None` if the client has too many requests.

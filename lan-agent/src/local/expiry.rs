@@ -3,14 +3,12 @@
 
 use std::time::Duration;
 
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep_until},
-};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use super::{LocalServices, state::TickOutcome, store::TTL_STATUSES};
+use crate::blocking;
 
 /// Interval for finding services that have been critical for too long, as in Consul.
 const REAP_INTERVAL: Duration = Duration::from_secs(30);
@@ -45,7 +43,7 @@ pub(crate) async fn run(local: &LocalServices, stop: &CancellationToken) {
 /// Saves expired checks, so that they do not pass again after a restart.
 pub(super) async fn save_expired(local: &LocalServices, TickOutcome { expired, .. }: TickOutcome) {
     let Some(store) = local.0.store.clone().filter(|_| !expired.is_empty()) else { return };
-    let saving = spawn_blocking(move || {
+    let saving = blocking::spawn(move || {
         for (check, status) in expired {
             if let Err(error) = store.save(&TTL_STATUSES, &check, &status) {
                 warn!(%check, %error, "could not save the result of an expired TTL check");
@@ -61,7 +59,7 @@ async fn deregister_critical(local: &LocalServices, now: Instant) {
         return;
     }
     let local = local.clone();
-    let removing = spawn_blocking(move || {
+    let removing = blocking::spawn(move || {
         for service in overdue {
             info!(%service, "deregistering a service that has been critical for too long");
             if let Err(error) = local.deregister(&service) {

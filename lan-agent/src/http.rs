@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! listen (TCP, TLS, socket files)
-//!   `-> serve (limits, timeouts) -> response_cache -> routes (path, method) -> rules
-//!         -> handler -> reply (headers, gzip)
+//!   `-> serve (limits, timeouts) -> response_cache -> routes (path, method)
+//!         -> endpoint (rules, access) -> handler -> reply (headers, gzip)
 //! ```
 //!
 //! A handler receives a [`context::RequestContext`], sends requests through the
@@ -27,6 +27,7 @@ mod coordinate;
 mod debug_config;
 mod discovery_chain;
 mod encoding;
+mod endpoint;
 mod error;
 mod event;
 mod federation;

@@ -1,6 +1,6 @@
 //! Routes paths and methods to their handlers.
 
-use std::{future::Future, sync::Arc};
+use std::sync::Arc;
 
 use api::{
     catalog::{CheckStatus, LookupSubject},
@@ -13,32 +13,27 @@ use api::{
         keyring::KeyringRequest,
         mesh::CaChange,
         session::SessionSelect,
-        span::{RequestSpan, SpanContext, SpanResult, SpanSubject},
     },
 };
 use axum::{
     Router,
     body::Body,
-    extract::{MatchedPath, Request},
-    handler::Handler,
     http::{HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header},
     middleware::map_response,
-    routing::{MethodFilter, MethodRouter, any},
+    routing::{MethodFilter, MethodRouter, any, on},
 };
-use futures::future::BoxFuture;
-use tokio::time::Instant;
-use tracing::{Instrument, debug, warn};
 
 use super::{
     access::{
-        self, AGENT_READ, AGENT_WRITE, NODE_WRITE, OPERATOR_READ, OPERATOR_WRITE,
-        Required::{self, ByHandler, ByOperation, Public},
+        AGENT_READ, AGENT_WRITE, NODE_WRITE, OPERATOR_READ, OPERATOR_WRITE,
+        Required::{ByHandler, ByOperation, Public},
     },
     acl, catalog,
     checks::{self, report_note},
     config,
-    context::{HttpState, RequestContext, TRACEPARENT_HEADER, find_header},
+    context::{HttpState, RequestContext},
     coordinate, discovery_chain,
+    endpoint::Endpoint,
     error::RequestError,
     event, federation, intentions, internal_ui, keyring, kv, local,
     lookup::{
@@ -49,28 +44,23 @@ use super::{
     mesh, monitor, operator,
     pages::{self, WebPages},
     profile, query,
-    reply::{ApiReply, ApiResult, IndexHeader, ResponseOptions},
-    rules::is_read,
-    serves, services, session, snapshot, txn, unsupported, write_params,
+    reply::{ApiReply, ApiResult, IndexHeader},
+    serves, services, session, snapshot, txn, unsupported,
 };
 
 /// Headers that are added to every response.
 pub(super) type Headers = Arc<[(HeaderName, HeaderValue)]>;
-
-type MethodRoutes = MethodRouter<Arc<HttpState>>;
 
 /// Creates a router with endpoints: their paths, and for each method the access that it requires and
 /// its handler. A path that ends with `/*` stands for one with a name at the end; without the last
 /// slash, it redirects.
 macro_rules! endpoints {
     ($($($path:expr),+ => $($method:ident $required:ident $handler:expr),+;)+) => {
-        Router::new()$(.merge({
-            let methods = MethodRoutes::new()
-                $(.merge(on(MethodFilter::$method, $required, $handler)))+;
-            let allow = concat!("OPTIONS", $(",", stringify!($method)),+);
-            let methods = allow_methods(allow, methods);
-            Router::new()$(.merge(route($path, &methods)))+
-        }))+
+        Router::new()$(.merge(routes_of_row(
+            &[$($path),+],
+            concat!("OPTIONS", $(",", stringify!($method)),+),
+            &[$((MethodFilter::$method, Endpoint::new($required, $handler))),+],
+        )))+
     };
 }
 
@@ -87,8 +77,8 @@ pub(super) fn router(
         .merge(agent_endpoints())
         .merge(service_endpoints())
         .merge(mesh_endpoints())
-        .merge(health_url(serves::answer))
-        .fallback(Endpoint { required: Public, handler: unsupported_endpoint })
+        .merge(health_url(Endpoint::new(ByOperation, serves::answer)))
+        .fallback(Endpoint::new(Public, unsupported_endpoint))
         .with_state(state.clone());
     let table = match pages {
         Some(pages) => pages::add(table, pages, state),
@@ -108,32 +98,38 @@ pub(super) fn router(
 /// Creates the router for `ports.serves`.
 pub(super) fn health_url_router(state: HttpState) -> Router {
     let not_found = (StatusCode::NOT_FOUND, "This port only has /v1/federation/serves/:service\n");
-    health_url(serves::answer_public).fallback(not_found).with_state(Arc::new(state))
+    health_url(Endpoint::new(ByOperation, serves::answer_public))
+        .fallback(not_found)
+        .with_state(Arc::new(state))
 }
 
 /// Load balancers check with `GET`, `HEAD` or `OPTIONS`, so all three have the same status.
-fn health_url<F, R>(handler: F) -> Router<Arc<HttpState>>
-where
-    F: Fn(RequestContext) -> R + Copy + Send + Sync + 'static,
-    R: Future<Output = ApiResult> + Send + 'static,
-{
-    let refuse = |cx: RequestContext| {
-        std::future::ready(reject_method(&cx.parts.method, "OPTIONS,GET,HEAD"))
-    };
+fn health_url(endpoint: Endpoint) -> Router<Arc<HttpState>> {
     let methods = MethodFilter::GET.or(MethodFilter::HEAD).or(MethodFilter::OPTIONS);
-    let methods = on(methods, ByOperation, handler);
-    let methods = methods.fallback(Endpoint { required: Public, handler: refuse });
+    let methods = on(methods, endpoint).fallback(other_methods("OPTIONS,GET,HEAD"));
     Router::new().route("/v1/federation/serves/{*service}", methods)
 }
 
-fn route(path: &str, methods: &MethodRoutes) -> Router<Arc<HttpState>> {
-    match path.strip_suffix("/*") {
-        None => Router::new().route(path, methods.clone()),
-        Some(base) => Router::new()
+/// Creates the routes for one row of [`endpoints`]. `allow` lists its methods for the header `Allow`.
+fn routes_of_row(
+    paths: &[&str],
+    allow: &'static str,
+    endpoints: &[(MethodFilter, Endpoint)],
+) -> Router<Arc<HttpState>> {
+    let mut methods = MethodRouter::new();
+    for (method, endpoint) in endpoints {
+        methods = methods.on(*method, endpoint.clone());
+    }
+    // Without a route of its own, axum would pass `HEAD` to the handler of `GET`.
+    let others = other_methods(allow);
+    let methods = methods.on(MethodFilter::HEAD, others.clone()).fallback(others);
+    paths.iter().fold(Router::new(), |router, path| match path.strip_suffix("/*") {
+        None => router.route(path, methods.clone()),
+        Some(base) => router
             .route(base, any(redirect_to_slash))
             .route(&format!("{base}/"), methods.clone())
             .route(&format!("{base}/{{*name}}"), methods.clone()),
-    }
+    })
 }
 
 /// The catalog, the KV store, and what else the servers store for clients.
@@ -196,7 +192,7 @@ fn catalog_endpoints() -> Router<Arc<HttpState>> {
     table.route("/v1/kv", any(redirect_to_slash))
 }
 
-/// All of them exist only with ACLs ([`access::check_enabled`]).
+/// Tokens, policies and logins. These endpoints exist only with ACLs ([`super::access::check_enabled`]).
 fn acl_endpoints() -> Router<Arc<HttpState>> {
     let table = endpoints! {
         "/v1/acl/bootstrap" => PUT ByOperation acl::bootstrap;
@@ -349,46 +345,9 @@ async fn datacenters(cx: RequestContext) -> ApiResult {
     Ok(lookup::with_cache_miss(ApiReply::answer(answer, IndexHeader::No), &cx))
 }
 
-/// Registers a handler together with the access that it requires.
-fn on<F, R>(method: MethodFilter, required: Required, handler: F) -> MethodRoutes
-where
-    F: Fn(RequestContext) -> R + Copy + Send + Sync + 'static,
-    R: Future<Output = ApiResult> + Send + 'static,
-{
-    axum::routing::on(method, Endpoint { required, handler })
-}
-
-/// A handler and the access that it requires. With a closure, axum would wrap each request in
-/// another future.
-#[derive(Clone, Copy)]
-struct Endpoint<F> {
-    required: Required,
-    handler: F,
-}
-
-impl<F, R> Handler<(), Arc<HttpState>> for Endpoint<F>
-where
-    F: Fn(RequestContext) -> R + Copy + Send + Sync + 'static,
-    R: Future<Output = ApiResult> + Send + 'static,
-{
-    type Future = BoxFuture<'static, Response<Body>>;
-
-    /// Handles a request within its spans.
-    fn call(self, request: Request, state: Arc<HttpState>) -> Self::Future {
-        let cx = RequestContext::new(&state, request);
-        let (span, exported) = (cx.trace_id.span(), start_span(&cx));
-        // Boxed: it has some KiB, and each function that takes a future copies it.
-        let handled: Self::Future = Box::pin(handle(state, cx, self.required, self.handler));
-        Box::pin(exported.run(handled.instrument(span), span_result))
-    }
-}
-
-/// Answers `OPTIONS` with the allowed methods and rejects all others, including `HEAD`.
-fn allow_methods(allow: &'static str, methods: MethodRoutes) -> MethodRoutes {
-    let handler =
-        move |cx: RequestContext| std::future::ready(reject_method(&cx.parts.method, allow));
-    let refuse = Endpoint { required: Public, handler };
-    methods.on(MethodFilter::HEAD, refuse).fallback(refuse)
+/// Returns the endpoint that answers `OPTIONS` with the allowed methods, and rejects all other methods.
+fn other_methods(allow: &'static str) -> Endpoint {
+    Endpoint::new(Public, move |cx| std::future::ready(reject_method(&cx.parts.method, allow)))
 }
 
 fn reject_method(method: &Method, allow: &'static str) -> ApiResult {
@@ -405,88 +364,6 @@ fn reject_method(method: &Method, allow: &'static str) -> ApiResult {
 
 async fn unsupported_endpoint(cx: RequestContext) -> ApiResult {
     unsupported::answer(&cx.parts.method, &cx.parts.uri)
-}
-
-/// Starts the span of a request for the export of traces. Its parent is the client's span, if the request has a
-/// `traceparent`.
-fn start_span(cx: &RequestContext) -> RequestSpan {
-    let headers = &cx.parts.headers;
-    let parent = find_header(headers, TRACEPARENT_HEADER).and_then(|header| header.to_str().ok());
-    RequestSpan::start(cx.trace_id, parent.and_then(SpanContext::parse), || {
-        let route = cx.parts.extensions.get::<MatchedPath>().map(|path| path.as_str().to_owned());
-        SpanSubject::Http { method: cx.parts.method.to_string(), route }
-    })
-}
-
-fn span_result(response: &Response<Body>) -> SpanResult {
-    let status = response.status();
-    SpanResult {
-        http_status: Some(status.as_u16()),
-        error: status.is_server_error().then(|| status.as_str().to_owned()),
-    }
-}
-
-/// Checks the access, runs the handler, and records metrics.
-async fn handle<F, R>(
-    state: Arc<HttpState>,
-    cx: RequestContext,
-    required: Required,
-    handler: F,
-) -> Response<Body>
-where
-    F: Fn(RequestContext) -> R,
-    R: Future<Output = ApiResult>,
-{
-    let began = Instant::now();
-    let agent = &state.agent;
-    let (method, uri, client) = (cx.parts.method.clone(), cx.parts.uri.clone(), cx.peer().cloned());
-    // Log only the path, because parameters may contain tokens.
-    let path = unsupported::legacy_acl_endpoint(uri.path()).unwrap_or(uri.path());
-    debug!(%method, path, client = client.as_ref().map(display), "HTTP request");
-    let access = required.access(&cx);
-    let allowed = match (check_rules(&state, &cx, path), &access) {
-        (Ok(()), Some(access)) => Box::pin(access.check()).await,
-        (checked, _) => checked,
-    };
-    let options = ResponseOptions::from_request(&cx);
-    let blocking = cx.query.has("index");
-    let trace = cx.trace_id;
-    let outcome = match allowed {
-        Ok(()) => handler(cx).await,
-        Err(failure) => Err(failure),
-    };
-    let reply = outcome.unwrap_or_else(|failure| {
-        if failure.status.is_server_error() {
-            warn!(
-                %method,
-                path,
-                client = client.as_ref().map(display),
-                %trace,
-                error = %failure.text,
-                "request failed"
-            );
-        }
-        ApiReply::from(failure)
-    });
-    let reply = match access {
-        Some(access) => reply.while_permitted(access),
-        None => reply,
-    };
-    let response = options.respond(reply, &state.compressors);
-    debug!(status = response.status().as_u16(), took = ?began.elapsed(), "HTTP answer");
-    agent.metrics.count_response(response.status().as_u16(), (!blocking).then(|| began.elapsed()));
-    response
-}
-
-/// Checks what the configuration permits, whatever the token is.
-fn check_rules(state: &HttpState, cx: &RequestContext, path: &str) -> Result<(), RequestError> {
-    let method = &cx.parts.method;
-    state.rules.check(method, path, cx.peer())?;
-    if !is_read(method) {
-        state.origins.sender(&cx.parts.headers)?;
-        write_params::check_spelling(path, &cx.query)?;
-    }
-    access::check_enabled(&state.agent, path)
 }
 
 /// Redirects to the same path with a trailing slash.

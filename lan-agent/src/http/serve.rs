@@ -15,6 +15,7 @@ use certs::{
     https::{HandshakeError, HttpsAcceptor},
     warning_limiter::WarningLimiter,
 };
+use client::exchange::IoStream;
 use futures::{
     FutureExt,
     future::{BoxFuture, Either},
@@ -233,13 +234,13 @@ fn handle_connection(server: &Arc<HttpServer>, incoming: IncomingConnection, cal
     }
     match incoming {
         IncomingConnection::Tcp(stream, None) => {
-            tasks.spawn(serve_connection(server, stream, caller, permit))
+            tasks.spawn(serve_connection(server, Box::new(stream), caller, permit))
         }
         IncomingConnection::Tcp(stream, Some(acceptor)) => {
             tasks.spawn(serve_tls(server, stream, acceptor, caller, permit))
         }
         IncomingConnection::Unix(stream) => {
-            tasks.spawn(serve_connection(server, stream, caller, permit))
+            tasks.spawn(serve_connection(server, Box::new(stream), caller, permit))
         }
     };
 }
@@ -283,7 +284,7 @@ async fn serve_tls(
         () = server.agent.stopping().cancelled() => return,
     };
     match shaken {
-        Ok(Some(stream)) => serve_connection(server, stream, caller, permit).await,
+        Ok(Some(stream)) => serve_connection(server, Box::new(stream), caller, permit).await,
         Ok(None) => {}
         Err(error) => server.log_handshake_error(&caller.peer, &error),
     }
@@ -310,14 +311,14 @@ async fn tls_handshake(
     acceptor.accept(stream).await.map(Some)
 }
 
-async fn serve_connection<S>(
+/// The stream is boxed so that hyper's HTTP/1.1 and HTTP/2 servers are compiled once, and not for each of
+/// TCP, TLS and Unix sockets.
+async fn serve_connection(
     server: Arc<HttpServer>,
-    stream: S,
+    stream: Box<dyn IoStream>,
     caller: Caller,
     _permit: ConnectionPermit,
-) where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+) {
     let stream = StallTimeoutStream::new(stream, STALL_TIMEOUT);
     let activity = ConnectionActivity::new();
     let router = Arc::new(TowerToHyperService::new(server.router.clone()));

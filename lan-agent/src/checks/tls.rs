@@ -4,7 +4,7 @@
 //! agent's configuration, or any certificate. Loading the authorities takes a while, so they are
 //! cached for a minute; files that are replaced take effect after that.
 
-use std::{collections::BTreeMap, io, path::PathBuf, time::Duration};
+use std::{collections::HashMap, io, path::PathBuf, time::Duration};
 
 use api::definition;
 use certs::{
@@ -33,7 +33,7 @@ pub struct CheckCredentials {
 }
 
 /// Protocols to offer in the handshake (ALPN).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum AlpnOffer {
     Any,
     /// HTTP/2 or HTTP/1.1.
@@ -53,7 +53,7 @@ pub(super) enum TlsError {
 
 pub(super) struct ProbeTls {
     credentials: CheckCredentials,
-    connectors: Mutex<BTreeMap<(bool, AlpnOffer), CachedConnector>>,
+    connectors: Mutex<HashMap<(bool, AlpnOffer), CachedConnector>>,
 }
 
 struct CachedConnector {

@@ -5,7 +5,7 @@
 //! [`Bytes`] is dropped.
 
 use std::{
-    collections::BTreeMap,
+    collections::HashMap,
     sync::{Arc, Weak},
 };
 
@@ -35,7 +35,7 @@ struct LargeBodiesInner {
 #[derive(Default)]
 struct BodyTable {
     total_len: usize,
-    by_len: BTreeMap<usize, Vec<BodyEntry>>,
+    by_len: HashMap<usize, Vec<BodyEntry>>,
 }
 
 /// Removed from the table before its memory is freed, so addresses are unique.

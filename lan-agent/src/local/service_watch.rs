@@ -1,7 +1,7 @@
 //! Wakes those who wait for changes of a single service. A node may have thousands of services, each
 //! with a sidecar that follows its checks, and a change must not wake all of them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 
 use api::catalog::Text;
 use parking_lot::Mutex;
@@ -11,7 +11,7 @@ use super::LocalServices;
 
 /// The watched services, with an empty ID for the checks of the node.
 #[derive(Default)]
-pub(super) struct ServiceWatchers(Mutex<BTreeMap<Text, watch::Sender<()>>>);
+pub(super) struct ServiceWatchers(Mutex<HashMap<Text, watch::Sender<()>>>);
 
 /// Waits for changes of a service and its checks. Dropping it removes the registration.
 pub struct ServiceWatch {

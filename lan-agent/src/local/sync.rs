@@ -11,7 +11,7 @@
 //! service that has the same ID, so the agent removes that record.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -66,7 +66,7 @@ struct ConfirmedState {
 /// `checks` are its checks.
 pub fn compare(state: &mut NodeState, known: Option<&NodeServices>, checks: &[HealthCheck]) {
     state.node_in_sync = known.is_some_and(|known| *known.node == state.node);
-    let services: BTreeMap<&Text, &CatalogService> =
+    let services: HashMap<&Text, &CatalogService> =
         known.into_iter().flat_map(|known| &known.services).map(|it| (&it.id, &**it)).collect();
     state.unsynced_services.clear();
     for (id, entry) in &mut state.services {
@@ -89,7 +89,7 @@ pub fn compare(state: &mut NodeState, known: Option<&NodeServices>, checks: &[He
 }
 
 fn compare_checks(state: &mut NodeState, known: &[HealthCheck]) {
-    let known: BTreeMap<&Text, &HealthCheck> = known.iter().map(|it| (&it.id, it)).collect();
+    let known: HashMap<&Text, &HealthCheck> = known.iter().map(|it| (&it.id, it)).collect();
     let delayed = state.delays_output();
     for id in state.checks.ids() {
         // The catalog removes the checks of a service with it.

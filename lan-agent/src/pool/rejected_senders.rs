@@ -3,7 +3,7 @@
 //! A node that joins with an outdated key gets the current one within seconds. So only senders that
 //! keep sending are logged, and rarely.
 
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{collections::HashMap, net::IpAddr, time::Duration};
 
 use super::encryption::PacketError;
 
@@ -17,7 +17,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(600);
 const SENDERS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub(super) struct RejectedSenders(BTreeMap<IpAddr, RejectedSender>);
+pub(super) struct RejectedSenders(HashMap<IpAddr, RejectedSender>);
 
 #[derive(Debug)]
 struct RejectedSender {

@@ -5,7 +5,7 @@
 //! that tests whether it responds again. A single timeout means little: the name servers of the
 //! queried name may be the cause.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{collections::HashMap, net::SocketAddr, time::Duration};
 
 use tokio::time::Instant;
 
@@ -17,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Timeouts by recursor. The configuration limits their number.
 #[derive(Debug, Default)]
-pub(super) struct UnresponsiveRecursors(BTreeMap<SocketAddr, RecursorTimeouts>);
+pub(super) struct UnresponsiveRecursors(HashMap<SocketAddr, RecursorTimeouts>);
 
 #[derive(Debug)]
 struct RecursorTimeouts {

@@ -1,6 +1,6 @@
 //! The processors from `/proc/cpuinfo`, with Consul's field names.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
@@ -17,7 +17,7 @@ pub(super) fn is_virtual(cpuinfo: &str) -> bool {
     blocks(cpuinfo).any(|block| flags(&block).contains(&HYPERVISOR_FLAG))
 }
 
-type CpuFields<'a> = BTreeMap<&'a str, &'a str>;
+type CpuFields<'a> = HashMap<&'a str, &'a str>;
 
 fn blocks(cpuinfo: &str) -> impl Iterator<Item = CpuFields<'_>> {
     let of_one = cpuinfo.split("\n\n").filter(|block| block.starts_with("processor"));

@@ -26,6 +26,7 @@ use api::{
 use futures::{StreamExt, stream};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::time::{Instant, sleep_until};
+use topology::backoff::{Backoff, RetryDelays};
 use tracing::{debug, info, warn};
 
 use crate::{
@@ -42,11 +43,8 @@ const FULL_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum size of a small pool. Each doubling adds [`FULL_INTERVAL`] to the random delay.
 const SMALL_POOL: usize = 128;
 
-/// Delay after the first failure. Doubles with each further one.
-const RETRY_MIN: Duration = Duration::from_secs(1);
-
-/// Maximum delay after failures.
-const RETRY_MAX: Duration = Duration::from_secs(15);
+/// Delays after failed syncs. A random part of up to the same length is added to each.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 
 /// The first failures are not logged as warnings, because a new agent may not know a server yet.
 const FAILURES_BEFORE_WARNING: u64 = 3;
@@ -61,7 +59,7 @@ struct SyncSchedule {
     full_sync_at: Instant,
     /// No sync before this time, after a failure.
     retry_at: Option<Instant>,
-    retry_delay: Duration,
+    retry_delays: RetryDelays,
     /// Whether a request waits for the next sync.
     is_requested: bool,
     /// Why the agent may not read the catalog. Its registrations are then not compared.
@@ -103,11 +101,12 @@ async fn sync_loop(agent: &Agent, seed: u64) {
     let mut schedule = SyncSchedule {
         full_sync_at: Instant::now(),
         retry_at: None,
-        retry_delay: RETRY_MIN,
+        retry_delays: RETRY_BACKOFF.delays(),
         is_requested: false,
         denied_comparison: None,
     };
-    let (mut pool, mut status) = (agent.pool.changes(), agent.rpc_client.server_status());
+    let mut pool = agent.pool.changes();
+    let mut status = agent.rpc_client.server_status();
     let mut tokens = agent.config.tokens.changes();
     local.0.attempted_changes.send_replace(Some(0));
     loop {
@@ -126,7 +125,8 @@ async fn sync_loop(agent: &Agent, seed: u64) {
                 }
             }
             Ok(()) = tokens.changed() => {
-                (schedule.full_sync_at, schedule.retry_at) = (Instant::now(), None);
+                schedule.full_sync_at = Instant::now();
+                schedule.retry_at = None;
             }
             () = sleep_until(schedule.next_sync(local)) => {}
         }
@@ -144,13 +144,15 @@ async fn sync_loop(agent: &Agent, seed: u64) {
 }
 
 fn handle_success(agent: &Agent, schedule: &mut SyncSchedule, random: &mut SmallRng, full: bool) {
-    let (local, now) = (&agent.local, Instant::now());
+    let local = &agent.local;
+    let now = Instant::now();
     local.record_sync(full);
     let is_recovered = local.0.failures.swap(0, Ordering::Relaxed) > 0;
     if is_recovered && local.read(|state| state.rejected.next_retry().is_none()) {
         info!("services and checks synced to the servers again");
     }
-    (schedule.retry_at, schedule.retry_delay) = (None, RETRY_MIN);
+    schedule.retry_at = None;
+    schedule.retry_delays.reset();
     if full {
         let scale = spread_factor(agent.pool.size());
         schedule.full_sync_at = now + FULL_INTERVAL + random_delay(random, FULL_INTERVAL * scale);
@@ -171,9 +173,8 @@ fn handle_failure(
     } else {
         warn!(%error, failures, "{TEXT}");
     }
-    schedule.retry_at =
-        Some(now + schedule.retry_delay + random_delay(random, schedule.retry_delay));
-    schedule.retry_delay = (schedule.retry_delay * 2).min(RETRY_MAX);
+    let delay = schedule.retry_delays.next_delay();
+    schedule.retry_at = Some(now + delay + random_delay(random, delay));
     // Changes sent before the failure may or may not have been applied.
     schedule.full_sync_at = now;
 }

@@ -12,8 +12,9 @@ use api::{
     catalog::{CatalogLookup, CheckStatus, HealthCheck, LookupSubject, NodeServices, Text},
     rpc::{Answer, Blocking, RpcError, SendFuture},
 };
-use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
+use rand::{SeedableRng, rngs::SmallRng};
 use tokio::{sync::mpsc, time::sleep};
+use topology::backoff::Backoff;
 
 use super::{CheckResult, driver::AliasResult};
 use crate::local::LocalServices;
@@ -25,11 +26,8 @@ const LOCAL_UPDATE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Wait time of a blocking query.
 const BLOCKING_WAIT: Duration = Duration::from_secs(60);
 
-/// Delay after the first failure; doubled after each further one, up to [`RETRY_DELAY_MAX`].
-const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
-
-/// Longest delay after a failure, as in Consul.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+/// Delays after failed queries. The maximum is the same as in Consul.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// Reads the catalog from any server.
 pub trait CatalogReader: Send + Sync + 'static {
@@ -96,7 +94,8 @@ impl AliasCheck {
         results: mpsc::Sender<AliasResult>,
     ) {
         let mut random = SmallRng::seed_from_u64(self.seed);
-        let (mut index, mut failures) = (0, 0);
+        let mut index = 0;
+        let mut failures = 0;
         loop {
             match self.fetch_result(&*catalog, index).await {
                 Ok((result, at)) => {
@@ -116,15 +115,15 @@ impl AliasCheck {
             }
             if index == 0 {
                 // The next query does not block, so wait here.
-                sleep(retry_delay(failures, &mut random)).await;
+                sleep(RETRY_BACKOFF.jittered_delay(failures, &mut random)).await;
             }
         }
     }
 
     async fn send_result(&self, results: &mpsc::Sender<AliasResult>, result: CheckResult) {
-        let (check, generation) = (self.check.clone(), self.generation);
+        let result = AliasResult { check: self.check.clone(), generation: self.generation, result };
         // Fails only when the driver has stopped, which drops this future too.
-        let _ = results.send(AliasResult { check, generation, result }).await;
+        let _ = results.send(result).await;
     }
 
     /// Fetches the checks of another node; blocks if there is an index.
@@ -184,12 +183,6 @@ impl AliasCheck {
             (node, service) => format!("Service {service} could not be found on node {node}"),
         }
     }
-}
-
-/// Returns the delay after this many consecutive failures; up to half of it is random.
-fn retry_delay(failures: u32, random: &mut impl Rng) -> Duration {
-    let doubled = RETRY_DELAY_MIN.saturating_mul(1 << failures.saturating_sub(1).min(16));
-    doubled.min(RETRY_DELAY_MAX).mul_f64(random.random_range(0.5..1.0))
 }
 
 #[cfg(test)]

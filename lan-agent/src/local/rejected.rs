@@ -4,23 +4,22 @@
 //! the token changes or the record is registered again. Other changes are not affected.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, HashSet},
     time::Duration,
 };
 
 use api::{acl::Secret, catalog::Text};
 use tokio::time::Instant;
+use topology::backoff::Backoff;
 
 use super::sync::CatalogChange;
 
-/// Delay after the first rejection. Tokens of the primary datacenter may not be replicated yet.
-const RETRY_MIN: Duration = Duration::from_secs(1);
-
-/// Maximum delay. Full syncs of Consul, which retry all changes, are about as frequent.
-const RETRY_MAX: Duration = Duration::from_secs(120);
+/// Delays after rejections. The first is short, because a token of the primary datacenter may just not be
+/// replicated yet. The maximum is about the interval of Consul's full syncs, which retry all changes.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
 
 /// The record that a change is about.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub enum ChangeSubject {
     #[display("this node")]
     Node,
@@ -43,7 +42,8 @@ pub enum ChangeSubject {
 struct Rejection {
     token: Secret,
     reason: String,
-    delay: Duration,
+    /// How often in a row the servers have rejected the change with this token.
+    count: u32,
     retry_at: Instant,
 }
 
@@ -54,13 +54,13 @@ impl RejectedChanges {
     /// Records that a change was rejected. Returns whether the reason is new.
     pub(crate) fn record(&mut self, change: &CatalogChange, reason: &str, now: Instant) -> bool {
         let known = self.get(change);
-        let delay = known.map_or(RETRY_MIN, |it| (it.delay * 2).min(RETRY_MAX));
-        let is_new = known.is_none_or(|it| it.reason != reason);
+        let count = known.map_or(1, |known| known.count.saturating_add(1));
+        let is_new = known.is_none_or(|known| known.reason != reason);
         let rejection = Rejection {
             token: change.token.clone(),
             reason: reason.to_owned(),
-            delay,
-            retry_at: now + delay,
+            count,
+            retry_at: now + RETRY_BACKOFF.delay(count),
         };
         self.0.insert(change.subject.clone(), rejection);
         is_new
@@ -77,7 +77,7 @@ impl RejectedChanges {
 
     /// Removes the changes that must wait. Forgets rejected changes that are no longer required.
     pub(crate) fn defer(&mut self, changes: &mut Vec<CatalogChange>, now: Instant) {
-        let required: BTreeSet<&ChangeSubject> = changes.iter().map(|it| &it.subject).collect();
+        let required: HashSet<&ChangeSubject> = changes.iter().map(|it| &it.subject).collect();
         self.0.retain(|subject, _| required.contains(subject));
         changes.retain(|change| self.get(change).is_none_or(|it| it.retry_at <= now));
     }

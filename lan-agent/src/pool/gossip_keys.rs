@@ -29,7 +29,9 @@ use futures::future::join_all;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 
 use tokio::time::{Instant, sleep_until, timeout};
-use topology::{MemberProfile, NodeName, NodeRole, PoolMember, member::CLUSTER_TAG};
+use topology::{
+    MemberProfile, NodeName, NodeRole, PoolMember, backoff::Backoff, member::CLUSTER_TAG,
+};
 use tracing::{debug, info, warn};
 
 use self::{
@@ -37,6 +39,7 @@ use self::{
     selection::{KeySelection, Selected, ServerContact, is_new_setting},
 };
 use crate::{
+    blocking,
     pool::{LanPool, encryption::KeyRing},
     sockets::address::{AddressList, resolve},
 };
@@ -52,14 +55,11 @@ const INDEX_TAG: &str = "gossip_keys";
 /// Interval for comparing the keys of this node with those of the servers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum interval between questions that did not help.
-const ASK_INTERVAL_MAX: Duration = Duration::from_secs(15);
+/// The interval grows while no server confirms the keys, so that many such agents do not load the servers.
+const CHECK_BACKOFF: Backoff = Backoff::new(CHECK_INTERVAL, Duration::from_secs(15));
 
 /// Timeout for asking a server, including the connection.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Enough for [`ASK_INTERVAL_MAX`].
-const UNRESOLVED_MAX: u32 = 4;
 
 /// Number of servers asked at the same time if a single one did not help.
 const SERVERS_ASKED: usize = 3;
@@ -178,9 +178,9 @@ impl KeyUpdater {
         }
         let mut members = self.config.pool.changes();
         loop {
-            let pause = CHECK_INTERVAL * 2_u32.saturating_pow(self.unresolved);
+            let pause = CHECK_BACKOFF.delay(self.unresolved.saturating_add(1));
             let jitter = self.rng.random_range(0.75..1.25);
-            let next_check = Instant::now() + pause.min(ASK_INTERVAL_MAX).mul_f64(jitter);
+            let next_check = Instant::now() + pause.mul_f64(jitter);
             while Instant::now() < next_check {
                 sleep_until(next_check.min(Instant::now() + api::poll::delay(CHECK_INTERVAL)))
                     .await;
@@ -189,11 +189,11 @@ impl KeyUpdater {
             members.borrow_and_update();
             self.unresolved = match self.check().await {
                 CheckResult::Current => 0,
-                CheckResult::Unresolved => (self.unresolved + 1).min(UNRESOLVED_MAX),
+                CheckResult::Unresolved => self.unresolved.saturating_add(1),
             };
             // A client learns about other keys from the list of members.
             if self.unresolved == 0 && self.config.cluster.is_none() {
-                let _unchanged = timeout(ASK_INTERVAL_MAX, members.changed()).await;
+                let _unchanged = timeout(CHECK_BACKOFF.max(), members.changed()).await;
             }
         }
     }
@@ -383,7 +383,7 @@ impl KeyUpdater {
     async fn save(&mut self, changed: SavedKeys) {
         self.saved = changed.clone();
         let Some(files) = self.config.files.clone() else { return };
-        let saved = tokio::task::spawn_blocking(move || files.save(&changed)).await;
+        let saved = blocking::spawn(move || files.save(&changed)).await;
         if let Ok(Err(error)) = saved {
             warn!(%error, "could not save the gossip keys; this node asks the servers at its next start");
         }

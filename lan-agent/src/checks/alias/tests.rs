@@ -208,7 +208,7 @@ async fn alias_is_critical_after_the_second_failed_query() {
     }
     // Increasing delays: 1, 2, 4 ... 60 seconds, of which up to half is random.
     let passed = started.elapsed();
-    assert!(passed > Duration::from_secs(90) && passed < RETRY_DELAY_MAX * 5, "{passed:?}");
+    assert!(passed > Duration::from_secs(90) && passed < RETRY_BACKOFF.max() * 5, "{passed:?}");
     other.answer(answer(7, &[passing_check()])).await;
     other.fixture.wait_for("a", |result| result.health == CheckStatus::Passing).await;
 }

@@ -8,20 +8,21 @@ use std::time::Duration;
 
 use api::{acl_record::Timestamp, catalog::Text, rpc::mesh::LeafGrant};
 use serde::Deserialize;
-use topology::duration::millis;
+use topology::{backoff::Backoff, duration::millis};
 
 /// Earliest renewal, and the range of the jitter, in percent of the life.
 const RENEWAL_PERCENT: u64 = 25;
 const JITTER_PERCENT: u64 = 8;
 
-/// After a change of the root, proxies receive it before the first leaf of it.
+/// How long renewals wait after a change of the root, so that proxies trust the new root before they meet
+/// a leaf that it has signed.
 const ROTATION_DELAY: Duration = Duration::from_secs(3);
 
-/// The leaves of a datacenter are then renewed within this time, not all at once.
+/// Renewals after a change of the root are spread over this time, so that the servers do not get all at once.
 const ROTATION_SPREAD: Duration = Duration::from_secs(6);
 
-const RETRY_FIRST: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(60);
+/// Delays between attempts to renew the same leaf.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// The part of `/v1/connect/ca/roots` that matters for renewals.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -50,8 +51,9 @@ pub struct RenewalSchedule {
 }
 
 impl RenewalSchedule {
-    /// Returns the schedule of a new leaf. `before` is that of the leaf that it replaces: a server that
-    /// is behind may sign with another root than the active one, and must not be asked all the time.
+    /// Returns the schedule of a new leaf. It continues the backoff of `before`, the schedule of the
+    /// replaced leaf: a server that is behind may sign with another root than the active one, and must not
+    /// be asked all the time.
     pub fn new(leaf: &LeafGrant, before: Option<&Self>, random: u64) -> Self {
         let earliest = leaf.validity.after_percent(RENEWAL_PERCENT).0;
         let latest = leaf.validity.after_percent(RENEWAL_PERCENT + JITTER_PERCENT).0;
@@ -73,7 +75,8 @@ impl RenewalSchedule {
     /// unknown.
     pub fn begin_attempt(&mut self, roots: Option<&RootIds>, now: Timestamp) -> bool {
         if let Some(roots) = roots.filter(|roots| roots.active != self.root_id) {
-            let delay = match roots.trusted.iter().any(|root| root.id == self.root_id) {
+            let is_trusted = roots.trusted.iter().any(|root| root.id == self.root_id);
+            let delay = match is_trusted {
                 true => millis(ROTATION_DELAY) + self.jitter % millis(ROTATION_SPREAD),
                 false => 0,
             };
@@ -84,9 +87,8 @@ impl RenewalSchedule {
         if now < self.due.max(self.not_before) {
             return false;
         }
-        let delay = (RETRY_FIRST * (1 << self.attempts.min(8))).min(RETRY_MAX);
-        self.not_before = Timestamp(now.0 + millis(delay));
         self.attempts = self.attempts.saturating_add(1);
+        self.not_before = Timestamp(now.0 + millis(RETRY_BACKOFF.delay(self.attempts)));
         true
     }
 }

@@ -123,10 +123,10 @@ pub struct Agent {
     token_cache: TokenCache,
     token_recency: crate::tokens::recency::TokenRecency,
     large_bodies: LargeBodies,
-    /// By the lookup, and whether it requires the consistent mode.
-    pub(crate) lookups: Coalescer<(CacheKey, bool)>,
-    /// Lookups that fill the cache.
-    pub(crate) fetches: Coalescer<CacheKey>,
+    /// Shared calls of lookups that need a current answer. The key includes whether they are `?consistent`.
+    lookups: Coalescer<(CacheKey, bool)>,
+    /// Shared calls of lookups that accept a stale or cached answer.
+    fetches: Coalescer<CacheKey>,
     pub(crate) leaves: LeafTable,
     /// For short timeouts of requests.
     pub(crate) timer: Arc<CoarseTimer>,
@@ -199,6 +199,11 @@ impl Agent {
                 }
             }
         }
+    }
+
+    /// Returns whether no server of the local datacenter is reachable.
+    fn is_disconnected(&self) -> bool {
+        self.rpc_client.current_status().disconnect_reason().is_some()
     }
 
     pub fn new_request_id(&self) -> RequestId {

@@ -33,8 +33,7 @@ impl Agent {
         if !self.config.acl.enabled {
             return None;
         }
-        let is_disconnected = || self.rpc_client.current_status().disconnect_reason().is_some();
-        if self.rpc_client.server().is_none() && is_disconnected() {
+        if self.rpc_client.server().is_none() && self.is_disconnected() {
             return self.token_cache.is_expired(secret, self.now_ms()).then_some(false);
         }
         match self.authorizer_within(secret, TOKEN_CHECK_TIMEOUT).await {

@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use rand::{Rng, RngExt};
+use topology::backoff::Backoff;
 
-/// Longest delay between two attempts to refresh an answer, as in Consul.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
-
-/// Delay after the first failed attempt. Doubles with each further one.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
+/// Delays between failed attempts to refresh an answer. The maximum is the same as in Consul.
+pub const REFRESH_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
 
 /// Time added per refreshed entry to the period over which refreshes resume: 1,000 per second.
 const STAGGER_PER_ENTRY: Duration = Duration::from_millis(1);
 
-/// Upper limit of that period.
+/// Upper limit of the period over which refreshes resume.
 const STAGGER_MAX: Duration = Duration::from_secs(15);
 
 /// The supported directives of a request's `Cache-Control` header.
@@ -96,13 +95,6 @@ pub fn decide(
         RefreshState::None if reachable => CacheDecision::Fetch { or_cached: true },
         _ => CacheDecision::UseCached,
     }
-}
-
-/// Returns the delay before the next refresh after this many consecutive failures.
-pub fn retry_delay(failures: u32, random: &mut impl Rng) -> Duration {
-    let doubled = RETRY_DELAY_MIN * 2u32.saturating_pow(failures.saturating_sub(1).min(16));
-    let longest = doubled.min(RETRY_DELAY_MAX);
-    longest / 2 + longest.mul_f64(random.random_range(0.0..0.5))
 }
 
 /// Returns a random delay for one of `entries` refreshes after servers have returned.
@@ -195,8 +187,9 @@ mod tests {
     fn retry_delay_grows_to_a_minute() {
         let mut random = SmallRng::seed_from_u64(7);
         for failures in 1..100 {
-            let pause = retry_delay(failures, &mut random);
-            let longest = secs(60).min(RETRY_DELAY_MIN * 2u32.saturating_pow(failures.min(17) - 1));
+            let pause = REFRESH_BACKOFF.jittered_delay(failures, &mut random);
+            let longest = secs(60)
+                .min(Duration::from_millis(500) * 2u32.saturating_pow(failures.min(17) - 1));
             assert!(pause >= longest / 2 && pause <= longest, "{failures}: {pause:?}");
         }
     }

@@ -11,15 +11,17 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::time::{Instant, MissedTickBehavior, sleep, timeout};
 use tracing::{debug, warn};
 
+use super::{cached, mesh_rules};
 use crate::{
     agent::Agent,
+    blocking,
     cache::{entry::CacheEntry, prune::KnownFailures, rules},
     servers::server_status::DETECTION_TIME_MAX,
 };
 
 const SAVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Timeout for saving while something waits for it. Usually takes milliseconds.
+/// How long a lookup or a shutdown waits for the cache file, whose writing usually takes milliseconds.
 pub(super) const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The file is written every 20 intervals even without changes, to update the times in it.
@@ -36,8 +38,15 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Pause before an answer with failover is requested again while no local server is reachable.
 const FALLBACK_RETRY: Duration = Duration::from_secs(1);
 
+/// Starts to refresh an entry, unless a task refreshes it already.
+pub(super) fn start_refresh(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
+    if entry.start_refresh() {
+        tokio::spawn(refresh(agent.clone(), entry.clone()));
+    }
+}
+
 /// Refreshes an entry until it is evicted or the agent stops.
-pub(super) async fn refresh(agent: Arc<Agent>, entry: Arc<CacheEntry>) {
+async fn refresh(agent: Arc<Agent>, entry: Arc<CacheEntry>) {
     let stop = agent.stopping().clone();
     tokio::select! {
         biased;
@@ -54,11 +63,11 @@ async fn refresh_loop(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
     let mut failures = 0;
     loop {
         let sent_at = Instant::now();
-        match agent.call_for_cache(&entry.key, query(agent, entry, index)).await {
+        match mesh_rules::call(agent, &entry.key, query(agent, entry, index)).await {
             Ok(answer) => {
                 failures = 0;
                 index = next_index(index, &answer);
-                agent.replace_cached(entry, &answer).await;
+                mesh_rules::replace_cached(agent, entry, &answer).await;
                 entry.mark_refreshing();
                 tokio::time::sleep_until(sent_at + INTERVAL_MIN).await;
             }
@@ -67,15 +76,16 @@ async fn refresh_loop(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
                 return agent.cache.forget(&entry.key);
             }
             Err(error) => {
-                let unnoticed = DETECTION_TIME_MAX + agent.detection_delay();
+                let unnoticed = DETECTION_TIME_MAX + cached::detection_delay(agent);
                 let confirmed_ms = agent.now_ms().saturating_sub(unnoticed.as_millis() as u64);
                 entry.interrupt_refresh(confirmed_ms);
                 // Requests that no server has received are no reason to wait longer.
                 failures += u32::from(!matches!(error, RpcError::Disconnected(_)));
                 debug!(%error, failures, "could not refresh a cached answer");
-                match entry.has_failover() && agent.is_disconnected() {
-                    true => sleep(FALLBACK_RETRY.mul_f64(random.random_range(0.5..1.0))).await,
-                    false => wait_before_retry(agent, &error, failures, &mut random).await,
+                if entry.has_failover() && agent.is_disconnected() {
+                    sleep(FALLBACK_RETRY.mul_f64(random.random_range(0.5..1.0))).await;
+                } else {
+                    wait_before_retry(agent, &error, failures, &mut random).await;
                 }
                 // Fetch the current state without waiting for a change.
                 index = 0;
@@ -96,11 +106,12 @@ async fn wait_before_retry(agent: &Agent, error: &RpcError, failures: u32, rando
     if !matches!(error, RpcError::Disconnected(_)) {
         // A new leader or connection ends the delay.
         status.mark_unchanged();
-        if timeout(rules::retry_delay(failures, random), status.changed()).await.is_err() {
+        let delay = rules::REFRESH_BACKOFF.jittered_delay(failures, random);
+        if timeout(delay, status.changed()).await.is_err() {
             return;
         }
     }
-    if status.wait_for(|it| it.disconnect_reason().is_none()).await.is_ok() {
+    if status.wait_for(|status| status.disconnect_reason().is_none()).await.is_ok() {
         sleep(rules::stagger(agent.cache.len(), random)).await;
     }
     // Limits the rate if servers become available and unavailable in quick succession.
@@ -113,7 +124,7 @@ fn query(agent: &Agent, entry: &CacheEntry, index: u64) -> RpcRequest {
     RpcRequest {
         dc: entry.key.dc.clone(),
         consistency: Consistency::Stale,
-        max_stale: agent.is_disconnected().then(|| agent.mirror_age_max(entry)).flatten(),
+        max_stale: agent.is_disconnected().then(|| cached::mirror_age_max(agent, entry)).flatten(),
         ..agent.request(operation, entry.key.token.clone(), blocking)
     }
 }
@@ -171,8 +182,9 @@ impl Agent {
 
     /// Writes the cache file if something has changed.
     async fn write_cache(&self, force: bool) {
-        let (cache, now_ms) = (self.cache.clone(), self.now_ms());
-        if let Err(error) = tokio::task::spawn_blocking(move || cache.save(now_ms, force)).await {
+        let cache = self.cache.clone();
+        let now_ms = self.now_ms();
+        if let Err(error) = blocking::spawn(move || cache.save(now_ms, force)).await {
             warn!(%error, "saving the cache was aborted");
         }
     }

@@ -12,69 +12,68 @@
 use std::sync::Arc;
 
 use api::rpc::{Answer, Consistency, RpcError, RpcRequest, mesh::MeshRead};
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use super::cache_tasks::SAVE_TIMEOUT;
 use crate::{
     agent::Agent,
+    blocking,
     cache::{CacheKey, CachedRead, entry::CacheEntry},
 };
 
 /// The index of intentions in a datacenter that has never had any.
 const INITIAL_INDEX: u64 = 1;
 
-impl Agent {
-    /// Sends a request for a key of the cache. Fails rather than return older rules than the cached ones.
-    pub(super) async fn call_for_cache(
-        &self,
-        key: &CacheKey,
-        request: RpcRequest,
-    ) -> Result<Answer, RpcError> {
-        if matches!(key.lookup, CachedRead::Catalog(_)) {
-            return self.call(request).await;
-        }
-        let mut answer = self.call(request.clone()).await?;
-        let cached = self.cache.get(key).and_then(|entry| entry.answer());
-        let is_older = |answer: &Answer| {
-            cached
-                .as_ref()
-                .is_some_and(|it| answer.meta.index < it.meta.index && answer.body != it.body)
-        };
-        if is_older(&answer) && request.consistency == Consistency::Stale {
-            let deadline = Instant::now() + self.config.request_timeout;
-            let consistency = Consistency::Default;
-            answer =
-                self.call(RpcRequest { consistency, blocking: None, deadline, ..request }).await?;
-        }
-        if is_older(&answer) && is_intentions(key) && answer.meta.index <= INITIAL_INDEX {
-            return Err(RpcError::NoServer {
-                dc: key.dc.clone().unwrap_or_else(|| self.config.me.dc.clone()),
-                reason: "its servers have lost their intentions: restore or write them".to_owned(),
-            });
-        }
-        Ok(answer)
+/// Sends the request for a key of the cache. Fails rather than return older rules of the mesh than the
+/// cached ones. Lookups of the catalog pass unchecked.
+pub(super) async fn call(
+    agent: &Agent,
+    key: &CacheKey,
+    request: RpcRequest,
+) -> Result<Answer, RpcError> {
+    if matches!(key.lookup, CachedRead::Catalog(_)) {
+        return agent.call(request).await;
     }
+    let mut answer = agent.call(request.clone()).await?;
+    let cached = agent.cache.get(key).and_then(|entry| entry.answer());
+    let is_older = |answer: &Answer| {
+        cached.as_ref().is_some_and(|cached| {
+            answer.meta.index < cached.meta.index && answer.body != cached.body
+        })
+    };
+    if is_older(&answer) && request.consistency == Consistency::Stale {
+        let deadline = Instant::now() + agent.config.request_timeout;
+        let consistency = Consistency::Default;
+        answer =
+            agent.call(RpcRequest { consistency, blocking: None, deadline, ..request }).await?;
+    }
+    if is_older(&answer) && is_intentions(key) && answer.meta.index <= INITIAL_INDEX {
+        return Err(RpcError::NoServer {
+            dc: key.dc.clone().unwrap_or_else(|| agent.config.me.dc.clone()),
+            reason: "its servers have lost their intentions: restore or write them".to_owned(),
+        });
+    }
+    Ok(answer)
+}
 
-    /// Stores the result of [`Self::call_for_cache`].
-    pub(super) async fn replace_cached(&self, entry: &Arc<CacheEntry>, answer: &Answer) {
-        let is_durable =
-            is_intentions(&entry.key) || entry.key.lookup == CachedRead::Mesh(MeshRead::Roots);
-        let is_same = entry.answer().is_some_and(|cached| cached.body == answer.body);
-        let now_ms = self.now_ms();
-        if is_durable && !is_same && self.cache.has_file() {
-            let (cache, saved, new) = (self.cache.clone(), entry.clone(), answer.clone());
-            let saving = spawn_blocking(move || cache.append(&saved, &new, now_ms));
-            if timeout(SAVE_TIMEOUT, saving).await.is_ok() {
-                return;
-            }
-            warn!("saving the cache timed out; using new rules of the mesh without it");
+/// Stores an answer that [`call`] has returned. Writes new intentions and roots to disk first.
+pub(super) async fn replace_cached(agent: &Agent, entry: &Arc<CacheEntry>, answer: &Answer) {
+    let is_durable =
+        is_intentions(&entry.key) || entry.key.lookup == CachedRead::Mesh(MeshRead::Roots);
+    let is_same = entry.answer().is_some_and(|cached| cached.body == answer.body);
+    let now_ms = agent.now_ms();
+    if is_durable && !is_same && agent.cache.has_file() {
+        let cache = agent.cache.clone();
+        let entry = entry.clone();
+        let answer = answer.clone();
+        let saving = blocking::spawn(move || cache.append(&entry, &answer, now_ms));
+        if timeout(SAVE_TIMEOUT, saving).await.is_ok() {
+            return;
         }
-        self.cache.replace(entry, answer, now_ms);
+        warn!("saving the cache timed out; using new rules of the mesh without it");
     }
+    agent.cache.replace(entry, answer, now_ms);
 }
 
 fn is_intentions(key: &CacheKey) -> bool {

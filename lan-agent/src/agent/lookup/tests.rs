@@ -8,18 +8,19 @@ use api::{
         AnswerFormat, CatalogLookup, CatalogNode, CatalogService, HealthCheck, InstanceWithChecks,
         LookupSubject, PreparedQueryResult, PreparedQueryRun, Selection,
     },
-    rpc::{AnswerMeta, AnswerOutcome, SendFuture},
+    rpc::{AnswerMeta, AnswerOutcome, RpcRequest, SendFuture},
 };
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 use topology::{MemberStatus, NodeRole, PoolMember};
 
-use super::{prune::KnownFailures, *};
+use super::{sources::CACHED_ANSWER_TIMEOUT, *};
 use crate::{
     agent::fixture::{self, AgentFixture},
+    cache::prune::{self, KnownFailures},
     local::state::DefinitionSource,
     servers::{
         rpc_client::{RpcClient, ServerControl},
-        server_status::ServerStatus,
+        server_status::{Reachability, ServerStatus},
     },
 };
 

@@ -208,9 +208,10 @@ impl Agent {
 
     /// Rejects checks that run programs unless they are enabled for API clients.
     pub(crate) fn check_scripts_allowed(&self, check: &CheckDefinition) -> Result<(), RpcError> {
-        match check.probe.runs_programs() && !self.config.remote_scripts {
-            true => Err(RpcError::Failed(SCRIPTS_DISABLED.to_owned())),
-            false => Ok(()),
+        if check.probe.runs_programs() && !self.config.remote_scripts {
+            Err(RpcError::Failed(SCRIPTS_DISABLED.to_owned()))
+        } else {
+            Ok(())
         }
     }
 

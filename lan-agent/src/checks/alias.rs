@@ -61,9 +61,10 @@ impl AliasCheck {
         catalog: &Arc<dyn CatalogReader>,
         results: mpsc::Sender<AliasResult>,
     ) -> SendFuture<()> {
-        match self.node.is_empty() {
-            true => Box::pin(self.follow_local(local.clone(), results)),
-            false => Box::pin(self.follow_other_node(catalog.clone(), results)),
+        if self.node.is_empty() {
+            Box::pin(self.follow_local(local.clone(), results))
+        } else {
+            Box::pin(self.follow_other_node(catalog.clone(), results))
         }
     }
 

@@ -387,9 +387,10 @@ impl AnswerContext<'_> {
 
     /// Answers a reverse lookup: with nodes, or with services if there are none.
     pub(super) fn reverse(&self, owners: &ReverseOwners) -> DnsReply {
-        let (label, names) = match owners.nodes.is_empty() {
-            false => ("node", &owners.nodes),
-            true => ("service", &owners.services),
+        let (label, names) = if owners.nodes.is_empty() {
+            ("service", &owners.services)
+        } else {
+            ("node", &owners.nodes)
         };
         let domain =
             with_label(self.zone.name(), self.dc.as_str()).and_then(|dc| with_label(&dc, label));
@@ -427,9 +428,10 @@ fn weighted_order<'i>(
     random: &mut SmallRng,
 ) -> impl Iterator<Item = &'i DnsInstance> {
     let weights = instances.all.iter().map(|instance| instance.weight);
-    let order = match instances.sorted {
-        true => WeightedOrder::Unchanged(0..weights.len()),
-        false => WeightedOrder::new(weights, instances.equal_weights, random),
+    let order = if instances.sorted {
+        WeightedOrder::Unchanged(0..weights.len())
+    } else {
+        WeightedOrder::new(weights, instances.equal_weights, random)
     };
     order.filter_map(|number| instances.all.get(number))
 }

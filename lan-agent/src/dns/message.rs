@@ -64,9 +64,10 @@ pub(super) fn encode(
     let limited = transport == Transport::Udp
         && len_max == PLAIN_LEN_MAX
         && reply.origin == AnswerOrigin::Catalog;
-    let count_max = match limited {
-        true => (aliases(reply) + settings.udp_answer_limit.min(PLAIN_ANSWERS_MAX)).min(all),
-        false => all,
+    let count_max = if limited {
+        (aliases(reply) + settings.udp_answer_limit.min(PLAIN_ANSWERS_MAX)).min(all)
+    } else {
+        all
     };
     let (mut bytes, is_complete) = writer.write_fitting(count_max);
     if (!is_complete || count_max < all)

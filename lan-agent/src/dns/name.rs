@@ -229,9 +229,10 @@ fn join_labels(labels: &[&[u8]]) -> Option<Text> {
     }
     if let [one] = labels {
         let text = std::str::from_utf8(one).ok()?;
-        return Some(match text.bytes().any(|byte| byte.is_ascii_uppercase()) {
-            true => text.to_ascii_lowercase().into(),
-            false => text.into(),
+        return Some(if text.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            text.to_ascii_lowercase().into()
+        } else {
+            text.into()
         });
     }
     let mut bytes = labels.join(&b'.');

@@ -261,9 +261,10 @@ fn meta_to_txt(meta: &StrMap) -> Vec<TXT> {
             .is_some_and(|start| start.eq_ignore_ascii_case(VERBATIM_PREFIX));
         let text =
             if verbatim { value.to_string() } else { format!("{}={value}", escape_meta_key(key)) };
-        let parts: Vec<&[u8]> = match text.is_empty() {
-            true => vec![b""],
-            false => text.as_bytes().chunks(TEXT_LEN_MAX).collect(),
+        let parts: Vec<&[u8]> = if text.is_empty() {
+            vec![b""]
+        } else {
+            text.as_bytes().chunks(TEXT_LEN_MAX).collect()
         };
         TXT::from_bytes(parts)
     };

@@ -244,9 +244,11 @@ impl DnsResolver {
                     scope: ServiceScope::Mesh,
                     ..self.server_question(None)
                 };
-                Ok(match instances(&*self.instances(context, &question).await?).all.is_empty() {
-                    true => context.nxdomain(),
-                    false => context.address(virtual_address(name)),
+                let found = self.instances(context, &question).await?;
+                Ok(if instances(&found).all.is_empty() {
+                    context.nxdomain()
+                } else {
+                    context.address(virtual_address(name))
                 })
             }
             ZoneQuestion::Address(address) => Ok(context.address(*address)),

@@ -66,9 +66,10 @@ impl Required {
 impl RequiredAccess {
     pub(super) async fn check(&self) -> Result<(), RequestError> {
         let &Self { ref agent, ref token, resource, access } = self;
-        let name = match resource.has_names() {
-            true => Name::Exact(agent.config.me.name.as_str()),
-            false => Name::None,
+        let name = if resource.has_names() {
+            Name::Exact(agent.config.me.name.as_str())
+        } else {
+            Name::None
         };
         let token = agent.config.tokens.or_default(token.clone());
         let authorizer = agent.authorizer(&token).await?;
@@ -89,9 +90,10 @@ impl RequiredAccess {
 /// Returns an error for endpoints of ACLs if they are disabled.
 pub(super) fn check_enabled(agent: &Agent, path: &str) -> Result<(), RequestError> {
     let is_missing = || ACL_ENDPOINTS.iter().any(|prefix| path.starts_with(prefix));
-    match !agent.config.acl.enabled && is_missing() {
-        true => Err(RequestError::new(StatusCode::UNAUTHORIZED, ACL_DISABLED)),
-        false => Ok(()),
+    if !agent.config.acl.enabled && is_missing() {
+        Err(RequestError::new(StatusCode::UNAUTHORIZED, ACL_DISABLED))
+    } else {
+        Ok(())
     }
 }
 
@@ -116,9 +118,10 @@ impl ListFilter {
 
     /// Marks an answer if it is incomplete. As in Consul, clients without a token do not learn that.
     pub(super) fn mark(&self, reply: ApiReply) -> ApiReply {
-        match self.hidden > 0 && !self.authorizer.token().is_anonymous() {
-            true => reply.with_filtered_mark(),
-            false => reply,
+        if self.hidden > 0 && !self.authorizer.token().is_anonymous() {
+            reply.with_filtered_mark()
+        } else {
+            reply
         }
     }
 }

@@ -116,9 +116,8 @@ fn url(address: &Value) -> Value {
 
 /// Returns the URLs of all addresses with each scheme. Paths already have one.
 fn urls(schemes: &[&str], addresses: &[&str]) -> Value {
-    let url = |scheme: &&str, addr: &&str| match addr.contains("://") {
-        true => (*addr).to_owned(),
-        false => format!("{scheme}://{addr}"),
+    let url = |scheme: &&str, addr: &&str| {
+        if addr.contains("://") { (*addr).to_owned() } else { format!("{scheme}://{addr}") }
     };
     schemes.iter().flat_map(|scheme| addresses.iter().map(move |addr| url(scheme, addr))).collect()
 }

@@ -67,12 +67,11 @@ impl BodyEncoder {
             let mut encoder = encoder?;
             yield_now().await;
             let mut encoded = encoder.encode_part(&rest.split_to(rest.len().min(PART_LEN)));
-            let encoder = match rest.is_empty() {
-                false => Some(encoder),
-                true => {
-                    encoded.extend(encoder.finish());
-                    None
-                }
+            let encoder = if rest.is_empty() {
+                encoded.extend(encoder.finish());
+                None
+            } else {
+                Some(encoder)
             };
             Some((Ok::<_, Infallible>(Bytes::from(encoded)), (encoder, rest)))
         }))

@@ -242,9 +242,10 @@ impl ResponseOptions {
         {
             headers.insert(HeaderName::from_static(TRACE_HEADER), value);
         }
-        let gzip = match self.gzip && body.len() > GZIP_LEN_MIN {
-            true => Gzip::choose(body.len(), compressors),
-            false => Gzip::No,
+        let gzip = if self.gzip && body.len() > GZIP_LEN_MIN {
+            Gzip::choose(body.len(), compressors)
+        } else {
+            Gzip::No
         };
         if matches!(gzip, Gzip::Yes(_)) {
             headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));

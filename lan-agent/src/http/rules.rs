@@ -130,12 +130,11 @@ impl AccessRules {
         }
         // Handlers decode the path, too.
         let path = normalize(&decode_path(path).unwrap_or(Cow::Borrowed(path)));
-        match self.blocked.iter().any(|prefix| path.starts_with(&normalize(prefix))) {
-            true => {
-                let text = "Endpoint is blocked by agent configuration";
-                Err(RequestError::new(StatusCode::FORBIDDEN, text))
-            }
-            false => Ok(()),
+        if self.blocked.iter().any(|prefix| path.starts_with(&normalize(prefix))) {
+            let text = "Endpoint is blocked by agent configuration";
+            Err(RequestError::new(StatusCode::FORBIDDEN, text))
+        } else {
+            Ok(())
         }
     }
 }

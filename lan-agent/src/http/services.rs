@@ -199,9 +199,10 @@ fn health_reply(cx: &RequestContext, health: AggregatedStatus, body: &Value) -> 
     let accepted = cx.parts.headers.get(ACCEPT).map(HeaderValue::as_bytes).unwrap_or_default();
     let as_text = accepted.starts_with(b"text/plain") || cx.query.get("format") == Some("text");
     let (name, status) = health.shown();
-    let reply = match as_text {
-        true => ApiReply::text("text/plain; charset=utf-8", name.to_owned()),
-        false => ApiReply::value(body),
+    let reply = if as_text {
+        ApiReply::text("text/plain; charset=utf-8", name.to_owned())
+    } else {
+        ApiReply::value(body)
     };
     reply.with_status(status).with_header(REASON, HeaderValue::from_static(name))
 }

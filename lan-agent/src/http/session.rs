@@ -132,9 +132,12 @@ impl SessionBody {
                 RequestError::internal(format!("Session TTL '{text}' invalid: {error}"))
             })?,
         };
-        let default_checks = || match remote || self.checks.as_ref().is_some_and(Vec::is_empty) {
-            true => Vec::new(),
-            false => vec![SERF_HEALTH.into()],
+        let default_checks = || {
+            if remote || self.checks.as_ref().is_some_and(Vec::is_empty) {
+                Vec::new()
+            } else {
+                vec![SERF_HEALTH.into()]
+            }
         };
         let mut node_checks = self.nodechecks.unwrap_or_else(default_checks);
         let mut known: HashSet<Text> = node_checks.iter().cloned().collect();
@@ -165,9 +168,10 @@ impl LockDelay {
             },
             LockDelay::Nanoseconds(number) => Duration::from_nanos(number as u64),
         };
-        Ok(match delay < LOCK_DELAY_MIN {
-            true => Duration::from_secs(delay.as_nanos() as u64),
-            false => delay,
+        Ok(if delay < LOCK_DELAY_MIN {
+            Duration::from_secs(delay.as_nanos() as u64)
+        } else {
+            delay
         })
     }
 }

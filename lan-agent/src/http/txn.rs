@@ -126,9 +126,10 @@ fn kv_operation(mut fields: RecordFields<'_>) -> Result<TxnOp, DefinitionError> 
     let missing_key = || DefinitionError::invalid("Must provide key");
     if let Some(verb) = lock {
         let session = session?;
-        return match key.is_empty() {
-            true => Err(missing_key()),
-            false => Ok(TxnOp::Lock(KvLock { verb, key, session, value, flags })),
+        return if key.is_empty() {
+            Err(missing_key())
+        } else {
+            Ok(TxnOp::Lock(KvLock { verb, key, session, value, flags }))
         };
     }
     let unknown = || DefinitionError::invalid(format!("unknown KV verb {name:?}"));

@@ -66,11 +66,12 @@ pub(super) fn parse_index_vector(text: &str) -> Option<BTreeMap<Datacenter, u64>
 
 /// Returns an error for lookups whose results cannot be merged.
 pub(super) fn check_mergeable(lookup: &CatalogLookup) -> Result<(), RequestError> {
-    match UnionLookup::can_merge(&lookup.subject) {
-        true => Ok(()),
-        false => Err(RequestError::bad_request(
+    if UnionLookup::can_merge(&lookup.subject) {
+        Ok(())
+    } else {
+        Err(RequestError::bad_request(
             "Each datacenter may have a node of that name: specify one in ?dc, or request a list",
-        )),
+        ))
     }
 }
 

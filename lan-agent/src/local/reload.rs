@@ -54,9 +54,10 @@ impl LocalServices {
     /// disk, as after a restart without the service.
     fn remove_file_service(&self, id: &Text) -> Result<(), LocalError> {
         for check in self.with(|state| state.remove_file_service(id))? {
-            match self.read(|state| state.is_api_check(&check)) {
-                true => self.0.check_control.stop(&check),
-                false => self.remove_check(&check)?,
+            if self.read(|state| state.is_api_check(&check)) {
+                self.0.check_control.stop(&check);
+            } else {
+                self.remove_check(&check)?;
             }
         }
         self.notify_changed();

@@ -24,9 +24,10 @@ impl LocalServices {
             is_other.then(|| known.service.id.clone())
         });
         if let Some(replaced) = replaced {
-            let reason = match replaced == *id {
-                true => "the configuration has another service with this ID",
-                false => "IDs must differ in more than their letter case",
+            let reason = if replaced == *id {
+                "the configuration has another service with this ID"
+            } else {
+                "IDs must differ in more than their letter case"
             };
             warn!(service = %id, %replaced, "service replaced with its checks: {reason}");
             // The catalog does not remove them with the service, because its record stays.

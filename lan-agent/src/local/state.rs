@@ -501,9 +501,10 @@ impl LocalCheck {
         if self.expires_at.is_some_and(|at| at <= now) {
             self.expires_at = None;
             let last = self.check.output.clone();
-            let output = match last.is_empty() {
-                true => "TTL expired".to_owned(),
-                false => format!("TTL expired (last output before timeout follows): {last}"),
+            let output = if last.is_empty() {
+                "TTL expired".to_owned()
+            } else {
+                format!("TTL expired (last output before timeout follows): {last}")
             };
             outcome.changed |= self.update(CheckStatus::Critical, &output, Duration::ZERO, now);
             let expired = SavedResult { status: CheckStatus::Critical, output: last };

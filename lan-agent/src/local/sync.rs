@@ -140,14 +140,13 @@ fn service_changes(
         let has_service = !in_sync && token == own;
         let service = has_service.then(|| entry.service.clone());
         // Without tokens, one request is enough for both.
-        let node = match token.is_empty() && tokens.for_agent().is_empty() {
-            true => NodePart::Included,
-            false => NodePart::Separate,
+        let node = if token.is_empty() && tokens.for_agent().is_empty() {
+            NodePart::Included
+        } else {
+            NodePart::Separate
         };
-        let subject = match token == own {
-            true => ChangeSubject::Service(id.clone()),
-            false => check_subject(&checks),
-        };
+        let subject =
+            if token == own { ChangeSubject::Service(id.clone()) } else { check_subject(&checks) };
         let mut change = registration(state, node, (token, subject), service, checks);
         if !in_sync && !has_service {
             change.stage = SyncStage::AfterService;
@@ -185,9 +184,10 @@ fn node_changes(
         pending.entry(tokens.for_agent()).or_default();
     }
     let change = |(token, checks): (&Secret, Vec<HealthCheck>)| {
-        let (node, subject) = match token == tokens.for_agent() {
-            true => (NodePart::Included, ChangeSubject::Node),
-            false => (NodePart::Separate, check_subject(&checks)),
+        let (node, subject) = if token == tokens.for_agent() {
+            (NodePart::Included, ChangeSubject::Node)
+        } else {
+            (NodePart::Separate, check_subject(&checks))
         };
         registration(state, node, (token, subject), None, checks)
     };
@@ -303,9 +303,10 @@ fn registration(
     CatalogChange {
         operation: Operation::Register(Arc::new(registration)),
         token: token.clone(),
-        stage: match state.node_in_sync || updates_node {
-            true => SyncStage::First,
-            false => SyncStage::AfterNode,
+        stage: if state.node_in_sync || updates_node {
+            SyncStage::First
+        } else {
+            SyncStage::AfterNode
         },
         subject,
         confirms,
@@ -315,9 +316,10 @@ fn registration(
 /// Compares a check with its catalog record. Ignores the output if its sync may be delayed.
 fn checks_match(known: &HealthCheck, local: &HealthCheck, output_may_be_late: bool) -> bool {
     let known = HealthCheck { definition: local.definition.clone(), ..known.clone() };
-    match output_may_be_late {
-        true => HealthCheck { output: local.output.clone(), ..known } == *local,
-        false => known == *local,
+    if output_may_be_late {
+        HealthCheck { output: local.output.clone(), ..known } == *local
+    } else {
+        known == *local
     }
 }
 

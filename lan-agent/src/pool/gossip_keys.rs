@@ -405,9 +405,10 @@ fn server_contact(members: &[PoolMember], me: &NodeName) -> ServerContact {
     // Versions before 0.2.0 do not announce their cluster in the LAN pool.
     let has_cluster =
         |server: &MemberProfile| server.cluster().is_some() || server.version.starts_with("0.1.");
-    match servers.any(|member| has_cluster(&member.profile)) {
-        true => ServerContact::Reached,
-        false => ServerContact::Unreached,
+    if servers.any(|member| has_cluster(&member.profile)) {
+        ServerContact::Reached
+    } else {
+        ServerContact::Unreached
     }
 }
 

@@ -143,9 +143,10 @@ impl ServerControl for ScriptedServers {
     }
 
     fn authorizer(&self, _secret: &Secret) -> SendFuture<Result<Arc<Authorizer>, RpcError>> {
-        Box::pin(std::future::ready(match self.has_tokens.load(Ordering::Relaxed) {
-            true => Ok(Authorizer::unrestricted()),
-            false => Err(RpcError::token_not_found()),
+        Box::pin(std::future::ready(if self.has_tokens.load(Ordering::Relaxed) {
+            Ok(Authorizer::unrestricted())
+        } else {
+            Err(RpcError::token_not_found())
         }))
     }
 

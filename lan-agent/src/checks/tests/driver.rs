@@ -65,9 +65,10 @@ impl ProbeRunner for ScriptedProbe {
     fn run_once(&mut self) -> Pin<Box<dyn Future<Output = CheckResult> + Send + '_>> {
         Box::pin(async {
             let _present = ActiveGuard::new(self);
-            let run_time = match self.check.starts_with("hangs") {
-                true => HANGING_RUN,
-                false => self.script.lock().run_time,
+            let run_time = if self.check.starts_with("hangs") {
+                HANGING_RUN
+            } else {
+                self.script.lock().run_time
             };
             sleep(run_time).await;
             let result = self.script.lock().health;

@@ -370,9 +370,10 @@ fn run_step(step: SyncStep, state: &mut NodeState, servers: &mut FakeCatalog) {
         SyncStep::Maintain(id, enable) => {
             let service = Some(text("s", id)).filter(|_| id != 4);
             let check = CheckDefinition::maintenance(service.as_ref(), "why");
-            match enable {
-                true => drop(state.register_check(check, DefinitionSource::Api, None, now)),
-                false => drop(state.deregister_check(&check.id)),
+            if enable {
+                drop(state.register_check(check, DefinitionSource::Api, None, now))
+            } else {
+                drop(state.deregister_check(&check.id))
             }
         }
         SyncStep::Sync(arrive, answered) => {

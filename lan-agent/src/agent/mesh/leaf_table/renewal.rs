@@ -76,9 +76,10 @@ impl RenewalSchedule {
     pub fn begin_attempt(&mut self, roots: Option<&RootIds>, now: Timestamp) -> bool {
         if let Some(roots) = roots.filter(|roots| roots.active != self.root_id) {
             let is_trusted = roots.trusted.iter().any(|root| root.id == self.root_id);
-            let delay = match is_trusted {
-                true => millis(ROTATION_DELAY) + self.jitter % millis(ROTATION_SPREAD),
-                false => 0,
+            let delay = if is_trusted {
+                millis(ROTATION_DELAY) + self.jitter % millis(ROTATION_SPREAD)
+            } else {
+                0
             };
             self.due = self.due.min(Timestamp(now.0 + delay));
         } else if now < self.due {

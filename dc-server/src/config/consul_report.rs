@@ -13,8 +13,8 @@ use api::{
     definition::ServiceDefinition,
 };
 use cli::config_text::{ConfigTextError, SourceText};
-use discovery::defaults::Defaults;
-use serde_json::json;
+use discovery::{defaults::Defaults, registration::Registration};
+use serde_json::{Value, json};
 use topology::NodeRole;
 
 use super::{
@@ -197,7 +197,8 @@ impl ReportedSetting {
 
 fn unsupported_settings(definition: &ServiceDefinition) -> Vec<String> {
     let of_service = |service: &CatalogService| {
-        let settings = xds::unsupported::settings(&to_json(&service.fields()), &Default::default());
+        let registration = Registration::parse(&to_json(&service.fields()));
+        let settings = xds::unsupported::settings(&registration, &Defaults::default());
         settings
             .into_iter()
             .map(|setting| format!("service {}: {setting}", service.id))
@@ -208,13 +209,14 @@ fn unsupported_settings(definition: &ServiceDefinition) -> Vec<String> {
 
 /// Returns what the proxies that follow an entry cannot do.
 fn unsupported_defaults(entry: &ConfigEntryDefinition) -> Vec<String> {
-    let body = serde_json::from_str(&entry.body).unwrap_or_default();
+    let body: Value = serde_json::from_str(&entry.body).unwrap_or_default();
     let defaults = match &*entry.kind {
-        "proxy-defaults" => Defaults { global: body, ..Defaults::default() },
-        "service-defaults" => Defaults { service: body, ..Defaults::default() },
+        "proxy-defaults" => Defaults::parse(&Value::Null, &body),
+        "service-defaults" => Defaults::parse(&body, &Value::Null),
         _ => return Vec::new(),
     };
-    let sidecar = json!({ "Proxy": { "DestinationServiceName": &*entry.name } });
+    let sidecar =
+        Registration::parse(&json!({ "Proxy": { "DestinationServiceName": &*entry.name } }));
     let settings = xds::unsupported::settings(&sidecar, &defaults).into_iter();
     settings.map(|setting| format!("entry {}/{}: {setting}", entry.kind, entry.name)).collect()
 }

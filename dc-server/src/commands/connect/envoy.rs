@@ -26,10 +26,7 @@ use cli::{
     flags::{ArgumentCount, Flag, ParsedArgs},
 };
 use client::response::ApiResponse;
-use discovery::{
-    defaults::Defaults,
-    records::{represented_service, sidecars_of, text},
-};
+use discovery::{defaults::Defaults, records::sidecars_of, registration::Registration};
 use hyper::StatusCode;
 use serde_json::Value;
 use xds::{bootstrap::Bootstrap, unsupported};
@@ -119,10 +116,8 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let attempts_left = if envoy.is_some() { START_ATTEMPTS } else { 1 };
     let mut agent = AgentReader { client: call.client()?, call, attempts_left };
     let registration = agent.registration(gateway.as_ref())?;
-    let mut defaults = Defaults {
-        service: agent.entry(SERVICE_DEFAULTS, represented_service(&registration))?,
-        global: agent.entry(PROXY_DEFAULTS, GLOBAL)?,
-    };
+    let service_defaults = agent.entry(SERVICE_DEFAULTS, registration.represented_service())?;
+    let mut defaults = Defaults::parse(&service_defaults, &agent.entry(PROXY_DEFAULTS, GLOBAL)?);
     let unsupported = unsupported::settings(&registration, &defaults);
     if !unsupported.is_empty() {
         bail!("cannot configure Envoy:\n  {}", unsupported.join("\n  "));
@@ -133,7 +128,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let (address, tls) = grpc_address::find(args, env, &mut agent.client)?;
     let token = token::read(args, |name| env.get(name).cloned())?;
     let bootstrap = Bootstrap {
-        registration: &defaults.apply(&registration),
+        settings: &defaults.apply(&registration),
         environment: env,
         agent: address,
         tls,
@@ -153,7 +148,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 
 impl AgentReader<'_, '_> {
     /// Registers a gateway if the flags say so, and returns the registration that they name.
-    fn registration(&mut self, gateway: Option<&GatewayFlags>) -> anyhow::Result<Value> {
+    fn registration(&mut self, gateway: Option<&GatewayFlags>) -> anyhow::Result<Registration> {
         let (args, env) = (self.call.args, self.call.env);
         let variables = ["CONNECT_PROXY_ID", "CONNECT_SIDECAR_FOR"]
             .map(|it| env.get(it).filter(|it| !it.is_empty()));
@@ -171,7 +166,7 @@ impl AgentReader<'_, '_> {
                 let response = self
                     .send(|client| client.put("/v1/agent/service/register", &[], body.clone()))?;
                 response.ok().context("cannot register the gateway")?;
-                text(&definition["ID"]).unwrap_or_default().to_owned()
+                definition["ID"].as_str().unwrap_or_default().to_owned()
             }
             (_, [Some(id), _]) => id.to_owned(),
             (Some(gateway), _) => {
@@ -182,11 +177,12 @@ impl AgentReader<'_, '_> {
             }
             (None, [None, None]) => bail!("specify one of -sidecar-for, -proxy-id and -gateway"),
         };
-        let registration: Value = self
+        let service: Value = self
             .get(&format!("/v1/agent/service/{id}"))?
             .json()
             .with_context(|| format!("cannot read the registration of {id}"))?;
-        let kind = text(&registration["Kind"]).unwrap_or_default();
+        let registration = Registration::parse(&service);
+        let kind = registration.kind.as_str();
         match gateway {
             Some(gateway) if gateway.kind != kind => {
                 bail!("the service {id} is not of the kind {}", gateway.kind)
@@ -253,7 +249,7 @@ fn admin_address(text: &str) -> anyhow::Result<SocketAddr> {
 /// An ingress gateway may have no other listener, so its health check is at its `-address`.
 fn ready_address(
     args: &ParsedArgs,
-    registration: &Value,
+    registration: &Registration,
     gateway: Option<&GatewayFlags>,
 ) -> anyhow::Result<Option<SocketAddr>> {
     match (args.text("envoy-ready-bind-address"), args.number::<u16>("envoy-ready-bind-port")?) {
@@ -263,7 +259,7 @@ fn ready_address(
         (None, None) => {
             let addr = gateway
                 .and_then(|it| it.address)
-                .filter(|_| registration["Kind"] == INGRESS_GATEWAY);
+                .filter(|_| registration.kind == INGRESS_GATEWAY);
             Ok(addr.map(|it| {
                 if it.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, it.port()).into() } else { it }
             }))

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use hyper::{Method, StatusCode};
 use serde_json::Value;
 
-use crate::source::{HealthRead, Read, Refusal, Reply, Source, WAIT};
+use crate::source::{Body, HealthRead, Read, Refusal, Reply, Source, WAIT};
 
 /// [`WAIT`], the jitter that the agent adds, and time for the answer.
 const READ_TIMEOUT: Duration = Duration::from_secs(80);
@@ -124,5 +124,5 @@ fn reply(read: &Read, response: ApiResponse) -> anyhow::Result<Reply> {
         }
         (_, body) => Ok(body?),
     };
-    Ok(Reply { body, version, is_filtered, default_intention })
+    Ok(Reply { body: body.map(Body::Json), version, is_filtered, default_intention })
 }

@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use api::{config_entry::mesh::ListenerTls, http_route::HeaderChanges, intention::WILDCARD};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use topology::Datacenter;
 use tracing::warn;
 
-use crate::records::{field, list, number, port, text};
+use crate::{
+    tolerant::decode,
+    upstream::{Limits, PassiveHealthCheck, UpstreamOptions},
+};
 
 /// Time for the head of a request, also between requests. Longer than the minute for which load
 /// balancers usually keep their connections.
@@ -20,7 +23,7 @@ const HOST_LEN_MAX: usize = 253;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IngressPort {
-    /// To this service.
+    /// Connections go to this service.
     Tcp(String),
     Http(HostRoutes),
 }
@@ -29,8 +32,8 @@ pub enum IngressPort {
 pub struct IngressListener {
     pub served: IngressPort,
     pub tls: Option<ListenerTls>,
-    /// The limits of each service in lower case, or of `*`, in the form of an upstream of a registration.
-    pub upstreams: BTreeMap<String, Value>,
+    /// The limits and passive health checks, by the name of the service in lower case, or `*`.
+    pub upstreams: BTreeMap<String, UpstreamOptions>,
 }
 
 /// The services of a port. All names are in lower case.
@@ -47,8 +50,52 @@ pub struct HostRoutes {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
     pub service: String,
-    /// `None` for the own one, with failover.
+    /// `None` for the own datacenter, with failover.
     pub dc: Option<Datacenter>,
+}
+
+#[derive(Default, Deserialize)]
+struct IngressEntry {
+    tls: TlsFields,
+    listeners: Vec<ListenerFields>,
+    defaults: ServiceLimits,
+}
+
+#[derive(Deserialize)]
+struct ListenerFields {
+    port: u16,
+    protocol: String,
+    tls: TlsFields,
+    services: Vec<ServiceFields>,
+    /// For [`ListenerTls`], with which servers validate the listener, too.
+    #[serde(rename = ".written")]
+    written: Value,
+}
+
+#[derive(Deserialize)]
+struct ServiceFields {
+    name: Option<String>,
+    hosts: Vec<String>,
+    tls: TlsFields,
+    #[serde(rename = ".headers")]
+    headers: HeaderChanges,
+    #[serde(rename = ".limits")]
+    limits: ServiceLimits,
+}
+
+/// The fields that a service has in common with `Defaults` of the entry.
+#[derive(Default, Deserialize)]
+struct ServiceLimits {
+    max_connections: u64,
+    max_pending_requests: u64,
+    max_concurrent_requests: u64,
+    passive_health_check: Option<PassiveHealthCheck>,
+}
+
+#[derive(Default, Deserialize)]
+struct TlsFields {
+    /// Not supported, whatever it contains.
+    sds: Value,
 }
 
 impl IngressPort {
@@ -103,30 +150,32 @@ fn parse_dns_name(host: &str, domain: &str) -> Option<Target> {
 
 /// Reads an `ingress-gateway` entry. Listeners whose TLS is not supported are left out, rather than
 /// opened without it.
-pub fn from_entry(entry: &Value) -> BTreeMap<u16, IngressListener> {
-    let wants_sds = |it: &Value| !field(&it["TLS"], "sds").is_null();
+pub fn from_entry(written: &Value) -> BTreeMap<u16, IngressListener> {
+    let entry: IngressEntry = decode(written);
     let mut ports = BTreeMap::new();
-    for listener in list(&entry["Listeners"]) {
-        let Some(port) = port(&listener["Port"]) else { continue };
-        let services = list(&listener["Services"]);
-        if wants_sds(entry) || wants_sds(listener) || services.iter().any(wants_sds) {
+    for listener in entry.listeners.iter().filter(|listener| listener.port != 0) {
+        let ListenerFields { port, services, .. } = listener;
+        let of_services = services.iter().map(|service| &service.tls);
+        if of_services.chain([&entry.tls, &listener.tls]).any(|tls| !tls.sds.is_null()) {
             warn!(port, "listener not opened: TLS.SDS is not supported: use CertFile and KeyFile");
             continue;
         }
-        let parsed = ListenerTls::parse(entry, listener);
+        let parsed = ListenerTls::parse(written, &listener.written);
         let Ok(tls) = parsed.inspect_err(|error| warn!(port, %error, "listener not opened")) else {
             continue;
         };
-        let upstreams = services.iter().filter_map(|it| upstream(it, &entry["Defaults"])).collect();
-        let served = match text(&listener["Protocol"]).unwrap_or("tcp") {
-            "tcp" => services
-                .first()
-                .and_then(|it| text(&it["Name"]))
-                .map(str::to_owned)
-                .map(IngressPort::Tcp),
+        let upstreams = services.iter().filter_map(|service| {
+            let name = service.name.as_ref()?.to_lowercase();
+            Some((name, upstream_options(&service.limits, &entry.defaults)))
+        });
+        let upstreams = upstreams.collect();
+        let served = match listener.protocol.as_str() {
+            "" | "tcp" => {
+                services.first().and_then(|service| service.name.clone()).map(IngressPort::Tcp)
+            }
             _ => Some(IngressPort::Http(host_routes(services))),
         };
-        ports.extend(served.map(|served| (port, IngressListener { served, tls, upstreams })));
+        ports.extend(served.map(|served| (*port, IngressListener { served, tls, upstreams })));
     }
     if ports.is_empty() {
         warn!("no listeners: write an ingress-gateway entry with the name of the gateway");
@@ -134,28 +183,39 @@ pub fn from_entry(entry: &Value) -> BTreeMap<u16, IngressListener> {
     ports
 }
 
-fn upstream(service: &Value, defaults: &Value) -> Option<(String, Value)> {
-    let layers = |name| [field(service, name), field(defaults, name)].into_iter();
-    let names = ["max_connections", "max_pending_requests", "max_concurrent_requests"];
-    let limits = names.into_iter().filter_map(|name| Some((name, layers(name).find_map(number)?)));
-    let config = json!({
-        "limits": Some(limits.collect::<Value>()).filter(|it| *it != json!({})),
-        "passive_health_check": layers("passive_health_check").find(|it| !it.is_null()),
-    });
-    Some((text(&service["Name"])?.to_lowercase(), json!({ "Config": config })))
+/// Each limit has its own default, but a passive health check replaces the default one as a whole.
+fn upstream_options(own: &ServiceLimits, defaults: &ServiceLimits) -> UpstreamOptions {
+    let or_default = |limit: u64, default: u64| if limit == 0 { default } else { limit };
+    let limits = Limits {
+        max_connections: or_default(own.max_connections, defaults.max_connections),
+        max_pending_requests: or_default(own.max_pending_requests, defaults.max_pending_requests),
+        max_concurrent_requests: or_default(
+            own.max_concurrent_requests,
+            defaults.max_concurrent_requests,
+        ),
+        ..Limits::default()
+    };
+    let check = own.passive_health_check.as_ref().or(defaults.passive_health_check.as_ref());
+    UpstreamOptions {
+        // Without any limit here, those of the gateway's `service-defaults` apply.
+        limits: (limits != Limits::default()).then_some(limits),
+        passive_health_check: check.cloned(),
+        ..UpstreamOptions::default()
+    }
 }
 
-fn host_routes(services: &[Value]) -> HostRoutes {
+fn host_routes(services: &[ServiceFields]) -> HostRoutes {
     let mut routes = HostRoutes::default();
     for service in services {
-        let Some(name) = text(&service["Name"]).map(str::to_lowercase) else { continue };
-        for host in list(&service["Hosts"]).iter().filter_map(text) {
-            let host = host.rsplit_once(':').map_or(host, |(host, _port)| host);
+        let Some(name) = service.name.as_deref().map(str::to_lowercase) else { continue };
+        for host in service.hosts.iter().filter(|host| !host.is_empty()) {
+            let host = host.rsplit_once(':').map_or(host.as_str(), |(host, _port)| host);
             routes.hosts.insert(host.to_ascii_lowercase(), name.clone());
         }
-        let headers = HeaderChanges::deserialize(service).ok().filter(|it| it.check().is_ok());
-        routes.headers.extend(headers.map(|headers| (name.clone(), headers)));
-        if list(&service["Hosts"]).is_empty() {
+        if service.headers.check().is_ok() {
+            routes.headers.insert(name.clone(), service.headers.clone());
+        }
+        if service.hosts.is_empty() {
             routes.by_dns_name.push(name);
         }
     }
@@ -164,11 +224,12 @@ fn host_routes(services: &[Value]) -> HostRoutes {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
 
     use super::*;
 
     fn routes(services: Value) -> impl Fn(&str) -> Option<String> {
-        let routes = host_routes(list(&services));
+        let routes = host_routes(&decode::<Vec<_>>(&services));
         move |host| {
             routes.resolve(host, "consul").map(|Target { service, dc }| match dc {
                 Some(dc) => format!("{service} in {dc}"),
@@ -202,6 +263,19 @@ mod tests {
         for host in ["db.service.consul", "api.service.consul", "example.com"] {
             assert_eq!(resolve(host), None, "{host}");
         }
+    }
+
+    #[test]
+    fn each_limit_of_a_service_falls_back_to_the_defaults_in_any_spelling() {
+        let services = json!([{ "Name": "DB", "MaxConnections": 1, "MaxPendingRequests": 0 }]);
+        let ports = from_entry(&json!({
+            "Defaults": { "MaxConnections": 2, "max_pending_requests": "3", "passive_health_check": [{}] },
+            "Listeners": [{ "Port": 1, "Services": services }],
+        }));
+        let options = &ports[&1].upstreams["db"];
+        let expected = Limits { max_connections: 1, max_pending_requests: 3, ..Limits::default() };
+        assert_eq!(options.limits, Some(expected));
+        assert!(options.passive_health_check.is_some());
     }
 
     #[test]

@@ -2,16 +2,12 @@
 //!
 //! The gateway has one registration. The servers link it to the services of its entry, and expand the wildcard.
 
-use api::config_entry::mesh::check_link_tls;
+use api::config_entry::{INGRESS_GATEWAY, mesh::check_link_tls};
+use serde::Deserialize;
 use serde_json::Value;
 use tracing::{error, warn};
 
-use crate::{
-    query::AgentApi,
-    records::{list, text},
-    source::Read,
-    watch::Watched,
-};
+use crate::{query::AgentApi, source::Read, tolerant::decode, watch::Watched};
 
 /// A linked service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,12 +17,32 @@ pub struct Link {
     pub ca_file: Option<String>,
     pub client_certificate: Option<(String, String)>,
     pub server_name: Option<String>,
-    /// Otherwise, an instance with a host name gets that name in `Host`.
+    /// Whether requests keep their `Host`. Otherwise, an instance with a host name gets that name there.
     pub keeps_host: bool,
 }
 
+/// An item of `/v1/catalog/gateway-services/:name`.
+#[derive(Deserialize)]
+struct GatewayService {
+    gateway_kind: String,
+    service: ServiceName,
+    ca_file: Option<String>,
+    cert_file: Option<String>,
+    key_file: Option<String>,
+    sni: Option<String>,
+    disable_auto_host_rewrite: bool,
+    /// For the validation that servers apply, too.
+    #[serde(rename = ".written")]
+    written: Value,
+}
+
+#[derive(Deserialize)]
+struct ServiceName {
+    name: Option<String>,
+}
+
 impl Link {
-    /// Follows the services of the gateway with this name. `named` replace those of its entry.
+    /// Follows the services of the gateway with this name. `named` replaces the services of its entry.
     pub fn watch_all(agent: &AgentApi, gateway: &str, named: &[String]) -> Watched<Vec<Self>> {
         if named.is_empty() {
             let mut was_filtered = false;
@@ -45,20 +61,19 @@ impl Link {
 }
 
 fn parse_links(rows: &Value) -> Vec<Link> {
-    let own =
-        list(rows).iter().filter(|row| row["GatewayKind"] != api::config_entry::INGRESS_GATEWAY);
-    let links = own.filter_map(|service| {
-        let field = |name: &str| text(&service[name]).map(str::to_owned);
-        let name = text(&service["Service"]["Name"])?.to_owned();
-        check_link_tls(service)
-            .inspect_err(|error| error!(service = name, %error, "service not linked"))
+    let rows: Vec<GatewayService> = decode(rows);
+    let own = rows.into_iter().filter(|row| row.gateway_kind != INGRESS_GATEWAY);
+    let links = own.filter_map(|row| {
+        let service = row.service.name?;
+        check_link_tls(&row.written)
+            .inspect_err(|error| error!(service, %error, "service not linked"))
             .ok()?;
         Some(Link {
-            service: name,
-            ca_file: field("CAFile"),
-            client_certificate: field("CertFile").zip(field("KeyFile")),
-            server_name: field("SNI"),
-            keeps_host: service["DisableAutoHostRewrite"] == true,
+            service,
+            ca_file: row.ca_file,
+            client_certificate: row.cert_file.zip(row.key_file),
+            server_name: row.sni,
+            keeps_host: row.disable_auto_host_rewrite,
         })
     });
     let links: Vec<_> = links.collect();

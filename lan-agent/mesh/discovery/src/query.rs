@@ -1,5 +1,5 @@
 //! Follows the answers of the agent with blocking queries. While the agent restarts or answers with
-//! errors, the last answer stays. Those who ask the same question share one query.
+//! errors, the last answer stays. Callers with the same question share one query.
 
 use std::{
     any::{Any, TypeId},
@@ -24,7 +24,7 @@ const CHANGE_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval of queries that return without a change. Also the longest pause after errors.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Pause after the first error. It grows with each further one.
+/// Pause after the first error. Each further error adds the same time, up to [`POLL_INTERVAL`].
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Errors in sequence until one is logged. The first ones are normal while an agent starts.
@@ -35,24 +35,29 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An agent, and the token for it. Clones share their queries.
 #[derive(Clone)]
-pub struct AgentApi(Arc<(Box<dyn Source>, Mutex<RunningQueries>)>);
+pub struct AgentApi(Arc<SharedSource>);
+
+struct SharedSource {
+    source: Box<dyn Source>,
+    queries: Mutex<RunningQueries>,
+}
 
 #[derive(Default)]
 struct RunningQueries {
     /// By the query and the type of its value.
     values: BTreeMap<(Read, TypeId), Weak<dyn Any + Send + Sync>>,
-    /// Those that have ended are removed when there are more entries than this.
+    /// Queries that have ended are removed when `values` has more entries than this.
     len_max: usize,
 }
 
 impl AgentApi {
     pub fn new(source: impl Source + 'static) -> Self {
-        Self(Arc::new((Box::new(source), Mutex::default())))
+        Self(Arc::new(SharedSource { source: Box::new(source), queries: Mutex::default() }))
     }
 
     /// Returns a new connection.
     pub fn connect(&self) -> Box<dyn Source> {
-        self.0.0.another()
+        self.0.source.another()
     }
 
     /// Tells whether there is a clone.
@@ -72,7 +77,8 @@ impl Read {
     where
         T: PartialEq + Send + Sync + 'static,
     {
-        let (mut running, key) = (agent.0.1.lock(), (self.clone(), TypeId::of::<T>()));
+        let key = (self.clone(), TypeId::of::<T>());
+        let mut running = agent.0.queries.lock();
         let known = running.values.get(&key).and_then(Weak::upgrade);
         if let Some(Ok(origin)) = known.map(Arc::downcast) {
             return Watched::of(origin);
@@ -92,7 +98,9 @@ impl Read {
         mut parse: impl FnMut(Reply) -> anyhow::Result<T>,
         publisher: Publisher<T>,
     ) {
-        let (mut cursor, mut errors, mut logged) = (None, 0_u32, None);
+        let mut cursor = None;
+        let mut errors = 0_u32;
+        let mut logged = None;
         let (path, _) = http_source::target(&self);
         loop {
             let start = Instant::now();
@@ -106,7 +114,8 @@ impl Read {
                     }
                     publisher.set_if_different(value);
                     let has_advanced = next.is_some() && next != cursor;
-                    (cursor, errors) = (next, 0);
+                    cursor = next;
+                    errors = 0;
                     let interval = if has_advanced { CHANGE_INTERVAL } else { POLL_INTERVAL };
                     sleep_until(start + interval).await;
                 }
@@ -133,7 +142,10 @@ mod tests {
     use futures::future::BoxFuture;
 
     use super::*;
-    use crate::{intentions::Rules, source::Refusal};
+    use crate::{
+        intentions::Rules,
+        source::{Body, Refusal},
+    };
 
     /// Answers with an empty list, or with this denial.
     #[derive(Clone, Default)]
@@ -149,7 +161,10 @@ mod tests {
             _: &'a Read,
             _: Option<u64>,
         ) -> BoxFuture<'a, anyhow::Result<Reply>> {
-            let body = self.0.lock().clone().map_or(Ok("[]".into()), |it| Err(Refusal::Denied(it)));
+            let body = match self.0.lock().clone() {
+                None => Ok(Body::Json("[]".into())),
+                Some(reason) => Err(Refusal::Denied(reason)),
+            };
             let default_intention = DefaultPolicy::Allow;
             Box::pin(async move {
                 Ok(Reply { body, version: None, is_filtered: false, default_intention })

@@ -13,8 +13,12 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::de::DeserializeOwned;
 
+use crate::registration::Registration;
+
 /// How long the agent may hold a read.
 pub const WAIT: Duration = Duration::from_secs(60);
+
+const UNEXPECTED: &str = "unexpected response from the agent";
 
 /// An agent, and the token for it. It handles one request at a time.
 pub trait Source: Send + Sync {
@@ -36,7 +40,7 @@ pub enum Read {
     Roots,
     /// The certificate of a service.
     Leaf(String),
-    /// Those for a destination.
+    /// The intentions whose destination is this service.
     Intentions(String),
     Chain(ChainRequest),
     /// A configuration entry, or all of a kind.
@@ -76,14 +80,21 @@ pub struct HealthRead {
 
 #[derive(Debug, Clone)]
 pub struct Reply {
-    /// In Consul's JSON.
-    pub body: Result<Bytes, Refusal>,
+    pub body: Result<Body, Refusal>,
     /// `None` if the agent cannot wait for a change.
     pub version: Option<u64>,
-    /// Whether it lacks records that the token may not read.
+    /// Whether the answer lacks records that the token may not read.
     pub is_filtered: bool,
-    /// For connections that match no intention. Only answers with intentions have it.
+    /// The policy for connections that match no intention. Only meaningful for [`Read::Intentions`].
     pub default_intention: DefaultPolicy,
+}
+
+#[derive(Debug, Clone)]
+pub enum Body {
+    /// Consul's JSON. Servers encode their answers, and agents cache them and pass them on in that form.
+    Json(Bytes),
+    /// The answer to [`Read::Registration`] within the agent, which has no reason to encode it.
+    Registration(Box<Registration>),
 }
 
 /// An answer of a working agent that has no data.
@@ -96,7 +107,8 @@ pub enum Refusal {
 }
 
 impl Reply {
-    /// Fails if the agent could not check the token, as after a restart without servers. That is an outage, and no refusal.
+    /// Fails if the agent could not check the token, as after a restart without servers. That is an outage, and
+    /// no refusal. Agents answer both with status 403, so only the text tells them apart.
     pub(crate) fn checked(self) -> anyhow::Result<Self> {
         match &self.body {
             Err(Refusal::Denied(reason)) if reason.contains(UNCHECKED_TOKEN) => {
@@ -107,6 +119,20 @@ impl Reply {
     }
 
     pub fn json<T: DeserializeOwned>(self) -> anyhow::Result<T> {
-        serde_json::from_slice(&self.body?).context("unexpected response from the agent")
+        serde_json::from_slice(&self.into_json()?).context(UNEXPECTED)
+    }
+
+    pub(crate) fn registration(self) -> anyhow::Result<Registration> {
+        match self.body {
+            Ok(Body::Registration(registration)) => Ok(*registration),
+            _ => Ok(Registration::parse(&self.json()?)),
+        }
+    }
+
+    fn into_json(self) -> anyhow::Result<Bytes> {
+        match self.body? {
+            Body::Json(bytes) => Ok(bytes),
+            Body::Registration(_) => anyhow::bail!(UNEXPECTED),
+        }
     }
 }

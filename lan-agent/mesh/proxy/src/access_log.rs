@@ -22,7 +22,7 @@ use api::{
     config_entry::access_logs::{AccessLogSink, AccessLogs},
 };
 use certs::store::WallClock;
-use discovery::watch::Watched;
+use discovery::{registration::AccessLogSettings, watch::Watched};
 use hyper::HeaderMap;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -65,16 +65,16 @@ struct PendingLine {
 type Variables = BTreeMap<String, Value>;
 
 impl AccessLog {
-    /// Follows the field `AccessLogs` of an object from now on.
-    pub(crate) fn follow(&self, object: Watched<Value>) {
-        let settings = object.map(|object| {
-            let parsed = AccessLogs::parse(&object["AccessLogs"]);
+    /// Follows these settings from now on, instead of any earlier ones.
+    pub(crate) fn follow(&self, settings: Watched<AccessLogSettings>) {
+        let valid = settings.map(|parsed| {
             parsed
+                .clone()
                 .inspect_err(|error| error!(%error, "not writing an access log"))
                 .unwrap_or_default()
         });
         *self.0.lock() =
-            Some(settings.switch(|it| Watched::fixed(it.clone().map(LineQueue::start))));
+            Some(valid.switch(|logs| Watched::fixed(logs.clone().map(LineQueue::start))));
     }
 
     pub(crate) fn begin(&self, client: IpAddr) -> AccessRecord {

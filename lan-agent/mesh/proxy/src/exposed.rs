@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use discovery::records::{ExposedPath, LocalTarget};
+use discovery::settings::{ExposedPath, LocalTarget};
 use http_body_util::{BodyExt, Either};
 use hyper::{Request, Response, StatusCode, Version, body::Incoming};
 

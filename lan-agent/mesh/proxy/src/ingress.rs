@@ -20,10 +20,10 @@ use discovery::{
     ingress_ports::{self, IngressListener, IngressPort, Target},
     records::watch_entry,
     registrar::OwnService,
+    upstream::UpstreamOptions,
     watch::Watched,
 };
 use hyper::{StatusCode, http::uri::Authority};
-use serde_json::Value;
 use tracing::warn;
 
 use crate::{
@@ -43,9 +43,9 @@ pub type IngressPorts = BTreeMap<SocketAddr, IngressPort>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IngressConfig {
-    /// Its identity, and the name of its configuration entry.
+    /// The identity of the gateway, and the name of its configuration entry.
     pub service: String,
-    /// Empty: those of the configuration entry.
+    /// If this is empty, the gateway has the listeners of its configuration entry.
     pub ports: IngressPorts,
     /// The address for the ports of the entry.
     pub entry_ip: IpAddr,
@@ -93,9 +93,12 @@ pub(crate) async fn run(
         gateway_mode,
         http_upstreams: PoolCache::new(),
     });
-    let (mut defaults, mut tcp_upstreams) = (ingress.source.defaults.clone(), BTreeMap::new());
+    let mut defaults = ingress.source.defaults.clone();
+    let mut tcp_upstreams = BTreeMap::new();
     loop {
-        let (wanted, _) = (ports.latest().await, defaults.latest().await);
+        let wanted = ports.latest().await;
+        // `Ingress::plan` reads the current defaults, so they must have arrived.
+        defaults.latest().await;
         let mut former = std::mem::take(&mut tcp_upstreams);
         let mut serve = |addr, port: &IngressPort| match port {
             IngressPort::Http(_) => {
@@ -130,10 +133,10 @@ pub(crate) async fn run(
 impl Ingress {
     fn plan(&self, Target { service, dc }: Target, protocol: Option<Protocol>) -> UpstreamPlan {
         let defaults = self.source.defaults.current().unwrap_or_default();
-        let settings = defaults.upstream(&service, &Value::Null, &Value::Null);
+        let settings = defaults.upstream(&service, &UpstreamOptions::default(), None);
         UpstreamPlan {
             gateway_mode: self.gateway_mode.or(settings.gateway_mode),
-            connect_timeout: settings.connect_timeout(),
+            connect_timeout: settings.connect_timeout,
             chain: ChainQuery { service, dc, protocol },
             allows_plain: true,
         }

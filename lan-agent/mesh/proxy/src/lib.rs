@@ -52,7 +52,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use api::config_entry::{GLOBAL, PROXY_DEFAULTS};
 use client::AgentConnection;
-use discovery::records::watch_entry;
+use discovery::{records::watch_entry, registration::SettingsLayer};
 use host::metrics::MetricsRegistry;
 use tokio_util::sync::CancellationToken;
 
@@ -93,8 +93,9 @@ pub struct ProxyConfig {
 pub async fn run(config: ProxyConfig) -> Result<(), ProxyError> {
     let ProxyConfig { role, agent, limits, metrics, seed, ready, stopping } = config;
     let context = Arc::new(Context::new(agent, limits, seed, stopping));
-    // A registration replaces this.
-    context.access_log.follow(watch_entry(&context.agent, PROXY_DEFAULTS, GLOBAL));
+    // A proxy that follows a registration later replaces these settings by its own.
+    let global = watch_entry(&context.agent, PROXY_DEFAULTS, GLOBAL);
+    context.access_log.follow(global.map(|entry| SettingsLayer::parse(entry).access_logs()));
     let mut monitoring = Listeners::new(context.clone());
     monitoring
         .update(metrics.map(|(addr, registry)| {

@@ -18,7 +18,7 @@ use std::{
 use certs::mesh::tls::Destination;
 use discovery::{
     instance::{self, HostPort, InstanceQuery, Scope, Subject},
-    records::{mesh_addr, own_or_any, text},
+    records::own_or_any,
     registrar::OwnService,
     routing,
     subsets::Subsets,
@@ -62,7 +62,7 @@ pub struct MeshGatewayConfig {
 pub struct GatewayRegistration {
     pub service: String,
     pub addr: SocketAddr,
-    /// For other datacenters, if it differs.
+    /// The address for other datacenters, if it differs from `addr`.
     pub wan_addr: Option<HostPort>,
 }
 
@@ -89,19 +89,19 @@ pub(crate) async fn run(
     // Only the registration tells the datacenter without further permissions.
     let starting = |own| OwnService { problem: Some("The gateway is starting."), ..own };
     frontend.registrar.set(own.clone().map(starting).into_iter().collect());
-    let mut registrations = registration::watch(context, &config.id, KIND).await?;
-    let dc = text(&registrations.get().await["Datacenter"]).unwrap_or_default().to_owned();
+    let mut settings = registration::watch(context, &config.id, KIND).await?;
+    let dc = settings.get().await.registration.datacenter.clone();
     let subsets = Subsets::watch(&context.agent).or_after(SUBSETS_TIMEOUT, Subsets::default());
     let gateway =
         Arc::new(MeshGateway { context: context.clone(), dc, subsets, pools: PoolCache::new() });
     loop {
-        let addr = config.bind.or(own_addr).or(mesh_addr(&*registrations.latest().await));
+        let addr = config.bind.or(own_addr).or(settings.latest().await.mesh_addr());
         frontend
             .public
             .update(addr.map(|addr| (addr, handler(gateway.clone(), MeshGateway::serve))))?;
         frontend.registrar.set(own.iter().cloned().collect());
         frontend.announce_ready();
-        registrations.changed().await;
+        settings.changed().await;
     }
 }
 

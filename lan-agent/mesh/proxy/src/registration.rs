@@ -1,11 +1,8 @@
 //! Follows the registration of a proxy or a gateway.
 
 use discovery::{
-    defaults::Defaults,
-    records::{represented_service, watch_registration},
-    watch::Watched,
+    defaults::Defaults, records::watch_registration, settings::ProxySettings, watch::Watched,
 };
-use serde_json::Value;
 
 use crate::{
     context::{Context, DEFAULTS_TIMEOUT},
@@ -18,19 +15,20 @@ pub(crate) async fn watch(
     context: &Context,
     id: &str,
     kind: &'static str,
-) -> Result<Watched<Value>, ProxyError> {
+) -> Result<Watched<ProxySettings>, ProxyError> {
     let agent = context.agent.clone();
     let mut all = watch_registration(&agent, id);
     let mut registration = all.latest().await;
-    if registration["Kind"] != kind {
+    if registration.kind != kind {
         return Err(ProxyError::OtherKind { id: id.to_owned(), expected: kind });
     }
-    let services = all.clone().map(|it| represented_service(it).to_owned());
+    let services = all.clone().map(|latest| latest.represented_service().to_owned());
     let defaults = services.switch(move |service| Defaults::watch(&agent, service));
     let mut defaults = defaults.or_after(DEFAULTS_TIMEOUT, Defaults::default());
     let merged = Watched::computed(|publisher| async move {
         loop {
-            registration = all.observe().filter(|it| it["Kind"] == kind).unwrap_or(registration);
+            registration =
+                all.observe().filter(|latest| latest.kind == kind).unwrap_or(registration);
             publisher.set_if_different(defaults.latest().await.apply(&registration));
             tokio::select! {
                 () = all.changed() => {}
@@ -38,6 +36,6 @@ pub(crate) async fn watch(
             }
         }
     });
-    context.access_log.follow(merged.clone().map(|it| it["Proxy"].clone()));
+    context.access_log.follow(merged.clone().map(|settings| settings.access_logs.clone()));
     Ok(merged)
 }

@@ -11,7 +11,7 @@ pub mod plan;
 
 use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
 
-use api::{catalog::CONNECT_PROXY, gateway_mode::GatewayMode, json_record::timeout::NO_TIMEOUT};
+use api::{catalog::CONNECT_PROXY, json_record::timeout::NO_TIMEOUT};
 use bytes::Bytes;
 use client::ApiRequest;
 use discovery::{
@@ -19,9 +19,10 @@ use discovery::{
     defaults::Defaults,
     instance::InstanceQuery,
     intentions::Rules,
-    records::{UpstreamName, sidecars_of},
+    records::sidecars_of,
     registrar::OwnService,
     routing::{Routing, SubsetNames},
+    upstream::UpstreamName,
     watch::{Watched, any_changed},
 };
 use hyper::Method;
@@ -133,28 +134,30 @@ impl Sidecar {
     /// Returns the handler of each upstream of the plan.
     fn update_upstreams(&mut self, plan: &SidecarPlan, defaults: &Defaults) -> Vec<Handler> {
         let mut former = std::mem::take(&mut self.upstreams);
-        let proxy = json!({ "MeshGateway": { "Mode": plan.gateway_mode } });
         let mut handlers = Vec::new();
         for listener in &plan.upstreams {
             let UpstreamName { name, is_query, dc } = listener.name.clone();
-            let settings = defaults.upstream(&name, &proxy, &listener.settings);
-            let global_mode = GatewayMode::of(&defaults.global).filter(|_| is_query);
+            let own_mode = listener.gateway_mode.or(plan.gateway_mode);
+            let settings = defaults.upstream(&name, &listener.options, own_mode);
+            // The chain of a service includes the mode of `proxy-defaults`, but a prepared query has no chain.
+            let global_mode = defaults.global.gateway_mode.filter(|_| is_query);
             let plan = UpstreamPlan {
-                chain: ChainQuery { service: name, dc, protocol: settings.protocol() },
+                chain: ChainQuery { service: name, dc, protocol: settings.protocol },
                 gateway_mode: settings.gateway_mode.or(global_mode),
-                connect_timeout: settings.connect_timeout(),
+                connect_timeout: settings.connect_timeout,
                 allows_plain: false,
             };
-            let create = |(plan, is_query): &(UpstreamPlan, bool)| match is_query {
-                true => query_handler(&self.source, plan),
-                false => handler(ChainUpstream::new(&self.source, plan.clone()), serve_upstream),
+            let create = |(plan, is_query): &(UpstreamPlan, bool)| {
+                if *is_query {
+                    query_handler(&self.source, plan)
+                } else {
+                    handler(ChainUpstream::new(&self.source, plan.clone()), serve_upstream)
+                }
             };
-            let handler = self.upstreams.entry((plan, is_query));
-            handlers.push(
-                handler
-                    .or_insert_with_key(|key| former.remove(key).unwrap_or_else(|| create(key)))
-                    .clone(),
-            );
+            let entry = self.upstreams.entry((plan, is_query));
+            let handler =
+                entry.or_insert_with_key(|key| former.remove(key).unwrap_or_else(|| create(key)));
+            handlers.push(handler.clone());
         }
         handlers
     }
@@ -181,8 +184,10 @@ impl Sidecar {
 
 async fn serve_upstream(upstream: Arc<ChainUpstream>, socket: Socket, client: IpAddr) {
     let chain = upstream.targets().await.chain.clone();
-    let is_timed =
-        chain.routes.iter().any(|it| it.request_timeout().is_some_and(|it| it != NO_TIMEOUT));
+    let is_timed = chain
+        .routes
+        .iter()
+        .any(|route| route.request_timeout().is_some_and(|timeout| timeout != NO_TIMEOUT));
     // Otherwise, the requests on an open connection would stay with an instance that answers with errors.
     let mut splits = chain.routes.iter().flat_map(|route| &route.splits);
     let moves_on_errors = splits.any(|split| split.target.moves_on_errors);
@@ -196,31 +201,33 @@ async fn serve_upstream(upstream: Arc<ChainUpstream>, socket: Socket, client: Ip
 
 /// Prepared queries have no chain.
 fn query_handler(source: &Source, plan: &UpstreamPlan) -> Handler {
-    let (agent, ChainQuery { service, dc, .. }) = (&source.context.agent, &plan.chain);
-    let (mode, own_dc) = (plan.gateway_mode.unwrap_or_default(), source.dc.to_string());
+    let agent = &source.context.agent;
+    let ChainQuery { service, dc, .. } = &plan.chain;
+    let mode = plan.gateway_mode.unwrap_or_default();
+    let own_dc = source.dc.to_string();
     let instances = InstanceQuery::prepared(service, dc.as_ref(), mode).watch(agent);
     let endpoints =
         Routing { mode, own_dc, subsets: SubsetNames::default() }.watch(agent, instances);
     let timeout = plan.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
-    handler(
-        Arc::new((source.upstream(service, endpoints), timeout)),
-        |it, socket, client| async move {
-            it.0.serve(socket, client, it.1).await;
-        },
-    )
+    let state = Arc::new((source.upstream(service, endpoints), timeout));
+    handler(state, |state, socket, client| async move {
+        let (upstream, timeout) = &*state;
+        upstream.serve(socket, client, *timeout).await;
+    })
 }
 
 async fn watch_plan(
     context: &Context,
     id: String,
 ) -> Result<(String, Watched<SidecarPlan>), ProxyError> {
-    let registration = registration::watch(context, &id, CONNECT_PROXY).await?;
-    Ok((id, registration.map(SidecarPlan::from_registration)))
+    let settings = registration::watch(context, &id, CONNECT_PROXY).await?;
+    Ok((id, settings.map(SidecarPlan::from_settings)))
 }
 
 /// Waits until the agent has a proxy for the service with this ID, and returns the ID of the proxy.
 async fn find_sidecar(context: &Context, service: String) -> Result<String, ProxyError> {
-    let (mut agent, mut logged) = (context.connection.another(), None);
+    let mut agent = context.connection.another();
+    let mut logged = None;
     loop {
         let request = ApiRequest {
             method: Method::GET,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use discovery::{
     defaults::Defaults,
     instance::{HostPort, InstanceKind},
-    records::LocalTarget,
     routing::{Endpoint, Endpoints},
+    settings::LocalTarget,
     watch::Watched,
 };
 use topology::Datacenter;

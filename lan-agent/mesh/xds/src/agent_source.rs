@@ -13,7 +13,10 @@ use api::{
         mesh::MeshRead,
     },
 };
-use discovery::source::{HealthRead, Read, Refusal, Reply, Source, WAIT};
+use discovery::{
+    registration::Registration,
+    source::{Body, HealthRead, Read, Refusal, Reply, Source, WAIT},
+};
 use futures::future::BoxFuture;
 use lan_agent::{
     Agent,
@@ -30,6 +33,8 @@ pub struct AgentSource {
     pub token: Secret,
 }
 
+type AgentAnswer = (Result<Body, Refusal>, AnswerMeta);
+
 impl Source for AgentSource {
     fn another(&self) -> Box<dyn Source> {
         Box::new(self.clone())
@@ -42,10 +47,7 @@ impl Source for AgentSource {
     ) -> BoxFuture<'a, anyhow::Result<Reply>> {
         Box::pin(async move {
             let (body, meta) = match self.answer(read, known).await {
-                Ok(Answer { outcome: AnswerOutcome::Absent, meta, .. }) => {
-                    (Err(Refusal::Absent("it does not exist".to_owned())), meta)
-                }
-                Ok(answer) => (Ok(answer.body), answer.meta),
+                Ok(answer) => answer,
                 Err(RpcError::Denied(reason)) => {
                     (Err(Refusal::Denied(reason)), AnswerMeta::default())
                 }
@@ -59,8 +61,9 @@ impl Source for AgentSource {
 }
 
 impl AgentSource {
-    async fn answer(&self, read: &Read, known: Option<u64>) -> Result<Answer, RpcError> {
-        let (agent, blocking) = (&self.agent, known.map(|index| Blocking { index, wait: WAIT }));
+    async fn answer(&self, read: &Read, known: Option<u64>) -> Result<AgentAnswer, RpcError> {
+        let agent = &self.agent;
+        let blocking = known.map(|index| Blocking { index, wait: WAIT });
         let token = agent.config.tokens.or_default(self.token.clone());
         let dc = match read {
             Read::Health(HealthRead { dc, .. }) | Read::PreparedQuery { dc, .. } => dc.as_ref(),
@@ -69,11 +72,16 @@ impl AgentSource {
         };
         let read: CachedRead = match read {
             Read::Registration(id) => return self.registration(id, known).await,
-            Read::Roots => return agent.watch_roots(blocking).await,
+            Read::Roots => return agent.watch_roots(blocking).await.map(encoded),
             Read::Leaf(name) => {
-                return agent.watch_leaf(&name.as_str().into(), &token, blocking).await;
+                return agent
+                    .watch_leaf(&name.as_str().into(), &token, blocking)
+                    .await
+                    .map(encoded);
             }
-            Read::Datacenters => return agent.call_with_token(Operation::Datacenters, token).await,
+            Read::Datacenters => {
+                return agent.call_with_token(Operation::Datacenters, token).await.map(encoded);
+            }
             Read::Intentions(name) => MeshRead::IntentionsTo(name.as_str().into()).into(),
             Read::Chain(chain) => MeshRead::DiscoveryChain(chain.clone().into()).into(),
             Read::Entry { kind, name } => CachedRead::Config {
@@ -82,8 +90,12 @@ impl AgentSource {
             },
             Read::Health(read) => health_lookup(read)?,
             Read::PreparedQuery { name, gateway, .. } => {
-                let (name, agent) = (name.as_str().into(), agent.config.me.name.as_str().into());
-                let run = PreparedQueryRun { name, limit: 0, agent, connect: true };
+                let run = PreparedQueryRun {
+                    name: name.as_str().into(),
+                    limit: 0,
+                    agent: agent.config.me.name.as_str().into(),
+                    connect: true,
+                };
                 let target = TargetSelection { gateway: *gateway, ..Default::default() };
                 lookup(LookupSubject::Query(run), Selection { target, ..Default::default() })
             }
@@ -111,20 +123,26 @@ impl AgentSource {
             trace_id: agent.new_trace_id(),
             deadline: Instant::now() + agent.timeout(blocking),
         };
-        Ok(agent.look_up(request).await?.answer)
+        Ok(encoded(agent.look_up(request).await?.answer))
     }
 
     /// The hash of the service takes the place of the index.
-    async fn registration(&self, id: &str, known: Option<u64>) -> Result<Answer, RpcError> {
+    async fn registration(&self, id: &str, known: Option<u64>) -> Result<AgentAnswer, RpcError> {
         let until = Instant::now() + known.map_or(Duration::ZERO, |_| WAIT);
         let found = self.agent.watch_service(id, &self.token, known, until).await?;
         let (service, index) =
             found.ok_or_else(|| RpcError::Failed(format!("unknown service ID: {id}")))?;
-        Ok(Answer {
-            meta: AnswerMeta { index, ..AnswerMeta::default() },
-            ..Answer::plain(service.to_string())
-        })
+        let body = Body::Registration(Box::new(Registration::parse(&service)));
+        Ok((Ok(body), AnswerMeta { index, ..AnswerMeta::default() }))
     }
+}
+
+fn encoded(answer: Answer) -> AgentAnswer {
+    let body = match answer.outcome {
+        AnswerOutcome::Absent => Err(Refusal::Absent("it does not exist".to_owned())),
+        _ => Ok(Body::Json(answer.body)),
+    };
+    (body, answer.meta)
 }
 
 fn health_lookup(read: &HealthRead) -> Result<CachedRead, RpcError> {

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use anyhow::{Context, bail};
-use discovery::records::{list, represented_service, text};
+use discovery::settings::ProxySettings;
 use serde_json::{Value, json};
 
 /// A key in the metadata of the node: this file enables internal listeners.
@@ -23,8 +23,7 @@ const CLUSTER_TAGS: [(&str, &str); 3] = [
 ];
 
 pub struct Bootstrap<'a> {
-    /// As in `/v1/agent/service/:id`, with its defaults.
-    pub registration: &'a Value,
+    pub settings: &'a ProxySettings,
     /// For variables in the URLs of statistics.
     pub environment: &'a BTreeMap<String, String>,
     pub agent: AgentAddress,
@@ -57,12 +56,16 @@ pub struct AgentTrust {
 
 impl Bootstrap<'_> {
     pub fn to_json(&self) -> anyhow::Result<Value> {
+        let ProxySettings { registration, options, .. } = self.settings;
         let mut clusters =
             vec![self.agent_cluster(), static_cluster(ADMIN_CLUSTER, address(self.admin))];
         clusters.extend(self.scrape_backend.map(|port| {
             static_cluster(PROMETHEUS_CLUSTER, address(([127, 0, 0, 1], port).into()))
         }));
-        clusters.extend(self.objects("envoy_extra_static_clusters_json")?);
+        clusters.extend(objects(
+            "envoy_extra_static_clusters_json",
+            &options.envoy_extra_static_clusters_json,
+        )?);
         // Without a timeout, Envoy is not ready before it has its configuration.
         let from_stream =
             json!({ "ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s" });
@@ -71,8 +74,8 @@ impl Bootstrap<'_> {
             .map(|path| extension("access_loggers.file.v3.FileAccessLog", json!({ "path": path })));
         let mut file = json!({
             "node": {
-                "id": self.registration["ID"],
-                "cluster": represented_service(self.registration),
+                "id": registration.id,
+                "cluster": registration.represented_service(),
                 "metadata": { "namespace": "default", "partition": "default", RELAYS_KEY: "1" },
             },
             "admin": { "address": address(self.admin), "access_log": Vec::from_iter(access_log) },
@@ -93,26 +96,15 @@ impl Bootstrap<'_> {
             "stats_config": { "stats_tags": self.stats_tags(), "use_all_default_tags": true },
             "stats_sinks": self.stats_sinks()?,
         });
-        if let Some(interval) = text(self.setting("envoy_stats_flush_interval")) {
-            let interval =
-                topology::duration::parse(interval).context("envoy_stats_flush_interval")?;
+        if !options.envoy_stats_flush_interval.is_empty() {
+            let interval = topology::duration::parse(&options.envoy_stats_flush_interval)
+                .context("envoy_stats_flush_interval")?;
             file["stats_flush_interval"] = format!("{}s", interval.as_secs_f64()).into();
         }
-        if let Some(tracing) = self.objects("envoy_tracing_json")?.pop() {
+        if let Some(tracing) = objects("envoy_tracing_json", &options.envoy_tracing_json)?.pop() {
             file["tracing"] = tracing;
         }
         Ok(file)
-    }
-
-    /// Reads a setting whose text is objects of JSON, separated by commas.
-    fn objects(&self, key: &str) -> anyhow::Result<Vec<Value>> {
-        let setting = self.setting(key);
-        anyhow::ensure!(
-            setting.is_null() || setting.is_string(),
-            "{key}: expected JSON in a string"
-        );
-        let objects = format!("[{}]", text(setting).unwrap_or_default());
-        serde_json::from_str(&objects).with_context(|| format!("{key}: invalid JSON"))
     }
 
     /// As in Consul, a URL may be `$VARIABLE`, or contain `${HOST_IP}`.
@@ -129,10 +121,6 @@ impl Bootstrap<'_> {
             }
             None => Ok(url.to_owned()),
         }
-    }
-
-    fn setting(&self, key: &str) -> &Value {
-        &self.registration["Proxy"]["Config"][key]
     }
 
     fn agent_cluster(&self) -> Value {
@@ -188,11 +176,12 @@ impl Bootstrap<'_> {
 
     /// Returns the listeners that publish single pages of the admin interface.
     fn listeners(&self) -> anyhow::Result<Vec<Value>> {
-        let configured = |key| {
-            let addr = text(self.setting(key)).map(|addr| {
+        let options = &self.settings.options;
+        let configured = |key: &str, addr: &str| {
+            let parsed = (!addr.is_empty()).then(|| {
                 addr.parse().with_context(|| format!("{key}: {addr:?} is not of the form IP:port"))
             });
-            addr.transpose()
+            parsed.transpose()
         };
         // The admin interface only changes something for this method.
         let no_change =
@@ -203,17 +192,17 @@ impl Bootstrap<'_> {
         let pages = [
             (
                 "ready",
-                self.ready.or(configured("envoy_ready_bind_addr")?),
+                self.ready.or(configured("envoy_ready_bind_addr", &options.envoy_ready_bind_addr)?),
                 route("path", "/ready", ADMIN_CLUSTER, "/ready"),
             ),
             (
                 "prometheus_metrics",
-                configured("envoy_prometheus_bind_addr")?,
+                configured("envoy_prometheus_bind_addr", &options.envoy_prometheus_bind_addr)?,
                 route("path", self.scrape_path, backend, "/stats/prometheus"),
             ),
             (
                 "metrics",
-                configured("envoy_stats_bind_addr")?,
+                configured("envoy_stats_bind_addr", &options.envoy_stats_bind_addr)?,
                 route("path_separated_prefix", "/stats", ADMIN_CLUSTER, "/stats"),
             ),
         ];
@@ -224,14 +213,14 @@ impl Bootstrap<'_> {
     }
 
     fn stats_tags(&self) -> Vec<Value> {
-        let (service, dc) =
-            (represented_service(self.registration), self.registration["Datacenter"].as_str());
-        let own = list(self.setting("envoy_stats_tags")).iter().filter_map(text);
+        let ProxySettings { registration, options, .. } = self.settings;
+        let service = registration.represented_service();
+        let own = options.envoy_stats_tags.iter().map(String::as_str).filter(|tag| !tag.is_empty());
         let mut fixed: Vec<_> = own.map(|tag| tag.split_once('=').unwrap_or((tag, "1"))).collect();
         fixed.extend([
             ("local_cluster", service),
             ("consul.source.service", service),
-            ("consul.source.datacenter", dc.unwrap_or_default()),
+            ("consul.source.datacenter", registration.datacenter.as_str()),
         ]);
         let fixed = fixed
             .into_iter()
@@ -252,11 +241,14 @@ impl Bootstrap<'_> {
 
     fn stats_sinks(&self) -> anyhow::Result<Vec<Value>> {
         let mut sinks = Vec::new();
-        for (key, name, message) in [
-            ("envoy_statsd_url", "statsd", "StatsdSink"),
-            ("envoy_dogstatsd_url", "dog_statsd", "DogStatsdSink"),
+        let options = &self.settings.options;
+        for (key, url, name, message) in [
+            ("envoy_statsd_url", &options.envoy_statsd_url, "statsd", "StatsdSink"),
+            ("envoy_dogstatsd_url", &options.envoy_dogstatsd_url, "dog_statsd", "DogStatsdSink"),
         ] {
-            let Some(url) = text(self.setting(key)) else { continue };
+            if url.is_empty() {
+                continue;
+            }
             let expanded = self.expand(url).context(key)?;
             let address = match (
                 expanded.strip_prefix("udp://").map(str::parse),
@@ -273,6 +265,13 @@ impl Bootstrap<'_> {
         }
         Ok(sinks)
     }
+}
+
+/// Reads a setting whose text is objects of JSON, separated by commas.
+fn objects(key: &str, setting: &Value) -> anyhow::Result<Vec<Value>> {
+    anyhow::ensure!(setting.is_null() || setting.is_string(), "{key}: expected JSON in a string");
+    let objects = format!("[{}]", setting.as_str().unwrap_or_default());
+    serde_json::from_str(&objects).with_context(|| format!("{key}: invalid JSON"))
 }
 
 fn address(addr: SocketAddr) -> Value {

@@ -42,10 +42,9 @@ use api::{
 };
 use discovery::{
     defaults::Defaults,
-    records::{represented_service, text},
+    settings::ProxySettings,
     watch::{Publisher, Watched},
 };
-use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::{cluster::ClusterPlan, tls::Peer};
@@ -84,8 +83,7 @@ struct Proxy {
 struct Builder<'a> {
     proxy: &'a mut Proxy,
     config: &'a mut ProxyConfig,
-    /// With its defaults.
-    registration: &'a Value,
+    settings: &'a ProxySettings,
     defaults: &'a Defaults,
     mesh: &'a MeshSettings,
     access_logs: Option<AccessLogs>,
@@ -132,26 +130,28 @@ async fn follow(mut proxy: Proxy, publisher: Publisher<ProxyConfig>) {
 impl Proxy {
     fn build(&mut self) -> ProxyConfig {
         let mut config = ProxyConfig::default();
-        let (registration, roots) = (self.inputs.registration(&self.id), self.inputs.roots());
+        // Asking for an input starts its query, so the roots are asked for even without a registration.
+        let registration = self.inputs.registration(&self.id);
+        let roots = self.inputs.roots();
         let Some(registration) = registration else { return config };
-        let service = represented_service(&registration);
+        let service = registration.represented_service();
         let defaults: Option<Arc<Defaults>> = self.inputs.defaults(service);
         let (Some(roots), Some(defaults), Some(mesh)) = (roots, defaults, self.inputs.mesh())
         else {
             return config;
         };
-        let merged = defaults.apply(&registration);
+        let settings = defaults.apply(&registration);
         config.unsupported = unsupported::settings(&registration, &defaults);
         config.snapshot.add(tls::ROOTS, &tls::roots_secret(&roots), false);
         let builder = Builder {
             proxy: self,
             config: &mut config,
-            registration: &merged,
+            settings: &settings,
             mesh: &mesh,
-            access_logs: AccessLogs::parse(&merged["Proxy"]["AccessLogs"]).unwrap_or_default(),
+            access_logs: settings.access_logs.clone().unwrap_or_default(),
             defaults: &defaults,
             service,
-            dc: text(&registration["Datacenter"]).unwrap_or_default(),
+            dc: &registration.datacenter,
             trust_domain: &roots.trust_domain,
             clusters: BTreeMap::new(),
             addresses: BTreeSet::new(),
@@ -162,13 +162,13 @@ impl Proxy {
     }
 }
 
-impl<'a> Builder<'a> {
+impl Builder<'_> {
     fn run(mut self) {
-        match text(&self.registration["Kind"]) {
-            Some(CONNECT_PROXY) => self.sidecar(),
-            Some(INGRESS_GATEWAY) => self.ingress_gateway(),
-            Some(MESH_GATEWAY) => self.mesh_gateway(),
-            Some(TERMINATING_GATEWAY) => self.terminating_gateway(),
+        match self.settings.registration.kind.as_str() {
+            CONNECT_PROXY => self.sidecar(),
+            INGRESS_GATEWAY => self.ingress_gateway(),
+            MESH_GATEWAY => self.mesh_gateway(),
+            TERMINATING_GATEWAY => self.terminating_gateway(),
             _ => self.is_complete = false,
         }
         if self.is_complete {
@@ -179,11 +179,6 @@ impl<'a> Builder<'a> {
             endpoints::add_relay(&mut self.config.snapshot, *addr);
         }
         self.config.snapshot.is_complete = self.is_complete;
-    }
-
-    /// Returns a key of `Proxy.Config`.
-    fn setting(&self, key: &str) -> &'a Value {
-        &self.registration["Proxy"]["Config"][key]
     }
 
     /// Returns an input without which resources are left out.

@@ -23,6 +23,7 @@ use discovery::{
     links::Link,
     query::AgentApi,
     records::{watch_entry, watch_registration},
+    registration::Registration,
     source::Read,
     subsets::Subsets,
     watch::{Publisher, Watched},
@@ -137,7 +138,7 @@ impl Inputs {
         select_all(self.followed.values_mut().map(|input| input.value.changed())).await;
     }
 
-    pub(crate) fn registration(&mut self, id: &str) -> Option<Arc<Value>> {
+    pub(crate) fn registration(&mut self, id: &str) -> Option<Arc<Registration>> {
         self.get(InputKey::Registration(id.to_owned()), |agent| watch_registration(agent, id))
     }
 
@@ -245,10 +246,13 @@ fn sorted(names: impl IntoIterator<Item = String>) -> Vec<String> {
 
 /// Prefers IPv4, on which most services listen. The last addresses stay after a failure.
 async fn resolve(resolver: HostResolver, host: String, publisher: Publisher<Vec<IpAddr>>) {
-    let (mut ips, mut is_failing) = (Vec::new(), false);
+    let mut ips = Vec::new();
+    let mut is_failing = false;
     loop {
         let resolved = resolver.resolve(&host, 0).await;
-        if let (Err(error), false) = (&resolved, is_failing) {
+        if let Err(error) = &resolved
+            && !is_failing
+        {
             warn!(host, %error, "cannot resolve the address of an instance for Envoy");
         }
         is_failing = resolved.is_err();

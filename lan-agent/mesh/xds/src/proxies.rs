@@ -78,9 +78,12 @@ impl Proxies {
         };
         let proxy = proxy.ok_or_else(|| Status::not_found(unknown()))?;
         let permission = Permission::exact(Resource::Service, Access::Write, &proxy.service);
-        authorizer.require(&permission).map_err(|error| match authorizer.is_checked() {
-            true => denied(error),
-            false => Status::unavailable(error.to_string()),
+        authorizer.require(&permission).map_err(|error| {
+            if authorizer.is_checked() {
+                denied(error)
+            } else {
+                Status::unavailable(error.to_string())
+            }
         })?;
         Ok(proxy)
     }

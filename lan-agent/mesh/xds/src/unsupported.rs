@@ -3,36 +3,36 @@
 //! Registrations and entries with them are stored as before. No Envoy is started with them, because it
 //! would not do what they say: an extension may be all that protects a service.
 
-use api::{
-    config_entry::{access_logs::AccessLogs, effects::PROXY_KEYS},
-    protocol::Protocol,
-};
+use api::{config_entry::effects::PROXY_KEYS, protocol::Protocol};
 use discovery::{
     defaults::Defaults,
-    records::{field, list, text},
+    registration::{Registration, SettingsLayer},
+    tolerant::field,
 };
 use serde_json::Value;
 
+const NO_PEERING: &str = "cluster peering is not supported: use Datacenter";
+
 /// Returns a message for each setting of a proxy that is not supported.
-pub fn settings(registration: &Value, defaults: &Defaults) -> Vec<String> {
-    let proxy = &registration["Proxy"];
-    let mut found = Vec::new();
-    let upstream_config = &defaults.service["UpstreamConfig"];
-    let upstream_defaults =
-        list(&upstream_config["Overrides"]).iter().chain([&upstream_config["Defaults"]]);
-    let places = [("the registration", proxy)]
-        .into_iter()
-        .chain(list(&proxy["Upstreams"]).iter().map(|upstream| ("an upstream", upstream)))
-        .chain([("service-defaults", &defaults.service), ("proxy-defaults", &defaults.global)])
-        .chain(upstream_defaults.map(|upstream| ("UpstreamConfig of service-defaults", upstream)));
-    for (place, object) in places {
-        let reasons = reasons(object).into_iter().chain(reasons(&object["Config"]));
-        found.extend(reasons.map(|(key, reason)| format!("{key} in {place}: {reason}")));
+pub fn settings(registration: &Registration, defaults: &Defaults) -> Vec<String> {
+    let proxy = &registration.proxy;
+    let mut found = of_layer("the registration", &proxy.layer);
+    for upstream in &proxy.upstreams {
+        if !upstream.destination_peer.is_empty() {
+            found.push(format!("DestinationPeer in an upstream: {NO_PEERING}"));
+        }
+        found.extend(of_object("an upstream", &upstream.config.written));
     }
-    let merged = &defaults.apply(registration)["Proxy"];
-    found.extend(AccessLogs::parse(&merged["AccessLogs"]).err().map(|error| error.to_string()));
-    let is_sidecar = text(&proxy["DestinationServiceName"]).is_some();
-    if is_sidecar && merged["Mode"] == "transparent" {
+    found.extend(of_layer("service-defaults", &defaults.service.layer));
+    found.extend(of_layer("proxy-defaults", &defaults.global));
+    let upstream_config = &defaults.service.upstream_config;
+    for upstream in upstream_config.overrides.iter().chain([&upstream_config.defaults]) {
+        found.extend(of_object("UpstreamConfig of service-defaults", &upstream.options.written));
+    }
+    let settings = defaults.apply(registration);
+    found.extend(settings.access_logs.err().map(|error| error.to_string()));
+    let is_sidecar = !proxy.destination_service_name.is_empty();
+    if is_sidecar && settings.is_transparent {
         found.push(
             "Mode: transparent proxy is not supported: use \"direct\", and define upstreams"
                 .to_owned(),
@@ -41,21 +41,29 @@ pub fn settings(registration: &Value, defaults: &Defaults) -> Vec<String> {
     found
 }
 
-fn reasons(object: &Value) -> Vec<(&str, String)> {
+fn of_layer(place: &str, layer: &SettingsLayer) -> Vec<String> {
+    [of_object(place, &layer.written), of_object(place, &layer.config)].concat()
+}
+
+/// Looks at the names of all fields, because raw Envoy configuration has many keys, and only a common pattern.
+fn of_object(place: &str, object: &Value) -> Vec<String> {
     let fields = object.as_object().into_iter().flatten();
     let set = fields.filter(|(_, value)| {
         !value.is_null() && *value != "" && *value != &Value::Array(Vec::new())
     });
-    set.filter_map(|(key, value)| Some((key.as_str(), reason(&key.to_lowercase(), value)?)))
-        .collect()
+    set.filter_map(|(key, value)| {
+        let reason = reason(&key.to_lowercase(), value)?;
+        Some(format!("{key} in {place}: {reason}"))
+    })
+    .collect()
 }
 
 fn reason(key: &str, value: &Value) -> Option<String> {
     match key {
         "protocol" => Protocol::parse(value.as_str()?).err(),
-        "destinationpeer" => Some("cluster peering is not supported: use Datacenter".to_owned()),
+        "destinationpeer" => Some(NO_PEERING.to_owned()),
         "envoyextensions" => {
-            let name = text(field(value, "name")).unwrap_or_default();
+            let name = field(value, "name").as_str().unwrap_or_default();
             Some(format!("extensions such as Lua and Wasm are not supported: remove {name}"))
         }
         _ if PROXY_KEYS.contains(&key) => None,
@@ -74,7 +82,8 @@ mod tests {
 
     fn found(mut proxy: Value, service: Value, global: Value) -> String {
         proxy["DestinationServiceName"] = "web".into();
-        settings(&json!({ "Proxy": proxy }), &Defaults { service, global }).join("; ")
+        let registration = Registration::parse(&json!({ "Proxy": proxy }));
+        settings(&registration, &Defaults::parse(&service, &global)).join("; ")
     }
 
     #[test]

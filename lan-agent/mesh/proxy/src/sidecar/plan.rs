@@ -5,12 +5,9 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use api::gateway_mode::GatewayMode;
 use discovery::{
     instance::HostPort,
-    records::{
-        ExposedPath, LocalTarget, UpstreamName, exposed_paths, list, mesh_addr, milliseconds, text,
-        upstream_addr,
-    },
+    settings::{ExposedPath, LocalTarget, ProxySettings},
+    upstream::{Upstream, UpstreamName, UpstreamOptions},
 };
-use serde_json::Value;
 use tracing::warn;
 
 use crate::inbound::HANDSHAKE_TIMEOUT;
@@ -42,48 +39,47 @@ pub struct PublicListener {
 pub struct UpstreamListener {
     pub(super) addr: SocketAddr,
     pub(super) name: UpstreamName,
-    /// Its object in the registration, or `null`.
-    pub(super) settings: Value,
+    pub(super) options: UpstreamOptions,
+    pub(super) gateway_mode: Option<GatewayMode>,
 }
 
 impl SidecarPlan {
     /// Leaves out, with a warning, what the built-in proxy cannot do.
-    pub(super) fn from_registration(registration: &Value) -> Self {
-        let proxy = &registration["Proxy"];
-        let config = &proxy["Config"];
-        let public = mesh_addr(registration).map(|addr| PublicListener {
+    pub(super) fn from_settings(settings: &ProxySettings) -> Self {
+        let proxy = &settings.registration.proxy;
+        let options = &settings.options;
+        let public = settings.mesh_addr().map(|addr| PublicListener {
             addr,
-            target: LocalTarget::of(proxy),
-            exposed: exposed_paths(registration),
-            handshake_timeout: timeout(&config["handshake_timeout_ms"], HANDSHAKE_TIMEOUT),
-            connect_timeout: timeout(&config["local_connect_timeout_ms"], LOCAL_CONNECT_TIMEOUT),
+            target: settings.local_target(),
+            exposed: settings.exposed_paths(),
+            handshake_timeout: options.handshake_timeout.unwrap_or(HANDSHAKE_TIMEOUT),
+            connect_timeout: options.local_connect_timeout.unwrap_or(LOCAL_CONNECT_TIMEOUT),
         });
         if public.is_none() {
             warn!("not accepting inbound connections: the registration has no Port");
         }
-        let upstreams = list(&proxy["Upstreams"]).iter().filter_map(|upstream| {
-            let name = text(&upstream["DestinationName"])?;
+        let upstreams = proxy.upstreams.iter().filter_map(|upstream| {
+            let name = &upstream.destination_name;
             let listener = UpstreamListener::from_registration(upstream);
             listener.inspect_err(|reason| warn!(upstream = name, reason, "upstream ignored")).ok()
         });
         Self {
-            service: text(&proxy["DestinationServiceName"]).unwrap_or_default().to_owned(),
+            service: proxy.destination_service_name.clone(),
             public,
             upstreams: upstreams.collect(),
-            gateway_mode: GatewayMode::of(proxy),
+            gateway_mode: proxy.layer.gateway_mode,
         }
     }
 }
 
 impl PublicListener {
     pub fn new(addr: SocketAddr, service_addr: HostPort) -> Self {
-        let (handshake_timeout, connect_timeout) = (HANDSHAKE_TIMEOUT, LOCAL_CONNECT_TIMEOUT);
         Self {
             addr,
             target: LocalTarget::Tcp(service_addr),
             exposed: BTreeMap::new(),
-            handshake_timeout,
-            connect_timeout,
+            handshake_timeout: HANDSHAKE_TIMEOUT,
+            connect_timeout: LOCAL_CONNECT_TIMEOUT,
         }
     }
 }
@@ -94,28 +90,29 @@ impl UpstreamListener {
         let query = name.strip_suffix(".query");
         let name = query.or(name.strip_suffix(".service")).unwrap_or(name).to_owned();
         let name = UpstreamName { name, is_query: query.is_some(), dc: None };
-        Self { addr, name, settings: Value::Null }
+        Self { addr, name, options: UpstreamOptions::default(), gateway_mode: None }
     }
 
-    fn from_registration(upstream: &Value) -> Result<Self, &'static str> {
-        let (addr, name) = (upstream_addr(upstream)?, UpstreamName::of(upstream)?);
-        Ok(Self { addr, name, settings: upstream.clone() })
+    fn from_registration(upstream: &Upstream) -> Result<Self, &'static str> {
+        Ok(Self {
+            addr: upstream.bind_addr()?,
+            name: upstream.name()?,
+            options: upstream.config.clone(),
+            gateway_mode: upstream.gateway_mode,
+        })
     }
-}
-
-fn timeout(setting: &Value, default: Duration) -> Duration {
-    milliseconds(setting).unwrap_or(default)
 }
 
 #[cfg(test)]
 mod tests {
+    use discovery::{defaults::Defaults, registration::Registration};
     use serde_json::json;
 
     use super::*;
 
     #[test]
     fn a_registration_sets_listeners_timeouts_and_modes() {
-        let plan = SidecarPlan::from_registration(&json!({
+        let registration = Registration::parse(&json!({
             "Address": "127.0.0.9", "Port": 21000,
             "Proxy": {
                 "DestinationServiceName": "web", "LocalServicePort": 80,
@@ -133,6 +130,7 @@ mod tests {
                 ],
             },
         }));
+        let plan = SidecarPlan::from_settings(&Defaults::default().apply(&registration));
         let service_addr = HostPort { host: "127.0.0.1".to_owned(), port: 80 };
         let public = PublicListener {
             connect_timeout: Duration::from_millis(50),

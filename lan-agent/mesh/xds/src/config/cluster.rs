@@ -14,10 +14,11 @@ use api::protocol::Protocol;
 use discovery::{
     instance::{Instance, InstanceQuery},
     links::Link,
-    records::{LocalTarget, field, number, text},
+    load_balancer::LoadBalancer,
     routing::{self, Gateways, Routing},
+    settings::LocalTarget,
+    upstream::{Limits, PassiveHealthCheck},
 };
-use serde_json::Value;
 
 use super::{
     Builder,
@@ -54,10 +55,9 @@ pub(super) struct ClusterPlan {
     pub(super) security: Security,
     pub(super) protocol: Protocol,
     pub(super) connect_timeout: Duration,
-    /// These three are objects of an upstream or a resolver, or `null`.
-    pub(super) limits: Value,
-    pub(super) passive_health_check: Value,
-    pub(super) load_balancer: Value,
+    pub(super) limits: Option<Limits>,
+    pub(super) passive_health_check: Option<PassiveHealthCheck>,
+    pub(super) load_balancer: LoadBalancer,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -87,9 +87,9 @@ impl ClusterPlan {
             security,
             protocol: Protocol::Tcp,
             connect_timeout: CONNECT_TIMEOUT,
-            limits: Value::Null,
-            passive_health_check: Value::Null,
-            load_balancer: Value::Null,
+            limits: None,
+            passive_health_check: None,
+            load_balancer: LoadBalancer::default(),
         }
     }
 }
@@ -191,13 +191,17 @@ impl Builder<'_> {
         let mut host = |((addr, peer), (weight, name)): ((SocketAddr, Peer), _)| {
             self.addresses.insert(addr);
             let peers = seen.entry(addr).or_default();
-            let address = match (peers.insert(peer.clone()), peers.len()) {
-                (true, 1) => socket_address(addr),
-                (true, _) if self.proxy.has_relays => {
-                    self.proxy.relays.insert(addr);
-                    endpoints::relayed(addr, &peer)
-                }
-                _ => return None,
+            if !peers.insert(peer.clone()) {
+                return None;
+            }
+            // A cluster can have an address only once, so each further peer there needs a relay.
+            let address = if peers.len() == 1 {
+                socket_address(addr)
+            } else if self.proxy.has_relays {
+                self.proxy.relays.insert(addr);
+                endpoints::relayed(addr, &peer)
+            } else {
+                return None;
             };
             Some(Host { address, peer, weight, name })
         };
@@ -210,8 +214,11 @@ impl Builder<'_> {
             r#type: Some(DiscoveryType::Eds.into()),
             eds_cluster_config: Some(EdsClusterConfig { eds_config: from_stream() }),
             connect_timeout: Some(duration(plan.connect_timeout)),
-            circuit_breakers: Some(circuit_breakers(&plan.limits)),
-            outlier_detection: Some(outlier_detection(&plan.passive_health_check, plan.protocol)),
+            circuit_breakers: Some(circuit_breakers(plan.limits.as_ref())),
+            outlier_detection: Some(outlier_detection(
+                plan.passive_health_check.as_ref(),
+                plan.protocol,
+            )),
             common_lb_config: Some(CommonLbConfig {
                 // With 0, Envoy would try no instance at all if it avoids all of them.
                 healthy_panic_threshold: Some(Percent { value: 1.0 }),
@@ -241,7 +248,12 @@ impl Builder<'_> {
                 };
                 let peers = self.proxy.peers.entry(name.to_owned()).or_default();
                 peers.extend(
-                    hosts.iter().flatten().map(|it| &it.peer).filter(|it| *it != usual).cloned(),
+                    hosts
+                        .iter()
+                        .flatten()
+                        .map(|host| &host.peer)
+                        .filter(|peer| *peer != usual)
+                        .cloned(),
                 );
                 cluster.transport_socket = socket(usual);
                 cluster.transport_socket_matches.extend(peers.iter().map(|peer| {
@@ -257,45 +269,44 @@ impl Builder<'_> {
     }
 }
 
-/// Returns a number that is not 0.
-fn setting(object: &Value, name: &str) -> Option<u32> {
-    number(field(object, name)).map(|number| u32::try_from(number).unwrap_or(u32::MAX))
+/// Converts a count for Envoy; `None` for 0, which stands for the default.
+fn count(setting: u64) -> Option<u32> {
+    (setting > 0).then(|| u32::try_from(setting).unwrap_or(u32::MAX))
 }
 
-fn circuit_breakers(limits: &Value) -> CircuitBreakers {
-    let limit = |name| setting(limits, name).or(Some(LIMIT));
+fn circuit_breakers(configured: Option<&Limits>) -> CircuitBreakers {
+    let none = Limits::default();
+    let limits = configured.unwrap_or(&none);
     let thresholds = Thresholds {
-        max_connections: limit("max_connections"),
-        max_pending_requests: limit("max_pending_requests"),
-        max_requests: limit("max_concurrent_requests"),
+        max_connections: count(limits.max_connections).or(Some(LIMIT)),
+        max_pending_requests: count(limits.max_pending_requests).or(Some(LIMIT)),
+        max_requests: count(limits.max_concurrent_requests).or(Some(LIMIT)),
         max_retries: Some(LIMIT),
     };
     CircuitBreakers { thresholds: vec![thresholds] }
 }
 
 /// Responses with errors only count if the upstream has a `passive_health_check`.
-fn outlier_detection(check: &Value, protocol: Protocol) -> OutlierDetection {
-    let time = |name, default| {
-        let value = field(check, name);
-        let time = number(value)
-            .map(Duration::from_nanos)
-            .or_else(|| topology::duration::parse(text(value)?).ok());
-        Some(duration(time.filter(|time| time.as_millis() > 0).unwrap_or(default)))
-    };
-    let percent = |name| field(check, name).as_u64().map(|percent| percent.min(100) as u32);
-    let enforcing = if check.is_null() { 0 } else { 100 };
+fn outlier_detection(
+    configured: Option<&PassiveHealthCheck>,
+    protocol: Protocol,
+) -> OutlierDetection {
+    let none = PassiveHealthCheck::default();
+    let check = configured.unwrap_or(&none);
+    let enforcing = if configured.is_some() { 100 } else { 0 };
+    let ejection_time = check.base_ejection_time.unwrap_or(AVOID_TIME);
     OutlierDetection {
-        consecutive_5xx: setting(check, "consecutive_5xx").or(setting(check, "max_failures")),
-        consecutive_gateway_failure: setting(check, "consecutive_gateway_failure"),
-        enforcing_consecutive_gateway_failure: percent("enforcing_consecutive_gateway_failure"),
-        enforcing_consecutive_5xx: percent("enforcing_consecutive_5xx").or(Some(enforcing)),
-        interval: time("interval", AVOID_CHECK_INTERVAL),
-        base_ejection_time: time("base_ejection_time", AVOID_TIME),
-        max_ejection_time: time("base_ejection_time", AVOID_TIME),
-        max_ejection_percent: percent("max_ejection_percent").or(Some(100)),
+        consecutive_5xx: count(check.consecutive_5xx).or(count(check.max_failures)),
+        consecutive_gateway_failure: count(check.consecutive_gateway_failure),
+        enforcing_consecutive_gateway_failure: check.enforcing_consecutive_gateway_failure,
+        enforcing_consecutive_5xx: check.enforcing_consecutive_5xx.or(Some(enforcing)),
+        interval: Some(duration(check.interval.unwrap_or(AVOID_CHECK_INTERVAL))),
+        base_ejection_time: Some(duration(ejection_time)),
+        max_ejection_time: Some(duration(ejection_time)),
+        max_ejection_percent: check.max_ejection_percent.or(Some(100)),
         split_external_local_origin_errors: true,
         // Requests that time out count, too. For them, the number is the same as with Consul.
-        consecutive_local_origin_failure: setting(check, "max_failures")
+        consecutive_local_origin_failure: count(check.max_failures)
             .or(Some(if protocol.is_http() { 5 } else { 2 })),
         enforcing_success_rate: Some(0),
         enforcing_local_origin_success_rate: Some(0),
@@ -303,27 +314,28 @@ fn outlier_detection(check: &Value, protocol: Protocol) -> OutlierDetection {
 }
 
 /// Returns a cluster with only these settings. Values that Envoy would reject are corrected.
-fn load_balancing(balancer: &Value) -> Cluster {
+fn load_balancing(balancer: &LoadBalancer) -> Cluster {
     let mut cluster = Cluster::default();
-    let policy = match text(&balancer["Policy"]) {
-        Some("least_request") => {
+    let policy = match balancer.policy.as_str() {
+        "least_request" => {
             let choice_count =
-                setting(&balancer["LeastRequestConfig"], "ChoiceCount").map(|it| it.max(2));
+                count(balancer.least_request_config.choice_count).map(|choices| choices.max(2));
             cluster.least_request_lb_config = Some(LeastRequestLbConfig { choice_count });
             LbPolicy::LeastRequest
         }
-        Some("ring_hash") => {
-            let len = |name| number(&balancer["RingHashConfig"][name]);
-            let max = len("MaximumRingSize").unwrap_or(RING_LEN_MAX).min(RING_LEN_MAX);
-            let min = len("MinimumRingSize").unwrap_or(RING_LEN_MIN).min(max);
+        "ring_hash" => {
+            let ring = &balancer.ring_hash_config;
+            let or_default = |len, default| if len == 0 { default } else { len };
+            let max = or_default(ring.maximum_ring_size, RING_LEN_MAX).min(RING_LEN_MAX);
+            let min = or_default(ring.minimum_ring_size, RING_LEN_MIN).min(max);
             cluster.ring_hash_lb_config = Some(RingHashLbConfig {
                 minimum_ring_size: Some(min),
                 maximum_ring_size: Some(max),
             });
             LbPolicy::RingHash
         }
-        Some("maglev") => LbPolicy::Maglev,
-        Some("random") => LbPolicy::Random,
+        "maglev" => LbPolicy::Maglev,
+        "random" => LbPolicy::Random,
         _ => LbPolicy::RoundRobin,
     };
     Cluster { lb_policy: policy.into(), ..cluster }

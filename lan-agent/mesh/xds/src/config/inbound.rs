@@ -10,7 +10,6 @@
 use std::time::Duration;
 
 use api::{http_route::HttpMatch, protocol::Protocol};
-use discovery::records::{milliseconds, number, optional_timeout};
 
 use super::{Builder, allowed_sources, listener, rbac, route, tls};
 use crate::{
@@ -28,12 +27,12 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const RBAC_FILTER: &str = "intentions";
 
 pub(super) struct Inbound<'a> {
-    /// The name of its routes and of its statistics.
+    /// The name of the routes and of the statistics of this destination.
     pub(super) name: &'a str,
     pub(super) service: &'a str,
     pub(super) protocol: Protocol,
     pub(super) cluster: &'a str,
-    /// Empty for all.
+    /// The server names that select this destination; empty to accept any name.
     pub(super) server_names: Vec<String>,
     /// Replaces `local_request_timeout_ms`.
     pub(super) request_timeout: Option<Duration>,
@@ -45,24 +44,25 @@ impl Builder<'_> {
     pub(super) fn inbound_chains(&mut self, inbound: &Inbound<'_>) -> Option<Vec<FilterChain>> {
         let has_leaf = self.add_leaf(inbound.service);
         let rules = self.require(|inputs| inputs.rules(inbound.service)).filter(|_| has_leaf)?;
-        let mut filters =
-            Vec::from_iter(number(self.setting("max_inbound_connections")).map(|max| {
-                listener::filter(&ConnectionLimit {
-                    stat_prefix: inbound.name.to_owned(),
-                    max_connections: Some(max),
-                })
+        let options = &self.settings.options;
+        let mut filters = Vec::new();
+        if options.max_inbound_connections > 0 {
+            filters.push(listener::filter(&ConnectionLimit {
+                stat_prefix: inbound.name.to_owned(),
+                max_connections: Some(options.max_inbound_connections),
             }));
+        }
         let sources = if inbound.protocol.is_http() {
             filters.push(self.inbound_http(inbound, rbac::rules(&rules)));
             vec![(Vec::new(), vec![tls::any_identity()])]
         } else {
             filters.push(self.tcp_filter(inbound.name, inbound.cluster));
-            let named =
-                allowed_sources::by_hint(&rules).into_iter().map(|(hint, it)| (vec![hint], it));
+            let named = allowed_sources::by_hint(&rules)
+                .into_iter()
+                .map(|(hint, identities)| (vec![hint], identities));
             named.chain([(Vec::new(), allowed_sources::matchers(&rules))]).collect()
         };
-        let timeout =
-            milliseconds(self.setting("handshake_timeout_ms")).unwrap_or(HANDSHAKE_TIMEOUT);
+        let timeout = options.handshake_timeout.unwrap_or(HANDSHAKE_TIMEOUT);
         let chain = |(application_protocols, identities)| FilterChain {
             filter_chain_match: Some(FilterChainMatch {
                 server_names: inbound.server_names.clone(),
@@ -76,10 +76,10 @@ impl Builder<'_> {
     }
 
     fn inbound_http(&mut self, inbound: &Inbound<'_>, rules: RbacRules) -> Filter {
-        let timeout = |key| optional_timeout(self.setting(key));
+        let options = &self.settings.options;
         let action = RouteAction {
-            timeout: inbound.request_timeout.or(timeout("local_request_timeout_ms")).map(duration),
-            idle_timeout: timeout("local_idle_timeout_ms").map(duration),
+            timeout: inbound.request_timeout.or(options.local_request_timeout).map(duration),
+            idle_timeout: options.local_idle_timeout.map(duration),
             auto_host_rewrite: inbound.rewrites_host.then_some(true),
             retry_policy: Some(route::retry_policy(&Default::default())),
             ..RouteAction::default()

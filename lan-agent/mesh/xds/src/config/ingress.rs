@@ -6,8 +6,8 @@ use api::{intention::WILDCARD, protocol::Protocol};
 use discovery::{
     chain::ChainQuery,
     ingress_ports::{HEAD_TIMEOUT, HostRoutes, IngressListener, IngressPort},
+    upstream::UpstreamOptions,
 };
-use serde_json::Value;
 
 use super::{Builder, listener, route, tls, upstream::Forwarding};
 use crate::{
@@ -17,7 +17,8 @@ use crate::{
 
 impl Builder<'_> {
     pub(super) fn ingress_gateway(&mut self) {
-        let (name, has_leaf) = (self.service, self.add_leaf(self.service));
+        let name = self.service;
+        let has_leaf = self.add_leaf(name);
         let ports = self.require(|inputs| inputs.ingress_ports(name)).filter(|_| has_leaf);
         for (port, wanted) in ports.iter().flat_map(|ports| ports.iter()) {
             let stat_prefix = format!("ingress_upstream_{port}");
@@ -31,8 +32,9 @@ impl Builder<'_> {
                 }
             };
             let chain = self.ingress_chain(filter, wanted);
-            for addr in listener::gateway_addresses(self.registration, Some(*port)) {
-                let (name, chains) = (format!("ingress:{addr}"), vec![chain.clone()]);
+            for addr in listener::gateway_addresses(self.settings, Some(*port)) {
+                let name = format!("ingress:{addr}");
+                let chains = vec![chain.clone()];
                 let direction = TrafficDirection::Outbound;
                 let ingress = listener::listener(&name, socket_address(addr), direction, chains);
                 self.add_listener(ingress, false);
@@ -111,8 +113,10 @@ impl Builder<'_> {
         }
         let by_name = named.into_iter().map(|service| (format!("{service}.ingress.*"), service));
         let all = by_name.chain(routes.hosts.clone()).filter(|(_, service)| service != WILDCARD);
-        all.filter(|(it, _)| it.matches('*').count() <= 1 && !it.contains(char::is_control))
-            .collect()
+        all.filter(|(domain, _)| {
+            domain.matches('*').count() <= 1 && !domain.contains(char::is_control)
+        })
+        .collect()
     }
 
     fn ingress_upstream(
@@ -121,10 +125,10 @@ impl Builder<'_> {
         protocol: Option<Protocol>,
         wanted: &IngressListener,
     ) -> Option<Forwarding> {
-        let defaults = self.defaults;
         let own = wanted.upstreams.get(&service.to_lowercase()).or(wanted.upstreams.get(WILDCARD));
+        let own_mode = self.settings.registration.proxy.layer.gateway_mode;
         let settings =
-            defaults.upstream(service, &self.registration["Proxy"], own.unwrap_or(&Value::Null));
+            self.defaults.upstream(service, own.unwrap_or(&UpstreamOptions::default()), own_mode);
         self.service_upstream(
             &ChainQuery { service: service.to_owned(), dc: None, protocol },
             &settings,

@@ -9,11 +9,7 @@ use std::{
     time::Duration,
 };
 
-use discovery::{
-    ingress_ports::HEAD_TIMEOUT,
-    records::{field, mesh_addr, number, port, registered_addr, text},
-};
-use serde_json::Value;
+use discovery::{ingress_ports::HEAD_TIMEOUT, settings::ProxySettings};
 
 use super::{Builder, access_log};
 use crate::{
@@ -48,13 +44,14 @@ impl Builder<'_> {
 
     /// Adds the settings that apply to all HTTP listeners of the proxy.
     pub(super) fn http_filter(&self, http: HttpConnectionManager) -> Filter {
-        let headers_kib = number(self.setting("max_request_headers_kb"));
+        let options = &self.settings.options;
+        let headers_kib = options.max_request_headers_kb.min(HEADERS_KIB_MAX) as u32;
         // As with Consul, applications decide which requests are traced.
         let tracing = HttpTracing { random_sampling: Some(Percent { value: 0.0 }) };
         filter(&HttpConnectionManager {
             access_log: self.access_logs.iter().map(access_log::of_filter).collect(),
-            tracing: text(self.setting("envoy_tracing_json")).map(|_| tracing),
-            max_request_headers_kb: headers_kib.map(|it| it.min(HEADERS_KIB_MAX) as u32),
+            tracing: options.envoy_tracing_json.is_string().then_some(tracing),
+            max_request_headers_kb: (headers_kib > 0).then_some(headers_kib),
             ..http
         })
     }
@@ -81,22 +78,22 @@ pub(super) fn listener(
     }
 }
 
-/// `balance` is a setting that may be `exact_balance`.
-pub(super) fn balanced(listener: Listener, balance: &Value) -> Listener {
+/// If `is_exact`, Envoy gives each of its threads the same number of connections of the listener.
+pub(super) fn balanced(listener: Listener, is_exact: bool) -> Listener {
     let exact = || ConnectionBalanceConfig { exact_balance: Some(ExactBalance {}) };
-    Listener { connection_balance_config: (balance == "exact_balance").then(exact), ..listener }
+    Listener { connection_balance_config: is_exact.then(exact), ..listener }
 }
 
 /// Returns the listeners of a gateway that selects a filter chain by the server name. Without a chain,
 /// they close all connections.
 pub(super) fn gateway_listeners(
-    registration: &Value,
+    settings: &ProxySettings,
     mut chains: Vec<FilterChain>,
 ) -> Vec<Listener> {
     if chains.is_empty() {
         chains.push(chain(Vec::new()));
     }
-    let addrs = gateway_addresses(registration, None);
+    let addrs = gateway_addresses(settings, None);
     let address = if addrs.len() == 1 { dual_address } else { socket_address };
     let listen = |addr| {
         let direction = TrafficDirection::Inbound;
@@ -107,33 +104,31 @@ pub(super) fn gateway_listeners(
 
 /// Returns where a gateway listens. `fixed_port` replaces all ports.
 pub(super) fn gateway_addresses(
-    registration: &Value,
+    settings: &ProxySettings,
     fixed_port: Option<u16>,
 ) -> BTreeSet<SocketAddr> {
-    let setting = |name: &str| {
-        let config = &registration["Proxy"]["Config"];
-        let older = &config[format!("envoy_mesh_gateway_{name}")];
-        config.get(format!("envoy_gateway_{name}")).unwrap_or(older)
-    };
-    let is_set = |name| *setting(name) == true || *setting(name) == "true";
-    let mut groups = vec![setting("bind_addresses")];
-    groups.extend(is_set("bind_tagged_addresses").then_some(&registration["TaggedAddresses"]));
-    let named = groups.into_iter().filter_map(|it| it.get(0).unwrap_or(it).as_object()).flatten();
-    let mut addrs: BTreeSet<SocketAddr> = named
-        .filter_map(|(_, addr)| {
-            let ip =
-                text(field(addr, "address")).map_or(Ok(Ipv4Addr::UNSPECIFIED.into()), str::parse);
-            Some(SocketAddr::new(ip.ok()?, fixed_port.or(port(field(addr, "port")))?))
-        })
-        .collect();
-    if !is_set("no_default_bind") {
-        let mut registration = registration.clone();
-        registration["Port"] = fixed_port.or(port(&registration["Port"])).into();
+    let ProxySettings { registration, options, .. } = settings;
+    let tagged = options.gateway_binds_tagged_addresses().then_some(&registration.tagged_addresses);
+    let groups = options.gateway_bind_addresses().into_iter().chain(tagged);
+    let mut addrs = BTreeSet::new();
+    for named in groups.flat_map(|group| group.values()) {
+        let ip = match named.host.as_str() {
+            "" => Ok(Ipv4Addr::UNSPECIFIED.into()),
+            host => host.parse(),
+        };
+        let port = fixed_port.unwrap_or(named.port);
+        if let Ok(ip) = ip
+            && port != 0
+        {
+            addrs.insert(SocketAddr::new(ip, port));
+        }
+    }
+    if options.gateway_binds_registered_address() {
         let is_only_mesh_port = addrs.is_empty() && fixed_port.is_none();
         addrs.extend(if is_only_mesh_port {
-            mesh_addr(&registration)
+            settings.mesh_addr()
         } else {
-            registered_addr(&registration)
+            settings.bind_addr(fixed_port.unwrap_or(registration.port))
         });
     }
     let all = addrs.clone();
@@ -206,7 +201,8 @@ pub(super) fn public_http(stat_prefix: &str, routes: &str) -> HttpConnectionMana
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use discovery::{defaults::Defaults, registration::Registration};
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -215,10 +211,8 @@ mod tests {
         let addrs = |config: Value, port| {
             let tagged = json!({ "wan": { "Address": "127.0.0.3", "Port": 2 }, "dns": { "Address": "gw.example", "Port": 3 } });
             let registration = json!({ "Address": "127.0.0.2", "Port": 1, "TaggedAddresses": tagged, "Proxy": { "Config": config } });
-            gateway_addresses(&registration, port)
-                .iter()
-                .map(|it| format!("{it} "))
-                .collect::<String>()
+            let settings = Defaults::default().apply(&Registration::parse(&registration));
+            gateway_addresses(&settings, port).iter().map(|it| format!("{it} ")).collect::<String>()
         };
         assert_eq!(addrs(json!({}), None), "127.0.0.2:1 ");
         assert_eq!(

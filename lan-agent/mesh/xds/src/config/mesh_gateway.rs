@@ -2,7 +2,7 @@
 //! the gateways of another one. It has no keys.
 
 use api::discovery_chain::server_name;
-use discovery::{instance::Subject, records::milliseconds, routing::SubsetNames};
+use discovery::{instance::Subject, routing::SubsetNames};
 
 use super::{
     Builder,
@@ -15,7 +15,8 @@ impl Builder<'_> {
     pub(super) fn mesh_gateway(&mut self) {
         self.add_local_services();
         let Some(datacenters) = self.require(|inputs| inputs.datacenters()) else { return };
-        let (own_dc, trust_domain) = (self.dc, self.trust_domain);
+        let own_dc = self.dc;
+        let trust_domain = self.trust_domain;
         let domain = |dc: &str| format!("{dc}.internal.{trust_domain}");
         let chain = |dc, filters| {
             listener::for_names(vec![format!("*.{}", domain(dc))], listener::chain(filters))
@@ -28,15 +29,14 @@ impl Builder<'_> {
             let remote = self.tcp_filter(&format!("mesh_gateway_remote.{dc}"), &cluster);
             chains.push(chain(dc, vec![remote]));
         }
-        for gateway in listener::gateway_listeners(self.registration, chains) {
+        for gateway in listener::gateway_listeners(self.settings, chains) {
             self.add_listener(gateway, false);
         }
     }
 
     fn add_local_services(&mut self) {
-        let (services, subsets) =
-            (self.require(|it| it.services()), self.require(|it| it.subsets()));
-        let subsets = subsets.unwrap_or_default();
+        let services = self.require(|inputs| inputs.services());
+        let subsets = self.require(|inputs| inputs.subsets()).unwrap_or_default();
         for service in services.iter().flat_map(|services| services.iter()) {
             for (label, query) in subsets.lookups(Subject::Mesh, service) {
                 let name = server_name(&label, service, self.dc, self.trust_domain);
@@ -49,9 +49,8 @@ impl Builder<'_> {
     }
 
     fn add_transit_cluster(&mut self, name: &str, source: HostSource) -> String {
-        let timeout = milliseconds(self.setting("connect_timeout_ms"));
         let plan = ClusterPlan {
-            connect_timeout: timeout.unwrap_or(CONNECT_TIMEOUT),
+            connect_timeout: self.settings.options.connect_timeout.unwrap_or(CONNECT_TIMEOUT),
             ..ClusterPlan::new(source, Security::Plain)
         };
         self.add_cluster(name, plan).0

@@ -8,8 +8,7 @@ use api::{
         CLIENT_CERT_HEADERS, HeaderChanges, HeaderModifiers, HttpMatch, RouteDestination,
     },
 };
-use discovery::records::{list, text};
-use serde_json::Value;
+use discovery::load_balancer::{HashInput, LoadBalancer};
 
 use super::matcher;
 use crate::{
@@ -95,8 +94,8 @@ pub(super) fn of_chain(route: &Route, splits: &[(&Split, &str)]) -> HttpRoute {
             ClusterWeight { name: (*cluster).to_owned(), weight: Some(split.weight) }
         )
     });
-    let mut policies = splits.iter().map(|(split, _)| list(&split.load_balancer["HashPolicies"]));
-    let policies = policies.find(|policies| !policies.is_empty()).unwrap_or_default();
+    let mut by_split = splits.iter().map(|(split, _)| LoadBalancer::of(split).hash_policies);
+    let policies = by_split.find(|policies| !policies.is_empty()).unwrap_or_default();
     let action = RouteAction {
         cluster: None,
         auto_host_rewrite: None,
@@ -143,25 +142,30 @@ pub(super) fn retry_policy(destination: &RouteDestination) -> RetryPolicy {
 }
 
 /// Returns `None` for a policy that Envoy would reject. Resolvers store them unchecked.
-fn hash_policy(policy: &Value) -> Option<HashPolicy> {
-    let mut hash = HashPolicy { terminal: policy["Terminal"] == true, ..HashPolicy::default() };
-    if policy["SourceIP"] == true {
+fn hash_policy(policy: &HashInput) -> Option<HashPolicy> {
+    let mut hash = HashPolicy { terminal: policy.terminal, ..HashPolicy::default() };
+    if policy.source_ip {
         return Some(HashPolicy {
             connection_properties: Some(HashConnection { source_ip: true }),
             ..hash
         });
     }
-    let name =
-        text(&policy["FieldValue"]).filter(|name| !name.contains(char::is_control))?.to_owned();
-    match text(&policy["Field"])? {
+    let name = policy.field_value.clone();
+    if name.is_empty() || name.contains(char::is_control) {
+        return None;
+    }
+    match policy.field.as_str() {
         "header" => hash.header = Some(HashHeader { header_name: name }),
         "query_parameter" => hash.query_parameter = Some(HashParameter { name }),
         "cookie" => {
-            let config = &policy["CookieConfig"];
-            let ttl = text(&config["TTL"]).and_then(|ttl| topology::duration::parse(ttl).ok());
+            let cookie = &policy.cookie_config;
             // With a lifetime, Envoy sets the cookie; with zero, for the session.
-            let ttl = if config["Session"] == true { Some(Duration::ZERO) } else { ttl };
-            let path = text(&config["Path"]).unwrap_or_default().to_owned();
+            let ttl = if cookie.session {
+                Some(Duration::ZERO)
+            } else {
+                topology::duration::parse(&cookie.ttl).ok()
+            };
+            let path = cookie.path.clone();
             hash.cookie = Some(HashCookie { name, ttl: ttl.map(duration), path });
         }
         _ => return None,

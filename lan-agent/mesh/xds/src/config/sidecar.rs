@@ -6,12 +6,10 @@ use std::net::SocketAddr;
 use api::{http_route::HttpMatch, protocol::Protocol};
 use discovery::{
     chain::ChainQuery,
-    records::{
-        ExposedPath, LocalTarget, UpstreamName, exposed_paths, list, mesh_addr, milliseconds,
-        number, text, upstream_addr,
-    },
+    settings::{ExposedPath, LocalTarget},
+    upstream::{EXACT_BALANCE, Limits, Upstream},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
     Builder, LOCAL_CLUSTER, UPSTREAM_PREFIX,
@@ -30,29 +28,29 @@ const PUBLIC_LISTENER: &str = "public_listener";
 
 impl Builder<'_> {
     pub(super) fn sidecar(&mut self) {
-        let proxy = &self.registration["Proxy"];
+        let settings = self.settings;
         if self.add_leaf(self.service) {
-            list(&proxy["Upstreams"]).iter().for_each(|upstream| self.upstream_listener(upstream));
+            for upstream in &settings.registration.proxy.upstreams {
+                self.upstream_listener(upstream);
+            }
         }
-        let Some(addr) = mesh_addr(self.registration) else { return };
+        let Some(addr) = settings.mesh_addr() else { return };
         self.public_listener(addr);
-        for (addr, paths) in exposed_paths(self.registration) {
+        for (addr, paths) in settings.exposed_paths() {
             self.exposed_listener(addr, paths);
         }
     }
 
     fn public_listener(&mut self, addr: SocketAddr) {
-        let proxy = &self.registration["Proxy"];
-        let setting = |key: &str| &proxy["Config"][key];
-        let protocol =
-            text(setting("protocol")).and_then(|it| Protocol::parse(it).ok()).unwrap_or_default();
-        let source = HostSource::Local(LocalTarget::of(proxy));
-        let connections_max = number(setting("max_inbound_connections"));
+        let options = &self.settings.options;
+        let protocol = options.protocol;
+        let source = HostSource::Local(self.settings.local_target());
+        let limits =
+            Limits { max_connections: options.max_inbound_connections, ..Limits::default() };
         let plan = ClusterPlan {
             protocol,
-            connect_timeout: milliseconds(setting("local_connect_timeout_ms"))
-                .unwrap_or(CONNECT_TIMEOUT),
-            limits: json!({ "max_connections": connections_max }),
+            connect_timeout: options.local_connect_timeout.unwrap_or(CONNECT_TIMEOUT),
+            limits: Some(limits),
             ..ClusterPlan::new(source, Security::Plain)
         };
         let inbound = Inbound {
@@ -65,42 +63,38 @@ impl Builder<'_> {
             rewrites_host: false,
         };
         let Some(chains) = self.inbound_chains(&inbound) else { return };
-        let (name, balance) =
-            (format!("{PUBLIC_LISTENER}:{addr}"), setting("balance_inbound_connections"));
+        let name = format!("{PUBLIC_LISTENER}:{addr}");
         let public =
             listener::listener(&name, dual_address(addr), TrafficDirection::Inbound, chains);
-        self.add_listener(listener::balanced(public, balance), false);
+        let is_exact = options.balance_inbound_connections == EXACT_BALANCE;
+        self.add_listener(listener::balanced(public, is_exact), false);
     }
 
-    fn upstream_listener(&mut self, upstream: &Value) {
-        let found =
-            UpstreamName::of(upstream).and_then(|name| Ok((name, local_address(upstream)?)));
+    fn upstream_listener(&mut self, upstream: &Upstream) {
+        let found = upstream.name().and_then(|name| Ok((name, local_address(upstream)?)));
         let (name, (place, address)) = match found {
             Ok(found) => found,
             Err(reason) => {
-                return self
-                    .config
-                    .unsupported
-                    .push(format!("the upstream {}: {reason}", upstream["DestinationName"]));
+                let quoted = json!(upstream.destination_name);
+                return self.config.unsupported.push(format!("the upstream {quoted}: {reason}"));
             }
         };
-        let defaults = self.defaults;
-        let settings = defaults.upstream(&name.name, &self.registration["Proxy"], upstream);
+        let own_mode =
+            upstream.gateway_mode.or(self.settings.registration.proxy.layer.gateway_mode);
+        let settings = self.defaults.upstream(&name.name, &upstream.config, own_mode);
         let forwarding = if name.is_query {
             Some(self.query_upstream(&name, &settings))
         } else {
             let query = ChainQuery {
                 service: name.name.clone(),
                 dc: name.dc.clone(),
-                protocol: settings.protocol(),
+                protocol: settings.protocol,
             };
             self.service_upstream(&query, &settings)
         };
         let dc = name.dc.as_ref().map_or(self.dc, |dc| dc.as_str());
-        let (key, stat_prefix) = (
-            format!("{UPSTREAM_PREFIX}{place}"),
-            format!("upstream.{}.default.default.{dc}", name.name),
-        );
+        let key = format!("{UPSTREAM_PREFIX}{place}");
+        let stat_prefix = format!("upstream.{}.default.default.{dc}", name.name);
         let filter = match forwarding {
             None => return,
             Some(Forwarding::Tcp(cluster)) => self.tcp_filter(&stat_prefix, &cluster),
@@ -110,10 +104,9 @@ impl Builder<'_> {
                 self.http_filter(listener::http(&stat_prefix, &key))
             }
         };
-        let (chains, balance) =
-            (vec![listener::chain(vec![filter])], settings.get("balance_outbound_connections"));
+        let chains = vec![listener::chain(vec![filter])];
         let local = listener::listener(&key, address, TrafficDirection::Outbound, chains);
-        self.add_listener(listener::balanced(local, balance), false);
+        self.add_listener(listener::balanced(local, settings.has_exact_balance), false);
     }
 
     /// Serves some paths of the service without TLS and intentions, usually for health checks.
@@ -144,13 +137,16 @@ impl Builder<'_> {
 }
 
 /// Returns where an upstream listens, as a text and for Envoy.
-fn local_address(upstream: &Value) -> Result<(String, Address), &'static str> {
-    let Some(path) = text(&upstream["LocalBindSocketPath"]) else {
-        return upstream_addr(upstream).map(|addr| (addr.to_string(), socket_address(addr)));
+fn local_address(upstream: &Upstream) -> Result<(String, Address), &'static str> {
+    let path = &upstream.local_bind_socket_path;
+    if path.is_empty() {
+        return upstream.bind_addr().map(|addr| (addr.to_string(), socket_address(addr)));
+    }
+    let parsed = match upstream.local_bind_socket_mode.as_str() {
+        "" => Ok(0),
+        digits => u32::from_str_radix(digits, 8),
     };
-    let mode =
-        text(&upstream["LocalBindSocketMode"]).map_or(Ok(0), |mode| u32::from_str_radix(mode, 8));
-    let mode = mode
+    let mode = parsed
         .ok()
         .filter(|mode| *mode <= 0o777)
         .ok_or("its LocalBindSocketMode is no octal mode")?;

@@ -2,13 +2,7 @@
 //! selects the service and its subset.
 
 use api::protocol::Protocol;
-use discovery::{
-    chain::ChainQuery,
-    instance::Subject,
-    links::Link,
-    records::{list, milliseconds, text},
-    routing::SubsetNames,
-};
+use discovery::{chain::ChainQuery, instance::Subject, links::Link, routing::SubsetNames};
 
 use super::{
     Builder,
@@ -22,17 +16,17 @@ use crate::messages::FilterChain;
 impl Builder<'_> {
     pub(super) fn terminating_gateway(&mut self) {
         let name = self.service;
-        let named = list(&self.registration["Proxy"]["LinkedServices"]).iter().filter_map(text);
-        let named: Vec<_> = named.map(str::to_owned).collect();
-        let Some(links) = self.require(|inputs| inputs.links(name, &named)) else { return };
+        let named = &self.settings.registration.proxy.linked_services;
+        let Some(links) = self.require(|inputs| inputs.links(name, named)) else { return };
         let mut distinct = links.to_vec();
         distinct.sort_by_key(|link| link.service.to_lowercase());
         distinct.dedup_by_key(|link| link.service.to_lowercase());
         // A service that the token may not represent must not hold up the intentions of the others.
-        distinct.retain(|link| self.proxy.inputs.leaf(&link.service).is_none_or(|it| it.is_some()));
+        distinct
+            .retain(|link| self.proxy.inputs.leaf(&link.service).is_none_or(|leaf| leaf.is_some()));
         let chains =
             distinct.iter().filter_map(|link| self.linked_chains(link)).flatten().collect();
-        for gateway in listener::gateway_listeners(self.registration, chains) {
+        for gateway in listener::gateway_listeners(self.settings, chains) {
             self.add_listener(gateway, !self.is_complete);
         }
     }
@@ -45,7 +39,8 @@ impl Builder<'_> {
             self.require(|inputs| inputs.chain(&query))
         });
         let subsets = self.require(|inputs| inputs.subsets())?;
-        let (protocol, resolved) = (whole?.protocol, resolved?);
+        let protocol = whole?.protocol;
+        let resolved = resolved?;
         let route = resolved.routes.first()?;
         let split = route.splits.first()?;
         let mut chains = Vec::new();
@@ -53,7 +48,10 @@ impl Builder<'_> {
             let source = HostSource::Lookup(query, self.routing(None, SubsetNames::default()));
             let plan = ClusterPlan {
                 protocol,
-                connect_timeout: milliseconds(self.setting("connect_timeout_ms"))
+                connect_timeout: self
+                    .settings
+                    .options
+                    .connect_timeout
                     .unwrap_or(split.target.connect_timeout),
                 ..ClusterPlan::new(source, Security::External(link.clone()))
             };

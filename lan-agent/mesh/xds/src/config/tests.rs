@@ -11,11 +11,12 @@ use api::{
 };
 use discovery::{
     query::AgentApi,
-    source::{Read, Reply, Source},
+    registration::Registration,
+    source::{Body, Read, Reply, Source},
 };
 use futures::future::BoxFuture;
 use prost::Message;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::{
@@ -42,7 +43,7 @@ impl Source for FixedAgent {
         read: &'a Read,
         _: Option<u64>,
     ) -> BoxFuture<'a, anyhow::Result<Reply>> {
-        let body = Ok(self.answer(read).to_string().into());
+        let body = Ok(Body::Json(self.answer(read).to_string().into()));
         Box::pin(async {
             Ok(Reply {
                 body,
@@ -116,10 +117,9 @@ impl FixedAgent {
     }
 
     fn bootstrap(&self) -> Value {
-        let defaults =
-            Defaults { service: Value::Null, global: self.entry("proxy-defaults", "global") };
+        let defaults = Defaults::parse(&Value::Null, &self.entry("proxy-defaults", "global"));
         let bootstrap = Bootstrap {
-            registration: &defaults.apply(&registration(CONNECT_PROXY)),
+            settings: &defaults.apply(&Registration::parse(&registration(CONNECT_PROXY))),
             environment: &[("HOST_IP".to_owned(), "127.0.0.9".to_owned())].into(),
             agent: AgentAddress::Unix("/agent".to_owned()),
             tls: None,

@@ -10,12 +10,11 @@ use api::{
 };
 use discovery::{
     chain::{ChainQuery, subset_names},
-    defaults::UpstreamSettings,
     instance::InstanceQuery,
-    records::UpstreamName,
+    load_balancer::LoadBalancer,
     routing::{Routing, SubsetNames},
+    upstream::{UpstreamName, UpstreamSettings},
 };
-use serde_json::Value;
 
 use super::{
     Builder,
@@ -27,7 +26,7 @@ use crate::messages::{HttpRoute, RouteAction};
 
 /// Where the traffic of an upstream goes.
 pub(super) enum Forwarding {
-    /// To this cluster.
+    /// Connections go to the cluster with this name.
     Tcp(String),
     Http(Vec<HttpRoute>),
 }
@@ -37,7 +36,7 @@ impl Builder<'_> {
     pub(super) fn service_upstream(
         &mut self,
         query: &ChainQuery,
-        settings: &UpstreamSettings<'_>,
+        settings: &UpstreamSettings,
     ) -> Option<Forwarding> {
         let chain = self.require(|inputs| inputs.chain(query))?;
         let mut clusters = BTreeMap::new();
@@ -63,17 +62,17 @@ impl Builder<'_> {
     pub(super) fn query_upstream(
         &mut self,
         UpstreamName { name, dc, .. }: &UpstreamName,
-        settings: &UpstreamSettings<'_>,
+        settings: &UpstreamSettings,
     ) -> Forwarding {
-        let mode = settings.gateway_mode.or(GatewayMode::of(&self.defaults.global));
+        let mode = settings.gateway_mode.or(self.defaults.global.gateway_mode);
         let routing = self.routing(mode, SubsetNames::default());
         let query = InstanceQuery::prepared(name, dc.as_ref(), routing.mode);
         let source = HostSource::Lookup(query, routing);
         let dc = dc.as_ref().map_or(self.dc, |dc| dc.as_str());
-        let protocol = settings.protocol().unwrap_or(Protocol::Tcp);
+        let protocol = settings.protocol.unwrap_or(Protocol::Tcp);
         let plan = ClusterPlan {
             protocol,
-            connect_timeout: settings.connect_timeout().unwrap_or(CONNECT_TIMEOUT),
+            connect_timeout: settings.connect_timeout.unwrap_or(CONNECT_TIMEOUT),
             ..mesh_plan(source, Peer::new(name, dc, ""), settings)
         };
         let (cluster, _) =
@@ -94,7 +93,7 @@ impl Builder<'_> {
         &self,
         query: &ChainQuery,
         split: &Split,
-        settings: &UpstreamSettings<'_>,
+        settings: &UpstreamSettings,
     ) -> ClusterPlan {
         let target = &split.target;
         let routing =
@@ -102,8 +101,8 @@ impl Builder<'_> {
         let source = HostSource::Lookup(query.instances(split, &routing), routing);
         ClusterPlan {
             protocol: target.protocol,
-            connect_timeout: settings.connect_timeout().unwrap_or(target.connect_timeout),
-            load_balancer: split.load_balancer.clone(),
+            connect_timeout: settings.connect_timeout.unwrap_or(target.connect_timeout),
+            load_balancer: LoadBalancer::of(split),
             ..mesh_plan(
                 source,
                 Peer::new(&target.service, target.datacenter.as_str(), ""),
@@ -113,10 +112,10 @@ impl Builder<'_> {
     }
 }
 
-fn mesh_plan(source: HostSource, peer: Peer, settings: &UpstreamSettings<'_>) -> ClusterPlan {
+fn mesh_plan(source: HostSource, peer: Peer, settings: &UpstreamSettings) -> ClusterPlan {
     ClusterPlan {
-        limits: Value::clone(settings.get("limits")),
-        passive_health_check: Value::clone(settings.get("passive_health_check")),
+        limits: settings.limits.clone(),
+        passive_health_check: settings.passive_health_check.clone(),
         ..ClusterPlan::new(source, Security::Mesh(peer))
     }
 }

@@ -284,6 +284,35 @@ def annotations() -> str:
     return "mistakes are explained; undrainable Services, node ports and load balancers work"
 
 
+def teams() -> str:
+    """A Service of another namespace, in another cluster, takes the name of `solo`."""
+    DC1.create_service("solo", {"selector": "app=web"})
+    DC2.deploy("replicas=1", namespace="other")
+    DC2.create_service("mine", {"selector": "app=web", "name": "solo"}, "other")
+    # The standby instances are looked up once a minute.
+    finding = "solo-cannot-be-drained-in-dc1"
+    wait_for("the finding", lambda: finding in shell("causeway federation ready dc1", 2), seconds=120, interval=2)
+    DC1.expect_event("solo", "InstanceRejected", "namespace other")
+    policy = '{"Datacenters": ["dc2", "dc1", "dc9"], "Weights": {"dc1": 0, "dc2": 100}, "HoldDown": "1s"}'
+    DC2.kubectl(f"-n other annotate service mine causeway/policy='{policy}'")
+    DC2.expect_event("mine", "PolicyNotApplied", "names dc9")
+    DC1.expect_event("solo", "PolicyNotApplied", "other/mine in dc2")
+    assert {fetch(DC1.url("solo")) for _ in range(10)} == {"dc1"}
+
+    DC1.kubectl("annotate service solo causeway/namespaces=other")
+    wait_for("the trusted pods", lambda: fetch(DC1.url("solo")) == "dc2")
+    wait_for("the end of the finding", lambda: not any("cannot-be-drained" in name for name in DC1.instances()))
+    # The new leader needs the last valid annotations to move the traffic back.
+    DC1.kubectl("annotate service solo causeway/wan=nodeport")
+    DC1.kubectl("-n causeway delete pods -l app.kubernetes.io/component=controller")
+    DC2.kubectl("delete namespace other")
+    wait_for("the return", lambda: fetch(DC1.url("solo")) == "dc1")
+    DC1.kubectl("delete service solo")
+    settle()
+    wait_for("the readiness", lambda: shell("causeway federation drain -dry-run -expires=1h dc1"))
+    return "pods and policies of other namespaces are reported before a failover, and get no traffic"
+
+
 def one_of_30() -> str:
     # Thirty pods with the usual request would not fit on the node.
     DC1.deploy("cpu=10m")
@@ -339,7 +368,20 @@ def scale() -> str:
     )
 
 
-SCENARIOS = (chart, zones, quick_start, install, failover, drain, upgrade, restarts, annotations, one_of_30, scale)
+SCENARIOS = (
+    chart,
+    zones,
+    quick_start,
+    install,
+    failover,
+    drain,
+    upgrade,
+    restarts,
+    annotations,
+    teams,
+    one_of_30,
+    scale,
+)
 
 if __name__ == "__main__":
     main()

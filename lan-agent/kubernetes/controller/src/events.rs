@@ -53,6 +53,12 @@ impl Events {
         self.publish(view, EventType::Normal, reason, note);
     }
 
+    /// Reports a problem once. To count in the metrics until it is gone, a problem needs [`Self::warnings`].
+    pub(crate) fn warn(&self, view: &ServiceView, reason: &str, note: &str) {
+        warn!(service = %view.key, reason, "{note}");
+        self.publish(view, EventType::Warning, reason, note);
+    }
+
     pub(crate) fn warnings(&self, reason: &'static str) -> Warnings {
         Warnings { events: self.clone(), reason, notes: Vec::new() }
     }
@@ -85,8 +91,7 @@ impl Warnings {
     pub(crate) fn set(&mut self, view: &ServiceView, notes: impl IntoIterator<Item = String>) {
         let notes = Vec::from_iter(notes);
         for note in notes.iter().filter(|note| !self.notes.contains(note)) {
-            warn!(service = %view.key, reason = self.reason, "{note}");
-            self.events.publish(view, EventType::Warning, self.reason, note);
+            self.events.warn(view, self.reason, note);
         }
         self.events.metrics.warnings.fetch_add(notes.len(), Relaxed);
         self.events.metrics.warnings.fetch_sub(self.notes.len(), Relaxed);

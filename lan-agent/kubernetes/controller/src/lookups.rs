@@ -11,7 +11,7 @@ use futures::future::join_all;
 use serde::de::IgnoredAny;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tracing::warn;
 
@@ -30,6 +30,12 @@ const EMPTY_ANSWER_DELAY: Duration = Duration::from_secs(20);
 /// The servers remember a lookup for an hour.
 const TAG_LOOKUP_INTERVAL: Duration = Duration::from_secs(600);
 
+/// How often the standby instances are looked up. A blocking query would double the connections.
+const STANDBY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The same after the start, after a failure, and while a rejection blocks drains.
+const STANDBY_RETRY: Duration = Duration::from_secs(5);
+
 /// Starts over whenever an export has succeeded. An answer from before the first export would lack the
 /// local pods, and cause a failover.
 pub(crate) async fn run(
@@ -47,6 +53,39 @@ pub(crate) async fn run(
         tokio::select! {
             _ = join_all(lookups), if !names.is_empty() => {}
             changed = exported.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+/// Looks up regularly which instances would answer next. While a lookup fails, its last answer stays.
+pub(crate) async fn follow_standby(
+    context: &Context,
+    mut exported: watch::Receiver<Arc<ServiceView>>,
+    standby: watch::Sender<Answers>,
+) {
+    loop {
+        sleep(STANDBY_RETRY).await;
+        let view = Arc::clone(&exported.borrow_and_update());
+        let names = view.names();
+        standby.send_if_modified(|all| {
+            let before = all.len();
+            all.retain(|name, _| names.contains(name));
+            all.len() != before
+        });
+        let mut is_settled = !view.rejects_takeover;
+        for name in names {
+            let path = format!("/v1/health/service/{name}?passing&standby&stale");
+            match context.causeway.get::<Vec<Entry>>(&path).await {
+                Ok(Indexed { value, .. }) => {
+                    standby.send_if_modified(|all| all.insert(name, value.clone()) != Some(value));
+                }
+                // `follow` reports servers that do not respond.
+                Err(_) => is_settled = false,
+            }
+        }
+        if is_settled {
+            // A new export may have other names.
+            let _ = timeout(STANDBY_INTERVAL - STANDBY_RETRY, exported.changed()).await;
         }
     }
 }

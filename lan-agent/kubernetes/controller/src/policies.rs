@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use decisions::{
     names::ObjectKey,
-    policy::{self, PolicyWrite, Resolver, WantedPolicies, WantedPolicy},
+    policy::{self, PolicyError, PolicyWrite, Resolver, WantedPolicies, WantedPolicy},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -15,10 +15,13 @@ use tokio::{
 };
 use tracing::warn;
 
-use crate::{context::Context, error::Result};
+use crate::{causeway::Causeway, context::Context, error::Result};
 
 /// How soon a failed write is repeated, and a resolver that another cluster has deleted is replaced.
 const INTERVAL: Duration = Duration::from_secs(10);
+
+/// Limits the rate of comparisons while many Services are created.
+const INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 pub(crate) type PolicyWarnings = BTreeMap<ObjectKey, Vec<String>>;
 
@@ -35,6 +38,7 @@ pub(crate) async fn run(
             }
             Err(error) => warn!(%error, "cannot read the resolvers"),
         }
+        sleep(INTERVAL_MIN).await;
         tokio::select! {
             Ok(()) = wanted.changed() => {}
             () = sleep(INTERVAL) => {}
@@ -55,34 +59,38 @@ async fn reconcile(
         }
     }
     let by_name: BTreeMap<_, _> = resolvers.iter().map(|it| (it.name.to_lowercase(), it)).collect();
+    let datacenters: Vec<String> = causeway.get("/v1/catalog/datacenters").await?.value;
     let mut warnings = PolicyWarnings::new();
     for (key, policy) in wanted {
-        let WantedPolicy::Policy { names, text } = policy else { continue };
-        let mut report = |cause: String| {
-            warnings
-                .entry(key.clone())
-                .or_insert(vec![format!("causeway/policy is not applied: {cause}")]);
-        };
+        let WantedPolicy::Known { names, namespaces, text } = policy else { continue };
+        let mut warning = None;
         for name in names {
-            let (path, entry) = match policy::decide(
-                &rules.datacenter,
-                key,
-                name,
-                text,
-                by_name.get(name).copied(),
-            ) {
-                Ok(Some(PolicyWrite::Create(entry))) => ("/v1/config?cas=0", entry),
-                Ok(Some(PolicyWrite::Update(entry))) => ("/v1/config", entry),
-                Ok(None) => continue,
-                Err(error) => {
-                    report(error.to_string());
-                    continue;
-                }
-            };
-            if let Err(error) = causeway.put(path, &entry).await {
-                report(error.to_string());
+            let existing = by_name.get(name).copied();
+            warning = warning.or_else(|| existing?.foreign_origin(&rules.datacenter, namespaces));
+            let Some(text) = text else { continue };
+            let decision = policy::decide(&rules.datacenter, key, name, text, existing);
+            if let Err(cause) = write(causeway, decision).await {
+                warning.get_or_insert(format!("causeway/policy is not applied: {cause}"));
             }
+        }
+        if let Some(warning) =
+            warning.or_else(|| policy::unknown_datacenter(text.as_ref()?, &datacenters))
+        {
+            warnings.insert(key.clone(), vec![warning]);
         }
     }
     Ok(warnings)
+}
+
+/// Returns the cause if the policy is not applied.
+async fn write(
+    causeway: &Causeway,
+    decision: std::result::Result<Option<PolicyWrite>, PolicyError>,
+) -> std::result::Result<(), String> {
+    let (path, entry) = match decision.map_err(|error| error.to_string())? {
+        Some(PolicyWrite::Create(entry)) => ("/v1/config?cas=0", entry),
+        Some(PolicyWrite::Update(entry)) => ("/v1/config", entry),
+        None => return Ok(()),
+    };
+    causeway.put(path, &entry).await.map_err(|error| error.to_string())
 }

@@ -1,14 +1,15 @@
 //! The task of one Service: exports its pods, follows its lookups, and routes its traffic.
 //!
-//! The three parts run side by side. So imports continue while the catalog cannot be written, and a
+//! The parts run side by side. So imports continue while the catalog cannot be written, and a
 //! new Service gets its selector while the Causeway servers are down.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, mem, sync::Arc};
 
 use decisions::{
     export::{self, Instances},
     import::{self, Answers, Import},
-    names, routing,
+    names::{self, ObjectKey},
+    routing,
     view::ServiceView,
 };
 use tokio::{sync::watch, time::Instant};
@@ -44,16 +45,20 @@ pub(crate) async fn run(
 ) {
     let (exported_sender, exported) = watch::channel(Arc::default());
     let (answers_sender, answers) = watch::channel(Answers::new());
+    let (standby_sender, standby) = watch::channel(Answers::new());
+    let (takeover_sender, rejects_takeover) = watch::channel(false);
     tokio::select! {
-        () = export(&context, input.clone(), exported_sender, is_clean) => {}
-        () = lookups::run(&context, exported, answers_sender) => {}
-        () = route(&context, input, answers) => {}
+        () = export(&context, input.clone(), rejects_takeover, exported_sender, is_clean) => {}
+        () = lookups::run(&context, exported.clone(), answers_sender) => {}
+        () = lookups::follow_standby(&context, exported, standby_sender) => {}
+        () = route(&context, input, answers, standby, takeover_sender) => {}
     }
 }
 
 async fn export(
     context: &Context,
     mut input: watch::Receiver<Input>,
+    mut rejects_takeover: watch::Receiver<bool>,
     exported: watch::Sender<Arc<ServiceView>>,
     is_clean: watch::Sender<bool>,
 ) {
@@ -61,18 +66,19 @@ async fn export(
     let mut warnings = context.events.warnings("ExportFailed");
     let mut backoff = Backoff::default();
     loop {
-        let Input { view, snapshot, .. } = input.borrow_and_update().clone();
-        if let Some((snapshot, wanted)) =
-            snapshot.zip(export::decide(&view, &context.rules.datacenter))
-        {
-            if registration.known_at.is_none_or(|time| time < snapshot.begun_at) {
-                registration.instances =
-                    snapshot.catalog.get(&view.key).cloned().unwrap_or_default();
-                registration.known_at = Some(snapshot.begun_at);
-            }
+        let Input { mut view, snapshot, .. } = input.borrow_and_update().clone();
+        if *rejects_takeover.borrow_and_update() {
+            Arc::make_mut(&mut view).rejects_takeover = true;
+        }
+        let wanted = snapshot.and_then(|snapshot| {
+            registration.compare_with(&snapshot, &view.key);
+            export::decide(&view, &context.rules.datacenter, &registration.instances)
+        });
+        if let Some(wanted) = wanted {
             is_clean.send_replace(false);
             let is_new = registration.instances != wanted.instances
-                || exported.borrow().names() != view.names();
+                || exported.borrow().names() != view.names()
+                || exported.borrow().rejects_takeover != view.rejects_takeover;
             let result = Box::pin(registration.update(context, wanted.instances)).await;
             is_clean.send_replace(registration.instances.is_empty());
             backoff.record(&result);
@@ -87,12 +93,21 @@ async fn export(
         }
         tokio::select! {
             changed = input.changed() => if changed.is_err() { return },
+            Ok(()) = rejects_takeover.changed() => {}
             () = backoff.wait() => {}
         }
     }
 }
 
 impl Registration {
+    /// Adopts what the catalog has, unless a write has ended since the snapshot was begun.
+    fn compare_with(&mut self, snapshot: &Snapshot, key: &ObjectKey) {
+        if self.known_at.is_none_or(|time| time < snapshot.begun_at) {
+            self.instances = snapshot.catalog.get(key).cloned().unwrap_or_default();
+            self.known_at = Some(snapshot.begun_at);
+        }
+    }
+
     async fn update(&mut self, context: &Context, wanted: Instances) -> Result<()> {
         let node = names::catalog_node(&context.rules.datacenter);
         for operations in export::transactions(&node, &self.instances, &wanted) {
@@ -112,6 +127,8 @@ async fn route(
     context: &Context,
     mut input: watch::Receiver<Input>,
     mut answers: watch::Receiver<Answers>,
+    mut standby: watch::Receiver<Answers>,
+    rejects_takeover: watch::Sender<bool>,
 ) {
     let [mut settings, mut policy, mut rejections, mut failures] =
         ["Misconfigured", "PolicyNotApplied", "InstanceRejected", "UpdateFailed"]
@@ -126,7 +143,13 @@ async fn route(
         settings.set(&view, view.warnings.clone());
         policy.set(&view, policy_warnings);
         if let Some(import) = import {
-            rejections.set(&view, import.warnings.into_values());
+            let mut outlook =
+                import::outlook(&view, &answers.borrow(), &standby.borrow(), &context.rules);
+            rejects_takeover.send_if_modified(|rejects| {
+                mem::replace(rejects, outlook.rejects_takeover) != outlook.rejects_takeover
+            });
+            outlook.warnings.extend(import.warnings);
+            rejections.set(&view, outlook.warnings.into_values());
             if result.is_ok() && import.remote_datacenters != reported {
                 reported = import.remote_datacenters;
                 report_move(context, &view, &reported);
@@ -137,6 +160,7 @@ async fn route(
         tokio::select! {
             changed = input.changed() => if changed.is_err() { return },
             Ok(()) = answers.changed() => {}
+            Ok(()) = standby.changed() => {}
             () = backoff.wait() => {}
         }
     }
@@ -151,10 +175,20 @@ async fn write(context: &Context, view: &ServiceView, import: Option<&Import>) -
 }
 
 fn report_move(context: &Context, view: &ServiceView, remote: &BTreeSet<String>) {
-    if remote.is_empty() {
-        context.events.inform(view, "Returned", "traffic no longer goes to other datacenters");
-    } else {
+    let (ready, all) = view.count_pods();
+    if !remote.is_empty() {
         let names = Vec::from_iter(remote.iter().cloned()).join(", ");
-        context.events.inform(view, "FailedOver", &format!("traffic goes to {names}"));
+        let note = format!(
+            "traffic goes to {names}; {ready} of {all} local pods are ready, and `causeway failover status` has the reason"
+        );
+        context.events.inform(view, "FailedOver", &note);
+    } else if ready == 0 && view.active().is_some() {
+        context.events.warn(
+            view,
+            "Unavailable",
+            "no local pod is ready, and no other datacenter can take the traffic",
+        );
+    } else {
+        context.events.inform(view, "Returned", "traffic no longer goes to other datacenters");
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! A list replaces the cache only when it is complete, so a broken watch never looks like a deletion.
 //! A name belongs to the first Service that uses it, so nobody can take over another team's name.
+//! Deleting and creating a Service is routine, so a name does not pass to a waiting Service of another
+//! namespace either, unless the annotations of that Service change.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +15,7 @@ use crate::{
     companions,
     export::Catalog,
     names::{COMPANION_LABEL, ObjectKey, SERVICE_NAME_LABEL},
-    objects::{EndpointSlice, Node, Service, ServiceKind},
+    objects::{EndpointSlice, Labels, Node, Service, ServiceKind},
     settings::{self, Settings},
     view::{Mode, ServiceView},
 };
@@ -35,6 +37,27 @@ pub enum Scope {
     Nothing,
 }
 
+impl NameConflict {
+    fn is_across_namespaces(&self, claimant: &ObjectKey) -> bool {
+        self.owner.as_ref().is_some_and(|owner| owner.namespace != claimant.namespace)
+    }
+
+    fn advice(&self) -> String {
+        let owner = self.owner.as_ref().map_or("the servers".to_owned(), ToString::to_string);
+        format!("the name {} belongs to {owner}: choose another one with causeway/name", self.name)
+    }
+}
+
+impl Scope {
+    fn contains(&self, namespace: &String) -> bool {
+        match self {
+            Scope::All => true,
+            Scope::Namespaces(listed) => listed.contains(namespace),
+            Scope::Nothing => false,
+        }
+    }
+}
+
 /// Its methods `update_*` return the Services whose view may have changed.
 #[derive(Debug, Default)]
 pub struct Cluster {
@@ -47,7 +70,16 @@ pub struct Cluster {
     last_valid: BTreeMap<ObjectKey, Settings>,
     name_owners: BTreeMap<String, ObjectKey>,
     owned_names: BTreeMap<ObjectKey, Vec<String>>,
+    /// Services that have asked for a name of another namespace, with their annotations at that time.
+    claimants: BTreeMap<ObjectKey, (Labels, NameConflict)>,
     are_names_restored: bool,
+}
+
+#[derive(Debug)]
+struct NameConflict {
+    name: String,
+    /// `None` for the name of the servers.
+    owner: Option<ObjectKey>,
 }
 
 impl Cluster {
@@ -139,6 +171,7 @@ impl Cluster {
             local: find(&companions::local_name(key)),
             wan: find(&companions::wan_name(key)),
             slices: self.slices_of(key).collect(),
+            is_in_scope: self.scope.contains(&key.namespace),
             ..ServiceView::default()
         };
         self.decide_mode(&mut view);
@@ -156,26 +189,35 @@ impl Cluster {
 
     fn decide_mode(&mut self, view: &mut ServiceView) {
         let last_valid = self.last_valid.remove(&view.key);
+        let earlier_claim = self.claimants.remove(&view.key);
         let service =
             view.service.clone().filter(|it| it.metadata.label(COMPANION_LABEL).is_none());
         let Some(service) = service else { return };
         let settings = Settings::parse(&service).unwrap_or_else(|error| {
             view.warnings.push(error.to_string());
-            if self.scope != Scope::Nothing {
+            if view.is_in_scope {
                 view.mode = Mode::Frozen;
             }
-            last_valid
+            last_valid.or_else(|| companions::last_valid(&service, view.local.as_ref()?))
         });
         let Some(settings) = settings else { return };
         self.last_valid.insert(view.key.clone(), settings.clone());
         view.warnings.extend(settings::warnings(&service));
-        let conflict = self.name_conflict(view, &service, &settings);
+        let unchanged_claim =
+            earlier_claim.filter(|(annotations, _)| *annotations == settings.annotations);
+        let conflict = self
+            .name_conflict(view, &service, &settings)
+            .or(unchanged_claim.map(|(_, conflict)| conflict));
         if conflict.is_some() && !self.are_names_restored && self.scope != Scope::Nothing {
             // The catalog may still show that the name belongs to this Service.
             view.mode = Mode::Frozen;
             return;
         }
-        let refusal = self.refusal(view, &settings).or(conflict);
+        let refusal = self.refusal(view, &settings).or(conflict.as_ref().map(NameConflict::advice));
+        if let Some(conflict) = conflict.filter(|conflict| conflict.is_across_namespaces(&view.key))
+        {
+            self.claimants.insert(view.key.clone(), (settings.annotations.clone(), conflict));
+        }
         view.mode = if refusal.is_some() || self.scope == Scope::Nothing {
             settings.selector.map_or(Mode::Released, Mode::LocalOnly)
         } else {
@@ -185,8 +227,7 @@ impl Cluster {
     }
 
     fn refusal(&self, view: &ServiceView, settings: &Settings) -> Option<String> {
-        if matches!(&self.scope, Scope::Namespaces(listed) if !listed.contains(&view.key.namespace))
-        {
+        if !view.is_in_scope && self.scope != Scope::Nothing {
             return Some("its namespace is not allowed: add it to controller.namespaces".into());
         }
         let local = view.local.iter().filter(|_| settings.selector.is_some());
@@ -203,15 +244,13 @@ impl Cluster {
         view: &ServiceView,
         service: &Service,
         settings: &Settings,
-    ) -> Option<String> {
+    ) -> Option<NameConflict> {
         settings.ports(service).into_iter().find_map(|(name, _)| {
-            let owner = match name.as_str() {
-                "consul" => "the servers".to_owned(),
-                _ => self.name_owners.get(&name).filter(|owner| **owner != view.key)?.to_string(),
-            };
-            Some(format!(
-                "the name {name} belongs to {owner}: choose another one with causeway/name"
-            ))
+            if name == "consul" {
+                return Some(NameConflict { name, owner: None });
+            }
+            let owner = self.name_owners.get(&name).filter(|owner| **owner != view.key)?;
+            Some(NameConflict { name, owner: Some(owner.clone()) })
         })
     }
 

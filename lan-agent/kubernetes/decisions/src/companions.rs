@@ -13,6 +13,9 @@ use crate::{
 /// A hash of the companion's other annotations, which are not cached.
 const FINGERPRINT_ANNOTATION: &str = "causeway/fingerprint";
 
+/// On `NAME-local`: the last valid annotations of the Service as JSON, so that they survive a restart.
+const LAST_VALID_ANNOTATION: &str = "causeway/last-valid";
+
 pub fn local_name(key: &ObjectKey) -> String {
     names::with_suffix(&key.name, "local")
 }
@@ -25,7 +28,18 @@ pub fn local(service: &Service, settings: &Settings) -> Option<Service> {
     settings.selector.as_ref()?;
     let mut local = companion(service, settings, local_name(&service.metadata.key()));
     local.spec.cluster_ip = "None".into();
+    let last_valid = serde_json::json!(settings.annotations).to_string();
+    local.metadata.annotations.insert(LAST_VALID_ANNOTATION.into(), last_valid);
     Some(local)
+}
+
+/// Returns the settings that are stored on the companion `local`. They are parsed like new ones, because
+/// whoever may change the Service may also change its companion.
+pub fn last_valid(service: &Service, local: &Service) -> Option<Settings> {
+    let mut earlier = service.clone();
+    earlier.metadata.annotations =
+        serde_json::from_str(local.metadata.annotations.get(LAST_VALID_ANNOTATION)?).ok()?;
+    Settings::parse(&earlier).ok()?
 }
 
 pub fn wan(service: &Service, settings: &Settings) -> Option<Service> {
@@ -39,12 +53,13 @@ pub fn wan(service: &Service, settings: &Settings) -> Option<Service> {
 
 /// Compares two companions without the fields that Kubernetes fills in.
 pub fn is_current(existing: &Service, wanted: &Service) -> bool {
-    let fingerprint = |it: &Service| it.metadata.annotations.get(FINGERPRINT_ANNOTATION).cloned();
+    let is_equal =
+        |name| existing.metadata.annotations.get(name) == wanted.metadata.annotations.get(name);
     existing.spec.kind == wanted.spec.kind
         && existing.spec.selector == wanted.spec.selector
         && ports(existing) == wanted.spec.ports
         && existing.metadata.owner_references == wanted.metadata.owner_references
-        && fingerprint(existing) == fingerprint(wanted)
+        && [FINGERPRINT_ANNOTATION, LAST_VALID_ANNOTATION].into_iter().all(is_equal)
 }
 
 fn companion(service: &Service, settings: &Settings, name: String) -> Service {

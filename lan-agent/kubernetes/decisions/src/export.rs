@@ -4,7 +4,7 @@
 //! cannot be drained, the controller registers a marker: a service whose name says so, and which only
 //! runs in this datacenter. The rule `nowhere` finds it.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::{
     names::{self, ObjectKey},
     objects::{Labels, ServiceKind, ServicePort, nullable},
+    settings,
     view::{Mode, Pod, ServiceView},
 };
 
@@ -23,7 +24,7 @@ const INSTANCES_PER_TRANSACTION: usize = 64;
 
 /// Stands in for a missing WAN address. Without one, other datacenters would get the address of the pod,
 /// which may belong to an unrelated pod there.
-const PENDING_ADDRESS: &str = "pending.invalid";
+pub const PENDING_ADDRESS: &str = "pending.invalid";
 
 /// By ID.
 pub type Instances = BTreeMap<String, Instance>;
@@ -92,14 +93,21 @@ pub fn catalog(records: Vec<Record>, checks: Vec<Check>) -> Catalog {
     catalog
 }
 
-/// Returns what the catalog should contain, or `None` if that is not known.
-pub fn decide(view: &ServiceView, datacenter: &str) -> Option<Export> {
+/// Returns what the catalog should contain instead of `registered`, or `None` if the pods are not known.
+pub fn decide(view: &ServiceView, datacenter: &str, registered: &Instances) -> Option<Export> {
     let mut export = Export::default();
+    let tags = Vec::from_iter(view.is_undrainable().then(|| names::undrainable_tag(datacenter)));
     let Some((service, settings)) = view.active() else {
-        return (view.mode != Mode::Frozen).then_some(export);
+        if view.mode == Mode::Frozen {
+            export.instances = still_ready(view, registered);
+        }
+        if let Some(service) = &view.service {
+            // The name in its annotation may be invalid, or belong to another Service.
+            export.add_markers(&view.key, &settings::default_name(service), tags);
+        }
+        return Some(export);
     };
     view.pod_slices.as_ref()?;
-    let tags = Vec::from_iter(view.is_undrainable().then(|| names::undrainable_tag(datacenter)));
     let mut markers = tags.clone();
     let mut lacks_wan_address = false;
     for (name, port) in settings.ports(service) {
@@ -131,12 +139,26 @@ pub fn decide(view: &ServiceView, datacenter: &str) -> Option<Export> {
             )
         });
     }
-    for marker in markers {
-        let id = format!("{}/{marker}", view.key);
-        let service = format!("{}-{marker}", settings.name);
-        export.add(Record { id, service, ..Record::default() }, true);
-    }
+    export.add_markers(&view.key, &settings.name, markers);
     Some(export)
+}
+
+/// Returns the registered pods that are still ready. Without valid annotations, no pod can be added, but
+/// a dead one must not stay healthy.
+fn still_ready(view: &ServiceView, registered: &Instances) -> Instances {
+    let mut instances = registered.clone();
+    if view.pod_slices.is_some() {
+        instances.retain(|_, Instance { record, .. }| {
+            let (Some(port_name), Ok(ip)) = (record.meta.get(PORT_META), record.address.parse())
+            else {
+                return false;
+            };
+            view.pods(port_name)
+                .get(&SocketAddr::new(ip, record.port))
+                .is_some_and(|pod| pod.is_ready)
+        });
+    }
+    instances
 }
 
 /// Returns the bodies for `PUT /v1/txn`. Ready instances come first and deletions last, so that a
@@ -178,6 +200,13 @@ pub fn after_failure(registered: &Instances, wanted: &Instances) -> Instances {
 }
 
 impl Export {
+    fn add_markers(&mut self, key: &ObjectKey, name: &str, markers: Vec<String>) {
+        for marker in markers {
+            let id = format!("{key}/{marker}");
+            self.add(Record { id, service: format!("{name}-{marker}"), ..Record::default() }, true);
+        }
+    }
+
     fn add(&mut self, record: Record, is_ready: bool) {
         self.instances.insert(record.id.clone(), Instance { record, is_ready: Some(is_ready) });
     }

@@ -1,7 +1,9 @@
 //! Turns the answers to the lookups of a Service into EndpointSlices.
 //!
 //! Whoever can register an instance can put any address into an answer, so only addresses in the allowed
-//! networks are imported. About its own pods, the controller believes Kubernetes rather than the answer.
+//! networks are imported. Any namespace of another cluster can export pods under any name, so only pods
+//! of the Service's own namespace, and of those that it lists, are imported. About its own pods,
+//! the controller believes Kubernetes rather than the answer.
 //! If no usable instance remains, the Service stays with its pods.
 
 use std::{
@@ -13,9 +15,10 @@ use ipnet::IpNet;
 use serde::Deserialize;
 
 use crate::{
-    export::{PORT_META, Record},
+    export::{PENDING_ADDRESS, PORT_META, Record},
     names::{self, CONTROLLER, MANAGED_BY_LABEL, ObjectKey, SERVICE_NAME_LABEL},
     objects::{AddressType, Conditions, Endpoint, EndpointSlice, Service, ServicePort, SlicePort},
+    settings::Settings,
     view::ServiceView,
 };
 
@@ -57,8 +60,34 @@ pub struct Import {
     pub warnings: BTreeMap<String, String>,
 }
 
+/// What would happen if the traffic had to leave the local pods.
+#[derive(Debug, Default, PartialEq)]
+pub struct Outlook {
+    /// Whether a port has instances that would take over, and all of them are rejected.
+    pub rejects_takeover: bool,
+    /// One for each datacenter with rejected instances.
+    pub warnings: BTreeMap<String, String>,
+}
+
+/// Decides which instances may get the traffic of one port.
+#[derive(Clone, Copy)]
+struct Admission<'a> {
+    rules: &'a ImportRules,
+    settings: &'a Settings,
+    family: AddressType,
+    port: &'a ServicePort,
+}
+
 #[derive(Debug, thiserror::Error)]
 enum Rejection {
+    #[error(
+        "it is a pod in the namespace {0}: if you trust that namespace, list it in causeway/namespaces"
+    )]
+    Namespace(String),
+    #[error(
+        "its Service has no WAN address yet: if this lasts, read the Events of the Service there"
+    )]
+    PendingAddress,
     #[error("it is not an IP address of the Service's family: register the instance with one")]
     Address,
     #[error("it is a loopback, link-local or multicast address: register a routable one")]
@@ -78,15 +107,15 @@ pub fn decide(view: &ServiceView, answers: &Answers, rules: &ImportRules) -> Opt
     let mut import = Import::default();
     let Some((service, settings)) = view.active() else { return Some(import) };
     view.pod_slices.as_ref()?;
-    let own_node = names::catalog_node(&rules.datacenter);
     let mut ports = Vec::new();
     for (name, port) in settings.ports(service) {
         let (own, others): (Vec<&Entry>, Vec<&Entry>) =
-            answers.get(&name)?.iter().partition(|it| {
-                it.node.node == own_node
-                    && ObjectKey::parse(&it.service.id).as_ref() == Some(&view.key)
+            answers.get(&name)?.iter().partition(|entry| {
+                entry.node.datacenter == rules.datacenter
+                    && entry.exported_by().as_ref() == Some(&view.key)
             });
-        let imported = import.accept(&others, rules, service.family(), port);
+        let imported =
+            import.accept(&others, Admission { rules, settings, family: service.family(), port });
         let answered: BTreeSet<SocketAddr> = own.into_iter().filter_map(Entry::address).collect();
         let mut pods = view.pods(&port.name);
         pods.retain(|address, pod| {
@@ -104,27 +133,50 @@ pub fn decide(view: &ServiceView, answers: &Answers, rules: &ImportRules) -> Opt
     Some(import)
 }
 
+/// Checks the remote instances that answer now, or else those that would answer next (`standby`). So a
+/// mistake shows before the outage in which it would matter.
+pub fn outlook(
+    view: &ServiceView,
+    answers: &Answers,
+    standby: &Answers,
+    rules: &ImportRules,
+) -> Outlook {
+    let mut outlook = Outlook::default();
+    let Some((service, settings)) = view.active() else { return outlook };
+    for (name, port) in settings.ports(service) {
+        let [current, next] = [answers, standby].map(|answers| {
+            let entries = answers.get(&name).into_iter().flatten();
+            Vec::from_iter(entries.filter(|entry| entry.node.datacenter != rules.datacenter))
+        });
+        let remote = if current.is_empty() { next } else { current };
+        let mut trial = Import::default();
+        let admission = Admission { rules, settings, family: service.family(), port };
+        let accepted = trial.accept(&remote, admission);
+        outlook.rejects_takeover |= accepted.is_empty() && !remote.is_empty();
+        outlook.warnings.extend(trial.warnings);
+    }
+    outlook
+}
+
 impl Import {
-    fn accept(
-        &mut self,
-        entries: &[&Entry],
-        rules: &ImportRules,
-        family: AddressType,
-        port: &ServicePort,
-    ) -> BTreeSet<SocketAddr> {
+    fn accept(&mut self, entries: &[&Entry], admission: Admission<'_>) -> BTreeSet<SocketAddr> {
         let mut addresses = BTreeSet::new();
         for entry in entries {
             let datacenter = &entry.node.datacenter;
-            match entry.check(rules, family, port) {
+            match entry.check(admission) {
                 Ok(address) => {
                     addresses.insert(address);
-                    if *datacenter != rules.datacenter {
+                    if *datacenter != admission.rules.datacenter {
                         self.remote_datacenters.insert(datacenter.clone());
                     }
                 }
                 Err(why) => {
+                    let instance = match why {
+                        Rejection::PendingAddress => "a pod",
+                        _ => entry.host(),
+                    };
                     let text =
-                        format!("{} in {datacenter} gets no traffic, because {why}", entry.host());
+                        format!("{instance} in {datacenter} cannot get traffic, because {why}");
                     self.warnings.entry(datacenter.clone()).or_insert(text);
                 }
             }
@@ -143,12 +195,22 @@ impl Entry {
         Some(SocketAddr::new(ip.to_canonical(), self.service.port))
     }
 
-    fn check(
-        &self,
-        rules: &ImportRules,
-        family: AddressType,
-        port: &ServicePort,
-    ) -> Result<SocketAddr, Rejection> {
+    /// Returns `None` for an instance that no controller has exported, such as a virtual machine.
+    fn exported_by(&self) -> Option<ObjectKey> {
+        let is_pod = self.node.node == names::catalog_node(&self.node.datacenter);
+        ObjectKey::parse(&self.service.id).filter(|_| is_pod)
+    }
+
+    fn check(&self, admission: Admission<'_>) -> Result<SocketAddr, Rejection> {
+        let Admission { rules, settings, family, port } = admission;
+        if let Some(ObjectKey { namespace, .. }) = self.exported_by()
+            && !settings.namespaces.contains(&namespace)
+        {
+            return Err(Rejection::Namespace(namespace));
+        }
+        if self.host() == PENDING_ADDRESS {
+            return Err(Rejection::PendingAddress);
+        }
         let address = self.address().ok_or(Rejection::Address)?;
         let ip = address.ip();
         let is_link_local = match (ip, family) {

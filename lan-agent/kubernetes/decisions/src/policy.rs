@@ -15,6 +15,9 @@ use crate::{
     view::{Mode, ServiceView},
 };
 
+/// A policy needs one of these fields, in any spelling.
+const TARGET_FIELDS: [&str; 4] = ["datacenters", "targets", "service", "servicesubset"];
+
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Resolver {
@@ -40,9 +43,12 @@ pub type WantedPolicies = BTreeMap<ObjectKey, WantedPolicy>;
 /// What a Service asks for.
 #[derive(Debug, Clone, PartialEq)]
 pub enum WantedPolicy {
-    Policy {
+    Known {
         names: Vec<String>,
-        text: String,
+        /// The namespaces whose Services may set its policy from another cluster.
+        namespaces: Vec<String>,
+        /// `None` for the default policy.
+        text: Option<String>,
     },
     /// Its annotations cannot be read, so its resolvers stay.
     Unknown,
@@ -58,6 +64,8 @@ pub enum PolicyWrite {
 pub enum PolicyError {
     #[error(r#"{0}: write a JSON object such as {{"Datacenters": ["dc1", "dc2"]}}"#)]
     Syntax(serde_json::Error),
+    #[error(r#"it names no targets: add a list such as "Datacenters": ["dc1", "dc2"]"#)]
+    NoTargets,
     #[error("an operator has written the resolver {0}: delete the resolver or the annotation")]
     Operator(String),
     #[error("the Service in {0} has set another policy: use the same annotation in all clusters")]
@@ -73,6 +81,12 @@ pub fn decide(
     existing: Option<&Resolver>,
 ) -> Result<Option<PolicyWrite>, PolicyError> {
     let policy: Map<String, Value> = serde_json::from_str(text).map_err(PolicyError::Syntax)?;
+    if !policy
+        .keys()
+        .any(|field| TARGET_FIELDS.contains(&field.to_lowercase().replace('_', "").as_str()))
+    {
+        return Err(PolicyError::NoTargets);
+    }
     let mut policy = Value::Object(policy);
     policy.sort_all_objects();
     let origin = Origin {
@@ -92,12 +106,54 @@ pub fn decide(
     }
 }
 
+/// Returns a warning if the policy in `text` names a datacenter that is not among the `known` ones. The
+/// servers accept such a policy, because the datacenter may join later.
+pub fn unknown_datacenter(text: &str, known: &[String]) -> Option<String> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Places {
+        datacenters: Vec<String>,
+        targets: Vec<Target>,
+        weights: Map<String, Value>,
+    }
+    #[derive(Deserialize)]
+    struct Target {
+        datacenter: Option<String>,
+    }
+
+    // The servers ignore letter case, in the names of fields and of datacenters.
+    let places: Places = serde_json::from_str(&text.to_lowercase()).ok()?;
+    let targets = places.targets.into_iter().filter_map(|target| target.datacenter);
+    let mut named = places
+        .datacenters
+        .into_iter()
+        .chain(targets)
+        .chain(places.weights.into_iter().map(|(name, _)| name));
+    let unknown = named.find(|name| {
+        !name.is_empty() && !known.iter().any(|other| other.eq_ignore_ascii_case(name))
+    })?;
+    Some(format!(
+        "causeway/policy names {unknown}, but the datacenters are {}: correct the name, or join that datacenter",
+        known.join(", ")
+    ))
+}
+
 impl Resolver {
+    /// Returns a warning if a Service outside of `namespaces` has set this policy from another cluster.
+    pub fn foreign_origin(&self, datacenter: &str, namespaces: &[String]) -> Option<String> {
+        let Origin { datacenter: origin, service, .. } = &self.meta;
+        let is_foreign =
+            origin != datacenter && !namespaces.contains(&ObjectKey::parse(service)?.namespace);
+        is_foreign.then(|| format!("the Service {service} in {origin} has set the policy of {}: rename one of the Services, or list its namespace in causeway/namespaces", self.name))
+    }
+
     /// Tells whether this cluster has written the resolver, and no longer asks for it.
     pub fn is_abandoned(&self, datacenter: &str, wanted: &WantedPolicies) -> bool {
         self.meta.datacenter == datacenter
             && match ObjectKey::parse(&self.meta.service).and_then(|key| wanted.get(&key)) {
-                Some(WantedPolicy::Policy { names, .. }) => !names.contains(&self.name),
+                Some(WantedPolicy::Known { names, text, .. }) => {
+                    text.is_none() || !names.contains(&self.name)
+                }
                 Some(WantedPolicy::Unknown) => false,
                 None => true,
             }
@@ -107,9 +163,11 @@ impl Resolver {
 impl WantedPolicy {
     pub fn of(view: &ServiceView) -> Option<Self> {
         match &view.mode {
-            Mode::Active(settings) => {
-                Some(Self::Policy { names: view.names(), text: settings.policy.clone()? })
-            }
+            Mode::Active(settings) => Some(Self::Known {
+                names: view.names(),
+                namespaces: settings.namespaces.clone(),
+                text: settings.policy.clone(),
+            }),
             Mode::Frozen => Some(Self::Unknown),
             Mode::LocalOnly(_) | Mode::Released => None,
         }

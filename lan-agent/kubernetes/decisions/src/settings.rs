@@ -8,18 +8,23 @@ use crate::{
     objects::{Labels, Service, ServiceKind, ServicePort},
 };
 
-const ANNOTATIONS: [&str; 6] = ["selector", "export", "name", "policy", "wan", "wan-annotations"];
+const ANNOTATIONS: [&str; 7] =
+    ["selector", "export", "name", "namespaces", "policy", "wan", "wan-annotations"];
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Settings {
     /// The name in the catalog.
     pub name: String,
+    /// The namespaces in other clusters whose pods may get its traffic, beginning with its own.
+    pub namespaces: Vec<String>,
     /// `None` if the controller does not own the selector of the Service.
     pub selector: Option<Labels>,
     /// The type of the companion through which other datacenters connect; `None` for pod addresses.
     pub wan: Option<ServiceKind>,
     pub wan_annotations: Labels,
     pub policy: Option<String>,
+    /// The annotations from which these settings were read.
+    pub annotations: Labels,
 }
 
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -67,14 +72,22 @@ impl Settings {
             })?;
         let name =
             read(service, "name", "up to 63 lower-case letters, digits and dashes", |text| {
-                (is_word(text, "-") && text == text.to_lowercase()).then(|| text.to_owned())
+                parse_name(text)
             })?;
+        let mut namespaces = vec![service.metadata.namespace.clone()];
+        let listed: Option<Vec<String>> =
+            read(service, "namespaces", "names such as shop-eu,shop-us", |text| {
+                text.split(',').map(|name| parse_name(name.trim())).collect()
+            })?;
+        namespaces.extend(listed.unwrap_or_default());
         Ok(Some(Self {
             name: name.unwrap_or_else(|| default_name(service)),
+            namespaces,
             selector: selector.filter(|_| competing_manager(service).is_none()),
             wan,
             wan_annotations: wan_annotations.unwrap_or_default(),
             policy: annotation(service, "policy").map(str::to_owned),
+            annotations: service.metadata.annotations.clone(),
         }))
     }
 
@@ -132,7 +145,7 @@ fn routing_obstacle(Service { spec, .. }: &Service) -> Option<&'static str> {
     }
 }
 
-fn default_name(Service { metadata, .. }: &Service) -> String {
+pub(crate) fn default_name(Service { metadata, .. }: &Service) -> String {
     match metadata.namespace.as_str() {
         "default" => metadata.name.clone(),
         namespace => format!("{}-{namespace}", metadata.name),
@@ -152,6 +165,10 @@ fn read<T>(
     let Some(text) = annotation(service, name) else { return Ok(None) };
     let invalid = || SettingsError::Invalid { annotation: name, value: text.into(), expected };
     parse(text).map(Some).ok_or_else(invalid)
+}
+
+fn parse_name(text: &str) -> Option<String> {
+    (is_word(text, "-") && text == text.to_lowercase()).then(|| text.to_owned())
 }
 
 fn parse_labels(text: &str) -> Option<Labels> {

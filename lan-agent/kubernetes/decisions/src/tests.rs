@@ -9,7 +9,7 @@ use crate::{
     cluster::{Change, Cluster, Scope},
     election::{Candidate, LEASE_DURATION, LeaseState},
     export::{self, Instances},
-    import::{self, Entry, Import, ImportRules},
+    import::{self, Answers, Entry, Import, ImportRules},
     names::{self, ObjectKey},
     objects::{EndpointSlice, Service},
     policy::{self, PolicyError, PolicyWrite, Resolver, WantedPolicy},
@@ -19,6 +19,8 @@ use crate::{
 };
 
 const POD: &str = "10.1.0.1";
+const NO_FAILOVER: &str = r#"{"Datacenters": []}"#;
+const MARKER: &str = "default/web/cannot-be-drained-in-dc1";
 
 /// The Service `web` in dc1, with one ready pod.
 struct Fixture {
@@ -64,6 +66,15 @@ fn remote() -> [Entry; 1] {
     [entry("dc2", "10.2.0.1")]
 }
 
+fn answers(entries: &[Entry]) -> Answers {
+    [("web".into(), entries.to_vec())].into()
+}
+
+fn rules() -> ImportRules {
+    let networks = ["10.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "::/0"];
+    parse(json!({"datacenter": "dc1", "allowedNetworks": networks}))
+}
+
 fn addresses(import: &Import) -> Vec<&str> {
     import.slices.iter().flat_map(|it| &it.endpoints).map(|it| it.addresses[0].as_str()).collect()
 }
@@ -100,13 +111,11 @@ impl Fixture {
     }
 
     fn export(&mut self) -> Option<Instances> {
-        export::decide(&self.view(), "dc1").map(|export| export.instances)
+        export::decide(&self.view(), "dc1", &Instances::new()).map(|export| export.instances)
     }
 
     fn import(&mut self, answer: &[Entry]) -> Option<Import> {
-        let networks = ["10.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "::/0"];
-        let rules: ImportRules = parse(json!({"datacenter": "dc1", "allowedNetworks": networks}));
-        import::decide(&self.view(), &[("web".into(), answer.to_vec())].into(), &rules)
+        import::decide(&self.view(), &answers(answer), &rules())
     }
 
     /// Applies the writes that follow from an answer, and names them.
@@ -213,6 +222,64 @@ fn ports_in_another_order_are_not_mixed_up() {
 }
 
 #[test]
+fn pods_of_another_namespace_get_traffic_only_if_the_service_lists_it() {
+    let mut fixture = Fixture::new();
+    let mut answer = remote();
+    answer[0].service.id = "shop/mine/web/10.2.0.1:8080".into();
+    assert!(fixture.step(&answer).is_empty());
+    assert!(fixture.import(&answer).unwrap().warnings["dc2"].contains("namespace shop"));
+    fixture.annotate("namespaces", "other, shop");
+    assert_eq!(fixture.step(&answer), ["apply slice", "detach", "apply companion"]);
+}
+
+#[test]
+fn the_id_of_a_virtual_machine_is_not_read_as_a_namespace() {
+    let mut answer = remote();
+    answer[0].node.node = "vm".into();
+    answer[0].service.id = "shop/web".into();
+    assert_eq!(Fixture::new().step(&answer), ["apply slice", "detach"]);
+}
+
+#[test]
+fn the_outlook_rejects_a_takeover_exactly_if_the_import_then_does() {
+    let [allowed, outside] = [entry("dc2", "10.2.0.1"), entry("dc2", "192.0.2.1")];
+    let pending = entry("dc2", export::PENDING_ADDRESS);
+    for next in
+        [vec![allowed.clone()], vec![outside.clone()], vec![allowed, outside], vec![pending]]
+    {
+        let mut fixture = Fixture::new();
+        let import = fixture.import(&next).unwrap();
+        let local = [entry("dc1", POD)];
+        for (current, standby) in [(&local[..], &next[..]), (&next, &local)] {
+            let outlook =
+                import::outlook(&fixture.view(), &answers(current), &answers(standby), &rules());
+            assert_eq!(outlook.rejects_takeover, !import.detach, "{next:?}");
+            assert_eq!(outlook.warnings, import.warnings);
+        }
+    }
+}
+
+#[test]
+fn a_service_that_rejects_its_takeover_cannot_be_drained() {
+    let view = ServiceView { rejects_takeover: true, ..Fixture::new().view() };
+    let export = export::decide(&view, "dc1", &Instances::new()).unwrap();
+    assert!(export.instances.contains_key(MARKER));
+}
+
+#[test]
+fn a_misconfigured_service_cannot_be_drained() {
+    let mut refused = Fixture::new();
+    refused.cluster.update_services(Change::Applied(service("web-local", json!({}))));
+    let mut invalid = Fixture::new();
+    invalid.cluster = Cluster::default();
+    invalid.annotate("selector", "app");
+    invalid.set_endpoints("web", pod(json!({})));
+    for mut fixture in [refused, invalid] {
+        assert_eq!(Vec::from_iter(fixture.export().unwrap().into_keys()), [MARKER]);
+    }
+}
+
+#[test]
 fn slices_are_split_by_size_and_port_number() {
     let entries = (0..1002).map(|it| entry("dc2", &format!("10.2.{}.{}", it / 256, it % 256)));
     let mut answer: Vec<Entry> = entries.collect();
@@ -229,7 +296,7 @@ fn a_selector_of_another_program_is_never_changed() {
     fixture.service.metadata.selector_manager = managed.metadata.selector_manager;
     assert_eq!(fixture.step(&remote()), ["apply slice", "delete companion"]);
     assert!(fixture.view().warnings[0].contains("helm has set spec.selector"));
-    assert!(fixture.export().unwrap().contains_key("default/web/cannot-be-drained-in-dc1"));
+    assert!(fixture.export().unwrap().contains_key(MARKER));
 }
 
 #[test]
@@ -258,7 +325,7 @@ fn the_pod_address_never_stands_in_for_a_wan_address() {
     };
     fixture.annotate("wan", "NodePort");
     assert_eq!(wan(&mut fixture).unwrap(), "pending.invalid:80");
-    assert_eq!(fixture.step(&[]), ["apply companion"]);
+    assert_eq!(fixture.step(&[]), ["apply companion"; 2]);
     let status = json!({"addresses": [{"type": "InternalIP", "address": "10.7.0.1"}]});
     let node = parse(json!({"metadata": {"name": "one"}, "status": status}));
     fixture.cluster.update_nodes(Change::Applied(node));
@@ -290,7 +357,13 @@ fn large_exports_fit_into_transactions_and_delete_last() {
 #[test]
 fn invalid_annotations_say_what_to_write() {
     let selectors = ["", "app", "app: web", "app!=web", "app==web", "a=1,a=2", "a=1,"];
-    let others = [("export", "yes"), ("name", "a/b"), ("name", "Web"), ("wan", "ClusterIP")];
+    let others = [
+        ("export", "yes"),
+        ("name", "a/b"),
+        ("name", "Web"),
+        ("namespaces", "a b"),
+        ("wan", "ClusterIP"),
+    ];
     for (name, value) in selectors.map(|it| ("selector", it)).into_iter().chain(others) {
         let mut fixture = Fixture::new();
         fixture.annotate(name, value);
@@ -306,8 +379,60 @@ fn a_typing_error_deregisters_nothing_even_after_a_restart() {
     fixture.annotate("selector", "app");
     assert_eq!(fixture.export(), before);
     fixture.cluster = Cluster::default();
-    assert_eq!(fixture.export(), None);
+    let export = export::decide(&fixture.view(), "dc1", before.as_ref().unwrap());
+    assert_eq!(export.map(|export| export.instances), before);
     assert_eq!(WantedPolicy::of(&fixture.view()), Some(WantedPolicy::Unknown));
+}
+
+#[test]
+fn a_service_with_a_typing_error_still_returns_after_a_restart() {
+    let mut fixture = Fixture::drained();
+    let before = fixture.view();
+    fixture.annotate("wan", "nodeport");
+    fixture.cluster = Cluster::default();
+    fixture.cluster.update_services(Change::Applied(Service::clone(&before.local.unwrap())));
+    fixture.set_endpoints("web-local", pod(json!({})));
+    assert_eq!(fixture.step(&[entry("dc1", POD)]), ["attach"]);
+    assert!(fixture.view().warnings[0].contains("nodeport"));
+}
+
+#[test]
+fn without_valid_annotations_dead_pods_are_still_deregistered() {
+    let registered = Fixture::new().export().unwrap();
+    let mut fixture = Fixture::new();
+    fixture.cluster = Cluster::default();
+    fixture.annotate("wan", "nodeport");
+    for is_ready in [true, false] {
+        fixture.set_endpoints("web", pod(json!({"ready": is_ready})));
+        let export = export::decide(&fixture.view(), "dc1", &registered).unwrap();
+        assert_eq!(registered.keys().all(|id| export.instances.contains_key(id)), is_ready);
+    }
+}
+
+#[test]
+fn invalid_annotations_do_not_keep_a_service_outside_the_allowed_namespaces_detached() {
+    let mut fixture = Fixture::drained();
+    fixture.cluster = Cluster::new(Scope::Namespaces(vec!["shop".into()]));
+    fixture.annotate("wan", "nodeport");
+    assert_eq!(fixture.step(&remote()), ["attach"]);
+}
+
+#[test]
+fn a_waiting_service_of_another_namespace_does_not_inherit_a_name() {
+    let Fixture { mut cluster, service: owner } = Fixture::new();
+    cluster.restore_names(&[].into());
+    let mut claimant = service("pay", json!({"causeway/export": "true", "causeway/name": "web"}));
+    claimant.metadata.namespace = "shop".into();
+    let names_of = |cluster: &mut Cluster, service: &Service| {
+        cluster.update_services(Change::Applied(service.clone()));
+        cluster.observe(&service.metadata.key()).names()
+    };
+    assert!(names_of(&mut cluster, &claimant).is_empty());
+    cluster.update_services(Change::Deleted(owner));
+    cluster.observe(&key("web"));
+    assert!(names_of(&mut cluster, &claimant).is_empty());
+    claimant.metadata.annotations.insert("causeway/namespaces".into(), "default".into());
+    assert_eq!(names_of(&mut cluster, &claimant), ["web"]);
 }
 
 #[test]
@@ -364,25 +489,63 @@ fn a_service_outside_the_allowed_namespaces_only_gets_its_selector() {
     fixture.service.spec.selector.clear();
     assert_eq!(fixture.step(&remote()), ["attach"]);
     assert!(matches!(fixture.view().mode, Mode::LocalOnly(_)));
+    fixture.set_endpoints("web", pod(json!({})));
+    assert_eq!(fixture.export(), Some(Instances::new()), "it cannot block drains");
 }
 
 #[test]
 fn only_the_cluster_that_has_created_a_resolver_changes_it() {
     let decide = |datacenter, text, old| policy::decide(datacenter, &key("web"), "web", text, old);
-    let Ok(Some(PolicyWrite::Create(entry))) = decide("dc1", r#"{"A":1,"B":2}"#, None) else {
+    let Ok(Some(PolicyWrite::Create(entry))) = decide("dc1", r#"{"Targets":1,"B":2}"#, None) else {
         panic!("a missing resolver is created");
     };
     let resolver: Resolver = parse(entry);
-    assert!(matches!(decide("dc2", r#"{"B": 2, "A": 1}"#, Some(&resolver)), Ok(None)));
-    assert!(matches!(decide("dc2", "{}", Some(&resolver)), Err(PolicyError::OtherCluster(_))));
-    assert!(matches!(decide("dc1", "{}", Some(&resolver)), Ok(Some(PolicyWrite::Update(_)))));
+    assert!(matches!(decide("dc2", r#"{"B": 2, "Targets": 1}"#, Some(&resolver)), Ok(None)));
+    assert!(matches!(
+        decide("dc2", NO_FAILOVER, Some(&resolver)),
+        Err(PolicyError::OtherCluster(_))
+    ));
+    assert!(matches!(
+        decide("dc1", NO_FAILOVER, Some(&resolver)),
+        Ok(Some(PolicyWrite::Update(_)))
+    ));
     assert!(resolver.is_abandoned("dc1", &[].into()) && !resolver.is_abandoned("dc2", &[].into()));
+}
+
+#[test]
+fn a_policy_without_targets_says_what_to_add() {
+    let result = policy::decide("dc1", &key("web"), "web", r#"{"HoldDown": "5s"}"#, None);
+    assert!(matches!(result, Err(PolicyError::NoTargets)));
+}
+
+#[test]
+fn a_policy_from_another_namespace_is_reported() {
+    let origin = json!({"kubernetes-datacenter": "dc2", "kubernetes-service": "shop/mine"});
+    let resolver: Resolver = parse(json!({"Name": "web", "Meta": origin}));
+    assert!(
+        resolver.foreign_origin("dc1", &["default".into()]).unwrap().contains("shop/mine in dc2")
+    );
+    assert_eq!(resolver.foreign_origin("dc1", &["default".into(), "shop".into()]), None);
+    assert_eq!(parse::<Resolver>(json!({"Name": "web"})).foreign_origin("dc1", &[]), None);
+}
+
+#[test]
+fn unknown_datacenters_in_a_policy_are_reported() {
+    let check = |text| policy::unknown_datacenter(text, &["dc1".into(), "dc2".into()]);
+    for text in [
+        r#"{"Datacenters": ["dc1", "dc22"]}"#,
+        r#"{"targets": [{"Service": "a"}, {"Datacenter": "dc22"}]}"#,
+        r#"{"Weights": {"dc22": 1}}"#,
+    ] {
+        assert!(check(text).unwrap().contains("names dc22"), "{text}");
+    }
+    assert_eq!(check(r#"{"Datacenters": ["DC2"], "HoldDown": "5s"}"#), None);
 }
 
 #[test]
 fn the_resolver_of_an_operator_stays() {
     let resolver: Resolver = parse(json!({"Name": "web"}));
-    let result = policy::decide("dc1", &key("web"), "web", "{}", Some(&resolver));
+    let result = policy::decide("dc1", &key("web"), "web", NO_FAILOVER, Some(&resolver));
     assert!(matches!(result, Err(PolicyError::Operator(_))));
     assert!(!resolver.is_abandoned("dc1", &[].into()));
 }

@@ -24,12 +24,17 @@ pub struct ServiceView {
     /// The WAN addresses of the nodes of its pods, if it uses node ports.
     pub node_addresses: BTreeMap<String, String>,
     pub warnings: Vec<String>,
+    /// Whether `controller.namespaces` lets the Service take part. If not, it cannot block drains either.
+    pub is_in_scope: bool,
+    /// Whether all instances that would take over from its pods are rejected ([`crate::import::outlook`]).
+    pub rejects_takeover: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub enum Mode {
     Active(Settings),
-    /// Nothing changes, because no valid annotations are known, or the owner of the name is not.
+    /// The routing stays and no pod is added, because no valid annotations are known, or the owner of
+    /// the name is not.
     Frozen,
     /// The Service may not take part. It still gets the selector of its annotation, so that it works.
     LocalOnly(Labels),
@@ -73,10 +78,30 @@ impl ServiceView {
             || self.service.as_ref().is_some_and(|service| service.is_detached())
     }
 
-    /// Tells whether local callers would keep using local endpoints during a drain.
+    /// Tells whether the Service asks for Causeway, but local callers would keep using its local endpoints
+    /// during a drain.
     pub fn is_undrainable(&self) -> bool {
-        self.active().is_some_and(|(service, settings)| !settings.can_detach(service))
-            && self.pod_slices.iter().flatten().any(|slice| !slice.endpoints.is_empty())
+        let has_endpoints =
+            |slice: &Arc<EndpointSlice>| !slice.is_imported() && !slice.endpoints.is_empty();
+        match self.active() {
+            Some((service, settings)) => {
+                (self.rejects_takeover || !settings.can_detach(service))
+                    && self.pod_slices.iter().flatten().any(has_endpoints)
+            }
+            // Each Service that is annotated but not served has a warning with the reason.
+            None => {
+                self.is_in_scope
+                    && !self.warnings.is_empty()
+                    && self.slices.iter().any(has_endpoints)
+            }
+        }
+    }
+
+    /// Returns how many of the pods behind its first port are ready, and how many there are.
+    pub fn count_pods(&self) -> (usize, usize) {
+        let port = self.service.as_ref().and_then(|service| service.spec.ports.first());
+        let pods = port.map(|port| self.pods(&port.name)).unwrap_or_default();
+        (pods.values().filter(|pod| pod.is_ready).count(), pods.len())
     }
 
     pub fn pods(&self, port_name: &str) -> BTreeMap<SocketAddr, Pod<'_>> {

@@ -198,7 +198,7 @@ seed: nextest
 	@tests/tools/seed.sh "$(TEST)" "$(SEED)"
 
 reference: build nextest
-	UPDATE=1 $(CARGO) nextest run --locked --workspace --test processes reference::
+	UPDATE=1 $(CARGO) nextest run --locked --workspace --lib --test processes reference:: openapi::
 
 add-release: nextest
 	@tests/tools/add_release.sh $(COMMIT)

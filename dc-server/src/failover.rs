@@ -57,6 +57,7 @@ use std::{
     time::Duration,
 };
 
+use answers::forecast::Reason;
 use api::{
     catalog::{CatalogLookup, LookupSubject, TargetSelection},
     config_entry::ConfigEntries,
@@ -73,7 +74,6 @@ use wan_federation::Federation;
 
 use self::{
     cache::DecisionKey,
-    decision::Reason,
     share_log::ShareLog,
     signals::Signals,
     states::RequestStates,

@@ -2,14 +2,11 @@
 
 pub(super) mod status;
 
+use answers::mesh::Rotation;
 use anyhow::{Context, bail};
 use serde_json::{Map, Value};
 
-use super::{
-    CliCommand, Invocation,
-    response::{ReadResponse, text},
-    usage_error,
-};
+use super::{CliCommand, Invocation, response::ReadResponse, usage_error};
 use crate::api_client::ApiClient;
 
 const CONFIGURATION: &str = "/v1/connect/ca/configuration";
@@ -102,9 +99,9 @@ pub(super) const ROTATE: CliCommand = CliCommand {
 };
 
 fn rotate(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let answer: Value = call
+    let answer: Rotation = call
         .client()?
         .put("/v1/federation/mesh/rotate-ca", &[], "")
         .read_json("Error replacing the root certificate")?;
-    call.print(format!("The active root is now {}", text(&answer, "ActiveRootID")))
+    call.print(format!("The active root is now {}", answer.active_root_id))
 }

@@ -4,14 +4,18 @@ mod error_rates;
 
 use std::io::Write;
 
+use answers::forecast::{
+    AnsweringInstances, Answers, CallerReport, FailoverReport, LookupOutcome, Reason,
+    ServiceReport, UnreachableDatacenter, lookup_name,
+};
 use host::log::escape::escape;
-use serde_json::{Value, json};
-use topology::letter_case::is_same_name;
+use serde_json::Value;
+use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
-    response::{ReadResponse, list, text},
-    table::{columns, row},
+    response::{ReadResponse, list},
+    table::{EMPTY_CELL, columns, known, row},
     usage_error,
 };
 use crate::api_client::ApiClient;
@@ -59,14 +63,12 @@ pub(super) const RETURN: CliCommand = CliCommand {
 };
 
 fn permit_return(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let service = match (call.args.positional.first(), call.args.is_set("all")) {
-        (Some(service), false) => service,
-        (service, true) => return permit_everywhere(call, service.cloned()),
-        (None, false) => {
-            return Err(anyhow::anyhow!(usage_error(
-                "Either a service or -all must be specified."
-            )));
-        }
+    let service = call.args.positional.first();
+    if call.args.is_set("all") {
+        return permit_everywhere(call, service.cloned());
+    }
+    let Some(service) = service else {
+        anyhow::bail!(usage_error("Either a service or -all must be specified."));
     };
     let path = format!("/v1/federation/failover/return/{service}");
     let is_away = call.client()?.put(&path, &[], "").read_success("Error returning the lookups")?;
@@ -114,12 +116,12 @@ pub(super) const STATUS: CliCommand = CliCommand {
 };
 
 /// The reasons of lookups that have moved, for servers that name no ceilings.
-const MOVED: [(&str, &str); 5] = [
-    ("unreachable", "a datacenter or its mesh gateways cannot be reached"),
-    ("too-few-healthy", "too few healthy instances"),
-    ("waiting", "not moved back yet"),
-    ("drained", "a datacenter is drained"),
-    ("checks-ignored", "health checks are ignored (failover.max_failing)"),
+const MOVED: [(Reason, &str); 5] = [
+    (Reason::Unreachable, "a datacenter or its mesh gateways cannot be reached"),
+    (Reason::TooFewHealthy, "too few healthy instances"),
+    (Reason::Waiting, "not moved back yet"),
+    (Reason::Drained, "a datacenter is drained"),
+    (Reason::ChecksIgnored, "health checks are ignored (failover.max_failing)"),
 ];
 
 fn status(call: &mut Invocation<'_>) -> anyhow::Result<()> {
@@ -128,36 +130,33 @@ fn status(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         return error_rates::print_all(call, &mut client);
     }
     // Servers without a leader answer lookups, too.
-    let report = fetch_report(call, &mut client, &[("stale", "")])?;
+    let (report, json) = fetch_report(call, &mut client, &[("stale", "")])?;
     let mut rows = vec![row(["Service", "Callers", "Answered by", "Moved", "Reason"])];
     let mut moved = Vec::new();
-    for service in list(&report, "Services") {
-        let name = text(service, "Service");
-        if list(service, "Callers").is_empty() && list(service, "Lookups").is_empty() {
+    for (service, json) in report.services.iter().zip(list(&json, "Services")) {
+        let name = &*service.service;
+        if service.all_lookups().next().is_none() {
             let reason = "unavailable: only runs in lost datacenters";
             rows.push(row([name, EMPTY_CELL, EMPTY_CELL, EMPTY_CELL, reason]));
         }
-        for caller in list(service, "Callers").iter().chain(list(service, "Lookups")) {
-            let reasons = reasons(caller).join("; ");
-            if !reasons.is_empty() {
-                let (dc, now) = (text(caller, "Datacenter"), format_shares(name, caller, "Now"));
-                let size = caller["Moved"]
-                    .as_u64()
-                    .filter(|it| *it > 0)
-                    .map_or(EMPTY_CELL.to_owned(), |it| format!("{it} %"));
-                rows.push(row([&lookup_name(name, caller), dc, &now, &size, &reasons]));
-                let mut entry = caller.clone();
+        let as_sent = list(json, "Callers").iter().chain(list(json, "Lookups"));
+        for (caller, json) in service.all_lookups().zip(as_sent) {
+            if let Some(row) = moved_row(name, caller) {
+                rows.push(row);
+                let mut entry = json.clone();
                 entry["Service"] = name.into();
                 moved.push(entry);
             }
         }
     }
-    match (call.wants_json()?, rows.len() == 1) {
-        (true, _) => call.print_json(&json!(moved))?,
-        (false, true) => call.print("No service has moved")?,
-        (false, false) => call.print(columns(&rows))?,
+    if call.wants_json()? {
+        call.print_json(&moved.into())?;
+    } else if rows.len() == 1 {
+        call.print("No service has moved")?;
+    } else {
+        call.print(columns(&rows))?;
     }
-    for dc in list(&report, "Lost").iter().filter_map(Value::as_str) {
+    for dc in &report.lost {
         writeln!(call.io.err, "{dc} is lost, so its callers are not listed")?;
     }
     print_gaps(call, &client, &report)?;
@@ -168,15 +167,30 @@ fn status(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     error_rates::print_highest(call, &mut client)
 }
 
-fn print_failed_paths(call: &mut Invocation<'_>, report: &Value) -> anyhow::Result<()> {
+/// Returns `None` if the lookup is answered as usual.
+fn moved_row(service: &str, caller: &CallerReport) -> Option<Vec<String>> {
+    let answers = &caller.answers;
+    let reasons = reasons(answers).join("; ");
+    (!reasons.is_empty()).then(|| {
+        row([
+            &lookup_name(service, &answers.lookup),
+            caller.datacenter.as_str(),
+            &format_shares(service, answers, &answers.now),
+            &known((answers.moved > 0).then_some(answers.moved), |percent| format!("{percent} %")),
+            &reasons,
+        ])
+    })
+}
+
+fn print_failed_paths(call: &mut Invocation<'_>, report: &FailoverReport) -> anyhow::Result<()> {
     let mut rows = Vec::new();
-    for caller in list(report, "Services").iter().flat_map(|service| list(service, "Callers")) {
-        for path in list(caller, "FailedPaths") {
-            let error = escape(text(path, "Error"));
+    for caller in report.services.iter().flat_map(|service| &service.callers) {
+        for path in &caller.answers.failed_paths {
+            let error = escape(&path.error);
             rows.push(row([
-                text(path, "Service"),
-                text(caller, "Datacenter"),
-                text(path, "Datacenter"),
+                &path.service,
+                caller.datacenter.as_str(),
+                path.datacenter.as_str(),
                 &error,
             ]));
         }
@@ -191,28 +205,33 @@ fn print_failed_paths(call: &mut Invocation<'_>, report: &Value) -> anyhow::Resu
 }
 
 /// Returns why a lookup has moved or has no instances; nothing if it is answered as usual.
-fn reasons(caller: &Value) -> Vec<&str> {
-    let mut reasons = Vec::from_iter(list(caller, "Ceilings").iter().map(|it| text(it, "Text")));
+fn reasons(answers: &Answers) -> Vec<&str> {
+    let mut reasons = Vec::from_iter(answers.ceilings.iter().map(|ceiling| &*ceiling.text));
     if reasons.is_empty() {
-        reasons.extend(MOVED.iter().find(|(key, _)| *key == text(caller, "Reason")).map(|it| it.1));
+        reasons.extend(
+            MOVED.iter().find(|(reason, _)| *reason == answers.reason).map(|(_, text)| *text),
+        );
     }
-    if list(caller, "Now").is_empty() {
+    if answers.now.is_empty() {
         reasons.insert(
             0,
             if reasons.is_empty() { "unavailable: no healthy instance" } else { "unavailable" },
         );
     }
-    reasons.extend(caller["PendingReturn"]["Text"].as_str());
+    reasons.extend(answers.pending_return.as_ref().map(|pending| &*pending.text));
     reasons
 }
 
 /// Says which lookups a report does not cover.
-fn print_gaps(call: &mut Invocation<'_>, client: &ApiClient, report: &Value) -> anyhow::Result<()> {
-    for unknown in list(report, "Unknown") {
-        let (dc, reason) = (text(unknown, "Datacenter"), text(unknown, "Reason"));
+fn print_gaps(
+    call: &mut Invocation<'_>,
+    client: &ApiClient,
+    report: &FailoverReport,
+) -> anyhow::Result<()> {
+    for UnreachableDatacenter { datacenter: dc, reason } in &report.unknown {
         writeln!(call.io.err, "{dc} did not respond, so its callers are not listed: {reason}")?;
     }
-    for dc in list(report, "NoMajority").iter().filter_map(Value::as_str) {
+    for dc in &report.no_majority {
         writeln!(
             call.io.err,
             "The servers of {dc} have no majority then: its writes and locks stop"
@@ -223,17 +242,6 @@ fn print_gaps(call: &mut Invocation<'_>, client: &ApiClient, report: &Value) -> 
     }
     Ok(())
 }
-
-/// Returns a name such as `db (tag primary)`.
-pub(crate) fn lookup_name(service: &str, lookup: &Value) -> String {
-    match text(lookup, "Lookup") {
-        "" => service.to_owned(),
-        selection => format!("{service} ({selection})"),
-    }
-}
-
-/// Placeholder for an empty cell.
-const EMPTY_CELL: &str = "-";
 
 /// Exit code if a service would be unavailable.
 const NO_TARGET: u8 = 2;
@@ -249,17 +257,17 @@ fn explain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
             .read_json("Error retrieving the datacenters")?,
         lost => vec![lost.unwrap_or_default().to_owned()],
     };
-    let reports: Vec<Value> = losses
-        .iter()
-        .map(|lost| {
-            let lose = (!lost.is_empty()).then_some(("lose", &**lost));
-            fetch_report(call, &mut client, lose.as_slice())
-        })
-        .collect::<Result<_, _>>()?;
+    let mut reports = Vec::new();
+    let mut as_sent = Vec::new();
+    for lost in &losses {
+        let lose = (!lost.is_empty()).then_some(("lose", &**lost));
+        let (report, json) = fetch_report(call, &mut client, lose.as_slice())?;
+        reports.push(report);
+        as_sent.push(json);
+    }
     if call.wants_json()? {
-        let each = call.args.value("lose") == Some("*");
-        let single = reports.first().filter(|_| !each).cloned();
-        call.print_json(&single.unwrap_or_else(|| json!(reports)))?;
+        let is_list = call.args.value("lose") == Some("*");
+        call.print_json(&if is_list { as_sent.into() } else { as_sent.remove(0) })?;
     } else {
         for (number, report) in reports.iter().enumerate() {
             let separator = if number == 0 { "" } else { "\n" };
@@ -267,11 +275,11 @@ fn explain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
             call.print(format!("{separator}{}", format_report(report, is_forecast)))?;
         }
     }
-    print_gaps(call, &client, reports.first().unwrap_or(&Value::Null))?;
-    if reports.iter().any(|report| !list(report, "Nowhere").is_empty()) {
+    print_gaps(call, &client, reports.first().unwrap_or(&FailoverReport::default()))?;
+    if reports.iter().any(|report| !report.nowhere.is_empty()) {
         call.exit_code = NO_TARGET;
     } else if call.args.value("lose").is_some()
-        && (client.is_filtered() || reports.iter().any(|it| !list(it, "Unknown").is_empty()))
+        && (client.is_filtered() || reports.iter().any(|it| !it.unknown.is_empty()))
     {
         call.exit_code = INCOMPLETE;
     }
@@ -282,30 +290,29 @@ fn fetch_report(
     call: &Invocation<'_>,
     client: &mut ApiClient,
     parameters: &[(&str, &str)],
-) -> anyhow::Result<Value> {
+) -> anyhow::Result<(FailoverReport, Value)> {
     let mut query = parameters.to_vec();
     query.extend(call.args.parameters(&["service", "overload"]));
-    client.get("/v1/federation/failover", &query).read_json("Error explaining the failover")
+    client.get("/v1/federation/failover", &query).read_with_json("Error explaining the failover")
 }
 
 /// `is_forecast`: the report is about the loss of further datacenters than those that are lost now.
-fn format_report(report: &Value, is_forecast: bool) -> String {
-    let lost: Vec<&str> = list(report, "Lost").iter().filter_map(Value::as_str).collect();
+fn format_report(report: &FailoverReport, is_forecast: bool) -> String {
+    let lost: Vec<&str> = report.lost.iter().map(Datacenter::as_str).collect();
     let title = match &*lost {
         [] => "Current state:".to_owned(),
         lost if is_forecast => format!("Without {}:", lost.join(", ")),
         lost => format!("Current state, without the lost datacenters ({}):", lost.join(", ")),
     };
     let mut rows = vec![row(["Service", "Callers", "Now", "Then", "Outcome"])];
-    for service in list(report, "Services") {
+    for service in &report.services {
         rows.extend(service_rows(service));
     }
     let mut text = match rows.len() {
         1 => format!("{title}\n\nNo services to report."),
         _ => format!("{title}\n\n{}", columns(&rows)),
     };
-    for (field, label) in [("Nowhere", "Unavailable"), ("Overloaded", "Overloaded")] {
-        let names: Vec<&str> = list(report, field).iter().filter_map(Value::as_str).collect();
+    for (names, label) in [(&report.nowhere, "Unavailable"), (&report.overloaded, "Overloaded")] {
         if !names.is_empty() {
             text.push_str(&format!("\n\n{label}: {}", escape(&names.join(", "))));
         }
@@ -313,10 +320,9 @@ fn format_report(report: &Value, is_forecast: bool) -> String {
     text
 }
 
-fn service_rows(service: &Value) -> Vec<Vec<String>> {
-    let name = text(service, "Service");
-    let callers = list(service, "Callers");
-    if callers.is_empty() {
+fn service_rows(service: &ServiceReport) -> Vec<Vec<String>> {
+    let name = &*service.service;
+    if service.callers.is_empty() {
         return vec![row([
             name,
             EMPTY_CELL,
@@ -325,41 +331,40 @@ fn service_rows(service: &Value) -> Vec<Vec<String>> {
             "unavailable: no instances in other datacenters",
         ])];
     }
-    let overloaded = text(service, "Outcome") == "overloaded";
-    let load = service["Load"].as_f64().filter(|_| overloaded);
+    let load = service.load.filter(|_| service.outcome == LookupOutcome::Overloaded);
     let load = load.map_or(String::new(), |load| format!(", overloaded ({load:.1} times)"));
-    let rows = callers.iter().chain(list(service, "Lookups")).map(|caller| {
-        let outcome = text(caller, "Outcome");
-        let load = if matches!(outcome, "own" | "elsewhere") { &*load } else { "" };
-        let failed = list(caller, "FailedPaths").iter();
+    let rows = service.all_lookups().map(|CallerReport { datacenter, outcome, answers }| {
+        let is_served = matches!(outcome, LookupOutcome::Own | LookupOutcome::Elsewhere);
+        let load = if is_served { &*load } else { "" };
+        let failed = answers.failed_paths.iter();
         let failed =
-            Vec::from_iter(failed.map(|it| format!(", cannot reach {}", text(it, "Datacenter"))))
+            Vec::from_iter(failed.map(|path| format!(", cannot reach {}", path.datacenter)))
                 .concat();
         row([
-            &lookup_name(name, caller),
-            text(caller, "Datacenter"),
-            &format_shares(name, caller, "Now"),
-            &format_shares(name, caller, "Then"),
-            &format!("{outcome}{load}{failed}"),
+            &lookup_name(name, &answers.lookup),
+            datacenter.as_str(),
+            &format_shares(name, answers, &answers.now),
+            &format_shares(name, answers, &answers.then),
+            &format!("{}{load}{failed}", outcome.as_str()),
         ])
     });
     rows.collect()
 }
 
 /// Formats the answering datacenters, for example `dc1 (3 instances, 90 %), dc2 (1 instance, 10 %)`.
-fn format_shares(service: &str, caller: &Value, field: &str) -> String {
-    let shares = list(caller, field).iter().map(|share| {
-        let count = &share["Instances"];
-        let instances = if *count == 1 { "instance" } else { "instances" };
-        let proxies = if *count == 1 { "proxy" } else { "proxies" };
-        let unit = match text(share, "Service") {
-            _ if caller["Proxies"] != true => instances.to_owned(),
+fn format_shares(service: &str, answers: &Answers, groups: &[AnsweringInstances]) -> String {
+    let shares = groups.iter().map(|group| {
+        let count = group.instances;
+        let instances = if count == 1 { "instance" } else { "instances" };
+        let proxies = if count == 1 { "proxy" } else { "proxies" };
+        let unit = match &*group.service {
+            _ if !answers.proxies => instances.to_owned(),
             own if is_same_name(own, service) => proxies.to_owned(),
             other => format!("{proxies} of {other}"),
         };
-        let percent = share["Share"].as_u64().filter(|percent| *percent < 100);
+        let percent = group.share.filter(|percent| *percent < 100);
         let percent = percent.map(|percent| format!(", {percent} %")).unwrap_or_default();
-        format!("{} ({count} {unit}{percent})", text(share, "Datacenter"))
+        format!("{} ({count} {unit}{percent})", group.datacenter)
     });
     let shares: Vec<String> = shares.collect();
     if shares.is_empty() { EMPTY_CELL.to_owned() } else { shares.join(", ") }

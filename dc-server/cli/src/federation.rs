@@ -6,15 +6,13 @@ pub(super) mod ready;
 pub(super) mod status;
 pub(super) mod timeline;
 
+use answers::promotion::LeftBehind;
 use anyhow::{Context, bail};
 use hyper::StatusCode;
-use serde_json::Value;
 use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::format_description};
 
 use super::{
-    ApiClient, ArgumentCount, CliCommand, Invocation,
-    response::{ReadResponse, text},
-    usage_error,
+    ApiClient, ArgumentCount, CliCommand, Invocation, response::ReadResponse, usage_error,
 };
 
 const DATE_AND_TIME: &[BorrowedFormatItem<'_>] =
@@ -71,9 +69,8 @@ fn left_behind(client: &mut ApiClient, dc: &str) -> anyhow::Result<Option<String
              tokens for logins only in the primary datacenter"
         );
     }
-    let findings: Vec<Value> = response.read_json(failed)?;
-    let lines: Vec<String> =
-        findings.iter().map(|it| format!("\n  - {}", text(it, "Text"))).collect();
+    let findings: Vec<LeftBehind> = response.read_json(failed)?;
+    let lines: Vec<String> = findings.iter().map(|it| format!("\n  - {}", it.text)).collect();
     Ok((!lines.is_empty()).then(|| format!("What does not move to {dc}:{}", lines.concat())))
 }
 
@@ -98,10 +95,9 @@ fn remove(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     call.client()?
         .put(&format!("/v1/federation/remove/{dc}"), &call.args.switches(&["force", "undo"]), "")
         .read_body("Error removing the datacenter")?;
-    call.print(match call.args.is_set("undo") {
-        true => format!("{dc} can rejoin the federation"),
-        false => format!("{dc} was removed"),
-    })
+    let outcome =
+        if call.args.is_set("undo") { "can rejoin the federation" } else { "was removed" };
+    call.print(format!("{dc} {outcome}"))
 }
 
 fn datacenter<'a>(call: &Invocation<'a>) -> anyhow::Result<&'a String> {
@@ -110,8 +106,8 @@ fn datacenter<'a>(call: &Invocation<'a>) -> anyhow::Result<&'a String> {
 }
 
 /// Formats a number of milliseconds since 1970 in UTC.
-fn format_time(millis: &Value, format: &[BorrowedFormatItem<'_>]) -> String {
-    let nanos = i128::from(millis.as_i64().unwrap_or_default()) * 1_000_000;
+fn format_time(millis: impl Into<i128>, format: &[BorrowedFormatItem<'_>]) -> String {
+    let nanos = millis.into() * 1_000_000;
     let time = OffsetDateTime::from_unix_timestamp_nanos(nanos).ok();
     time.and_then(|time| time.format(format).ok()).unwrap_or_else(|| "?".to_owned())
 }

@@ -3,8 +3,10 @@
 pub(super) mod autopilot;
 pub(super) mod usage;
 
+use answers::operator::{RaftConfiguration, RaftPeer};
 use anyhow::{anyhow, bail};
-use serde::{Deserialize, Serialize};
+use client::response::Failure;
+use serde_json::{Value, json};
 
 use super::{
     CliCommand, FORMAT, Invocation,
@@ -46,44 +48,20 @@ pub(super) const RAFT_TRANSFER_LEADER: CliCommand = CliCommand {
     ..CliCommand::for_datacenter(transfer_leader)
 };
 
-/// Response of `/v1/operator/raft/configuration`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct RaftPeers {
-    servers: Vec<RaftPeer>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct RaftPeer {
-    #[serde(rename = "ID")]
-    id: String,
-    node: String,
-    address: String,
-    leader: bool,
-    voter: bool,
-    #[serde(default)]
-    protocol_version: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    site: Option<String>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    witness: bool,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    lacks_site: bool,
-}
-
 fn list_peers(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let is_stale = call.args.is_set("stale");
     let peers = call.client()?.get("/v1/operator/raft/configuration", &[]);
+    let is_leaderless = peers.as_ref().is_ok_and(|it| it.failure() == Some(Failure::NoLeader));
     let peers = peers.read_json("Error getting peers: Failed to retrieve raft configuration");
-    let RaftPeers { servers } = peers.map_err(|error| {
-        match !is_stale && error.to_string().contains("No cluster leader") {
-            true => anyhow!("{error}\nUse -stale to list the last known servers."),
-            false => error,
+    let RaftConfiguration { servers, .. } = peers.map_err(|error| {
+        if is_leaderless && !is_stale {
+            anyhow!("{error}\nUse -stale to list the last known servers.")
+        } else {
+            error
         }
     })?;
     if call.wants_json()? {
-        return call.print_json(&serde_json::to_value(&servers)?);
+        return call.print_json(&servers.iter().map(peer_json).collect());
     }
     let mut rows = vec![row(["Node", "ID", "Address", "State", "Voter", "RaftProtocol"])];
     for server in &servers {
@@ -109,6 +87,16 @@ fn list_peers(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         }
     }
     call.print(columns(&rows))
+}
+
+/// The command prints `Voter` before `ProtocolVersion`, unlike the API. Scripts may compare its output.
+fn peer_json(peer: &RaftPeer) -> Value {
+    const VOTER_POSITION: usize = 4;
+    let mut json = json!(peer);
+    if let Some(fields) = json.as_object_mut() {
+        fields.shift_insert(VOTER_POSITION, "Voter".to_owned(), peer.voter.into());
+    }
+    json
 }
 
 fn remove_peer(call: &mut Invocation<'_>) -> anyhow::Result<()> {

@@ -20,7 +20,14 @@ pub(crate) trait ReadResponse {
     /// Parses the body of a successful response.
     fn read_json<T: DeserializeOwned>(self, failed: impl Display) -> anyhow::Result<T>;
 
-    /// Same for a list. If there is none (status 404), returns an empty one.
+    /// Parses the body, and also returns it as it was sent. `-format=json` prints that JSON, so that it shows the
+    /// fields of servers of other versions.
+    fn read_with_json<T: DeserializeOwned>(
+        self,
+        failed: impl Display,
+    ) -> anyhow::Result<(T, Value)>;
+
+    /// Parses a list. If there is none (status 404), returns an empty one.
     fn read_list<T: DeserializeOwned>(self, failed: impl Display) -> anyhow::Result<Vec<T>>;
 }
 
@@ -35,6 +42,14 @@ impl ReadResponse for anyhow::Result<ApiResponse> {
 
     fn read_json<T: DeserializeOwned>(self, failed: impl Display) -> anyhow::Result<T> {
         self.and_then(ApiResponse::json).map_err(|error| anyhow!("{failed}: {error:#}"))
+    }
+
+    fn read_with_json<T: DeserializeOwned>(
+        self,
+        failed: impl Display,
+    ) -> anyhow::Result<(T, Value)> {
+        let parse = |response: ApiResponse| Ok((response.clone().json()?, response.json()?));
+        self.and_then(parse).map_err(|error| anyhow!("{failed}: {error:#}"))
     }
 
     fn read_list<T: DeserializeOwned>(self, failed: impl Display) -> anyhow::Result<Vec<T>> {

@@ -2,6 +2,14 @@
 
 use host::log::escape::escape;
 
+/// Placeholder for a value that is unknown or does not apply.
+pub(crate) const EMPTY_CELL: &str = "-";
+
+/// Formats a value that may be unknown.
+pub(crate) fn known<T>(value: Option<T>, format: impl FnOnce(T) -> String) -> String {
+    value.map_or_else(|| EMPTY_CELL.to_owned(), format)
+}
+
 /// Cells with more characters do not widen their column, so that a single long name does not make all
 /// lines long. IPv6 addresses and UUIDs are shorter.
 const ALIGNED_LEN_MAX: usize = 48;

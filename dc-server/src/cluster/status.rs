@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use answers::operator::{RaftConfiguration, RaftPeer};
 use api::rpc::Answer;
 use raft::{Raft, RaftRole, RaftServer};
-use serde::Serialize;
 use topology::{
     PoolMember, Site,
     duration::{self, millis},
@@ -12,33 +12,6 @@ use topology::{
 
 use super::autopilot::sites;
 use crate::context::json;
-
-/// `/v1/operator/raft/configuration` in Consul's format.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct RaftConfigurationView {
-    servers: Vec<RaftServerView>,
-    index: u64,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct RaftServerView {
-    #[serde(rename = "ID")]
-    id: String,
-    node: String,
-    address: String,
-    leader: bool,
-    protocol_version: &'static str,
-    voter: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    site: Option<Site>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    witness: bool,
-    /// Whether it cannot become a voter, because the other servers have sites and this one has none.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    lacks_site: bool,
-}
 
 /// The version that Consul's clients expect.
 const PROTOCOL_VERSION: &str = "3";
@@ -117,16 +90,16 @@ pub fn id_of(server: &RaftServer, members: &[PoolMember]) -> String {
 pub fn configuration(raft: &Raft, members: &[PoolMember]) -> Answer {
     let servers = raft.servers();
     let lacking = sites::lacking_site(&servers, members);
-    let servers = servers.iter().map(|server| RaftServerView {
+    let servers = servers.iter().map(|server| RaftPeer {
         id: id_of(server, members),
         node: server.name.to_string(),
         address: server.addr.to_string(),
         leader: server.leader,
-        protocol_version: PROTOCOL_VERSION,
+        protocol_version: PROTOCOL_VERSION.to_owned(),
         voter: server.voter,
-        site: server.logged.site.clone(),
+        site: server.logged.site.as_ref().map(Site::to_string),
         witness: server.logged.is_witness,
         lacks_site: lacking.contains(&server),
     });
-    json(&RaftConfigurationView { servers: servers.collect(), index: 0 })
+    json(&RaftConfiguration { servers: servers.collect(), index: 0 })
 }

@@ -1,7 +1,8 @@
 //! The number of services, instances and nodes as JSON, in Consul's format.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
+use answers::operator::{DatacenterUsage, Usage};
 use api::rpc::Consistency;
 use serde::Serialize;
 use state::catalog::Catalog;
@@ -23,9 +24,9 @@ const SERVERS: &str = "consul";
 /// Response of `/v1/operator/usage`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct UsageView<'a> {
-    usage: BTreeMap<&'a str, DatacenterUsage>,
-    index: u64,
+pub(crate) struct UsageView {
+    #[serde(flatten)]
+    usage: Usage,
     #[serde(flatten)]
     source: AnswerSource,
 }
@@ -64,30 +65,15 @@ impl AnswerSource {
     }
 }
 
-#[derive(Debug, Default, PartialEq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct DatacenterUsage {
-    services: usize,
-    service_instances: usize,
-    connect_service_instances: BTreeMap<&'static str, usize>,
-    /// Instances of ordinary services, without the servers.
-    billable_service_instances: usize,
-    nodes: usize,
-}
-
-pub(crate) fn view<'a>(
-    dc: &'a Datacenter,
-    catalog: &Catalog,
-    source: AnswerSource,
-) -> UsageView<'a> {
-    let usage = [(dc.as_str(), count(catalog))].into();
-    UsageView { usage, index: catalog.version(), source }
+pub(crate) fn view(dc: &Datacenter, catalog: &Catalog, source: AnswerSource) -> UsageView {
+    let usage = [(dc.to_string(), count(catalog))].into();
+    UsageView { usage: Usage { usage, index: catalog.version() }, source }
 }
 
 fn count(catalog: &Catalog) -> DatacenterUsage {
     let mut usage = DatacenterUsage {
         services: catalog.names().iter().count(),
-        connect_service_instances: MESH_KINDS.map(|kind| (kind, 0)).into(),
+        connect_service_instances: MESH_KINDS.map(|kind| (kind.to_owned(), 0)).into(),
         nodes: catalog.hosts().count(),
         ..DatacenterUsage::default()
     };
@@ -115,7 +101,8 @@ mod tests {
     #[test]
     fn answer_describes_its_source_like_consul() {
         let source = AnswerSource::new(Duration::from_millis(3), true, Consistency::Stale);
-        let (dc, catalog) = ("dc1".parse().unwrap(), Catalog::default());
+        let dc = "dc1".parse().unwrap();
+        let catalog = Catalog::default();
         let answer = serde_json::to_value(view(&dc, &catalog, source)).unwrap();
         let described = serde_json::json!({
             "Usage": answer["Usage"],

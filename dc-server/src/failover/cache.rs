@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use answers::forecast::Reason;
 use api::{
     catalog::{CatalogLookup, LookupSubject},
     failover_policy::FAILOVER_INDEX_MIN,
@@ -21,7 +22,7 @@ use wan_federation::Federation;
 
 use super::{
     Failover,
-    decision::{Decision, Reason, decide},
+    decision::{Decision, decide},
     states::RequestStates,
     subject::FailoverSubject,
     view::FederationView,

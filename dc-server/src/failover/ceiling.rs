@@ -17,10 +17,9 @@
 //! 6 / (10 * 0.8) = 0.75, and the leader stores 75 %. The four are deregistered: the normal capacity is
 //! still 10. Four new ones pass: the stored ceiling is now the lowest limit, until the leader raises it.
 
+use answers::forecast::Reason;
 use api::failover_policy::{FailoverPolicy, InstanceCount};
 use state::failovers::StoredCeiling;
-
-use super::decision::Reason;
 
 /// The facts about a target from which its ceiling is calculated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

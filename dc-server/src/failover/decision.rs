@@ -13,6 +13,8 @@
 //! others. If the instances that answer have no healthy one with the tags, it is made again for the
 //! instances that have them.
 
+pub use answers::forecast::AnsweringInstances;
+use answers::forecast::Reason;
 use api::{
     catalog::{Text, fold},
     failover_policy::{ErrorResponse, FailoverPolicy, InstanceCount},
@@ -20,7 +22,6 @@ use api::{
     prepared_query::QuerySpec,
     rpc::RpcError,
 };
-use serde::{Deserialize, Serialize};
 use state::{
     caller_limits::PathFailure,
     failovers::{ServiceFailover, StoredCeiling},
@@ -74,76 +75,6 @@ pub struct TargetPart {
     pub target: usize,
     /// The part of the lookups that the target answers: above 0, and at most 1.
     pub share: f64,
-}
-
-/// Why the instances of a decision answer. The variants are ordered from the most to the least ordinary
-/// reason, so the maximum of several is the one to report.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
-#[derive(derive_more::Display)]
-#[serde(rename_all = "kebab-case")]
-pub enum Reason {
-    /// The requested instances are sufficient.
-    #[display("these are the requested instances")]
-    Requested,
-    /// The policy divides the lookups.
-    #[display("the policy divides the lookups")]
-    Weights,
-    /// The service is not registered in the requested datacenter.
-    #[display("the service is not registered in the callers' datacenter")]
-    NotRegistered,
-    #[display("a preferred datacenter has too few healthy instances")]
-    TooFewHealthy,
-    /// A preferred target has instances, but its datacenter is lost or lacks mesh gateways.
-    #[display("a preferred datacenter or its mesh gateways cannot be reached")]
-    Unreachable,
-    #[display("a preferred datacenter is lossy, slow or has no leader")]
-    Degraded,
-    #[display("callers cannot connect to the instances in a preferred datacenter")]
-    PathFails,
-    #[display("a preferred datacenter answers with errors")]
-    Errors,
-    /// The stored ceiling of a target is lower than its present one.
-    #[display("lookups have not moved back to the preferred datacenter yet")]
-    Waiting,
-    #[display("a datacenter is drained")]
-    Drained,
-    /// Health checks have removed more than `max_failing`.
-    #[display("health checks are ignored (failover.max_failing)")]
-    ChecksIgnored,
-    /// Lookups should move, but the plan has no other datacenter.
-    #[display("no failover policy leads to another datacenter")]
-    NoPolicy,
-    /// Lookups should move, but no other target is sufficient.
-    #[display(
-        "the other datacenters of the policy are unreachable, drained or have too few healthy instances"
-    )]
-    NoSubstitute,
-    /// There is no instance, but a datacenter without a mirror may have some.
-    #[display("there is no mirror of a datacenter yet")]
-    NoMirror,
-    /// A reason that this version does not know, or that a server of another version has not sent.
-    #[default]
-    #[serde(other)]
-    #[display("the servers of the callers have another version")]
-    Unknown,
-}
-
-/// The instances of one datacenter that answer a lookup.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct AnsweringInstances {
-    pub datacenter: Datacenter,
-    /// Differs from the requested service if a resolver names another one.
-    pub service: Text,
-    /// The number of instances that get lookups, at least 1. The answer for a single agent may list fewer.
-    pub instances: usize,
-    /// The sum of the weights of these instances; 0 if a server of version 0.1 has answered.
-    #[serde(default)]
-    pub weight: u64,
-    /// The percentage of the lookups that these instances get; `None` from servers before 0.4, and behind
-    /// routers and splitters.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub share: Option<u8>,
 }
 
 /// Decides who answers a lookup; `None` if it is a query that does not exist.
@@ -252,37 +183,8 @@ impl Decision {
     }
 }
 
-impl Reason {
-    /// Describes why the ceiling of a target in this datacenter is below 1.
-    pub fn about(self, dc: &Datacenter) -> String {
-        match self {
-            Reason::Drained => format!("{dc} is drained"),
-            Reason::Unreachable => format!("{dc} cannot be reached"),
-            Reason::TooFewHealthy => format!("{dc} has too few healthy instances"),
-            Reason::Degraded => format!("{dc} is lossy, slow or has no leader"),
-            Reason::PathFails => format!("callers cannot connect to the instances in {dc}"),
-            Reason::Errors => format!("{dc} answers with errors"),
-            _ => format!("lookups have not moved back to {dc} yet"),
-        }
-    }
-}
-
 impl TargetPart {
     const REQUESTED: Self = Self { target: 0, share: 1.0 };
-}
-
-impl AnsweringInstances {
-    /// Returns the sum of the weights of the instances, or their number if the server has sent no weights.
-    pub fn capacity(&self) -> f64 {
-        (if self.weight == 0 { self.instances as u64 } else { self.weight }) as f64
-    }
-
-    /// Returns this group's part of the lookups that `all` groups answer, from 0 to 1. Capacities stand in
-    /// for shares that are not known.
-    pub fn share_among(&self, all: &[Self]) -> f64 {
-        let size = |group: &Self| group.share.map_or_else(|| group.capacity(), f64::from);
-        size(self) / all.iter().map(size).sum::<f64>()
-    }
 }
 
 /// One pass over the targets of a plan.

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use answers::forecast::{FailoverReport, UnreachableDatacenter};
 use api::{
     acl::Authorizer,
     rpc::{
@@ -21,10 +22,7 @@ use wan_federation::{DatacenterHealth, Federation};
 use crate::{
     context::{access::engine::RequestAccess, decode, forward::GATHER_TIMEOUT},
     failover::{
-        forecast::{
-            DatacenterForecast, available_weights, forecast,
-            report::{FailoverReport, UnreachableDatacenter, report},
-        },
+        forecast::{DatacenterForecast, available_weights, forecast, report::report},
         requests::FailoverRequests,
     },
 };

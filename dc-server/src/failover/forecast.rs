@@ -11,6 +11,8 @@ pub mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use answers::forecast::Answers;
+use answers::forecast::{AnsweringInstances, DrainedAnswer, FailedPath, TargetCeiling};
 use api::{
     acl::{Access, Resource},
     catalog::{TargetSelection, Text},
@@ -21,11 +23,9 @@ use api::{
 use serde::{Deserialize, Serialize};
 use topology::{Datacenter, letter_case::is_same_name};
 
-pub use self::pending_return::PendingReturn;
 use super::{
-    decision::{AnsweringInstances, Decision, Reason, decide},
+    decision::{Decision, decide},
     plan::FailoverTarget,
-    share_log::ShareHistory,
     shares::percent,
     subject::FailoverSubject,
     view::FederationView,
@@ -57,75 +57,6 @@ pub struct ServiceForecast {
     pub answers: Answers,
 }
 
-/// Who answers one lookup in one datacenter.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Answers {
-    /// What the lookup selects, such as `tag primary`; empty for the whole service.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub lookup: String,
-    /// Whether a failover policy or a resolver applies.
-    pub policy: bool,
-    /// Instances that answer now.
-    pub now: Vec<AnsweringInstances>,
-    /// Why the instances in `now` answer.
-    #[serde(default)]
-    pub reason: Reason,
-    /// The percentage of the lookups that go to other targets than they would if all targets were intact.
-    #[serde(default)]
-    pub moved: u8,
-    /// The ceilings that have moved these lookups.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ceilings: Vec<TargetCeiling>,
-    /// The targets of the policy whose path checks fail, whether they answer now or not.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub failed_paths: Vec<FailedPath>,
-    /// What the return of the lookups waits for; `None` unless the leader has stored a ceiling for a target.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pending_return: Option<PendingReturn>,
-    /// Instances that would answer if the given datacenters were lost.
-    pub then: Vec<AnsweringInstances>,
-    /// Who would answer if the given datacenters were drained instead of lost; `None` if no datacenters are
-    /// given, or from a server of version 0.2.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub drained: Option<DrainedAnswer>,
-    /// Whether the counted instances are the proxies of the service. A forecast shows proxies if the loss
-    /// would leave none of them, if the service only has proxies, or if it has a router or a splitter.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub proxies: bool,
-    /// The shares of the last hour. Only in answers about the present state of a single service.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub history: Option<ShareHistory>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct DrainedAnswer {
-    pub instances: Vec<AnsweringInstances>,
-    pub reason: Reason,
-}
-
-/// A target that gets fewer lookups than usual.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct TargetCeiling {
-    pub datacenter: Datacenter,
-    /// The percentage of its usual lookups that the target accepts.
-    pub percent: u8,
-    pub reason: Reason,
-    pub text: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct FailedPath {
-    pub datacenter: Datacenter,
-    pub service: Text,
-    /// A failed address, its error, and the agents that have tested it. Hidden from tokens that may not read
-    /// all nodes.
-    pub error: String,
-}
-
 /// The sum of the weights of the instances without a critical check, by service and datacenter.
 pub type AvailableWeights = BTreeMap<Text, BTreeMap<Datacenter, u64>>;
 
@@ -154,7 +85,7 @@ pub fn forecast(
         let Ok(Some(mut lookup)) = views.subject(subject) else { continue };
         let whole = services.get(&lookup.service.to_lowercase());
         let is_wanted = service.is_none_or(|it| is_same_name(it, &lookup.service));
-        if is_wanted && whole.is_none_or(|it| it.answers.places() != lookup.answers.places()) {
+        if is_wanted && whole.is_none_or(|it| places(&it.answers) != places(&lookup.answers)) {
             lookup.service = whole.map_or(lookup.service, |whole| whole.service.clone());
             lookup.answers.lookup = subject.to_string();
             lookups.push(lookup);
@@ -230,27 +161,10 @@ impl ServiceForecast {
     }
 }
 
-impl Answers {
-    /// Returns whether the loss would leave the lookup without the instances that it has now.
-    pub fn would_fail(&self) -> bool {
-        !self.now.is_empty() && self.then.is_empty()
-    }
-
-    /// Returns whether instances in `dc` answer the lookup now.
-    pub fn uses(&self, dc: &Datacenter) -> bool {
-        self.now.iter().any(|group| group.datacenter == *dc)
-    }
-
-    /// Returns whether a drain has moved lookups away from a datacenter.
-    pub fn has_left(&self, dc: &Datacenter) -> bool {
-        self.ceilings.iter().any(|it| it.datacenter == *dc && it.reason == Reason::Drained)
-    }
-
-    /// Returns the datacenters that answer now, after the loss, and after the drain.
-    fn places(&self) -> [BTreeSet<&Datacenter>; 3] {
-        let drained = self.drained.as_ref().map_or(&[][..], |it| &it.instances);
-        [&*self.now, &self.then, drained].map(|all| all.iter().map(|it| &it.datacenter).collect())
-    }
+/// Returns the datacenters that answer now, after the loss, and after the drain.
+fn places(answers: &Answers) -> [BTreeSet<&Datacenter>; 3] {
+    let drained = answers.drained.as_ref().map_or(&[][..], |it| &it.instances);
+    [&*answers.now, &answers.then, drained].map(|all| all.iter().map(|it| &it.datacenter).collect())
 }
 
 struct Views<'a> {
@@ -350,7 +264,7 @@ impl Views<'_> {
             moved: decision.moved,
             ceilings: target_ceilings(view, &decision),
             failed_paths: failed_paths(view, &decision),
-            pending_return: PendingReturn::of(view, &decision),
+            pending_return: pending_return::describe(view, &decision),
             then,
             drained,
             proxies: subject.is_connect(),

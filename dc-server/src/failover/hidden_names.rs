@@ -4,10 +4,10 @@
 //! query, and is only shown to tokens that may read all services.
 
 use api::acl::{Access, Resource};
-use topology::{Datacenter, drain::PracticeResult};
+use topology::Datacenter;
 
 use crate::{
-    context::access::{HIDDEN, engine::RequestAccess, sees_all_services},
+    context::access::{HIDDEN, engine::RequestAccess},
     failover::readiness::{Finding, ReadinessRule},
 };
 
@@ -31,12 +31,6 @@ pub(crate) fn hide_in_findings(dc: &Datacenter, findings: &mut [Finding], access
         if access.here().view(&[Resource::Service, Resource::Query, Resource::Key]) != 0 {
             finding.examples.clear();
         }
-    }
-}
-
-pub(crate) fn hide_in_result(result: &mut Option<PracticeResult>, access: &RequestAccess) {
-    if let Some(result) = result.as_mut().filter(|_| !sees_all_services(access.here())) {
-        hide(&mut result.reason);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use answers::forecast::Reason;
 use api::rpc::{Blocking, RpcError};
 use futures::future::{BoxFuture, select_all};
 use state::{
@@ -13,8 +14,7 @@ use topology::Datacenter;
 use wan_federation::Federation;
 
 use super::{
-    Failover, cache::DecisionKey, decision::Reason, plan::plan_subject, step::LookupRequest,
-    subject::FailoverSubject,
+    Failover, cache::DecisionKey, plan::plan_subject, step::LookupRequest, subject::FailoverSubject,
 };
 use crate::query::blocking::with_jitter;
 

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use answers::forecast::Reason;
 use api::rpc::RpcError;
 use state::{catalog::FoldedKey, failovers::FailoverTable};
 use tokio::task::yield_now;
@@ -13,7 +14,7 @@ use wan_federation::health::timeline::{EventSummary, TimelineEventKind, Timeline
 
 use super::{
     Failover,
-    decision::{Decision, Reason, decide},
+    decision::{Decision, decide},
     plan::FailoverTarget,
     shares::percent,
     subject::FailoverSubject,

@@ -22,21 +22,17 @@ use std::{
     time::Duration,
 };
 
-use api::catalog::Text;
-use serde::{Deserialize, Serialize};
-use state::catalog::FoldedKey;
-use topology::{
-    Datacenter,
-    drain::{AcceptedFinding, PracticeResult},
-    duration,
-    letter_case::is_same_name,
+use answers::{
+    forecast::{CallerReport, FailoverReport, LookupOutcome, ServiceReport},
+    readiness::{self, Readiness},
 };
+use api::catalog::Text;
+use serde::Serialize;
+use state::catalog::FoldedKey;
+use topology::{Datacenter, drain::AcceptedFinding, duration, letter_case::is_same_name};
 
 use super::{
-    forecast::{
-        AvailableWeights,
-        report::{CallerReport, FailoverReport, LookupOutcome, ServiceReport},
-    },
+    forecast::AvailableWeights,
     usage::{RemoteUse, UsageReport, UseKind, is_internal_service, requests::UsageByDatacenter},
 };
 use crate::{context::stretched::StretchedDatacenter, mesh::traffic::ServiceTraffic};
@@ -62,7 +58,7 @@ const CERTIFICATE_LIFE_MIN: Duration = Duration::from_secs(3 * 24 * 60 * 60);
 
 topology::named_enum! {
     /// What is checked. Operators name these rules to override them.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
     #[serde(rename_all = "lowercase")]
     pub enum ReadinessRule {
         /// A service has no instances elsewhere, or no policy that leads there.
@@ -90,65 +86,8 @@ topology::named_enum! {
     }
 }
 
-/// What a finding means for the question whether the datacenter can be lost.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Readiness {
-    No,
-    Unknown,
-    /// The datacenter can be lost, provided that any condition in the finding's text holds.
-    Yes,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Finding {
-    pub answer: Readiness,
-    pub rule: ReadinessRule,
-    /// What the finding is about: a service, a datacenter, or a kind of dependency such as `keys`.
-    pub subject: Text,
-    pub text: String,
-    /// Some names of the keys, services or queries in a dependency. Only shown to tokens that may read all of
-    /// them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub examples: Vec<Text>,
-    /// The highest percentage of its capacity that the service may use now if the remaining instances are to
-    /// carry its load. Only set in capacity findings, and only if the real use is not measured.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub use_max: Option<u8>,
-    /// The reason that an operator gave for accepting the finding, which turns `answer` into yes; `None` if
-    /// it is not accepted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub accepted: Option<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct ReadinessReport {
-    pub datacenter: Datacenter,
-    /// Whether the datacenter can be lost now.
-    pub ready: Readiness,
-    pub findings: Vec<Finding>,
-    /// Set if the datacenter is not healthy or has a drain, such as `lost` or `draining`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub state: Option<String>,
-    /// Whether the report is about the loss of any one site instead of the whole datacenter. That applies to
-    /// a datacenter without services whose servers share sites with other datacenters.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub stretched: bool,
-    /// The result of the last practice of this datacenter's loss; `None` if there was none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub practised: Option<PracticeResult>,
-    /// The number of services that were first registered in the datacenter after the last practice.
-    pub new_services: usize,
-    /// The number of resolvers that have changed since the last practice began.
-    pub changed_policies: usize,
-    pub not_checked: Vec<String>,
-    /// When this was calculated, in milliseconds since 1970.
-    pub calculated_ms: u64,
-    /// The age of the oldest data in milliseconds.
-    pub data_age_ms: u64,
-}
+pub type Finding = readiness::Finding<ReadinessRule>;
+pub type ReadinessReport = readiness::ReadinessReport<ReadinessRule>;
 
 /// What is known about one of the datacenters that would remain.
 #[derive(Debug, Clone)]
@@ -405,43 +344,24 @@ impl ReadinessRule {
     }
 }
 
-impl ReadinessReport {
-    /// Evaluates the facts. `calculated_ms` is the present time, in milliseconds since 1970. The caller adds
-    /// the state of the datacenter and its last practice.
-    pub fn new(facts: &ReadinessFacts<'_>, calculated_ms: u64) -> Self {
-        let findings = findings(facts);
-        let age = facts.others.iter().filter_map(|other| other.data_age).max().unwrap_or_default();
-        Self {
-            datacenter: facts.dc.clone(),
-            ready: verdict(&findings),
-            findings,
-            state: None,
-            stretched: facts.is_about_sites(),
-            practised: None,
-            new_services: 0,
-            changed_policies: 0,
-            not_checked: [
-                NOT_CHECKED.map(str::to_owned).to_vec(),
-                experience::untested_paths(facts),
-            ]
+/// Evaluates the facts. `calculated_ms` is the present time, in milliseconds since 1970. The caller adds
+/// the state of the datacenter and its last practice.
+pub fn evaluate(facts: &ReadinessFacts<'_>, calculated_ms: u64) -> ReadinessReport {
+    let findings = findings(facts);
+    let age = facts.others.iter().filter_map(|other| other.data_age).max().unwrap_or_default();
+    ReadinessReport {
+        datacenter: facts.dc.clone(),
+        ready: verdict(&findings),
+        findings,
+        state: None,
+        stretched: facts.is_about_sites(),
+        practised: None,
+        new_services: 0,
+        changed_policies: 0,
+        not_checked: [NOT_CHECKED.map(str::to_owned).to_vec(), experience::untested_paths(facts)]
             .concat(),
-            calculated_ms,
-            data_age_ms: duration::millis(age),
-        }
-    }
-}
-
-impl Finding {
-    pub fn new(answer: Readiness, rule: ReadinessRule, subject: &str, text: &str) -> Self {
-        Self {
-            answer,
-            rule,
-            subject: subject.into(),
-            text: text.to_owned(),
-            examples: Vec::new(),
-            use_max: None,
-            accepted: None,
-        }
+        calculated_ms,
+        data_age_ms: duration::millis(age),
     }
 }
 

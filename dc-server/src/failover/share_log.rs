@@ -11,21 +11,16 @@ use std::{
     time::Duration,
 };
 
+use answers::forecast::{Reason, ShareChange, ShareHistory, TargetShare};
 use api::{
     catalog::{Text, fold},
     config_entry::ConfigEntries,
 };
-use serde::{Deserialize, Serialize};
 use state::catalog::FoldedKey;
 use tokio::task::yield_now;
 use topology::Datacenter;
 
-use super::{
-    Failover,
-    decision::{Reason, decide},
-    subject::FailoverSubject,
-    view::FederationView,
-};
+use super::{Failover, decision::decide, subject::FailoverSubject, view::FederationView};
 
 const RETENTION: Duration = Duration::from_secs(3600);
 
@@ -42,36 +37,6 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of services to sample before yielding to other tasks.
 const BATCH_LEN: usize = 256;
-
-/// The shares of one service for the callers in one datacenter.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct ShareHistory {
-    /// The time of the answer, in milliseconds since 1970.
-    pub until_ms: u64,
-    /// Oldest first. Nothing is known about the time before the first change.
-    pub changes: Vec<ShareChange>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct ShareChange {
-    pub time_ms: u64,
-    /// Empty if lookups found no instance.
-    pub shares: Vec<TargetShare>,
-    pub reason: Reason,
-    /// The reason in words, with the datacenters that caused the move.
-    pub text: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct TargetShare {
-    pub datacenter: Datacenter,
-    pub service: Text,
-    /// The percentage of the lookups that the target answered.
-    pub share: u8,
-}
 
 /// The recent samples of each service, oldest first. Times count from the start of the server.
 #[derive(Default)]

@@ -4,6 +4,7 @@
 
 use std::{net::IpAddr, time::Duration};
 
+use answers::diagnosis::{Diagnosis, TestedPath};
 use api::rpc::{Answer, RpcError, RpcRequest};
 use bytes::Bytes;
 use certs::{
@@ -12,7 +13,6 @@ use certs::{
     resolver::HostResolver,
 };
 use futures::future::{join_all, try_join_all};
-use serde::Serialize;
 use tokio::time::{Instant, timeout};
 use topology::{MemberProfile, MemberStatus, NodeRole, PoolMember};
 use wan_federation::{
@@ -35,35 +35,6 @@ const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(1);
 /// Longer than any route on Earth or over a satellite.
 const RTT_MAX: Duration = Duration::from_secs(1);
 
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Diagnosis {
-    /// The server that has run the tests, as `node.dc`.
-    from: String,
-    paths: Vec<PathReport>,
-}
-
-/// Measured values are `None` if there was no connection.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct PathReport {
-    /// `node.dc`; `None` for an address at which no server has shown its certificate.
-    server: Option<String>,
-    address: String,
-    #[serde(rename = "UDP")]
-    udp: &'static str,
-    #[serde(rename = "TCP")]
-    tcp: &'static str,
-    largest_packet: Option<u16>,
-    loss_percent: Option<u32>,
-    #[serde(rename = "RTTMs")]
-    rtt_ms: Option<f64>,
-    certificate: &'static str,
-    certificate_expires_ms: Option<i64>,
-    clock_ahead_ms: Option<i64>,
-    problems: Vec<String>,
-}
-
 struct Path<'a> {
     link: &'a LinkEndpoint,
     target: LinkTarget,
@@ -79,9 +50,11 @@ pub(crate) async fn answer(
     addresses: &[String],
 ) -> Result<Answer, RpcError> {
     let federation = context.require_federation()?;
-    let (me, wan) = (federation.me(), federation.link());
+    let me = federation.me();
+    let wan = federation.link();
     let paths = if addresses.is_empty() {
-        let (local, remote) = (context.pool.members(), federation.members());
+        let local = context.pool.members();
+        let remote = federation.members();
         let local = servers(&local).filter(|it| it.name != me.name);
         let local = local.filter_map(|it| Some((it, it.link?, &context.link, false)));
         let remote =
@@ -146,7 +119,7 @@ fn is_routable(ip: IpAddr) -> bool {
 }
 
 impl Path<'_> {
-    async fn test(&self, deadline: Instant) -> PathReport {
+    async fn test(&self, deadline: Instant) -> TestedPath {
         let (udp, tcp) = tokio::join!(
             self.link.probe_udp(&self.target, deadline),
             self.link.probe_tcp(&self.target, deadline)
@@ -161,20 +134,21 @@ impl Path<'_> {
         let measured = udp.as_ref().ok();
         let shown = measured.and_then(|it| Some(it.peer.node.as_ref()?.wan_name(&it.peer.dc)));
         let (udp, certificate) = udp.as_ref().map_or_else(classify, |_| ("ok", "valid"));
-        PathReport {
+        TestedPath {
             server: self.server.clone().or(shown),
             address: self.address(),
-            udp,
+            udp: udp.to_owned(),
             tcp: match tcp {
                 Some(TcpResponse::Open) => "open",
                 Some(TcpResponse::Refused) => "closed",
                 Some(TcpResponse::None) => "no response",
                 None => "not tested",
-            },
+            }
+            .to_owned(),
             largest_packet: measured.map(|it| it.packet_len),
             loss_percent: measured.and_then(|it| it.loss_percent),
             rtt_ms: measured.map(|it| millis(it.rtt)),
-            certificate,
+            certificate: certificate.to_owned(),
             certificate_expires_ms: measured
                 .and_then(|it| it.certificate_expiry)
                 .map(|expiry| expiry.unix_timestamp() * 1000),

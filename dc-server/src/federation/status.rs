@@ -5,8 +5,11 @@ use std::{
     time::Duration,
 };
 
+use answers::status::{
+    DatacenterStatus, FederationStatus, MatrixCell, MatrixRow, Observer, PrimaryDatacenter,
+    RefusedServer, RemovedDatacenter, Route, Routes, ServerStatus, SiteStatus,
+};
 use api::catalog::Text;
-use serde::Serialize;
 use topology::{
     Datacenter, MemberProfile, MemberStatus, NodeName, Primary, Site,
     gossip::{ClusterConflict, DatacenterRemoval},
@@ -15,7 +18,7 @@ use topology::{
 use wan_federation::{
     FederationReport, Matrix,
     health::{
-        Observation, PathStatus, REJECTING,
+        Observation, PathStatus, REJECTING, matrix,
         report::{DatacenterReport, RouteStatus, ServerReport},
     },
 };
@@ -42,161 +45,6 @@ pub struct LocalServerInfo {
     pub sites: BTreeMap<Datacenter, BTreeSet<Site>>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct FederationOverview {
-    datacenter: Datacenter,
-    server: NodeName,
-    primary: PrimarySummary,
-    datacenters: Vec<DatacenterSummary>,
-    matrix: Vec<MatrixRowView>,
-    removed: Vec<RemovedDatacenter>,
-    refused: Vec<RefusedServer>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    in_drain: Vec<Datacenter>,
-}
-
-/// The primary datacenter, as the answering one knows it.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct PrimarySummary {
-    datacenter: Datacenter,
-    epoch: u64,
-    restored: Vec<Text>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct RemovedDatacenter {
-    name: Datacenter,
-    time_ms: u64,
-    by: String,
-}
-
-/// A server that is rejected because another cluster uses the same datacenter name.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct RefusedServer {
-    name: String,
-    address: String,
-    cluster: String,
-    reason: String,
-    time_ms: u64,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct DatacenterSummary {
-    name: Datacenter,
-    own: bool,
-    health: &'static str,
-    /// Absent for the local datacenter.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    held_seconds: Option<f64>,
-    evidence: String,
-    #[serde(rename = "RTTMillis")]
-    rtt: Option<f64>,
-    leader: Option<NodeName>,
-    /// Age of the responding server's mirror of this datacenter.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    mirror_age_seconds: Option<f64>,
-    servers: Vec<ServerSummary>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    requests: Option<DatacenterRoutes>,
-    /// Only if its voters have sites.
-    #[serde(flatten)]
-    sites: Option<SitesSummary>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct SitesSummary {
-    sites: Vec<SiteSummary>,
-    /// How the voters violate the rule for sites.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    site_problem: Option<String>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct SiteSummary {
-    /// `None` for the voters without the setting.
-    name: Option<Site>,
-    voters: usize,
-    available: usize,
-    leader: bool,
-    /// Whether the available voters of the other sites are a majority.
-    can_be_lost: bool,
-}
-
-impl DatacenterSummary {
-    /// The servers respond, but they reject all requests of the datacenter `home`.
-    fn rejecting(self, home: &Datacenter, reason: &str) -> Self {
-        let evidence = format!("rejects all requests from {home}: {reason}");
-        Self { health: REJECTING, evidence, ..self }
-    }
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServerSummary {
-    name: NodeName,
-    address: String,
-    status: &'static str,
-    path: &'static str,
-    #[serde(rename = "RTTMillis")]
-    rtt: Option<f64>,
-    loss_percent: Option<f64>,
-    leader: bool,
-    term: Option<u64>,
-    applied: Option<u64>,
-    load: Option<u32>,
-    watched_by: Vec<PathObserver>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct PathObserver {
-    server: NodeName,
-    path: &'static str,
-    for_seconds: f64,
-    reason: String,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct DatacenterRoutes {
-    direct: RouteView,
-    detours: RouteView,
-    relays: RouteView,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct RouteView {
-    breaker: &'static str,
-    under_way: usize,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct MatrixRowView {
-    from: Datacenter,
-    told_by: NodeName,
-    told_seconds_ago: f64,
-    current: bool,
-    to: Vec<MatrixCellView>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct MatrixCellView {
-    datacenter: Datacenter,
-    health: &'static str,
-    #[serde(rename = "RTTMillis")]
-    rtt: Option<f64>,
-}
-
 /// Ages of the mirrors of other datacenters.
 pub type MirrorAges = BTreeMap<Datacenter, Duration>;
 
@@ -206,24 +54,25 @@ pub fn overview(
     home: &LocalServerInfo,
     report: &FederationReport,
     mirrored: &MirrorAges,
-) -> FederationOverview {
+) -> FederationStatus {
     let others = report.datacenters.iter().map(|(dc, remote)| {
-        let summary = remote_datacenter(dc, remote);
+        let mut status = remote_datacenter(dc, remote);
         let is_reachable = remote.verdict.health.accepts_requests();
-        let summary = match report.rejections.get(dc).filter(|_| is_reachable) {
-            Some(reason) => summary.rejecting(&me.dc, reason),
-            None => summary,
-        };
-        DatacenterSummary { mirror_age_seconds: mirrored.get(dc).copied().map(seconds), ..summary }
+        if let Some(reason) = report.rejections.get(dc).filter(|_| is_reachable) {
+            status.health = REJECTING.to_owned();
+            status.evidence = format!("rejects all requests from {}: {reason}", me.dc);
+        }
+        status.mirror_age_seconds = mirrored.get(dc).copied().map(seconds);
+        status
     });
-    FederationOverview {
-        datacenter: me.dc.clone(),
-        server: me.name.clone(),
-        primary: PrimarySummary {
-            datacenter: home.primary.dc.clone(),
+    FederationStatus {
+        datacenter: me.dc.to_string(),
+        server: me.name.to_string(),
+        primary: Some(PrimaryDatacenter {
+            datacenter: home.primary.dc.to_string(),
             epoch: home.primary.epoch,
-            restored: home.restored.clone(),
-        },
+            restored: home.restored.iter().map(Text::to_string).collect(),
+        }),
         datacenters: std::iter::once(local_datacenter(&me.dc, home, report))
             .chain(others)
             .map(|summary| with_missing_sites(summary, home))
@@ -231,15 +80,15 @@ pub fn overview(
         matrix: rows(report),
         removed: removed(report),
         refused: report.refused_servers.iter().map(refused).collect(),
-        in_drain: home.in_drain.clone(),
+        in_drain: home.in_drain.iter().map(Datacenter::to_string).collect(),
     }
 }
 
 /// Says why a new datacenter has no leader, if its servers wait for further sites.
-fn with_missing_sites(mut summary: DatacenterSummary, home: &LocalServerInfo) -> DatacenterSummary {
+fn with_missing_sites(mut summary: DatacenterStatus, home: &LocalServerInfo) -> DatacenterStatus {
     let has_no_voters = summary.health == "leaderless" && summary.sites.is_none();
     if let Some(reason) =
-        home.sites.get(&summary.name).filter(|_| has_no_voters).and_then(site::too_few)
+        home.sites.get(summary.name.as_str()).filter(|_| has_no_voters).and_then(site::too_few)
     {
         summary.evidence = format!("{}: {reason}", summary.evidence);
     }
@@ -250,14 +99,14 @@ fn local_datacenter(
     dc: &Datacenter,
     home: &LocalServerInfo,
     report: &FederationReport,
-) -> DatacenterSummary {
+) -> DatacenterStatus {
     let server = |(name, (addr, status)): (&NodeName, &(std::net::SocketAddr, MemberStatus))| {
         let is_me = *name == home.me;
-        ServerSummary {
-            name: name.clone(),
+        ServerStatus {
+            name: name.to_string(),
             address: addr.to_string(),
-            status: status.as_str(),
-            path: if *status == MemberStatus::Alive { "up" } else { "down" },
+            status: status.as_str().to_owned(),
+            path: if *status == MemberStatus::Alive { "up" } else { "down" }.to_owned(),
             rtt: None,
             loss_percent: None,
             leader: home.leader.as_ref() == Some(name),
@@ -267,6 +116,7 @@ fn local_datacenter(
             watched_by: Vec::new(),
         }
     };
+    let layout = Some(&home.voters).filter(|voters| !voters.is_empty());
     let (health, evidence) = match &home.leader {
         Some(leader) => {
             let stalled = home.stalled.iter().map(|name| format!("; {name} makes no progress"));
@@ -274,66 +124,64 @@ fn local_datacenter(
         }
         None => ("leaderless", format!("{} knows no leader", home.me)),
     };
-    DatacenterSummary {
-        name: dc.clone(),
+    DatacenterStatus {
+        name: dc.to_string(),
         own: true,
-        health,
+        health: health.to_owned(),
         held_seconds: None,
         evidence,
         rtt: None,
-        leader: home.leader.clone(),
+        leader: home.leader.as_ref().map(NodeName::to_string),
         mirror_age_seconds: None,
         servers: report.local_servers.iter().map(server).collect(),
         requests: None,
-        sites: Some(&home.voters).filter(|voters| !voters.is_empty()).map(sites_summary),
+        sites: layout.map(sites),
+        site_problem: layout.and_then(VoterLayout::violation),
     }
 }
 
-fn remote_datacenter(dc: &Datacenter, report: &DatacenterReport) -> DatacenterSummary {
-    let routes = |it: &DatacenterReport| DatacenterRoutes {
-        direct: route_view(it.direct),
-        detours: route_view(it.detours),
-        relays: route_view(it.relays),
+fn remote_datacenter(dc: &Datacenter, report: &DatacenterReport) -> DatacenterStatus {
+    let routes = Routes {
+        direct: route_view(report.direct),
+        detours: route_view(report.detours),
+        relays: route_view(report.relays),
     };
-    DatacenterSummary {
-        name: dc.clone(),
+    let layout = report.voter_layout();
+    DatacenterStatus {
+        name: dc.to_string(),
         own: false,
-        health: report.verdict.health.as_str(),
+        health: report.verdict.health.as_str().to_owned(),
         held_seconds: Some(seconds(report.verdict_age)),
         evidence: report.verdict.evidence.clone(),
         rtt: report.rtt.map(millis),
-        leader: report.leader.clone(),
+        leader: report.leader.as_ref().map(NodeName::to_string),
         mirror_age_seconds: None,
         servers: report.servers.iter().map(|(name, server)| server_summary(name, server)).collect(),
-        requests: Some(routes(report)),
-        sites: report.voter_layout().as_ref().map(sites_summary),
+        requests: Some(routes),
+        sites: layout.as_ref().map(sites),
+        site_problem: layout.as_ref().and_then(VoterLayout::violation),
     }
 }
 
-fn sites_summary(layout: &VoterLayout) -> SitesSummary {
-    let site = |it: &SiteVoters| SiteSummary {
-        name: it.site.clone(),
-        voters: it.voters,
-        available: it.available,
-        leader: it.has_leader,
-        can_be_lost: it
-            .site
-            .as_ref()
-            .is_some_and(|site| layout.remaining_without(std::slice::from_ref(site)).1),
+fn sites(layout: &VoterLayout) -> Vec<SiteStatus> {
+    let can_be_lost = |site: &Site| layout.remaining_without(std::slice::from_ref(site)).1;
+    let status = |voters: &SiteVoters| SiteStatus {
+        name: voters.site.as_ref().map(Site::to_string),
+        voters: voters.voters,
+        available: voters.available,
+        leader: voters.has_leader,
+        can_be_lost: voters.site.as_ref().is_some_and(can_be_lost),
     };
-    SitesSummary {
-        sites: layout.sites().iter().map(site).collect(),
-        site_problem: layout.violation(),
-    }
+    layout.sites().iter().map(status).collect()
 }
 
-fn server_summary(name: &NodeName, server: &ServerReport) -> ServerSummary {
+fn server_summary(name: &NodeName, server: &ServerReport) -> ServerStatus {
     let heartbeat = server.heartbeat.as_ref();
-    ServerSummary {
-        name: name.clone(),
+    ServerStatus {
+        name: name.to_string(),
         address: server.addr.to_string(),
-        status: server.status.as_str(),
-        path: path(&server.observations),
+        status: server.status.as_str().to_owned(),
+        path: path(&server.observations).to_owned(),
         rtt: server.rtt.map(millis),
         loss_percent: server.loss().map(|loss| (loss * 1000.0).round() / 10.0),
         leader: heartbeat.is_some_and(|heartbeat| heartbeat.is_leader),
@@ -344,10 +192,10 @@ fn server_summary(name: &NodeName, server: &ServerReport) -> ServerSummary {
     }
 }
 
-fn watcher((name, observation): (&NodeName, &Observation)) -> PathObserver {
-    PathObserver {
-        server: name.clone(),
-        path: path_name(observation.path),
+fn watcher((name, observation): (&NodeName, &Observation)) -> Observer {
+    Observer {
+        server: name.to_string(),
+        path: path_name(observation.path).to_owned(),
         for_seconds: seconds(observation.age),
         reason: observation.reason.clone(),
     }
@@ -368,9 +216,9 @@ fn path_name(path: PathStatus) -> &'static str {
     }
 }
 
-fn route_view(route: RouteStatus) -> RouteView {
-    RouteView {
-        breaker: if route.breaker_open { "open" } else { "closed" },
+fn route_view(route: RouteStatus) -> Route {
+    Route {
+        breaker: if route.breaker_open { "open" } else { "closed" }.to_owned(),
         under_way: route.under_way,
     }
 }
@@ -378,7 +226,7 @@ fn route_view(route: RouteStatus) -> RouteView {
 fn removed(report: &FederationReport) -> Vec<RemovedDatacenter> {
     let removals = report.removals.iter().filter(|removal| !removal.is_lifted);
     let one = |it: &DatacenterRemoval| RemovedDatacenter {
-        name: it.dc.clone(),
+        name: it.dc.to_string(),
         time_ms: it.at_ms,
         by: it.by.clone(),
     };
@@ -396,22 +244,19 @@ fn refused((time_ms, conflict): &(u64, ClusterConflict)) -> RefusedServer {
     }
 }
 
-fn rows(report: &FederationReport) -> Vec<MatrixRowView> {
+fn rows(report: &FederationReport) -> Vec<MatrixRow> {
     let Matrix { rows } = &*report.matrix;
-    let cell =
-        |(dc, cell): (&Datacenter, &wan_federation::health::matrix::MatrixCell)| MatrixCellView {
-            datacenter: dc.clone(),
-            health: cell.health.map_or("unknown", |health| health.as_str()),
-            rtt: cell.rtt.map(millis),
-        };
-    let row = |(dc, reported): (&Datacenter, &wan_federation::health::matrix::ReportedRow)| {
-        MatrixRowView {
-            from: dc.clone(),
-            told_by: reported.reported_by.clone(),
-            told_seconds_ago: report.row_ages.get(dc).copied().map_or(0.0, seconds),
-            current: reported.current,
-            to: reported.row.0.iter().map(cell).collect(),
-        }
+    let cell = |(dc, cell): (&Datacenter, &matrix::MatrixCell)| MatrixCell {
+        datacenter: dc.to_string(),
+        health: cell.health.map_or("unknown", |health| health.as_str()).to_owned(),
+        rtt: cell.rtt.map(millis),
+    };
+    let row = |(dc, reported): (&Datacenter, &matrix::ReportedRow)| MatrixRow {
+        from: dc.to_string(),
+        told_by: reported.reported_by.to_string(),
+        told_seconds_ago: report.row_ages.get(dc).copied().map_or(0.0, seconds),
+        current: reported.current,
+        to: reported.row.0.iter().map(cell).collect(),
     };
     rows.iter().map(row).collect()
 }

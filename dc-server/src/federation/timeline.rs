@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use answers::timeline::{MissingSource, Timeline, TimelineSource};
 use serde::{Deserialize, Serialize};
 use topology::{Datacenter, MemberProfile, NodeName};
 use wan_federation::health::timeline::{TimelineEvent, merge};
@@ -10,39 +11,10 @@ use wan_federation::health::timeline::{TimelineEvent, merge};
 /// MB.
 pub const EVENTS_MAX: usize = 4096;
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct MergedTimeline {
-    /// The oldest first.
-    pub events: Vec<TimelineEvent>,
-    /// The servers that supplied events.
-    #[serde(default)]
-    pub servers: Vec<TimelineSource>,
-    /// Servers and datacenters that did not respond.
-    #[serde(default)]
-    pub unreachable: Vec<MissingTimeline>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct TimelineSource {
-    pub datacenter: Datacenter,
-    pub server: NodeName,
-    /// Number of its latest event; 0 if it has none.
-    pub sequence: u64,
-    /// Why the server takes no part in Raft now, for example because its disk is full.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub raft_failure: Option<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct MissingTimeline {
-    pub datacenter: Datacenter,
-    /// `None` for the whole datacenter.
-    pub server: Option<NodeName>,
-    pub reason: String,
-}
+/// The answer of one or more servers. Servers also send it to each other.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Deref)]
+#[serde(transparent)]
+pub struct MergedTimeline(Timeline<TimelineEvent>);
 
 impl MergedTimeline {
     pub fn from_server(
@@ -50,34 +22,42 @@ impl MergedTimeline {
         events: Vec<TimelineEvent>,
         raft_failure: Option<String>,
     ) -> Self {
-        let sequence = events.last().map_or(0, |event| event.sequence);
-        let (datacenter, server) = (me.dc.clone(), me.name.clone());
-        let servers = vec![TimelineSource { datacenter, server, sequence, raft_failure }];
-        Self { events, servers, unreachable: Vec::new() }
+        let source = TimelineSource {
+            datacenter: me.dc.to_string(),
+            server: me.name.to_string(),
+            sequence: events.last().map_or(0, |event| event.sequence),
+            raft_failure,
+        };
+        Self(Timeline { events, servers: vec![source], unreachable: Vec::new() })
     }
 
+    /// Returns the timeline of a server that did not respond, or of a whole datacenter if `server` is `None`.
     pub fn missing(datacenter: Datacenter, server: Option<NodeName>, reason: String) -> Self {
-        let unreachable = vec![MissingTimeline { datacenter, server, reason }];
-        Self { unreachable, ..Self::default() }
+        let missing = MissingSource {
+            datacenter: datacenter.into(),
+            server: server.map(String::from),
+            reason,
+        };
+        Self(Timeline { events: Vec::new(), servers: Vec::new(), unreachable: vec![missing] })
     }
 
     /// Merges several timelines and keeps the latest [`EVENTS_MAX`] events, of one datacenter or of
     /// all.
     pub fn merge(parts: Vec<Self>, about: Option<&Datacenter>) -> Self {
-        let mut all = Self::default();
-        for part in parts {
-            all.events.extend(part.events);
-            all.servers.extend(part.servers);
-            all.unreachable.extend(part.unreachable);
+        let mut events = Vec::new();
+        let mut servers = BTreeMap::new();
+        let mut unreachable = Vec::new();
+        let key = |source: &TimelineSource| (source.datacenter.clone(), source.server.clone());
+        for Self(part) in parts {
+            events.extend(part.events);
+            servers.extend(part.servers.into_iter().map(|source| (key(&source), source)));
+            unreachable.extend(part.unreachable);
         }
         let is_about = |event: &TimelineEvent| about.is_none_or(|about| *about == event.about);
-        let mut events = merge(all.events.into_iter().filter(is_about));
+        let mut events = merge(events.into_iter().filter(is_about));
         events.drain(..events.len().saturating_sub(EVENTS_MAX));
-        let key = |it: &TimelineSource| (it.datacenter.clone(), it.server.clone());
-        let servers: BTreeMap<_, _> = all.servers.into_iter().map(|it| (key(&it), it)).collect();
-        let servers = servers.into_values().collect();
-        all.unreachable.sort_by(|a, b| (&a.datacenter, &a.server).cmp(&(&b.datacenter, &b.server)));
-        Self { events, servers, unreachable: all.unreachable }
+        unreachable.sort_by(|a, b| (&a.datacenter, &a.server).cmp(&(&b.datacenter, &b.server)));
+        Self(Timeline { events, servers: servers.into_values().collect(), unreachable })
     }
 
     /// Returns a number that changes whenever a server has new events or the set of servers
@@ -99,13 +79,19 @@ mod tests {
         let mut timeline = FederationTimeline::new(dc.clone(), server.clone(), 50);
         for at in times {
             let about = if at % 2 == 0 { "dc2" } else { "dc3" };
-            let (about, text) = (about.parse().unwrap(), at.to_string());
+            let about = about.parse().unwrap();
+            let text = at.to_string();
             timeline.record(*at, TimelineNote::new(&about, TimelineEventKind::Verdict, text));
         }
         let events: Vec<TimelineEvent> = timeline.events().cloned().collect();
         let sequence = events.last().map_or(0, |event| event.sequence);
-        let servers = vec![TimelineSource { datacenter: dc, server, sequence, raft_failure: None }];
-        MergedTimeline { events, servers, unreachable: Vec::new() }
+        let servers = vec![TimelineSource {
+            datacenter: dc.into(),
+            server: server.into(),
+            sequence,
+            raft_failure: None,
+        }];
+        MergedTimeline(Timeline { events, servers, unreachable: Vec::new() })
     }
 
     fn times(timeline: &MergedTimeline) -> Vec<u64> {
@@ -114,7 +100,8 @@ mod tests {
 
     #[test]
     fn events_are_merged_in_order_without_duplicates() {
-        let (one, two) = (of("dc1", "a1", &[1, 4]), of("dc2", "b1", &[2, 3]));
+        let one = of("dc1", "a1", &[1, 4]);
+        let two = of("dc2", "b1", &[2, 3]);
         let merged = MergedTimeline::merge(vec![two.clone(), one.clone(), two], None);
         assert_eq!(times(&merged), [1, 2, 3, 4]);
         assert_eq!(merged.servers.len(), 2);
@@ -144,6 +131,13 @@ mod tests {
         let missing = MergedTimeline::missing("dc2".parse().unwrap(), None, "lost".to_owned());
         let merged = MergedTimeline::merge(vec![missing.clone()], None);
         assert_eq!((merged.index(), &merged), (1, &missing));
+    }
+
+    #[test]
+    fn readers_get_every_field_of_the_recorded_events() {
+        let sent = serde_json::to_string(&of("dc1", "a1", &[1, 2])).unwrap();
+        let read: Timeline = serde_json::from_str(&sent).unwrap();
+        assert_eq!(serde_json::to_string(&read).unwrap(), sent);
     }
 
     #[test]

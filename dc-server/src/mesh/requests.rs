@@ -1,5 +1,6 @@
 //! Requests about the service mesh that sign or change something. `query::mesh` has the reads.
 
+use answers::mesh::{Rotation, ServiceUsage};
 use api::acl_record::Timestamp;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -60,11 +61,11 @@ impl MeshRequests {
         let state = self.context.raft.view().load();
         let Some(ca) = state.mesh_ca().get() else {
             let reason = "this server has no intermediate of the mesh CA yet: retry";
-            return Err(match self.context.raft.ever_contacted() {
-                true => RpcError::Failed(reason.to_owned()),
-                // It has just started, and other servers may have one.
-                false => RpcError::NoLeader,
-            });
+            if !self.context.raft.ever_contacted() {
+                // This server has just started, and other servers may have an intermediate.
+                return Err(RpcError::NoLeader);
+            }
+            return Err(RpcError::Failed(reason.to_owned()));
         };
         let names = self.ingress_names(state.catalog(), leaf);
         let grant = authority::sign_leaf(ca, leaf, names, self.ca_context().now)?;
@@ -230,7 +231,8 @@ impl MeshRequests {
         let current = entry.map(|it| ServiceIntentions::from_stored(&name, &it.definition.body));
         let cas = Some(entry.map_or(0, |entry| entry.modify_index));
         let now = Timestamp::of(self.ca_context().now);
-        let (change, destination) = (change.clone(), name.clone());
+        let change = change.clone();
+        let destination = name.clone();
         let apply = move || change.apply(&destination, current, now);
         Ok(match self.context.queries.run_apart(authorizer, apply).await? {
             Some(definition) => Some(WriteOp::ConfigSet { definition, cas }),
@@ -248,13 +250,11 @@ impl MeshRequests {
     pub(crate) fn mesh_traffic(&self, authorizer: &Authorizer) -> Result<Answer, RpcError> {
         let totals = self.traffic.totals(Instant::now()).inbound.into_iter();
         let visible = totals.filter(|(service, _)| authorizer.may_read(Resource::Service, service));
-        let rows = visible.map(|(service, (proxies, traffic))| {
-            json!({
-                "Service": service,
-                "Proxies": proxies,
-                "OpenConnections": traffic.open_connections,
-                "Rate": traffic.rate(),
-            })
+        let rows = visible.map(|(service, (proxies, traffic))| ServiceUsage {
+            service,
+            proxies,
+            open_connections: traffic.open_connections,
+            rate: traffic.rate(),
         });
         self.context.federation_answer(1, &rows.collect::<Vec<_>>())
     }
@@ -280,6 +280,6 @@ fn changed_ca(
         (_, Some(config)) => authority::configure(&ca, config, cx)?,
         (CaChange::Create | CaChange::Configure(_), None) => ca,
     };
-    let body = json!({ "ActiveRootID": ca.bundle.active.id }).to_string();
+    let body = json!(Rotation { active_root_id: ca.bundle.active.id.clone() }).to_string();
     Ok((ca, body))
 }

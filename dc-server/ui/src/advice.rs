@@ -15,6 +15,7 @@ use crate::{
     document::Context,
     failover::{Lookups, answering},
     situation::Situation,
+    wording::selection,
 };
 
 /// Lookups whose targets one piece of advice lists.
@@ -82,9 +83,14 @@ impl Severity {
 /// Says where the lookups go that have moved away from the datacenters.
 fn traffic_from(situation: &Situation<'_>, datacenters: &[&str]) -> Markup {
     let has_moved = |lookups: &Lookups<'_>| {
-        lookups.caller.ceilings.iter().any(|ceiling| datacenters.contains(&&*ceiling.datacenter))
+        lookups
+            .caller
+            .answers
+            .ceilings
+            .iter()
+            .any(|ceiling| datacenters.contains(&ceiling.datacenter.as_str()))
     };
-    let moved: Vec<Lookups<'_>> = situation.report.lookups().filter(has_moved).collect();
+    let moved: Vec<Lookups<'_>> = situation.lookups().filter(has_moved).collect();
     html! {
         @if !moved.is_empty() { (traffic(&moved)) }
         @else if situation.is_report_complete { "No lookups have moved because of this." }
@@ -96,9 +102,9 @@ fn traffic(all: &[Lookups<'_>]) -> Markup {
     html! {
         @for Lookups { service, caller } in all.iter().take(LOOKUPS_SHOWN) {
             p {
-                "Lookups of " b { (service) } @if let Some(lookup) = &caller.lookup { " (" (lookup) ")" }
-                " from " (caller.datacenter) @if caller.now.is_empty() { " find " } @else { " go to " }
-                (answering(&caller.now, service)) "."
+                "Lookups of " b { (service) } (selection(&caller.answers.lookup))
+                " from " (caller.datacenter) @if caller.answers.now.is_empty() { " find " } @else { " go to " }
+                (answering(&caller.answers.now, service)) "."
             }
         }
         @if all.len() > LOOKUPS_SHOWN { p { a href="#services" { "and " (all.len() - LOOKUPS_SHOWN) " more" } } }

@@ -33,11 +33,27 @@ const AGE_REPORTED: Duration = Duration::from_secs(10);
 pub(crate) struct PageError {
     pub(crate) status: StatusCode,
     pub(crate) text: String,
+    pub(crate) unknown_acl: Option<UnknownAcl>,
+}
+
+/// What an ACL error did not find. As in Consul, both have status 403, and only the text tells them apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UnknownAcl {
+    /// The token, policy or role that the request names.
+    Record,
+    /// The token with which the request was sent.
+    Token,
 }
 
 impl PageError {
     pub(crate) fn new(status: StatusCode, text: impl Into<String>) -> Self {
-        Self { status, text: text.into() }
+        let text = text.into();
+        let unknown_acl = if text.contains("does not exist: ACL not found") {
+            Some(UnknownAcl::Record)
+        } else {
+            text.contains("ACL not found").then_some(UnknownAcl::Token)
+        };
+        Self { status, text, unknown_acl }
     }
 
     pub(crate) fn not_found(text: impl Into<String>) -> Self {
@@ -256,9 +272,10 @@ impl Api {
             let seen = self.seen.lock();
             (seen.reads.clone(), seen.can_age)
         };
-        let interval = match reads.iter().any(|read| read.index.is_none()) {
-            true => Some(POLL_INTERVAL),
-            false => can_age.then_some(AGE_REPORTED),
+        let interval = if reads.iter().any(|read| read.index.is_none()) {
+            Some(POLL_INTERVAL)
+        } else {
+            can_age.then_some(AGE_REPORTED)
         };
         let deadline = interval.map_or(deadline, |pause| deadline.min(Instant::now() + pause));
         let waits = reads.into_iter().filter_map(|RecordedRead { url, index }| {
@@ -267,9 +284,10 @@ impl Api {
         });
         let waits: Vec<_> = waits.collect();
         let changed = async {
-            match waits.is_empty() {
-                true => std::future::pending().await,
-                false => drop(select_all(waits).await),
+            if waits.is_empty() {
+                std::future::pending().await
+            } else {
+                drop(select_all(waits).await)
             }
         };
         // A timeout is not an error: the page is rendered again in any case.
@@ -327,12 +345,11 @@ impl ApiAnswer {
 
     /// Returns an error unless the status is 2xx.
     fn ok(self) -> Result<Self, PageError> {
-        match self.status.is_success() {
-            true => Ok(self),
-            false => {
-                let text = String::from_utf8_lossy(&self.body).trim().to_owned();
-                Err(PageError::new(self.status, text))
-            }
+        if self.status.is_success() {
+            Ok(self)
+        } else {
+            let text = String::from_utf8_lossy(&self.body).trim().to_owned();
+            Err(PageError::new(self.status, text))
         }
     }
 

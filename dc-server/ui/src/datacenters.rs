@@ -1,12 +1,13 @@
 //! The table of all datacenters, and the matrix of which one reaches which.
 
+use answers::status::{FederationStatus, MatrixCell, MatrixRow};
 use maud::{Markup, html};
 
 use crate::{
     document::{Context, duration, table},
     health::badge,
     situation::Situation,
-    status::{FederationStatus, MatrixCell, MatrixRow, age, is_reachable},
+    status::{age, is_reachable},
 };
 
 pub(crate) fn sections(cx: &Context<'_>, situation: &Situation<'_>) -> Markup {
@@ -26,11 +27,11 @@ fn datacenters(cx: &Context<'_>, situation: &Situation<'_>) -> Markup {
                 a href=(cx.page_of(&dc.name, "services")) { (dc.name) }
                 @if dc.own { span.note { " this agent" } }
             }),
-            ("Health", &|dc| html! { (badge(dc.health(), dc.health())) }),
+            ("Health", &|dc| html! { (badge(dc.effective_health(), dc.effective_health())) }),
             ("Since", &|dc| seconds(situation.since(dc).map(|(time, _)| time.as_secs_f64()))),
             ("Leader", &|dc| html! { (dc.leader.as_deref().unwrap_or("unknown")) }),
             ("Servers up", &|dc| { let (up, all) = dc.servers_up(); html! { (up) " of " (all) } }),
-            ("Round trip", &|dc| html! { (millis(dc.rtt.filter(|_| is_reachable(dc.health())))) }),
+            ("Round trip", &|dc| html! { (millis(dc.rtt.filter(|_| is_reachable(dc.effective_health())))) }),
             ("Age of the mirror", &|dc| html! { (seconds(dc.mirror_age_seconds)) }),
         ]))
     }

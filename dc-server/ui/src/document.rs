@@ -4,6 +4,7 @@ mod permissions;
 
 use std::{collections::BTreeSet, time::Duration};
 
+use answers::status::FederationStatus;
 use axum::{
     body::Body,
     http::{HeaderValue, Method, Response, StatusCode, header},
@@ -20,16 +21,12 @@ use crate::{
     links::Url,
     live,
     request::{Cookie, PageRequest},
-    status::FederationStatus,
     text_direction::escape_marks,
 };
 
 /// Only files and data of this agent. Text that a user has registered can never become a script, a
 /// style or a link to another server that is loaded by itself.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
-
-/// What the API says about a token that does not exist.
-const UNKNOWN_TOKEN: &str = "ACL not found";
 
 /// The resource that the pages about the federation require.
 pub(crate) const OPERATOR: &str = "operator";
@@ -46,7 +43,8 @@ pub(crate) struct Context<'a> {
 
 impl<'a> Context<'a> {
     pub(crate) fn new(config: &'a Config, request: &'a PageRequest, api: &'a Api) -> Self {
-        let (datacenters, federation) = (OnceCell::new(), OnceCell::new());
+        let datacenters = OnceCell::new();
+        let federation = OnceCell::new();
         Self { config, request, api, datacenters, federation, open_sections: OnceCell::new() }
     }
 
@@ -77,7 +75,7 @@ impl<'a> Context<'a> {
     /// Returns the names of the datacenters that are lost now; none if they are unknown.
     pub(crate) async fn lost_datacenters(&self) -> Vec<&str> {
         let datacenters = self.federation().await.map_or(&[][..], |status| &*status.datacenters);
-        let lost = datacenters.iter().filter(|dc| dc.health() == "lost");
+        let lost = datacenters.iter().filter(|dc| dc.effective_health() == "lost");
         lost.map(|dc| dc.name.as_str()).collect()
     }
 
@@ -87,10 +85,7 @@ impl<'a> Context<'a> {
         let lost = self.lost_datacenters().await.into_iter().map(str::to_owned);
         let outdated: BTreeSet<String> =
             lost.chain(self.api.old_data().into_iter().map(|old| old.dc)).collect();
-        move |dc| match outdated.contains(dc) {
-            true => Freshness::LastKnown,
-            false => Freshness::Current,
-        }
+        move |dc| if outdated.contains(dc) { Freshness::LastKnown } else { Freshness::Current }
     }
 
     /// Returns the URL of a page of a datacenter.
@@ -148,7 +143,9 @@ pub(crate) struct Page {
 
 impl Page {
     pub(crate) fn new(section: Section, title: impl Into<String>, content: Markup) -> Self {
-        let (title, updates, status) = (title.into(), Updates::Live, StatusCode::OK);
+        let title = title.into();
+        let updates = Updates::Live;
+        let status = StatusCode::OK;
         Self { title, section, dc: None, content, updates, status }
     }
 
@@ -220,12 +217,12 @@ pub(crate) fn sign_in_url(cx: &Context<'_>) -> Url {
 
 /// Says what the token of the session has to do with an error; nothing if another one cannot help.
 pub(crate) fn advice(cx: &Context<'_>, error: &PageError) -> Markup {
-    let (state, link) = match cx.request.token().is_empty() {
-        true => ("You are not signed in.", "Sign in with a token"),
-        false if error.text.contains(UNKNOWN_TOKEN) => {
-            ("Your token has expired or was deleted.", "Sign in with a new token")
-        }
-        false => ("Your token does not permit this.", "Sign in with another token"),
+    let (state, link) = if cx.request.token().is_empty() {
+        ("You are not signed in.", "Sign in with a token")
+    } else if error.unknown_acl.is_some() {
+        ("Your token has expired or was deleted.", "Sign in with a new token")
+    } else {
+        ("Your token does not permit this.", "Sign in with another token")
     };
     // In a new tab, so that the page keeps what was entered.
     let is_form = cx.request.method == Method::POST;

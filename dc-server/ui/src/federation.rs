@@ -3,6 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use answers::{
+    forecast::{FailoverReport, LookupOutcome},
+    status::FederationStatus,
+};
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -11,12 +15,11 @@ use crate::{
     api::PageError,
     datacenters,
     document::{Context, Page, Section, sign_in_url, table},
-    failover::{self, FailoverReport, Outcome},
+    error_rates, failover,
     health::badge,
     links::{Url, encode},
     readiness,
     situation::Situation,
-    status::FederationStatus,
     timeline, traffic_map,
     wording::count,
 };
@@ -56,7 +59,7 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
             (traffic_map::draw(&situation))
         }
         (services(cx, &situation.report))
-        (situation.errors.show(cx, SERVICES_SHOWN))
+        (error_rates::show(cx, &situation.errors, SERVICES_SHOWN))
         (timeline::view::recent(cx, &situation.timeline))
         (readiness)
         (datacenters::sections(cx, &situation))
@@ -67,7 +70,7 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
 /// Returns the class and the text of the heading.
 fn headline(situation: &Situation<'_>, most_urgent: Option<&Advice>) -> (&'static str, String) {
     let status = situation.status;
-    let all = status.datacenters.iter().filter(|dc| dc.health() != "left").count();
+    let all = status.datacenters.iter().filter(|dc| dc.effective_health() != "left").count();
     match most_urgent {
         Some(advice) => (advice.severity.class(), advice.title.clone()),
         None if situation.is_filtered || !situation.missing.is_empty() => {
@@ -93,7 +96,7 @@ fn hidden_services(cx: &Context<'_>) -> Markup {
 }
 
 fn all_clear(situation: &Situation<'_>) -> Markup {
-    let remote = situation.report.count(Outcome::Elsewhere);
+    let remote = situation.report.count(LookupOutcome::Elsewhere);
     html! {
         dl.facts {
             div { dt { "Servers" } dd { "Every datacenter responds and has a leader." } }
@@ -124,7 +127,7 @@ fn refused(status: &FederationStatus) -> Markup {
 
 /// Lists the services whose lookups fail, leave their datacenter, or have a blocked path.
 fn services(cx: &Context<'_>, report: &FailoverReport) -> Markup {
-    let notable = report.notable();
+    let notable = failover::notable(report);
     html! {
         @if !notable.is_empty() {
             section aria-labelledby="services" {

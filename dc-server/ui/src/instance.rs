@@ -60,9 +60,10 @@ impl Instance {
     }
 
     fn address(&self) -> String {
-        let address = match self.service.address.is_empty() {
-            true => &self.node.address,
-            false => &self.service.address,
+        let address = if self.service.address.is_empty() {
+            &self.node.address
+        } else {
+            &self.service.address
         };
         if self.service.port == 0 {
             address.clone()
@@ -115,7 +116,7 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, name: &str) -> Result<Page,
             (policy)
         }
         @if let Ok(report) = &answered { (share_plot::section(cx, dc, name, report)) }
-        (error_rates.show(cx, usize::MAX))
+        (error_rates::show(cx, &error_rates, usize::MAX))
         section aria-labelledby="instances" {
             h2 #instances { "Instances in " (place) }
             @if all == 0 && cx.api.is_filtered() { p { "Your token can see no instance in " (place) "." } }

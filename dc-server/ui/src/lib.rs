@@ -17,7 +17,6 @@ mod api;
 mod assets;
 mod datacenters;
 mod document;
-mod drains;
 mod error_rates;
 mod failover;
 mod federation;

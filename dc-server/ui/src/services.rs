@@ -1,5 +1,6 @@
 //! The services of one or all datacenters, problems first.
 
+use answers::forecast::FailoverReport;
 use api::catalog::CheckStatus;
 use futures::future::join_all;
 use maud::{Markup, html};
@@ -8,7 +9,7 @@ use serde::Deserialize;
 use crate::{
     api::{Api, PageError},
     document::{self, Context, Page, Section, problem},
-    failover::{self, FailoverReport},
+    failover,
     health::{self, Freshness},
     links::Url,
     pager::{Pager, matches, search},
@@ -84,7 +85,8 @@ async fn list(api: &Api, dc: &str, filter: &str) -> Result<Vec<ServiceSummary>, 
 
 /// Applies the search, and sorts problems first.
 fn select(mut services: Vec<ServiceSummary>, query: &Fields) -> Vec<ServiceSummary> {
-    let (text, status) = (query.get("q"), CheckStatus::from_name(query.get("status")));
+    let text = query.get("q");
+    let status = CheckStatus::from_name(query.get("status"));
     services.retain(|service| {
         (matches(&service.name, text) || service.tags.iter().any(|tag| matches(tag, text)))
             && status.is_none_or(|status| service.status() == status)
@@ -162,13 +164,12 @@ fn table(
 
 /// Tells who answers the clients in the datacenter of the service, unless it is this datacenter.
 fn failed_over(service: &ServiceSummary, failover: &FailoverReport) -> Markup {
-    let report = failover.services.iter().find(|report| report.service == service.name);
-    let callers = report.into_iter().flat_map(|report| &report.callers);
-    let caller = callers.into_iter().find(|caller| caller.datacenter == service.datacenter);
+    let report = failover.services.iter().find(|report| *report.service == *service.name);
+    let caller = report.and_then(|report| report.callers_in(&service.datacenter));
     html! {
         @if let Some(caller) = caller.filter(|caller| caller.outcome.is_notable()) {
-            (caller.badge())
-            @if !caller.now.is_empty() { p { "Answered by " (failover::answering(&caller.now, &service.name)) } }
+            (failover::state_badge(caller))
+            @if !caller.answers.now.is_empty() { p { "Answered by " (failover::answering(&caller.answers.now, &service.name)) } }
         }
     }
 }

@@ -5,19 +5,20 @@
 
 use std::collections::BTreeSet;
 
+use answers::forecast::{FailoverReport, Reason, ShareChange, ShareHistory, TargetShare};
 use maud::{Markup, html};
 
 use crate::{
     document::{Context, table},
-    failover::{FailoverReport, Lookups, Reason, ShareChange, ShareHistory, TargetShare},
+    failover::{self, Lookups},
     timeline::format_clock,
     wording::count,
 };
 
-const MINUTE_MS: i64 = 60_000;
+const MINUTE_MS: u64 = 60_000;
 
 /// The periods that a reader can choose, in minutes. The first is the default.
-const PERIODS: [i64; 3] = [60, 15, 5];
+const PERIODS: [u64; 3] = [60, 15, 5];
 
 /// Moves that are listed without a click.
 const MOVES_SHOWN: usize = 5;
@@ -30,20 +31,21 @@ struct Plot<'a> {
     history: &'a ShareHistory,
     /// The targets of all plots on the page, so that a target has the same colour in each.
     targets: &'a BTreeSet<String>,
-    start_ms: i64,
-    end_ms: i64,
+    start_ms: u64,
+    end_ms: u64,
 }
 
 /// Shows a plot for each datacenter with callers. The plots of `dc`, and plots with moves, are open.
 pub(crate) fn section(cx: &Context<'_>, dc: &str, name: &str, report: &FailoverReport) -> Markup {
     let wanted = cx.request.query.get("minutes").parse().ok();
     let minutes = wanted.filter(|minutes| PERIODS.contains(minutes)).unwrap_or(PERIODS[0]);
-    let all = Vec::from_iter(report.lookups().filter(|it| it.caller.lookup.is_none()));
-    let changes = all.iter().flat_map(|it| &it.caller.history).flat_map(|it| &it.changes);
+    let all =
+        Vec::from_iter(failover::lookups(report).filter(|it| it.caller.answers.lookup.is_empty()));
+    let changes = all.iter().flat_map(|it| &it.caller.answers.history).flat_map(|it| &it.changes);
     let targets: BTreeSet<String> =
         changes.flat_map(|it| &it.shares).map(|it| label(it, name)).collect();
     let url =
-        |minutes: i64| cx.page_of(dc, "services").name(name).with("minutes", &minutes.to_string());
+        |minutes: u64| cx.page_of(dc, "services").name(name).with("minutes", &minutes.to_string());
     html! {
         section aria-labelledby="shares" {
             h2 #shares { "Where lookups went" }
@@ -56,10 +58,10 @@ pub(crate) fn section(cx: &Context<'_>, dc: &str, name: &str, report: &FailoverR
                     }
                 }
                 @for Lookups { caller, .. } in &all {
-                    @let has_moves = caller.history.as_ref().is_some_and(|it| it.changes.len() > 1);
-                    details.record id={ "shares-" (caller.datacenter) } open[has_moves || caller.datacenter == dc] {
+                    @let has_moves = caller.answers.history.as_ref().is_some_and(|it| it.changes.len() > 1);
+                    details.record id={ "shares-" (caller.datacenter) } open[has_moves || caller.datacenter.as_str() == dc] {
                         summary { "Callers in " b { (caller.datacenter) } }
-                        @match &caller.history {
+                        @match &caller.answers.history {
                             Some(history) => (Plot::new(name, history, &targets, minutes).show()),
                             None => p.note { "No history is available." },
                         }
@@ -75,12 +77,18 @@ impl<'a> Plot<'a> {
         service: &'a str,
         history: &'a ShareHistory,
         targets: &'a BTreeSet<String>,
-        minutes: i64,
+        minutes: u64,
     ) -> Self {
         // The axis advances by a sixtieth of its length, which makes a new version of the page.
         let step_ms = minutes * MINUTE_MS / 60;
         let end_ms = (history.until_ms / step_ms + 1) * step_ms;
-        Self { service, history, targets, start_ms: end_ms - minutes * MINUTE_MS, end_ms }
+        Self {
+            service,
+            history,
+            targets,
+            start_ms: end_ms.saturating_sub(minutes * MINUTE_MS),
+            end_ms,
+        }
     }
 
     /// Returns the changes within the period, after the one that was in effect at its start.
@@ -123,7 +131,7 @@ impl<'a> Plot<'a> {
         }
     }
 
-    fn draw(&self, known_ms: i64) -> Markup {
+    fn draw(&self, known_ms: u64) -> Markup {
         let changes = self.changes();
         let ends = changes.iter().skip(1).map(|next| next.time_ms).chain([self.history.until_ms]);
         html! {
@@ -146,9 +154,9 @@ impl<'a> Plot<'a> {
     }
 
     /// Returns the outline of a share that is stacked on `below` percent.
-    fn area(&self, from_ms: i64, to_ms: i64, below: i32, share: u8) -> String {
+    fn area(&self, from_ms: u64, to_ms: u64, below: i32, share: u8) -> String {
         let length = (self.end_ms - self.start_ms) as f64;
-        let x = |time_ms: i64| 1000.0 * (time_ms - self.start_ms).max(0) as f64 / length;
+        let x = |time_ms: u64| 1000.0 * time_ms.saturating_sub(self.start_ms) as f64 / length;
         format!("M{:.1} {}v-{share}H{:.1}v{share}z", x(from_ms), 100 - below, x(to_ms))
     }
 
@@ -180,7 +188,7 @@ impl<'a> Plot<'a> {
 
 fn label(target: &TargetShare, service: &str) -> String {
     if target.service.eq_ignore_ascii_case(service) {
-        target.datacenter.clone()
+        target.datacenter.to_string()
     } else {
         format!("{} in {}", target.service, target.datacenter)
     }

@@ -5,15 +5,22 @@
 
 use std::time::Duration;
 
+use answers::{
+    drain::DrainStatus,
+    error_rates::ErrorRates,
+    forecast::FailoverReport,
+    status::{DatacenterStatus, FederationStatus},
+    timeline::Timeline,
+};
+
 use crate::{
     api::PageError,
     document::Context,
-    drains::Drain,
-    error_rates::{self, ErrorRates},
-    failover::{self, FailoverReport},
+    error_rates,
+    failover::{self, Lookups},
     links::Url,
-    status::{DatacenterStatus, FederationStatus, age},
-    timeline::{self, Timeline},
+    status::age,
+    timeline::{self, RaftFailure},
 };
 
 pub(crate) struct Situation<'a> {
@@ -24,7 +31,7 @@ pub(crate) struct Situation<'a> {
     /// Whether the token may not read everything that the page is based on.
     pub(crate) is_filtered: bool,
     /// The drains that have not ended.
-    pub(crate) drains: Vec<Drain>,
+    pub(crate) drains: Vec<DrainStatus>,
     /// The rates that are high, or that move lookups.
     pub(crate) errors: ErrorRates,
     pub(crate) timeline: Timeline,
@@ -36,7 +43,7 @@ impl<'a> Situation<'a> {
     pub(crate) async fn read(cx: &Context<'_>, status: &'a FederationStatus) -> Self {
         let (report, drains, errors, timeline) = tokio::join!(
             failover::report(cx, &[], ""),
-            cx.api.get::<Vec<Drain>>(Url::new("/v1/federation/drain").with("stale", "")),
+            cx.api.get::<Vec<DrainStatus>>(Url::new("/v1/federation/drain").with("stale", "")),
             error_rates::read(cx, ""),
             timeline::read(cx),
         );
@@ -49,17 +56,18 @@ impl<'a> Situation<'a> {
         let is_filtered = cx.api.is_filtered();
         let is_report_complete = missing.is_empty() && !is_filtered;
         let mut drains = or_missing(drains, "the drains", &mut missing);
-        drains.retain(|drain| drain.state != "returned");
+        drains.retain(DrainStatus::is_active);
         let timeline = or_missing(timeline, "the timeline", &mut missing);
         Self { status, report, is_report_complete, is_filtered, drains, errors, timeline, missing }
     }
 
     /// Returns how long a datacenter has had its health, and the Unix time in milliseconds of the change, if known.
     /// A loss counts from the earliest verdict, because a server that restarts marks the datacenter as lost again.
-    pub(crate) fn since(&self, dc: &DatacenterStatus) -> Option<(Duration, Option<i64>)> {
+    pub(crate) fn since(&self, dc: &DatacenterStatus) -> Option<(Duration, Option<u64>)> {
         let held = age(dc.held_seconds)?;
-        let own_ms = self.timeline.last_change_ms(self.status, &dc.name);
-        let first_ms = self.timeline.loss_start_ms(&dc.name).filter(|_| dc.health() == "lost");
+        let own_ms = timeline::last_change_ms(&self.timeline, self.status, &dc.name);
+        let first_ms = timeline::loss_start_ms(&self.timeline, &dc.name)
+            .filter(|_| dc.effective_health() == "lost");
         Some(match (own_ms, first_ms) {
             (Some(own_ms), Some(first_ms)) if first_ms < own_ms => {
                 (held + Duration::from_millis(own_ms.abs_diff(first_ms)), Some(first_ms))
@@ -68,7 +76,18 @@ impl<'a> Situation<'a> {
         })
     }
 
-    pub(crate) fn drain(&self, dc: &str) -> Option<&Drain> {
+    pub(crate) fn raft_failures<'s>(
+        &'s self,
+        dc: &'s str,
+    ) -> impl Iterator<Item = RaftFailure<'s>> {
+        RaftFailure::all_in(&self.timeline, dc)
+    }
+
+    pub(crate) fn lookups(&self) -> impl Iterator<Item = Lookups<'_>> {
+        failover::lookups(&self.report)
+    }
+
+    pub(crate) fn drain(&self, dc: &str) -> Option<&DrainStatus> {
         self.drains.iter().find(|drain| drain.datacenter == dc)
     }
 }

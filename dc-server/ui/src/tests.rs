@@ -122,7 +122,7 @@ fn hostile_api() -> FakeApi {
         }))
         .with("/v1/federation/readiness", json!([
             { "Datacenter": "dc1", "Ready": "yes", "Findings": [] },
-            { "Datacenter": "dc2", "Ready": "no", "Findings": [{ "Answer": "no", "Subject": MARKUP, "Text": MARKUP }] },
+            { "Datacenter": "dc2", "Ready": "no", "Findings": [{ "Answer": "no", "Rule": "nowhere", "Subject": MARKUP, "Text": MARKUP }] },
         ]))
         .with("/v1/federation/drain", json!([
             { "Datacenter": "dc2", "State": "draining", "Share": 5, "Reason": MARKUP, "Paused": MARKUP, "Practice": {} },
@@ -270,7 +270,8 @@ async fn errors_of_a_datacenter_are_shown_on_its_page() {
 
 #[tokio::test]
 async fn an_agent_without_servers_says_what_to_do() {
-    let (role, mut api) = (json!({ "role": "consul" }), hostile_api());
+    let role = json!({ "role": "consul" });
+    let mut api = hostile_api();
     api.answers.remove("/v1/federation/status");
     let api = api.with(
         "/v1/agent/members",

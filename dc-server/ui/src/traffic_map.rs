@@ -6,13 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use answers::{
+    forecast::LookupOutcome,
+    status::{DatacenterStatus, FederationStatus},
+};
 use maud::{Markup, html};
 
 use crate::{
-    failover::{Lookups, Outcome},
+    error_rates::is_high,
+    failover::Lookups,
     map::{self, Card, Line},
     situation::Situation,
-    status::{DatacenterStatus, FederationStatus, is_reachable},
+    status::is_reachable,
     wording::{count, name_or_count},
 };
 
@@ -63,19 +68,23 @@ pub(crate) fn draw(situation: &Situation<'_>) -> Markup {
 
 fn flows<'a>(situation: &'a Situation<'_>) -> Flows<'a> {
     let mut flows = Flows::new();
-    for Lookups { service, caller } in situation.report.lookups() {
-        for target in caller.now.iter().filter(|_| caller.outcome == Outcome::Elsewhere) {
-            let flow = flows.entry((&caller.datacenter, &target.datacenter)).or_default();
+    for Lookups { service, caller } in situation.lookups() {
+        for target in
+            caller.answers.now.iter().filter(|_| caller.outcome == LookupOutcome::Elsewhere)
+        {
+            let flow =
+                flows.entry((caller.datacenter.as_str(), target.datacenter.as_str())).or_default();
             flow.services.insert(service);
             flow.shares.insert(target.share);
         }
         for path in caller
+            .answers
             .failed_paths
             .iter()
-            .filter(|it| situation.status.health(&it.datacenter) != "lost")
+            .filter(|it| situation.status.health(it.datacenter.as_str()) != "lost")
         {
             flows
-                .entry((&caller.datacenter, &path.datacenter))
+                .entry((caller.datacenter.as_str(), path.datacenter.as_str()))
                 .or_default()
                 .blocked
                 .insert(service);
@@ -118,14 +127,14 @@ fn card<'a>(situation: &Situation<'_>, dc: &'a DatacenterStatus, flows: &Flows<'
     let name = dc.name.as_str();
     let (up, all) = dc.servers_up();
     let mut lines = failures(situation, name);
-    let mut ceilings = situation.report.lookups().flat_map(|it| &it.caller.ceilings);
-    let class = match dc.health() {
+    let mut ceilings = situation.lookups().flat_map(|it| &it.caller.answers.ceilings);
+    let class = match dc.effective_health() {
         health if is_reachable(health) && !lines.is_empty() => "critical",
-        "healthy" if ceilings.any(|ceiling| ceiling.datacenter == name) => "partial",
+        "healthy" if ceilings.any(|ceiling| ceiling.datacenter.as_str() == name) => "partial",
         health => health,
     };
-    if dc.health() != "healthy" {
-        lines.insert(0, dc.health().to_owned());
+    if dc.effective_health() != "healthy" {
+        lines.insert(0, dc.effective_health().to_owned());
     }
     let drain = situation.drain(name);
     lines.extend(drain.map(|drain| {
@@ -150,19 +159,18 @@ fn card<'a>(situation: &Situation<'_>, dc: &'a DatacenterStatus, flows: &Flows<'
 /// Describes what fails inside a datacenter, in a few words each.
 fn failures(situation: &Situation<'_>, dc: &str) -> Vec<String> {
     let mut lines = Vec::new();
-    match situation.timeline.raft_failures(dc).filter(|it| it.is_disk_full()).count() {
-        0 => lines.extend(
-            situation.timeline.raft_failures(dc).next().map(|_| "storage fails".to_owned()),
-        ),
+    match situation.raft_failures(dc).filter(|it| it.is_disk_full).count() {
+        0 => lines.extend(situation.raft_failures(dc).next().map(|_| "storage fails".to_owned())),
         full => lines.push(count(full, "full disk")),
     }
-    let local = situation.report.lookups().filter(|it| it.caller.datacenter == dc);
-    let unavailable = local.filter(|it| it.caller.outcome == Outcome::Nowhere);
+    let local = situation.lookups().filter(|it| it.caller.datacenter.as_str() == dc);
+    let unavailable = local.filter(|it| it.caller.outcome == LookupOutcome::Nowhere);
     let unavailable: BTreeSet<&str> = unavailable.map(|it| it.service).collect();
     if !unavailable.is_empty() {
         lines.push(format!("{} down", subject(&unavailable)));
     }
-    if let Some(rate) = situation.errors.rates.iter().find(|it| it.datacenter == dc && it.is_high())
+    if let Some(rate) =
+        situation.errors.rates.iter().find(|it| it.datacenter.as_str() == dc && is_high(it))
     {
         lines.push(format!("{:.0} % errors: {}", rate.percent(), rate.service));
     }

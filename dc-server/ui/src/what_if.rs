@@ -2,19 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use answers::forecast::{FailoverReport, LookupOutcome};
 use maud::{Markup, html};
 
 use crate::{
     api::PageError,
     document::{Context, Page, Section, problem},
-    failover::{self, FailoverReport, Outcome},
+    failover,
     map::{self, Card, Line},
     pager::Pager,
     wording::{count, enumerate},
 };
 
 pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
-    let (datacenters, lost_now) = (cx.datacenters().await, cx.lost_datacenters().await);
+    let datacenters = cx.datacenters().await;
+    let lost_now = cx.lost_datacenters().await;
     let lost: Vec<&str> = cx.request.query.all("lose").filter(|name| !name.is_empty()).collect();
     let report = failover::report(cx, &lost, "").await;
     let content = html! {
@@ -52,7 +54,7 @@ fn effects(
     lost: &[&str],
     lost_now: &[&str],
 ) -> Markup {
-    let notable = report.notable();
+    let notable = failover::notable(report);
     let pager = Pager::new(&cx.request.query, notable.len());
     let url = lost.iter().fold(cx.page("what-if"), |url, name| url.with("lose", name));
     let is_forecast = !lost.is_empty();
@@ -87,14 +89,14 @@ fn diagram(
     let mut flows = BTreeMap::<(usize, usize), usize>::new();
     let mut unavailable = vec![0; datacenters.len()];
     for caller in report.services.iter().flat_map(|service| &service.callers) {
-        let Some(from) = place(&caller.datacenter) else { continue };
-        if caller.outcome == Outcome::Nowhere {
+        let Some(from) = place(caller.datacenter.as_str()) else { continue };
+        if caller.outcome == LookupOutcome::Nowhere {
             unavailable[from] += 1;
         }
-        if caller.outcome == Outcome::Lost {
+        if caller.outcome == LookupOutcome::Lost {
             continue;
         }
-        for to in caller.then.iter().filter_map(|group| place(&group.datacenter)) {
+        for to in caller.answers.then.iter().filter_map(|group| place(group.datacenter.as_str())) {
             if to != from {
                 *flows.entry((from, to)).or_default() += 1;
             }
@@ -102,7 +104,8 @@ fn diagram(
     }
     let cards =
         datacenters.iter().zip(&unavailable).enumerate().map(|(nth, (name, unavailable))| {
-            let is_silent = report.unknown.iter().any(|missing| missing.datacenter == *name);
+            let is_silent =
+                report.unknown.iter().any(|missing| missing.datacenter.as_str() == name);
             let (class, line) = match unavailable {
                 _ if lost_now.contains(&name.as_str()) => ("lost", "lost".to_owned()),
                 _ if lost.contains(&name.as_str()) => ("lost", "assumed lost".to_owned()),

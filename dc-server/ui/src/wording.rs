@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use answers::forecast::lookup_name;
+
 /// Names that a sentence lists; more are counted.
 const NAMED_MAX: usize = 3;
 
@@ -28,6 +30,11 @@ pub(crate) fn name_services<'a>(names: impl IntoIterator<Item = &'a str>) -> Str
         2..=NAMED_MAX => format!("the services {}", enumerate(&names)),
         number => count(number, "service"),
     }
+}
+
+/// Writes what a lookup selects, as in " (tag primary)"; nothing for the whole service.
+pub(crate) fn selection(lookup: &str) -> String {
+    lookup_name("", lookup)
 }
 
 pub(crate) fn count(number: usize, noun: &str) -> String {

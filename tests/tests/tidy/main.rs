@@ -26,7 +26,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 const WORKSPACES: [&str; 2] = [".", "lan-agent/kubernetes"];
 
 /// Each crate with the workspace crates that it may depend on.
-const CRATES: [(&str, &[&str]); 21] = [
+const CRATES: [(&str, &[&str]); 22] = [
     ("decisions", &[]),
     ("causeway-controller", &["decisions"]),
     ("seeds", &[]),
@@ -34,18 +34,19 @@ const CRATES: [(&str, &[&str]); 21] = [
     ("topology", &["seeds", "simulated-network"]),
     ("certs", &["simulated-network", "topology"]),
     ("api", &["topology"]),
+    ("answers", &["topology", "api"]),
     ("client", &["topology", "certs"]),
     ("host", &["topology"]),
     ("lan-agent", &["simulated-network", "topology", "certs", "api", "client", "host"]),
     ("wan-federation", &["seeds", "simulated-network", "topology", "certs"]),
     ("state", &["topology", "api"]),
     ("raft", &["seeds", "simulated-network", "topology", "certs", "api", "state"]),
-    ("cli", &["topology", "certs", "api", "client", "host", "lan-agent", "state"]),
+    ("cli", &["topology", "certs", "api", "answers", "client", "host", "lan-agent", "state"]),
     ("discovery", &["topology", "api", "client"]),
     ("proxy", &["topology", "certs", "api", "host", "client", "discovery"]),
     ("xds", &["topology", "certs", "api", "host", "lan-agent", "client", "discovery"]),
-    ("drills", &["topology", "certs", "api", "client", "host", "wan-federation"]),
-    ("web-ui", &["topology", "api", "host", "lan-agent", "drills"]),
+    ("drills", &["topology", "certs", "api", "answers", "client", "host", "wan-federation"]),
+    ("web-ui", &["topology", "api", "answers", "host", "lan-agent", "drills"]),
     (
         "dc-server",
         &[
@@ -53,6 +54,7 @@ const CRATES: [(&str, &[&str]); 21] = [
             "topology",
             "certs",
             "api",
+            "answers",
             "client",
             "host",
             "lan-agent",
@@ -177,6 +179,7 @@ fn sources() -> Vec<Source> {
 fn directory_of(name: &str) -> &str {
     match name {
         "api" => "lan-agent/api",
+        "answers" => "lan-agent/answers",
         "client" => "lan-agent/client",
         "host" => "lan-agent/host",
         "state" => "dc-server/state",

@@ -1,5 +1,6 @@
 //! `connect ca status`: the roots, and the intermediate certificate of every datacenter.
 
+use answers::mesh::{CaStatus, Intermediate, Root};
 use api::acl_record::Timestamp;
 use host::log::escape::escape;
 use hyper::StatusCode;
@@ -9,8 +10,8 @@ use crate::{
     CliCommand, FORMAT, Invocation,
     api_client::ApiClient,
     import::now_ms,
-    response::{ReadResponse, list, text},
-    table,
+    response::{ReadResponse, plain},
+    table::{self, EMPTY_CELL, known},
 };
 
 pub(crate) const COMMAND: CliCommand = CliCommand {
@@ -29,82 +30,104 @@ const STATUS: &str = "/v1/federation/mesh/ca";
 /// Exit code if a datacenter has a problem.
 const NEEDS_ATTENTION: u8 = 2;
 
-const EMPTY_CELL: &str = "-";
+/// What one datacenter has answered.
+struct DatacenterCa {
+    name: String,
+    /// `Ok(None)` if the datacenter has no authority yet.
+    intermediate: Result<Option<Intermediate>, String>,
+    /// For `-format=json`: the answer as it was sent, or the name with an `Error`.
+    json: Value,
+}
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let is_json = call.wants_json()?;
     let mut client = call.client()?;
-    let own: Value = client.get(STATUS, &[]).read_json("Error retrieving the status")?;
+    let (own, own_json): (CaStatus, _) =
+        client.get(STATUS, &[]).read_with_json("Error retrieving the status")?;
     let mut names: Vec<String> =
         client.get("/v1/catalog/datacenters", &[]).read_json("Error listing datacenters")?;
     names.sort();
-    // A second answer of the own datacenter could already have another root.
-    let status = |name: &String| {
-        if own["Datacenter"] == **name { own.clone() } else { read(&mut client, name) }
+    let status = |name: String| {
+        // A second answer of the local datacenter could already have another root.
+        if own.datacenter == name {
+            return DatacenterCa {
+                name,
+                intermediate: Ok(own.intermediate.clone()),
+                json: own_json.clone(),
+            };
+        }
+        read(&mut client, name)
     };
-    let datacenters: Vec<Value> = names.iter().map(status).collect();
+    let datacenters: Vec<DatacenterCa> = names.into_iter().map(status).collect();
     let now = Timestamp(now_ms());
-    if datacenters.iter().any(|dc| problem(dc, now).is_some()) {
+    if datacenters.iter().any(|dc| dc.problem(now).is_some()) {
         call.exit_code = NEEDS_ATTENTION;
     }
     if is_json {
-        return call.print_json(&datacenters.into());
+        return call.print_json(&datacenters.into_iter().map(|dc| dc.json).collect());
     }
-    let origin = if own["IsExternal"] == true { "external" } else { "built-in" };
-    let domain = escape(text(&own, "TrustDomain"));
-    call.print(format!("Trust domain: {domain}\nAuthority: {origin}\n\n{}\n", roots(&own)))?;
-    call.print(intermediates(&datacenters, text(&own, "ActiveRootID"), now))
+    let origin = if own.is_external { "external" } else { "built-in" };
+    let domain = escape(&own.trust_domain);
+    call.print(format!("Trust domain: {domain}\nAuthority: {origin}\n\n{}\n", roots(&own.roots)))?;
+    call.print(intermediates(&datacenters, &own.active_root_id, now))
 }
 
-/// Returns the status of a datacenter, or its name with an `Error`.
-fn read(client: &mut ApiClient, dc: &str) -> Value {
-    match client.get(STATUS, &[("dc", dc)]) {
-        Ok(response) if response.status == StatusCode::NOT_FOUND => json!({ "Datacenter": dc }),
-        response => response
-            .read_json("unknown")
-            .unwrap_or_else(|error| json!({ "Datacenter": dc, "Error": error.to_string() })),
+fn read(client: &mut ApiClient, name: String) -> DatacenterCa {
+    let response = client.get(STATUS, &[("dc", &name)]);
+    if response.as_ref().is_ok_and(|response| response.status == StatusCode::NOT_FOUND) {
+        return DatacenterCa { json: json!({ "Datacenter": name }), name, intermediate: Ok(None) };
     }
-}
-
-fn problem(dc: &Value, now: Timestamp) -> Option<&str> {
-    let intermediate = &dc["Intermediate"];
-    let has_passed =
-        |field| Timestamp::parse(text(intermediate, field)).is_some_and(|time| time.0 < now.0);
-    match dc["Error"].as_str() {
-        Some(error) => Some(error),
-        None if intermediate.is_null() => Some("no certificate"),
-        None if has_passed("NotAfter") => Some("expired"),
-        None if has_passed("RenewAt") => Some("renewal overdue"),
-        None => None,
+    match response.read_with_json::<CaStatus>("unknown") {
+        Ok((status, json)) => DatacenterCa { name, intermediate: Ok(status.intermediate), json },
+        Err(error) => {
+            let json = json!({ "Datacenter": name, "Error": error.to_string() });
+            DatacenterCa { name, intermediate: Err(error.to_string()), json }
+        }
     }
 }
 
-fn roots(status: &Value) -> String {
+impl DatacenterCa {
+    fn certificate(&self) -> Option<&Intermediate> {
+        self.intermediate.as_ref().ok()?.as_ref()
+    }
+
+    fn problem(&self, now: Timestamp) -> Option<&str> {
+        match &self.intermediate {
+            Err(error) => Some(error),
+            Ok(None) => Some("no certificate"),
+            Ok(Some(intermediate)) if intermediate.not_after < now => Some("expired"),
+            Ok(Some(intermediate)) if intermediate.renew_at < now => Some("renewal overdue"),
+            Ok(Some(_)) => None,
+        }
+    }
+}
+
+fn roots(roots: &[Root]) -> String {
     table::format(
-        list(status, "Roots"),
+        roots,
         &[
-            ("Root", &|root| short_id(text(root, "ID"))),
-            ("Name", &|root| text(root, "Name").to_owned()),
-            ("Active", &|root| (root["Active"] == true).to_string()),
-            ("Expires", &|root| time(root, "NotAfter")),
-            ("Trusted Until", &|root| time(root, "TrustedUntil")),
+            ("Root", &|root| short_id(&root.id)),
+            ("Name", &|root| root.name.clone()),
+            ("Active", &|root| root.active.to_string()),
+            ("Expires", &|root| time(root.not_after)),
+            ("Trusted Until", &|root| known(root.trusted_until, time)),
         ],
     )
 }
 
-fn intermediates(datacenters: &[Value], active_root: &str, now: Timestamp) -> String {
-    let state = |dc: &&Value| match problem(dc, now) {
-        Some(problem) => problem.to_owned(),
-        None if dc["Intermediate"]["RootID"] != active_root => "signed by another root".to_owned(),
-        None => "valid".to_owned(),
+fn intermediates(datacenters: &[DatacenterCa], active_root: &str, now: Timestamp) -> String {
+    let state = |dc: &&DatacenterCa| {
+        let has_active_root = dc.certificate().is_some_and(|it| *it.root_id == *active_root);
+        let state = if has_active_root { "valid" } else { "signed by another root" };
+        dc.problem(now).unwrap_or(state).to_owned()
     };
     table::format(
         datacenters,
         &[
-            ("Datacenter", &|dc| text(dc, "Datacenter").to_owned()),
-            ("Signed By", &|dc| short_id(text(&dc["Intermediate"], "RootID"))),
-            ("Renewal", &|dc| time(&dc["Intermediate"], "RenewAt")),
-            ("Expires", &|dc| time(&dc["Intermediate"], "NotAfter")),
+            ("Datacenter", &|dc| dc.name.clone()),
+            ("Signed By", &|dc| known(dc.certificate(), |it| short_id(&it.root_id))),
+            ("Renewal", &|dc| known(dc.certificate(), |it| time(it.renew_at))),
+            ("Expires", &|dc| known(dc.certificate(), |it| time(it.not_after))),
             ("State", &state),
         ],
     )
@@ -115,6 +138,7 @@ fn short_id(id: &str) -> String {
     if id.is_empty() { EMPTY_CELL.to_owned() } else { id.chars().take(11).collect() }
 }
 
-fn time(record: &Value, field: &str) -> String {
-    record[field].as_str().unwrap_or(EMPTY_CELL).to_owned()
+/// Formats a time as the API does.
+fn time(time: Timestamp) -> String {
+    plain(&json!(time))
 }

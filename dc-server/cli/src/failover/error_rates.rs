@@ -2,29 +2,34 @@
 
 use std::io::Write;
 
+use answers::{
+    error_rates::{ErrorRate, ErrorRates},
+    forecast::UnreachableDatacenter,
+};
 use serde_json::Value;
 
-use super::EMPTY_CELL;
 use crate::{
     Invocation,
     api_client::ApiClient,
-    response::{ReadResponse, list, text},
-    table::{columns, row},
+    response::ReadResponse,
+    table::{columns, known, row},
 };
 
 /// Number of rows below the status.
 const HIGHEST_SHOWN: usize = 15;
 
 pub(super) fn print_all(call: &mut Invocation<'_>, client: &mut ApiClient) -> anyhow::Result<()> {
-    let answer = fetch(call, client, &[])?;
-    match list(&answer, "Rates") {
-        _ if call.wants_json()? => call.print_json(&answer)?,
+    let (answer, json) = fetch(call, client, &[])?;
+    match &*answer.rates {
+        _ if call.wants_json()? => call.print_json(&json)?,
         [] => call.print("No requests were reported")?,
         rates => call.print(format_rates(&answer, rates))?,
     }
-    for unknown in list(&answer, "Unknown") {
-        let (dc, reason) = (text(unknown, "Datacenter"), text(unknown, "Reason"));
-        writeln!(call.io.err, "No response from {dc}, its error rates are unknown: {reason}")?;
+    for UnreachableDatacenter { datacenter, reason } in &answer.unknown {
+        writeln!(
+            call.io.err,
+            "No response from {datacenter}, its error rates are unknown: {reason}"
+        )?;
     }
     Ok(())
 }
@@ -37,8 +42,8 @@ pub(super) fn print_highest(
     let has_leader =
         client.get("/v1/status/leader", &[]).read_json::<String>("").is_ok_and(|it| !it.is_empty());
     let parameters: &[_] = if has_leader { &[] } else { &[("stale", "")] };
-    let answer = fetch(call, client, parameters).unwrap_or_default();
-    let rates = list(&answer, "Rates");
+    let (answer, _) = fetch(call, client, parameters).unwrap_or_default();
+    let rates = &answer.rates;
     if !rates.is_empty() {
         call.print(format!(
             "\n{}",
@@ -55,13 +60,15 @@ fn fetch(
     call: &Invocation<'_>,
     client: &mut ApiClient,
     parameters: &[(&str, &str)],
-) -> anyhow::Result<Value> {
+) -> anyhow::Result<(ErrorRates, Value)> {
     let mut query = parameters.to_vec();
     query.extend(call.args.parameters(&["service"]));
-    client.get("/v1/federation/failover/errors", &query).read_json("Error reading the error rates")
+    client
+        .get("/v1/federation/failover/errors", &query)
+        .read_with_json("Error reading the error rates")
 }
 
-fn format_rates(answer: &Value, rates: &[Value]) -> String {
+fn format_rates(answer: &ErrorRates, rates: &[ErrorRate]) -> String {
     let mut rows = vec![row([
         "Service",
         "Answered by",
@@ -72,20 +79,17 @@ fn format_rates(answer: &Value, rates: &[Value]) -> String {
         "Action",
     ])];
     for rate in rates {
-        let [requests, errors] =
-            ["Requests", "Errors"].map(|field| rate[field].as_f64().unwrap_or_default());
-        let percent = (requests > 0.0).then(|| format!("{:.1} %", 100.0 * errors / requests));
-        let latency = rate["LatencyMs"].as_f64().map(|latency| format!("{latency} ms"));
-        let callers = rate["Callers"].as_str().map(|dc| format!("callers in {dc}"));
+        let percent = (rate.requests > 0).then(|| rate.percent());
+        let callers = rate.callers.as_ref().map(|dc| format!("callers in {dc}"));
         rows.push(row([
-            text(rate, "Service"),
-            text(rate, "Datacenter"),
+            &rate.service,
+            rate.datacenter.as_str(),
             callers.as_deref().unwrap_or("instances"),
-            &requests.to_string(),
-            percent.as_deref().unwrap_or(EMPTY_CELL),
-            latency.as_deref().unwrap_or(EMPTY_CELL),
-            rate["Action"].as_str().unwrap_or(EMPTY_CELL),
+            &rate.requests.to_string(),
+            &known(percent, |percent| format!("{percent:.1} %")),
+            &known(rate.latency_ms, |latency| format!("{latency} ms")),
+            &known(rate.action.as_ref(), String::clone),
         ]));
     }
-    format!("Requests in the last {} s:\n{}", answer["WindowSeconds"], columns(&rows))
+    format!("Requests in the last {} s:\n{}", answer.window_seconds, columns(&rows))
 }

@@ -1,15 +1,15 @@
 //! `federation diagnose`: tests the network paths between the servers.
 
+use answers::diagnosis::{Diagnosis, TestedPath};
 use anyhow::bail;
 use host::log::escape::escape;
-use serde_json::Value;
 use time::macros::format_description;
 
 use super::format_time;
 use crate::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
-    response::{ReadResponse, list, text},
-    table::{columns, row},
+    response::ReadResponse,
+    table::{EMPTY_CELL, columns, known, row},
     usage_error,
 };
 
@@ -41,18 +41,17 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
     let query: Vec<_> = call.args.positional.iter().map(|it| ("address", it.as_str())).collect();
     let is_json = call.wants_json()?;
-    let diagnosis: Value = call
+    let (diagnosis, json): (Diagnosis, _) = call
         .client()?
         .get("/v1/federation/diagnose", &query)
-        .read_json("Error testing the paths")?;
-    if list(&diagnosis, "Paths").iter().any(|path| !list(path, "Problems").is_empty()) {
+        .read_with_json("Error testing the paths")?;
+    if diagnosis.paths.iter().any(|path| !path.problems.is_empty()) {
         call.exit_code = EXIT_PROBLEM;
     }
-    if is_json { call.print_json(&diagnosis) } else { call.print(format_diagnosis(&diagnosis)) }
+    if is_json { call.print_json(&json) } else { call.print(format_diagnosis(&diagnosis)) }
 }
 
-fn format_diagnosis(diagnosis: &Value) -> String {
-    let (from, paths) = (text(diagnosis, "From"), list(diagnosis, "Paths"));
+fn format_diagnosis(Diagnosis { from, paths }: &Diagnosis) -> String {
     if paths.is_empty() {
         return format!(
             "{from} knows no other server. To test one that has not joined, name its address."
@@ -71,9 +70,8 @@ fn format_diagnosis(diagnosis: &Value) -> String {
     ]);
     let rows: Vec<_> = std::iter::once(titles).chain(paths.iter().map(path_row)).collect();
     let problems = paths.iter().flat_map(|path| {
-        let name = path["Server"].as_str().unwrap_or_else(|| text(path, "Address"));
-        let problems = list(path, "Problems").iter().filter_map(Value::as_str);
-        problems.map(move |problem| format!("\n  - {name}: {}", escape(problem)))
+        let name = path.server.as_ref().unwrap_or(&path.address);
+        path.problems.iter().map(move |problem| format!("\n  - {name}: {}", escape(problem)))
     });
     let summary = match problems.collect::<String>() {
         problems if problems.is_empty() => "No problems found.".to_owned(),
@@ -82,26 +80,25 @@ fn format_diagnosis(diagnosis: &Value) -> String {
     format!("Paths from {from}:\n\n{}\n\n{summary}", columns(&rows))
 }
 
-fn path_row(path: &Value) -> Vec<String> {
-    let number = |field: &str, format: fn(f64) -> String| {
-        path[field].as_f64().map_or_else(|| "-".to_owned(), format)
-    };
-    let certificate = match &path["CertificateExpiresMs"] {
-        Value::Null => text(path, "Certificate").to_owned(),
-        expiry => format!(
-            "valid until {}",
-            format_time(expiry, format_description!("[year]-[month]-[day]"))
-        ),
-    };
+fn path_row(path: &TestedPath) -> Vec<String> {
+    let certificate = path.certificate_expires_ms.map_or_else(
+        || path.certificate.clone(),
+        |expiry| {
+            format!(
+                "valid until {}",
+                format_time(expiry, format_description!("[year]-[month]-[day]"))
+            )
+        },
+    );
     row([
-        path["Server"].as_str().unwrap_or("-"),
-        text(path, "Address"),
-        text(path, "UDP"),
-        text(path, "TCP"),
-        &number("LargestPacket", |len| len.to_string()),
-        &number("LossPercent", |percent| format!("{percent} %")),
-        &number("RTTMs", |ms| format!("{ms:.1} ms")),
+        path.server.as_deref().unwrap_or(EMPTY_CELL),
+        &path.address,
+        &path.udp,
+        &path.tcp,
+        &known(path.largest_packet, |len| len.to_string()),
+        &known(path.loss_percent, |percent| format!("{percent} %")),
+        &known(path.rtt_ms, |ms| format!("{ms:.1} ms")),
         &certificate,
-        &number("ClockAheadMs", |ms| format!("{:+.3} s", ms / 1000.0)),
+        &known(path.clock_ahead_ms, |ms| format!("{:+.3} s", ms as f64 / 1000.0)),
     ])
 }

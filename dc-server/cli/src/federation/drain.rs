@@ -2,16 +2,23 @@
 
 use std::time::Duration;
 
+use answers::{
+    OpenEnum::Known,
+    drain::{DrainAnswer, DrainStatus},
+};
 use anyhow::{Context, bail};
 use host::log::escape::escape;
-use serde_json::{Value, json};
+use serde_json::Value;
+use topology::{
+    Datacenter,
+    drain::DrainState::{Drained, Draining, Planned, Returning},
+};
 
 use super::{DATE_AND_TIME, datacenter, format_time};
 use crate::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
     api_client::ApiClient,
-    failover::lookup_name,
-    response::{ReadResponse, list, text},
+    response::ReadResponse,
     table::{columns, row},
     usage_error,
 };
@@ -95,10 +102,10 @@ fn drain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let waits = call.args.is_set("wait") && !call.args.is_set("dry-run");
     if !(waits && query.is_empty()) {
         let path = format!("/v1/federation/drain/{dc}");
-        let answer: Value =
-            client.put(&path, &query, "").read_json(format!("Error draining {dc}"))?;
-        if !waits || answer["Drain"].is_null() {
-            return print_change(call, &answer);
+        let (answer, json): (DrainAnswer, _) =
+            client.put(&path, &query, "").read_with_json(format!("Error draining {dc}"))?;
+        if !waits || answer.drain.is_none() {
+            return print_change(call, &answer, &json);
         }
     }
     wait(call, &mut client, &dc)
@@ -106,28 +113,35 @@ fn drain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 
 /// Waits until a datacenter is drained, and prints its status whenever it changes.
 fn wait(call: &mut Invocation<'_>, client: &mut ApiClient, dc: &str) -> anyhow::Result<()> {
-    let (mut printed, mut polls) = (Value::Null, 0);
+    let mut printed = None;
+    let mut polls = 0;
     loop {
-        let all = drains(client)?;
-        let drain = all.iter().find(|drain| text(drain, "Datacenter").eq_ignore_ascii_case(dc));
+        let (all, json) = drains(client)?;
+        let position = all.iter().position(|drain| drain.datacenter.eq_ignore_ascii_case(dc));
         polls += 1;
-        let is_active = drain.is_some_and(|drain| text(drain, "State") != "returned");
-        if !is_active && printed.is_null() && polls <= START_POLLS_MAX {
+        let is_active = position.is_some_and(|at| all[at].is_active());
+        if !is_active && printed.is_none() && polls <= START_POLLS_MAX {
             client.pause(WAIT_INTERVAL);
             continue;
         }
-        let drain = drain.with_context(|| format!("{dc} has no drain"))?;
-        let (state, is_paused) = (text(drain, "State"), !text(drain, "Paused").is_empty());
+        let position = position.with_context(|| format!("{dc} has no drain"))?;
+        let drain = &all[position];
         let is_over =
-            is_paused || drain["CutOff"] == true || !matches!(state, "planned" | "draining");
-        let progress = json!([state, drain["Share"], drain["Remaining"], drain["Unknown"]]);
-        match call.wants_json()? {
-            true if is_over => call.print_json(drain)?,
-            false if is_over || progress != printed => call.print(describe(drain))?,
-            _ => {}
+            drain.is_paused() || drain.cut_off || !matches!(drain.state, Known(Planned | Draining));
+        let progress = Some((
+            drain.state.clone(),
+            drain.share,
+            drain.remaining.clone(),
+            drain.unknown.clone(),
+        ));
+        let is_json = call.wants_json()?;
+        if is_json && is_over {
+            call.print_json(&json[position])?;
+        } else if !is_json && (is_over || progress != printed) {
+            call.print(describe(drain))?;
         }
         if is_over {
-            call.exit_code = if state == "drained" && !is_paused { 0 } else { REFUSED };
+            call.exit_code = if drain.state == Drained && !drain.is_paused() { 0 } else { REFUSED };
             return Ok(());
         }
         printed = progress;
@@ -140,28 +154,30 @@ fn return_lookups(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut query = call.args.parameters(&["over"]);
     query.extend(call.args.switches(&["now"]));
     let answer = call.client()?.put(&format!("/v1/federation/return/{dc}"), &query, "");
-    print_change(call, &answer.read_json(format!("Error returning the lookups of {dc}"))?)
+    let (answer, json) = answer.read_with_json(format!("Error returning the lookups of {dc}"))?;
+    print_change(call, &answer, &json)
 }
 
-/// Prints the drain, or why it is refused.
-fn print_change(call: &mut Invocation<'_>, answer: &Value) -> anyhow::Result<()> {
-    let objections = list(answer, "Objections");
-    if answer["Drain"].is_null() {
+/// Prints the drain, or why it is refused. `json` is the answer as it was sent.
+fn print_change(
+    call: &mut Invocation<'_>,
+    answer: &DrainAnswer,
+    json: &Value,
+) -> anyhow::Result<()> {
+    if answer.drain.is_none() {
         call.exit_code = REFUSED;
     }
     if call.wants_json()? {
-        return call.print_json(answer);
+        return call.print_json(json);
     }
-    let rows = objections.iter().map(|objection| {
-        row(["", text(objection, "Rule"), text(objection, "Subject"), text(objection, "Text")])
-    });
+    let rows = answer.objections.iter().map(|it| row(["", &it.rule, &it.subject, &it.text]));
     let rows = columns(&rows.collect::<Vec<_>>());
-    if answer["Drain"].is_null() {
+    let Some(drain) = &answer.drain else {
         return call.print(format!(
             "Refused. Remove the cause, or override a rule (-override=RULE or RULE:SERVICE):\n{rows}"
         ));
-    }
-    if !objections.is_empty() {
+    };
+    if !answer.objections.is_empty() {
         call.print(format!("Overridden:\n{rows}"))?;
     }
     let prefix = if call.args.is_set("dry-run") {
@@ -169,55 +185,57 @@ fn print_change(call: &mut Invocation<'_>, answer: &Value) -> anyhow::Result<()>
     } else {
         ""
     };
-    call.print(format!("{prefix}{}", describe(&answer["Drain"])))
+    call.print(format!("{prefix}{}", describe(drain)))
 }
 
 /// Returns the name of the only datacenter that is drained.
 fn active_drain(client: &mut ApiClient) -> anyhow::Result<String> {
-    let drains = drains(client)?;
-    let active: Vec<&Value> = drains.iter().filter(|it| text(it, "State") != "returned").collect();
-    match active.as_slice() {
-        [drain] => Ok(text(drain, "Datacenter").to_owned()),
+    let (mut drains, _) = drains(client)?;
+    drains.retain(DrainStatus::is_active);
+    match drains.as_slice() {
+        [drain] => Ok(drain.datacenter.clone()),
         [] => bail!("No datacenter is drained"),
         _ => bail!("Several datacenters are drained: specify one"),
     }
 }
 
-pub(super) fn drains(client: &mut ApiClient) -> anyhow::Result<Vec<Value>> {
-    client.get("/v1/federation/drain", &[]).read_json("Error reading the drains")
+/// Returns the last drain of each datacenter, and the same list as it was sent.
+pub(super) fn drains(client: &mut ApiClient) -> anyhow::Result<(Vec<DrainStatus>, Value)> {
+    client.get("/v1/federation/drain", &[]).read_with_json("Error reading the drains")
 }
 
 fn show(call: &mut Invocation<'_>, client: &mut ApiClient) -> anyhow::Result<()> {
-    let drains = drains(client)?;
+    let (drains, json) = drains(client)?;
     if call.wants_json()? {
-        return call.print_json(&json!(drains));
+        return call.print_json(&json);
     }
     call.print(describe_active(&drains))
 }
 
-pub(super) fn describe_active(drains: &[Value]) -> String {
-    let active = drains.iter().filter(|drain| text(drain, "State") != "returned").map(describe);
-    let active: Vec<String> = active.collect();
+pub(super) fn describe_active(drains: &[DrainStatus]) -> String {
+    let active: Vec<String> =
+        drains.iter().filter(|drain| drain.is_active()).map(describe).collect();
     if active.is_empty() { "No datacenter is drained".to_owned() } else { active.join("\n\n") }
 }
 
 /// Returns the first line of a status, such as `dc2: draining, the drain is at 40 %`.
-fn headline(drain: &Value) -> String {
-    let (dc, share) = (text(drain, "Datacenter"), &drain["Share"]);
-    let kind = if drain.get("Practice").is_some() { " (practice)" } else { "" };
-    let remaining = drain["RemainingCount"].as_u64().unwrap_or_default();
-    let (state, progress) = match (text(drain, "State"), remaining) {
-        _ if drain["CutOff"] == true => {
+fn headline(drain: &DrainStatus) -> String {
+    let DrainStatus { datacenter: dc, share, .. } = drain;
+    let kind = if drain.practice.is_some() { " (practice)" } else { "" };
+    let (state, progress) = match (&drain.state, drain.remaining_count) {
+        _ if drain.cut_off => {
             ("unconfirmed", "it cannot be reached, and may still answer its own callers")
         }
-        (_, 0) if drain["Unconfirmed"] == true => {
+        (_, 0) if drain.unconfirmed => {
             ("unconfirmed", "all steps are taken, but not all datacenters have answered")
         }
-        ("drained", 1..) => ("drained", "except for accepted lookups"),
-        ("draining", 1..) => ("draining", "all steps are taken, but it still answers lookups"),
-        ("draining", 0) if *share == 100 => ("draining", "all steps are taken, but not confirmed"),
+        (Known(Drained), 1..) => ("drained", "except for accepted lookups"),
+        (Known(Draining), 1..) => ("draining", "all steps are taken, but it still answers lookups"),
+        (Known(Draining), 0) if *share == 100 => {
+            ("draining", "all steps are taken, but not confirmed")
+        }
         // Remote callers move before local ones, so the progress is not a share of all lookups.
-        (state @ ("draining" | "returning"), _) => {
+        (state @ Known(Draining | Returning), _) => {
             return format!("{dc}: {state}{kind}, the drain is at {share} %");
         }
         (state, _) => {
@@ -229,68 +247,52 @@ fn headline(drain: &Value) -> String {
     format!("{dc}: {state}{kind}, {progress}")
 }
 
-fn describe(drain: &Value) -> String {
-    let (state, remaining) =
-        (text(drain, "State"), drain["RemainingCount"].as_u64().unwrap_or_default());
+fn describe(drain: &DrainStatus) -> String {
     let mut lines = vec![headline(drain)];
-    let mut add = |label: &str, value: String| {
+    let mut add = |label: &str, value: &str| {
         if !value.is_empty() {
-            lines.push(format!("  {label}: {}", escape(&value)));
+            lines.push(format!("  {label}: {}", escape(value)));
         }
     };
-    add("paused", text(drain, "Paused").to_owned());
-    if drain["PausedByRule"] == true {
+    let names = |all: &[Datacenter]| Vec::from_iter(all.iter().map(Datacenter::as_str)).join(", ");
+    add("paused", &drain.paused);
+    if drain.paused_by_rule {
         add(
             "continues",
-            "when the cause is gone, or if you repeat the drain and name this rule with -override"
-                .to_owned(),
+            "when the cause is gone, or if you repeat the drain and name this rule with -override",
         );
     }
-    let led = list(drain, "LeaderOf").iter().filter_map(Value::as_str);
-    add("still has the leader of", led.collect::<Vec<_>>().join(", "));
-    let listed = list(drain, "Remaining").iter().take(REMAINING_MAX);
+    add("still has the leader of", &names(&drain.leader_of));
+    let listed = drain.remaining.iter().take(REMAINING_MAX);
     for lookup in listed.clone() {
-        let name = lookup_name(text(lookup, "Service"), lookup);
-        let label = if lookup["Accepted"] == true { "accepted" } else { "still answers" };
-        add(
-            label,
-            format!(
-                "{name} for callers in {}: {}",
-                text(lookup, "Callers"),
-                text(lookup, "Reason")
-            ),
-        );
+        let label = if lookup.accepted { "accepted" } else { "still answers" };
+        add(label, &format!("{}: {}", lookup.name(), lookup.reason));
     }
-    if let Some(more @ 1..) = remaining.checked_sub(listed.len() as u64) {
-        add("not shown", format!("{more} more"));
+    if let Some(more @ 1..) = drain.remaining_count.checked_sub(listed.len()) {
+        add("not shown", &format!("{more} more"));
     }
-    match drain["ReturnWaitsFor"].as_str() {
-        Some(obstacle) => add("return waits", obstacle.to_owned()),
-        None if drain.get("ExpiresMs").is_some() => {
-            add("expires", format_time(&drain["ExpiresMs"], DATE_AND_TIME));
-        }
-        None => {}
+    if let Some(obstacle) = &drain.return_waits_for {
+        add("return waits", obstacle);
+    } else if let Some(expires_ms) = drain.expires_ms {
+        add("expires", &format_time(expires_ms, DATE_AND_TIME));
     }
-    let services = list(drain, "Services").iter().filter_map(Value::as_str);
-    add("services", services.collect::<Vec<_>>().join(", "));
-    add("reason", text(drain, "Reason").to_owned());
-    if state == "drained" {
-        let last = drain["LastLookupMs"].as_u64();
-        let lookups = last.map_or_else(
+    add("services", &drain.services.join(", "));
+    add("reason", &drain.reason);
+    if drain.state == Drained {
+        let lookups = drain.last_lookup_ms.map_or_else(
             || "none recorded during the drain".to_owned(),
             |age| format!("last answered with its instances {} s ago", age / 1000),
         );
-        add("lookups", lookups);
+        add("lookups", &lookups);
     }
-    match (drain["OpenConnections"].as_u64(), drain["Rate"].as_f64().unwrap_or_default()) {
-        (Some(open), rate) => add(
-            "open connections",
-            format!("{open} through proxies, {rate:.1} new connections or requests per second"),
-        ),
-        (None, _) if state == "drained" => add("open connections", "unknown".to_owned()),
-        (None, _) => {}
+    if let Some(open) = drain.open_connections {
+        let rate = drain.rate.unwrap_or_default();
+        let text =
+            format!("{open} through proxies, {rate:.1} new connections or requests per second");
+        add("open connections", &text);
+    } else if drain.state == Drained {
+        add("open connections", "unknown");
     }
-    let unknown = list(drain, "Unknown").iter().filter_map(Value::as_str);
-    add("no answer from", unknown.collect::<Vec<_>>().join(", "));
+    add("no answer from", &names(&drain.unknown));
     lines.join("\n")
 }

@@ -1,18 +1,18 @@
 //! `federation ready`, `federation accept`: whether datacenters can be lost now, and what may fail.
 
+use answers::{
+    drain::DrainAnswer,
+    readiness::{Finding, Readiness, ReadinessReport},
+};
 use host::log::escape::escape;
-use serde_json::{Value, json};
 use time::macros::format_description;
 
 use super::{DATE_AND_TIME, datacenter, format_time};
 use crate::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
-    response::{ReadResponse, list, text},
+    response::ReadResponse,
     table::{columns, row},
 };
-
-/// Exit codes by the answer.
-const EXIT_CODES: [(&str, u8); 3] = [("no", 2), ("unknown", 3), ("yes", 0)];
 
 /// Maximum number of printed findings for each datacenter. `-format=json` has all.
 const FINDINGS_MAX: usize = 25;
@@ -55,86 +55,83 @@ fn accept(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut query = call.args.parameters(&["finding", "reason"]);
     query.extend(call.args.switches(&["undo"]));
     let answer = call.client()?.put(&format!("/v1/federation/accept/{dc}"), &query, "");
-    let answer: Value = answer.read_json("Error changing the accepted findings")?;
-    let accepted = list(&answer["Drain"], "Accepted").iter();
-    let rows: Vec<_> =
-        accepted.map(|it| row(["", text(it, "Finding"), text(it, "Reason")])).collect();
-    call.print(match rows.is_empty() {
-        true => format!("Nothing is accepted for {dc}"),
-        false => format!("Accepted for {dc}:\n{}", columns(&rows)),
-    })
+    let answer: DrainAnswer = answer.read_json("Error changing the accepted findings")?;
+    let accepted = answer.drain.iter().flat_map(|drain| &drain.accepted);
+    let rows: Vec<_> = accepted.map(|it| row(["", &it.finding, &it.reason])).collect();
+    if rows.is_empty() {
+        return call.print(format!("Nothing is accepted for {dc}"));
+    }
+    call.print(format!("Accepted for {dc}:\n{}", columns(&rows)))
 }
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let dc = call.args.positional.first();
     let query: Vec<(&str, &str)> = dc.iter().map(|dc| ("dc", dc.as_str())).collect();
-    let reports: Vec<Value> = call
+    let (reports, json): (Vec<ReadinessReport>, _) = call
         .client()?
         .get("/v1/federation/readiness", &query)
-        .read_json("Error reading the readiness")?;
-    let worst = |code: &&(&str, u8)| reports.iter().any(|report| text(report, "Ready") == code.0);
-    call.exit_code = EXIT_CODES.iter().find(worst).map_or(0, |(_, code)| *code);
+        .read_with_json("Error reading the readiness")?;
+    call.exit_code = match reports.iter().map(|report| report.ready).min() {
+        Some(Readiness::No) => 2,
+        Some(Readiness::Unknown) => 3,
+        Some(Readiness::Yes) | None => 0,
+    };
     if call.wants_json()? {
-        return call.print_json(&json!(reports));
+        return call.print_json(&json);
     }
     let reports: Vec<String> = reports.iter().map(format_report).collect();
     call.print(reports.join("\n\n"))
 }
 
-fn format_report(report: &Value) -> String {
-    let (dc, ready) = (text(report, "Datacenter"), text(report, "Ready"));
-    let calculated = format_time(&report["CalculatedMs"], DATE_AND_TIME);
-    let age = report["DataAgeMs"].as_u64().unwrap_or_default().div_ceil(1000);
-    let question =
-        if report["Stretched"] == true { "can lose any one site" } else { "can be lost" };
+fn format_report(report: &ReadinessReport) -> String {
+    let dc = &report.datacenter;
+    let ready = report.ready.as_str();
+    let calculated = format_time(report.calculated_ms, DATE_AND_TIME);
+    let age = report.data_age_ms.div_ceil(1000);
+    let question = if report.stretched { "can lose any one site" } else { "can be lost" };
     let mut lines = vec![format!(
         "{dc} {question}: {ready} (calculated {calculated}, data at most {age} s old)"
     )];
-    let findings = list(report, "Findings");
-    let rows = findings.iter().take(FINDINGS_MAX).map(|finding| {
-        let answer = match (finding["Accepted"].as_str(), text(finding, "Answer")) {
-            (Some(reason), _) => format!("accepted ({reason}): "),
-            (None, "yes") => "yes, ".to_owned(),
-            (None, _) => String::new(),
-        };
-        let examples = list(finding, "Examples").iter().filter_map(Value::as_str);
-        let examples: Vec<&str> = examples.collect();
-        let examples = match examples.is_empty() {
-            true => String::new(),
-            false => format!(": {}", examples.join(", ")),
-        };
-        let text = escape(&format!("{answer}{}{examples}", text(finding, "Text"))).into_owned();
-        row(["", self::text(finding, "Rule"), self::text(finding, "Subject"), &text])
-    });
-    let rows: Vec<_> = rows.collect();
+    let findings = &report.findings;
+    let rows: Vec<_> = findings.iter().take(FINDINGS_MAX).map(finding_row).collect();
     if !rows.is_empty() {
         lines.push(columns(&rows));
     }
     if findings.len() > FINDINGS_MAX {
         lines.push(format!("  and {} more (-format=json)", findings.len() - FINDINGS_MAX));
     }
-    lines.extend(report["State"].as_str().map(|state| format!("Now: {dc} is {state}")));
+    lines.extend(report.state.as_ref().map(|state| format!("Now: {dc} is {state}")));
     lines.push(format_practice(report));
-    let not_checked = list(report, "NotChecked").iter().filter_map(Value::as_str);
-    lines.push(format!("Not checked: {}", not_checked.collect::<Vec<_>>().join(", ")));
+    lines.push(format!("Not checked: {}", report.not_checked.join(", ")));
     lines.join("\n")
 }
 
-fn format_practice(report: &Value) -> String {
-    let Some(practised) = report.get("Practised") else { return "Practised: never".to_owned() };
-    let (outcome, reason) =
-        (text(practised, "Outcome").replace('-', " "), text(practised, "Reason"));
-    let reason = if reason.is_empty() { String::new() } else { format!(" ({})", escape(reason)) };
-    let lasted = practised["LastedMs"].as_u64().unwrap_or_default() / 1000;
-    let count =
-        |field: &str, one: &str, many: &str| match report[field].as_u64().unwrap_or_default() {
-            1 => format!("1 {one}"),
-            count => format!("{count} {many}"),
-        };
+fn finding_row(finding: &Finding) -> Vec<String> {
+    let answer = match &finding.accepted {
+        Some(reason) => format!("accepted ({reason}): "),
+        None if finding.answer == Readiness::Yes => "yes, ".to_owned(),
+        None => String::new(),
+    };
+    let separator = if finding.examples.is_empty() { "" } else { ": " };
+    let text = format!("{answer}{}{separator}{}", finding.text, finding.examples.join(", "));
+    row(["", &finding.rule, &finding.subject, &escape(&text)])
+}
+
+fn format_practice(report: &ReadinessReport) -> String {
+    let Some(practised) = &report.practised else { return "Practised: never".to_owned() };
+    let reason = match &*practised.reason {
+        "" => String::new(),
+        reason => format!(" ({})", escape(reason)),
+    };
+    let count = |count: usize, one: &str, many: &str| {
+        format!("{count} {}", if count == 1 { one } else { many })
+    };
     format!(
-        "Practised: {}, {outcome}{reason}, {lasted} s. Since then: {}, {}",
-        format_time(&practised["StartedMs"], format_description!("[year]-[month]-[day]")),
-        count("NewServices", "new service", "new services"),
-        count("ChangedPolicies", "changed policy", "changed policies"),
+        "Practised: {}, {}{reason}, {} s. Since then: {}, {}",
+        format_time(practised.started_ms, format_description!("[year]-[month]-[day]")),
+        practised.outcome,
+        practised.lasted_ms / 1000,
+        count(report.new_services, "new service", "new services"),
+        count(report.changed_policies, "changed policy", "changed policies"),
     )
 }

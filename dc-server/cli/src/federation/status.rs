@@ -1,12 +1,14 @@
 //! `federation status`: health, servers, circuit breakers and reachability as tables.
 
-use serde_json::Value;
+use answers::status::{
+    DatacenterStatus, FederationStatus, MatrixRow, PrimaryDatacenter, RefusedServer, Route, Routes,
+};
 
 use super::{drain, left_behind};
 use crate::{
     CliCommand, FORMAT, Invocation,
-    response::{ReadResponse, list, text},
-    table::{self, Column, columns},
+    response::ReadResponse,
+    table::{self, EMPTY_CELL, columns, known},
 };
 
 pub(crate) const COMMAND: CliCommand = CliCommand {
@@ -27,28 +29,24 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
     ..CliCommand::for_datacenter(run)
 };
 
-/// Placeholder for an unknown value.
-const EMPTY_CELL: &str = "-";
-
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
-    let status: Value =
-        client.get("/v1/federation/status", &[]).read_json("Error retrieving the status")?;
+    let (status, json): (FederationStatus, _) =
+        client.get("/v1/federation/status", &[]).read_with_json("Error retrieving the status")?;
     if call.wants_json()? {
-        return call.print_json(&status);
+        return call.print_json(&json);
     }
-    let seen_by =
-        format!("As seen by {} in {}", text(&status, "Server"), text(&status, "Datacenter"));
+    let seen_by = format!("As seen by {} in {}", status.server, status.datacenter);
     call.print(format!("{seen_by}:\n\n{}", datacenters(&status)))?;
     if call.args.is_set("servers") {
         call.print(format!("\n{}", servers(&status)))?;
     }
     call.print(format!("\n{}", matrix(&status)))?;
-    for dc in list(&status, "Datacenters").iter().filter(|dc| dc.get("Sites").is_some()) {
-        call.print(format!("\n{}", sites(dc)))?;
+    for sites in status.datacenters.iter().filter_map(sites) {
+        call.print(format!("\n{sites}"))?;
     }
-    if !status["Primary"].is_null() {
-        call.print(format!("\n{}", primary(&status)))?;
+    if let Some(primary) = &status.primary {
+        call.print(format!("\n{}", describe_primary(primary, &status.datacenter)))?;
     }
     if let Some(dc) = promoted_primary(&status) {
         let left = left_behind(&mut client, dc);
@@ -56,143 +54,137 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
             call.print(text)?;
         }
     }
-    if !list(&status, "InDrain").is_empty() {
-        call.print(format!("\n{}", drain::describe_active(&drain::drains(&mut client)?)))?;
+    if !status.in_drain.is_empty() {
+        let (drains, _) = drain::drains(&mut client)?;
+        call.print(format!("\n{}", drain::describe_active(&drains)))?;
     }
-    let removed: Vec<&str> = list(&status, "Removed").iter().map(|it| text(it, "Name")).collect();
+    let removed: Vec<&str> = status.removed.iter().map(|dc| &*dc.name).collect();
     if !removed.is_empty() {
         call.print(format!("\nRemoved from the federation: {}", removed.join(", ")))?;
     }
-    let refused = list(&status, "Refused");
-    if !refused.is_empty() {
-        call.print(format!("\nRefused:\n\n{}", refused_servers(refused)))?;
+    if !status.refused.is_empty() {
+        call.print(format!("\nRefused:\n\n{}", refused_servers(&status.refused)))?;
     }
     Ok(())
 }
 
-fn datacenters(status: &Value) -> String {
+fn datacenters(status: &FederationStatus) -> String {
     table::format(
-        list(status, "Datacenters"),
+        &status.datacenters,
         &[
-            ("Datacenter", &field("Name")),
-            ("Health", &field("Health")),
-            ("For", &|dc| known(&dc["HeldSeconds"], duration)),
-            ("RTT", &|dc| known(&dc["RTTMillis"], millis)),
-            ("Leader", &|dc| dc["Leader"].as_str().unwrap_or(EMPTY_CELL).to_owned()),
-            ("Up", &|dc| servers_up(list(dc, "Servers"))),
-            ("Mirror", &|dc| known(&dc["MirrorAgeSeconds"], duration)),
-            ("Breaker", &|dc| open_breakers(&dc["Requests"])),
-            ("Requests", &|dc| requests_in_flight(&dc["Requests"])),
-            ("Evidence", &field("Evidence")),
+            ("Datacenter", &|dc| dc.name.clone()),
+            ("Health", &|dc| dc.health.clone()),
+            ("For", &|dc| known(dc.held_seconds, duration)),
+            ("RTT", &|dc| known(dc.rtt, millis)),
+            ("Leader", &|dc| known(dc.leader.as_ref(), String::clone)),
+            ("Up", &|dc| servers_up(dc)),
+            ("Mirror", &|dc| known(dc.mirror_age_seconds, duration)),
+            ("Breaker", &|dc| known(dc.requests.as_ref(), open_breakers)),
+            ("Requests", &|dc| known(dc.requests.as_ref(), requests_in_flight)),
+            ("Evidence", &|dc| dc.evidence.clone()),
         ],
     )
 }
 
-/// Describes the voters of a datacenter by their sites.
-fn sites(dc: &Value) -> String {
-    let yes_no = |value: &Value| if *value == true { "yes" } else { "no" }.to_owned();
+/// Describes the voters of a datacenter by their sites; `None` if they have no sites.
+fn sites(dc: &DatacenterStatus) -> Option<String> {
     let table = table::format(
-        list(dc, "Sites"),
+        dc.sites.as_ref()?,
         &[
-            ("Site", &|site| site["Name"].as_str().unwrap_or(EMPTY_CELL).to_owned()),
-            ("Voters up", &|site| format!("{}/{}", site["Available"], site["Voters"])),
-            ("Leader", &|site| yes_no(&site["Leader"])),
-            ("Can be lost", &|site| yes_no(&site["CanBeLost"])),
+            ("Site", &|site| known(site.name.as_ref(), String::clone)),
+            ("Voters up", &|site| format!("{}/{}", site.available, site.voters)),
+            ("Leader", &|site| yes_no(site.leader)),
+            ("Can be lost", &|site| yes_no(site.can_be_lost)),
         ],
     );
-    let problem = dc["SiteProblem"].as_str().map(|problem| format!("\nWarning: {problem}"));
-    format!("Sites of {}:\n\n{table}{}", text(dc, "Name"), problem.unwrap_or_default())
+    let problem = dc.site_problem.as_ref().map(|problem| format!("\nWarning: {problem}"));
+    Some(format!("Sites of {}:\n\n{table}{}", dc.name, problem.unwrap_or_default()))
 }
 
-fn servers_up(servers: &[Value]) -> String {
-    let present = servers.iter().filter(|it| !matches!(text(it, "Status"), "left" | "leaving"));
-    let up = servers.iter().filter(|server| text(server, "Path") == "up");
-    format!("{}/{}", up.count(), present.count())
+fn servers_up(dc: &DatacenterStatus) -> String {
+    let up = dc.servers.iter().filter(|server| server.path == "up");
+    format!("{}/{}", up.count(), dc.present_servers().count())
 }
 
-/// Describes the primary datacenter, and what it got from the one that answered.
-fn primary(status: &Value) -> String {
-    let primary = &status["Primary"];
-    let (dc, home) = (text(primary, "Datacenter"), text(status, "Datacenter"));
-    let epoch = match primary["Epoch"].as_u64() {
-        Some(epoch) if epoch > 0 => format!("promotion {epoch}"),
-        _ => "never promoted".to_owned(),
+/// Describes the primary datacenter, and what it got from `home`, the datacenter that answered.
+fn describe_primary(primary: &PrimaryDatacenter, home: &str) -> String {
+    let epoch = match primary.epoch {
+        0 => "never promoted".to_owned(),
+        epoch => format!("promotion {epoch}"),
     };
-    let restored: Vec<&str> =
-        list(primary, "Restored").iter().filter_map(|name| name.as_str()).collect();
-    let restored = match restored.is_empty() {
-        true => String::new(),
-        false => format!("\nChanges that only {home} had, restored there: {}", restored.join(", ")),
-    };
-    format!("Primary datacenter: {dc} ({epoch}){restored}")
+    let mut text = format!("Primary datacenter: {} ({epoch})", primary.datacenter);
+    if !primary.restored.is_empty() {
+        let restored = primary.restored.join(", ");
+        text.push_str(&format!("\nChanges that only {home} had, restored there: {restored}"));
+    }
+    text
 }
 
 /// Returns the primary datacenter if it was promoted, and can be asked.
-fn promoted_primary(status: &Value) -> Option<&str> {
-    let dc = text(&status["Primary"], "Datacenter");
-    let is_gone = list(status, "Datacenters")
-        .iter()
-        .any(|it| text(it, "Name") == dc && matches!(text(it, "Health"), "lost" | "left"));
-    (status["Primary"]["Epoch"].as_u64() > Some(0) && !is_gone).then_some(dc)
+fn promoted_primary(status: &FederationStatus) -> Option<&str> {
+    let primary = status.primary.as_ref()?;
+    let is_gone = |dc: &DatacenterStatus| {
+        dc.name == primary.datacenter && matches!(&*dc.health, "lost" | "left")
+    };
+    (primary.epoch > 0 && !status.datacenters.iter().any(is_gone)).then_some(&primary.datacenter)
+}
+
+fn named_routes(routes: &Routes) -> [(&'static str, &Route); 3] {
+    [("direct", &routes.direct), ("detours", &routes.detours), ("relays", &routes.relays)]
 }
 
 /// Lists the kinds of routes to a datacenter whose circuit breakers are open.
-fn open_breakers(requests: &Value) -> String {
-    if requests.is_null() {
-        return EMPTY_CELL.to_owned();
-    }
-    let open = ["Direct", "Detours", "Relays"].into_iter();
-    let open: Vec<_> =
-        open.filter(|route| requests[route]["Breaker"] == "open").map(str::to_lowercase).collect();
+fn open_breakers(routes: &Routes) -> String {
+    let open = named_routes(routes).into_iter().filter(|(_, route)| route.breaker == "open");
+    let open: Vec<&str> = open.map(|(name, _)| name).collect();
     if open.is_empty() { "closed".to_owned() } else { format!("open ({})", open.join(", ")) }
 }
 
 /// Counts the requests in flight over all routes.
-fn requests_in_flight(requests: &Value) -> String {
-    if requests.is_null() {
-        return EMPTY_CELL.to_owned();
-    }
-    let count = |route: &str| requests[route]["UnderWay"].as_u64().unwrap_or(0);
-    ["Direct", "Detours", "Relays"].into_iter().map(count).sum::<u64>().to_string()
+fn requests_in_flight(routes: &Routes) -> String {
+    named_routes(routes).iter().map(|(_, route)| route.under_way).sum::<usize>().to_string()
 }
 
-fn servers(status: &Value) -> String {
-    let datacenters = list(status, "Datacenters").iter();
-    let servers = datacenters.flat_map(|dc| list(dc, "Servers").iter().map(move |it| (dc, it)));
+fn servers(status: &FederationStatus) -> String {
+    let datacenters = status.datacenters.iter();
     table::format(
-        servers,
+        datacenters.flat_map(|dc| dc.servers.iter().map(move |server| (dc, server))),
         &[
-            ("Server", &|(dc, it)| format!("{}.{}", text(it, "Name"), text(dc, "Name"))),
-            ("Address", &|(_, it)| text(it, "Address").to_owned()),
-            ("Status", &|(_, it)| text(it, "Status").to_owned()),
-            ("Path", &|(_, it)| text(it, "Path").to_owned()),
-            ("RTT", &|(_, it)| known(&it["RTTMillis"], millis)),
-            ("Loss", &|(_, it)| known(&it["LossPercent"], |loss| format!("{loss:.1}%"))),
-            ("Leader", &|(_, it)| if it["Leader"] == true { "yes" } else { "no" }.to_owned()),
-            ("Term", &|(_, it)| known(&it["Term"], |term| term.to_string())),
-            ("Applied", &|(_, it)| known(&it["Applied"], |index| index.to_string())),
+            ("Server", &|(dc, it)| format!("{}.{}", it.name, dc.name)),
+            ("Address", &|(_, it)| it.address.clone()),
+            ("Status", &|(_, it)| it.status.clone()),
+            ("Path", &|(_, it)| it.path.clone()),
+            ("RTT", &|(_, it)| known(it.rtt, millis)),
+            ("Loss", &|(_, it)| known(it.loss_percent, |loss| format!("{loss:.1}%"))),
+            ("Leader", &|(_, it)| yes_no(it.leader)),
+            ("Term", &|(_, it)| known(it.term, |term| term.to_string())),
+            ("Applied", &|(_, it)| known(it.applied, |index| index.to_string())),
             ("Watched by", &|(_, it)| {
-                let watchers = list(it, "WatchedBy").iter().map(|watcher| text(watcher, "Server"));
-                watchers.collect::<Vec<_>>().join(", ")
+                Vec::from_iter(it.watched_by.iter().map(|observer| &*observer.server)).join(", ")
             }),
         ],
     )
 }
 
-fn refused_servers(refused: &[Value]) -> String {
-    let columns: &[Column<'_, _>] =
-        &[("Server", &field("Name")), ("Address", &field("Address")), ("Reason", &field("Reason"))];
-    table::format(refused, columns)
+fn refused_servers(refused: &[RefusedServer]) -> String {
+    table::format(
+        refused,
+        &[
+            ("Server", &|server| server.name.clone()),
+            ("Address", &|server| server.address.clone()),
+            ("Reason", &|server| server.reason.clone()),
+        ],
+    )
 }
 
 /// Formats the reachability matrix: one row per reporting datacenter, one column per known
 /// datacenter.
-fn matrix(status: &Value) -> String {
-    let names: Vec<&str> = list(status, "Datacenters").iter().map(|dc| text(dc, "Name")).collect();
+fn matrix(status: &FederationStatus) -> String {
+    let names: Vec<&str> = status.datacenters.iter().map(|dc| &*dc.name).collect();
     let heading = std::iter::once("From \\ To").chain(names.iter().copied());
     let mut rows = vec![heading.map(str::to_owned).collect::<Vec<_>>()];
     for from in &names {
-        let reported = list(status, "Matrix").iter().find(|row| text(row, "From") == *from);
+        let reported = status.matrix.iter().find(|row| row.from == *from);
         let cell = |to: &&str| match reported {
             _ if *to == *from => EMPTY_CELL.to_owned(),
             None => "?".to_owned(),
@@ -203,25 +195,18 @@ fn matrix(status: &Value) -> String {
     columns(&rows)
 }
 
-fn cell(row: &Value, to: &str) -> String {
-    let entry = list(row, "To").iter().find(|cell| text(cell, "Datacenter") == to);
-    let Some(entry) = entry else { return "?".to_owned() };
-    let health = text(entry, "Health");
-    let label = match entry["RTTMillis"].as_f64() {
+fn cell(row: &MatrixRow, to: &str) -> String {
+    let Some(entry) = row.cell(to) else { return "?".to_owned() };
+    let health = &*entry.health;
+    let label = match entry.rtt {
         Some(rtt) if !matches!(health, "lost" | "left") => format!("{health} {rtt:.1}ms"),
         _ => health.to_owned(),
     };
-    if row["Current"] == false { format!("({label})") } else { label }
+    if row.current { label } else { format!("({label})") }
 }
 
-/// Returns the content of a text column.
-fn field<'a>(name: &'static str) -> impl Fn(&&'a Value) -> String {
-    move |item| text(item, name).to_owned()
-}
-
-/// Formats a number that may be unknown.
-fn known(number: &Value, format: fn(f64) -> String) -> String {
-    number.as_f64().map_or(EMPTY_CELL.to_owned(), format)
+fn yes_no(value: bool) -> String {
+    if value { "yes" } else { "no" }.to_owned()
 }
 
 fn millis(millis: f64) -> String {
@@ -258,7 +243,7 @@ mod tests {
             Server   Address         Reason
             b9.dc2   10.0.1.9:8302   dc2 belongs to cluster A, but b9 is in cluster B
             b10.dc2  10.0.1.10:8302  so"#]]
-        .assert_eq(&refused_servers(refused.as_array().unwrap()));
+        .assert_eq(&refused_servers(&serde_json::from_value::<Vec<_>>(refused).unwrap()));
     }
 
     #[test]

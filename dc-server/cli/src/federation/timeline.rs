@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, io::Write, time::Duration};
 
+use answers::timeline::{MissingSource, Timeline, TimelineEvent};
 use serde_json::Value;
 use time::macros::format_description;
 
@@ -9,8 +10,8 @@ use super::format_time;
 use crate::{
     CliCommand, FORMAT, Invocation,
     api_client::{ApiClient, Completion},
-    response::{ReadResponse, list, text},
-    table::columns,
+    response::{ReadResponse, list},
+    table::{columns, row},
 };
 
 /// Delay before retrying with `-follow`.
@@ -33,30 +34,36 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
     ..CliCommand::for_agent(run)
 };
 
+/// An answer of the agent.
+struct FetchedTimeline {
+    index: u64,
+    timeline: Timeline,
+    /// The answer as it was sent, for `-format=json`.
+    json: Value,
+}
+
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
-    let response = fetch_timeline(call, &mut client, None)?;
-    let Some((mut index, timeline)) = response else { return Ok(()) };
-    let json = call.wants_json()?;
-    if json && !call.args.is_set("follow") {
-        return call.print_json(&timeline);
+    let Some(first) = fetch_timeline(call, &mut client, None)? else { return Ok(()) };
+    if call.wants_json()? && !call.args.is_set("follow") {
+        return call.print_json(&first.json);
     }
     let mut shown = BTreeMap::new();
-    print_new_events(call, &timeline, &mut shown, json)?;
-    for unreachable in list(&timeline, "Unreachable") {
-        let server_name = match unreachable["Server"].as_str() {
-            Some(server) => format!("{server}.{}", text(unreachable, "Datacenter")),
-            None => text(unreachable, "Datacenter").to_owned(),
-        };
-        writeln!(call.io.err, "No response from {server_name}: {}", text(unreachable, "Reason"))?;
+    print_new_events(call, &first, &mut shown)?;
+    for MissingSource { datacenter, server, reason } in &first.timeline.unreachable {
+        let name = server
+            .as_ref()
+            .map_or_else(|| datacenter.clone(), |server| format!("{server}.{datacenter}"));
+        writeln!(call.io.err, "No response from {name}: {reason}")?;
     }
+    let mut index = first.index;
     while call.args.is_set("follow") {
         call.io.out.flush()?;
         match fetch_timeline(call, &mut client, Some(index)) {
             Ok(None) => return Ok(()),
-            Ok(Some((next, timeline))) => {
-                index = next;
-                print_new_events(call, &timeline, &mut shown, json)?;
+            Ok(Some(next)) => {
+                index = next.index;
+                print_new_events(call, &next, &mut shown)?;
             }
             Err(error) => {
                 writeln!(call.io.err, "{error:#}; retrying in {RETRY_DELAY:?}")?;
@@ -74,37 +81,33 @@ fn fetch_timeline(
     call: &Invocation<'_>,
     client: &mut ApiClient,
     index: Option<u64>,
-) -> anyhow::Result<Option<(u64, Value)>> {
+) -> anyhow::Result<Option<FetchedTimeline>> {
     let index = index.map(|index| index.to_string());
     let mut query = call.args.parameters(&["dc"]);
     query.extend(index.as_deref().map(|index| ("index", index)));
     let response = client.get_unless_interrupted("/v1/federation/timeline", &query);
     let Some(response) = response.transpose() else { return Ok(None) };
     let index = response.as_ref().ok().and_then(|response| response.number("x-consul-index"));
-    let timeline = response.read_json("Error retrieving the timeline")?;
-    Ok(Some((index.unwrap_or(1), timeline)))
+    let (timeline, json) = response.read_with_json("Error retrieving the timeline")?;
+    Ok(Some(FetchedTimeline { index: index.unwrap_or(1), timeline, json }))
 }
 
 /// Prints events that were not printed before. `shown` contains the last sequence number of each
 /// server.
 fn print_new_events(
     call: &mut Invocation<'_>,
-    timeline: &Value,
+    fetched: &FetchedTimeline,
     shown: &mut BTreeMap<(String, String), u64>,
-    json: bool,
 ) -> anyhow::Result<()> {
     let mut rows = Vec::new();
-    for event in list(timeline, "Events") {
-        let server = (text(event, "Datacenter").to_owned(), text(event, "Server").to_owned());
-        let sequence = event["Sequence"].as_u64().unwrap_or_default();
-        if shown.get(&server).is_some_and(|last| *last >= sequence) {
+    let is_json = call.wants_json()?;
+    for (event, json) in fetched.timeline.events.iter().zip(list(&fetched.json, "Events")) {
+        let server = (event.datacenter.clone(), event.server.clone());
+        if shown.get(&server).is_some_and(|last| *last >= event.sequence) {
             continue;
         }
-        rows.push(match json {
-            true => vec![event.to_string()],
-            false => event_row(event, &server),
-        });
-        shown.insert(server, sequence);
+        rows.push(if is_json { vec![json.to_string()] } else { event_row(event) });
+        shown.insert(server, event.sequence);
     }
     if !rows.is_empty() {
         call.print(columns(&rows))?;
@@ -112,16 +115,9 @@ fn print_new_events(
     Ok(())
 }
 
-fn event_row(event: &Value, (dc, server): &(String, String)) -> Vec<String> {
+fn event_row(event: &TimelineEvent) -> Vec<String> {
     let format =
         format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
-    let server_name = format!("{server}.{dc}");
-    let (about, kind) = (text(event, "About").to_owned(), text(event, "Kind").to_owned());
-    vec![
-        format_time(&event["TimeMs"], format),
-        server_name,
-        about,
-        kind,
-        text(event, "Text").to_owned(),
-    ]
+    let server = format!("{}.{}", event.server, event.datacenter);
+    row([&format_time(event.time_ms, format), &server, &event.about, &event.kind, &event.text])
 }

@@ -5,7 +5,7 @@
 
 use anyhow::Context;
 use api::config_entry::SERVICE_INTENTIONS;
-use client::response::ApiResponse;
+use client::response::{ApiResponse, Failure};
 use hyper::StatusCode;
 use serde_json::{Map, Value};
 use state::consul_snapshot::intentions;
@@ -18,14 +18,9 @@ use super::{
 /// All versions of Consul have this list. Its index changes with every intention.
 pub(super) const LIST: &str = "/v1/connect/intentions";
 
-/// What Consul 1.8 answers about `service-intentions` entries, and later versions without a mesh about the list.
-const ABSENT: [&str; 2] = ["invalid config entry kind", "Connect must be enabled"];
-
 /// Tells whether a cluster has no such records. Any other error must not look like their deletion.
 pub(super) fn is_absent(response: &ApiResponse) -> bool {
-    let text = || String::from_utf8_lossy(&response.body);
-    response.status == StatusCode::NOT_FOUND
-        || (!response.status.is_success() && ABSENT.iter().any(|it| text().contains(it)))
+    response.status == StatusCode::NOT_FOUND || response.failure() == Some(Failure::MeshUnsupported)
 }
 
 pub(super) async fn read(cluster: &mut Cluster) -> anyhow::Result<Inventory> {

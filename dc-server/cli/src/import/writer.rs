@@ -6,7 +6,7 @@
 use anyhow::Context;
 use api::wrapped_base64;
 use bytes::Bytes;
-use client::{AgentConnection, ApiRequest};
+use client::{AgentConnection, ApiRequest, response::Failure};
 use futures::future::try_join_all;
 use hyper::Method;
 use serde_json::{Value, json};
@@ -103,7 +103,7 @@ async fn apply_batch(
             return Ok(vec![Ok(()); batch.len()]);
         }
     }
-    // One after the other, to find those that Causeway rejects.
+    // Sends the changes one after the other, to find out which of them Causeway rejects.
     let mut outcomes = Vec::new();
     for change in batch {
         outcomes.push(send(connection, request(kind, change)?, change.overwrites).await?);
@@ -114,7 +114,7 @@ async fn apply_batch(
 struct WriteRequest {
     method: Method,
     path: String,
-    /// Of a key.
+    /// The flags of a key that is written outside of a transaction.
     flags: Option<String>,
     body: Bytes,
 }
@@ -128,17 +128,16 @@ async fn send(
     query.extend(flags.as_deref().map(|flags| ("flags", flags)));
     let request = ApiRequest { method, path: &path, query: &query, body };
     let response = connection.send(request, RESPONSE_TIMEOUT).await?;
-    match response.ok() {
-        Ok(_) => Ok(Ok(())),
-        Err(rejection) => {
-            // The status does not tell a rejection from an outage: this read fails only in an outage.
-            let probe = ApiRequest::get("/v1/catalog/service/consul", &[("consistent", "")]);
-            connection.send(probe, RESPONSE_TIMEOUT).await?.ok()?;
-            let reason = format!("{rejection:#}");
-            let advice = "; rename or delete the one in Causeway";
-            Ok(Err(if reason.contains("already exists") { reason + advice } else { reason }))
-        }
-    }
+    let Some(failure) = response.failure() else { return Ok(Ok(())) };
+    // The status does not tell a rejection from an outage: this read fails only in an outage.
+    let probe = ApiRequest::get("/v1/catalog/service/consul", &[("consistent", "")]);
+    connection.send(probe, RESPONSE_TIMEOUT).await?.ok()?;
+    let advice = if failure == Failure::AlreadyExists {
+        "; rename or delete the one in Causeway"
+    } else {
+        ""
+    };
+    Ok(Err(format!("{:#}{advice}", response.error())))
 }
 
 fn transaction(batch: &[Change<'_>]) -> WriteRequest {
@@ -177,7 +176,8 @@ fn request(kind: RecordKind, change: &Change<'_>) -> anyhow::Result<WriteRequest
         (_, RecordContent::Key { value, flags, .. })
             if is_write && value.len() > VALUES_LEN_MAX =>
         {
-            let (flags, body) = (Some(flags.to_string()), wrapped_base64::decode(value)?.into());
+            let flags = Some(flags.to_string());
+            let body = wrapped_base64::decode(value)?.into();
             return Ok(WriteRequest { method, path: format!("/v1/kv/{id}"), flags, body });
         }
         (RecordKind::Key | RecordKind::Catalog, _) => return Ok(transaction(&[*change])),

@@ -18,6 +18,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use topology::backoff::Backoff;
 
 use super::{
     keys::{AcquireStep, KvWrite, LockKeys},
@@ -26,8 +27,7 @@ use super::{
 use crate::kv::KvEntry;
 
 /// Time between failed attempts. It doubles up to the maximum.
-const RETRY_MIN: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_secs(1);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// Refused writes of a semaphore that are repeated without a pause.
 const CONFLICTS_MAX: u32 = 3;
@@ -293,7 +293,7 @@ impl LockEngine {
             }
             (Phase::Stopping, _) => Vec::new(),
             (_, Err(RequestError::Temporary(_))) => {
-                self.renew_at = Some(now.max(sent + RETRY_MAX));
+                self.renew_at = Some(now.max(sent + RETRY.max()));
                 Vec::new()
             }
             (_, Err(RequestError::Permanent(error))) => self.fail(now, error),
@@ -355,11 +355,11 @@ impl LockEngine {
             }
             Phase::Running { failures, .. } if *failures < self.settings.monitor_retries => {
                 *failures += 1;
-                self.read_at = Some(now + RETRY_MAX);
+                self.read_at = Some(now + RETRY.max());
                 Vec::new()
             }
             Phase::Releasing(_) if !has_expired => {
-                self.read_at = Some(now + RETRY_MAX);
+                self.read_at = Some(now + RETRY.max());
                 Vec::new()
             }
             _ => self.fail(now, error),
@@ -369,9 +369,9 @@ impl LockEngine {
     /// Waits before the next attempt to acquire the lock.
     fn pause(&mut self, now: Instant) -> Vec<Output> {
         if let Phase::Waiting { has_tried, failures } = &mut self.phase {
-            let pause = RETRY_MAX.min(RETRY_MIN * 2_u32.saturating_pow(*failures));
-            (*has_tried, *failures) = (true, *failures + 1);
-            self.read_at = Some(now + pause);
+            *has_tried = true;
+            *failures += 1;
+            self.read_at = Some(now + RETRY.delay(*failures));
         }
         Vec::new()
     }
@@ -408,11 +408,8 @@ impl LockEngine {
             return self.finish(Err(LockError::Canceled));
         }
         self.phase = Phase::Releasing(Err(LockError::Canceled));
-        match self.is_writing {
-            // It may still acquire the lock.
-            true => Vec::new(),
-            false => vec![Output::Read { after: None }],
-        }
+        // The pending write may still acquire the lock, so the read waits for its result.
+        if self.is_writing { Vec::new() } else { vec![Output::Read { after: None }] }
     }
 
     fn finish(&mut self, outcome: Outcome) -> Vec<Output> {

@@ -1,7 +1,11 @@
 //! `operator autopilot`: shows and changes how the servers are managed, and shows their health.
 
-use std::{collections::BTreeMap, fmt::Write};
+use std::{
+    collections::BTreeMap,
+    fmt::{Display, Write},
+};
 
+use answers::operator::{AutopilotState, StateServer};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
@@ -9,7 +13,7 @@ use crate::{
     CliCommand, FORMAT, Invocation,
     api_client::ApiClient,
     flags::Flag,
-    response::{ReadResponse, capitalized, list, plain},
+    response::{ReadResponse, capitalized},
     usage_error,
 };
 
@@ -112,64 +116,69 @@ fn parse_setting(flag: &Flag, text: &str) -> anyhow::Result<Value> {
 }
 
 fn state(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let state: Value = call
+    let (state, json) = call
         .client()?
         .get("/v1/operator/autopilot/state", &[])
-        .read_json("Error querying Autopilot state")?;
-    match call.wants_json()? {
-        true => call.print_json(&state),
-        false => call.print(format_state(&state)?),
-    }
+        .read_with_json("Error querying Autopilot state")?;
+    if call.wants_json()? { call.print_json(&json) } else { call.print(format_state(&state)?) }
 }
 
 /// Formats the state as Consul does.
-fn format_state(state: &Value) -> Result<String, std::fmt::Error> {
+fn format_state(state: &AutopilotState) -> Result<String, std::fmt::Error> {
     let mut out = String::new();
-    for (title, field) in [
-        ("Healthy:", "Healthy"),
-        ("Failure Tolerance:", "FailureTolerance"),
-        ("Optimistic Failure Tolerance:", "OptimisticFailureTolerance"),
-        ("Leader:", "Leader"),
-    ] {
-        writeln!(out, "{title:<29} {}", plain(&state[field]))?;
+    let summary: [(&str, &dyn Display); 4] = [
+        ("Healthy:", &state.healthy),
+        ("Failure Tolerance:", &state.failure_tolerance),
+        ("Optimistic Failure Tolerance:", &state.optimistic_failure_tolerance),
+        ("Leader:", &state.leader),
+    ];
+    for (title, value) in summary {
+        writeln!(out, "{title:<29} {value}")?;
     }
-    for (title, field) in [("Voters:", "Voters"), ("Read Replicas:", "ReadReplicas")] {
-        let ids = list(state, field);
-        if field == "Voters" || !ids.is_empty() {
-            writeln!(out, "{title}")?;
-        }
-        for id in ids {
-            writeln!(out, "   {}", plain(id))?;
-        }
+    writeln!(out, "Voters:")?;
+    for id in &state.voters {
+        writeln!(out, "   {id}")?;
+    }
+    if !state.read_replicas.is_empty() {
+        writeln!(out, "Read Replicas:")?;
+    }
+    for id in &state.read_replicas {
+        writeln!(out, "   {id}")?;
     }
     writeln!(out, "Servers:")?;
-    for (id, server) in state["Servers"].as_object().into_iter().flatten() {
+    for (id, server) in &state.servers {
         writeln!(out, "   {id}")?;
-        for (title, field) in [
-            ("Name:", "Name"),
-            ("Address:", "Address"),
-            ("Version:", "Version"),
-            ("Status:", "Status"),
-            ("Node Type:", "NodeType"),
-            ("Node Status:", "NodeStatus"),
-            ("Healthy:", "Healthy"),
-            ("Last Contact:", "LastContact"),
-            ("Last Term:", "LastTerm"),
-            ("Last Index:", "LastIndex"),
-        ] {
-            writeln!(out, "      {title:<16} {}", plain(&server[field]))?;
-        }
-        if server["ReadReplica"] == true {
-            writeln!(out, "      {:<16} true", "Read Replica:")?;
-        }
-        let meta = server["Meta"].as_object().into_iter().flatten();
-        for (number, (key, value)) in meta.enumerate() {
-            if number == 0 {
-                writeln!(out, "      Meta")?;
-            }
-            writeln!(out, "         {key:?}: {value}")?;
-        }
+        write_server(&mut out, server)?;
     }
     out.truncate(out.trim_end().len());
     Ok(out)
+}
+
+fn write_server(out: &mut String, server: &StateServer) -> std::fmt::Result {
+    let common = &server.common;
+    let fields: [(&str, &dyn Display); 10] = [
+        ("Name:", &common.name),
+        ("Address:", &common.address),
+        ("Version:", &common.version),
+        ("Status:", &server.status),
+        ("Node Type:", &server.node_type),
+        ("Node Status:", &server.node_status),
+        ("Healthy:", &common.healthy),
+        ("Last Contact:", &common.last_contact),
+        ("Last Term:", &common.last_term),
+        ("Last Index:", &common.last_index),
+    ];
+    for (title, value) in fields {
+        writeln!(out, "      {title:<16} {value}")?;
+    }
+    if server.read_replica {
+        writeln!(out, "      {:<16} true", "Read Replica:")?;
+    }
+    for (number, (key, value)) in server.meta.iter().flatten().enumerate() {
+        if number == 0 {
+            writeln!(out, "      Meta")?;
+        }
+        writeln!(out, "         {key:?}: {}", Value::from(&**value))?;
+    }
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use answers::operator::{DatacenterUsage, Usage};
 
 use super::super::{CliCommand, Invocation, table::columns};
 use crate::response::ReadResponse;
@@ -20,21 +20,6 @@ pub(crate) const INSTANCES: CliCommand = CliCommand {
     ..CliCommand::for_datacenter(instances)
 };
 
-/// Response of `/v1/operator/usage`.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Usage {
-    usage: BTreeMap<String, DatacenterUsage>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct DatacenterUsage {
-    services: u64,
-    connect_service_instances: BTreeMap<String, u64>,
-    billable_service_instances: u64,
-}
-
 fn instances(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let [all, billable, connect] =
         ["all-datacenters", "billable", "connect"].map(|flag| call.args.is_set(flag));
@@ -42,12 +27,12 @@ fn instances(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         anyhow::bail!("Cannot specify both -billable and -connect flags");
     }
     let query: &[(&str, &str)] = if all { &[("global", "")] } else { &[] };
-    let Usage { usage } = call
+    let Usage { usage, .. } = call
         .client()?
         .get("/v1/operator/usage", query)
         .read_json("Error fetching usage information")?;
     if !connect {
-        let total: u64 = usage.values().map(|dc| dc.billable_service_instances).sum();
+        let total: usize = usage.values().map(|dc| dc.billable_service_instances).sum();
         call.print(format!("Billable Service Instances Total: {total}"))?;
         for (name, dc) in &usage {
             let count = dc.billable_service_instances;
@@ -62,7 +47,8 @@ fn instances(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 }
 
 fn billable_table(usage: &BTreeMap<String, DatacenterUsage>, all: bool) -> String {
-    let (mut services, mut instances) = (0, 0);
+    let mut services = 0;
+    let mut instances = 0;
     let mut rows = vec![cells("Datacenter", "Services", "Service instances")];
     for (name, dc) in usage {
         services += dc.services;
@@ -95,7 +81,8 @@ fn table(mut rows: Vec<[String; 3]>, total: [String; 3], all: bool) -> String {
         rows.extend([Default::default(), total]);
     }
     let row = |[dc, what, count]: [String; 3]| {
-        let (dc, what) = (format!("{dc}    "), format!("{what}    "));
+        let dc = format!("{dc}    ");
+        let what = format!("{what}    ");
         if all { vec![dc, what, count] } else { vec![what, count] }
     };
     columns(&rows.into_iter().map(row).collect::<Vec<_>>())

@@ -109,7 +109,7 @@ fn failover_status_lists_only_lookups_that_have_moved() {
          "FailedPaths":[{"Datacenter":"dc2","Service":"web","Error":"10.2.0.5:80: no response"}]},
         {"Datacenter":"dc2","Reason":"waiting","Now":[{"Datacenter":"dc1","Instances":3}],
          "PendingReturn":{"Text":"lookups move back after the hold-down time"}},
-        {"Datacenter":"dc3","Reason":"degraded","Moved":25,"Ceilings":[{"Text":"dc2 is lossy"}],
+        {"Datacenter":"dc3","Reason":"degraded","Moved":25,"Ceilings":[{"Datacenter":"dc2","Text":"dc2 is lossy"}],
          "Now":[{"Datacenter":"dc2","Instances":3,"Share":75},{"Datacenter":"dc1","Instances":1,"Share":25}]},
         {"Datacenter":"dc4","Reason":"no-policy","Now":[]}]}]}"#;
     let rates = r#"{"WindowSeconds":30,"Rates":[

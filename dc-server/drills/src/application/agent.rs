@@ -2,9 +2,10 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use answers::{OpenEnum, drain::DrainStatus};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
-use topology::{Datacenter, NodeRole, site::SITE_TAG};
+use topology::{Datacenter, NodeRole, drain::DrainState, site::SITE_TAG};
 
 use super::{
     origin::Origin,
@@ -108,17 +109,19 @@ impl AgentApi {
         serde_json::from_str(&text).map_err(|error| format!("invalid response to {path}: {error}"))
     }
 
-    /// Returns `Null` for an empty response.
-    pub(super) async fn put(&self, path: &str) -> Result<Value, String> {
-        let text = self.call("PUT", path, ANSWER_TIMEOUT).await?;
-        Ok(serde_json::from_str(&text).unwrap_or_default())
+    /// Returns the body of the response.
+    pub(super) async fn put(&self, path: &str) -> Result<String, String> {
+        Ok(self.call("PUT", path, ANSWER_TIMEOUT).await?)
     }
 
     /// Returns the state of the last drain of a datacenter; `returned` if it never had one.
-    pub(super) async fn drain_state(&self, dc: &Datacenter) -> Result<String, String> {
-        let drains: Vec<Value> = self.get("/v1/federation/drain").await?;
-        let drain = drains.iter().find(|drain| drain["Datacenter"] == dc.as_str());
-        Ok(drain.and_then(|drain| drain["State"].as_str()).unwrap_or("returned").to_owned())
+    pub(super) async fn drain_state(
+        &self,
+        dc: &Datacenter,
+    ) -> Result<OpenEnum<DrainState>, String> {
+        let drains: Vec<DrainStatus> = self.get("/v1/federation/drain").await?;
+        let drain = drains.into_iter().find(|drain| drain.datacenter == dc.as_str());
+        Ok(drain.map_or(OpenEnum::Known(DrainState::Returned), |drain| drain.state))
     }
 
     async fn call(&self, method: &str, path: &str, within: Duration) -> Result<String, AgentError> {

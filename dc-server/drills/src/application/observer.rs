@@ -17,7 +17,7 @@ use super::agent::Agent;
 use crate::drill::{
     blast_radius::datacenter_of,
     history::{HealthObservation, LookupMethod, LookupResult, ServiceLookup},
-    observe::{FederationStatusAnswer, UNKNOWN_HEALTH},
+    observe::{UNKNOWN_HEALTH, remote_health},
 };
 
 /// Limits the resolution of the times in the report.
@@ -87,7 +87,8 @@ impl Observer {
         for name in names.keys().take(SERVICES_MAX).map(|name| Arc::<str>::from(name.as_str())) {
             self.services.insert(name.clone(), callers.keys().copied().cloned().collect());
             for agent in callers.values() {
-                let (agent, seen) = ((*agent).clone(), self.seen.clone());
+                let agent = (*agent).clone();
+                let seen = self.seen.clone();
                 self.tasks.spawn(watch_lookups(agent, name.clone(), self.start, seen));
             }
         }
@@ -141,16 +142,14 @@ async fn watch_health(agent: Agent, start: Instant, seen: Arc<Mutex<Observations
             Err(error) => seen.lock().errors.insert(server.to_string(), error.clone()),
         };
         let states: Vec<(Datacenter, String)> = match status {
-            Ok(FederationStatusAnswer { datacenters }) => datacenters
-                .into_iter()
-                .filter(|dc| !dc.own)
-                .map(|dc| (dc.name, dc.health))
-                .collect(),
+            Ok(status) => remote_health(status),
             Err(_) => known.keys().map(|dc| (dc.clone(), UNKNOWN_HEALTH.to_owned())).collect(),
         };
         for (of, health) in states {
             if known.insert(of.clone(), health.clone()).as_ref() != Some(&health) {
-                let (at, server, by) = (start.elapsed(), server.clone(), agent.endpoint.dc.clone());
+                let at = start.elapsed();
+                let server = server.clone();
+                let by = agent.endpoint.dc.clone();
                 seen.lock().health.push(HealthObservation { at, server, by, of, health });
             }
         }

@@ -3,7 +3,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use serde_json::{Value, json};
+use answers::status::FederationStatus;
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 use topology::Datacenter;
 
@@ -177,7 +178,7 @@ async fn primary_of(
 ) -> Option<String> {
     let path = format!("/v1/federation/status?dc={dc}");
     let answer = http.get(agents.first()?.http, &path, ANSWER_TIMEOUT).await.ok()?;
-    answer.json::<Value>()?["Primary"]["Datacenter"].as_str().map(str::to_owned)
+    Some(answer.json::<FederationStatus>()?.primary?.datacenter)
 }
 
 async fn exists(http: &HttpClient, agents: &[Arc<history::AgentEndpoint>], name: &str) -> bool {

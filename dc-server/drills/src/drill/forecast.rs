@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use serde_json::Value;
+use answers::forecast::{Answers, FailoverReport};
+use serde_json::json;
 use topology::Datacenter;
 
 use super::history::{Prediction, Predictions, RecordedForecast};
@@ -27,6 +28,13 @@ impl ForecastTarget {
     /// Returns the request for the forecast.
     pub(crate) fn path(&self) -> String {
         format!("/v1/federation/failover?lose={}", self.dc)
+    }
+
+    /// Returns the datacenters that would answer a lookup after the fault.
+    fn answering(&self, answers: &Answers) -> BTreeSet<String> {
+        let drained = answers.drained.as_ref().map_or(&[][..], |drained| &drained.instances);
+        let groups = if self.is_drained { drained } else { &answers.then };
+        groups.iter().map(|group| group.datacenter.to_string()).collect()
     }
 }
 
@@ -60,26 +68,21 @@ pub(crate) fn end(forecasts: &mut [RecordedForecast], now: Duration) {
 /// Reads what a report says about the lookups of `services` in their datacenters. The callers in a lost datacenter are
 /// lost, too.
 pub(crate) fn predictions(
-    report: &Value,
+    report: &FailoverReport,
     target: &ForecastTarget,
     services: &BTreeMap<Arc<str>, Vec<Datacenter>>,
     goes_to_nearest: impl Fn(&str) -> bool,
 ) -> Result<Predictions, String> {
-    if let Some(unknown) = list(&report["Unknown"]).first() {
-        return Err(format!("a datacenter has not answered: {unknown}"));
+    if let Some(unknown) = report.unknown.first() {
+        return Err(format!("a datacenter has not answered: {}", json!(unknown)));
     }
     let mut predictions = BTreeMap::new();
     for (name, callers) in services {
-        let service = list(&report["Services"]).iter().find(|it| it["Service"] == **name);
-        let rows = service.map_or(&[][..], |service| list(&service["Callers"]));
+        let service = report.services.iter().find(|service| service.service == *name);
         for dc in callers.iter().filter(|dc| target.is_drained || **dc != target.dc) {
-            let row = rows.iter().find(|row| row["Datacenter"] == dc.as_str());
-            let row = row.unwrap_or(&Value::Null);
-            let groups =
-                if target.is_drained { &row["Drained"]["Instances"] } else { &row["Then"] };
-            let names = list(groups).iter().filter_map(|group| group["Datacenter"].as_str());
-            let datacenters: BTreeSet<String> = names.map(str::to_owned).collect();
-            let may_change = !row["PendingReturn"].is_null()
+            let answers = service.and_then(|it| it.callers_in(dc.as_str())).map(|it| &it.answers);
+            let datacenters = answers.map(|answers| target.answering(answers)).unwrap_or_default();
+            let may_change = answers.is_some_and(|answers| answers.pending_return.is_some())
                 || (goes_to_nearest(name) && !datacenters.contains(dc.as_str()));
             predictions.insert((dc.clone(), name.clone()), Prediction { datacenters, may_change });
         }
@@ -88,19 +91,12 @@ pub(crate) fn predictions(
 }
 
 /// Describes the first lookups in a report that are about to move back to a datacenter whose instances are healthy again.
-pub(crate) fn pending_return(report: &Value) -> Option<String> {
-    list(&report["Services"]).iter().find_map(|service| {
-        let (row, text) = list(&service["Callers"]).iter().find_map(|row| {
-            let pending = &row["PendingReturn"];
-            Some((
-                row,
-                pending["Text"].as_str().filter(|_| list(&pending["Incomplete"]).is_empty())?,
-            ))
-        })?;
-        Some(format!("{} in {}: {text}", service["Service"].as_str()?, row["Datacenter"].as_str()?))
+pub(crate) fn pending_return(report: &FailoverReport) -> Option<String> {
+    report.services.iter().find_map(|service| {
+        service.callers.iter().find_map(|caller| {
+            let pending = caller.answers.pending_return.as_ref()?;
+            let text = format!("{} in {}: {}", service.service, caller.datacenter, pending.text);
+            pending.incomplete.is_empty().then_some(text)
+        })
     })
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }

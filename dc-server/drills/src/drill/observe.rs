@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use answers::status::FederationStatus;
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::Deserialize;
 use tokio::{
@@ -42,19 +43,10 @@ pub const UNKNOWN_HEALTH: &str = "unknown";
 const STATE_PATHS: [&str; 3] =
     ["/v1/kv/?recurse&stale", "/v1/health/state/any?stale", "/v1/catalog/services?stale"];
 
-/// `/v1/federation/status`
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct FederationStatusAnswer {
-    pub(crate) datacenters: Vec<DatacenterStatusAnswer>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct DatacenterStatusAnswer {
-    pub(crate) name: Datacenter,
-    pub(crate) own: bool,
-    pub(crate) health: String,
+/// Returns the health of the other datacenters, as the answering server sees it.
+pub(crate) fn remote_health(status: FederationStatus) -> Vec<(Datacenter, String)> {
+    let remote = status.datacenters.into_iter().filter(|dc| !dc.own);
+    remote.filter_map(|dc| Some((Datacenter::new(dc.name).ok()?, dc.health))).collect()
 }
 
 /// Starts to watch the federation status on every server.
@@ -64,8 +56,10 @@ pub(super) fn watch_health(
     targets: &DrillTargets,
 ) {
     for server in targets.agents.iter().filter(|agent| agent.role == NodeRole::Server) {
-        let (context, server) = (context.clone(), server.clone());
-        let (health, observations) = (BTreeMap::new(), Vec::new());
+        let context = context.clone();
+        let server = server.clone();
+        let health = BTreeMap::new();
+        let observations = Vec::new();
         clients.spawn(HealthObserver { context, server, health, observations }.run());
     }
 }
@@ -94,8 +88,8 @@ impl HealthObserver {
             match self.query(index).await {
                 Some((next, status)) => {
                     index = next;
-                    for remote in status.datacenters.into_iter().filter(|dc| !dc.own) {
-                        self.record(remote.name, remote.health);
+                    for (dc, health) in remote_health(status) {
+                        self.record(dc, health);
                     }
                 }
                 None => {
@@ -108,7 +102,7 @@ impl HealthObserver {
         }
     }
 
-    async fn query(&self, index: u64) -> Option<(u64, FederationStatusAnswer)> {
+    async fn query(&self, index: u64) -> Option<(u64, FederationStatus)> {
         let path = format!("/v1/federation/status?index={index}&wait={}s", QUERY_WAIT.as_secs());
         let timeout = QUERY_WAIT + ANSWER_GRACE;
         let answer = self.context.http.get(self.server.http, &path, timeout).await.ok()?;
@@ -120,7 +114,8 @@ impl HealthObserver {
             return;
         }
         self.health.insert(of.clone(), health.clone());
-        let (server, by) = (self.server.label.as_str().into(), self.server.dc.clone());
+        let server = self.server.label.as_str().into();
+        let by = self.server.dc.clone();
         let at = self.context.start.elapsed();
         let observation = HealthObservation { at, server, by, of, health };
         self.context.live.record_observation(&observation);

@@ -93,7 +93,8 @@ impl ComposeProject {
         dir: &Path,
     ) -> Result<Self, ProcessesError> {
         remove_stale().await.map_err(engine_error)?;
-        let (name, layout) = (name.to_lowercase(), layout.clone());
+        let name = name.to_lowercase();
+        let layout = layout.clone();
         let mut project = Self { name, dir: dir.to_owned(), containers: BTreeMap::new(), layout };
         if let Err(error) = project.create_containers().await {
             // Leftovers would conflict with the next attempt.
@@ -129,7 +130,7 @@ impl ComposeProject {
             let mut connect = Command::new(ENGINE);
             connect.args(["network", "connect", "--ip", &wan.to_string(), &network, id]);
             match run_command(&mut connect).await {
-                Err(error) if !error.to_string().contains("already exists") => {
+                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                     return Err(engine_error(error));
                 }
                 _ => (),
@@ -230,5 +231,11 @@ async fn run_with_input(command: &mut Command, input: &str) -> io::Result<String
     let errors = String::from_utf8_lossy(&output.stderr);
     let lines: Vec<&str> = errors.lines().filter(|line| !line.trim().is_empty()).collect();
     let last = lines[lines.len().saturating_sub(ERROR_LINES_MAX)..].join("\n");
-    Err(io::Error::other(format!("{name}: {last}")))
+    // Container engines exit with 1 for every failure, so only their message tells that an object exists.
+    let kind = if last.contains("already exists") {
+        io::ErrorKind::AlreadyExists
+    } else {
+        io::ErrorKind::Other
+    };
+    Err(io::Error::new(kind, format!("{name}: {last}")))
 }

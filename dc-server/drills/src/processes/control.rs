@@ -10,8 +10,9 @@ use std::{
     time::Duration,
 };
 
+use answers::drain::DrainAnswer;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 use topology::Datacenter;
 
@@ -202,14 +203,14 @@ impl LocalFederation {
         http: &HttpClient,
         dc: &Datacenter,
         path: &str,
-    ) -> Result<Value, ProcessesError> {
+    ) -> Result<DrainAnswer, ProcessesError> {
         let Some(node) = self.layout.nodes.iter().find(|node| node.dc != *dc) else {
             return Err(ProcessesError::Unsupported("there is no other datacenter"));
         };
         let answer = http.put(node.http(), path, "", MAINTENANCE_TIMEOUT).await;
         let refused = |reason: String| ProcessesError::Drain { dc: dc.to_string(), reason };
         let answer = answer.map_err(|error| refused(error.to_string()))?.ok().map_err(refused)?;
-        accepted_drain(answer.json().unwrap_or_default()).map_err(refused)
+        accepted_drain(&answer.text()).map_err(refused)
     }
 
     /// Kills these and deletes their data. They start empty.
@@ -336,23 +337,21 @@ pub(crate) fn return_path(dc: &Datacenter) -> String {
 pub(crate) async fn drain_anyway<E>(
     dc: &Datacenter,
     parameters: &str,
-    change: impl AsyncFn(&str) -> Result<Value, E>,
+    change: impl AsyncFn(&str) -> Result<DrainAnswer, E>,
 ) -> Result<(), E> {
     const OVERRIDE: &str = "expires=1h&override=nowhere,capacity,primary";
     let mut path = format!("/v1/federation/drain/{dc}?{parameters}&{OVERRIDE}");
     // Not all services have a failover policy. Only those that are named may stay.
     let planned = change(&format!("{path}&dry-run")).await?;
-    for objection in planned["Objections"].as_array().into_iter().flatten() {
-        if let Some(service) = objection["Subject"].as_str()
-            && objection["Rule"] == "nowhere"
-        {
-            path.push_str(&format!(",nowhere:{}", utf8_percent_encode(service, NON_ALPHANUMERIC)));
-        }
+    for objection in planned.objections.iter().filter(|objection| objection.rule == "nowhere") {
+        let service = utf8_percent_encode(&objection.subject, NON_ALPHANUMERIC);
+        path.push_str(&format!(",nowhere:{service}"));
     }
     change(&path).await.map(drop)
 }
 
-/// Returns the answer to the change of a drain, unless it is a refusal.
-pub(crate) fn accepted_drain(answer: Value) -> Result<Value, String> {
-    if answer["Drain"].is_null() { Err(answer.to_string()) } else { Ok(answer) }
+/// Parses the answer to the change of a drain. A refusal is an error with the whole body, which names the objections.
+pub(crate) fn accepted_drain(body: &str) -> Result<DrainAnswer, String> {
+    let answer = serde_json::from_str::<DrainAnswer>(body).ok();
+    answer.filter(|answer| answer.drain.is_some()).ok_or_else(|| body.trim().to_owned())
 }

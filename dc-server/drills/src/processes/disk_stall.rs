@@ -52,13 +52,13 @@ impl DiskStall {
         // The first line reports success or the reason of the failure.
         let mut message = String::new();
         stall.errors.read_line(&mut message)?;
-        match message.contains("attached") {
-            true => Ok(stall),
-            false => Err(io::Error::other(format!(
+        if !message.contains("attached") {
+            return Err(io::Error::other(format!(
                 "strace cannot attach to the process: {}",
                 message.trim()
-            ))),
+            )));
         }
+        Ok(stall)
     }
 }
 

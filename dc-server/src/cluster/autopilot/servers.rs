@@ -1,10 +1,11 @@
 //! The health of the servers as JSON, in the two formats of Consul.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use api::catalog::Text;
+use answers::operator::{
+    AutopilotHealth, AutopilotServer, AutopilotState, HealthServer, StateServer,
+};
 use raft::LogProgress;
-use serde::Serialize;
 use state::ReplicatedState;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::Instant;
@@ -15,67 +16,6 @@ use super::{
     health::{ClusterHealth, ServerHealth},
 };
 use crate::cluster::status;
-
-/// Response of `/v1/operator/autopilot/health`.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct HealthView {
-    healthy: bool,
-    failure_tolerance: usize,
-    servers: Vec<HealthServerView>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct HealthServerView {
-    #[serde(flatten)]
-    common: ServerView,
-    serf_status: &'static str,
-    leader: bool,
-    voter: bool,
-}
-
-/// Response of `/v1/operator/autopilot/state`.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct StateView {
-    healthy: bool,
-    failure_tolerance: usize,
-    /// The same, because there are no redundancy zones.
-    optimistic_failure_tolerance: usize,
-    servers: BTreeMap<String, StateServerView>,
-    leader: String,
-    voters: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    read_replicas: Vec<String>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct StateServerView {
-    #[serde(flatten)]
-    common: ServerView,
-    node_status: &'static str,
-    read_replica: bool,
-    status: &'static str,
-    meta: BTreeMap<Text, Text>,
-    node_type: &'static str,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServerView {
-    #[serde(rename = "ID")]
-    id: String,
-    name: String,
-    address: String,
-    version: String,
-    last_contact: String,
-    last_term: u64,
-    last_index: u64,
-    healthy: bool,
-    stable_since: String,
-}
 
 /// Converts times of the monotonic clock.
 #[derive(Clone, Copy)]
@@ -97,14 +37,18 @@ impl WallClock {
     }
 }
 
-pub(super) fn health(health: &ClusterHealth, _: &ReplicatedState, clock: WallClock) -> HealthView {
-    let server = |it: &ServerHealth| HealthServerView {
+pub(super) fn health(
+    health: &ClusterHealth,
+    _: &ReplicatedState,
+    clock: WallClock,
+) -> AutopilotHealth {
+    let server = |it: &ServerHealth| HealthServer {
         common: server_view(it, clock),
         serf_status: node_status(it),
         leader: it.server.leader,
         voter: it.server.voter,
     };
-    HealthView {
+    AutopilotHealth {
         healthy: health.is_healthy(),
         failure_tolerance: health.failure_tolerance(),
         servers: health.servers.iter().map(server).collect(),
@@ -115,7 +59,7 @@ pub(super) fn state(
     health: &ClusterHealth,
     state: &ReplicatedState,
     clock: WallClock,
-) -> StateView {
+) -> AutopilotState {
     let ids = |filter: fn(&ServerHealth) -> bool| -> Vec<String> {
         health.servers.iter().filter(|it| filter(it)).map(id).collect()
     };
@@ -124,7 +68,7 @@ pub(super) fn state(
     // The leader first, as in Consul.
     voters.sort_by_key(|id| *id != leader);
     let servers = health.servers.iter().map(|it| (id(it), state_server(it, state, clock)));
-    StateView {
+    AutopilotState {
         healthy: health.is_healthy(),
         failure_tolerance: health.failure_tolerance(),
         optimistic_failure_tolerance: health.failure_tolerance(),
@@ -135,28 +79,26 @@ pub(super) fn state(
     }
 }
 
-fn state_server(it: &ServerHealth, state: &ReplicatedState, clock: WallClock) -> StateServerView {
+fn state_server(it: &ServerHealth, state: &ReplicatedState, clock: WallClock) -> StateServer {
     let host = state.catalog().host(&it.server.name.as_str().into());
     let read_replica = is_read_replica(it);
-    StateServerView {
+    let suffrage = if it.server.voter { "voter" } else { "non-voter" };
+    let status = if it.server.leader { "leader" } else { suffrage };
+    StateServer {
         common: server_view(it, clock),
-        node_status: node_status(it),
+        node_status: node_status(it).to_owned(),
         read_replica,
-        status: match (it.server.leader, it.server.voter) {
-            (true, _) => "leader",
-            (false, true) => "voter",
-            (false, false) => "non-voter",
-        },
-        meta: host.map(|host| host.node().value.meta.clone()).unwrap_or_default(),
-        node_type: if read_replica { "read-replica" } else { "voter" },
+        status: status.to_owned(),
+        meta: Some(host.map(|host| host.node().value.meta.clone()).unwrap_or_default()),
+        node_type: if read_replica { "read-replica" } else { "voter" }.to_owned(),
     }
 }
 
-fn server_view(it: &ServerHealth, clock: WallClock) -> ServerView {
+fn server_view(it: &ServerHealth, clock: WallClock) -> AutopilotServer {
     let none = LogProgress { term: 0, index: 0, lag: 0, contact: None };
     let LogProgress { term, index, contact, .. } = it.server.progress.unwrap_or(none);
     let version = it.member.as_ref().map(|member| member.profile.version.clone());
-    ServerView {
+    AutopilotServer {
         id: id(it),
         name: it.server.name.to_string(),
         address: it.server.addr.to_string(),

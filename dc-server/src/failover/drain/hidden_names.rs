@@ -4,7 +4,7 @@ use topology::drain::DatacenterDrain;
 
 use crate::{
     context::access::{HIDDEN, engine::RequestAccess, sees_all_services},
-    failover::hidden_names::{hide, hide_in_result},
+    failover::hidden_names::hide,
 };
 
 pub(super) fn hide_in_drain(drain: &mut DatacenterDrain, access: &RequestAccess) {
@@ -33,5 +33,7 @@ pub(super) fn hide_in_drain(drain: &mut DatacenterDrain, access: &RequestAccess)
         practice.checks.iter_mut().for_each(hide);
         practice.owners = None;
     }
-    hide_in_result(&mut drain.practised, access);
+    if let Some(result) = &mut drain.practised {
+        hide(&mut result.reason);
+    }
 }

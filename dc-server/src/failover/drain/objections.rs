@@ -1,13 +1,15 @@
 //! Which findings of readiness forbid a drain, at its start and while it runs. Pure functions.
 
+use answers::{
+    forecast::{CallerReport, Reason},
+    readiness::Readiness,
+};
 use api::catalog::Text;
 use topology::{Datacenter, drain::DatacenterDrain, letter_case::is_same_name};
 
 use crate::failover::{
-    decision::Reason,
-    forecast::report::CallerReport,
     readiness::{
-        Finding, Readiness, ReadinessFacts, ReadinessRule, describe_lookups, findings, is_accepted,
+        Finding, ReadinessFacts, ReadinessRule, describe_lookups, findings, is_accepted,
         names_finding,
     },
     usage::is_internal_service,
@@ -75,7 +77,7 @@ fn reason_to_stay(dc: &Datacenter, caller: &CallerReport) -> Option<Reason> {
             drained.instances.iter().any(|group| group.datacenter == *dc).then_some(drained.reason)
         }
         // Servers of version 0.2 only tell whether there is a policy.
-        None => (answers.uses(dc) && !answers.policy).then_some(Reason::NoPolicy),
+        None => (answers.uses(dc.as_str()) && !answers.policy).then_some(Reason::NoPolicy),
     }
 }
 

@@ -6,13 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use answers::forecast::{FailoverReport, Reason};
 use api::{catalog::fold, failover_policy::InstanceCount};
 use state::catalog::FoldedKey;
 use topology::{Datacenter, drain::DatacenterDrain};
 
-use crate::failover::{
-    decision::Reason, forecast::report::FailoverReport, usage::is_internal_service,
-};
+use crate::failover::usage::is_internal_service;
 
 /// The drain pauses if less than this percentage of a service's expected receiving instances is healthy.
 const SHORTAGE_PERCENT: usize = 80;

@@ -1,37 +1,17 @@
 //! What a drained datacenter still answers, and what keeps its lookups from returning. Pure functions of
 //! the forecasts of all datacenters, for the status and for the coordinator.
 
-use api::catalog::Text;
-use serde::Serialize;
+use answers::{drain::RemainingLookup, forecast::FailoverReport};
 use topology::{Datacenter, drain::DatacenterDrain};
 use wan_federation::{DatacenterHealth, health::Degradation};
 
 use crate::{
     context::stretched::StretchedDatacenter,
     failover::{
-        forecast::report::FailoverReport,
         readiness::{ReadinessRule, is_accepted, names_finding},
         usage::is_internal_service,
     },
 };
-
-/// A lookup that returns instances of a drained datacenter.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct RemainingLookup {
-    pub service: Text,
-    /// What the lookup selects, such as `tag primary`; empty for the whole service.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub lookup: String,
-    pub callers: Datacenter,
-    pub reason: String,
-    /// Whether the lookup may stay: it cannot move, and the operator has accepted or overridden
-    /// `nowhere:SERVICE` for it.
-    pub accepted: bool,
-    /// Whether the loss of the datacenter would leave callers that survive it without instances.
-    #[serde(skip)]
-    pub would_fail: bool,
-}
 
 /// Returns the lookups that a drained datacenter still answers, the accepted ones last. `report` must be the
 /// forecast for the loss of that datacenter.
@@ -39,7 +19,7 @@ pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<Remain
     let dc = &drain.datacenter;
     let rule = ReadinessRule::Nowhere;
     let stays = report.callers().filter(|(service, caller)| {
-        caller.answers.uses(dc) && drain.selects(service) && !is_internal_service(service)
+        caller.answers.uses(dc.as_str()) && drain.selects(service) && !is_internal_service(service)
     });
     let lookups = stays.map(|(service, caller)| {
         let drained = caller.answers.drained.as_ref();
@@ -133,21 +113,14 @@ pub fn instances_obstacle(drain: &DatacenterDrain, report: &FailoverReport) -> O
         .or_else(|| report.missing().any(|it| it == dc).then(|| format!("{dc} does not answer")))
 }
 
-impl RemainingLookup {
-    /// Returns a name such as `db (tag primary) for callers in dc1`.
-    pub fn name(&self) -> String {
-        let Self { service, lookup, callers, .. } = self;
-        let lookup = if lookup.is_empty() { String::new() } else { format!(" ({lookup})") };
-        format!("{service}{lookup} for callers in {callers}")
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use answers::forecast::PendingReturn;
+
     use super::*;
     use crate::failover::{
         fixture::{TestFederation, dc},
-        forecast::{AvailableWeights, PendingReturn, forecast, report::report},
+        forecast::{AvailableWeights, forecast, report::report},
     };
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use answers::{drain::DrainAnswer, forecast::FailoverReport, readiness::Readiness};
 use api::{
     acl::Authorizer,
     rpc::{
@@ -9,7 +10,6 @@ use api::{
         drain::{DrainChange, DrainOptions, DrainRequest},
     },
 };
-use serde::Serialize;
 use topology::{
     Datacenter,
     drain::{DatacenterDrain, DrainState, Practice, PracticeOutcome, PracticeResult},
@@ -17,32 +17,20 @@ use topology::{
 };
 use tracing::warn;
 
-use super::status::DrainStatus;
 use crate::failover::{
     drain::{
         self,
         objections::{is_overridden, objections},
         progress,
     },
-    forecast::report::FailoverReport,
     hidden_names::hide_in_findings,
-    readiness::{Finding, Readiness, ReadinessRule, check_subject, parse_finding},
+    readiness::{Finding, ReadinessRule, check_subject, parse_finding},
     requests::FailoverRequests,
 };
 
 /// Maximum number of services that a practice stores as the owners of its health checks. If more services
 /// have a check of such a name, the checks of all services count.
 const CHECK_OWNERS_MAX: usize = 8;
-
-/// The answer to a request.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct DrainAnswer {
-    /// The drain after the request; `None` if it was refused.
-    drain: Option<DrainStatus>,
-    /// Why the drain was refused, or the objections that the operator has overridden.
-    objections: Vec<Finding>,
-}
 
 impl FailoverRequests {
     /// Starts, changes or ends a drain.

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
+use answers::{drain::DrainStatus, forecast::FailoverReport};
 use api::{
     acl::{Authorizer, Resource},
     rpc::{Answer, Consistency, Operation, RpcError, RpcRequest, mesh::Traffic},
 };
 use futures::future::join_all;
-use serde::Serialize;
 use topology::{
     Datacenter,
     drain::{DatacenterDrain, DrainState},
@@ -21,11 +21,10 @@ use crate::{
             hidden_names::hide_in_drain,
             progress::waits_for_instances,
             remaining::{
-                RemainingLookup, health_obstacle, instances_obstacle, is_drained, leaders_in_site,
-                remaining, unconfirmed_by,
+                health_obstacle, instances_obstacle, is_drained, leaders_in_site, remaining,
+                unconfirmed_by,
             },
         },
-        forecast::report::FailoverReport,
         requests::FailoverRequests,
         usage::requests::{UsageByDatacenter, traffic_to},
     },
@@ -33,42 +32,6 @@ use crate::{
 
 /// Maximum number of remaining lookups that a status lists.
 const REMAINING_MAX: usize = 100;
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct DrainStatus {
-    #[serde(flatten)]
-    drain: DatacenterDrain,
-    /// The lookups that the datacenter answers after the last step.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    remaining: Vec<RemainingLookup>,
-    /// The number of remaining lookups, including those beyond [`REMAINING_MAX`] that are not listed.
-    remaining_count: usize,
-    /// The datacenters whose leader still runs in the site of the drained datacenter.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    leader_of: Vec<Datacenter>,
-    /// What the return waits for, if the drain has expired or is returning; `None` if nothing holds it up.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    return_waits_for: Option<String>,
-    /// How many milliseconds ago a lookup was last answered with instances of the datacenter, as far as
-    /// servers know. They only record it during a drain.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_lookup_ms: Option<u64>,
-    /// The open connections to the drained services, as proxies report them; `None` if no proxy does.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    open_connections: Option<u64>,
-    /// New connections or requests per second to the drained services; `None` if no proxy reports them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rate: Option<f64>,
-    /// Whether all steps are taken, but a datacenter has not answered to confirm that the lookups have moved.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    unconfirmed: bool,
-    /// Whether the drain is unconfirmed because the drained datacenter is marked as lost.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    cut_off: bool,
-    /// The datacenters that did not answer.
-    unknown: Vec<Datacenter>,
-}
 
 impl FailoverRequests {
     pub(crate) async fn drain_status(
@@ -114,7 +77,7 @@ impl FailoverRequests {
         let (usage, reports, stretched) =
             tokio::join!(usage, reports, self.context.stretched_datacenters());
         let view = self.failover.view();
-        let status = |(drain, report): (DatacenterDrain, Option<FailoverReport>)| {
+        let status = |(mut drain, report): (DatacenterDrain, Option<FailoverReport>)| {
             let dc = &drain.datacenter;
             let should_return = is_overdue(&drain) || drain.state == DrainState::Returning;
             let awaited = report.as_ref().filter(|_| waits_for_instances(&drain));
@@ -126,65 +89,62 @@ impl FailoverRequests {
                     instances().map(|_| format!("a service has too few healthy instances in {dc}"))
                 }
             });
-            let mut status = DrainStatus::new(drain, &usage);
+            let mut status = usage_status(&drain, &usage);
             status.return_waits_for = obstacle.filter(|_| should_return);
-            status.leader_of = leaders_in_site(&status.drain, &stretched);
-            status.check_drained(report.as_ref(), access);
-            hide_in_drain(&mut status.drain, access);
-            status
+            status.leader_of = leaders_in_site(&drain, &stretched);
+            check_drained(&mut drain, &mut status, report.as_ref(), access);
+            hide_in_drain(&mut drain, access);
+            status.with_record(drain)
         };
         drains.into_iter().zip(reports).map(status).collect()
     }
 }
 
-impl DrainStatus {
-    fn new(drain: DatacenterDrain, usage: &UsageByDatacenter) -> Self {
-        let ages = usage.values().flatten().filter_map(|it| it.answered_ms.get(&drain.datacenter));
-        let unknown = usage.iter().filter(|(_, report)| report.is_err()).map(|(dc, _)| dc.clone());
-        let traffic = traffic_to(&drain.datacenter, usage).into_iter();
-        let traffic = traffic.filter(|(service, _)| drain.selects(service));
-        let traffic = traffic.map(|(_, traffic)| traffic).reduce(Traffic::plus);
-        Self {
-            remaining: Vec::new(),
-            remaining_count: 0,
-            leader_of: Vec::new(),
-            return_waits_for: None,
-            last_lookup_ms: ages.min().copied(),
-            open_connections: traffic.map(|traffic| traffic.open_connections),
-            rate: traffic.map(Traffic::rate),
-            unconfirmed: false,
-            cut_off: false,
-            unknown: unknown.collect(),
-            drain,
-        }
+/// Returns a status that only has the recent lookups and the traffic of the drained datacenter.
+fn usage_status(drain: &DatacenterDrain, usage: &UsageByDatacenter) -> DrainStatus {
+    let ages = usage.values().flatten().filter_map(|it| it.answered_ms.get(&drain.datacenter));
+    let unknown = usage.iter().filter(|(_, report)| report.is_err()).map(|(dc, _)| dc.clone());
+    let traffic = traffic_to(&drain.datacenter, usage).into_iter();
+    let traffic = traffic.filter(|(service, _)| drain.selects(service));
+    let traffic = traffic.map(|(_, traffic)| traffic).reduce(Traffic::plus);
+    DrainStatus {
+        last_lookup_ms: ages.min().copied(),
+        open_connections: traffic.map(|traffic| traffic.open_connections),
+        rate: traffic.map(Traffic::rate),
+        unknown: unknown.collect(),
+        ..DrainStatus::default()
     }
+}
 
-    /// After the last step, lists the lookups that the datacenter still answers. The state is shown as
-    /// `draining` until all datacenters confirm that only accepted lookups remain, and no leader is left in
-    /// the site.
-    fn check_drained(&mut self, report: Option<&FailoverReport>, access: &RequestAccess) {
-        if self.drain.state != DrainState::Drained {
-            return;
-        }
-        self.remaining = report.map(|report| remaining(&self.drain, report)).unwrap_or_default();
-        if !report.is_some_and(|report| is_drained(&self.drain, &self.remaining, report))
-            || !self.leader_of.is_empty()
-        {
-            self.drain.state = DrainState::Draining;
-        }
-        self.unconfirmed = report.is_none_or(|it| unconfirmed_by(&self.drain, it).next().is_some());
-        self.cut_off = report.is_some_and(|it| it.disconnected.contains(&self.drain.datacenter));
-        self.unknown
-            .extend(report.into_iter().flat_map(|it| unconfirmed_by(&self.drain, it)).cloned());
-        self.unknown.sort();
-        self.unknown.dedup();
-        self.remaining_count = self.remaining.len();
-        self.remaining.truncate(REMAINING_MAX);
-        for lookup in &mut self.remaining {
-            if !access.may_read_service(&self.drain.datacenter, &lookup.service) {
-                lookup.service = HIDDEN.into();
-                lookup.lookup = String::new();
-            }
+/// After the last step, lists the lookups that the datacenter still answers. The state is shown as
+/// `draining` until all datacenters confirm that only accepted lookups remain, and no leader is left in
+/// the site.
+fn check_drained(
+    drain: &mut DatacenterDrain,
+    status: &mut DrainStatus,
+    report: Option<&FailoverReport>,
+    access: &RequestAccess,
+) {
+    if drain.state != DrainState::Drained {
+        return;
+    }
+    status.remaining = report.map(|report| remaining(drain, report)).unwrap_or_default();
+    if !report.is_some_and(|report| is_drained(drain, &status.remaining, report))
+        || !status.leader_of.is_empty()
+    {
+        drain.state = DrainState::Draining;
+    }
+    status.unconfirmed = report.is_none_or(|it| unconfirmed_by(drain, it).next().is_some());
+    status.cut_off = report.is_some_and(|it| it.disconnected.contains(&drain.datacenter));
+    status.unknown.extend(report.into_iter().flat_map(|it| unconfirmed_by(drain, it)).cloned());
+    status.unknown.sort();
+    status.unknown.dedup();
+    status.remaining_count = status.remaining.len();
+    status.remaining.truncate(REMAINING_MAX);
+    for lookup in &mut status.remaining {
+        if !access.may_read_service(&drain.datacenter, &lookup.service) {
+            lookup.service = HIDDEN.into();
+            lookup.lookup = String::new();
         }
     }
 }

@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use answers::{forecast::FailoverReport, readiness::Readiness};
 use api::{catalog::CheckStatus, rpc::RpcError};
 use parking_lot::Mutex;
 use state::command::support::CommandGroup;
@@ -25,10 +26,7 @@ use super::{
     schedule::PracticeSchedule,
 };
 use crate::{
-    failover::{
-        forecast::report::FailoverReport, readiness::Readiness, requests::FailoverRequests,
-        view::FederationView,
-    },
+    failover::{requests::FailoverRequests, view::FederationView},
     metrics::{DrainMetrics, ReadinessMetrics},
 };
 

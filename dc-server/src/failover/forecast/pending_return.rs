@@ -1,10 +1,10 @@
 //! What the stored ceilings of a service wait for, by the rules of [`crate::failover::progress`].
 
+use answers::forecast::PendingReturn;
 use api::{
     catalog::fold,
     failover_policy::{FailoverPolicy, InstanceCount, MinHealthy},
 };
-use serde::{Deserialize, Serialize};
 use state::failovers::StoredCeiling;
 use topology::{Datacenter, duration};
 
@@ -16,50 +16,41 @@ use crate::failover::{
     view::FederationView,
 };
 
-/// The return of lookups to the targets that they have left.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct PendingReturn {
-    /// Says when the lookups move back, or how many already have.
-    pub text: String,
-    /// The datacenters that lookups have left, and that have too few healthy instances.
-    pub incomplete: Vec<Datacenter>,
-}
-
-impl PendingReturn {
-    /// Describes the return to the first target with a stored ceiling that is complete again, or else to the
-    /// first with a stored ceiling at all; `None` if no target has one.
-    pub(super) fn of(view: &FederationView, decision: &Decision) -> Option<Self> {
-        let policy = &decision.plan.policy;
-        let candidates = &decision.candidates;
-        let statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
-        let left = (0..candidates.len()).filter(|at| candidates[*at].stored.is_some());
-        let (complete, incomplete): (Vec<_>, Vec<_>) =
-            left.partition(|at| statuses[*at].is_complete(policy));
-        let at = *complete.first().or(incomplete.first())?;
-        let datacenter = |at: usize| candidates[at].target.datacenter(view);
-        let dc = datacenter(at);
-        let status = &statuses[at];
-        let stored = candidates[at].stored.as_ref()?;
-        let present = ceilings(policy, &statuses)[at];
-        let text = if !status.reachable {
-            format!("lookups move back when {dc} is reachable")
-        } else if complete.is_empty() {
-            let history = view.history().get(dc, &fold(&candidates[at].target.service));
-            shortage(policy, dc, status, history.map_or(0, RecentHealth::healthy_before))
-        } else if status.is_blocked {
-            format!("lookups move back when the path checks to {dc} pass")
-        } else if present.errors <= present.stored {
-            format!("lookups move back when the errors in {dc} end")
-        } else if present.degraded <= present.stored {
-            format!("lookups move back when {dc} is healthy")
-        } else if present.instances <= present.stored {
-            format!("lookups move back when {dc} has more healthy instances")
-        } else {
-            delay(policy, status, stored)
-        };
-        Some(Self { text, incomplete: incomplete.into_iter().map(datacenter).cloned().collect() })
-    }
+/// Describes the return to the first target with a stored ceiling that is complete again, or else to the
+/// first with a stored ceiling at all; `None` if no target has one.
+pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<PendingReturn> {
+    let policy = &decision.plan.policy;
+    let candidates = &decision.candidates;
+    let statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
+    let left = (0..candidates.len()).filter(|at| candidates[*at].stored.is_some());
+    let (complete, incomplete): (Vec<_>, Vec<_>) =
+        left.partition(|at| statuses[*at].is_complete(policy));
+    let at = *complete.first().or(incomplete.first())?;
+    let datacenter = |at: usize| candidates[at].target.datacenter(view);
+    let dc = datacenter(at);
+    let status = &statuses[at];
+    let stored = candidates[at].stored.as_ref()?;
+    let present = ceilings(policy, &statuses)[at];
+    let text = if !status.reachable {
+        format!("lookups move back when {dc} is reachable")
+    } else if complete.is_empty() {
+        let history = view.history().get(dc, &fold(&candidates[at].target.service));
+        shortage(policy, dc, status, history.map_or(0, RecentHealth::healthy_before))
+    } else if status.is_blocked {
+        format!("lookups move back when the path checks to {dc} pass")
+    } else if present.errors <= present.stored {
+        format!("lookups move back when the errors in {dc} end")
+    } else if present.degraded <= present.stored {
+        format!("lookups move back when {dc} is healthy")
+    } else if present.instances <= present.stored {
+        format!("lookups move back when {dc} has more healthy instances")
+    } else {
+        delay(policy, status, stored)
+    };
+    Some(PendingReturn {
+        text,
+        incomplete: incomplete.into_iter().map(datacenter).cloned().collect(),
+    })
 }
 
 /// Describes what an incomplete target needs before lookups return: a number of instances if all have the

@@ -3,89 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use answers::forecast::{
+    AnsweringInstances, Answers, CallerReport, FailoverReport, LookupOutcome, ServiceReport,
+    UnreachableDatacenter,
+};
 use api::catalog::Text;
-use serde::{Deserialize, Serialize};
 use topology::Datacenter;
 
-use super::{Answers, AvailableWeights, DatacenterForecast};
-use crate::failover::decision::AnsweringInstances;
-
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct FailoverReport {
-    /// The datacenters that are lost, or assumed to be.
-    pub lost: Vec<Datacenter>,
-    /// Services that clients look up, or that only exist in the lost datacenters, by name.
-    pub services: Vec<ServiceReport>,
-    /// Services that at least some clients would not find.
-    pub nowhere: Vec<Text>,
-    /// Services with at least one overloaded instance.
-    pub overloaded: Vec<Text>,
-    /// Datacenters whose forecast is missing.
-    pub unknown: Vec<UnreachableDatacenter>,
-    /// Datacenters whose servers have no majority without the sites of the lost ones.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub no_majority: Vec<Datacenter>,
-    /// Datacenters that the forecast assumes to be lost and that have not answered, although they are not
-    /// marked as lost.
-    #[serde(skip)]
-    pub silent: Vec<Datacenter>,
-    /// Datacenters that are marked as lost and have not answered. If they are only disconnected, they still
-    /// answer their own callers.
-    #[serde(skip)]
-    pub disconnected: Vec<Datacenter>,
-}
-
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct ServiceReport {
-    pub service: Text,
-    /// The worst outcome for any client.
-    pub outcome: LookupOutcome,
-    /// Load of the busiest instance relative to the present maximum, if each datacenter sends the
-    /// same number of requests. Absent if it can't be computed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub load: Option<f64>,
-    /// The datacenters with clients of the service. Empty if it only exists in lost datacenters and
-    /// no policy leads there.
-    pub callers: Vec<CallerReport>,
-    /// Lookups in use that go to other datacenters than those of the whole service.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub lookups: Vec<CallerReport>,
-}
-
-/// The effect on clients in one datacenter.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct CallerReport {
-    pub datacenter: Datacenter,
-    pub outcome: LookupOutcome,
-    #[serde(flatten)]
-    pub answers: Answers,
-}
-
-/// The effect on lookups, from best to worst.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum LookupOutcome {
-    /// The clients are in a lost datacenter.
-    Lost,
-    /// The clients' own datacenter answers.
-    Own,
-    /// Another datacenter answers, at least in part.
-    Elsewhere,
-    /// The answering instances would be overloaded.
-    Overloaded,
-    /// There would be no instance.
-    Nowhere,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct UnreachableDatacenter {
-    pub datacenter: Datacenter,
-    pub reason: String,
-}
+use super::{AvailableWeights, DatacenterForecast};
 
 /// Combines the forecasts of all datacenters into one report for each service. A service counts as overloaded
 /// if its busiest instance would get more than `overload` times the load of the busiest one now.
@@ -99,14 +24,13 @@ pub fn report(
     // The keys are in lower case, because datacenters may spell a service name differently.
     let mut reports: BTreeMap<String, ServiceReport> = BTreeMap::new();
     for service in available_weights.keys() {
-        reports.entry(service.to_lowercase()).or_insert_with(|| ServiceReport::new(service));
+        reports.entry(service.to_lowercase()).or_insert_with(|| empty_report(service));
     }
     for DatacenterForecast { datacenter, services, lookups } in callers {
         for forecast in services.iter().chain(lookups) {
             let name = &forecast.service;
             let answers = forecast.answers.clone();
-            let report =
-                reports.entry(name.to_lowercase()).or_insert_with(|| ServiceReport::new(name));
+            let report = reports.entry(name.to_lowercase()).or_insert_with(|| empty_report(name));
             let list =
                 if answers.lookup.is_empty() { &mut report.callers } else { &mut report.lookups };
             let outcome = outcome(datacenter, &answers, lost);
@@ -116,7 +40,7 @@ pub fn report(
     let services = reports.into_values().filter_map(|report| {
         let places = available_weights.get(&report.service);
         let only_in_lost = places.is_some_and(|at| at.keys().all(|dc| lost.contains(dc)));
-        report.with_outcome(overload, only_in_lost)
+        with_outcome(report, overload, only_in_lost)
     });
     let services: Vec<ServiceReport> = services.collect();
     let with = |outcome: LookupOutcome| {
@@ -135,53 +59,24 @@ pub fn report(
     }
 }
 
-impl FailoverReport {
-    /// Returns all lookups of all datacenters, with their services.
-    pub fn callers(&self) -> impl Iterator<Item = (&Text, &CallerReport)> {
-        self.services
-            .iter()
-            .flat_map(|report| report.all_lookups().map(|caller| (&report.service, caller)))
-    }
-
-    /// Returns the datacenters that may have callers, but have not answered.
-    pub fn missing(&self) -> impl Iterator<Item = &Datacenter> {
-        self.unknown.iter().map(|it| &it.datacenter).chain(&self.silent)
-    }
+/// Returns a report without callers. [`with_outcome`] completes it.
+fn empty_report(service: &Text) -> ServiceReport {
+    ServiceReport { service: service.clone(), ..ServiceReport::default() }
 }
 
-impl ServiceReport {
-    fn new(service: &Text) -> Self {
-        let callers = Vec::new();
-        let lookups = Vec::new();
-        Self {
-            service: service.clone(),
-            outcome: LookupOutcome::Lost,
-            load: None,
-            callers,
-            lookups,
-        }
-    }
-
-    pub fn all_lookups(&self) -> impl Iterator<Item = &CallerReport> {
-        self.callers.iter().chain(&self.lookups)
-    }
-
-    /// Sets the worst outcome and the load of the service. `only_in_lost` tells that all its instances are in
-    /// lost datacenters. Returns `None` for a service that would survive but has no callers in the report.
-    fn with_outcome(self, overload: f64, only_in_lost: bool) -> Option<Self> {
-        let load = load(&self.callers);
-        // A selection that has no instances now says nothing about the service.
-        let selections = self.lookups.iter().filter(|it| !it.answers.now.is_empty());
-        let worst = self.callers.iter().chain(selections).map(|it| it.outcome).max();
-        let outcome = match worst {
-            // Lookups that name the lost datacenter would fail.
-            None | Some(LookupOutcome::Lost) if only_in_lost => LookupOutcome::Nowhere,
-            Some(LookupOutcome::Nowhere) => LookupOutcome::Nowhere,
-            _ if load.is_some_and(|load| load > overload) => LookupOutcome::Overloaded,
-            worst => worst?,
-        };
-        Some(Self { outcome, load, ..self })
-    }
+/// Sets the worst outcome and the load of the service. `only_in_lost` tells that all its instances are in
+/// lost datacenters. Returns `None` for a service that would survive but has no callers in the report.
+fn with_outcome(report: ServiceReport, overload: f64, only_in_lost: bool) -> Option<ServiceReport> {
+    let load = load(&report.callers);
+    let worst = report.relevant_lookups().map(|caller| caller.outcome).max();
+    let outcome = match worst {
+        // Lookups that name the lost datacenter would fail.
+        None | Some(LookupOutcome::Lost) if only_in_lost => LookupOutcome::Nowhere,
+        Some(LookupOutcome::Nowhere) => LookupOutcome::Nowhere,
+        _ if load.is_some_and(|load| load > overload) => LookupOutcome::Overloaded,
+        worst => worst?,
+    };
+    Some(ServiceReport { outcome, load, ..report })
 }
 
 fn outcome(datacenter: &Datacenter, answers: &Answers, lost: &[Datacenter]) -> LookupOutcome {

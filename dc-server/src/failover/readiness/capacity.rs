@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 
+use answers::{
+    forecast::{AnsweringInstances, CallerReport, ServiceReport},
+    readiness::Readiness,
+};
 use api::catalog::fold;
 use topology::Datacenter;
 
-use super::{Finding, Readiness, ReadinessFacts, ReadinessRule};
-use crate::failover::{
-    decision::AnsweringInstances,
-    forecast::report::{CallerReport, ServiceReport},
-};
+use super::{Finding, ReadinessFacts, ReadinessRule};
 
 /// A datacenter that would get load.
 struct Receiver<'a> {
@@ -74,7 +74,8 @@ fn receivers<'a>(
 ) -> Option<Vec<Receiver<'a>>> {
     let weights: &BTreeMap<Datacenter, u64> = facts.weights.get(&service.service)?;
     let here = *weights.get(facts.dc)? as f64;
-    let is_user = |it: &&CallerReport| it.answers.uses(facts.dc) || it.answers.has_left(facts.dc);
+    let is_user =
+        |it: &&CallerReport| it.answers.uses(facts.dc.as_str()) || it.answers.has_left(facts.dc);
     let users: Vec<_> = service.callers.iter().filter(is_user).collect();
     let mut receivers = Vec::new();
     for caller in &users {
@@ -82,7 +83,7 @@ fn receivers<'a>(
         let groups = if caller.datacenter == *facts.dc { drained } else { &caller.answers.then };
         // Only the increase of a receiver's share is load that moves. If a drain has already moved the
         // lookups, the whole share counts.
-        let now = if caller.answers.uses(facts.dc) { &*caller.answers.now } else { &[] };
+        let now = if caller.answers.uses(facts.dc.as_str()) { &*caller.answers.now } else { &[] };
         let increase = |group: &AnsweringInstances| {
             let is_same = |it: &&AnsweringInstances| {
                 it.datacenter == group.datacenter && it.service == group.service

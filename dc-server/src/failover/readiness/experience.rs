@@ -2,17 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use answers::{
+    forecast::{CallerReport, FailedPath, ServiceReport},
+    readiness::Readiness,
+};
 use api::catalog::{Text, fold};
 use topology::Datacenter;
 
-use super::{Finding, Readiness, ReadinessFacts, ReadinessRule};
-use crate::failover::{
-    forecast::{
-        FailedPath,
-        report::{CallerReport, ServiceReport},
-    },
-    signals::evidence::{CLEARLY_WORSE, Evidence},
-};
+use super::{Finding, ReadinessFacts, ReadinessRule};
+use crate::failover::signals::evidence::{CLEARLY_WORSE, Evidence};
 
 /// The number of samples in a row with errors that make a receiver a finding. A move needs three, but pausing
 /// a drain costs less than moving lookups, so the finding comes one sample sooner.
@@ -20,7 +18,8 @@ const ERROR_SAMPLES: usize = 2;
 
 pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> BTreeSet<Finding> {
     let finding = |rule, text: String| Finding::new(Readiness::No, rule, &service.service, &text);
-    let is_user = |it: &&CallerReport| it.answers.uses(facts.dc) || it.answers.has_left(facts.dc);
+    let is_user =
+        |it: &&CallerReport| it.answers.uses(facts.dc.as_str()) || it.answers.has_left(facts.dc);
     let mut findings = BTreeSet::new();
     for CallerReport { datacenter: callers, answers, .. } in service.all_lookups().filter(is_user) {
         for FailedPath { datacenter, error, .. } in &answers.failed_paths {

@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use answers::readiness::Readiness;
 use topology::{
     Datacenter, Site,
     site::{SITES_MIN, TOO_FEW_SITES},
 };
 
-use super::{Finding, Readiness, ReadinessRule};
+use super::{Finding, ReadinessRule};
 use crate::context::stretched::StretchedDatacenter;
 
 /// Returns what the loss of the datacenter `lost` means for the majority of the voters of `dc`; `None` if the

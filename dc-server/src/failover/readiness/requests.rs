@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use answers::{forecast::FailoverReport, readiness::Readiness};
 use api::{
     acl::Authorizer,
     catalog::{Text, fold},
@@ -26,13 +27,11 @@ use topology::{
 use wan_federation::{DatacenterHealth, health::Degradation};
 
 use crate::{
-    context::stretched::StretchedDatacenter,
+    context::{access::sees_all_services, stretched::StretchedDatacenter},
     failover::{
-        forecast::{AvailableWeights, available_weights, report::FailoverReport},
-        hidden_names::{hide_in_findings, hide_in_result},
-        readiness::{
-            Finding, MeasuredUse, OtherDatacenter, Readiness, ReadinessFacts, ReadinessReport,
-        },
+        forecast::{AvailableWeights, available_weights},
+        hidden_names::{hide, hide_in_findings},
+        readiness::{Finding, MeasuredUse, OtherDatacenter, ReadinessFacts, ReadinessReport},
         requests::FailoverRequests,
         usage::requests::{UsageByDatacenter, traffic_to},
     },
@@ -84,7 +83,11 @@ impl FailoverRequests {
             };
             for ReadinessReport { datacenter, findings, practised, .. } in &mut reports {
                 hide_in_findings(datacenter, findings, &access);
-                hide_in_result(practised, &access);
+                if let Some(result) =
+                    practised.as_mut().filter(|_| !sees_all_services(access.here()))
+                {
+                    hide(&mut result.reason);
+                }
             }
             let index = content_index(&reports);
             let next = Instant::now() + REPORT_LIFE;
@@ -140,7 +143,7 @@ impl FailoverRequests {
     ) -> Result<ReadinessReport, RpcError> {
         let gathered = self.gather_readiness(request, dc, facts.clone()).await?;
         let facts = self.readiness_facts(dc, &gathered);
-        let mut report = ReadinessReport::new(&facts, self.context.unix_time_ms());
+        let mut report = super::evaluate(&facts, self.context.unix_time_ms());
         report.state = self.datacenter_state(dc);
         self.add_last_practice(&mut report);
         Ok(report)
@@ -265,7 +268,7 @@ impl FailoverRequests {
                 .get(&report.datacenter)
                 .map_or(0, |mirror| new_services(&mirror.view().load(), practised.index))
         };
-        report.practised = Some(practised);
+        report.practised = Some(practised.into());
     }
 }
 

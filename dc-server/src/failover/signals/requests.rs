@@ -2,6 +2,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use answers::{
+    error_rates::{ErrorRate, ErrorRates},
+    forecast::UnreachableDatacenter,
+};
 use api::{
     acl::{Access, Authorizer, Resource},
     catalog::{Text, fold},
@@ -13,7 +17,6 @@ use api::{
         signals::SignalRequest,
     },
 };
-use serde::{Deserialize, Serialize};
 use state::{
     ApplyResult, LogCommand, WriteOp,
     caller_limits::{CallerLimit, ErrorMove, LimitChange, LimitKey, MoveStage},
@@ -34,10 +37,7 @@ use super::{
 };
 use crate::{
     context::{decode, forward::GATHER_TIMEOUT},
-    failover::{
-        forecast::report::UnreachableDatacenter, plan::FailoverTarget, requests::FailoverRequests,
-        view::FederationView,
-    },
+    failover::{plan::FailoverTarget, requests::FailoverRequests, view::FederationView},
 };
 
 /// Maximum number of failing targets in an answer to another datacenter, and of services in its request.
@@ -48,38 +48,6 @@ const CHANGES_BATCH_LEN: usize = 256;
 
 /// How often ending the moves is attempted. An attempt fails if the leader changes a limit at the same time.
 const END_ATTEMPTS: usize = 3;
-
-/// The answer of `/v1/federation/failover/errors`.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ErrorRates {
-    /// The recent period that the numbers cover.
-    window_seconds: u64,
-    /// One row for each target and source of reports, the highest percentage of errors first.
-    rates: Vec<ErrorRate>,
-    /// Datacenters whose reports are missing.
-    #[serde(default)]
-    unknown: Vec<UnreachableDatacenter>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ErrorRate {
-    service: FoldedKey,
-    /// The datacenter that has answered the requests.
-    datacenter: Datacenter,
-    /// The datacenter of the callers that have reported these numbers; `None` if the instances themselves
-    /// have.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    callers: Option<Datacenter>,
-    requests: u64,
-    errors: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    latency_ms: Option<f64>,
-    /// What the policy does about the errors.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    action: Option<String>,
-}
 
 impl FailoverRequests {
     pub(crate) async fn answer_signals(

@@ -12,6 +12,7 @@ use std::{
     sync::Arc,
 };
 
+use answers::promotion::LeftBehind;
 use api::{
     acl::{Access, Authorizer, Name, Permission, Resource, Secret, TokenPermissions},
     acl_record::{AUTH_METHOD, Link, TOKEN, Token},
@@ -50,14 +51,6 @@ struct Holdings {
     local_auth_methods: Vec<Text>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Finding {
-    kind: &'static str,
-    /// Says what does not work, and what to do.
-    text: String,
-}
-
 /// The datacenter that is or becomes the primary.
 struct Candidate<'a> {
     dc: &'a Datacenter,
@@ -92,7 +85,8 @@ pub(crate) async fn holdings(
     context: &Arc<Context>,
     primary: &Datacenter,
 ) -> Result<Answer, RpcError> {
-    let (server, primary) = (context.clone(), primary.clone());
+    let server = context.clone();
+    let primary = primary.clone();
     let collect = move || {
         let state = server.raft.view().load();
         let methods = state.acl().local().of_kind(AUTH_METHOD).map(|record| &record.definition);
@@ -184,11 +178,11 @@ fn loses_writes(here: &Authorizer, there: &Authorizer) -> bool {
 }
 
 impl Candidate<'_> {
-    fn findings(&self, others: &[(Datacenter, Result<Holdings, RpcError>)]) -> Vec<Finding> {
+    fn findings(&self, others: &[(Datacenter, Result<Holdings, RpcError>)]) -> Vec<LeftBehind> {
         let home = self.dc;
-        let mut findings: Vec<Finding> =
+        let mut findings: Vec<LeftBehind> =
             others.iter().flat_map(|(dc, holdings)| self.findings_in(dc, holdings)).collect();
-        let mut add = |kind, text| findings.push(Finding { kind, text });
+        let mut add = |kind, text| findings.push(LeftBehind::new(kind, text));
         let known: Vec<&Holdings> = others.iter().filter_map(|(_, it)| it.as_ref().ok()).collect();
         for method in self.missing_auth_methods(&known) {
             add(
@@ -228,9 +222,13 @@ impl Candidate<'_> {
         findings
     }
 
-    fn findings_in(&self, dc: &Datacenter, holdings: &Result<Holdings, RpcError>) -> Vec<Finding> {
+    fn findings_in(
+        &self,
+        dc: &Datacenter,
+        holdings: &Result<Holdings, RpcError>,
+    ) -> Vec<LeftBehind> {
         let home = self.dc;
-        let unknown = |text| vec![Finding { kind: "unknown", text }];
+        let unknown = |text| vec![LeftBehind::new("unknown", text)];
         let holdings = match holdings {
             Ok(holdings) => holdings,
             // The request is valid, so the datacenter does not know it.
@@ -242,30 +240,21 @@ impl Candidate<'_> {
             }
             Err(error) => return unknown(format!("what stays in {dc} is unknown: {error}")),
         };
-        let global = holdings.auth_methods.iter().map(|method| Finding {
-            kind: "auth-method",
-            text: format!(
+        let global = holdings.auth_methods.iter().map(|method| LeftBehind::new("auth-method", format!(
                 "auth method {} stays in {dc}: its logins need both {dc} and {home}. To do without {dc}, \
                  create it in {home} under another name, log in there, and then delete this one",
                 self.name(method)
-            ),
-        });
-        let local = holdings.local_auth_methods.iter().map(|method| Finding {
-            kind: "auth-method",
-            text: format!(
+            )));
+        let local = holdings.local_auth_methods.iter().map(|method| LeftBehind::new("auth-method", format!(
                 "auth method {} issues local tokens that may write ACLs, configuration entries or intentions \
                  in {dc}, but not in {home}: create it in {home}, and log in there for these writes",
                 self.name(method)
-            ),
-        });
-        let tokens = holdings.tokens.iter().map(|token| Finding {
-            kind: "token",
-            text: format!(
+            )));
+        let tokens = holdings.tokens.iter().map(|token| LeftBehind::new("token", format!(
                 "token {} may write ACLs, configuration entries or intentions in {dc}, but not in {home}: \
                  replace it with a global token whose policies are valid in {home}",
                 self.name(token)
-            ),
-        });
+            )));
         global.chain(local).chain(tokens).collect()
     }
 

@@ -11,7 +11,7 @@ use super::{
     permissions, text, time, title,
 };
 use crate::{
-    api::PageError,
+    api::{PageError, UnknownAcl},
     document::{Context, Outcome, Page, Section},
     forms::{Confirmation, FormError, notice},
 };
@@ -21,9 +21,6 @@ const BUILTIN_PREFIX: &str = "00000000-0000-0000-0000-0000000000";
 
 /// Maximum number of tokens and roles that the page of a policy or a role lists as its users.
 const USERS_MAX: usize = 50;
-
-/// What the API says about a record that does not exist.
-const UNKNOWN_RECORD: &str = "does not exist: ACL not found";
 
 pub(crate) async fn page(
     cx: &Context<'_>,
@@ -44,7 +41,7 @@ pub(crate) async fn page(
 async fn read(cx: &Context<'_>, dc: &str, kind: RecordKind, id: &str) -> Result<Value, PageError> {
     let found: Option<Value> = match cx.api.read_latest(dc, kind.record(id)).await {
         // As in Consul, unknown tokens and policies have status 403.
-        Err(error) if error.text.contains(UNKNOWN_RECORD) => None,
+        Err(error) if error.unknown_acl == Some(UnknownAcl::Record) => None,
         found => found?,
     };
     found.ok_or_else(|| PageError::not_found(format!("There is no {} {id}", kind.singular())))
@@ -196,10 +193,7 @@ pub(crate) async fn change(
         return delete(cx, dc, kind, id).await;
     }
     let is_new = id == "create";
-    let present = match is_new {
-        true => Ok(json!({})),
-        false => read(cx, dc, kind, id).await,
-    };
+    let present = if is_new { Ok(json!({})) } else { read(cx, dc, kind, id).await };
     let fields = fields(kind, is_new);
     // What was entered is shown again, even if the record cannot be read.
     let unknown = || Value::from_iter([(kind.id_field(), id), ("ModifyIndex", form.get("index"))]);

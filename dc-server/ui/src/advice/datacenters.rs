@@ -2,14 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use answers::{
+    drain::DrainStatus,
+    forecast::LookupOutcome,
+    status::{DatacenterStatus, FederationStatus},
+};
 use maud::{Markup, html};
 
 use super::{Advice, Severity, traffic_from, witnesses};
 use crate::{
-    drains::Drain,
-    failover::Outcome,
     situation::Situation,
-    status::{DatacenterStatus, FederationStatus, is_reachable},
+    status::is_reachable,
     wording::{enumerate, name_or_count},
 };
 
@@ -51,11 +54,7 @@ pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
                 Some(Problem::SwitchedOff)
             }
             // The advice about storage names the cause.
-            Some(Problem::Leaderless)
-                if situation.timeline.raft_failures(&dc.name).next().is_some() =>
-            {
-                None
-            }
+            Some(Problem::Leaderless) if situation.raft_failures(&dc.name).next().is_some() => None,
             found => found,
         };
         for problem in found.into_iter().chain(dc.site_problem.as_ref().map(|_| Problem::Sites)) {
@@ -71,7 +70,7 @@ pub(super) fn is_switched_off(situation: &Situation<'_>, name: &str) -> bool {
     let status = situation.status;
     let dc = status.datacenters.iter().find(|dc| dc.name == name);
     dc.and_then(|dc| problem(status, dc)) == Some(Problem::Lost)
-        && situation.drain(name).is_some_and(Drain::permits_shutdown)
+        && situation.drain(name).is_some_and(DrainStatus::permits_shutdown)
 }
 
 fn describe(
@@ -85,7 +84,7 @@ fn describe(
     let unmirrored = name_or_count(unmirrored.map(|dc| &*dc.name), "datacenter");
     // Only services without instances outside of the lost datacenters have no callers.
     let gone = situation.report.services.iter().filter(|service| {
-        is_lost && service.outcome == Outcome::Nowhere && service.callers.is_empty()
+        is_lost && service.outcome == LookupOutcome::Nowhere && service.callers.is_empty()
     });
     let gone = name_or_count(gone.map(|service| &*service.service), "service");
     let severity = match problem {
@@ -134,7 +133,8 @@ fn describe(
 fn remote_links(situation: &Situation<'_>) -> Vec<Advice> {
     let status = situation.status;
     let mut links = BTreeSet::new();
-    for dc in status.datacenters.iter().filter(|dc| !dc.own && is_reachable(dc.health())) {
+    for dc in status.datacenters.iter().filter(|dc| !dc.own && is_reachable(dc.effective_health()))
+    {
         let failed = status.reports_of_others(&dc.name).filter(|(from, cell)| {
             is_reachable(status.health(from)) && matches!(&*cell.health, "lost" | "one-way")
         });
@@ -152,7 +152,7 @@ fn remote_links(situation: &Situation<'_>) -> Vec<Advice> {
 }
 
 fn problem(status: &FederationStatus, dc: &DatacenterStatus) -> Option<Problem> {
-    Some(match dc.health() {
+    Some(match dc.effective_health() {
         "healthy" | "left" => return None,
         "lost" if is_isolated(status) => Problem::Isolated,
         "lost" if !reached_by(status, dc).is_empty() => Problem::NoDirectPath,
@@ -171,8 +171,9 @@ fn problem(status: &FederationStatus, dc: &DatacenterStatus) -> Option<Problem> 
 
 /// With a single other datacenter, nobody can tell which of the two has failed.
 fn is_isolated(status: &FederationStatus) -> bool {
-    let others = || status.datacenters.iter().filter(|dc| !dc.own && dc.health() != "left");
-    others().count() > 1 && others().all(|dc| dc.health() == "lost")
+    let others =
+        || status.datacenters.iter().filter(|dc| !dc.own && dc.effective_health() != "left");
+    others().count() > 1 && others().all(|dc| dc.effective_health() == "lost")
 }
 
 fn reached_by<'a>(status: &'a FederationStatus, dc: &'a DatacenterStatus) -> Vec<&'a str> {
@@ -181,7 +182,8 @@ fn reached_by<'a>(status: &'a FederationStatus, dc: &'a DatacenterStatus) -> Vec
 }
 
 fn title(status: &FederationStatus, problem: Problem, datacenters: &[&DatacenterStatus]) -> String {
-    let (own, names) = (&status.datacenter, names(datacenters));
+    let own = &status.datacenter;
+    let names = names(datacenters);
     let one = datacenters.len() == 1;
     let (is, has) = if one { ("is", "has") } else { ("are", "have") };
     match (problem, datacenters) {
@@ -212,7 +214,7 @@ fn title(status: &FederationStatus, problem: Problem, datacenters: &[&Datacenter
         (Problem::Unseen, _) => {
             format!("{names} {} never reached", if one { "was" } else { "were" })
         }
-        (Problem::Other, [dc]) => format!("{names} is {}", dc.health()),
+        (Problem::Other, [dc]) => format!("{names} is {}", dc.effective_health()),
         (Problem::Other, _) => format!("{names} have problems"),
     }
 }
@@ -259,7 +261,8 @@ fn action(
     problem: Problem,
     datacenters: &[&DatacenterStatus],
 ) -> Markup {
-    let (own, names) = (&status.datacenter, names(datacenters));
+    let own = &status.datacenter;
+    let names = names(datacenters);
     match problem {
         Problem::Isolated => html! {
             b { "Check the connection of " (own) " to the other datacenters (UDP port 8302)." }
@@ -372,7 +375,7 @@ mod tests {
         .unwrap()
     }
 
-    fn advise(status: &FederationStatus, drains: &[Drain]) -> Vec<Advice> {
+    fn advise(status: &FederationStatus, drains: &[DrainStatus]) -> Vec<Advice> {
         super::advise(&Situation {
             status,
             report: Default::default(),
@@ -395,7 +398,8 @@ mod tests {
             advise(&status(&[("dc2", "healthy"), ("dc3", "left")], &json!([])), &[]).is_empty()
         );
         let lost = status(&[("dc2", "lost"), ("dc3", "healthy")], &json!([]));
-        let drain = |share| Drain { datacenter: "dc2".to_owned(), share, ..Drain::default() };
+        let drain =
+            |share| DrainStatus { datacenter: "dc2".to_owned(), share, ..DrainStatus::default() };
         assert_eq!(advise(&lost, &[drain(100)])[0].title, "dc2 is unreachable after a drain");
         assert_eq!(advise(&lost, &[drain(50)])[0].title, "dc2 is lost");
     }

@@ -1,15 +1,21 @@
 //! Advice for a drain: how far it is, what holds it up, and the command that continues or ends it.
 
+use answers::{OpenEnum, drain::DrainStatus};
 use maud::{Markup, html};
+use topology::drain::DrainState;
 
 use super::{Advice, LOOKUPS_SHOWN, Severity, traffic_from};
-use crate::{drains::Drain, situation::Situation, timeline::format_time, wording::name_or_count};
+use crate::{
+    situation::Situation,
+    timeline::format_time,
+    wording::{name_or_count, selection},
+};
 
-pub(super) fn advise(situation: &Situation<'_>, drain: &Drain) -> Advice {
+pub(super) fn advise(situation: &Situation<'_>, drain: &DrainStatus) -> Advice {
     let dc = &drain.datacenter;
     let is_stuck = drain.is_paused()
         || drain.return_waits_for.is_some()
-        || (drain.state == "draining" && !drain.remaining.is_empty());
+        || (drain.state == DrainState::Draining && !drain.remaining.is_empty());
     let services = match &*drain.services {
         [] => "the services".to_owned(),
         names => name_or_count(names.iter().map(String::as_str), "service"),
@@ -20,7 +26,7 @@ pub(super) fn advise(situation: &Situation<'_>, drain: &Drain) -> Advice {
         evidence: evidence(drain),
         affected: html! {
             "Callers of " (services) " in " (dc) "."
-            @if drain.share < 100 && drain.state != "returning" {
+            @if drain.share < 100 && drain.state != DrainState::Returning {
                 " The first half of a drain moves remote callers, and the second half the callers inside " (dc) "."
             }
             @if let Some(open) = drain.open_connections {
@@ -33,20 +39,20 @@ pub(super) fn advise(situation: &Situation<'_>, drain: &Drain) -> Advice {
     }
 }
 
-fn title(drain: &Drain) -> String {
-    let Drain { datacenter: dc, share, .. } = drain;
+fn title(drain: &DrainStatus) -> String {
+    let DrainStatus { datacenter: dc, share, .. } = drain;
     let noun = if drain.practice.is_some() { "practice drain" } else { "drain" };
-    match &*drain.state {
+    match drain.state {
         _ if drain.is_paused() => format!("The {noun} of {dc} is paused at {share} %"),
         _ if drain.return_waits_for.is_some() => format!("Lookups cannot move back to {dc} yet"),
-        "returning" => format!("Lookups are moving back to {dc}"),
-        "drained" => format!("The {noun} of {dc} is complete"),
+        OpenEnum::Known(DrainState::Returning) => format!("Lookups are moving back to {dc}"),
+        OpenEnum::Known(DrainState::Drained) => format!("The {noun} of {dc} is complete"),
         _ if *share == 100 => format!("The {noun} of {dc} is not complete yet"),
         _ => format!("The {noun} of {dc} is at {share} %"),
     }
 }
 
-fn evidence(drain: &Drain) -> Markup {
+fn evidence(drain: &DrainStatus) -> Markup {
     let dc = &drain.datacenter;
     html! {
         p {
@@ -56,8 +62,8 @@ fn evidence(drain: &Drain) -> Markup {
         }
         @for it in drain.remaining.iter().take(LOOKUPS_SHOWN) {
             p {
-                (dc) " still answers lookups of " (it.service) @if let Some(lookup) = &it.lookup { " (" (lookup) ")" }
-                " from " @if it.callers == *dc { "its own callers" } @else { (it.callers) } ": " (it.reason) "."
+                (dc) " still answers lookups of " (it.service) (selection(&it.lookup))
+                " from " @if it.callers.as_str() == dc { "its own callers" } @else { (it.callers) } ": " (it.reason) "."
             }
         }
         @if drain.remaining_count > LOOKUPS_SHOWN {
@@ -67,13 +73,13 @@ fn evidence(drain: &Drain) -> Markup {
         @for other in &drain.leader_of { p { "The leader of " (other) " is still in the site of " (dc) "." } }
         @if let Some(obstacle) = &drain.return_waits_for {
             p { "Lookups cannot move back: " b { (obstacle) } "." }
-        } @else if let Some(end) = drain.expires_ms.filter(|_| drain.state != "returning") {
+        } @else if let Some(end) = drain.expires_ms.filter(|_| drain.state != DrainState::Returning) {
             p.note { "The drain expires at " (format_time(end)) " UTC. Lookups then move back." }
         }
     }
 }
 
-fn action(drain: &Drain) -> Markup {
+fn action(drain: &DrainStatus) -> Markup {
     let dc = &drain.datacenter;
     let end = html! { code { "causeway federation return " (dc) } };
     html! {
@@ -84,11 +90,11 @@ fn action(drain: &Drain) -> Markup {
             " To cancel the drain, run " (end) "."
         } @else if drain.return_waits_for.is_some() {
             b { "Start the servers and services of " (dc) " that are missing." } " Lookups then move back by themselves."
-        } @else if drain.state == "returning" {
+        } @else if drain.state == DrainState::Returning {
             b { "Nothing." } " Lookups move back in steps."
         } @else if drain.practice.is_some() {
             b { "Nothing: this is a practice." } " To end it early, run " (end) "."
-        } @else if drain.state == "drained" {
+        } @else if drain.state == DrainState::Drained {
             b { "Do the maintenance once open connections have ended." } " Afterwards, run " (end) "."
         } @else if drain.remaining.iter().any(|lookup| !lookup.accepted) {
             b { "Move or accept the remaining services before the maintenance." }

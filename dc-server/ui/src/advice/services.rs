@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use answers::forecast::{LookupOutcome, Reason};
 use maud::{Markup, html};
 
 use super::{Advice, LOOKUPS_SHOWN, Severity, traffic};
 use crate::{
     document::Context,
-    failover::{Lookups, Outcome, Reason},
+    error_rates::is_high,
+    failover::{Lookups, explanation},
     situation::Situation,
-    wording::{count, name_or_count, name_services, sentence},
+    wording::{count, name_or_count, name_services, selection, sentence},
 };
 
 /// The most urgent first.
@@ -35,7 +37,7 @@ struct Group<'a> {
 
 pub(super) fn advise(cx: &Context<'_>, situation: &Situation<'_>) -> Vec<Advice> {
     let mut groups = BTreeMap::<(Cause, &str), Vec<Lookups<'_>>>::new();
-    for lookups in situation.report.lookups() {
+    for lookups in situation.lookups() {
         for key in causes(situation, lookups) {
             groups.entry(key).or_default().push(lookups);
         }
@@ -55,12 +57,12 @@ pub(super) fn advise(cx: &Context<'_>, situation: &Situation<'_>) -> Vec<Advice>
 /// Leaves out drains and unhealthy datacenters, which have their own advice.
 fn causes<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(Cause, &'a str)> {
     let Lookups { service, caller } = lookups;
-    if caller.outcome == Outcome::Nowhere {
-        return vec![(Cause::NoInstance, &caller.datacenter)];
+    if caller.outcome == LookupOutcome::Nowhere {
+        return vec![(Cause::NoInstance, caller.datacenter.as_str())];
     }
     let mut causes: Vec<(Cause, &str)> = Vec::new();
-    for ceiling in &caller.ceilings {
-        let is_healthy = situation.status.health(&ceiling.datacenter) == "healthy";
+    for ceiling in &caller.answers.ceilings {
+        let is_healthy = situation.status.health(ceiling.datacenter.as_str()) == "healthy";
         let cause = match ceiling.reason {
             Reason::TooFewHealthy => Cause::TooFewHealthy,
             Reason::Errors => Cause::Errors,
@@ -68,20 +70,20 @@ fn causes<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(Cause,
             Reason::Unreachable | Reason::Degraded if is_healthy => Cause::Connection,
             _ => continue,
         };
-        causes.push((cause, &ceiling.datacenter));
+        causes.push((cause, ceiling.datacenter.as_str()));
     }
-    if caller.reason == Reason::ChecksIgnored {
-        causes.push((Cause::ChecksIgnored, &caller.datacenter));
-    } else if caller.reason == Reason::TooFewHealthy && caller.ceilings.is_empty() {
-        causes.push((Cause::TooFewHealthy, &caller.datacenter));
+    if caller.answers.reason == Reason::ChecksIgnored {
+        causes.push((Cause::ChecksIgnored, caller.datacenter.as_str()));
+    } else if caller.answers.reason == Reason::TooFewHealthy && caller.answers.ceilings.is_empty() {
+        causes.push((Cause::TooFewHealthy, caller.datacenter.as_str()));
     }
-    let paths = caller.failed_paths.iter().map(|path| &*path.datacenter);
+    let paths = caller.answers.failed_paths.iter().map(|path| path.datacenter.as_str());
     let paths = paths.filter(|dc| situation.status.health(dc) != "lost");
     causes.extend(paths.map(|dc| (Cause::BlockedPath, dc)));
-    for rate in situation.errors.rates.iter().filter(|it| it.service == service && it.is_high()) {
+    for rate in situation.errors.rates.iter().filter(|it| *it.service == *service && is_high(it)) {
         let is_reporter = rate.callers.as_ref().map(|dc| *dc == caller.datacenter);
-        if is_reporter.unwrap_or_else(|| caller.uses(&rate.datacenter)) {
-            causes.push((Cause::Errors, &rate.datacenter));
+        if is_reporter.unwrap_or_else(|| caller.answers.uses(rate.datacenter.as_str())) {
+            causes.push((Cause::Errors, rate.datacenter.as_str()));
         }
     }
     causes.sort();
@@ -95,18 +97,18 @@ impl Group<'_> {
     }
 
     fn callers(&self) -> String {
-        name_or_count(self.lookups.iter().map(|it| &*it.caller.datacenter), "datacenter")
+        name_or_count(self.lookups.iter().map(|it| it.caller.datacenter.as_str()), "datacenter")
     }
 
     /// Tells whether the datacenter with the problem still gets some of the lookups.
     fn is_in_use(&self) -> bool {
-        self.lookups.iter().any(|it| it.caller.uses(self.dc))
+        self.lookups.iter().any(|it| it.caller.answers.uses(self.dc))
     }
 
     /// Tells whether any lookups have left the datacenter with the problem.
     fn has_moved(&self) -> bool {
-        let mut ceilings = self.lookups.iter().flat_map(|it| &it.caller.ceilings);
-        ceilings.any(|ceiling| ceiling.datacenter == self.dc)
+        let mut ceilings = self.lookups.iter().flat_map(|it| &it.caller.answers.ceilings);
+        ceilings.any(|ceiling| ceiling.datacenter.as_str() == self.dc)
     }
 
     /// Returns the first lookups of each service.
@@ -124,7 +126,8 @@ impl Group<'_> {
     }
 
     fn title(&self) -> String {
-        let (dc, callers) = (self.dc, self.callers());
+        let dc = self.dc;
+        let callers = self.callers();
         let services = name_services(self.lookups.iter().map(|it| it.service));
         match self.cause {
             Cause::NoInstance => format!("Callers in {dc} find no healthy instance of {services}"),
@@ -156,9 +159,12 @@ impl Group<'_> {
     fn evidence_of(&self, situation: &Situation<'_>, lookups: Lookups<'_>) -> Markup {
         let Lookups { service, caller } = lookups;
         let dc = self.dc;
-        let path = caller.failed_paths.iter().find(|path| path.datacenter == dc);
-        let rate =
-            situation.errors.rates.iter().find(|it| it.service == service && it.datacenter == dc);
+        let path = caller.answers.failed_paths.iter().find(|path| path.datacenter.as_str() == dc);
+        let rate = situation
+            .errors
+            .rates
+            .iter()
+            .find(|it| *it.service == *service && it.datacenter.as_str() == dc);
         html! {
             @match (self.cause, path, rate) {
                 (Cause::BlockedPath, Some(path), _) => {
@@ -169,14 +175,14 @@ impl Group<'_> {
                     b { (format!("{:.0} %", rate.percent())) } " of the requests to " (service) " in " (dc)
                     " failed in the last " (situation.errors.window_seconds) " s."
                 },
-                (Cause::TooFewHealthy, ..) => @if caller.moved > 0 {
+                (Cause::TooFewHealthy, ..) => @if caller.answers.moved > 0 {
                     p {
-                        b { (caller.moved) " %" } " of the lookups of " (service)
-                        @if let Some(lookup) = &caller.lookup { " (" (lookup) ")" }
+                        b { (caller.answers.moved) " %" } " of the lookups of " (service)
+                        (selection(&caller.answers.lookup))
                         " from " (caller.datacenter) " have failed over."
                     }
                 },
-                _ => p { (service) ": " (caller.explanation()) "." },
+                _ => p { (service) ": " (explanation(&caller.answers)) "." },
             }
         }
     }
@@ -198,8 +204,10 @@ impl Group<'_> {
     }
 
     fn action(&self, cx: &Context<'_>) -> Markup {
-        let lacks_policy = self.lookups.iter().any(|it| it.caller.reason == Reason::NoPolicy);
-        let (dc, services) = (self.dc, self.services());
+        let lacks_policy =
+            self.lookups.iter().any(|it| it.caller.answers.reason == Reason::NoPolicy);
+        let dc = self.dc;
+        let services = self.services();
         let place = if self.cause == Cause::NoInstance { "*" } else { dc };
         html! {
             @match self.cause {
@@ -222,7 +230,7 @@ impl Group<'_> {
             @for Lookups { service, caller } in self.by_service().take(LOOKUPS_SHOWN) {
                 p {
                     a href={ (cx.page_of(place, "services").name(service)) "#instances" } { "Instances and checks of " (service) }
-                    @if let Some(pending) = &caller.pending_return {
+                    @if let Some(pending) = &caller.answers.pending_return {
                         ". " @if self.lookups.len() > 1 { "From " (caller.datacenter) ": " } (sentence(&pending.text))
                     }
                 }

@@ -1,17 +1,16 @@
 //! Advice for servers that run, but take no part in Raft, usually because of their disks.
 
+use answers::status::DatacenterStatus;
 use maud::{Markup, html};
 
 use super::{Advice, Severity, traffic_from};
-use crate::{
-    situation::Situation, status::DatacenterStatus, timeline::RaftFailure, wording::name_or_count,
-};
+use crate::{situation::Situation, timeline::RaftFailure, wording::name_or_count};
 
 pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
     let mut all = Vec::new();
     for dc in &situation.status.datacenters {
         let (full, others): (Vec<_>, Vec<_>) =
-            situation.timeline.raft_failures(&dc.name).partition(RaftFailure::is_disk_full);
+            situation.raft_failures(&dc.name).partition(|failure| failure.is_disk_full);
         all.extend([full, others].iter().filter_map(|failures| describe(situation, dc, failures)));
     }
     all
@@ -24,12 +23,12 @@ fn describe(
 ) -> Option<Advice> {
     let first = failures.first()?;
     let servers = name_or_count(failures.iter().map(|failure| failure.server), "server");
-    let cause = match (first.is_disk_full(), failures.len()) {
-        (true, 1) => format!("the disk of {servers} is full"),
-        (true, count) => format!("the disks of {count} servers are full"),
-        (false, _) => format!("{servers} cannot store data"),
+    let cause = match failures.len() {
+        _ if !first.is_disk_full => format!("{servers} cannot store data"),
+        1 => format!("the disk of {servers} is full"),
+        count => format!("the disks of {count} servers are full"),
     };
-    let is_leaderless = dc.health() == "leaderless";
+    let is_leaderless = dc.effective_health() == "leaderless";
     let effect = if is_leaderless { "accepts no writes" } else { "is at risk" };
     let (up, all) = dc.servers_up();
     Some(Advice {
@@ -55,7 +54,7 @@ fn describe(
 fn action(failure: &RaftFailure<'_>, servers: &str, dc: &DatacenterStatus) -> Markup {
     let down = name_or_count(dc.failed_servers().map(|server| &*server.name), "server");
     html! {
-        @if failure.is_disk_full() {
+        @if failure.is_disk_full {
             b { "Free disk space on " (servers) "." }
             " A server recovers by itself within seconds, without a restart. Do not delete its " code { "data_dir" } "."
         } @else {

@@ -1,22 +1,23 @@
 //! Since when a datacenter has a problem, and who reports it.
 
+use answers::status::DatacenterStatus;
 use maud::{Markup, html};
 
 use crate::{
-    document::duration, situation::Situation, status::DatacenterStatus, timeline::format_time,
-    wording::name_or_count,
+    document::duration, situation::Situation, timeline::format_time, wording::name_or_count,
 };
 
 /// Says what the servers observe, which datacenters agree, and which contradict.
 pub(super) fn describe(situation: &Situation<'_>, dc: &DatacenterStatus) -> Markup {
     let status = situation.status;
     let (up, all) = dc.servers_up();
-    let (agreeing, others): (Vec<_>, Vec<_>) =
-        status.reports_of_others(&dc.name).partition(|(_, cell)| cell.health == dc.health());
+    let (agreeing, others): (Vec<_>, Vec<_>) = status
+        .reports_of_others(&dc.name)
+        .partition(|(_, cell)| cell.health == dc.effective_health());
     let agreeing = agreeing.iter().map(|(from, _)| *from).chain([&*status.datacenter]);
     html! {
         p {
-            (name_or_count(agreeing, "datacenter")) " marked " (dc.name) " as " (dc.health())
+            (name_or_count(agreeing, "datacenter")) " marked " (dc.name) " as " (dc.effective_health())
             @if let Some((time, moment)) = situation.since(dc) {
                 " " b { (duration(time)) } " ago" @if let Some(moment) = moment { " (" (format_time(moment)) " UTC)" }
             }

@@ -1,10 +1,10 @@
 //! The root certificates, and the intermediate certificate of every datacenter.
 
+use answers::mesh::{CaStatus, Intermediate, Root};
 use api::acl_record::Timestamp;
 use axum::http::StatusCode;
 use futures::future::join_all;
 use maud::{Markup, html};
-use serde::Deserialize;
 use time::{OffsetDateTime, macros::format_description};
 
 use super::tabbed_page;
@@ -16,41 +16,8 @@ use crate::{
     wording::name_or_count,
 };
 
-/// The answer of `/v1/federation/mesh/ca`.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct AuthorityStatus {
-    trust_domain: String,
-    #[serde(rename = "ActiveRootID")]
-    active_root_id: String,
-    is_external: bool,
-    roots: Vec<Root>,
-    intermediate: Option<Intermediate>,
-}
-
-#[derive(Debug, Clone, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Root {
-    #[serde(rename = "ID")]
-    id: String,
-    name: String,
-    active: bool,
-    not_after: Timestamp,
-    /// When a replaced root is removed.
-    trusted_until: Option<Timestamp>,
-}
-
-#[derive(Debug, Clone, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Intermediate {
-    #[serde(rename = "RootID")]
-    root_id: String,
-    not_after: Timestamp,
-    renew_at: Timestamp,
-}
-
 /// What a datacenter has answered.
-type Answer = Result<AuthorityStatus, PageError>;
+type Answer = Result<CaStatus, PageError>;
 
 pub(crate) async fn page(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> {
     let names = cx.datacenters().await;
@@ -121,7 +88,7 @@ fn state(answer: &Answer, active_root: &str, now: Timestamp) -> Markup {
         Err(_) | Ok(None) => badge("critical", "no certificate"),
         Ok(Some(it)) if it.not_after.0 < now.0 => badge("critical", "expired"),
         Ok(Some(it)) if it.renew_at.0 < now.0 => badge("warning", "renewal overdue"),
-        Ok(Some(it)) if it.root_id != active_root => badge("warning", "signed by another root"),
+        Ok(Some(it)) if *it.root_id != *active_root => badge("warning", "signed by another root"),
         Ok(Some(_)) => badge("passing", "valid"),
     }
 }

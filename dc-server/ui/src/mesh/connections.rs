@@ -1,7 +1,7 @@
 //! The connections that the proxies of a datacenter report, by destination.
 
+use answers::mesh::ServiceUsage;
 use maud::{Markup, html};
-use serde::Deserialize;
 
 use super::{service_link, tabbed_page};
 use crate::{
@@ -10,17 +10,6 @@ use crate::{
     links::Url,
     pager::{Pager, matches, search},
 };
-
-/// An entry of `/v1/federation/mesh/usage`.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct ServiceUsage {
-    service: String,
-    proxies: u64,
-    open_connections: u64,
-    /// New connections or HTTP requests per second.
-    rate: f64,
-}
 
 async fn read(cx: &Context<'_>, dc: &str) -> Result<Vec<ServiceUsage>, PageError> {
     cx.api.poll(Url::new("/v1/federation/mesh/usage").with("dc", dc)).await
@@ -52,7 +41,7 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
 pub(super) async fn of_service(cx: &Context<'_>, dc: &str, service: &str) -> Markup {
     let services = read(cx, dc).await.unwrap_or_default();
     html! {
-        @if let Some(usage) = services.iter().find(|usage| usage.service == service) {
+        @if let Some(usage) = services.iter().find(|usage| *usage.service == *service) {
             dl.meta {
                 div { dt { "Proxies in " (dc) } dd { (usage.proxies) } }
                 div { dt { "Open inbound connections" } dd { (usage.open_connections) } }

@@ -12,17 +12,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{TimelineEvent, format_clock};
+use answers::timeline::TimelineEvent;
+
+use super::format_clock;
 use crate::wording::name_or_count;
 
 /// Time within which all servers report the same event.
-const SPREAD_MAX_MS: i64 = 5_000;
+const SPREAD_MAX_MS: u64 = 5_000;
 
 /// A pause of this length ends an incident, so a flapping link is a single one.
-const PAUSE_MS: i64 = 60_000;
+const PAUSE_MS: u64 = 60_000;
 
 /// The same for drains, whose steps can be far apart.
-const DRAIN_PAUSE_MS: i64 = 3_600_000;
+const DRAIN_PAUSE_MS: u64 = 3_600_000;
 
 /// The states that name an incident in preference to others, the worst first.
 const WORST_STATES: [&str; 3] = ["lost", "one-way", "leaderless"];
@@ -64,8 +66,9 @@ pub(super) fn group(events: &[TimelineEvent]) -> Vec<Incident<'_>> {
                 if topic == Topic::Health
                     && let Some(at) = current.remove(&(&*event.about, Topic::Servers))
                 {
-                    let is_recent =
-                        |it: &mut &TimelineEvent| event.time_ms - it.time_ms <= SPREAD_MAX_MS;
+                    let is_recent = |it: &mut &TimelineEvent| {
+                        event.time_ms.saturating_sub(it.time_ms) <= SPREAD_MAX_MS
+                    };
                     events.extend(incidents[at].events.extract_if(.., is_recent));
                 }
                 current.insert((&event.about, topic), incidents.len());
@@ -112,7 +115,7 @@ impl<'a> Incident<'a> {
     }
 
     /// Returns when the last server marked the datacenter as healthy again.
-    pub(super) fn recovered_ms(&self) -> Option<i64> {
+    pub(super) fn recovered_ms(&self) -> Option<u64> {
         let last = self.events.iter().rfind(|event| event.states().is_some())?;
         let has_recovered =
             self.topic == Topic::Health && !self.is_ongoing() && last.kind == "recovery";
@@ -120,7 +123,7 @@ impl<'a> Incident<'a> {
     }
 
     /// Returns the time of the verdict in the title, or else of the first event.
-    pub(super) fn start_ms(&self) -> i64 {
+    pub(super) fn start_ms(&self) -> u64 {
         self.main_event().time_ms
     }
 
@@ -159,7 +162,7 @@ impl<'a> Incident<'a> {
             let mut recent = steps
                 .iter_mut()
                 .rev()
-                .take_while(|step| event.time_ms - step[0].time_ms <= SPREAD_MAX_MS);
+                .take_while(|step| event.time_ms.saturating_sub(step[0].time_ms) <= SPREAD_MAX_MS);
             let is_repeated = |it: &&TimelineEvent| it.source() == event.source();
             match recent.find(|step| step[0].is_same(event) && !step.iter().any(is_repeated)) {
                 Some(step) => step.push(event),
@@ -169,9 +172,9 @@ impl<'a> Incident<'a> {
         steps
     }
 
-    fn lasts_until(&self, time_ms: i64) -> bool {
+    fn lasts_until(&self, time_ms: u64) -> bool {
         let pause = if self.topic == Topic::Drain { DRAIN_PAUSE_MS } else { PAUSE_MS };
-        self.is_ongoing() || time_ms - self.last().time_ms <= pause
+        self.is_ongoing() || time_ms.saturating_sub(self.last().time_ms) <= pause
     }
 
     /// Tells whether an event of another topic is a symptom or an effect of this incident.
@@ -209,8 +212,16 @@ mod tests {
         let event = |line: &str| {
             let fields: Vec<String> = line.trim().splitn(5, ' ').map(str::to_owned).collect();
             let [second, server, about, kind, text] = fields.try_into().unwrap();
-            let time_ms = second.parse::<i64>().unwrap() * 1000;
-            TimelineEvent { time_ms, datacenter: server[..3].to_owned(), server, about, kind, text }
+            let time_ms = second.parse::<u64>().unwrap() * 1000;
+            TimelineEvent {
+                time_ms,
+                datacenter: server[..3].to_owned(),
+                server,
+                sequence: 0,
+                about,
+                kind,
+                text,
+            }
         };
         lines.lines().map(event).collect()
     }

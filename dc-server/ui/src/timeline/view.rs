@@ -1,9 +1,10 @@
 //! Shows incidents: all of them on the page "Timeline", and the latest on the start page.
 
+use answers::timeline::{Timeline, TimelineEvent};
 use maud::{Markup, html};
 
 use super::{
-    Timeline, TimelineEvent, format_clock, format_time,
+    format_clock, format_time,
     incidents::{Incident, group},
     read,
 };

@@ -6,10 +6,11 @@ use std::{
     time::Duration,
 };
 
+use answers::drain::DrainAnswer;
 use futures::future::try_join_all;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
-use topology::Datacenter;
+use topology::{Datacenter, drain::DrainState};
 
 use super::{
     ComposeTarget, RETRY_INTERVAL,
@@ -45,7 +46,8 @@ impl ComposeTarget {
             member.should_run |= member.container.is_running();
         }
         let undos = self.narrow(&mut action).await?;
-        let (what, entries) = (fault.to_string(), Vec::new());
+        let what = fault.to_string();
+        let entries = Vec::new();
         let mut active = ActiveFault { what, action: action.clone(), entries };
         let mut written = Ok(());
         for undo in undos {
@@ -122,7 +124,7 @@ impl ComposeTarget {
             Action::Drain(datacenters, _) => {
                 for dc in datacenters.iter() {
                     let state = self.remote_agent(dc)?.api.drain_state(dc).await?;
-                    if state != "returned" {
+                    if state != DrainState::Returned {
                         return Err(format!(
                             "{dc} is already {state}: end that with causeway federation return {dc}"
                         ));
@@ -174,7 +176,8 @@ impl ComposeTarget {
             }
             Undo::ReturnLookups(dc) => {
                 let api = &self.remote_agent(dc)?.api;
-                if !["returning", "returned"].contains(&api.drain_state(dc).await?.as_str()) {
+                let state = api.drain_state(dc).await?;
+                if state != DrainState::Returning && state != DrainState::Returned {
                     change_drain(api, &control::return_path(dc)).await?;
                 }
             }
@@ -285,6 +288,6 @@ async fn set_maintenance(api: &AgentApi, enable: bool) -> Result<(), String> {
     api.put(&control::maintenance_path(enable)).await.map(drop)
 }
 
-async fn change_drain(api: &AgentApi, path: &str) -> Result<Value, String> {
-    control::accepted_drain(api.put(path).await?)
+async fn change_drain(api: &AgentApi, path: &str) -> Result<DrainAnswer, String> {
+    control::accepted_drain(&api.put(path).await?)
 }

@@ -181,7 +181,7 @@ impl<T: FaultTarget> Runner<'_, T> {
 
     async fn check_drain(&self, dc: &Datacenter, state: &str) -> Result<Duration, String> {
         for agent in self.observer.remote_agents(dc) {
-            let reported = agent.api.drain_state(dc).await?;
+            let reported = agent.api.drain_state(dc).await?.to_string();
             if reported != state {
                 return Err(format!("{dc} is {reported} according to {}", agent.endpoint.label));
             }

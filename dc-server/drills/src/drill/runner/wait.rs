@@ -2,9 +2,13 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
+use answers::{
+    drain::{DrainAnswer, DrainStatus},
+    forecast::FailoverReport,
+    readiness::{Finding, Readiness, ReadinessReport},
+};
 use futures::{StreamExt, stream};
-use serde::Deserialize;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 use topology::Datacenter;
 
@@ -34,14 +38,6 @@ const HANDSHAKE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Pause between checks that ask all datacenters.
 const READINESS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// An entry of `/v1/federation/drain`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct DrainState {
-    datacenter: Datacenter,
-    state: String,
-}
 
 pub(super) enum WaitCondition<'a> {
     /// A state that the drill file names.
@@ -85,8 +81,9 @@ impl DrillRunner<'_> {
             self.record_exits()?;
             sleep(POLL_INTERVAL).await;
         };
-        let (what, limit, met_at) = (what.to_owned(), within, met);
-        let result = ExpectationResult { what, figure, since, limit, met_at, missing };
+        let what = what.to_owned();
+
+        let result = ExpectationResult { what, figure, since, limit: within, met_at: met, missing };
         self.progress.step(&format!("{:>6.1} s  {result}", self.start.elapsed().as_secs_f64()));
         self.expectations.push(result);
         Ok(met)
@@ -163,12 +160,13 @@ impl DrillRunner<'_> {
     async fn check_drain(&self, dc: &Datacenter, state: &str) -> Result<Duration, Vec<String>> {
         for agent in &self.targets.agents {
             let answer = self.http.get(agent.http, "/v1/federation/drain", PROBE_TIMEOUT).await;
-            let drains: Vec<DrainState> = answer
+            let drains: Vec<DrainStatus> = answer
                 .ok()
                 .and_then(|answer| serde_json::from_slice(&answer.body).ok())
                 .unwrap_or_default();
-            let drain = drains.into_iter().find(|drain| drain.datacenter == *dc);
-            let reported = drain.map_or_else(|| "nothing".to_owned(), |drain| drain.state);
+            let drain = drains.into_iter().find(|drain| drain.datacenter == dc.as_str());
+            let reported =
+                drain.map_or_else(|| "nothing".to_owned(), |drain| drain.state.to_string());
             if reported != state {
                 return Err(vec![format!("{} reports {reported}", agent.label)]);
             }
@@ -179,22 +177,23 @@ impl DrillRunner<'_> {
     /// Returns the current time if a failed path makes the readiness of a datacenter no, and refuses its drain.
     async fn check_blocked(&self, dc: &Datacenter) -> Result<Duration, String> {
         let agent = self.targets.agents.first().ok_or("there is no agent")?.http;
-        let names_path = |findings: &Value| {
-            findings.as_array().into_iter().flatten().any(|it| it["Rule"] == "path")
-        };
-        let readiness = json(
+        let names_path = |findings: &[Finding]| findings.iter().any(|it| it.rule == "path");
+        let readiness: Vec<ReadinessReport> = json(
             self.http
                 .get(agent, &format!("/v1/federation/readiness?dc={dc}"), ANSWER_TIMEOUT)
                 .await,
         )?;
-        if readiness[0]["Ready"] != "no" || !names_path(&readiness[0]["Findings"]) {
+        if !readiness
+            .first()
+            .is_some_and(|it| it.ready == Readiness::No && names_path(&it.findings))
+        {
             return Err("the readiness names no failed path".to_owned());
         }
         let path = format!(
             "/v1/federation/drain/{dc}?dry-run&expires=1h&override=nowhere,capacity,primary"
         );
-        let drain = json(self.http.put(agent, &path, "", ANSWER_TIMEOUT).await)?;
-        if !drain["Drain"].is_null() || !names_path(&drain["Objections"]) {
+        let answer: DrainAnswer = json(self.http.put(agent, &path, "", ANSWER_TIMEOUT).await)?;
+        if answer.drain.is_some() || !names_path(&answer.objections) {
             return Err("the drain is not refused".to_owned());
         }
         Ok(self.start.elapsed())
@@ -203,16 +202,15 @@ impl DrillRunner<'_> {
     /// Returns the current time if the usual targets answer all lookups of the callers in a datacenter.
     async fn check_moved_back(&self, dc: &Datacenter) -> Result<Duration, String> {
         let agent = self.targets.agents.first().ok_or("there is no agent")?.http;
-        let report = json(self.http.get(agent, "/v1/federation/failover", ANSWER_TIMEOUT).await)?;
-        if report["Unknown"].as_array().is_none_or(|unknown| !unknown.is_empty()) {
+        let report: FailoverReport =
+            json(self.http.get(agent, "/v1/federation/failover", ANSWER_TIMEOUT).await)?;
+        if !report.unknown.is_empty() {
             return Err("the status of the failover is incomplete".to_owned());
         }
-        for service in report["Services"].as_array().into_iter().flatten() {
-            let mut callers = service["Callers"].as_array().into_iter().flatten();
-            let moved = callers.find(|it| it["Datacenter"] == dc.as_str() && it["Moved"] != 0);
-            if let Some(moved) = moved {
-                let name = service["Service"].as_str().unwrap_or_default();
-                return Err(format!("{} % of the lookups of {name} have moved", moved["Moved"]));
+        for service in &report.services {
+            let moved = service.callers_in(dc.as_str()).map_or(0, |caller| caller.answers.moved);
+            if moved > 0 {
+                return Err(format!("{moved} % of the lookups of {} have moved", service.service));
             }
         }
         Ok(self.start.elapsed())
@@ -233,6 +231,7 @@ impl DrillRunner<'_> {
     }
 }
 
-fn json(answer: Result<HttpAnswer, HttpError>) -> Result<Value, String> {
-    Ok(answer.map_err(|error| error.to_string())?.ok()?.json().unwrap_or_default())
+fn json<T: DeserializeOwned>(answer: Result<HttpAnswer, HttpError>) -> Result<T, String> {
+    let answer = answer.map_err(|error| error.to_string())?.ok()?;
+    answer.json().ok_or_else(|| format!("unexpected response: {}", answer.text()))
 }

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
+use answers::mesh::{Traffic, UpstreamTraffic, UsageReport};
 use serde_json::{Value, json};
 use tokio::{task::JoinSet, time::Instant};
 use topology::Datacenter;
@@ -46,7 +47,9 @@ pub(super) fn start(
 ) {
     let Some(services) = &targets.called_by_dns else { return };
     let mut spawn = |dc: &Datacenter, number, route| {
-        let (context, http, dc) = (context.clone(), HttpClient::new(), dc.clone());
+        let context = context.clone();
+        let http = HttpClient::new();
+        let dc = dc.clone();
         clients.spawn(Caller { context, http, dc, number, route }.run());
     };
     let mut numbers: BTreeMap<_, usize> = BTreeMap::new();
@@ -74,7 +77,9 @@ pub(super) fn start(
 impl Caller {
     async fn run(mut self) -> DrillHistory {
         let mut tick = ticker(REQUEST_INTERVAL);
-        let (mut requests, mut reported, mut reported_at) = (Vec::new(), 0, Instant::now());
+        let mut requests = Vec::new();
+        let mut reported = 0;
+        let mut reported_at = Instant::now();
         while self.context.next_tick(&mut tick).await {
             requests.push(self.call().await);
             if reported_at.elapsed() >= REPORT_INTERVAL {
@@ -114,11 +119,18 @@ impl Caller {
             let (all, failed) = counts.entry(dc).or_default();
             (*all, *failed) = (*all + 1, *failed + u64::from(request.has_failed));
         }
-        let upstreams = counts.into_iter().map(|(dc, (all, failed))| {
-            json!({ "Service": &**service, "Datacenter": dc, "Requests": all, "Errors": failed })
+        let upstreams = counts.into_iter().map(|(dc, (all, failed))| UpstreamTraffic {
+            service: service.to_string(),
+            datacenter: dc.to_string(),
+            traffic: Traffic { requests: Some(all), errors: Some(failed), ..Traffic::default() },
         });
         let caller = format!("drill-caller-{}", self.number);
-        let report = json!({ "Proxy": format!("{caller}-{service}"), "Service": caller, "Upstreams": Vec::from_iter(upstreams) });
+        let report = json!(UsageReport {
+            proxy: format!("{caller}-{service}"),
+            service: caller,
+            inbound: None,
+            upstreams: Some(upstreams.collect()),
+        });
         // Like a proxy, the caller does not repeat a lost report.
         let _lost = self
             .http

@@ -1,0 +1,247 @@
+//! `/v1/federation/status`: the state of all datacenters as seen by one server.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Status"))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct FederationStatus {
+    /// The datacenter of the server that answered.
+    pub datacenter: String,
+    /// The server that answered.
+    pub server: String,
+    // Servers of early versions do not send it.
+    #[cfg_attr(test, schemars(with = "PrimaryDatacenter"))]
+    pub primary: Option<PrimaryDatacenter>,
+    /// The local datacenter first, the others by name.
+    pub datacenters: Vec<DatacenterStatus>,
+    /// How each datacenter sees the others.
+    pub matrix: Vec<MatrixRow>,
+    pub removed: Vec<RemovedDatacenter>,
+    /// Servers whose datacenter name belongs to another cluster.
+    pub refused: Vec<RefusedServer>,
+    /// Datacenters with a drain that has not ended.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub in_drain: Vec<String>,
+}
+
+/// The primary datacenter, as the answering datacenter knows it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Primary"))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct PrimaryDatacenter {
+    pub datacenter: String,
+    /// Increases with each promotion; 0 if the primary is the configured one.
+    pub epoch: u64,
+    /// Records whose latest change only the answering datacenter had.
+    pub restored: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Datacenter"))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct DatacenterStatus {
+    pub name: String,
+    /// Whether this is the local datacenter, which is either healthy or leaderless.
+    pub own: bool,
+    /// healthy, unseen, partial, lossy, slow, lagging, leaderless, one-way, rejecting, lost or left.
+    pub health: String,
+    /// Time since the health changed. Absent for the local datacenter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_seconds: Option<f64>,
+    /// The current observations, and which servers made them.
+    pub evidence: String,
+    /// Median round-trip time to the servers of the datacenter.
+    #[serde(rename = "RTTMillis")]
+    pub rtt: Option<f64>,
+    /// The server that reports to be the leader.
+    pub leader: Option<String>,
+    /// Age of the answering server's mirror of the datacenter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirror_age_seconds: Option<f64>,
+    pub servers: Vec<ServerStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requests: Option<Routes>,
+    /// Absent unless the voters of the datacenter have sites.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sites: Option<Vec<SiteStatus>>,
+    /// How the voters violate the rule for sites.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site_problem: Option<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Site"))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct SiteStatus {
+    /// Null for the voters without a site.
+    pub name: Option<String>,
+    pub voters: usize,
+    pub available: usize,
+    pub leader: bool,
+    /// Whether the available voters of the other sites are a majority.
+    pub can_be_lost: bool,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Server"))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ServerStatus {
+    pub name: String,
+    pub address: String,
+    /// According to gossip: alive, failed, leaving or left.
+    pub status: String,
+    /// up if a server of the answering datacenter receives its heartbeats, down, or unknown if it is too early to tell.
+    pub path: String,
+    #[serde(rename = "RTTMillis")]
+    pub rtt: Option<f64>,
+    /// Recently lost heartbeats.
+    pub loss_percent: Option<f64>,
+    /// Whether the server reports to be the leader.
+    pub leader: bool,
+    /// The Raft term that the server reports.
+    pub term: Option<u64>,
+    /// The applied index that the server reports.
+    pub applied: Option<u64>,
+    /// The requests in progress that the server reports.
+    pub load: Option<u32>,
+    /// The servers that monitor this server.
+    pub watched_by: Vec<Observer>,
+}
+
+/// A server that monitors another server.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Observer {
+    pub server: String,
+    pub path: String,
+    pub for_seconds: f64,
+    /// Why the path is down.
+    pub reason: String,
+}
+
+/// The routes on which the answering server sends requests to a datacenter.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Routes {
+    pub direct: Route,
+    pub detours: Route,
+    /// Requests that the server relays for other datacenters.
+    pub relays: Route,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Route {
+    /// Circuit breaker of the answering server: closed or open.
+    pub breaker: String,
+    /// Requests in progress.
+    pub under_way: usize,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct MatrixRow {
+    pub from: String,
+    /// The server that reported the row.
+    pub told_by: String,
+    pub told_seconds_ago: f64,
+    /// False if the datacenter of the row is unreachable.
+    pub current: bool,
+    pub to: Vec<MatrixCell>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct MatrixCell {
+    pub datacenter: String,
+    pub health: String,
+    #[serde(rename = "RTTMillis")]
+    pub rtt: Option<f64>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Removed"))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct RemovedDatacenter {
+    pub name: String,
+    /// Milliseconds since 1970.
+    pub time_ms: u64,
+    /// The server where the datacenter was removed.
+    pub by: String,
+}
+
+/// A server that is rejected because another cluster uses the same datacenter name.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Refused"))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct RefusedServer {
+    pub name: String,
+    pub address: String,
+    pub cluster: String,
+    pub reason: String,
+    /// Milliseconds since 1970.
+    pub time_ms: u64,
+}
+
+impl FederationStatus {
+    pub fn position(&self, dc: &str) -> Option<usize> {
+        self.datacenters.iter().position(|it| it.name == dc)
+    }
+
+    /// Returns the effective health of a datacenter. A datacenter that is not listed has left.
+    pub fn health(&self, dc: &str) -> &str {
+        self.position(dc).map_or("left", |at| self.datacenters[at].effective_health())
+    }
+
+    pub fn has_local_leader(&self) -> bool {
+        self.health(&self.datacenter) != "leaderless"
+    }
+
+    /// Returns what the other datacenters that can be asked now report about a datacenter.
+    pub fn reports_of_others<'a>(
+        &'a self,
+        about: &'a str,
+    ) -> impl Iterator<Item = (&'a str, &'a MatrixCell)> {
+        let others = self.matrix.iter().filter(|row| row.current && row.from != self.datacenter);
+        others.filter_map(move |row| Some((&*row.from, row.cell(about)?)))
+    }
+}
+
+impl DatacenterStatus {
+    /// Returns the health, but `partial` for a local datacenter with failed servers: servers only report that
+    /// state for remote datacenters.
+    pub fn effective_health(&self) -> &str {
+        let has_failed_servers = self.failed_servers().next().is_some();
+        match &*self.health {
+            "healthy" if self.own && has_failed_servers => "partial",
+            health => health,
+        }
+    }
+
+    pub fn failed_servers(&self) -> impl Iterator<Item = &ServerStatus> {
+        self.present_servers().filter(|server| server.path == "down")
+    }
+
+    /// Returns how many of the present servers can be reached, and how many there are.
+    pub fn servers_up(&self) -> (usize, usize) {
+        let up = self.present_servers().filter(|server| server.path == "up");
+        (up.count(), self.present_servers().count())
+    }
+
+    /// Returns the servers that have not left, and are not leaving.
+    pub fn present_servers(&self) -> impl Iterator<Item = &ServerStatus> {
+        self.servers.iter().filter(|server| !matches!(&*server.status, "left" | "leaving"))
+    }
+}
+
+impl MatrixRow {
+    pub fn cell(&self, datacenter: &str) -> Option<&MatrixCell> {
+        self.to.iter().find(|cell| cell.datacenter == datacenter)
+    }
+}

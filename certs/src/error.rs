@@ -197,15 +197,32 @@ pub enum CallError {
     ReplyTooLarge { len_max: usize },
 }
 
+/// Whether the peer may have acted on a call that has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum CallEffect {
+    /// The peer has certainly not acted, so the request can be sent again to any server.
+    #[default]
+    None,
+    /// The request was sent, but no usable response arrived. A write may have been applied.
+    Unknown,
+}
+
 impl CallError {
-    /// Tells whether the peer certainly did not act on the request, so that it can be sent again to
-    /// any server.
-    pub fn is_safe_to_retry(&self) -> bool {
+    pub fn effect(&self) -> CallEffect {
         match self {
-            CallError::Dial(_) | CallError::Rejected { .. } | CallError::TooLarge { .. } => true,
-            CallError::Deadline { sent } | CallError::ConnectionLost { sent, .. } => !sent,
-            CallError::ReplyTooLarge { .. } => false,
+            CallError::Dial(_)
+            | CallError::Rejected { .. }
+            | CallError::TooLarge { .. }
+            | CallError::Deadline { sent: false }
+            | CallError::ConnectionLost { sent: false, .. } => CallEffect::None,
+            CallError::Deadline { sent: true }
+            | CallError::ConnectionLost { sent: true, .. }
+            | CallError::ReplyTooLarge { .. } => CallEffect::Unknown,
         }
+    }
+
+    pub fn is_safe_to_retry(&self) -> bool {
+        self.effect() == CallEffect::None
     }
 }
 

@@ -51,7 +51,7 @@ use raft::{LeadershipStatus, RaftLeader, coordinates::CoordinateWriter};
 use tokio::time::{Instant, timeout_at};
 use topology::{Datacenter, NodeRole, Primary};
 use tracing::{Instrument, debug};
-use wan_federation::{Federation, ForwardError, RemoteEffect};
+use wan_federation::{Federation, ForwardError};
 
 use self::{
     handlers::AnswerRole,
@@ -370,10 +370,7 @@ impl Dispatcher {
             Err(ForwardError::Deadline { .. }) => Err(RetryReason::Failed(deadline_error(request))),
             Err(error) => {
                 debug!(%error, "could not reach the leader through another datacenter");
-                Err(match error.effect() {
-                    RemoteEffect::None => RetryReason::LeaderChanged,
-                    RemoteEffect::Unknown => RetryReason::OutcomeUnknown,
-                })
+                Err(error.effect().into())
             }
         }
     }

@@ -34,7 +34,7 @@ use std::{borrow::Cow, sync::Arc};
 use api::{
     acl::{Authorizer, Resource},
     catalog::CatalogLookup,
-    rpc::{Answer, AnswerMeta, AnswerOutcome, Operation, RpcError},
+    rpc::{Answer, AnswerMeta, AnswerOutcome, Operation, RecordRead, RpcError},
 };
 use state::{
     ApplyResult,
@@ -164,7 +164,10 @@ impl QueryEngine {
         authorizer: &Arc<Authorizer>,
     ) -> Result<ResponseHead, RpcError> {
         let state = view.load();
-        let is_tree = matches!(operation, Operation::KvList { .. } | Operation::KvKeys { .. });
+        let is_tree = matches!(
+            operation,
+            Operation::Read(RecordRead::KvList { .. }) | Operation::Read(RecordRead::KvKeys { .. })
+        );
         let checks_keys = is_tree && authorizer.view(&[Resource::Key]) != 0;
         if !checks_keys || !reads::is_large(&state, operation, false) {
             return Ok(head(&state, operation, authorizer));
@@ -253,7 +256,8 @@ impl QueryEngine {
                 let outcome = txn::read(state.kv(), state.catalog(), ops);
                 return Ok(self.read_txn_answer(&outcome, authorizer));
             }
-            operation => reads::body(state, &self.home, operation, authorizer, &visibility)?,
+            Operation::Read(read) => reads::body(state, &self.home, read, authorizer, &visibility)?,
+            _ => return Err(RpcError::Bad("not a read of stored records".to_owned())),
         };
         let ResponseHead { index, outcome } = head(state, operation, authorizer);
         let body = body.unwrap_or_default();
@@ -266,7 +270,9 @@ impl QueryEngine {
             None => index,
         };
         let lock_fence = match operation {
-            Operation::KvGet { key, .. } => kv.get(key).and_then(|entry| entry.fence()),
+            Operation::Read(RecordRead::KvGet { key, .. }) => {
+                kv.get(key).and_then(|entry| entry.fence())
+            }
             _ => None,
         };
         let filtered = visibility.is_filtered();
@@ -439,7 +445,8 @@ fn answer_key(
     authorizer: &Authorizer,
 ) -> Option<AnswerKey> {
     let version = match operation {
-        Operation::KvList { prefix } | Operation::KvKeys { prefix, .. } => {
+        Operation::Read(RecordRead::KvList { prefix })
+        | Operation::Read(RecordRead::KvKeys { prefix, .. }) => {
             StateVersion { lineage: state.lineage(), index: state.kv().index_below(prefix) }
         }
         Operation::Lookup(lookup) => version_of(state, lookup).1,

@@ -31,7 +31,7 @@ use std::{
 use api::{
     acl::Secret,
     catalog::{CatalogLookup, Text},
-    rpc::{Answer, Operation, mesh::MeshRead},
+    rpc::{Answer, Operation, RecordRead, mesh::MeshRead},
 };
 use arc_swap::ArcSwap;
 use imbl::OrdMap;
@@ -93,12 +93,12 @@ impl CachedRead {
     pub fn operation(&self) -> Operation {
         match self {
             Self::Catalog(lookup) => Operation::Lookup(lookup.clone()),
-            Self::Mesh(read) => Operation::MeshRead(read.clone()),
-            Self::Config { kind, name } => Operation::ConfigRead {
+            Self::Mesh(read) => Operation::Read(RecordRead::MeshRead(read.clone())),
+            Self::Config { kind, name } => Operation::Read(RecordRead::ConfigRead {
                 kind: Some(kind.clone()),
                 name: name.clone(),
                 replicate: false,
-            },
+            }),
         }
     }
 }

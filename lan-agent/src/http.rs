@@ -14,7 +14,7 @@
 pub mod in_process;
 pub mod listen;
 pub mod network;
-pub mod pages;
+mod pages;
 pub mod rules;
 
 mod access;
@@ -32,7 +32,7 @@ mod error;
 mod event;
 mod federation;
 mod go_json;
-mod host;
+mod host_info;
 mod intentions;
 mod internal_ui;
 mod json;
@@ -76,11 +76,11 @@ use std::{
 };
 
 use axum::http::{HeaderName, HeaderValue};
+use host::web_pages::WebPages;
 use topology::Datacenter;
 
 use self::{
     listen::ListenConfig,
-    pages::WebPages,
     rules::{AccessRules, HttpLimits},
 };
 

@@ -16,7 +16,7 @@
 //! tokens/        the tokens of the agent itself, and what others permit
 //! servers/       requests to the servers: which one, over which link, and the fallback
 //! pool/          the LAN gossip pool, its keys and its events
-//! limits/, sockets/, blocking, metrics
+//! limits/, sockets/, metrics
 //! ```
 
 pub mod agent;
@@ -35,7 +35,5 @@ pub mod sockets;
 pub mod telemetry;
 pub mod tokens;
 pub mod watches;
-
-mod blocking;
 
 pub use agent::Agent;

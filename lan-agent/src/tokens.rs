@@ -12,16 +12,12 @@
 pub mod cache;
 pub(crate) mod recency;
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{io, path::Path, sync::Arc};
 
 use api::{acl::Secret, token_name::TokenName};
 use arc_swap::ArcSwap;
 use aws_lc_rs::constant_time;
-use host::files;
+use host::files::saved_file::SavedFile;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -104,7 +100,7 @@ struct TokensInner {
     current: ArcSwap<TokenValues>,
     sources: Mutex<TokenSources>,
     /// Where tokens from the API are saved; `None` if they are not.
-    file: Option<PathBuf>,
+    file: SavedFile,
     /// Notified after each change.
     changes: watch::Sender<()>,
 }
@@ -118,8 +114,9 @@ struct TokenSources {
 impl AgentTokens {
     /// Combines the configured tokens with those that were saved in `data_dir`. `None` saves none.
     pub fn new(configured: TokenValues, data_dir: Option<&Path>) -> Self {
-        let file = data_dir.map(|dir| dir.join(TOKENS_FILE));
-        let from_api = file.as_deref().map(read).unwrap_or_default();
+        let path = data_dir.map(|dir| dir.join(TOKENS_FILE));
+        let file = SavedFile::new(path, "the tokens that were set through the API", FILE_LEN_MAX);
+        let from_api = file.load();
         let sources = TokenSources { configured, from_api };
         sources.warn_about_conflicts();
         let current = ArcSwap::from_pointee(sources.combined());
@@ -157,8 +154,7 @@ impl AgentTokens {
             *sources.configured.get_mut(name) = token;
         }
         self.publish(&sources);
-        let Some(file) = &self.0.file else { return Ok(()) };
-        files::replace_json(file, &sources.from_api)
+        self.0.file.save_blocking(&sources.from_api)
     }
 
     /// Replaces the configured tokens.
@@ -206,15 +202,6 @@ impl TokenSources {
             }
         }
     }
-}
-
-/// Reads saved tokens. An unreadable file is logged and replaced with the next change.
-fn read(file: &Path) -> TokenValues {
-    files::read_json(file, FILE_LEN_MAX).unwrap_or_else(|error| {
-        let file = file.display();
-        warn!(%file, %error, "could not read saved tokens; set them again through the API");
-        TokenValues::default()
-    })
 }
 
 #[cfg(test)]

@@ -180,7 +180,7 @@ fn feed_initial(bytes: &[u8]) {
     for index in map.indexes() {
         map.set_addr(index, ([127, 0, 0, 1], 8302).into());
     }
-    let mut flows = Flows::new(map, FlowLimits::default(), Duration::ZERO);
+    let mut flows = Flows::new(map, FlowLimits::default());
     let client = GatewayClient { addr: ([127, 0, 0, 2], 8302).into(), local_ip: None };
     let (first, second) = bytes.split_at(bytes.len().min(1200));
     for datagram in [bytes, first, second] {

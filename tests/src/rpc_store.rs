@@ -9,7 +9,8 @@ use std::{
 };
 
 use api::rpc::{
-    Answer, AnswerMeta, AnswerOutcome, Blocking, Consistency, Operation, RpcError, RpcRequest,
+    Answer, AnswerMeta, AnswerOutcome, Blocking, Consistency, Operation, RecordRead, RecordWrite,
+    RpcError, RpcRequest,
 };
 use drills::drill::linearizable::RegisterValue;
 use lan_agent::servers::rpc_client::RpcClient;
@@ -80,7 +81,7 @@ pub(crate) fn request_failure(error: &RpcError) -> RequestFailure {
 
 impl KvStore for RpcStore {
     async fn read(&self, key: &str, options: ReadOptions) -> Result<ReadResult, RequestFailure> {
-        let operation = Operation::KvGet { key: key.to_owned(), raw: false };
+        let operation = Operation::Read(RecordRead::KvGet { key: key.to_owned(), raw: false });
         let blocking = options.blocking.map(|(index, wait)| Blocking { index, wait });
         let answer = self.call(operation, options.consistency, blocking).await;
         let answer = answer.map_err(|error| request_failure(&error))?;
@@ -99,11 +100,17 @@ impl KvStore for RpcStore {
         cas: Option<u64>,
     ) -> Result<bool, RequestFailure> {
         let value = value.to_string().into();
-        self.write(Operation::KvPut { key: key.to_owned(), value, flags: 0, cas }).await
+        self.write(Operation::Write(RecordWrite::KvPut {
+            key: key.to_owned(),
+            value,
+            flags: 0,
+            cas,
+        }))
+        .await
     }
 
     async fn delete(&self, key: &str) -> Result<bool, RequestFailure> {
-        self.write(Operation::KvDelete { key: key.to_owned(), cas: None }).await
+        self.write(Operation::Write(RecordWrite::KvDelete { key: key.to_owned(), cas: None })).await
     }
 
     fn now(&self) -> Duration {

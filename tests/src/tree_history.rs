@@ -16,7 +16,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::rpc::{Answer, AnswerOutcome, Blocking, Consistency, KvOp, KvVerb, Operation, TxnOp};
+use api::rpc::{
+    Answer, AnswerOutcome, Blocking, Consistency, KvOp, KvVerb, Operation, RecordRead, TxnOp,
+};
 use drills::drill::linearizable::{CallHistory, RegisterOp, RegisterOutcome};
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
@@ -96,7 +98,7 @@ impl TreeRecord {
             let changes: Vec<_> =
                 (0..rng.random_range(0..4)).map(|_| random_change(&mut rng)).collect();
             let read = if rng.random() {
-                Operation::KvList { prefix: TREE.to_owned() }
+                Operation::Read(RecordRead::KvList { prefix: TREE.to_owned() })
             } else {
                 Operation::Txn { ops: vec![operation(KvVerb::GetTree, TREE, 0, 0)] }
             };
@@ -111,7 +113,8 @@ impl TreeRecord {
         let consistency = modes[rng.random_range(0..modes.len())];
         let mut blocking = None;
         loop {
-            let (begin, list) = (store.now(), Operation::KvList { prefix: ITEMS.to_owned() });
+            let (begin, list) =
+                (store.now(), Operation::Read(RecordRead::KvList { prefix: ITEMS.to_owned() }));
             if let Ok(answer) = store.call(list, consistency, blocking).await {
                 let index = answer.meta.index;
                 let items = entries(&answer).into_iter().map(|(key, it)| (key, version(&it)));
@@ -126,7 +129,7 @@ impl TreeRecord {
 
     /// Repeats a transaction until it succeeds and its version has been read.
     pub async fn change(&self, client: usize, store: &RpcStore, change: ItemChange) {
-        let list = || Operation::KvList { prefix: TREE.to_owned() };
+        let list = || Operation::Read(RecordRead::KvList { prefix: TREE.to_owned() });
         while !self.read_and_change(client, store, list(), &[change]).await {
             sleep(PAUSE_MAX).await;
         }

@@ -2,19 +2,10 @@
 
 use std::time::Duration;
 
+use certs::error::CallEffect;
 use topology::Datacenter;
 
 use crate::protocol::envelope::EnvelopeError;
-
-/// Whether a failed request may have been executed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum RemoteEffect {
-    /// It was not.
-    #[default]
-    None,
-    /// It was sent, but no response arrived.
-    Unknown,
-}
 
 /// Why a request to another datacenter failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -37,7 +28,7 @@ pub enum ForwardError {
         dc: Datacenter,
         /// The attempts and why they failed.
         evidence: String,
-        effect: RemoteEffect,
+        effect: CallEffect,
     },
     /// The limit for requests in progress is reached. Nothing was sent.
     #[error("{under_way} requests to datacenter {dc} are already in progress")]
@@ -48,7 +39,7 @@ pub enum ForwardError {
         dc: Datacenter,
         /// The server, and how long it took.
         evidence: String,
-        effect: RemoteEffect,
+        effect: CallEffect,
     },
     /// A server of the datacenter rejected the request without executing it.
     #[error("{server} rejected the request: {message}")]
@@ -65,7 +56,7 @@ pub enum ForwardError {
 
 impl ForwardError {
     /// Returns whether the request may have been executed.
-    pub fn effect(&self) -> RemoteEffect {
+    pub fn effect(&self) -> CallEffect {
         match self {
             ForwardError::Unreachable { effect, .. } | ForwardError::Deadline { effect, .. } => {
                 *effect
@@ -74,7 +65,7 @@ impl ForwardError {
             | ForwardError::Lost { .. }
             | ForwardError::Busy { .. }
             | ForwardError::Refused { .. }
-            | ForwardError::Envelope(_) => RemoteEffect::None,
+            | ForwardError::Envelope(_) => CallEffect::None,
         }
     }
 

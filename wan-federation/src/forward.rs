@@ -27,6 +27,7 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use certs::error::CallEffect;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use topology::Datacenter;
@@ -37,7 +38,7 @@ use self::{
     request::{ForwardAttempt, ServerSelection},
 };
 use crate::{
-    error::{ForwardError, RemoteEffect},
+    error::ForwardError,
     health::{DatacenterHealth, Degradation, HealthVerdict},
     protocol::envelope::Envelope,
     routing::{
@@ -137,7 +138,7 @@ impl Forwarder {
             }
         }
         let lost = remote.filter(|remote| !remote.verdict.health.accepts_requests());
-        Err(match lost.filter(|_| attempt.log.effect == RemoteEffect::None) {
+        Err(match lost.filter(|_| attempt.log.effect == CallEffect::None) {
             Some(remote) => self.lost_error(&envelope.dc, remote, &attempt.log),
             None => attempt.into_error(),
         })

@@ -39,7 +39,7 @@ pub use crate::health::report::FederationReport;
 pub use crate::protocol::envelope::{Envelope, EnvelopeConsistency};
 pub use crate::protocol::heartbeat::Heartbeat;
 pub use crate::routing::detour::Detours;
-pub use error::{ForwardError, RemoteEffect, WanPoolError};
+pub use error::{ForwardError, WanPoolError};
 pub use federation::{Federation, FederationConfig, Randomness, Runner};
 pub use forward::Forwarded;
 pub use health::{DatacenterHealth, Degradation, HealthVerdict};

@@ -6,9 +6,9 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, ensure};
+use api::watch::{WatchProgress, WatchTarget, definition::read_view};
 use host::programs;
 use hyper::StatusCode;
-use lan_agent::watches::{WatchProgress, WatchTarget, definition::read_view};
 use serde_json::{Map, Value};
 use topology::boolean;
 

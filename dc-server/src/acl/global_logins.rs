@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use api::{
     acl_record::{AclDefinition, TOKEN},
-    rpc::{Operation, RpcError, RpcRequest},
+    rpc::{Operation, RecordWrite, RpcError, RpcRequest},
 };
 use bytes::Bytes;
 use state::{
@@ -84,7 +84,8 @@ impl GlobalLogins<'_> {
 
     async fn send(self, changes: &RecordChanges) -> Result<(), RetryReason> {
         let (from, changes) = (self.context.home.clone(), changes.encode().into());
-        let operation = Operation::AclRecover { from, changes, for_logins: true };
+        let operation =
+            Operation::Write(RecordWrite::AclRecover { from, changes, for_logins: true });
         // With an ID of its own: a repeated login prepares another token.
         let request = self.context.internal_request(operation);
         let primary = self.context.primary.current().dc;

@@ -7,18 +7,15 @@
 //!
 //! In the LAN pool, the tag tells which servers belong to a cluster ([`label`]).
 
-use std::{io, path::Path, path::PathBuf, sync::Arc};
+use std::{io, path::Path};
 
-use host::files;
+use host::files::saved_file::SavedFile;
 use raft::Raft;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use time::OffsetDateTime;
-use tokio::{
-    task::spawn_blocking,
-    time::{Duration, sleep},
-};
+use tokio::time::{Duration, sleep};
 use topology::member::CLUSTER_TAG;
-use tracing::{info, warn};
+use tracing::info;
 use uuid::{Builder, Uuid};
 use wan_federation::Federation;
 
@@ -37,8 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub struct ClusterId {
-    /// `None`: the ID is not saved.
-    file: Option<Arc<Path>>,
+    file: SavedFile,
     /// ID that the WAN pool knows.
     announced: Option<Uuid>,
 }
@@ -46,15 +42,11 @@ pub struct ClusterId {
 impl ClusterId {
     /// Reads the saved ID from the data directory, if there is one.
     pub fn open(dir: Option<&Path>) -> (Self, Option<Uuid>) {
-        let file = dir.map(|dir| dir.join(FILE_NAME));
-        let saved = file.as_deref().and_then(|file| {
-            read(file).unwrap_or_else(|error| {
-                let file = file.display();
-                warn!(%file, %error, "could not read the saved cluster ID, ignoring it");
-                None
-            })
+        let file = SavedFile::new(dir.map(|dir| dir.join(FILE_NAME)), "the cluster ID", LEN_MAX);
+        let saved = file.load_with(|text| {
+            Uuid::parse_str(String::from_utf8_lossy(&text).trim()).map_err(io::Error::other)
         });
-        (Self { file: file.map(PathBuf::into), announced: saved }, saved)
+        (Self { file, announced: saved }, saved)
     }
 
     /// Saves and announces the cluster ID whenever the replicated state changes it.
@@ -63,9 +55,8 @@ impl ClusterId {
             let replicated = raft.view().load().cluster();
             if let Some(cluster) = replicated.filter(|_| replicated != self.announced) {
                 info!(%cluster, "joined cluster");
-                if let Err(error) = self.save(cluster).await {
-                    warn!(%error, "could not save the cluster ID");
-                }
+                // A failure is logged. After a restart, the replicated state provides the ID again.
+                let _ = self.save(cluster).await;
                 let mut profile = federation.me().clone();
                 profile.tags.insert(CLUSTER_TAG.to_owned(), cluster.to_string());
                 if federation.update(profile).await.is_err() {
@@ -78,8 +69,7 @@ impl ClusterId {
     }
 
     async fn save(&self, cluster: Uuid) -> io::Result<()> {
-        let Some(file) = self.file.clone() else { return Ok(()) };
-        spawn_blocking(move || files::replace(&file, format!("{cluster}\n").as_bytes())).await?
+        self.file.save_bytes(Some(format!("{cluster}\n").into())).await
     }
 }
 
@@ -101,12 +91,6 @@ pub fn label(raft: &Raft) -> Option<String> {
     // Without a leader, the state of a restarted server may not contain the ID yet.
     let unknown = || (!raft.servers().is_empty()).then(|| UNKNOWN_ID.to_owned());
     cluster.map(|cluster| cluster.to_string()).or_else(unknown)
-}
-
-fn read(file: &Path) -> io::Result<Option<Uuid>> {
-    let text = files::read(file, LEN_MAX)?;
-    let text = text.map(|text| String::from_utf8_lossy(&text).trim().to_owned());
-    text.map(|text| Uuid::parse_str(&text).map_err(io::Error::other)).transpose()
 }
 
 #[cfg(test)]

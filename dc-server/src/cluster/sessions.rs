@@ -13,7 +13,8 @@ use api::{
     acl::{Access, Authorizer, Permission, Resource},
     catalog::Text,
     rpc::{
-        Answer, AnswerMeta, AnswerOutcome, Operation, RequestId, RpcError, session::SessionSelect,
+        Answer, AnswerMeta, AnswerOutcome, Operation, RecordRead, RequestId, RpcError,
+        session::SessionSelect,
     },
 };
 use raft::ReadConsistency;
@@ -64,7 +65,7 @@ impl Sessions {
         if !self.renewal.renew(id) {
             return Ok(absent);
         }
-        let read = Operation::SessionRead(SessionSelect::Id(id.clone()));
+        let read = Operation::Read(RecordRead::SessionRead(SessionSelect::Id(id.clone())));
         let answer = self.context.queries.answer(&state, &read, self.context.acl.unrestricted())?;
         // Otherwise, another leader may have counted the TTL from an earlier time.
         raft.confirm_leadership(ReadConsistency::Lease).await?;

@@ -11,7 +11,7 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use api::{
     acl::{ANONYMOUS_HINT, Access, AclSettings, Authorizer, Permission, Resource, Secret},
-    rpc::{Answer, AnswerOutcome, Operation, Requirement, RpcError, RpcRequest},
+    rpc::{Answer, AnswerOutcome, Operation, RecordRead, Requirement, RpcError, RpcRequest},
 };
 use state::primary::ReplicatedRecords;
 use tokio::time::sleep;
@@ -86,7 +86,8 @@ impl Context {
         if let Requirement::Permission(permission) = requirement {
             authorizer.require(&permission)?;
         }
-        if let Operation::KvList { prefix } | Operation::KvKeys { prefix, .. } = &request.operation
+        if let Operation::Read(RecordRead::KvList { prefix })
+        | Operation::Read(RecordRead::KvKeys { prefix, .. }) = &request.operation
         {
             check_key_list(&authorizer, engine.settings(), prefix)?;
         }

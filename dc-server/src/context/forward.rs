@@ -10,7 +10,7 @@ use api::{
     },
 };
 use certs::{
-    error::CallError,
+    error::{CallEffect, CallError},
     link::{LinkRequest, LinkTarget},
 };
 use futures::future::join_all;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use topology::{Datacenter, MemberProfile, NodeName, NodeRole};
 use tracing::debug;
 use wan_federation::{
-    Envelope, Federation, ForwardError, Forwarded, RemoteEffect,
+    Envelope, Federation, ForwardError, Forwarded,
     protocol::{REFUSED_LEADERLESS, REFUSED_OUTCOME_UNKNOWN},
 };
 
@@ -68,11 +68,7 @@ impl Context {
             // A retry is safe because of the request ID.
             Err(error) => {
                 debug!(%error, leader = %leader.name, "the leader did not respond");
-                Err(if error.is_safe_to_retry() {
-                    RetryReason::LeaderChanged
-                } else {
-                    RetryReason::OutcomeUnknown
-                })
+                Err(error.effect().into())
             }
         }
     }
@@ -208,7 +204,7 @@ fn is_transient(error: &ForwardError) -> bool {
 }
 
 fn may_have_applied(error: &ForwardError) -> bool {
-    error.effect() == RemoteEffect::Unknown
+    error.effect() == CallEffect::Unknown
         || matches!(error, ForwardError::Refused { code: REFUSED_OUTCOME_UNKNOWN, .. })
 }
 
@@ -257,7 +253,7 @@ pub(crate) fn decode_answer(forwarded: Forwarded) -> Result<Answer, RpcError> {
 fn forward_error(request: &RpcRequest, error: ForwardError, federation: &Federation) -> RpcError {
     let reason = error.to_string();
     match error {
-        ForwardError::Unreachable { effect: RemoteEffect::Unknown, .. }
+        ForwardError::Unreachable { effect: CallEffect::Unknown, .. }
             if !request.operation.is_read_only() =>
         {
             RpcError::Failed(format!("{reason}; the write may have been applied"))

@@ -11,6 +11,7 @@ use api::{
     ordered_watch::OrderedReceiver,
     rpc::{Operation, RpcError, RpcRequest, operation::RaftChange},
 };
+use certs::error::CallEffect;
 use lan_agent::servers::server_status::ServerStatus;
 use raft::{LeadershipStatus, RaftError, RaftLeader, coordinates::CoordinateUpdateError};
 use tokio::time::timeout;
@@ -45,6 +46,16 @@ impl RetryReason {
     }
 }
 
+impl From<CallEffect> for RetryReason {
+    /// For a call to the leader that has failed.
+    fn from(effect: CallEffect) -> Self {
+        match effect {
+            CallEffect::None => RetryReason::LeaderChanged,
+            CallEffect::Unknown => RetryReason::OutcomeUnknown,
+        }
+    }
+}
+
 impl From<RaftError> for RetryReason {
     fn from(error: RaftError) -> Self {
         match error {
@@ -70,13 +81,13 @@ impl From<CoordinateUpdateError> for RetryReason {
 /// Outcome of the attempts for one request.
 pub(crate) struct Attempts {
     reads: bool,
-    may_have_applied: bool,
+    effect: CallEffect,
 }
 
 impl Attempts {
     /// `reads`: the request changes nothing.
     pub(crate) fn new(reads: bool) -> Self {
-        Self { reads, may_have_applied: false }
+        Self { reads, effect: CallEffect::None }
     }
 
     /// Records the reason of a failed attempt. Returns the final error if there must be no retry.
@@ -84,7 +95,9 @@ impl Attempts {
         match reason {
             RetryReason::LeaderChanged => Ok(()),
             RetryReason::OutcomeUnknown => {
-                self.may_have_applied = !self.reads;
+                if !self.reads {
+                    self.effect = CallEffect::Unknown;
+                }
                 Ok(())
             }
             RetryReason::Failed(error) => Err(self.explain(error)),
@@ -95,7 +108,7 @@ impl Attempts {
     pub(crate) fn explain(&self, error: RpcError) -> RpcError {
         match error {
             RpcError::NoLeader => self.final_error(),
-            error if self.may_have_applied && error.had_no_effect() => {
+            error if self.effect == CallEffect::Unknown && error.had_no_effect() => {
                 RpcError::Failed(format!("{}; the retry failed: {error}", RpcError::OutcomeUnknown))
             }
             error => error,
@@ -104,7 +117,10 @@ impl Attempts {
 
     /// Returns the error for a request that is not retried any more.
     pub(crate) fn final_error(&self) -> RpcError {
-        if self.may_have_applied { RpcError::OutcomeUnknown } else { RpcError::NoLeader }
+        match self.effect {
+            CallEffect::None => RpcError::NoLeader,
+            CallEffect::Unknown => RpcError::OutcomeUnknown,
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::rpc::{Consistency, Operation, RpcRequest, SendFuture};
+use api::rpc::{Consistency, Operation, RecordRead, RpcRequest, SendFuture};
 use lan_agent::servers::rpc_client::ReadReceipt;
 use raft::ReadConsistency;
 use state::view::CurrentState;
@@ -31,7 +31,9 @@ impl Dispatcher {
         let state = raft.view().load();
         let authorizer = self.context.authorize(&request, home).ok()?;
         let is_plain = match &request.operation {
-            Operation::KvGet { .. } | Operation::KvList { .. } | Operation::KvKeys { .. } => true,
+            Operation::Read(RecordRead::KvGet { .. })
+            | Operation::Read(RecordRead::KvList { .. })
+            | Operation::Read(RecordRead::KvKeys { .. }) => true,
             // A drain counts each lookup.
             Operation::Lookup(lookup) => {
                 !self.failover.may_fail_over(&request, lookup, &authorizer)

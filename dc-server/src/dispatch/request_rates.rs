@@ -25,7 +25,7 @@ use lan_agent::servers::{
 };
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
-use topology::{NodeRole, series, series::Counter};
+use topology::{NodeRole, series, series::Counter, token_bucket::TokenBucket};
 use tracing::warn;
 
 use crate::config::agent::limits::{RateLimitMode, RequestRates};
@@ -66,6 +66,8 @@ struct RateLimit {
     mode: RateLimitMode,
     exceeded: Counter,
     bucket: Mutex<TokenBucket>,
+    /// The time from which the bucket counts.
+    configured_at: Instant,
     report: Mutex<ExceededReport>,
 }
 
@@ -90,16 +92,16 @@ impl RequestLimiter {
             NodeRole::Client => {
                 let burst = f64::from(rates.rpc_max_burst);
                 let limit = |rate| {
-                    let bucket = TokenBucket::new(rate, burst, now);
-                    RateLimit::new("limits.rpc_rate", RateLimitMode::Enforcing, bucket)
+                    let bucket = TokenBucket::new(rate, burst);
+                    RateLimit::new("limits.rpc_rate", RateLimitMode::Enforcing, bucket, now)
                 };
                 RateLimits { reads: rates.rpc_rate.map(limit), writes: None }
             }
             NodeRole::Server => {
                 let limit = |setting, rate: Option<f64>| {
                     let rate = rate.filter(|_| rates.mode != RateLimitMode::Disabled)?;
-                    let bucket = TokenBucket::new(rate, rate * BURST_SECONDS, now);
-                    Some(RateLimit::new(setting, rates.mode, bucket))
+                    let bucket = TokenBucket::new(rate, rate * BURST_SECONDS);
+                    Some(RateLimit::new(setting, rates.mode, bucket, now))
                 };
                 RateLimits {
                     reads: limit("limits.request_limits.read_rate", rates.read_rate),
@@ -124,7 +126,7 @@ impl RequestLimiter {
         match priority(request) {
             Priority::Internal => Ok(()),
             Priority::Essential | Priority::LockMonitor => {
-                let _ = limit.bucket.lock().take(now);
+                let _ = limit.take_token(now);
                 Ok(())
             }
             Priority::Normal => limit.admit(now),
@@ -133,14 +135,25 @@ impl RequestLimiter {
 }
 
 impl RateLimit {
-    fn new(setting: &'static str, mode: RateLimitMode, bucket: TokenBucket) -> Self {
+    fn new(setting: &'static str, mode: RateLimitMode, bucket: TokenBucket, now: Instant) -> Self {
         let limit = setting.rsplit('.').next().unwrap_or(setting);
         let exceeded = RateMetrics::resolve().exceeded.with([limit, mode.as_str()]);
-        Self { setting, mode, exceeded, bucket: Mutex::new(bucket), report: Mutex::default() }
+        Self {
+            setting,
+            mode,
+            exceeded,
+            bucket: Mutex::new(bucket),
+            configured_at: now,
+            report: Mutex::default(),
+        }
+    }
+
+    fn take_token(&self, now: Instant) -> Result<(), Duration> {
+        self.bucket.lock().take(now.saturating_duration_since(self.configured_at))
     }
 
     fn admit(&self, now: Instant) -> Result<(), RpcError> {
-        let Err(retry_after) = self.bucket.lock().take(now) else { return Ok(()) };
+        let Err(retry_after) = self.take_token(now) else { return Ok(()) };
         self.exceeded.increment(1);
         let setting = self.setting;
         let unreported = self.report.lock().count(now);
@@ -205,42 +218,12 @@ impl<C: RpcClient> RpcClient for LimitedRpcClient<C> {
     }
 }
 
-/// Holds up to `burst` tokens, and receives `rate` tokens per second.
-#[derive(Debug, Clone, Copy)]
-struct TokenBucket {
-    rate: f64,
-    burst: f64,
-    tokens: f64,
-    filled_at: Instant,
-}
-
-impl TokenBucket {
-    fn new(rate: f64, burst: f64, now: Instant) -> Self {
-        // With less than one token, all requests would be rejected.
-        let burst = burst.max(1.0);
-        Self { rate, burst, tokens: burst, filled_at: now }
-    }
-
-    /// Takes a token. If there is none, returns the time until there is one.
-    fn take(&mut self, now: Instant) -> Result<(), Duration> {
-        let passed = now.saturating_duration_since(self.filled_at).as_secs_f64();
-        self.tokens = (self.tokens + passed * self.rate).min(self.burst);
-        self.filled_at = self.filled_at.max(now);
-        if self.tokens < 1.0 {
-            let wait = Duration::try_from_secs_f64((1.0 - self.tokens) / self.rate);
-            return Err(wait.unwrap_or(Duration::MAX));
-        }
-        self.tokens -= 1.0;
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use api::{
         catalog::{AnswerFormat, CatalogLookup, LookupSubject, Selection},
         rpc::{
-            Blocking, Operation,
+            Blocking, Operation, RecordRead, RecordWrite,
             session::{KvLock, LockVerb},
         },
     };
@@ -254,11 +237,11 @@ mod tests {
     }
 
     fn read() -> RpcRequest {
-        request(Operation::KvGet { key: "k".into(), raw: false })
+        request(Operation::Read(RecordRead::KvGet { key: "k".into(), raw: false }))
     }
 
     fn write() -> RpcRequest {
-        request(Operation::KvDelete { key: "k".into(), cas: None })
+        request(Operation::Write(RecordWrite::KvDelete { key: "k".into(), cas: None }))
     }
 
     fn renewal() -> RpcRequest {
@@ -354,7 +337,13 @@ mod tests {
     fn locks_health_and_operators_have_priority() {
         let lock = |verb| {
             let (key, session) = ("k".to_owned(), "s".into());
-            request(Operation::KvLock(KvLock { verb, key, session, value: Bytes::new(), flags: 0 }))
+            request(Operation::Write(RecordWrite::KvLock(KvLock {
+                verb,
+                key,
+                session,
+                value: Bytes::new(),
+                flags: 0,
+            })))
         };
         let lookup = |subject| {
             let (selection, format) = (Selection::default(), AnswerFormat::Records);

@@ -151,7 +151,7 @@ impl RouteMetrics {
 
 #[cfg(test)]
 mod tests {
-    use api::rpc::{Consistency, FeedRequest};
+    use api::rpc::{Consistency, FeedRequest, RecordRead, RecordWrite};
     use bytes::Bytes;
     use uuid::Uuid;
 
@@ -160,7 +160,7 @@ mod tests {
     const CONTACT: Duration = Duration::from_millis(50);
 
     fn read(consistency: Consistency, dc: Option<&str>) -> RpcRequest {
-        request(Operation::KvGet { key: "k".into(), raw: false }, consistency, dc)
+        request(Operation::Read(RecordRead::KvGet { key: "k".into(), raw: false }), consistency, dc)
     }
 
     fn request(operation: Operation, consistency: Consistency, dc: Option<&str>) -> RpcRequest {
@@ -189,11 +189,11 @@ mod tests {
 
     #[test]
     fn writes_of_config_entries_are_forwarded_to_the_primary_once() {
-        let delete = Operation::ConfigDelete {
+        let delete = Operation::Write(RecordWrite::ConfigDelete {
             kind: "service-resolver".into(),
             name: "a".into(),
             cas: None,
-        };
+        });
         let [dc1, dc2] = ["dc1", "dc2"].map(|name| Datacenter::new(name).unwrap());
         let context = RouteContext {
             leader: LeaderStatus::ThisServer,
@@ -211,7 +211,8 @@ mod tests {
                 assert_eq!(decided(&dc1, origin), Route::AsLeader);
             }
         }
-        let read = Operation::ConfigRead { kind: None, name: None, replicate: false };
+        let read =
+            Operation::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: false });
         let request = request(read, Consistency::Default, None);
         assert_eq!(decide(&request, Origin::Agent, &dc2, None, context), Route::AsLeader);
     }
@@ -294,8 +295,12 @@ mod tests {
 
     #[test]
     fn stale_has_no_effect_on_writes() {
-        let operation =
-            Operation::KvPut { key: "k".into(), value: Bytes::new(), flags: 0, cas: None };
+        let operation = Operation::Write(RecordWrite::KvPut {
+            key: "k".into(),
+            value: Bytes::new(),
+            flags: 0,
+            cas: None,
+        });
         let request = request(operation, Consistency::Stale, None);
         assert_eq!(route(&request, Origin::Agent, LeaderStatus::OtherServer), Route::Leader);
     }

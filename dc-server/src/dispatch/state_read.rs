@@ -7,7 +7,7 @@ use api::{
     catalog::{CatalogLookup, LookupSubject},
     rpc::{
         Answer, AnswerMeta, Blocking, Consistency, FailoverExplain, FeedRequest, Operation,
-        RpcError, RpcRequest, TxnOp,
+        RecordRead, RpcError, RpcRequest, TxnOp,
     },
 };
 use raft::ReadConsistency;
@@ -54,7 +54,8 @@ impl Dispatcher {
             }
         };
         confirm_leadership().await?;
-        if matches!(&request.operation, Operation::MeshRead(read) if read.is_about_intentions()) {
+        if matches!(&request.operation, Operation::Read(RecordRead::MeshRead(read)) if read.is_about_intentions())
+        {
             self.context.require_intentions()?;
         }
         // Pinned, because it is passed on several times.

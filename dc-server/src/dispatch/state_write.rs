@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::{
     acl::Authorizer,
     discovery_chain::compile::check_entry,
-    rpc::{Answer, Operation, RpcError, RpcRequest},
+    rpc::{Answer, Operation, RecordWrite, RpcError, RpcRequest},
 };
 use raft::ReadConsistency;
 use state::{ApplyResult, WriteOp, txn::TxnOutcome};
@@ -21,7 +21,7 @@ impl Dispatcher {
         authorizer: &Authorizer,
     ) -> Result<Answer, RetryReason> {
         // Unknown sessions require no permission, so they must not be written to the log.
-        if let Operation::SessionDestroy { id } = &request.operation
+        if let Operation::Write(RecordWrite::SessionDestroy { id }) = &request.operation
             && !self.sessions.has_session(id).await?
         {
             return Ok(Answer::plain("true"));
@@ -79,7 +79,7 @@ impl Dispatcher {
         authorizer: &Authorizer,
     ) -> Result<WriteOp, RpcError> {
         let convert = |operation: &Operation| {
-            let op = WriteOp::from_question(operation)?;
+            let op = WriteOp::from_operation(operation)?;
             op.ok_or_else(|| RpcError::Bad("not a request for the state".to_owned()))
         };
         match &request.operation {
@@ -92,7 +92,8 @@ impl Dispatcher {
                 Ok(WriteOp::SessionCreate { id, definition })
             }
             // Their regular expressions are compiled.
-            operation @ (Operation::ConfigSet { .. } | Operation::QuerySet { .. }) => {
+            operation @ (Operation::Write(RecordWrite::ConfigSet { .. })
+            | Operation::Write(RecordWrite::QuerySet { .. })) => {
                 let operation = operation.clone();
                 Box::pin(self.context.queries.run_apart(authorizer, move || convert(&operation)))
                     .await

@@ -15,7 +15,7 @@ use std::{
 
 use api::{
     catalog::{CONSUL_SERVICE, LookupSubject, Text, fold},
-    rpc::{Answer, AnswerOutcome, Operation, TxnOp},
+    rpc::{Answer, AnswerOutcome, Operation, RecordRead, RecordWrite, TxnOp},
 };
 use drills::drill::workload::{KEY_PREFIX, TEST_SERVICE};
 use parking_lot::Mutex;
@@ -147,7 +147,7 @@ impl Usage {
         // Tokens without permission get empty lists. They must not change the readiness.
         let is_empty =
             answer.outcome != AnswerOutcome::Found || matches!(&*answer.body, b"[]" | b"\x90");
-        if is_empty && !matches!(operation, Operation::KvGet { .. }) {
+        if is_empty && !matches!(operation, Operation::Read(RecordRead::KvGet { .. })) {
             return;
         }
         for used in RemoteUse::of(dc, operation) {
@@ -185,11 +185,15 @@ impl Usage {
         let is_key =
             |it: &RemoteUse| it.dc == *dc && matches!(it.kind, UseKind::Key | UseKind::Lock);
         match operation {
-            Operation::KvDelete { key, .. } => self.forget(|it| is_key(it) && *it.name == **key),
-            Operation::KvDeleteTree { prefix } => {
+            Operation::Write(RecordWrite::KvDelete { key, .. }) => {
+                self.forget(|it| is_key(it) && *it.name == **key)
+            }
+            Operation::Write(RecordWrite::KvDeleteTree { prefix }) => {
                 self.forget(|it| is_key(it) && it.name.starts_with(&**prefix));
             }
-            Operation::SessionDestroy { id } => self.forget(|it| it.session == *id),
+            Operation::Write(RecordWrite::SessionDestroy { id }) => {
+                self.forget(|it| it.session == *id)
+            }
             _ => {}
         }
     }
@@ -339,13 +343,17 @@ impl RemoteUse {
                 LookupSubject::Query(run) => vec![used(UseKind::Query, &run.name, "")],
                 _ => Vec::new(),
             },
-            Operation::KvGet { key: name, .. } | Operation::KvPut { key: name, .. } => {
+            Operation::Read(RecordRead::KvGet { key: name, .. })
+            | Operation::Write(RecordWrite::KvPut { key: name, .. }) => {
                 vec![key(name)]
             }
-            Operation::KvList { prefix } | Operation::KvKeys { prefix, .. } => {
+            Operation::Read(RecordRead::KvList { prefix })
+            | Operation::Read(RecordRead::KvKeys { prefix, .. }) => {
                 vec![key(&format!("{prefix}*"))]
             }
-            Operation::KvLock(lock) => vec![used(UseKind::Lock, &lock.key, &lock.session)],
+            Operation::Write(RecordWrite::KvLock(lock)) => {
+                vec![used(UseKind::Lock, &lock.key, &lock.session)]
+            }
             Operation::SessionRenew { id } => vec![used(UseKind::Session, id, id)],
             Operation::Txn { ops } => Vec::from_iter(ops.iter().filter_map(|op| match op {
                 TxnOp::Kv(op) => Some(key(&op.key)),

@@ -3,18 +3,11 @@
 //! A server learns the members of the WAN pool from other servers. If all servers restart that knew a lost datacenter, it
 //! would vanish from the status, and its names would not fail over anymore.
 
-use std::{
-    collections::BTreeSet,
-    io,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
-use bytes::Bytes;
-use host::files;
-use tokio::{task::spawn_blocking, time::sleep};
+use host::{blocking, files::saved_file::SavedFile};
+use tokio::time::sleep;
 use topology::{Datacenter, PoolMember};
-use tracing::warn;
 use wan_federation::{DatacenterHealth, Degradation, Federation, WanPoolError};
 
 /// Relative to the data directory. It has the format in which servers exchange their members.
@@ -27,19 +20,16 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Restores the saved members, and keeps the file up to date.
 pub async fn run(dir: PathBuf, federation: Federation) {
+    let file = SavedFile::new(Some(dir.join(FILE)), "the members of lost datacenters", LEN_MAX);
     // An error means that the pool has stopped.
-    let _ = restore_and_save(&dir.join(FILE), &federation).await;
+    let _ = restore_and_save(&file, &federation).await;
 }
 
-async fn restore_and_save(file: &Path, federation: &Federation) -> Result<(), WanPoolError> {
+async fn restore_and_save(file: &SavedFile, federation: &Federation) -> Result<(), WanPoolError> {
     let mut changes = federation.changes();
-    let path = file.to_owned();
-    match on_disk(move || files::read(&path, LEN_MAX)).await {
-        Ok(Some(state)) => federation.import_members(state.into()).await?,
-        Ok(None) => {}
-        Err(error) => {
-            warn!(file = %file.display(), %error, "could not read the members of lost datacenters, ignoring them");
-        }
+    let reader = file.clone();
+    if let Ok(Some(state)) = blocking::spawn(move || reader.load_with(Ok)).await {
+        federation.import_members(state.into()).await?;
     }
     let mut saved = None;
     loop {
@@ -53,10 +43,8 @@ async fn restore_and_save(file: &Path, federation: &Federation) -> Result<(), Wa
             } else {
                 Some(federation.export_members(datacenters).await?)
             };
-            let path = file.to_owned();
-            if let Err(error) = on_disk(move || save(&path, state)).await {
-                warn!(file = %file.display(), %error, "could not save the members of lost datacenters");
-            }
+            // A failure is logged, and the next change of the lost members tries again.
+            let _ = file.save_bytes(state).await;
             saved = Some(lost);
         }
         changes.changed().await.map_err(|_| WanPoolError::Stopped)?;
@@ -72,17 +60,4 @@ pub(super) fn is_missing(federation: &Federation, dc: &Datacenter) -> bool {
 fn lost_members(federation: &Federation) -> Vec<PoolMember> {
     let is_lost = |dc: &Datacenter| *dc != federation.me().dc && is_missing(federation, dc);
     federation.members().iter().filter(|it| is_lost(&it.profile.dc)).cloned().collect()
-}
-
-fn save(file: &Path, state: Option<Bytes>) -> io::Result<()> {
-    match state {
-        Some(state) => files::replace(file, &state),
-        None => files::remove(file),
-    }
-}
-
-async fn on_disk<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    spawn_blocking(work).await?
 }

@@ -5,20 +5,14 @@
 //! servers report one. A file that can't be read is ignored: the other servers know the same
 //! removals and send them again.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{io, path::Path, sync::Arc};
 
-use host::files;
+use host::files::saved_file::SavedFile;
 use tokio::{
     sync::Mutex,
-    task::spawn_blocking,
     time::{Duration, sleep},
 };
 use topology::gossip::DatacenterRemoval;
-use tracing::warn;
 use wan_federation::Federation;
 
 /// Relative to the data directory.
@@ -33,8 +27,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Clones share the same file.
 #[derive(Debug, Clone)]
 pub struct RemovalStore {
-    /// `None`: nothing is saved.
-    file: Option<Arc<Path>>,
+    file: SavedFile,
     /// The current content of the file.
     written: Arc<Mutex<Arc<Vec<DatacenterRemoval>>>>,
 }
@@ -42,27 +35,22 @@ pub struct RemovalStore {
 impl RemovalStore {
     /// Reads the saved removals below the data directory, if there is one.
     pub fn open(dir: Option<&Path>) -> (Self, Vec<DatacenterRemoval>) {
-        let file = dir.map(|dir| dir.join(FILE));
-        let saved = file.as_deref().map_or_else(Vec::new, |file| {
-            read(file).unwrap_or_else(|error| {
-                warn!(file = %file.display(), %error, "could not read the saved removals of datacenters, ignoring them");
-                Vec::new()
-            })
-        });
+        let path = dir.map(|dir| dir.join(FILE));
+        let file = SavedFile::new(path, "the removals of datacenters", LEN_MAX);
+        let saved: Vec<DatacenterRemoval> = file.load();
         let written = Arc::new(Mutex::new(Arc::new(saved.clone())));
-        (Self { file: file.map(PathBuf::into), written }, saved)
+        (Self { file, written }, saved)
     }
 
     /// Writes the current removals, unless the file already contains them.
     pub async fn save(&self, federation: &Federation) -> io::Result<()> {
-        let Some(file) = self.file.clone() else { return Ok(()) };
         let mut written = self.written.lock().await;
         let removals = federation.removals();
         if *removals == **written {
             return Ok(());
         }
         let text = serde_json::to_vec_pretty(&*removals)?;
-        spawn_blocking(move || files::replace(&file, &text)).await??;
+        self.file.save_bytes(Some(text.into())).await?;
         *written = removals;
         Ok(())
     }
@@ -72,8 +60,7 @@ impl RemovalStore {
         let mut changes = federation.changes();
         loop {
             changes.mark_unchanged();
-            if let Err(error) = self.save(&federation).await {
-                warn!(%error, "could not save the removals of datacenters, retrying");
+            if self.save(&federation).await.is_err() {
                 changes.mark_changed();
             }
             sleep(api::poll::delay(SAVE_INTERVAL)).await;
@@ -82,11 +69,6 @@ impl RemovalStore {
             }
         }
     }
-}
-
-fn read(file: &Path) -> io::Result<Vec<DatacenterRemoval>> {
-    let text = files::read(file, LEN_MAX)?;
-    text.map_or(Ok(Vec::new()), |text| Ok(serde_json::from_slice(&text)?))
 }
 
 #[cfg(test)]

@@ -8,21 +8,12 @@
 //! While no server of another datacenter is known, the saved addresses are used for joining. As
 //! soon as some are alive, their addresses are saved. A file that can't be read is ignored.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, net::SocketAddr, path::Path};
 
-use host::files;
-use tokio::{
-    task::spawn_blocking,
-    time::{Duration, sleep},
-};
+use host::files::saved_file::SavedFile;
+use tokio::time::{Duration, sleep};
 use topology::{Datacenter, MemberStatus, PoolMember};
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 use wan_federation::{Federation, WanPoolError};
 
 use super::lost_members::is_missing;
@@ -44,8 +35,7 @@ const PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub struct WanRoster {
-    /// `None`: nothing is saved.
-    file: Option<Arc<Path>>,
+    file: SavedFile,
     saved: Vec<SocketAddr>,
     /// Whether the addresses are still used after this server left (`rejoin_after_leave`).
     rejoins: bool,
@@ -54,14 +44,11 @@ pub struct WanRoster {
 impl WanRoster {
     /// Reads the saved addresses below the data directory, if there is one.
     pub fn open(dir: Option<&Path>, rejoins: bool) -> Self {
-        let file = dir.map(|dir| dir.join(FILE));
-        let saved = file.as_deref().map_or_else(Vec::new, |file| {
-            read(file).unwrap_or_else(|error| {
-                warn!(file = %file.display(), %error, "could not read the saved WAN addresses, ignoring them");
-                Vec::new()
-            })
-        });
-        Self { file: file.map(PathBuf::into), saved, rejoins }
+        let path = dir.map(|dir| dir.join(FILE));
+        let file = SavedFile::new(path, "the addresses of other datacenters", LEN_MAX);
+        let mut saved: Vec<SocketAddr> = file.load();
+        saved.truncate(ADDRS_MAX);
+        Self { file, saved, rejoins }
     }
 
     /// Joins with the saved addresses if necessary, and keeps the file up to date.
@@ -101,19 +88,9 @@ impl WanRoster {
     }
 
     async fn save(&mut self, addrs: Vec<SocketAddr>) {
-        if addrs == self.saved {
-            return;
+        if addrs != self.saved && self.file.save(addrs.clone()).await.is_ok() {
+            self.saved = addrs;
         }
-        match self.write(&addrs).await {
-            Ok(()) => self.saved = addrs,
-            Err(error) => warn!(%error, "could not save the addresses of other datacenters"),
-        }
-    }
-
-    async fn write(&self, addrs: &[SocketAddr]) -> io::Result<()> {
-        let Some(file) = self.file.clone() else { return Ok(()) };
-        let text = serde_json::to_vec(addrs)?;
-        spawn_blocking(move || files::replace(&file, &text)).await?
     }
 }
 
@@ -136,14 +113,6 @@ fn worth_saving(
         addrs.truncate(ADDRS_OF_DATACENTER_MAX);
     }
     by_dc.into_values().flatten().take(ADDRS_MAX).collect()
-}
-
-fn read(file: &Path) -> io::Result<Vec<SocketAddr>> {
-    let text = files::read(file, LEN_MAX)?;
-    let mut addrs: Vec<SocketAddr> =
-        text.map_or(Ok(Vec::new()), |text| serde_json::from_slice(&text))?;
-    addrs.truncate(ADDRS_MAX);
-    Ok(addrs)
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! Requests about the service mesh that sign or change something. `query::mesh` has the reads.
 
-use answers::mesh::{Rotation, ServiceUsage};
-use api::acl_record::Timestamp;
 use std::{collections::BTreeSet, sync::Arc};
 
+use answers::mesh::{Rotation, ServiceUsage};
 use api::{
     acl::{Access, Authorizer, Permission, Resource},
+    acl_record::Timestamp,
     catalog::Text,
     config_entry::{INGRESS_GATEWAY, SERVICE_INTENTIONS},
     go_json,
@@ -14,7 +14,7 @@ use api::{
     json_record::limits::NAME_LEN_MAX,
     mesh_ca::{CaConfiguration, MeshCa, TrustBundle, ingress_host_names},
     rpc::{
-        Answer, AnswerOutcome, Operation, RpcError, RpcRequest,
+        Answer, AnswerOutcome, Operation, RecordRead, RpcError, RpcRequest,
         mesh::{CaChange, LeafRequest, MeshRead, TrafficReport},
         requirement::config_entry_permission,
     },
@@ -128,7 +128,9 @@ impl MeshRequests {
         let answers = self.context.ask_datacenters(&others, |dc| RpcRequest {
             dc: Some(dc.clone()),
             deadline: request.deadline.min(Instant::now() + GATHER_TIMEOUT),
-            ..self.context.internal_request(Operation::MeshRead(MeshRead::TrustBundle))
+            ..self
+                .context
+                .internal_request(Operation::Read(RecordRead::MeshRead(MeshRead::TrustBundle)))
         });
         let found = answers.await.into_iter().filter_map(|(_, answer)| answer.ok());
         let found = found.filter(|answer| answer.outcome == AnswerOutcome::Found);

@@ -5,21 +5,21 @@
 //! unreachable, they continue with what they have. Each round starts from the stored record, so a new
 //! leader needs no saved progress.
 
-use api::acl_record::Timestamp;
-use std::{sync::Arc, time::Duration};
-
 use api::{
+    acl_record::Timestamp,
     mesh_ca::{MeshCa, TrustBundle},
     rpc::{
-        Answer, AnswerOutcome, Blocking, Operation, RpcError, RpcRequest,
+        Answer, AnswerOutcome, Blocking, Operation, RecordRead, RpcError, RpcRequest,
         mesh::{CaChange, IntermediateGrant, IntermediateRequest, MeshRead},
     },
 };
+use std::{sync::Arc, time::Duration};
+
 use certs::mesh::authority::MeshKey;
 use lan_agent::servers::rpc_client::RpcClient;
 use raft::RaftRole;
 use tokio::time::sleep;
-use topology::{Datacenter, Primary};
+use topology::{Datacenter, Primary, backoff::Backoff};
 use tracing::{debug, info, warn};
 
 use super::requests::MeshRequests;
@@ -35,11 +35,8 @@ use crate::{
 /// How often the leader checks whether a certificate is due. The shortest one lives three hours.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Minimum time between two rounds.
-const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(200);
-
-/// Longest delay after failures.
-const RETRY_MAX: Duration = Duration::from_secs(10);
+/// The pause between two rounds: the first delay after a success, and twice as long after each failure.
+const ROUND_PAUSE: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
 /// Failures in sequence until one is reported: about 20 seconds. Fewer are normal while servers start.
 const FAILURES_UNTIL_WARNING: u32 = 6;
@@ -80,9 +77,10 @@ impl CaRenewal {
     async fn run_as_leader(&self, primary: &Primary, metrics: &MeshMetrics) {
         let (mut index, mut failures) = (0, 0_u32);
         loop {
-            let round = match primary.dc == self.mesh.context.home {
-                true => self.maintain(index).await,
-                false => self.follow(primary, index).await,
+            let round = if primary.dc == self.mesh.context.home {
+                self.maintain(index).await
+            } else {
+                self.follow(primary, index).await
             };
             let ca = self.mesh.context.raft.view().load().mesh_ca().get().cloned();
             if let Some(ca) = &ca {
@@ -102,7 +100,7 @@ impl CaRenewal {
                     (index, failures) = (0, failures.saturating_add(1));
                 }
             }
-            sleep((ROUND_INTERVAL_MIN * (1 << failures.min(8))).min(RETRY_MAX)).await;
+            sleep(ROUND_PAUSE.delay(failures.saturating_add(1))).await;
         }
     }
 
@@ -167,8 +165,10 @@ impl CaRenewal {
 
     /// Reads a bundle when its index is no longer `index`, or after the interval for checks.
     async fn read_bundle(&self, dc: &Datacenter, index: u64) -> Result<Answer, RpcError> {
-        let request =
-            self.mesh.context.internal_request(Operation::MeshRead(MeshRead::TrustBundle));
+        let request = self
+            .mesh
+            .context
+            .internal_request(Operation::Read(RecordRead::MeshRead(MeshRead::TrustBundle)));
         let wait = if index > 0 { CHECK_INTERVAL } else { Duration::ZERO };
         let request = RpcRequest {
             dc: Some(dc.clone()),

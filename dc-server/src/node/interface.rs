@@ -13,11 +13,11 @@ use certs::{
     local,
     store::WallClock,
 };
+use host::web_pages::WebPages;
 use hyper::header::{HeaderName, HeaderValue};
 use lan_agent::http::{
     self, AdjustableLimit,
     listen::{ListenConfig, SocketFileConfig},
-    pages::WebPages,
     rules::{AccessRules, HttpLimits},
 };
 use tracing::{error, info};

@@ -19,7 +19,7 @@ use lan_agent::{
 };
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::time::{Instant, sleep};
-use topology::{NodeRole, PoolMember, hash::hash};
+use topology::{NodeRole, PoolMember, backoff::Backoff, hash::hash};
 use tracing::{debug, info, warn};
 use wan_federation::{Federation, pool::seeds};
 
@@ -128,7 +128,8 @@ async fn join_pool(join: JoinOptions, target: JoinTarget) -> anyhow::Result<()> 
 
 /// Runs forever: joins the current addresses of names and sources that are not members.
 async fn follow_addresses(join: &JoinOptions, names: &[String], target: &JoinTarget) {
-    let mut pause = SEARCH_PAUSE_MIN;
+    let backoff = Backoff::new(SEARCH_PAUSE_MIN, Duration::MAX);
+    let mut urgent_searches = 0_u32;
     let mut last: Option<Instant> = None;
     let mut offset = 0;
     loop {
@@ -136,7 +137,9 @@ async fn follow_addresses(join: &JoinOptions, names: &[String], target: &JoinTar
         let wait = match need {
             SearchNeed::None => Duration::MAX,
             SearchNeed::Regular => join.interval,
-            SearchNeed::Urgent => pause.min(join.interval),
+            SearchNeed::Urgent => {
+                backoff.delay(urgent_searches.saturating_add(1)).min(join.interval)
+            }
         };
         if last.is_none_or(|last| last.elapsed() >= wait) {
             if !join.sources.is_empty() && target.is_client() {
@@ -158,10 +161,10 @@ async fn follow_addresses(join: &JoinOptions, names: &[String], target: &JoinTar
                 target.contact(addrs).await;
             }
             last = Some(Instant::now());
-            pause = pause.saturating_mul(2);
+            urgent_searches = urgent_searches.saturating_add(1);
         }
         if need != SearchNeed::Urgent {
-            pause = SEARCH_PAUSE_MIN;
+            urgent_searches = 0;
         }
         sleep(SEARCH_PAUSE_MIN).await;
     }

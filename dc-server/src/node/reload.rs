@@ -15,6 +15,7 @@ use certs::{
     store::{KeyStore, PreparedKeys},
 };
 use cli::logging::LevelHandle;
+use host::blocking;
 use lan_agent::{
     agent::process::{ReloadReport, ReloadResult},
     dns::DnsHandle,
@@ -114,7 +115,7 @@ impl Reloader {
     async fn apply(&mut self) -> Result<ReloadReport, ReloadError> {
         let request = self.request.clone();
         // Reading files may block.
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = blocking::spawn(move || {
             request.check_links()?;
             config::load(&request, &HostInfo::detect())
         });

@@ -17,7 +17,10 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use api::{
     acl::Authorizer,
-    rpc::{Answer, AnswerOutcome, Blocking, Operation, RpcError, RpcRequest, mesh::MeshRead},
+    rpc::{
+        Answer, AnswerOutcome, Blocking, Operation, RecordRead, RpcError, RpcRequest,
+        mesh::MeshRead,
+    },
 };
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use state::view::{CurrentState, StateView};
@@ -193,9 +196,9 @@ async fn wait(
         was_absent = outcome == AnswerOutcome::Absent;
         let has_changed = match operation {
             // A lower index is possible: the primary datacenter may have been rebuilt.
-            Operation::ConfigRead { replicate: true, .. }
-            | Operation::AclReplicate
-            | Operation::MeshRead(MeshRead::TrustBundle) => index != above,
+            Operation::Read(RecordRead::ConfigRead { replicate: true, .. })
+            | Operation::Read(RecordRead::AclReplicate)
+            | Operation::Read(RecordRead::MeshRead(MeshRead::TrustBundle)) => index != above,
             _ => index > above,
         };
         if has_changed || lineage_now != lineage {

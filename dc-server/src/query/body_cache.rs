@@ -1,37 +1,19 @@
 //! Cache of encoded answers to catalog lookups.
 //!
-//! A set-associative table, like the cache of a processor: the hash of a lookup selects a set,
-//! whose entries are compared. An entry is only valid for the version of the data that it was
-//! encoded from, so changes need no invalidation. Reads are lock-free. A new entry replaces an
-//! older version of the same lookup, a free slot, or another entry of its set in turn. If the total
-//! size exceeds the limit, a clock hand moves around the table and clears slots.
-
-use std::{
-    hash::BuildHasher,
-    sync::{
-        Arc, LazyLock,
-        atomic::{AtomicUsize, Ordering},
-    },
-};
+//! An entry is only valid for the version of the data that it was encoded from, so changes need no
+//! invalidation.
 
 use api::catalog::CatalogLookup;
-use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use foldhash::quality::FixedState;
+use host::cache_table::{CacheEntry, CacheTable};
 
 use super::InstancePortion;
 use crate::metrics::EncodingMetrics;
 
-const SETS: usize = 1024;
-
-/// Slots per set: the number of lookups with equal hashes that fit into the cache.
-const WAYS: usize = 4;
+const ENTRIES_MAX: usize = 4096;
 
 /// Default size limit: a hundred services with a thousand instances each.
 pub(super) const BYTES_MAX: usize = 64 * 1024 * 1024;
-
-/// A single body may use 1/4 of the limit.
-const BODY_FRACTION: usize = 4;
 
 /// Approximate size of an entry without its body.
 const ENTRY_LEN: usize = 256;
@@ -60,13 +42,9 @@ pub(super) struct CachedAnswer {
 pub(super) type BodyView = (u64, InstancePortion);
 
 #[derive(derive_more::Debug)]
-#[debug("Bodies {{ bytes: {bytes:?} }}")]
+#[debug("Bodies {{ bytes: {} }}", table.bytes())]
 pub(super) struct BodyCache {
-    /// Created at the first lookup.
-    slots: LazyLock<Box<[ArcSwapOption<CachedBody>]>>,
-    bytes_max: usize,
-    bytes: AtomicUsize,
-    hand: AtomicUsize,
+    table: CacheTable<CachedBody>,
     metrics: EncodingMetrics,
 }
 
@@ -81,13 +59,7 @@ struct CachedBody {
 impl BodyCache {
     /// `bytes_max` limits the total size.
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self {
-            slots: LazyLock::new(|| (0..SETS * WAYS).map(|_| ArcSwapOption::empty()).collect()),
-            bytes_max,
-            bytes: AtomicUsize::new(0),
-            hand: AtomicUsize::new(0),
-            metrics: EncodingMetrics::resolve(),
-        }
+        Self { table: CacheTable::new(ENTRIES_MAX, bytes_max), metrics: EncodingMetrics::resolve() }
     }
 
     /// Returns the cached answer to a lookup for a version, or encodes and caches it. Errors are not
@@ -104,11 +76,12 @@ impl BodyCache {
         }
         let answer = encode()?;
         self.metrics.encoded.increment(1);
-        if answer.body.len() <= self.bytes_max / BODY_FRACTION {
-            let entry =
-                CachedBody { lookup: lookup.clone(), view, version, answer: answer.clone() };
-            self.insert(self.set(lookup, view), entry);
-        }
+        self.table.insert(CachedBody {
+            lookup: lookup.clone(),
+            view,
+            version,
+            answer: answer.clone(),
+        });
         Ok(answer)
     }
 
@@ -118,62 +91,29 @@ impl BodyCache {
         view: BodyView,
         version: StateVersion,
     ) -> Option<CachedAnswer> {
-        for slot in self.set(lookup, view) {
-            let found = slot.load();
-            if let Some(entry) = found.as_ref().filter(|entry| entry.is_for(lookup, view))
-                && entry.version == version
-            {
-                self.metrics.cached.increment(1);
-                return Some(entry.answer.clone());
-            }
-        }
-        None
-    }
-
-    fn set(&self, lookup: &CatalogLookup, view: BodyView) -> &[ArcSwapOption<CachedBody>] {
-        // Fixed hash keys are safe here: collisions only cause additional encoding.
-        let set = FixedState::default().hash_one((lookup, view)) as usize % SETS;
-        &self.slots[set * WAYS..(set + 1) * WAYS]
-    }
-
-    fn insert(&self, set: &[ArcSwapOption<CachedBody>], entry: CachedBody) {
-        let turn = self.hand.fetch_add(1, Ordering::Relaxed);
-        let mut chosen = &set[turn % WAYS];
-        for slot in set {
-            match &*slot.load() {
-                Some(found) if found.is_for(&entry.lookup, entry.view) => {
-                    if found.version > entry.version {
-                        return;
-                    }
-                    chosen = slot;
-                    break;
-                }
-                Some(_) => {}
-                None => chosen = slot,
-            }
-        }
-        self.swap(chosen, Some(Arc::new(entry)));
-        for _ in 0..self.slots.len() {
-            if self.bytes.load(Ordering::Relaxed) <= self.bytes_max {
-                break;
-            }
-            let hand = self.hand.fetch_add(1, Ordering::Relaxed);
-            self.swap(&self.slots[hand % self.slots.len()], None);
-        }
-    }
-
-    /// Replaces the content of a slot and updates the total size.
-    fn swap(&self, slot: &ArcSwapOption<CachedBody>, entry: Option<Arc<CachedBody>>) {
-        let weight = |entry: &Arc<CachedBody>| ENTRY_LEN + entry.answer.body.len();
-        self.bytes.fetch_add(entry.as_ref().map_or(0, weight), Ordering::Relaxed);
-        let before = slot.swap(entry);
-        self.bytes.fetch_sub(before.as_ref().map_or(0, weight), Ordering::Relaxed);
+        let if_current =
+            |entry: &CachedBody| (entry.version == version).then(|| entry.answer.clone());
+        self.table.get(&(lookup, view), if_current).inspect(|_| self.metrics.cached.increment(1))
     }
 }
 
-impl CachedBody {
-    fn is_for(&self, lookup: &CatalogLookup, view: BodyView) -> bool {
-        self.view == view && self.lookup == *lookup
+impl CacheEntry for CachedBody {
+    type Key<'a> = (&'a CatalogLookup, BodyView);
+
+    fn key(&self) -> Self::Key<'_> {
+        (&self.lookup, self.view)
+    }
+
+    fn has_key(&self, (lookup, view): &Self::Key<'_>) -> bool {
+        self.view == *view && self.lookup == **lookup
+    }
+
+    fn size(&self) -> usize {
+        ENTRY_LEN + self.answer.body.len()
+    }
+
+    fn is_newer_than(&self, other: &Self) -> bool {
+        self.version > other.version
     }
 }
 
@@ -290,20 +230,9 @@ mod tests {
         for number in 0..200 {
             bodies.get_or_encode(&lookup(number), ALL, version(1), body(1 << 20)).unwrap();
         }
-        assert!(bodies.bytes.load(Ordering::Relaxed) <= BYTES_MAX);
-        let cached = bodies.slots.iter().filter(|slot| slot.load().is_some()).count();
-        assert!(cached > 40, "{cached} bodies are cached");
-        bodies
-            .get_or_encode(&lookup(0), ALL, version(2), body(BYTES_MAX / BODY_FRACTION + 1))
-            .unwrap();
+        assert!((40 << 20..=BYTES_MAX).contains(&bodies.table.bytes()), "{bodies:?}");
+        bodies.get_or_encode(&lookup(0), ALL, version(2), body(BYTES_MAX / 4 + 1)).unwrap();
         assert!(get(&bodies, &lookup(0), version(2), "x").1);
-        let sum: usize = bodies
-            .slots
-            .iter()
-            .filter_map(|slot| slot.load_full())
-            .map(|entry| ENTRY_LEN + entry.answer.body.len())
-            .sum();
-        assert_eq!(sum, bodies.bytes.load(Ordering::Relaxed));
     }
 
     #[test]

@@ -13,7 +13,9 @@ mod sessions;
 
 use api::{
     acl::Authorizer,
-    rpc::{Answer, AnswerOutcome, KvOp, KvVerb, Operation, RpcError, TxnOp},
+    rpc::{
+        Answer, AnswerOutcome, KvOp, KvVerb, Operation, RecordRead, RecordWrite, RpcError, TxnOp,
+    },
 };
 use bytes::Bytes;
 use expect_test::{Expect, expect};
@@ -75,15 +77,18 @@ fn check_in(state: ReplicatedState, operation: Operation, expected: Expect) {
 }
 
 fn get(key: &str) -> Operation {
-    Operation::KvGet { key: key.to_owned(), raw: false }
+    Operation::Read(RecordRead::KvGet { key: key.to_owned(), raw: false })
 }
 
 fn list(prefix: &str) -> Operation {
-    Operation::KvList { prefix: prefix.to_owned() }
+    Operation::Read(RecordRead::KvList { prefix: prefix.to_owned() })
 }
 
 fn keys(prefix: &str, separator: &str) -> Operation {
-    Operation::KvKeys { prefix: prefix.to_owned(), separator: separator.to_owned() }
+    Operation::Read(RecordRead::KvKeys {
+        prefix: prefix.to_owned(),
+        separator: separator.to_owned(),
+    })
 }
 
 #[test]
@@ -94,7 +99,10 @@ fn one_key_has_the_index_of_its_last_change() {
             r#"200 index 15 [{"LockIndex":0,"Key":"a/1","Flags":3,"Value":"b25l","CreateIndex":13,"ModifyIndex":15}]"#
         ]],
     );
-    check(Operation::KvGet { key: "a/1".to_owned(), raw: true }, expect!["200 index 15 one"]);
+    check(
+        Operation::Read(RecordRead::KvGet { key: "a/1".to_owned(), raw: true }),
+        expect!["200 index 15 one"],
+    );
 }
 
 #[test]
@@ -192,7 +200,12 @@ fn a_writing_transaction_omits_written_values() {
 
 #[test]
 fn writes_and_status_requests_are_not_answered_from_the_state() {
-    let put = Operation::KvPut { key: "a".to_owned(), value: Bytes::new(), flags: 0, cas: None };
+    let put = Operation::Write(RecordWrite::KvPut {
+        key: "a".to_owned(),
+        value: Bytes::new(),
+        flags: 0,
+        cas: None,
+    });
     assert!(answer(state(), &put).is_err());
     assert!(answer(state(), &Operation::StatusLeader).is_err());
 }

@@ -7,7 +7,7 @@ use api::{
     config_entry,
     filter::Filter,
     rpc::{
-        CatalogRecord, CatalogVerb, Operation, RpcError, TxnOp,
+        CatalogRecord, CatalogVerb, Operation, RecordRead, RecordWrite, RpcError, TxnOp,
         session::{LockVerb, SessionDefinition, TTL_MAX, TTL_MIN},
     },
 };
@@ -27,8 +27,10 @@ pub fn check(operation: &Operation) -> Result<(), RpcError> {
     match operation {
         Operation::Lookup(lookup) => check_lookup(lookup),
         Operation::CoordinateUpdate(update) => coordinates::check(update),
-        Operation::ConfigRead { kind: Some(kind), .. } => config_entry::check_kind(kind),
-        Operation::Register(registration) => {
+        Operation::Read(RecordRead::ConfigRead { kind: Some(kind), .. }) => {
+            config_entry::check_kind(kind)
+        }
+        Operation::Write(RecordWrite::Register(registration)) => {
             registration.checks.iter().try_for_each(check_definition)
         }
         Operation::Txn { ops } => ops.iter().try_for_each(|op| match op {
@@ -39,7 +41,7 @@ pub fn check(operation: &Operation) -> Result<(), RpcError> {
             TxnOp::Kv(_) | TxnOp::Lock(_) => Ok(()),
         }),
         Operation::SessionCreate(definition) => check_session(definition),
-        Operation::KvLock(lock) if lock.verb == LockVerb::Check => {
+        Operation::Write(RecordWrite::KvLock(lock)) if lock.verb == LockVerb::Check => {
             Err(RpcError::Bad("check-session is only possible in a transaction".to_owned()))
         }
         _ => Ok(()),

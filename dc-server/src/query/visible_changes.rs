@@ -16,7 +16,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use api::{
     catalog::{CatalogLookup, Text},
-    rpc::{Operation, coordinate::CoordinateRead, mesh::MeshRead, session::SessionSelect},
+    rpc::{
+        Operation, RecordRead, coordinate::CoordinateRead, mesh::MeshRead, session::SessionSelect,
+    },
 };
 use arc_swap::ArcSwap;
 use imbl::HashMap;
@@ -43,14 +45,18 @@ impl AnswerSubject {
     pub(super) fn of(operation: &Operation) -> Option<Self> {
         match operation {
             Operation::Lookup(lookup) => Some(AnswerSubject::Lookup(Box::new(lookup.clone()))),
-            Operation::ConfigRead { kind, name: None, .. } => {
+            Operation::Read(RecordRead::ConfigRead { kind, name: None, .. }) => {
                 Some(AnswerSubject::ConfigEntries(kind.clone()))
             }
-            Operation::CoordinateRead(CoordinateRead { node: None }) => {
+            Operation::Read(RecordRead::CoordinateRead(CoordinateRead { node: None })) => {
                 Some(AnswerSubject::Coordinates)
             }
-            Operation::SessionRead(select) => Some(AnswerSubject::Sessions(select.clone())),
-            Operation::MeshRead(MeshRead::Intentions) => Some(AnswerSubject::Intentions),
+            Operation::Read(RecordRead::SessionRead(select)) => {
+                Some(AnswerSubject::Sessions(select.clone()))
+            }
+            Operation::Read(RecordRead::MeshRead(MeshRead::Intentions)) => {
+                Some(AnswerSubject::Intentions)
+            }
             _ => None,
         }
     }

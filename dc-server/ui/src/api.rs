@@ -13,8 +13,8 @@ use axum::{
 };
 use bytes::Bytes;
 use futures::future::select_all;
+use host::web_pages::ApiHandle;
 use http_body_util::BodyExt;
-use lan_agent::http::pages::ApiHandle;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -50,7 +50,7 @@ mod wording;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use lan_agent::http::pages::{ApiHandle, FormRequest, PageFuture, WebPages};
+use host::web_pages::{ApiHandle, FormRequest, PageFuture, WebPages};
 use topology::Datacenter;
 
 #[derive(Debug, Clone)]

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use lan_agent::http::pages::VERSION_HEADER;
+pub(crate) use host::web_pages::VERSION_HEADER;
 
 /// How long a request waits for a change. Shorter than the timeouts of common proxies.
 pub(crate) const WAIT: Duration = Duration::from_secs(50);

@@ -4,14 +4,14 @@
 //! that browsers send only with requests from pages of this agent. Its name contains the port, because
 //! agents on one machine would otherwise share it.
 //!
-//! The agent accepts only forms of its own pages ([`lan_agent::http::pages`]), so that other sites
+//! The agent accepts only forms of its own pages (`lan_agent::http::pages`), so that other sites
 //! cannot make the browser of an operator change anything.
 
 use axum::{
     body::Body,
     http::{HeaderMap, HeaderValue, Method, Response, header},
 };
-use lan_agent::http::pages::FormRequest;
+use host::web_pages::FormRequest;
 use percent_encoding::percent_decode_str;
 
 use crate::{api::PageError, links::encode};
@@ -168,7 +168,7 @@ pub(crate) fn decode(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use axum::http::{Request, StatusCode};
-    use lan_agent::http::pages::FormRefusal;
+    use host::web_pages::FormRefusal;
 
     use super::*;
 

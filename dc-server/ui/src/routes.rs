@@ -6,7 +6,7 @@ use axum::{
     body::Body,
     http::{Method, Response, StatusCode},
 };
-use lan_agent::http::pages::{ApiHandle, FormRequest};
+use host::web_pages::{ApiHandle, FormRequest};
 use tokio::time::{Instant, sleep};
 
 use crate::{

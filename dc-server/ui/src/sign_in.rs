@@ -1,7 +1,7 @@
 //! Signing in with a token, which stays in the session of the browser.
 
 use axum::http::StatusCode;
-use lan_agent::http::pages::ApiHandle;
+use host::web_pages::ApiHandle;
 use maud::html;
 use serde_json::Value;
 

@@ -12,8 +12,8 @@ use axum::{
     http::{HeaderMap, Method, Request, Response, StatusCode, Uri, header},
 };
 use bytes::Bytes;
+use host::web_pages::{ApiHandle, FormRequest, WebPages};
 use http_body_util::BodyExt;
-use lan_agent::http::pages::{ApiHandle, FormRequest, WebPages};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -48,7 +48,7 @@ impl FakeApi {
     }
 
     fn handle(&self) -> ApiHandle {
-        ApiHandle::new(Router::new().fallback(answer).with_state(self.clone()))
+        ApiHandle::new(Router::new().fallback(answer).with_state(self.clone()), None)
     }
 }
 

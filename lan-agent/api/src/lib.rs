@@ -42,4 +42,5 @@ pub mod rpc;
 mod timestamp;
 pub mod token_name;
 pub mod versions;
+pub mod watch;
 pub mod wrapped_base64;

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use api::{
     catalog::{CatalogNode, Text},
     definition::{self, CheckDefinition, OUTPUT_LEN_MAX, SIDECAR_PORTS},
-    rpc::{Blocking, Operation, RpcRequest, acl::Confidential},
+    rpc::{Blocking, Operation, RecordRead, RpcRequest, acl::Confidential},
 };
 use certs::{
     identity::Identity,
@@ -187,7 +187,7 @@ async fn watch(agent: Arc<Agent>, splay: Duration, events: mpsc::UnboundedSender
     let mut index = 0;
     loop {
         let blocking = (index > 0).then_some(Blocking { index, wait: WAIT });
-        let operation = Operation::KvGet { key: "watched".to_owned(), raw: true };
+        let operation = Operation::Read(RecordRead::KvGet { key: "watched".to_owned(), raw: true });
         let deadline = Instant::now() + agent.timeout(blocking);
         let request = RpcRequest::new(operation, agent.new_request_id().0, deadline);
         match agent.call(RpcRequest { blocking, ..request }).await {

@@ -1,6 +1,8 @@
 //! Small private files that are replaced atomically ([`new_file`]), and directories for them.
+//! [`saved_file`] adds the handling of errors for state that a process can start without.
 
 pub mod new_file;
+pub mod saved_file;
 
 use std::{
     fs::{self, DirBuilder, File},

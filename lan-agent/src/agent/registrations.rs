@@ -16,13 +16,13 @@ use api::{
     definition::{self, CheckDefinition, Probe, ServiceDefinition},
     rpc::RpcError,
 };
+use host::blocking;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 use topology::Datacenter;
 
 use super::Agent;
 use crate::{
-    blocking,
     checks::truncate_output,
     local::{
         LocalError, LocalServices, ServiceWatch, ignore_unknown,

@@ -6,8 +6,7 @@
 //!                                       ◀──  { 1: status }, then grpc-status 0
 //! ```
 //!
-//! A message has one byte (0: not compressed), its length in four bytes, and two or three bytes of
-//! protobuf, so no protobuf library is needed.
+//! A message has one byte (0: not compressed), its length in four bytes, and its content as protobuf.
 
 use api::definition::TargetProbe;
 use bytes::Bytes;
@@ -19,6 +18,7 @@ use hyper::{
     HeaderMap, Request, StatusCode, Version,
     header::{CONTENT_TYPE, HeaderValue, TE, USER_AGENT},
 };
+use prost::Message;
 use tokio::time::Instant;
 
 use super::{CheckResult, connect::CheckTarget, http, prober::ProbeContext, tls::AlpnOffer};
@@ -28,6 +28,19 @@ const ANSWER_LEN_MAX: usize = 4 * 1024;
 
 /// Length of the header of a message: compression flag and length.
 const PREFIX_LEN: usize = 5;
+
+#[derive(Message)]
+struct HealthCheckRequest {
+    /// Empty for the whole server.
+    #[prost(string, tag = "1")]
+    service: String,
+}
+
+#[derive(Message)]
+struct HealthCheckResponse {
+    #[prost(int32, tag = "1")]
+    status: i32,
+}
 
 /// Sends one request. The caller enforces the deadline.
 pub(super) async fn check(
@@ -102,71 +115,25 @@ fn require_ok_status(fields: &HeaderMap) -> Result<(), String> {
 
 /// Encodes a request for the health of a service, or of the server if the name is empty.
 fn encode_request(service: &str) -> Bytes {
-    let mut message = Vec::new();
-    if !service.is_empty() {
-        // Field 1, length-delimited.
-        message.push(0x0A);
-        put_varint(&mut message, service.len() as u64);
-        message.extend_from_slice(service.as_bytes());
-    }
+    let message = HealthCheckRequest { service: service.to_owned() }.encode_to_vec();
     let len = u32::try_from(message.len()).unwrap_or(u32::MAX);
     [&[0][..], &len.to_be_bytes(), &message].concat().into()
 }
 
 /// Decodes the status in a response; `None` if it is invalid.
 fn decode_status(answer: &[u8]) -> Option<&'static str> {
-    let (prefix, mut rest) = answer.split_at_checked(PREFIX_LEN)?;
+    let (prefix, message) = answer.split_at_checked(PREFIX_LEN)?;
     let len = u32::from_be_bytes(prefix[1..].try_into().ok()?);
-    if prefix[0] != 0 || usize::try_from(len).ok()? != rest.len() {
+    if prefix[0] != 0 || usize::try_from(len).ok()? != message.len() {
         return None;
     }
-    let mut status = 0;
-    while !rest.is_empty() {
-        let tag = take_varint(&mut rest)?;
-        match (tag >> 3, tag & 7) {
-            (1, 0) => status = take_varint(&mut rest)?,
-            (_, wire_type) => skip(&mut rest, wire_type)?,
-        }
-    }
-    Some(match status {
+    Some(match HealthCheckResponse::decode(message).ok()?.status {
         0 => "UNKNOWN",
         1 => "SERVING",
         2 => "NOT_SERVING",
         3 => "SERVICE_UNKNOWN",
         _ => "unknown status",
     })
-}
-
-fn put_varint(message: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        message.push((value & 0x7F) as u8 | 0x80);
-        value >>= 7;
-    }
-    message.push(value as u8);
-}
-
-fn take_varint(rest: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = *rest.split_off_first()?;
-        value |= u64::from(byte & 0x7F) << shift;
-        if byte < 0x80 {
-            return Some(value);
-        }
-    }
-    None
-}
-
-/// Skips an unknown field.
-fn skip(rest: &mut &[u8], wire_type: u64) -> Option<()> {
-    let len = match wire_type {
-        0 => return take_varint(rest).map(drop),
-        1 => 8,
-        2 => take_varint(rest)?,
-        5 => 4,
-        _ => return None,
-    };
-    rest.split_off(..usize::try_from(len).ok()?).map(drop)
 }
 
 /// Returns the name of a gRPC status code, as gRPC libraries print it.

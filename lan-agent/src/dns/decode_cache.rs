@@ -2,45 +2,28 @@
 //!
 //! A server returns the same body as long as its content is unchanged, so usually comparing
 //! pointers is enough. Bodies from a remote server are compared byte by byte, which is still much
-//! faster than decoding. The cache is set-associative with two slots per set. A cached entry is
-//! never outdated, because it is only used if its body is equal to the new one.
+//! faster than decoding. A cached entry is never outdated, because it is only used if its body is
+//! equal to the new one.
 
-use std::{
-    hash::{DefaultHasher, Hash, Hasher},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-};
+use std::sync::Arc;
 
 use api::{
     catalog::CatalogLookup,
     rpc::{Answer, RpcError},
 };
-use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use host::cache_table::{CacheEntry, CacheTable};
 use topology::Datacenter;
 
 use super::records::LookupRecords;
 
-/// Number of sets: far more than the names that the applications of a machine look up.
-const SETS: usize = 512;
-
-/// Slots per set.
-const WAYS: usize = 2;
+/// Far more than the names that the applications of a machine look up.
+const ENTRIES_MAX: usize = 1024;
 
 /// Most bytes of all bodies. The decoded records take about the same again.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Longest body that is cached, so that one does not evict all others.
-const BODY_LEN_MAX: usize = BYTES_MAX / 4;
-
-/// The cache.
-pub(super) struct DecodeCache {
-    slots: Box<[ArcSwapOption<DecodedBody>]>,
-    bytes: AtomicUsize,
-    eviction_counter: AtomicUsize,
-}
+pub(super) struct DecodeCache(CacheTable<DecodedBody>);
 
 struct DecodedBody {
     dc: Option<Datacenter>,
@@ -57,55 +40,36 @@ impl DecodeCache {
         lookup: &CatalogLookup,
         Answer { body, meta, .. }: Answer,
     ) -> Result<Arc<LookupRecords>, RpcError> {
-        let mut hasher = DefaultHasher::new();
-        (dc, lookup).hash(&mut hasher);
-        let set_index = hasher.finish() as usize % SETS;
-        let set = &self.slots[set_index * WAYS..(set_index + 1) * WAYS];
-        let turn = self.eviction_counter.fetch_add(1, Ordering::Relaxed);
-        let mut chosen = &set[turn % WAYS];
-        for slot in set {
-            let entry_guard = slot.load();
-            let Some(entry) = entry_guard.as_ref() else {
-                chosen = slot;
-                continue;
-            };
-            if entry.dc.as_ref() == dc && entry.lookup == *lookup {
-                if same_bytes(&entry.body, &body) {
-                    return Ok(entry.found.clone());
-                }
-                chosen = slot;
-                break;
-            }
+        let if_unchanged =
+            |entry: &DecodedBody| same_bytes(&entry.body, &body).then(|| entry.found.clone());
+        if let Some(found) = self.0.get(&(dc, lookup), if_unchanged) {
+            return Ok(found);
         }
         let found =
             Arc::new(LookupRecords::read(&lookup.subject, &body)?.with_shares(&meta.served));
-        if body.len() <= BODY_LEN_MAX {
-            let (dc, lookup) = (dc.cloned(), lookup.clone());
-            self.swap(
-                chosen,
-                Some(Arc::new(DecodedBody { dc, lookup, body, found: found.clone() })),
-            );
-            self.evict();
-        }
+        self.0.insert(DecodedBody {
+            dc: dc.cloned(),
+            lookup: lookup.clone(),
+            body,
+            found: found.clone(),
+        });
         Ok(found)
     }
+}
 
-    fn evict(&self) {
-        for _ in 0..self.slots.len() {
-            if self.bytes.load(Ordering::Relaxed) <= BYTES_MAX {
-                return;
-            }
-            let turn = self.eviction_counter.fetch_add(1, Ordering::Relaxed);
-            self.swap(&self.slots[turn % self.slots.len()], None);
-        }
+impl CacheEntry for DecodedBody {
+    type Key<'a> = (Option<&'a Datacenter>, &'a CatalogLookup);
+
+    fn key(&self) -> Self::Key<'_> {
+        (self.dc.as_ref(), &self.lookup)
     }
 
-    /// Replaces a slot and updates the size.
-    fn swap(&self, slot: &ArcSwapOption<DecodedBody>, entry: Option<Arc<DecodedBody>>) {
-        let len = |entry: &Arc<DecodedBody>| entry.body.len();
-        self.bytes.fetch_add(entry.as_ref().map_or(0, len), Ordering::Relaxed);
-        let before = slot.swap(entry);
-        self.bytes.fetch_sub(before.as_ref().map_or(0, len), Ordering::Relaxed);
+    fn has_key(&self, (dc, lookup): &Self::Key<'_>) -> bool {
+        self.dc.as_ref() == *dc && self.lookup == **lookup
+    }
+
+    fn size(&self) -> usize {
+        self.body.len()
     }
 }
 
@@ -115,8 +79,7 @@ fn same_bytes(one: &Bytes, other: &Bytes) -> bool {
 
 impl Default for DecodeCache {
     fn default() -> Self {
-        let slots = (0..SETS * WAYS).map(|_| ArcSwapOption::empty()).collect();
-        Self { slots, bytes: AtomicUsize::new(0), eviction_counter: AtomicUsize::new(0) }
+        Self(CacheTable::new(ENTRIES_MAX, BYTES_MAX))
     }
 }
 
@@ -158,7 +121,7 @@ mod tests {
         let cache = DecodeCache::default();
         let refused = cache.read(None, &lookup("web"), Answer::plain("junk"));
         assert!(matches!(refused, Err(RpcError::Failed(_))));
-        assert_eq!(cache.bytes.load(Ordering::Relaxed), 0);
+        assert_eq!(cache.0.bytes(), 0);
     }
 
     #[test]
@@ -171,10 +134,6 @@ mod tests {
         for number in 0..40 {
             cache.read(None, &lookup(&number.to_string()), Answer::plain(large.clone())).unwrap();
         }
-        assert!(cache.bytes.load(Ordering::Relaxed) <= BYTES_MAX);
-        let entry_guard = cache.slots.iter().filter_map(|slot| slot.load_full());
-        let sum: usize = entry_guard.map(|entry| entry.body.len()).sum();
-        assert_eq!(sum, cache.bytes.load(Ordering::Relaxed));
-        assert!(sum > BYTES_MAX / 2, "{sum}");
+        assert!((BYTES_MAX / 2..=BYTES_MAX).contains(&cache.0.bytes()), "{}", cache.0.bytes());
     }
 }

@@ -14,6 +14,7 @@ use api::{
     token_name::TokenName,
 };
 use axum::http::StatusCode;
+use host::blocking;
 use serde::Deserialize;
 use serde_json::Value;
 use tracing::info;
@@ -24,7 +25,7 @@ use super::{
     go_json::{self, first_value},
     reply::{ApiReply, ApiResult, IndexHeader},
 };
-use crate::{agent::Agent, blocking};
+use crate::agent::Agent;
 
 /// Explanation in 413 responses.
 const BODY_SETTING: &str = "The limit for ACLs is not configurable.";

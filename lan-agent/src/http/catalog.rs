@@ -3,7 +3,7 @@
 use api::{
     catalog::Text,
     definition::{self, DefinitionError},
-    rpc::{Operation, operation::VALUE_LEN_MAX},
+    rpc::{Operation, RecordWrite, operation::VALUE_LEN_MAX},
 };
 use axum::http::StatusCode;
 use topology::Datacenter;
@@ -22,14 +22,14 @@ const BODY_SETTING: &str = "The limit for registrations is not configurable.";
 pub(super) async fn register(mut cx: RequestContext) -> ApiResult {
     let body = read_body(&mut cx, VALUE_LEN_MAX, BODY_SETTING).await?;
     let (dc, registration) = definition::registration(&body).map_err(definition_error)?;
-    write(cx, dc, Operation::Register(registration.into())).await
+    write(cx, dc, Operation::Write(RecordWrite::Register(registration.into()))).await
 }
 
 /// `deregister`: removes a node, a service or a check.
 pub(super) async fn deregister(mut cx: RequestContext) -> ApiResult {
     let body = read_body(&mut cx, VALUE_LEN_MAX, BODY_SETTING).await?;
     let (dc, what) = definition::deregistration(&body).map_err(definition_error)?;
-    write(cx, dc, Operation::Deregister(what)).await
+    write(cx, dc, Operation::Write(RecordWrite::Deregister(what))).await
 }
 
 /// Sends the operation to the datacenter from the body, or else from the parameters.

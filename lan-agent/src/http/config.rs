@@ -3,7 +3,9 @@
 use api::{
     catalog::Text,
     config_entry::{effects, is_kind},
-    rpc::{Answer, AnswerOutcome, Operation, operation::CONFIG_ENTRY_LEN_MAX},
+    rpc::{
+        Answer, AnswerOutcome, Operation, RecordRead, RecordWrite, operation::CONFIG_ENTRY_LEN_MAX,
+    },
 };
 use serde_json::Value;
 
@@ -21,7 +23,8 @@ pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
     let cas = cx.query.number("cas")?;
     let setting = "The limit for config entries is not configurable.";
     let entry = cx.receive_json(CONFIG_ENTRY_LEN_MAX, setting).await?;
-    let answer = cx.call(Operation::ConfigSet { entry: entry.clone(), cas }).await?;
+    let answer =
+        cx.call(Operation::Write(RecordWrite::ConfigSet { entry: entry.clone(), cas })).await?;
     let fields = effects::of_entry(&serde_json::from_str(&entry).unwrap_or_default());
     if !fields.is_empty() {
         tracing::warn!(?fields, "config entry written with fields that have no effect");
@@ -36,11 +39,11 @@ pub(super) async fn get(cx: RequestContext) -> ApiResult {
         return Err(RequestError::bad_request(format!("invalid config entry kind: {kind}")));
     }
     let filter = JsonFilter::from_request(&cx, MissingField::Empty).await?;
-    let operation = Operation::ConfigRead {
+    let operation = Operation::Read(RecordRead::ConfigRead {
         kind: Some(kind.clone()).filter(|kind| !kind.is_empty()),
         name: name.clone(),
         replicate: false,
-    };
+    });
     let mut answer = if cx.query.has("cached") && !kind.is_empty() {
         let read = CachedRead::Config { kind: kind.clone(), name: name.clone() };
         cx.look_up(read, CachePolicy::IfRequested).await?.answer
@@ -69,7 +72,7 @@ pub(super) async fn delete(cx: RequestContext) -> ApiResult {
         return Err(RequestError::bad_request("Must specify a kind and a name of a config entry"));
     };
     let cas = cx.query.number("cas")?;
-    let answer = cx.call(Operation::ConfigDelete { kind, name, cas }).await?;
+    let answer = cx.call(Operation::Write(RecordWrite::ConfigDelete { kind, name, cas })).await?;
     Ok(match cas {
         Some(_) => ApiReply::answer(answer, IndexHeader::No),
         None => ApiReply::answer(Answer { body: "{}".into(), ..answer }, IndexHeader::No),

@@ -3,7 +3,7 @@
 use api::{
     catalog::Text,
     rpc::{
-        Operation,
+        Operation, RecordRead,
         coordinate::{CoordinateRead, CoordinateUpdate},
     },
 };
@@ -35,7 +35,7 @@ struct CoordinateBody {
 /// `node/:node`: one node; 404 if it has no coordinate. Supports blocking.
 pub(super) async fn node(cx: RequestContext) -> ApiResult {
     let node = Some(cx.name(MISSING_NODE)?);
-    cx.answer_read(Operation::CoordinateRead(CoordinateRead { node })).await
+    cx.answer_read(Operation::Read(RecordRead::CoordinateRead(CoordinateRead { node }))).await
 }
 
 /// `datacenters`: the servers of all datacenters.

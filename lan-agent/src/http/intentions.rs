@@ -8,7 +8,10 @@ use api::{
     intention::{self, DEFAULT_POLICY_HEADER, Intention, permission::HttpRequest},
     intention_change::{IntentionChange, IntentionKey, service_name},
     json_record::{RecordFields, RecordFormat},
-    rpc::{Answer, AnswerOutcome, Operation, mesh::MeshRead, operation::CONFIG_ENTRY_LEN_MAX},
+    rpc::{
+        Answer, AnswerOutcome, Operation, RecordRead, mesh::MeshRead,
+        operation::CONFIG_ENTRY_LEN_MAX,
+    },
 };
 use axum::http::{HeaderName, HeaderValue};
 use certs::mesh::identity::ServiceIdentity;
@@ -29,7 +32,7 @@ use crate::agent::lookup::LookupAnswer;
 /// `GET /v1/connect/intentions`, with `?filter`.
 pub(super) async fn list(cx: RequestContext) -> ApiResult {
     let filter = JsonFilter::from_request(&cx, MissingField::Empty).await?;
-    let mut answer = cx.read(Operation::MeshRead(MeshRead::Intentions)).await?;
+    let mut answer = cx.read(Operation::Read(RecordRead::MeshRead(MeshRead::Intentions))).await?;
     if !filter.is_empty() {
         answer.body = Value::from(filter.select(decode(&answer)?)?).to_string().into();
     }
@@ -46,7 +49,7 @@ pub(super) async fn create(mut cx: RequestContext) -> ApiResult {
 pub(super) async fn get(cx: RequestContext) -> ApiResult {
     let key = key(&cx)?;
     let is_malformed = matches!(&key, IntentionKey::Id(id) if Uuid::try_parse(id).is_err());
-    let answer = cx.read(Operation::MeshRead(MeshRead::Intention(key))).await?;
+    let answer = cx.read(Operation::Read(RecordRead::MeshRead(MeshRead::Intention(key)))).await?;
     // An entry may have any text as a `LegacyID`.
     if is_malformed && answer.outcome == AnswerOutcome::Absent {
         return Err(RequestError::bad_request(
@@ -95,7 +98,8 @@ pub(super) async fn check(cx: RequestContext) -> ApiResult {
     let (source, destination) = names(&cx)?;
     let read =
         MeshRead::DecidingIntention { source: source.clone(), destination: destination.clone() };
-    let intentions: Vec<Intention> = decode(&cx.call(Operation::MeshRead(read)).await?)?;
+    let intentions: Vec<Intention> =
+        decode(&cx.call(Operation::Read(RecordRead::MeshRead(read))).await?)?;
     let default = cx.agent.config.default_intention;
     let decision = intention::decide(&intentions, &source, &destination, default);
     let is_allowed = match described_request(&cx)? {

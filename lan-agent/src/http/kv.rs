@@ -4,7 +4,7 @@
 //! path. The key `/a` is `/v1/kv/%2Fa`.
 
 use api::rpc::{
-    AnswerOutcome, Operation,
+    AnswerOutcome, Operation, RecordRead, RecordWrite,
     session::{KvLock, LockVerb},
 };
 
@@ -25,15 +25,14 @@ pub(super) async fn get(cx: RequestContext) -> ApiResult {
     let query = &cx.query;
     let operation = if query.has("keys") {
         let separator = query.get("separator").unwrap_or_default().to_owned();
-        Operation::KvKeys { prefix: key, separator }
+        Operation::Read(RecordRead::KvKeys { prefix: key, separator })
     } else if query.has("recurse") {
-        Operation::KvList { prefix: key }
+        Operation::Read(RecordRead::KvList { prefix: key })
     } else {
-        Operation::KvGet { key: require_key(key)?, raw: query.has("raw") }
+        Operation::Read(RecordRead::KvGet { key: require_key(key)?, raw: query.has("raw") })
     };
-    let raw = matches!(operation, Operation::KvGet { raw: true, .. });
-    let lists_all_keys =
-        matches!(&operation, Operation::KvKeys { prefix, .. } if prefix.is_empty());
+    let raw = matches!(operation, Operation::Read(RecordRead::KvGet { raw: true, .. }));
+    let lists_all_keys = matches!(&operation, Operation::Read(RecordRead::KvKeys { prefix, .. }) if prefix.is_empty());
     cx.permit_repetition(|| operation.clone());
     let mut answer = cx.read(operation).await?;
     if lists_all_keys && answer.outcome == AnswerOutcome::Absent {
@@ -59,8 +58,10 @@ pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
     let value =
         cx.receive_body(cx.bounds.value_len_max, "It is set by limits.kv_max_value_size.").await?;
     let operation = match lock {
-        Some((verb, session)) => Operation::KvLock(KvLock { verb, key, session, value, flags }),
-        None => Operation::KvPut { key, value, flags, cas },
+        Some((verb, session)) => {
+            Operation::Write(RecordWrite::KvLock(KvLock { verb, key, session, value, flags }))
+        }
+        None => Operation::Write(RecordWrite::KvPut { key, value, flags, cas }),
     };
     cx.answer_call(operation).await
 }
@@ -74,9 +75,12 @@ pub(super) async fn delete(cx: RequestContext) -> ApiResult {
     let query = &cx.query;
     check_exclusive(query, &["recurse", "cas"])?;
     let operation = if query.has("recurse") {
-        Operation::KvDeleteTree { prefix: key }
+        Operation::Write(RecordWrite::KvDeleteTree { prefix: key })
     } else {
-        Operation::KvDelete { key: require_key(key)?, cas: query.number("cas")? }
+        Operation::Write(RecordWrite::KvDelete {
+            key: require_key(key)?,
+            cas: query.number("cas")?,
+        })
     };
     cx.answer_call(operation).await
 }
@@ -103,7 +107,7 @@ fn check_exclusive(query: &QueryParams, exclusive: &[&str]) -> Result<(), Reques
 
 #[cfg(test)]
 mod tests {
-    use api::rpc::{Answer, AnswerMeta, AnswerOutcome, Operation};
+    use api::rpc::{Answer, AnswerMeta, AnswerOutcome, Operation, RecordRead};
 
     use crate::http::tests::fake::{FakeRpcClient, HttpFixture, found};
 
@@ -117,7 +121,7 @@ mod tests {
         }
         assert_eq!(fixture.fake.count(), 0);
         fixture.client.get("/v1/kv/%2Fa/%2Fb").await;
-        let read = Operation::KvGet { key: "/a//b".to_owned(), raw: false };
+        let read = Operation::Read(RecordRead::KvGet { key: "/a//b".to_owned(), raw: false });
         assert_eq!(fixture.fake.last_request().operation, read);
     }
 

@@ -7,6 +7,7 @@ use api::{
     versions::CONSUL_VERSION,
 };
 use axum::http::header;
+use host::blocking;
 use serde_json::{Map, Value, json};
 use topology::{
     Datacenter, MemberProfile, MemberStatus, NodeRole, PoolMember, member::segment_label,
@@ -17,12 +18,12 @@ use super::{
     context::RequestContext,
     debug_config::debug_config,
     error::RequestError,
-    host,
+    host_info,
     json_filter::{JsonFilter, MissingField},
     reply::{ApiReply, ApiResult},
     stats::stats,
 };
-use crate::{agent::CAUSEWAY_VERSION_KEY, blocking, pool::LanPoolError, sockets::address};
+use crate::{agent::CAUSEWAY_VERSION_KEY, pool::LanPoolError, sockets::address};
 
 /// Consul's tag that tells whether a node has access control. Nodes without it do not set it.
 const ACLS_TAG: &str = "acls";
@@ -125,7 +126,7 @@ pub(super) async fn version(cx: RequestContext) -> ApiResult {
 /// `/v1/agent/host`.
 pub(super) async fn host(cx: RequestContext) -> ApiResult {
     let now_ms = cx.agent.now_ms();
-    let text = blocking::spawn(move || host::describe(now_ms).to_string()).await?;
+    let text = blocking::spawn(move || host_info::describe(now_ms).to_string()).await?;
     Ok(ApiReply::json(text))
 }
 

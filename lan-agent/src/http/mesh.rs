@@ -6,7 +6,7 @@ use api::{
     json_record::spelling::{normalized, resembles},
     mesh_ca::CONFIGURATION_LEN_MAX,
     rpc::{
-        Answer, AnswerOutcome, Operation,
+        Answer, AnswerOutcome, Operation, RecordRead,
         acl::Confidential,
         mesh::{CaChange, MeshRead, RequestCounts, Traffic, TrafficReport},
     },
@@ -105,7 +105,7 @@ pub(super) async fn configure(mut cx: RequestContext) -> ApiResult {
 
 /// `GET /v1/federation/mesh/ca`. Does not create the authority.
 pub(super) async fn status(cx: RequestContext) -> ApiResult {
-    Ok(authority_reply(cx.read(Operation::MeshRead(MeshRead::CaStatus)).await?))
+    Ok(authority_reply(cx.read(Operation::Read(RecordRead::MeshRead(MeshRead::CaStatus))).await?))
 }
 
 /// `GET /v1/agent/connect/ca/leaf/:service`.
@@ -150,12 +150,12 @@ fn check_spelling(unknown: &Map<String, Value>, known: &[&str]) -> Result<(), Re
 
 /// Reads from the authority, and creates it if it does not exist.
 async fn read_authority(cx: &RequestContext, read: MeshRead) -> Result<Answer, RequestError> {
-    let answer = cx.read(Operation::MeshRead(read.clone())).await?;
+    let answer = cx.read(Operation::Read(RecordRead::MeshRead(read.clone()))).await?;
     if answer.outcome != AnswerOutcome::Absent {
         return Ok(answer);
     }
     cx.agent.mesh_roots().await?;
-    cx.call(Operation::MeshRead(read)).await
+    cx.call(Operation::Read(RecordRead::MeshRead(read))).await
 }
 
 fn authority_reply(answer: Answer) -> ApiReply {

@@ -1,23 +1,18 @@
-//! Web pages next to the API.
-//!
-//! Pages get all their data from the API, as the client that requests them. So the permissions and
-//! limits of the API also apply to pages.
+//! Serves [web pages](host::web_pages) next to the API, and receives their forms.
 
 mod renderer;
 
-use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     Router,
     body::Body,
     extract::Request,
-    http::{HeaderMap, HeaderValue, Response, StatusCode, header},
+    http::{Extensions, HeaderMap, HeaderValue, Response, StatusCode, header},
     response::IntoResponse,
     routing::{any, get},
 };
-use bytes::Bytes;
-use hyper::service::Service;
-use hyper_util::service::TowerToHyperService;
+use host::web_pages::{ApiHandle, FormRefusal, PageFuture, Visitor, WebPages};
 
 use self::renderer::{PageKey, PageRenderer};
 use super::{
@@ -27,11 +22,6 @@ use super::{
     rules::{PeerAddress, is_read},
     sign_in_limit::SignInLimiter,
 };
-
-pub type PageFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
-
-/// The version of the page that a browser shows, in a request for the next one.
-pub const VERSION_HEADER: &str = "x-causeway-page-version";
 
 /// Length of a form for each byte of a value in it. Browsers send up to three bytes, and texts that are
 /// too long for the API should arrive, so that the page can return them with the reason.
@@ -46,56 +36,22 @@ const FORM_SETTING: &str = "Values of this size can only be written with the API
 /// Explains why a form was rejected.
 const FOREIGN_FORM: &str = "Nothing was changed: the request does not come from a page of this agent. Programs use the API.";
 
-/// Why the form of a request was not received. The text is for operators.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FormRefusal {
-    pub status: StatusCode,
-    pub text: String,
-}
-
-/// A request for a page with its form, which is empty unless the request changes something.
-pub type FormRequest = Request<Result<Bytes, FormRefusal>>;
-
-pub trait WebPages: Send + Sync + 'static {
-    /// The path of the start page, such as `/ui/`. All pages are below it.
-    fn root(&self) -> &str;
-
-    fn respond(&self, request: FormRequest, api: ApiHandle) -> PageFuture;
-}
-
-/// Sends requests to the API on behalf of a client.
-#[derive(Clone)]
-pub struct ApiHandle {
-    router: Router,
-    /// `None` only in tests.
-    peer: Option<PeerAddress>,
+struct PageVisitor {
+    peer: PeerAddress,
     sign_ins: SignInLimiter,
 }
 
-impl ApiHandle {
-    /// Answers requests with a router of its own. For tests.
-    pub fn new(router: Router) -> Self {
-        Self { router, peer: None, sign_ins: SignInLimiter::default() }
+impl Visitor for PageVisitor {
+    fn identify(&self, request: &mut Extensions) {
+        request.insert(self.peer.clone());
     }
 
-    /// Returns how long the client has to wait before it may sign in, after too many wrong tokens.
-    pub fn sign_in_delay(&self) -> Option<Duration> {
-        self.peer.as_ref().and_then(|peer| self.sign_ins.delay(peer))
+    fn sign_in_delay(&self) -> Option<Duration> {
+        self.sign_ins.delay(&self.peer)
     }
 
-    /// Reports that the client has tried to sign in with a token that does not exist.
-    pub fn reject_sign_in(&self) {
-        if let Some(peer) = &self.peer {
-            self.sign_ins.record(peer);
-        }
-    }
-
-    pub async fn call(&self, mut request: Request<Body>) -> Response<Body> {
-        if let Some(peer) = &self.peer {
-            request.extensions_mut().insert(peer.clone());
-        }
-        let answered = TowerToHyperService::new(self.router.clone()).call(request).await;
-        answered.unwrap_or_else(|never| match never {})
+    fn reject_sign_in(&self) {
+        self.sign_ins.record(&self.peer);
     }
 }
 
@@ -107,11 +63,15 @@ pub(super) fn add(api: Router, pages: Arc<dyn WebPages>, state: Arc<HttpState>) 
         let headers = [(header::LOCATION, start.clone())];
         std::future::ready((StatusCode::TEMPORARY_REDIRECT, headers))
     };
-    let (router, sign_ins) = (api.clone(), SignInLimiter::default());
+    let router = api.clone();
+    let sign_ins = SignInLimiter::default();
     let renderer = PageRenderer::default();
     let respond = move |request: Request<Body>| -> PageFuture {
+        let visitor = |peer| -> Arc<dyn Visitor> {
+            Arc::new(PageVisitor { peer, sign_ins: sign_ins.clone() })
+        };
         let peer = request.extensions().get().cloned();
-        let handle = ApiHandle { router: router.clone(), peer, sign_ins: sign_ins.clone() };
+        let handle = ApiHandle::new(router.clone(), peer.map(visitor));
         Box::pin(respond(pages.clone(), renderer.clone(), state.clone(), handle, request))
     };
     api.route("/", get(redirect.clone()))
@@ -134,13 +94,14 @@ async fn respond(
     }
     let len_max = (FORM_LEN_PER_BYTE * state.bounds.value_len_max).max(FORM_LEN_MIN);
     let form = state.bodies.receive(&parts.headers, body, len_max, FORM_SETTING).await;
-    let form = match is_read(&parts.method) {
-        true => form,
-        false => form.and_then(|form| check_sender(&state, &parts.headers).map(|()| form)),
+    let form = if is_read(&parts.method) {
+        form
+    } else {
+        form.and_then(|form| check_sender(&state, &parts.headers).map(|()| form))
     };
     let form = form
         .map_err(|refusal| FormRefusal { status: refusal.status, text: refusal.text.into_owned() });
-    let client = api.peer.as_ref().map(PeerAddress::key);
+    let client = parts.extensions.get().map(PeerAddress::key);
     let key = PageKey::of(&parts);
     renderer.respond(client, key, pages.respond(Request::from_parts(parts, form), api)).await
 }
@@ -158,6 +119,8 @@ fn check_sender(state: &HttpState, headers: &HeaderMap) -> Result<(), RequestErr
 #[cfg(test)]
 mod tests {
     use std::future::ready;
+
+    use host::web_pages::FormRequest;
 
     use super::*;
     use crate::http::tests::fake::{FakeRpcClient, HttpFixture, TestHttpClient, raw_exchange};

@@ -12,6 +12,7 @@ use axum::{
     body::Body,
     http::{HeaderValue, StatusCode, header},
 };
+use host::blocking;
 use pprof::{ProfilerGuard, ProfilerGuardBuilder, Report};
 use tokio::time::sleep;
 
@@ -21,7 +22,6 @@ use super::{
     error::RequestError,
     reply::{ApiReply, ApiResult},
 };
-use crate::blocking;
 
 /// Not a multiple of the frequency of common timers, whose work would always or never be sampled.
 const FREQUENCY: i32 = 99;

@@ -7,7 +7,7 @@ use api::{
         AnswerFormat, CatalogLookup, LookupSubject, PreparedQueryRun, Selection, TargetSelection,
         Text,
     },
-    rpc::Operation,
+    rpc::{Operation, RecordRead, RecordWrite},
 };
 use axum::http::StatusCode;
 use uuid::Uuid;
@@ -28,7 +28,10 @@ const BODY_LEN_MAX: usize = 128 * 1024;
 
 /// `GET /v1/query`: lists all queries.
 pub(super) async fn list(cx: RequestContext) -> ApiResult {
-    Ok(ApiReply::answer(cx.call(Operation::QueryRead { id: None }).await?, IndexHeader::Yes))
+    Ok(ApiReply::answer(
+        cx.call(Operation::Read(RecordRead::QueryRead { id: None })).await?,
+        IndexHeader::Yes,
+    ))
 }
 
 /// `POST /v1/query`: creates a query and returns its ID.
@@ -36,7 +39,7 @@ pub(super) async fn create(mut cx: RequestContext) -> ApiResult {
     let query = read_body(&mut cx).await?;
     // Anyone who knows the ID of a query can run it with the token of the query.
     let id: Text = Uuid::new_v4().to_string().into();
-    cx.call(Operation::QuerySet { id: id.clone(), query, new: true }).await?;
+    cx.call(Operation::Write(RecordWrite::QuerySet { id: id.clone(), query, new: true })).await?;
     Ok(ApiReply::value(&serde_json::json!({ "ID": &*id })))
 }
 
@@ -47,9 +50,9 @@ pub(super) async fn get(cx: RequestContext) -> ApiResult {
         return execute(cx, name.into()).await;
     }
     if let Some(name) = path.strip_suffix("/explain") {
-        return answer(&cx, Operation::QueryExplain { name: name.into() }).await;
+        return answer(&cx, Operation::Read(RecordRead::QueryExplain { name: name.into() })).await;
     }
-    answer(&cx, Operation::QueryRead { id: Some(parse_id(&path)?) }).await
+    answer(&cx, Operation::Read(RecordRead::QueryRead { id: Some(parse_id(&path)?) })).await
 }
 
 async fn answer(cx: &RequestContext, operation: Operation) -> ApiResult {
@@ -62,14 +65,14 @@ pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
     let id = parse_id(&cx.path_end()?)?;
     let query = read_body(&mut cx).await?;
     let new = cx.query.has("import");
-    cx.call(Operation::QuerySet { id, query, new }).await?;
+    cx.call(Operation::Write(RecordWrite::QuerySet { id, query, new })).await?;
     Ok(ApiReply::empty())
 }
 
 /// `DELETE /v1/query/:id`.
 pub(super) async fn delete(cx: RequestContext) -> ApiResult {
     let id = parse_id(&cx.path_end()?)?;
-    cx.call(Operation::QueryDelete { id }).await?;
+    cx.call(Operation::Write(RecordWrite::QueryDelete { id })).await?;
     Ok(ApiReply::empty())
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::{
     catalog::{CheckStatus, LookupSubject},
     rpc::{
-        Operation,
+        Operation, RecordRead,
         acl::{AclKind, AclSelect},
         autopilot::AutopilotRequest,
         coordinate::CoordinateRead,
@@ -22,6 +22,7 @@ use axum::{
     middleware::map_response,
     routing::{MethodFilter, MethodRouter, any, on},
 };
+use host::web_pages::WebPages;
 
 use super::{
     access::{
@@ -41,9 +42,7 @@ use super::{
         CachePolicy::{IfRequested, Never},
         MISSING_NODE, MISSING_SERVICE, answer_lookup, answer_named_lookup,
     },
-    mesh, monitor, operator,
-    pages::{self, WebPages},
-    profile, query,
+    mesh, monitor, operator, pages, profile, query,
     reply::{ApiReply, ApiResult, IndexHeader},
     serves, services, session, snapshot, txn, unsupported,
 };
@@ -174,7 +173,7 @@ fn catalog_endpoints() -> Router<Arc<HttpState>> {
             GET ByOperation config::get, DELETE ByOperation config::delete;
         "/v1/coordinate/datacenters" => GET ByOperation coordinate::datacenters;
         "/v1/coordinate/nodes" => GET ByOperation |cx| {
-            cx.answer_read(Operation::CoordinateRead(CoordinateRead { node: None }))
+            cx.answer_read(Operation::Read(RecordRead::CoordinateRead(CoordinateRead { node: None })))
         };
         "/v1/coordinate/node/*" => GET ByOperation coordinate::node;
         "/v1/coordinate/update" => PUT ByOperation coordinate::update;
@@ -183,7 +182,7 @@ fn catalog_endpoints() -> Router<Arc<HttpState>> {
             GET ByOperation query::get, PUT ByOperation query::put, DELETE ByOperation query::delete;
         "/v1/session/create" => PUT ByOperation session::create;
         "/v1/session/list" =>
-            GET ByOperation |cx| cx.answer_read(Operation::SessionRead(SessionSelect::All));
+            GET ByOperation |cx| cx.answer_read(Operation::Read(RecordRead::SessionRead(SessionSelect::All)));
         "/v1/session/destroy/*" => PUT ByOperation session::destroy;
         "/v1/session/renew/*" => PUT ByOperation session::renew;
         "/v1/session/info/*" => GET ByOperation session::info;

@@ -1,7 +1,7 @@
 //! Accepts, limits and closes connections.
 //!
 //! A connection uses HTTP/1.1 or HTTP/2, detected from its first bytes, with or without TLS. It is
-//! closed if the client is idle for [`IDLE_TIMEOUT`] ([`super::activity`]) or reads nothing for
+//! closed if the client is idle for [`IDLE_TIMEOUT`] ([`host::connection_activity`]) or reads nothing for
 //! [`STALL_TIMEOUT`]. A client with too many connections gets status 429. If there are too many in
 //! total, all new ones get status 503.
 //!

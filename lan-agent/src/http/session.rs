@@ -5,7 +5,7 @@ use std::{collections::HashSet, time::Duration};
 use api::{
     catalog::{SERF_HEALTH, Text},
     rpc::{
-        Operation,
+        Operation, RecordRead, RecordWrite,
         session::{SessionBehavior, SessionDefinition, SessionSelect},
     },
 };
@@ -86,7 +86,7 @@ pub(super) async fn create(mut cx: RequestContext) -> ApiResult {
 /// `PUT destroy/:id`.
 pub(super) async fn destroy(cx: RequestContext) -> ApiResult {
     let id = cx.name(MISSING_ID)?;
-    cx.answer_call(Operation::SessionDestroy { id }).await
+    cx.answer_call(Operation::Write(RecordWrite::SessionDestroy { id })).await
 }
 
 /// `PUT renew/:id`: returns the session.
@@ -100,13 +100,13 @@ pub(super) async fn renew(cx: RequestContext) -> ApiResult {
 /// `GET info/:id`: a list of one session, or an empty one. Supports blocking.
 pub(super) async fn info(cx: RequestContext) -> ApiResult {
     let id = cx.name(MISSING_ID)?;
-    cx.answer_read(Operation::SessionRead(SessionSelect::Id(id))).await
+    cx.answer_read(Operation::Read(RecordRead::SessionRead(SessionSelect::Id(id)))).await
 }
 
 /// `GET node/:node`. Supports blocking.
 pub(super) async fn of_node(cx: RequestContext) -> ApiResult {
     let node = cx.name(MISSING_NODE)?;
-    cx.answer_read(Operation::SessionRead(SessionSelect::Node(node))).await
+    cx.answer_read(Operation::Read(RecordRead::SessionRead(SessionSelect::Node(node)))).await
 }
 
 impl SessionBody {

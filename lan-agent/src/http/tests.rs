@@ -16,7 +16,7 @@ use api::{
     catalog::{AnswerFormat, CatalogLookup, LookupSubject, PreparedQueryRun, Selection},
     rpc::{
         Answer, AnswerMeta, AnswerOutcome, Blocking, Consistency, KvOp, KvVerb, Operation,
-        RpcError, TxnOp, UnionLookup,
+        RecordRead, RecordWrite, RpcError, TxnOp, UnionLookup,
         operation::{FailoverExplain, FederationScope, RaftChange, RemovalMode},
     },
 };
@@ -60,7 +60,10 @@ async fn kv_read_has_consul_headers() {
     assert_eq!(got.header("vary"), "Accept-Encoding");
     assert_eq!(got.header("x-content-type-options"), "nosniff");
     let request = rig.fake.last_request();
-    assert_eq!(request.operation, Operation::KvGet { key: "web/port x".to_owned(), raw: false });
+    assert_eq!(
+        request.operation,
+        Operation::Read(RecordRead::KvGet { key: "web/port x".to_owned(), raw: false })
+    );
     assert_eq!(request.dc.unwrap().as_str(), "dc2");
 }
 
@@ -183,33 +186,41 @@ async fn requests_are_mapped_to_operations() {
     let text = |text: &str| text.to_owned();
     let rig = HttpFixture::start(FakeRpcClient::answering(found(meta(1), "true")));
     let value = bytes::Bytes::from_static(b"v");
-    let put = |flags, cas| Operation::KvPut { key: text("a"), value: value.clone(), flags, cas };
+    let put = |flags, cas| {
+        Operation::Write(RecordWrite::KvPut { key: text("a"), value: value.clone(), flags, cas })
+    };
+    let get = |key, raw| Operation::Read(RecordRead::KvGet { key: text(key), raw });
+    let delete = |cas| Operation::Write(RecordWrite::KvDelete { key: text("a"), cas });
     let timeline = |about: Option<&str>| Operation::FederationTimeline {
         about: about.map(|dc| dc.parse().unwrap()),
         scope: FederationScope::Federation,
     };
-    let transfer = |to: Option<&str>| {
-        Operation::RaftChange(RaftChange::TransferLeadership { to: to.map(Into::into) })
-    };
+    let change = Operation::RaftChange;
+    let transfer =
+        |to: Option<&str>| change(RaftChange::TransferLeadership { to: to.map(Into::into) });
     let remove =
         |removing| Operation::FederationRemove { dc: "dc2".parse().unwrap(), mode: removing };
     let table = [
-        ("GET", "/v1/kv/a", Operation::KvGet { key: text("a"), raw: false }),
-        ("GET", "/v1/kv/a?raw", Operation::KvGet { key: text("a"), raw: true }),
-        ("GET", "/v1/kv/a+b", Operation::KvGet { key: text("a+b"), raw: false }),
-        ("GET", "/v1/kv/a/", Operation::KvGet { key: text("a/"), raw: false }),
-        ("GET", "/v1/kv/?recurse", Operation::KvList { prefix: text("") }),
-        ("GET", "/v1/kv/a?recurse=true", Operation::KvList { prefix: text("a") }),
+        ("GET", "/v1/kv/a", get("a", false)),
+        ("GET", "/v1/kv/a?raw", get("a", true)),
+        ("GET", "/v1/kv/a+b", get("a+b", false)),
+        ("GET", "/v1/kv/a/", get("a/", false)),
+        ("GET", "/v1/kv/?recurse", Operation::Read(RecordRead::KvList { prefix: text("") })),
+        ("GET", "/v1/kv/a?recurse=true", Operation::Read(RecordRead::KvList { prefix: text("a") })),
         (
             "GET",
             "/v1/kv/a?keys&recurse&separator=/",
-            Operation::KvKeys { prefix: text("a"), separator: text("/") },
+            Operation::Read(RecordRead::KvKeys { prefix: text("a"), separator: text("/") }),
         ),
         ("PUT", "/v1/kv/a", put(0, None)),
         ("PUT", "/v1/kv/a?flags=7&cas=0", put(7, Some(0))),
-        ("DELETE", "/v1/kv/a", Operation::KvDelete { key: text("a"), cas: None }),
-        ("DELETE", "/v1/kv/a?cas=3", Operation::KvDelete { key: text("a"), cas: Some(3) }),
-        ("DELETE", "/v1/kv/?recurse", Operation::KvDeleteTree { prefix: text("") }),
+        ("DELETE", "/v1/kv/a", delete(None)),
+        ("DELETE", "/v1/kv/a?cas=3", delete(Some(3))),
+        (
+            "DELETE",
+            "/v1/kv/?recurse",
+            Operation::Write(RecordWrite::KvDeleteTree { prefix: text("") }),
+        ),
         ("GET", "/v1/status/leader", Operation::StatusLeader),
         ("GET", "/v1/status/peers", Operation::StatusPeers),
         ("GET", "/v1/catalog/datacenters", Operation::Datacenters),
@@ -217,11 +228,7 @@ async fn requests_are_mapped_to_operations() {
         ("GET", "/v1/operator/segment", Operation::Segments),
         ("PUT", "/v1/operator/raft/transfer-leader", transfer(None)),
         ("POST", "/v1/operator/raft/transfer-leader?id=a", transfer(Some("a"))),
-        (
-            "DELETE",
-            "/v1/operator/raft/peer?id=a",
-            Operation::RaftChange(RaftChange::RemoveId("a".into())),
-        ),
+        ("DELETE", "/v1/operator/raft/peer?id=a", change(RaftChange::RemoveId("a".into()))),
         (
             "DELETE",
             "/v1/operator/raft/peer?address=10.0.0.1:8300",
@@ -279,10 +286,14 @@ async fn union_and_query_requests_are_mapped_to_operations() {
         })
     };
     let table = [
-        ("GET", "/v1/query", Operation::QueryRead { id: None }),
-        ("GET", query_path, Operation::QueryRead { id: Some(query_id.into()) }),
-        ("DELETE", query_path, Operation::QueryDelete { id: query_id.into() }),
-        ("GET", "/v1/query/a-b/explain", Operation::QueryExplain { name: "a-b".into() }),
+        ("GET", "/v1/query", Operation::Read(RecordRead::QueryRead { id: None })),
+        ("GET", query_path, Operation::Read(RecordRead::QueryRead { id: Some(query_id.into()) })),
+        ("DELETE", query_path, Operation::Write(RecordWrite::QueryDelete { id: query_id.into() })),
+        (
+            "GET",
+            "/v1/query/a-b/explain",
+            Operation::Read(RecordRead::QueryExplain { name: "a-b".into() }),
+        ),
         ("GET", "/v1/query/web/execute?limit=3&near=_agent", run("web", 3, "n1")),
         ("GET", "/v1/query/web/execute?limit=-1", run("web", 0, "")),
         ("GET", "/v1/catalog/nodes?dc=*", union(LookupSubject::Nodes, &[], &[])),

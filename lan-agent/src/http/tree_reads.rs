@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use api::{
     acl::Secret,
-    rpc::{Answer, Consistency, Operation, RpcError, RpcRequest},
+    rpc::{Answer, Consistency, Operation, RecordRead, RpcError, RpcRequest},
 };
 use futures::future::Either;
 use tokio::time::Instant;
@@ -37,8 +37,10 @@ impl TreeRead {
             return None;
         }
         let (prefix, separator) = match &request.operation {
-            Operation::KvList { prefix } => (prefix.clone(), None),
-            Operation::KvKeys { prefix, separator } => (prefix.clone(), Some(separator.clone())),
+            Operation::Read(RecordRead::KvList { prefix }) => (prefix.clone(), None),
+            Operation::Read(RecordRead::KvKeys { prefix, separator }) => {
+                (prefix.clone(), Some(separator.clone()))
+            }
             _ => return None,
         };
         let consistent = request.consistency == Consistency::Consistent;

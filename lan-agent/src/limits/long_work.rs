@@ -12,10 +12,9 @@
 use std::{collections::HashMap, hash::Hash, sync::Arc};
 
 use api::rpc::RpcError;
+use host::blocking;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::blocking;
 
 /// Maximum number of waiting requests of a client. More would not be processed within the 10 s that a
 /// request may take.

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use host::blocking;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use super::{LocalServices, state::TickOutcome, store::TTL_STATUSES};
-use crate::blocking;
 
 /// Interval for finding services that have been critical for too long, as in Consul.
 const REAP_INTERVAL: Duration = Duration::from_secs(30);

@@ -12,14 +12,10 @@ use api::{
     catalog::{HealthCheck, NodeServices, Text},
     definition::{CheckDefinition, Probe},
 };
-use host::files;
+use host::files::{self, saved_file::SavedFile};
 use serde::{Deserialize, Serialize};
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
 
 use super::{
     LocalServices,
@@ -29,12 +25,12 @@ use super::{
 /// Minimum time between two writes.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Characters that are saved of an output. The file has those of thousands of checks.
+/// Characters that are saved of an output. The file has the outputs of thousands of checks.
 const OUTPUT_LEN_MAX: usize = 256;
 
 const FILE_LEN_MAX: u64 = 64 * 1024 * 1024;
 
-/// Linux chooses a new one at each start.
+/// Linux chooses a new boot ID at each start of the machine.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 #[derive(Default, Serialize, Deserialize)]
@@ -46,10 +42,8 @@ pub(super) struct LastResults {
 
 impl LastResults {
     pub(super) fn read(path: &Path) -> Self {
-        let saved = files::read_json::<Self>(path, FILE_LEN_MAX).inspect_err(|error| {
-            warn!(path = %path.display(), %error, "could not read the last results of checks");
-        });
-        saved.ok().filter(|saved| saved.boot == boot_id()).unwrap_or_default()
+        let saved: Self = results_file(path).load();
+        if saved.boot == boot_id() { saved } else { Self::default() }
     }
 
     pub(super) fn get(&self, check: &CheckDefinition) -> Option<SavedResult> {
@@ -83,10 +77,17 @@ impl LocalServices {
     }
 }
 
+fn results_file(path: &Path) -> SavedFile {
+    SavedFile::new(Some(path.to_owned()), "the last results of checks", FILE_LEN_MAX)
+}
+
 /// Saves the results whenever a status has changed, and a last time after `stop`.
 pub(crate) async fn run(local: &LocalServices, stop: &CancellationToken) {
     let Some(store) = &local.0.store else { return };
-    let (mut changes, mut saved, mut has_failed) = (local.changes(), Default::default(), false);
+    let file = results_file(&store.results_path());
+    let mut changes = local.changes();
+    let mut saved = Default::default();
+    let mut has_failed = false;
     loop {
         let is_last = stop.is_cancelled();
         // Outputs may change with every run, and are no reason to write.
@@ -97,15 +98,9 @@ pub(crate) async fn run(local: &LocalServices, stop: &CancellationToken) {
         let is_needed =
             |(_, checks): &(_, BTreeMap<_, _>)| !checks.is_empty() || store.results_path().exists();
         if let Some((version, checks)) = changed.filter(is_needed) {
-            let path = store.results_path();
-            let save = move || files::replace_json(&path, &LastResults { boot: boot_id(), checks });
-            match spawn_blocking(save).await.unwrap_or_else(|error| Err(error.into())) {
-                Ok(()) => (saved, has_failed) = (version, false),
-                Err(_) if has_failed => {}
-                Err(error) => {
-                    warn!(%error, "could not save the results of checks; retrying");
-                    has_failed = true;
-                }
+            has_failed = file.save(LastResults { boot: boot_id(), checks }).await.is_err();
+            if !has_failed {
+                saved = version;
             }
         }
         if is_last {

@@ -21,7 +21,7 @@ use api::{
         CONSUL_SERVICE, CatalogNode, CatalogService, Deregistration, DeregistrationTarget,
         HealthCheck, NodeServices, Registration, SERF_HEALTH, Text, fold,
     },
-    rpc::Operation,
+    rpc::{Operation, RecordWrite},
 };
 
 use super::{
@@ -207,10 +207,10 @@ fn removals(state: &NodeState, tokens: &TokenValues) -> Vec<CatalogChange> {
         .cloned()
         .map(|id| (ChangeSubject::RemovedCheck(id.clone()), DeregistrationTarget::Check(id)));
     let change = |(subject, target): (ChangeSubject, DeregistrationTarget)| CatalogChange {
-        operation: Operation::Deregister(Deregistration {
+        operation: Operation::Write(RecordWrite::Deregister(Deregistration {
             node: state.node.name.clone(),
             target: target.clone(),
-        }),
+        })),
         token: tokens.for_agent().clone(),
         stage: SyncStage::Removal,
         subject,
@@ -301,7 +301,7 @@ fn registration(
     let registration =
         Registration { node: state.node.clone(), skip_node_update: !updates_node, service, checks };
     CatalogChange {
-        operation: Operation::Register(Arc::new(registration)),
+        operation: Operation::Write(RecordWrite::Register(Arc::new(registration))),
         token: token.clone(),
         stage: if state.node_in_sync || updates_node {
             SyncStage::First

@@ -172,15 +172,8 @@ impl LanPoolDriver {
         self.handle_input(GossipInput::Start);
         self.publish();
         if let Some(address_file) = &self.address_file {
-            match address_file.load() {
-                Ok(addrs) => {
-                    self.saved_addresses = addrs.clone();
-                    self.handle_input(GossipInput::Join(addrs));
-                }
-                Err(error) => {
-                    warn!(%error, "LAN pool: could not read the saved member addresses");
-                }
-            }
+            self.saved_addresses = address_file.load();
+            self.handle_input(GossipInput::Join(self.saved_addresses.clone()));
             self.schedule(SAVE_INTERVAL, DriverTimer::SaveAddresses);
         }
         self.retry_join();
@@ -437,18 +430,17 @@ impl LanPoolDriver {
         }
         self.saved_addresses = addrs.clone();
         self.tasks.spawn_blocking(move || {
-            if let Err(error) = address_file.save(&addrs) {
-                warn!(%error, "LAN pool: could not save the member addresses");
-            }
+            address_file.save(&addrs);
             TaskResult::AddressesSaved
         });
     }
 
     /// Announces the leave for as long as the engine needs.
     async fn leave(mut self, done: oneshot::Sender<()>) {
-        let removed = self.address_file.as_ref().filter(|_| !self.rejoin);
-        if let Some(Err(error)) = removed.map(KnownAddressesFile::remove) {
-            warn!(%error, "LAN pool: could not remove the saved member addresses");
+        if !self.rejoin
+            && let Some(address_file) = &self.address_file
+        {
+            address_file.remove();
         }
         // Members ignore the events of nodes that have left.
         self.run_timers(EVENTS_DURATION, |it| it.events.is_pushing()).await;

@@ -26,6 +26,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use certs::link::{ExpectedPeer, LinkEndpoint, LinkRequest, LinkTarget, RequestKind};
 use futures::future::join_all;
+use host::blocking;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 
 use tokio::time::{Instant, sleep_until, timeout};
@@ -39,7 +40,6 @@ use self::{
     selection::{KeySelection, Selected, ServerContact, is_new_setting},
 };
 use crate::{
-    blocking,
     pool::{LanPool, encryption::KeyRing},
     sockets::address::{AddressList, resolve},
 };

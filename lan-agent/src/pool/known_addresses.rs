@@ -6,7 +6,7 @@
 
 use std::{io, net::SocketAddr, path::PathBuf};
 
-use host::files;
+use host::files::saved_file::SavedFile;
 use topology::{NodeRole, PoolMember};
 
 /// Maximum number of saved addresses. A single one that answers is enough.
@@ -18,42 +18,45 @@ const FILE_LEN_MAX: u64 = 64 * 1024;
 const FIRST_LINE: &str = "causeway lan roster 1";
 
 #[derive(Debug, Clone)]
-pub(super) struct KnownAddressesFile {
-    path: PathBuf,
-}
+pub(super) struct KnownAddressesFile(SavedFile);
 
 impl KnownAddressesFile {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self { path }
+        Self(SavedFile::new(
+            Some(path),
+            "the addresses of the members of the LAN pool",
+            FILE_LEN_MAX,
+        ))
     }
 
-    /// Returns the saved addresses; empty if there is no file.
-    ///
-    /// Returns an error if the file is unreadable or has another format.
-    pub(super) fn load(&self) -> io::Result<Vec<SocketAddr>> {
-        let Some(text) = files::read(&self.path, FILE_LEN_MAX)? else { return Ok(Vec::new()) };
+    /// Returns no addresses if the file is missing or damaged.
+    pub(super) fn load(&self) -> Vec<SocketAddr> {
         let invalid =
             || io::Error::new(io::ErrorKind::InvalidData, "not a file of member addresses");
-        let text = String::from_utf8(text).map_err(|_| invalid())?;
-        let mut lines = text.lines();
-        if lines.next() != Some(FIRST_LINE) {
-            return Err(invalid());
-        }
-        lines.take(ADDRS_MAX).map(|line| line.parse().map_err(|_| invalid())).collect()
+        self.0.load_with(|content| parse(&content).ok_or_else(invalid)).unwrap_or_default()
     }
 
-    pub(super) fn save(&self, addrs: &[SocketAddr]) -> io::Result<()> {
+    /// A failure is logged. The configured addresses remain for the next start.
+    pub(super) fn save(&self, addrs: &[SocketAddr]) {
         let mut text = format!("{FIRST_LINE}\n");
         for addr in addrs {
             text.push_str(&format!("{addr}\n"));
         }
-        files::replace(&self.path, text.as_bytes())
+        let _ = self.0.write(Some(text.as_bytes()));
     }
 
-    /// Removes the file, because a node that has left must not rejoin by itself.
-    pub(super) fn remove(&self) -> io::Result<()> {
-        files::remove(&self.path)
+    /// Removes the file, because a node that has left must not rejoin by itself. A failure is logged.
+    pub(super) fn remove(&self) {
+        let _ = self.0.write(None);
     }
+}
+
+fn parse(content: &[u8]) -> Option<Vec<SocketAddr>> {
+    let mut lines = str::from_utf8(content).ok()?.lines();
+    if lines.next()? != FIRST_LINE {
+        return None;
+    }
+    lines.take(ADDRS_MAX).map(|line| line.parse().ok()).collect()
 }
 
 /// Selects the addresses to save: servers first, without the own one.
@@ -70,34 +73,28 @@ pub(super) fn addresses_to_save(members: &[PoolMember], own: SocketAddr) -> Vec<
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     #[test]
     fn addresses_are_saved_until_removed() {
         let dir = tempfile::tempdir().unwrap();
         let file = KnownAddressesFile::new(dir.path().join("lan.roster"));
-        assert_eq!(file.load().unwrap(), []);
+        assert_eq!(file.load(), []);
         let addrs: Vec<SocketAddr> =
             vec!["10.0.0.1:8301".parse().unwrap(), "[::1]:9".parse().unwrap()];
-        file.save(&addrs).unwrap();
-        file.save(&addrs).unwrap();
-        assert_eq!(file.load().unwrap(), addrs);
-        file.remove().unwrap();
-        file.remove().unwrap();
-        assert_eq!(file.load().unwrap(), []);
+        file.save(&addrs);
+        file.save(&addrs);
+        assert_eq!(file.load(), addrs);
+        file.remove();
+        file.remove();
+        assert_eq!(file.load(), []);
     }
 
     #[test]
-    fn invalid_file_is_an_error() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = KnownAddressesFile::new(dir.path().join("lan.roster"));
+    fn other_formats_are_rejected() {
         for text in ["", "hello", "causeway lan roster 1\nhello\n", "\u{fffd}\n1.2.3.4:5"] {
-            fs::write(&file.path, text).unwrap();
-            assert!(file.load().is_err(), "{text:?}");
+            assert_eq!(parse(text.as_bytes()), None, "{text:?}");
         }
-        fs::write(&file.path, [0xff, 0xfe]).unwrap();
-        assert!(file.load().is_err());
+        assert_eq!(parse(&[0xff, 0xfe]), None);
     }
 }

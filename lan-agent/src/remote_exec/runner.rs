@@ -13,8 +13,8 @@ use std::{io, os::unix::process::ExitStatusExt, process::ExitStatus, sync::Arc, 
 use api::{
     remote_exec::{JobKeys, JobSpec},
     rpc::{
-        Answer, AnswerOutcome, Blocking, Consistency, KvOp, KvVerb, Operation, RpcError,
-        RpcRequest, TxnOp,
+        Answer, AnswerOutcome, Blocking, Consistency, KvOp, KvVerb, Operation, RecordRead,
+        RecordWrite, RpcError, RpcRequest, TxnOp,
         session::{KvLock, LockVerb},
     },
 };
@@ -185,7 +185,7 @@ impl JobRunner {
         blocking: Option<Blocking>,
         deadline: Instant,
     ) -> Result<Option<StoredJob>, RpcError> {
-        let operation = Operation::KvGet { key: self.keys.spec(), raw: true };
+        let operation = Operation::Read(RecordRead::KvGet { key: self.keys.spec(), raw: true });
         let request = RpcRequest { consistency, blocking, deadline, ..self.request(operation) };
         let Answer { outcome, meta, body } = self.agent.call(request).await?;
         let is_locked = outcome == AnswerOutcome::Found && meta.lock_fence.is_some();
@@ -221,7 +221,7 @@ impl JobRunner {
     }
 
     async fn write_key(&self, key: String, value: impl Into<Bytes>) -> Result<(), RpcError> {
-        self.write(Operation::KvLock(self.lock(key, value))).await.map(drop)
+        self.write(Operation::Write(RecordWrite::KvLock(self.lock(key, value)))).await.map(drop)
     }
 
     /// Sends a write. Repeats it with the same ID if a server may accept it later, so that it is

@@ -8,16 +8,16 @@
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use api::rpc::{Answer, Consistency, Operation, RpcError, RpcRequest, wire};
+use api::rpc::{Answer, Consistency, Operation, RecordRead, RpcError, RpcRequest, wire};
 use arc_swap::ArcSwap;
 use certs::link::{
     GatewayRoutes, HeartbeatRate, LinkEndpoint, LinkRequest, LinkTarget, RequestKind,
 };
-use host::files;
+use host::files::saved_file::SavedFile;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 use topology::{Datacenter, NodeName};
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 use uuid::Uuid;
 
 use super::{
@@ -61,7 +61,7 @@ pub struct FallbackServers {
     dc: Datacenter,
     endpoint: LinkEndpoint,
     servers: Arc<ArcSwap<Vec<FallbackServer>>>,
-    file: Option<PathBuf>,
+    file: SavedFile,
 }
 
 impl FallbackServer {
@@ -92,15 +92,9 @@ fn decode(bytes: &[u8]) -> Result<Vec<FallbackServer>, serde_json::Error> {
 
 impl FallbackServers {
     /// Loads the list from the file, if there is one. `endpoint` must use the WAN profile.
-    pub fn open(dc: Datacenter, endpoint: LinkEndpoint, file: Option<PathBuf>) -> Self {
-        let saved = file.as_deref().map(|path| {
-            files::read_json(path, FILE_LEN_MAX).unwrap_or_else(|error| {
-                let path = path.display();
-                warn!(%path, %error, "could not read the list of fallback servers");
-                Vec::new()
-            })
-        });
-        let known = Arc::new(ArcSwap::from_pointee(saved.unwrap_or_default()));
+    pub fn open(dc: Datacenter, endpoint: LinkEndpoint, path: Option<PathBuf>) -> Self {
+        let file = SavedFile::new(path, "the list of fallback servers", FILE_LEN_MAX);
+        let known = Arc::new(ArcSwap::from_pointee(file.load()));
         Self { dc, endpoint, servers: known, file }
     }
 
@@ -110,9 +104,9 @@ impl FallbackServers {
             && matches!(
                 request.operation,
                 Operation::Lookup(_)
-                    | Operation::KvGet { .. }
-                    | Operation::KvList { .. }
-                    | Operation::KvKeys { .. }
+                    | Operation::Read(RecordRead::KvGet { .. })
+                    | Operation::Read(RecordRead::KvList { .. })
+                    | Operation::Read(RecordRead::KvKeys { .. })
                     | Operation::SignLeaf(_)
             )
     }
@@ -217,11 +211,8 @@ impl FallbackServers {
         if list.is_empty() || list == **self.servers.load() {
             return true;
         }
-        if let Some(path) = &self.file
-            && let Err(error) = files::replace_json(path, &list)
-        {
-            warn!(path = %path.display(), %error, "could not save the list of fallback servers");
-        }
+        // A failure is logged. It only matters if the agent restarts while its servers are away.
+        let _ = self.file.save_blocking(&list);
         self.servers.store(Arc::new(list));
         true
     }

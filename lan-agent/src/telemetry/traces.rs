@@ -13,12 +13,13 @@ use std::{collections::BTreeMap, time::Duration};
 
 use api::acl::Secret;
 use client::forward_proxy::ForwardProxies;
+use host::spans::{EndedSpan, SpanQueue};
 use serde_json::Value;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout_at},
 };
-use topology::{series, series::Counter};
+use topology::{backoff::Backoff, series};
 use tracing::{info, warn};
 
 use crate::checks::{JsonClient, JsonRequest};
@@ -39,11 +40,9 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// that, newer spans are more useful.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// First pause after a failed attempt. If the collector sends `Retry-After`, that time counts.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// Longest pause that a collector can request. Meanwhile, new spans wait or are dropped.
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
+/// The pauses between attempts. If the collector sends `Retry-After`, that time counts, up to the same
+/// maximum. Meanwhile, new spans wait or are dropped.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10 * 60));
 
 /// Maximum length of a response; usually it is empty.
 const RESPONSE_LEN_MAX: usize = 64 * 1024;
@@ -60,22 +59,6 @@ series! {
     }
 }
 
-/// A part of a request that has ended.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct EndedSpan {
-    pub trace: u128,
-    pub id: u64,
-    pub parent: Option<u64>,
-    pub name: String,
-    /// Unix time in nanoseconds.
-    pub started_ns: u64,
-    /// Unix time in nanoseconds.
-    pub ended_ns: u64,
-    /// Strings, numbers and booleans.
-    pub attributes: Vec<(&'static str, Value)>,
-    pub failed: bool,
-}
-
 /// Where and how to export spans.
 pub struct ExportConfig {
     /// Complete URL.
@@ -89,13 +72,6 @@ pub struct ExportConfig {
     pub resource: Vec<(String, Value)>,
     /// Part of the traces that is exported, from 0 to 1.
     pub sample_ratio: f64,
-}
-
-/// Accepts ended spans without blocking.
-pub struct SpanQueue {
-    sender: mpsc::Sender<EndedSpan>,
-    sample_ratio: f64,
-    dropped: Counter,
 }
 
 pub struct TraceExporter {
@@ -121,24 +97,8 @@ pub fn exporter(config: ExportConfig) -> (SpanQueue, TraceExporter) {
     let sample_ratio = config.sample_ratio;
     let client = JsonClient::new(&config.authorities, config.proxies.clone())
         .with_headers(config.headers.clone());
-    let queue = SpanQueue { sender, sample_ratio, dropped: metrics.dropped.clone() };
+    let queue = SpanQueue::new(sender, sample_ratio, metrics.dropped.clone());
     (queue, TraceExporter { config, client, spans, metrics })
-}
-
-impl SpanQueue {
-    /// Tells whether a trace is exported. All agents with the same ratio choose the same traces.
-    pub fn is_sampled(&self, trace: u128) -> bool {
-        // IDs may contain counters, so they are mixed first.
-        let hash = topology::hash::mix((trace >> 64) as u64 ^ trace as u64);
-        (hash as f64) < self.sample_ratio * u64::MAX as f64 || self.sample_ratio >= 1.0
-    }
-
-    /// Queues a span, or drops and counts it if the queue is full.
-    pub fn push(&self, span: EndedSpan) {
-        if self.sender.try_send(span).is_err() {
-            self.dropped.increment(1);
-        }
-    }
 }
 
 impl TraceExporter {
@@ -164,7 +124,7 @@ impl TraceExporter {
     }
 
     /// Waits for the first span, and a moment for more.
-    pub async fn next_batch(&mut self) -> Option<Vec<EndedSpan>> {
+    async fn next_batch(&mut self) -> Option<Vec<EndedSpan>> {
         let mut batch = vec![self.spans.recv().await?];
         let deadline = Instant::now() + BATCH_DELAY;
         while batch.len() < BATCH_LEN_MAX {
@@ -214,7 +174,7 @@ impl TraceExporter {
 
 /// Returns the pause after a failed attempt; the first one is 1.
 fn retry_pause(attempt: u32, requested: Option<Duration>) -> Duration {
-    requested.unwrap_or(RETRY_PAUSE * 2u32.pow(attempt - 1)).min(RETRY_PAUSE_MAX)
+    requested.unwrap_or(RETRY.delay(attempt)).min(RETRY.max())
 }
 
 impl ExportOutcome {
@@ -303,6 +263,6 @@ mod tests {
         let seconds = Duration::from_secs;
         assert_eq!([1, 2, 4].map(|attempt| retry_pause(attempt, None)), [1, 2, 8].map(seconds));
         assert_eq!(retry_pause(1, Some(seconds(90))), seconds(90));
-        assert_eq!(retry_pause(1, Some(Duration::MAX)), RETRY_PAUSE_MAX);
+        assert_eq!(retry_pause(1, Some(Duration::MAX)), RETRY.max());
     }
 }

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use api::{
     acl::Secret,
     rpc::{Answer, AnswerOutcome, Blocking, Consistency, Operation, RpcError, RpcRequest},
+    watch::{WatchConfig, WatchHandler, WatchProgress, WatchTarget, target::WatchQuery},
 };
 use client::forward_proxy::ForwardProxies;
 use parking_lot::Mutex;
@@ -14,15 +15,11 @@ use tokio_util::task::AbortOnDropHandle;
 use topology::Datacenter;
 use tracing::{debug, error, warn};
 
-use super::{
-    WatchConfig, WatchHandler, WatchProgress, WatchTarget,
-    handler::{WatchEvent, notify_handler},
-    target::WatchQuery,
-};
 use crate::{
     agent::{Agent, events::EventQuery},
     checks::{CallbackClient, without_password},
     http::rules::HttpLimits,
+    watches::handler::{WatchEvent, notify_handler},
 };
 
 /// When to log that a handler is still running.

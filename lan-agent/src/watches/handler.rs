@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use api::definition::HttpProbe;
+use api::{
+    definition::HttpProbe,
+    watch::{WatchConfig, WatchHandler},
+};
 use host::{process_limits, programs};
 use rustix::process::Pid;
 use tokio::{
@@ -21,7 +24,6 @@ use tokio::{
 };
 use topology::duration;
 
-use super::{WatchConfig, WatchHandler};
 use crate::checks::{CallbackClient, OutputTail, drain, kill_tree, run_on_new_thread};
 
 /// Length of the output that is logged, as in Consul.
@@ -150,10 +152,10 @@ fn request(http: &HttpProbe, event: &WatchEvent<'_>) -> HttpProbe {
 
 #[cfg(test)]
 mod tests {
-    use api::acl::Secret;
+    use api::{acl::Secret, watch::WatchTarget};
 
     use super::*;
-    use crate::{checks::tests::process_tracker::ProcessTracker, watches::WatchTarget};
+    use crate::checks::tests::process_tracker::ProcessTracker;
 
     /// Longer than any program in these tests.
     const LONG: Duration = Duration::from_secs(60);

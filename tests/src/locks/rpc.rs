@@ -5,7 +5,7 @@ use std::time::Duration;
 use api::{
     catalog::SERF_HEALTH,
     rpc::{
-        AnswerOutcome, Consistency, Operation, RpcError, TxnOp,
+        AnswerOutcome, Consistency, Operation, RecordRead, RecordWrite, RpcError, TxnOp,
         session::{KvLock, LockVerb, SessionDefinition},
     },
 };
@@ -48,11 +48,12 @@ impl LockStore for RpcStore {
     }
 
     async fn destroy_session(&self, id: &str) -> Result<(), RequestFailure> {
-        self.write(Operation::SessionDestroy { id: id.into() }).await.map(drop)
+        self.write(Operation::Write(RecordWrite::SessionDestroy { id: id.into() })).await.map(drop)
     }
 
     async fn acquire(&self, key: &str, session: &str) -> Result<Acquisition, RequestFailure> {
-        let operation = Operation::KvLock(lock(LockVerb::Acquire, key, session));
+        let operation =
+            Operation::Write(RecordWrite::KvLock(lock(LockVerb::Acquire, key, session)));
         match self.call(operation, Consistency::Default, None).await {
             Ok(answer) if answer.body == "true" => {
                 let fence = answer.meta.lock_fence.expect("an acquisition has a fencing number");
@@ -65,7 +66,8 @@ impl LockStore for RpcStore {
     }
 
     async fn release(&self, key: &str, session: &str) -> Result<bool, RequestFailure> {
-        self.write(Operation::KvLock(lock(LockVerb::Release, key, session))).await
+        self.write(Operation::Write(RecordWrite::KvLock(lock(LockVerb::Release, key, session))))
+            .await
     }
 
     async fn holds(&self, key: &str, session: &str) -> Result<bool, RequestFailure> {
@@ -77,7 +79,7 @@ impl LockStore for RpcStore {
     }
 
     async fn holder(&self, key: &str) -> Result<Option<LockedBy>, RequestFailure> {
-        let operation = Operation::KvGet { key: key.to_owned(), raw: false };
+        let operation = Operation::Read(RecordRead::KvGet { key: key.to_owned(), raw: false });
         let answer = self.call(operation, Consistency::Default, None).await;
         let answer = answer.map_err(|error| request_failure(&error))?;
         Ok(match answer.outcome {

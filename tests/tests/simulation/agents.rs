@@ -9,7 +9,7 @@ use api::{
         DeregistrationTarget, HealthCheck, LookupSubject, Registration, Selection, StrMap,
     },
     definition,
-    rpc::{Consistency, Operation},
+    rpc::{Consistency, Operation, RecordWrite},
 };
 use lan_agent::{
     agent::{Agent, lookup::LookupRequest},
@@ -110,11 +110,11 @@ fn agent_repairs_changed_catalog_entries() {
             Registration { node: moved, ..Registration::default() },
         ];
         for change in changes {
-            cluster.request(0, Operation::Register(Arc::new(change))).unwrap();
+            cluster.request(0, Operation::Write(RecordWrite::Register(Arc::new(change)))).unwrap();
         }
         let target = DeregistrationTarget::Service("db".into());
         let gone = Deregistration { node: name.into(), target };
-        cluster.request(0, Operation::Deregister(gone)).unwrap();
+        cluster.request(0, Operation::Write(RecordWrite::Deregister(gone))).unwrap();
         assert_ne!(catalog_entry(&cluster, &agent), before);
         let is_repaired = |cluster: &SimulatedCluster| catalog_entry(cluster, &agent) == before;
         cluster.run_until(REPAIR_MAX, "the agent repairs its catalog entries", is_repaired);
@@ -143,7 +143,12 @@ async fn look_up(agent: &Arc<Agent>, cached: Option<CacheControl>) -> Result<(),
 }
 
 fn put() -> Operation {
-    Operation::KvPut { key: "flap".to_owned(), value: "x".into(), flags: 0, cas: None }
+    Operation::Write(RecordWrite::KvPut {
+        key: "flap".to_owned(),
+        value: "x".into(),
+        flags: 0,
+        cas: None,
+    })
 }
 
 /// Counts the packets of an idle cluster.

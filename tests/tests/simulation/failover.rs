@@ -15,7 +15,10 @@ use api::{
         LookupSubject, Registration, Selection, Text,
     },
     failover_policy::{DatacenterPreference, FailoverPolicy, Percentage},
-    rpc::{Consistency, FailoverExplain, Operation, RpcRequest, operation::FederationScope},
+    rpc::{
+        Consistency, FailoverExplain, Operation, RecordWrite, RpcRequest,
+        operation::FederationScope,
+    },
 };
 use lan_agent::servers::rpc_client::RpcClient;
 use parking_lot::Mutex;
@@ -308,7 +311,7 @@ impl NodeClient {
             });
             if let Some((number, change)) = change {
                 let registration = registration(change.instance, change.passing, number);
-                let operation = Operation::Register(Arc::new(registration));
+                let operation = Operation::Write(RecordWrite::Register(Arc::new(registration)));
                 let id = 1 << 63 | counter;
                 if self.call(operation, Consistency::Default, id).await.is_ok() {
                     history.acknowledge_change(&dc, number, self.clock.now());

@@ -18,7 +18,7 @@ use api::{
     failover_policy::{DatacenterPreference, FailoverPolicy, MinHealthy},
     gateway_mode::GatewayMode,
     rpc::{
-        FailoverExplain, Operation,
+        FailoverExplain, Operation, RecordWrite,
         drain::{DrainChange, DrainOptions, DrainRequest},
         operation::FederationScope,
     },
@@ -164,17 +164,24 @@ impl Federation {
         let failover = json!({ "*": { "Datacenters": some_datacenters(&mut self.rng, count) } });
         let subsets = json!({ "a": { "Filter": "a in Service.Tags" } });
         let entry = json!({ "Kind": "service-resolver", "Name": "db", "Subsets": subsets, "Failover": failover });
-        self.ask(0, Operation::ConfigSet { entry: entry.to_string().into(), cas: None });
+        self.ask(
+            0,
+            Operation::Write(RecordWrite::ConfigSet { entry: entry.to_string().into(), cas: None }),
+        );
         for dc in 0..count {
             let failover = json!({ "Datacenters": some_datacenters(&mut self.rng, count) });
             let service = json!({ "Service": "db", "Tags": ["b"], "Failover": failover });
             let query = json!({ "Name": "near-db", "Service": service }).to_string().into();
             self.ask(
                 dc,
-                Operation::QuerySet { id: Uuid::max().to_string().into(), query, new: true },
+                Operation::Write(RecordWrite::QuerySet {
+                    id: Uuid::max().to_string().into(),
+                    query,
+                    new: true,
+                }),
             );
             for instance in self.instances[dc].clone() {
-                self.ask(dc, Operation::Register(Arc::new(instance)));
+                self.ask(dc, Operation::Write(RecordWrite::Register(Arc::new(instance))));
             }
         }
         self.cluster.run_until(START_MAX, "all datacenters have the resolver", |cluster| {
@@ -322,7 +329,10 @@ fn a_datacenter_is_drained_when_it_answers_nothing() {
         let instances = federation.instances[federation.target].clone().into_iter();
         for mut instance in instances.filter(|it| *it.checks[0].service_id != *MESH_GATEWAY) {
             instance.checks[0].status = CheckStatus::Critical;
-            federation.ask(federation.target, Operation::Register(Arc::new(instance)));
+            federation.ask(
+                federation.target,
+                Operation::Write(RecordWrite::Register(Arc::new(instance))),
+            );
         }
         federation.cluster.run(SETTLING_TIME);
         let stopped = federation.look_up();

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use api::{
     failover_policy::FailoverPolicy,
-    rpc::{Answer, Operation, RpcError, RpcRequest},
+    rpc::{Answer, Operation, RecordRead, RecordWrite, RpcError, RpcRequest},
 };
 use bytes::Bytes;
 use certs::{error::ConnectError, link::LinkTarget};
@@ -188,13 +188,24 @@ fn a_long_answer_crosses_a_thin_line_once_and_lets_short_ones_pass() {
             for number in 0..6 {
                 let value: Bytes = (0..len / 6).map(|_| random.random::<u8>()).collect();
                 let key = format!("long/{number}");
-                cluster.request(1, Operation::KvPut { key, value, flags: 0, cas: None }).unwrap();
+                cluster
+                    .request(
+                        1,
+                        Operation::Write(RecordWrite::KvPut { key, value, flags: 0, cas: None }),
+                    )
+                    .unwrap();
             }
             cluster.network.links().default = Link { bandwidth: Some(rate), queue, ..Link::WAN };
             let (client, began) = (cluster.client(0).unwrap(), cluster.now());
             let sent_before = cluster.network.links().traffic(8302).bytes;
-            let long = cluster
-                .spawn(0, ask_dc2(client.clone(), 0, Operation::KvList { prefix: "long/".into() }));
+            let long = cluster.spawn(
+                0,
+                ask_dc2(
+                    client.clone(),
+                    0,
+                    Operation::Read(RecordRead::KvList { prefix: "long/".into() }),
+                ),
+            );
             let mut times = Vec::new();
             while long.lock().is_none() {
                 let (asked, id) = (cluster.now(), times.len() as u128 + 1);
@@ -229,7 +240,12 @@ fn a_client_agent_loses_no_time_when_its_nat_port_changes() {
     for _ in 0..3 {
         cluster.network.change_nat_ports(cluster.host(AGENT));
         let began = cluster.now();
-        let put = Operation::KvPut { key: "key".into(), value: Bytes::new(), flags: 0, cas: None };
+        let put = Operation::Write(RecordWrite::KvPut {
+            key: "key".into(),
+            value: Bytes::new(),
+            flags: 0,
+            cas: None,
+        });
         cluster.request(AGENT, put).unwrap();
         assert!(cluster.now() - began < SECOND / 2, "{:?}", cluster.now() - began);
         cluster.run(5 * SECOND);

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::rpc::{Operation, mesh::MeshRead};
+use api::rpc::{Operation, RecordRead, RecordWrite, mesh::MeshRead};
 use bytes::Bytes;
 use client::{AgentConnection, ApiRequest};
 use hyper::Method;
@@ -95,7 +95,13 @@ fn rebuilt_primary_does_not_answer_before_its_intentions_are_restored() {
         let source = json!({ "Name": "web", "Action": "deny" });
         let entry = json!({ "Kind": "service-intentions", "Name": "db", "Sources": [source] });
         cluster
-            .request(0, Operation::ConfigSet { entry: entry.to_string().into(), cas: None })
+            .request(
+                0,
+                Operation::Write(RecordWrite::ConfigSet {
+                    entry: entry.to_string().into(),
+                    cas: None,
+                }),
+            )
             .unwrap();
         cluster.run_until(TIMEOUT, "dc2 has the deny", |it| {
             !it.state(1).unwrap().config_entries().is_empty()
@@ -108,8 +114,13 @@ fn rebuilt_primary_does_not_answer_before_its_intentions_are_restored() {
         let first = loop {
             cluster.run(Duration::from_millis(100));
             let other = entry.to_string().replace("db", "other").into();
-            drop(cluster.request(0, Operation::ConfigSet { entry: other, cas: None }));
-            match cluster.request(0, Operation::MeshRead(MeshRead::Intentions)) {
+            drop(
+                cluster.request(
+                    0,
+                    Operation::Write(RecordWrite::ConfigSet { entry: other, cas: None }),
+                ),
+            );
+            match cluster.request(0, Operation::Read(RecordRead::MeshRead(MeshRead::Intentions))) {
                 Ok(answer) => break serde_json::from_slice::<Value>(&answer.body).unwrap(),
                 Err(error) => assert!(cluster.now() < end, "seed {seed}: {error}"),
             }

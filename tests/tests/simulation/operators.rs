@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use api::rpc::{
-    Answer, Operation,
+    Answer, Operation, RecordWrite,
     acl::Confidential,
     keyring::{KeyringRequest, PoolKeys},
     operation::RaftChange,
@@ -183,7 +183,12 @@ impl Operator {
         self.cluster.switch_off(server);
         self.cluster.replace_disk(server, older);
         let (key, value) = (format!("reverted-{:?}", self.cluster.now()), Bytes::new());
-        self.repeat(Operation::KvPut { key: key.clone(), value, flags: 0, cas: None });
+        self.repeat(Operation::Write(RecordWrite::KvPut {
+            key: key.clone(),
+            value,
+            flags: 0,
+            cas: None,
+        }));
         self.cluster.run_until(ACTION_MAX, "the other servers have a later write", |cluster| {
             let mut states = cluster.active_servers().into_iter().map(|other| cluster.state(other));
             states.all(|state| state.is_some_and(|state| state.kv().get(&key).is_some()))
@@ -242,7 +247,10 @@ impl Operator {
 
     /// Waits until all servers have the same data, and returns the values of the keys.
     fn values(&mut self) -> BTreeMap<String, Bytes> {
-        self.repeat(Operation::KvDelete { key: "never written".to_owned(), cas: None });
+        self.repeat(Operation::Write(RecordWrite::KvDelete {
+            key: "never written".to_owned(),
+            cas: None,
+        }));
         self.cluster.run_until(ACTION_MAX, "all servers have the same data", |cluster| {
             cluster.common_state().is_some()
         });
@@ -254,13 +262,13 @@ impl Operator {
     fn restore(&mut self) {
         let before = self.values();
         let snapshot = snapshots::save(|operation| self.repeat(operation));
-        self.repeat(Operation::KvDeleteTree { prefix: "key-".to_owned() });
-        self.repeat(Operation::KvPut {
+        self.repeat(Operation::Write(RecordWrite::KvDeleteTree { prefix: "key-".to_owned() }));
+        self.repeat(Operation::Write(RecordWrite::KvPut {
             key: "later".to_owned(),
             value: "x".into(),
             flags: 0,
             cas: None,
-        });
+        }));
         self.during_faults(|operator| {
             operator.repeat_with(|operator| {
                 let (id, mut parts) = (Uuid::from_u128(operator.rng.random()), 0);

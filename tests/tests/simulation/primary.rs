@@ -16,7 +16,7 @@ use std::{
 
 use api::{
     failover_policy::FailoverPolicy,
-    rpc::{Answer, Operation, RpcError, RpcRequest},
+    rpc::{Answer, Operation, RecordWrite, RpcError, RpcRequest},
 };
 use lan_agent::servers::rpc_client::RpcClient;
 use parking_lot::Mutex;
@@ -80,7 +80,7 @@ fn set_entry(name: &str, version: u32) -> Operation {
     let entry = serde_json::json!({
         "Kind": KIND, "Name": name, "Meta": { "version": version.to_string() },
     });
-    Operation::ConfigSet { entry: entry.to_string().into(), cas: None }
+    Operation::Write(RecordWrite::ConfigSet { entry: entry.to_string().into(), cas: None })
 }
 
 fn version(entry: &ConfigEntry) -> u32 {

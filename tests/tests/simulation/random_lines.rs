@@ -11,7 +11,7 @@ use api::{
         Selection,
     },
     failover_policy::FailoverPolicy,
-    rpc::{Answer, Operation, RpcError},
+    rpc::{Answer, Operation, RecordRead, RecordWrite, RpcError},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -92,7 +92,12 @@ impl LineSimulation {
         for part in 0..PARTS {
             let [value, tag] =
                 [(); 2].map(|()| (0..PART_LEN).map(|_| self.rng.random()).collect::<Bytes>());
-            let put = Operation::KvPut { key: format!("long/{part}"), value, flags: 0, cas: None };
+            let put = Operation::Write(RecordWrite::KvPut {
+                key: format!("long/{part}"),
+                value,
+                flags: 0,
+                cas: None,
+            });
             self.cluster.request(REMOTE, put).unwrap();
             self.register(&format!("bulk-{part}"), &STANDARD.encode(tag));
         }
@@ -112,12 +117,16 @@ impl LineSimulation {
             ..CatalogService::default()
         };
         let registration = Registration { node, service: Some(service), ..Registration::default() };
-        self.cluster.request(REMOTE, Operation::Register(Arc::new(registration))).unwrap();
+        self.cluster
+            .request(REMOTE, Operation::Write(RecordWrite::Register(Arc::new(registration))))
+            .unwrap();
     }
 
     fn start_long_read(&mut self) {
-        let (client, list) =
-            (self.cluster.client(LOCAL).unwrap(), Operation::KvList { prefix: "long/".into() });
+        let (client, list) = (
+            self.cluster.client(LOCAL).unwrap(),
+            Operation::Read(RecordRead::KvList { prefix: "long/".into() }),
+        );
         self.long_read = Some(self.cluster.spawn(LOCAL, ask_dc2(client, self.rng.random(), list)));
     }
 

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::rpc::{Blocking, Operation, RpcRequest};
+use api::rpc::{Blocking, Operation, RecordRead, RecordWrite, RpcRequest};
 use bytes::Bytes;
 use lan_agent::servers::rpc_client::RpcClient;
 use tests::{
@@ -15,7 +15,12 @@ const AGENT: usize = SERVERS;
 const WAIT: Duration = Duration::from_secs(600);
 
 fn put(value: &'static str) -> Operation {
-    Operation::KvPut { key: "watched".into(), value: Bytes::from(value), flags: 0, cas: None }
+    Operation::Write(RecordWrite::KvPut {
+        key: "watched".into(),
+        value: Bytes::from(value),
+        flags: 0,
+        cas: None,
+    })
 }
 
 #[test]
@@ -27,7 +32,7 @@ fn blocking_query_outlasts_rolling_restarts() {
         cluster.apply_faults(&ActiveFaults::default());
         cluster.run(Duration::from_secs(15));
         cluster.request(AGENT, put("old")).unwrap();
-        let get = Operation::KvGet { key: "watched".into(), raw: true };
+        let get = Operation::Read(RecordRead::KvGet { key: "watched".into(), raw: true });
         let index = cluster.request(AGENT, get.clone()).unwrap().meta.index;
         let client = cluster.client(AGENT).unwrap();
         let watch = cluster.spawn(AGENT, async move {

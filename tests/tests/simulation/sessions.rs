@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use api::rpc::{Operation, RequestId};
+use api::rpc::{Operation, RecordWrite, RequestId};
 use lan_agent::servers::rpc_client::RpcClient;
 use simulated_network::Clock;
 use tests::{
@@ -25,7 +25,7 @@ fn destroying_an_unknown_session_writes_nothing() {
     let run = move |_: usize, _: u64, rpc: Arc<dyn RpcClient>, _: Clock| {
         let received = received.clone();
         Box::pin(async move {
-            let operation = Operation::SessionDestroy { id: "unknown".into() };
+            let operation = Operation::Write(RecordWrite::SessionDestroy { id: "unknown".into() });
             let request = rpc_request(REQUEST, START_MAX, operation);
             // There is no leader at the start.
             while received.get().is_none() {

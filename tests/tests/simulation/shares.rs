@@ -16,7 +16,7 @@ use api::{
     },
     failover_policy::{DatacenterPreference, FailoverPolicy, MinHealthy},
     rpc::{
-        FailoverExplain, Operation,
+        FailoverExplain, Operation, RecordWrite,
         drain::{DrainChange, DrainOptions, DrainRequest},
         operation::FederationScope,
     },
@@ -120,13 +120,13 @@ impl Federation {
         let (id, name, service_id) = ("up".into(), "up".into(), "web".into());
         registration.checks =
             vec![HealthCheck { id, name, service_id, status, ..Default::default() }];
-        self.ask(dc, Operation::Register(Arc::new(registration)));
+        self.ask(dc, Operation::Write(RecordWrite::Register(Arc::new(registration))));
     }
 
     fn deregister(&mut self, dc: usize, number: usize) {
         let node = format!("host{number}").into();
         let deregistration = Deregistration { node, target: DeregistrationTarget::Node };
-        self.ask(dc, Operation::Deregister(deregistration));
+        self.ask(dc, Operation::Write(RecordWrite::Deregister(deregistration)));
     }
 
     fn ask(&mut self, dc: usize, operation: Operation) -> Value {
@@ -290,7 +290,7 @@ fn a_drain_pauses_while_a_rule_would_refuse_it() {
             ("host99".into(), "10.99.0.99".into());
         let (id, name) = ("batch".into(), "batch".into());
         registration.service = Some(CatalogService { id, name, ..Default::default() });
-        federation.ask(0, Operation::Register(Arc::new(registration)));
+        federation.ask(0, Operation::Write(RecordWrite::Register(Arc::new(registration))));
         let status_after = |federation: &mut Federation| {
             federation.cluster.run(4 * SETTLING_TIME);
             federation.ask(2, Operation::DrainStatus)[0].clone()

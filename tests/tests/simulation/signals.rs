@@ -9,7 +9,7 @@ use api::{
     },
     failover_policy::{DatacenterPreference, ErrorResponse, FailoverPolicy},
     rpc::{
-        Operation,
+        Operation, RecordWrite,
         drain::{DrainChange, DrainOptions, DrainRequest},
         mesh::{RequestCounts, Traffic, TrafficReport},
         operation::FederationScope,
@@ -59,7 +59,9 @@ impl Federation {
                 let (id, name) = ((*name).into(), (*name).into());
                 registration.service =
                     Some(CatalogService { id, name, port: 80, ..Default::default() });
-                cluster.request(dc, Operation::Register(Arc::new(registration))).unwrap();
+                cluster
+                    .request(dc, Operation::Write(RecordWrite::Register(Arc::new(registration))))
+                    .unwrap();
             }
         }
         let (services, errors) = (services.to_vec(), [0; DATACENTERS]);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use api::rpc::{
-    Blocking, Operation, RpcError, RpcRequest,
+    Blocking, Operation, RecordRead, RecordWrite, RpcError, RpcRequest,
     drain::{DrainChange, DrainOptions, DrainRequest},
     operation::RaftChange,
     session::SessionBehavior,
@@ -108,7 +108,9 @@ fn in_dc1(
 fn write(cluster: &mut SimulatedCluster, node: usize) -> Result<(), RpcError> {
     let entry =
         format!(r#"{{"Kind": "service-defaults", "Name": "s{}"}}"#, cluster.now().as_millis());
-    cluster.request(node, Operation::ConfigSet { entry: entry.into(), cas: None }).map(drop)
+    cluster
+        .request(node, Operation::Write(RecordWrite::ConfigSet { entry: entry.into(), cas: None }))
+        .map(drop)
 }
 
 /// Acquires a lock of dc1 from another datacenter, and holds it like Consul's Go library: it renews the session,
@@ -147,8 +149,9 @@ fn hold_lock(
             seen.lock().extend((renewed != Ok(true)).then(|| format!("renewal: {renewed:?}")));
         }
     });
-    let read =
-        cluster.enter(node, || in_dc1(cluster, id, wait, Operation::KvGet { key, raw: false }));
+    let read = cluster.enter(node, || {
+        in_dc1(cluster, id, wait, Operation::Read(RecordRead::KvGet { key, raw: false }))
+    });
     let seen = errors.clone();
     cluster.spawn(node, async move {
         let mut blocking = None;
@@ -278,7 +281,7 @@ fn a_blocking_query_ends_after_its_wait_time_although_the_leader_is_lost() {
     let askers = [(lost + 1) % 3, beside[(lost + 1) % 3]];
     let times = Arc::new(Mutex::new(Vec::new()));
     for node in askers {
-        let get = Operation::KvGet { key: "a".into(), raw: false };
+        let get = Operation::Read(RecordRead::KvGet { key: "a".into(), raw: false });
         let read = cluster.enter(node, || in_dc1(&cluster, node as u64, 2 * wait, get));
         let (client, times) = (cluster.client(node).unwrap(), times.clone());
         cluster.spawn(node, async move {

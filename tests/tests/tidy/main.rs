@@ -41,12 +41,12 @@ const CRATES: [(&str, &[&str]); 22] = [
     ("wan-federation", &["seeds", "simulated-network", "topology", "certs"]),
     ("state", &["topology", "api"]),
     ("raft", &["seeds", "simulated-network", "topology", "certs", "api", "state"]),
-    ("cli", &["topology", "certs", "api", "answers", "client", "host", "lan-agent", "state"]),
+    ("cli", &["topology", "certs", "api", "answers", "client", "host", "state"]),
     ("discovery", &["topology", "api", "client"]),
     ("proxy", &["topology", "certs", "api", "host", "client", "discovery"]),
     ("xds", &["topology", "certs", "api", "host", "lan-agent", "client", "discovery"]),
     ("drills", &["topology", "certs", "api", "answers", "client", "host", "wan-federation"]),
-    ("web-ui", &["topology", "api", "answers", "host", "lan-agent", "drills"]),
+    ("web-ui", &["topology", "api", "answers", "host", "drills"]),
     (
         "dc-server",
         &[
@@ -201,6 +201,7 @@ fn directory_of(name: &str) -> &str {
 fn crate_of(path: &str) -> &str {
     let nested = [
         "api",
+        "answers",
         "client",
         "host",
         "state",

@@ -8,13 +8,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use certs::progress;
+use certs::{error::CallEffect, progress};
 use tokio::{sync::watch, time::Instant};
 use tracing::debug;
 
 use crate::{
     BoxedFuture,
-    error::RemoteEffect,
     protocol::{
         REFUSED_KIND, REFUSED_LEADERLESS, REFUSED_RELAY, REFUSED_RELAY_DATACENTER,
         REFUSED_UNAVAILABLE,
@@ -158,7 +157,7 @@ pub(crate) async fn wait_for_missed_heartbeat(
 pub(crate) struct AttemptLog {
     entries: Vec<String>,
     /// Whether any of the attempts may have been executed.
-    pub(crate) effect: RemoteEffect,
+    pub(crate) effect: CallEffect,
 }
 
 impl AttemptLog {
@@ -185,8 +184,8 @@ impl AttemptLog {
     /// Adds the attempts that were made in parallel.
     pub(crate) fn merge(&mut self, other: AttemptLog) {
         self.entries.extend(other.entries);
-        if other.effect == RemoteEffect::Unknown {
-            self.effect = RemoteEffect::Unknown;
+        if other.effect == CallEffect::Unknown {
+            self.effect = CallEffect::Unknown;
         }
     }
 

@@ -15,14 +15,14 @@
 use std::ops::ControlFlow;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use certs::{identity::Identity, link::ServiceRejection};
+use certs::{error::CallEffect, identity::Identity, link::ServiceRejection};
 
 use super::{
     attempt::{EnvelopeSendError, SHORT_CONNECT_TIMEOUT},
     request::{ForwardAttempt, ServerSelection},
 };
 use crate::{
-    error::{ForwardError, RemoteEffect},
+    error::ForwardError,
     forward::{Forwarder, find_remote},
     protocol::{REFUSED_RELAY, REFUSED_RELAY_DATACENTER, REFUSED_UNAVAILABLE, envelope::Envelope},
     routing::{detour::Detours, ranking::ServerRequirement},
@@ -125,13 +125,13 @@ impl Forwarder {
 /// Converts an error into a reply. A refusal is only used if the request was not executed.
 fn reply_to_error(error: ForwardError) -> Result<RelayReply, ServiceRejection> {
     match (error.effect(), error) {
-        (RemoteEffect::Unknown, error) => Ok(RelayReply::Lost(error.to_string())),
-        (RemoteEffect::None, ForwardError::Refused { server, code, message })
+        (CallEffect::Unknown, error) => Ok(RelayReply::Lost(error.to_string())),
+        (CallEffect::None, ForwardError::Refused { server, code, message })
             if code != REFUSED_UNAVAILABLE =>
         {
             Err(ServiceRejection::new(code, format_args!("{server}: {message}")))
         }
-        (RemoteEffect::None, error) => Err(cannot_relay(error)),
+        (CallEffect::None, error) => Err(cannot_relay(error)),
     }
 }
 
@@ -173,7 +173,7 @@ mod tests {
         let lost = ForwardError::Unreachable {
             dc: dc(),
             evidence: "b1: stopped responding".to_owned(),
-            effect: RemoteEffect::Unknown,
+            effect: CallEffect::Unknown,
         };
         assert!(matches!(reply_to_error(lost), Ok(RelayReply::Lost(_))));
         let refused = |code| ForwardError::Refused {

@@ -7,7 +7,7 @@
 use std::{ops::ControlFlow, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use certs::{link::RETRIES_RENEWED_AFTER, progress::Progress};
+use certs::{error::CallEffect, link::RETRIES_RENEWED_AFTER, progress::Progress};
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
@@ -20,7 +20,7 @@ use super::attempt::{
     SHORT_CONNECT_TIMEOUT, attempt, wait_for_missed_heartbeat,
 };
 use crate::{
-    error::{ForwardError, RemoteEffect},
+    error::ForwardError,
     protocol::envelope::Envelope,
     routing::{
         breaker::CallOutcome,
@@ -338,13 +338,13 @@ impl<'a> ForwardAttempt<'a> {
                 return ControlFlow::Break(Err(ForwardError::Deadline {
                     dc: self.envelope.dc.clone(),
                     evidence: format!("no response from {} within {waited:.1}s", server.name),
-                    effect: RemoteEffect::Unknown,
+                    effect: CallEffect::Unknown,
                 }));
             }
             Err(EnvelopeSendError::NotSent(why)) => self.log.record_failure(server, action, &why),
             Err(EnvelopeSendError::Lost(why)) => {
                 self.log.record_failure(server, action, &why);
-                self.log.effect = RemoteEffect::Unknown;
+                self.log.effect = CallEffect::Unknown;
             }
         }
         self.failures += usize::from(action == ForwardAction::Answer);
@@ -354,7 +354,7 @@ impl<'a> ForwardAttempt<'a> {
     /// Returns the error when no server is left.
     pub(crate) fn into_error(self) -> ForwardError {
         let effect = self.log.effect;
-        if let (Some(refused), RemoteEffect::None) = (self.refused, effect) {
+        if let (Some(refused), CallEffect::None) = (self.refused, effect) {
             return refused;
         }
         let dc = self.envelope.dc.clone();

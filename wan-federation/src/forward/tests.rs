@@ -229,7 +229,7 @@ async fn request_fails_after_two_refusals() {
     }
     let error = harness.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap_err();
     assert_eq!(harness.requests().len(), ATTEMPTS_MAX);
-    assert_eq!(error.effect(), RemoteEffect::None);
+    assert_eq!(error.effect(), CallEffect::None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -286,7 +286,7 @@ async fn silent_datacenter_fails_without_second_attempt() {
     let (answer, ()) = tokio::join!(ask, silence);
     let error = answer.unwrap_err();
     assert!(error.to_string().contains("stopped responding"), "{error}");
-    assert_eq!(error.effect(), RemoteEffect::Unknown);
+    assert_eq!(error.effect(), CallEffect::Unknown);
     assert_eq!(start.elapsed(), Duration::from_millis(1500));
 }
 

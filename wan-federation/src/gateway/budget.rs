@@ -10,6 +10,8 @@ use std::{
     time::Duration,
 };
 
+use topology::token_bucket::TokenBucket;
+
 /// The maximum number of sources that are tracked. Further ones share one rate.
 const SOURCES_MAX: usize = 65_536;
 
@@ -40,12 +42,6 @@ pub(super) struct SourceBudget {
     pub(super) unverified: usize,
 }
 
-#[derive(Debug)]
-struct TokenBucket {
-    tokens: f64,
-    at: Duration,
-}
-
 impl TrafficSource {
     pub(super) fn from_ip(addr: IpAddr) -> Self {
         match addr.to_canonical() {
@@ -58,46 +54,22 @@ impl TrafficSource {
     }
 }
 
-impl TokenBucket {
-    fn full(now: Duration, burst: f64) -> Self {
-        Self { tokens: burst, at: now }
-    }
-
-    fn refill(&mut self, now: Duration, rate: f64, burst: f64) {
-        let passed = now.saturating_sub(self.at).as_secs_f64();
-        self.tokens = (self.tokens + passed * rate).min(burst);
-        self.at = self.at.max(now);
-    }
-
-    fn try_take(&mut self, now: Duration, rate: f64, burst: f64) -> bool {
-        self.refill(now, rate, burst);
-        let may = self.tokens >= 1.0;
-        if may {
-            self.tokens -= 1.0;
-        }
-        may
-    }
-}
-
 impl SourceBudgets {
-    pub(super) fn new(now: Duration) -> Self {
-        Self { all: TokenBucket::full(now, TOTAL_BURST), sources: BTreeMap::new() }
+    pub(super) fn new() -> Self {
+        Self { all: TokenBucket::new(TOTAL_RATE, TOTAL_BURST), sources: BTreeMap::new() }
     }
 
     /// Takes a token for a new flow; `false` if the rate is exceeded.
     pub(super) fn try_take(&mut self, now: Duration, source: TrafficSource) -> bool {
-        let source = match self.sources.contains_key(&source) || self.sources.len() < SOURCES_MAX {
-            true => source,
-            false => TrafficSource(Ipv6Addr::UNSPECIFIED.into()),
-        };
-        self.source(now, source).bucket.try_take(now, RATE, BURST)
-            && self.all.try_take(now, TOTAL_RATE, TOTAL_BURST)
+        let is_tracked = self.sources.contains_key(&source) || self.sources.len() < SOURCES_MAX;
+        let source = if is_tracked { source } else { TrafficSource(Ipv6Addr::UNSPECIFIED.into()) };
+        self.source(source).bucket.take(now).is_ok() && self.all.take(now).is_ok()
     }
 
     /// A source with flows is always tracked, so that they end in the budget in which they began.
-    pub(super) fn source(&mut self, now: Duration, source: TrafficSource) -> &mut SourceBudget {
+    pub(super) fn source(&mut self, source: TrafficSource) -> &mut SourceBudget {
         self.sources.entry(source).or_insert_with(|| SourceBudget {
-            bucket: TokenBucket::full(now, BURST),
+            bucket: TokenBucket::new(RATE, BURST),
             flows: 0,
             unverified: 0,
         })
@@ -106,8 +78,7 @@ impl SourceBudgets {
     /// Removes sources without flows whose tokens are all available again.
     pub(super) fn prune(&mut self, now: Duration) {
         self.sources.retain(|_, budget| {
-            budget.bucket.refill(now, RATE, BURST);
-            budget.flows > 0 || budget.unverified > 0 || budget.bucket.tokens < BURST
+            budget.flows > 0 || budget.unverified > 0 || !budget.bucket.is_full(now)
         });
     }
 }
@@ -134,7 +105,7 @@ mod tests {
 
     #[test]
     fn each_source_has_its_own_rate() {
-        let mut budgets = SourceBudgets::new(Duration::ZERO);
+        let mut budgets = SourceBudgets::new();
         let (one, other) = (source("10.0.0.1"), source("10.0.0.2"));
         assert_eq!(allowed(&mut budgets, Duration::ZERO, one, 1000), BURST as usize);
         assert_eq!(allowed(&mut budgets, Duration::ZERO, other, 10), 10);
@@ -143,7 +114,7 @@ mod tests {
 
     #[test]
     fn all_sources_share_total_rate() {
-        let mut budgets = SourceBudgets::new(Duration::ZERO);
+        let mut budgets = SourceBudgets::new();
         let allowed = (0..10_000_u32).filter(|n| {
             budgets.try_take(
                 Duration::ZERO,
@@ -162,7 +133,7 @@ mod tests {
 
     #[test]
     fn idle_sources_are_removed_and_their_number_is_limited() {
-        let mut budgets = SourceBudgets::new(Duration::ZERO);
+        let mut budgets = SourceBudgets::new();
         for n in 0..SOURCES_MAX as u32 + 100 {
             budgets.try_take(
                 Duration::ZERO,
@@ -170,9 +141,9 @@ mod tests {
             );
         }
         assert_eq!(budgets.sources.len(), SOURCES_MAX + 1);
-        budgets.source(Duration::ZERO, source("10.0.0.1")).flows = 1;
+        budgets.source(source("10.0.0.1")).flows = 1;
         budgets.prune(SECOND * 2);
         assert_eq!(budgets.sources.len(), 1);
-        assert_eq!(budgets.source(SECOND * 2, source("10.0.0.1")).flows, 1);
+        assert_eq!(budgets.source(source("10.0.0.1")).flows, 1);
     }
 }

@@ -104,7 +104,7 @@ impl Gateway {
         let start = Instant::now();
         let shared = Arc::new(GatewayShared {
             public_socket,
-            flows: Mutex::new(Flows::new(map, config.limits, Duration::ZERO)),
+            flows: Mutex::new(Flows::new(map, config.limits)),
             buffers: BufferPool::default(),
             metrics: GatewayMetrics::resolve(),
             start,
@@ -249,7 +249,7 @@ impl GatewayDriver {
             Ok(socket) => Arc::new(socket),
             Err(error) => {
                 debug!(%server, %error, "could not open a socket for a flow");
-                self.shared.flows.lock().close(self.shared.now(), flow);
+                self.shared.flows.lock().close(flow);
                 self.shared.metrics.dropped(DropReason::Full);
                 return;
             }

@@ -134,7 +134,7 @@ pub struct Flows {
 }
 
 impl Flows {
-    pub fn new(map: ServerMap, bounds: FlowLimits, now: Duration) -> Self {
+    pub fn new(map: ServerMap, bounds: FlowLimits) -> Self {
         Self {
             servers: map,
             limits: bounds,
@@ -145,7 +145,7 @@ impl Flows {
             server_ids: BTreeMap::new(),
             unverified: BTreeSet::new(),
             handshakes: PendingHandshakes::default(),
-            budgets: SourceBudgets::new(now),
+            budgets: SourceBudgets::new(),
             ended: Vec::new(),
         }
     }
@@ -216,8 +216,8 @@ impl Flows {
     }
 
     /// Closes a flow for which no socket could be opened.
-    pub fn close(&mut self, now: Duration, flow: FlowId) {
-        self.end(now, flow);
+    pub fn close(&mut self, flow: FlowId) {
+        self.end(flow);
         self.ended.retain(|ended| *ended != flow);
     }
 
@@ -229,7 +229,7 @@ impl Flows {
         };
         let over: Vec<FlowId> = self.flows.iter().filter(is_over).map(|(id, _)| *id).collect();
         for flow in over {
-            self.end(now, flow);
+            self.end(flow);
         }
         self.handshakes.expire(now);
         self.budgets.prune(now);
@@ -338,7 +338,7 @@ impl Flows {
         flow.receive(now, len, connection)?;
         if flow.verified && !was_verified {
             self.unverified.remove(&id);
-            let budget = self.budgets.source(now, flow.source);
+            let budget = self.budgets.source(flow.source);
             budget.unverified = budget.unverified.saturating_sub(1);
         }
         Ok(DatagramAction::Forward(id))
@@ -350,7 +350,7 @@ impl Flows {
         let Some(flow) = self.flows.get_mut(&id) else { return };
         if flow.require_validation(now) {
             self.unverified.insert(id);
-            self.budgets.source(now, flow.source).unverified += 1;
+            self.budgets.source(flow.source).unverified += 1;
         }
     }
 
@@ -365,7 +365,7 @@ impl Flows {
         let server = self.servers.addr(server_index).ok_or(DropReason::NoAddress)?;
         let source = TrafficSource::from_ip(client.addr.ip());
         let FlowLimits { flows, unverified, per_source, unverified_per_source } = self.limits;
-        let budget = self.budgets.source(now, source);
+        let budget = self.budgets.source(source);
         if budget.flows >= per_source || budget.unverified >= unverified_per_source {
             return Err(DropReason::Source);
         }
@@ -373,12 +373,12 @@ impl Flows {
         if (self.unverified.len() >= unverified || self.flows.len() >= flows)
             && let Some(oldest) = self.unverified.first().copied()
         {
-            self.end(now, oldest);
+            self.end(oldest);
         }
         if self.flows.len() >= flows {
             return Err(DropReason::Full);
         }
-        let budget = self.budgets.source(now, source);
+        let budget = self.budgets.source(source);
         budget.flows += 1;
         budget.unverified += 1;
         self.serial += 1;
@@ -389,7 +389,7 @@ impl Flows {
         Ok((id, server))
     }
 
-    fn end(&mut self, now: Duration, id: FlowId) {
+    fn end(&mut self, id: FlowId) {
         let Some(flow) = self.flows.remove(&id) else { return };
         let addr = flow.client.addr;
         self.by_server.remove(&(addr, flow.server));
@@ -400,7 +400,7 @@ impl Flows {
             self.server_ids.remove(id);
         }
         self.unverified.remove(&id);
-        let budget = self.budgets.source(now, flow.source);
+        let budget = self.budgets.source(flow.source);
         budget.flows = budget.flows.saturating_sub(1);
         if !flow.verified {
             budget.unverified = budget.unverified.saturating_sub(1);

@@ -9,7 +9,7 @@ use std::{
 };
 
 use api::rpc::span::ENDED_SPANS;
-use lan_agent::telemetry::traces::{EndedSpan, SpanQueue};
+use host::spans::{EndedSpan, SpanQueue};
 use serde_json::Value;
 use time::OffsetDateTime;
 use tracing::{
@@ -123,14 +123,15 @@ impl Visit for SpanFields {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, future::ready};
+    use std::future::ready;
 
     use api::rpc::{
         TraceId,
         span::{RequestSpan, SpanContext, SpanResult, SpanSubject, are_exported},
     };
     use futures::FutureExt;
-    use lan_agent::telemetry::traces::{ExportConfig, exporter};
+    use tokio::sync::mpsc;
+    use topology::series::Counter;
     use tracing_subscriber::layer::SubscriberExt;
     use uuid::Uuid;
 
@@ -143,15 +144,8 @@ mod tests {
         let _logging = tracing::subscriber::set_default(subscriber.clone());
         // `are_exported` would also depend on the subscribers of other tests.
         assert_eq!(subscriber.max_level_hint(), Some(LevelFilter::OFF));
-        let (queue, mut exporter) = exporter(ExportConfig {
-            url: "http://127.0.0.1:1".to_owned(),
-            headers: BTreeMap::new(),
-            authorities: String::new(),
-            proxies: Default::default(),
-            resource: Vec::new(),
-            sample_ratio: 0.0,
-        });
-        export.start(queue);
+        let (sender, mut exported) = mpsc::channel(8);
+        export.start(SpanQueue::new(sender, 0.0, Counter::noop()));
         assert!(are_exported());
         for sampled in [None, Some(true), Some(false)] {
             let parent = SpanContext { id: 9, sampled };
@@ -160,7 +154,8 @@ mod tests {
             let failed = |_: &()| SpanResult { http_status: Some(503), error: Some("503".into()) };
             span.run(ready(()), failed).now_or_never().unwrap();
         }
-        let spans = exporter.next_batch().await.unwrap();
+        let mut spans = Vec::new();
+        exported.recv_many(&mut spans, 8).await;
         let [span] = &spans[..] else { panic!("{spans:?}") };
         assert_eq!((span.trace, span.parent, span.name.as_str()), (7, Some(9), "GET /a"));
         assert!(span.failed && span.ended_ns >= span.started_ns && span.started_ns > 0);

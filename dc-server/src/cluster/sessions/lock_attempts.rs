@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 
 use api::rpc::{
-    Operation,
+    Operation, RecordWrite,
     session::{KvLock, LockVerb},
 };
 use parking_lot::Mutex;
@@ -38,7 +38,9 @@ impl LockAttempts {
     /// Waits for the attempt that goes ahead, or returns a guard if this is the first one. Does
     /// nothing for other operations.
     pub(crate) async fn begin<'a>(&'a self, operation: &'a Operation) -> Option<FirstAttempt<'a>> {
-        let Operation::KvLock(KvLock { verb: LockVerb::Acquire, key, .. }) = operation else {
+        let Operation::Write(RecordWrite::KvLock(KvLock { verb: LockVerb::Acquire, key, .. })) =
+            operation
+        else {
             return None;
         };
         let first_ended = {
@@ -71,7 +73,13 @@ mod tests {
 
     fn lock(verb: LockVerb, key: &str) -> Operation {
         let (key, session) = (key.to_owned(), "s".into());
-        Operation::KvLock(KvLock { verb, key, session, value: Default::default(), flags: 0 })
+        Operation::Write(RecordWrite::KvLock(KvLock {
+            verb,
+            key,
+            session,
+            value: Default::default(),
+            flags: 0,
+        }))
     }
 
     #[test]

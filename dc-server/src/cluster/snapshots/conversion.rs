@@ -13,6 +13,7 @@ use std::{
 
 use api::rpc::{RpcError, snapshot::ConversionReport};
 use bytes::{Buf, Bytes};
+use host::blocking;
 use parking_lot::Mutex;
 use state::{
     command::support::CommandGroup,
@@ -20,10 +21,7 @@ use state::{
     restore::ABANDONED,
     snapshot::SnapshotEncoder,
 };
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep_until},
-};
+use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 use uuid::Uuid;
 
@@ -135,7 +133,7 @@ impl Snapshots {
         parts: u32,
     ) -> Result<(SnapshotSource, ConversionReport), RpcError> {
         let import = self.import.take(id, parts)?;
-        let converted = spawn_blocking(move || consul_snapshot::read(import)).await;
+        let converted = blocking::spawn(move || consul_snapshot::read(import)).await;
         let converted = converted.map_err(|error| RpcError::Failed(error.to_string()))?;
         let mut snapshot = converted.map_err(invalid)?;
         if self.context.raft.check_support(CommandGroup::Import).is_ok() {
@@ -178,7 +176,7 @@ impl Snapshots {
             consul_snapshot::write(&source, &mut out)?;
             out.into_inner().map_err(|error| error.into_error())
         };
-        let encoded = spawn_blocking(encode).await.map_err(io::Error::other).flatten();
+        let encoded = blocking::spawn(encode).await.map_err(io::Error::other).flatten();
         let Chunks(chunks) = encoded.map_err(|error| RpcError::Failed(error.to_string()))?;
         Ok((SnapshotSource::Chunks(chunks), index, report))
     }

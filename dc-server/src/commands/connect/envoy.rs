@@ -257,9 +257,8 @@ fn ready_address(
             Ok(Some(SocketAddr::new(ip.parse().context("-envoy-ready-bind-address")?, port)))
         }
         (None, None) => {
-            let addr = gateway
-                .and_then(|it| it.address)
-                .filter(|_| registration.kind == INGRESS_GATEWAY);
+            let addr =
+                gateway.and_then(|it| it.address).filter(|_| registration.kind == INGRESS_GATEWAY);
             Ok(addr.map(|it| {
                 if it.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, it.port()).into() } else { it }
             }))

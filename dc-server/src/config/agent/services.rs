@@ -6,8 +6,8 @@ use api::{
     config_entry::{ConfigEntryDefinition, is_kind, is_used_kind},
     definition::{self, CheckDefinition, DefinitionError, OUTPUT_LEN_MAX, ServiceDefinition},
     go_json,
+    watch::{self, WatchConfig},
 };
-use lan_agent::watches::{self, WatchConfig};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -127,7 +127,7 @@ impl<'a> ConfigBuilder<'a> {
                 ));
             }
         }
-        let watches = self.read_definitions(["watches"], watches::definition::read);
+        let watches = self.read_definitions(["watches"], watch::definition::read);
         Definitions { services, checks, watches }
     }
 

@@ -3,16 +3,11 @@
 //! The time for which a server is stopped does not count: it may have missed requests. A file that
 //! cannot be read is ignored, and uses are recorded again as callers repeat them.
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use host::files;
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep},
-};
-use tracing::warn;
+use host::files::saved_file::SavedFile;
+use tokio::time::{Instant, sleep};
 
-use super::SavedUsage;
 use crate::failover::Failover;
 
 /// Relative to the data directory.
@@ -28,27 +23,22 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// Reads the file, and returns the task that updates it.
-pub fn open(file: PathBuf, failover: Arc<Failover>) -> impl Future<Output = ()> {
-    match files::read_json(&file, LEN_MAX) {
-        Ok(saved) => failover.usage().restore(saved),
-        Err(error) => warn!(file = %file.display(), %error, "could not read what callers use"),
-    }
+pub fn open(path: PathBuf, failover: Arc<Failover>) -> impl Future<Output = ()> {
+    let file = SavedFile::new(Some(path), "what callers use", LEN_MAX);
+    failover.usage().restore(file.load());
     async move {
-        let (mut saved_version, mut saved_at) = (failover.usage().version(), Instant::now());
+        let mut saved_version = failover.usage().version();
+        let mut saved_at = Instant::now();
         loop {
             sleep(SAVE_INTERVAL).await;
             let version = failover.usage().version();
             if version == saved_version && saved_at.elapsed() < REFRESH_INTERVAL {
                 continue;
             }
-            (saved_version, saved_at) = (version, Instant::now());
-            if let Err(error) = save(file.clone(), failover.usage().to_saved()).await {
-                warn!(file = %file.display(), %error, "could not save what callers use");
-            }
+            saved_version = version;
+            saved_at = Instant::now();
+            // A failure is logged, and the next change or refresh tries again.
+            let _ = file.save(failover.usage().to_saved()).await;
         }
     }
-}
-
-async fn save(file: PathBuf, usage: SavedUsage) -> io::Result<()> {
-    spawn_blocking(move || files::replace_json(&file, &usage)).await?
 }

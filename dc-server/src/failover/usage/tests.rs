@@ -1,7 +1,7 @@
 //! What counts as used, and for how long.
 
 use api::rpc::{
-    AnswerMeta, KvOp, KvVerb,
+    AnswerMeta, KvOp, KvVerb, RecordRead, RecordWrite,
     session::{KvLock, LockVerb},
 };
 use bytes::Bytes;
@@ -19,7 +19,7 @@ fn found() -> Answer {
 }
 
 fn get(key: &str) -> Operation {
-    Operation::KvGet { key: key.into(), raw: false }
+    Operation::Read(RecordRead::KvGet { key: key.into(), raw: false })
 }
 
 fn repeat(usage: &Usage, operation: &Operation) {
@@ -36,12 +36,20 @@ async fn repeated_requests_are_dependencies_for_an_hour() {
     repeat(&usage, &get("a"));
     usage.record_request(&dc2(), &get("b"), &found());
     assert_eq!(names(&usage), ["a"]);
-    usage.record_request(&dc2(), &Operation::KvDelete { key: "b".to_owned(), cas: None }, &found());
+    usage.record_request(
+        &dc2(),
+        &Operation::Write(RecordWrite::KvDelete { key: "b".to_owned(), cas: None }),
+        &found(),
+    );
     assert_eq!(names(&usage), ["a"]);
     advance(MEMORY).await;
     assert_eq!(usage.report().uses, []);
     repeat(&usage, &get("a"));
-    usage.record_request(&dc2(), &Operation::KvDeleteTree { prefix: String::new() }, &found());
+    usage.record_request(
+        &dc2(),
+        &Operation::Write(RecordWrite::KvDeleteTree { prefix: String::new() }),
+        &found(),
+    );
     assert_eq!(usage.report().uses, []);
 }
 
@@ -50,9 +58,9 @@ async fn keys_count_in_every_form_except_those_of_drills() {
     let usage = Usage::default();
     let op = KvOp { verb: KvVerb::Get, key: "txn".into(), value: Bytes::new(), flags: 0, index: 0 };
     repeat(&usage, &Operation::Txn { ops: vec![TxnOp::Kv(op)] });
-    repeat(&usage, &Operation::KvList { prefix: "tree/".into() });
+    repeat(&usage, &Operation::Read(RecordRead::KvList { prefix: "tree/".into() }));
     repeat(&usage, &get(&format!("{KEY_PREFIX}a")));
-    let hidden = Operation::KvList { prefix: "hidden/".into() };
+    let hidden = Operation::Read(RecordRead::KvList { prefix: "hidden/".into() });
     (0..REQUESTS_MIN).for_each(|_| usage.record_request(&dc2(), &hidden, &Answer::plain("[]")));
     assert_eq!(names(&usage), ["tree/*", "txn"]);
 }
@@ -63,7 +71,7 @@ async fn a_lock_counts_while_it_is_held() {
     let (key, session) = ("leader".to_owned(), Text::from("s1"));
     let lock = KvLock { verb: LockVerb::Acquire, key, session, value: Bytes::new(), flags: 0 };
     let answered = |answer: &Answer| {
-        usage.record_request(&dc2(), &Operation::KvLock(lock.clone()), answer);
+        usage.record_request(&dc2(), &Operation::Write(RecordWrite::KvLock(lock.clone())), answer);
         usage.report().uses.len()
     };
     let (done, refused) = (Answer::plain("true"), Answer::plain("false"));
@@ -72,7 +80,11 @@ async fn a_lock_counts_while_it_is_held() {
     let counts = [&refused, &acquired, &refused, &done].map(answered);
     assert_eq!(counts, [0, 1, 1, 0], "not held, acquired, held by somebody else, released");
     answered(&acquired);
-    usage.record_request(&dc2(), &Operation::SessionDestroy { id: "s1".into() }, &done);
+    usage.record_request(
+        &dc2(),
+        &Operation::Write(RecordWrite::SessionDestroy { id: "s1".into() }),
+        &done,
+    );
     assert_eq!(usage.report().uses, []);
 }
 

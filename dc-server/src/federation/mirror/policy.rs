@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::{
     catalog::LookupSubject,
-    rpc::{Consistency, Operation, RpcError, RpcRequest},
+    rpc::{Consistency, Operation, RecordRead, RpcError, RpcRequest},
 };
 
 /// How long to wait for another datacenter before falling back to its mirror.
@@ -85,8 +85,9 @@ pub fn covers(operation: &Operation, prefixes: &[String]) -> bool {
     match operation {
         // Only the servers of a datacenter know its prepared queries.
         Operation::Lookup(lookup) => !matches!(lookup.subject, LookupSubject::Query(_)),
-        Operation::KvGet { key, .. } => is_below(key),
-        Operation::KvList { prefix } | Operation::KvKeys { prefix, .. } => is_below(prefix),
+        Operation::Read(RecordRead::KvGet { key, .. }) => is_below(key),
+        Operation::Read(RecordRead::KvList { prefix })
+        | Operation::Read(RecordRead::KvKeys { prefix, .. }) => is_below(prefix),
         _ => false,
     }
 }
@@ -112,7 +113,7 @@ mod tests {
             consistency,
             max_stale: max_stale.map(Duration::from_secs),
             ..RpcRequest::new(
-                Operation::KvGet { key: "k".into(), raw: false },
+                Operation::Read(RecordRead::KvGet { key: "k".into(), raw: false }),
                 Uuid::nil(),
                 Instant::now(),
             )
@@ -161,12 +162,15 @@ mod tests {
     #[test]
     fn keys_are_covered_by_their_prefixes() {
         let prefixes = ["config/".to_owned()];
-        let get = |key: &str| Operation::KvGet { key: key.into(), raw: true };
+        let get = |key: &str| Operation::Read(RecordRead::KvGet { key: key.into(), raw: true });
         assert!(covers(&get("config/a"), &prefixes));
         assert!(!covers(&get("config"), &prefixes));
-        assert!(covers(&Operation::KvList { prefix: "config/a/".into() }, &prefixes));
-        assert!(!covers(&Operation::KvList { prefix: "conf".into() }, &prefixes));
-        assert!(!covers(&Operation::KvList { prefix: String::new() }, &prefixes));
+        assert!(covers(
+            &Operation::Read(RecordRead::KvList { prefix: "config/a/".into() }),
+            &prefixes
+        ));
+        assert!(!covers(&Operation::Read(RecordRead::KvList { prefix: "conf".into() }), &prefixes));
+        assert!(!covers(&Operation::Read(RecordRead::KvList { prefix: String::new() }), &prefixes));
         assert!(!covers(&Operation::StatusLeader, &prefixes));
     }
 }

@@ -24,7 +24,7 @@ use api::{
     acl_record::AclDefinition,
     catalog::Text,
     config_entry::ConfigEntryDefinition,
-    rpc::{Operation, RpcError},
+    rpc::{Operation, RecordWrite, RpcError},
 };
 use futures::future::join_all;
 use lan_agent::servers::rpc_client::RpcClient;
@@ -173,12 +173,14 @@ async fn report_restored(context: &Context, primary: &Datacenter, names: Vec<Tex
 /// Logs that another datacenter restored records that this one had lost.
 pub(crate) fn log_recovery(operation: &Operation, op: &WriteOp) {
     let (from, changes, records) = match (operation, op) {
-        (Operation::ConfigRecover { from, .. }, WriteOp::ConfigReplicate(changes)) => {
-            (from, changes.len(), ConfigEntryDefinition::RECORDS)
-        }
-        (Operation::AclRecover { from, for_logins: false, .. }, WriteOp::AclReplicate(changes)) => {
-            (from, changes.len(), AclDefinition::RECORDS)
-        }
+        (
+            Operation::Write(RecordWrite::ConfigRecover { from, .. }),
+            WriteOp::ConfigReplicate(changes),
+        ) => (from, changes.len(), ConfigEntryDefinition::RECORDS),
+        (
+            Operation::Write(RecordWrite::AclRecover { from, for_logins: false, .. }),
+            WriteOp::AclReplicate(changes),
+        ) => (from, changes.len(), AclDefinition::RECORDS),
         _ => return,
     };
     warn!(%from, changes, "lost {records} restored from another datacenter");

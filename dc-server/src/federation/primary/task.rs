@@ -16,7 +16,7 @@ use std::{sync::Arc, time::Duration};
 
 use api::{
     mesh_ca::TrustBundle,
-    rpc::{Answer, Operation, RequestId, RpcError, RpcRequest, mesh::MeshRead},
+    rpc::{Answer, Operation, RecordRead, RequestId, RpcError, RpcRequest, mesh::MeshRead},
 };
 use lan_agent::servers::rpc_client::RpcClient;
 use raft::{RaftError, ReadConsistency};
@@ -118,7 +118,9 @@ impl PromotionTask {
     /// intermediate, which the primary no longer signs after it has stepped down.
     async fn wait_for_mesh_ca(&self, current: &Primary) {
         loop {
-            let read = self.context.internal_request(Operation::MeshRead(MeshRead::TrustBundle));
+            let read = self
+                .context
+                .internal_request(Operation::Read(RecordRead::MeshRead(MeshRead::TrustBundle)));
             let answer = self.context.forward(&read, current.dc.clone()).await;
             // The primary has no CA, or cannot be asked.
             let Ok(bundle) = answer.and_then(|answer| decode::<TrustBundle>(&answer)) else {

@@ -7,7 +7,7 @@ use api::{
     catalog::{
         AnswerFormat, CatalogLookup, CatalogService, LookupSubject, Registration, Selection,
     },
-    rpc::{Answer, AnswerOutcome, Blocking, Operation, RpcRequest},
+    rpc::{Answer, AnswerOutcome, Blocking, Operation, RecordRead, RpcRequest},
 };
 use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, view::StateView};
 use tokio::time::{Instant, advance};
@@ -19,11 +19,11 @@ use crate::{
 };
 
 fn get(key: &str) -> Operation {
-    Operation::KvGet { key: key.to_owned(), raw: true }
+    Operation::Read(RecordRead::KvGet { key: key.to_owned(), raw: true })
 }
 
 fn list(prefix: &str) -> Operation {
-    Operation::KvKeys { prefix: prefix.to_owned(), separator: String::new() }
+    Operation::Read(RecordRead::KvKeys { prefix: prefix.to_owned(), separator: String::new() })
 }
 
 fn write(view: &StateView, index: u64, op: WriteOp) {

@@ -12,7 +12,10 @@ use api::{
     },
     config_entry::ConfigEntryDefinition,
     prepared_query::PreparedQueryDefinition,
-    rpc::{Answer, AnswerOutcome, Blocking, Operation, RpcError, coordinate::CoordinateRead},
+    rpc::{
+        Answer, AnswerOutcome, Blocking, Operation, RecordRead, RpcError,
+        coordinate::CoordinateRead,
+    },
 };
 use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, view::StateView};
 use tokio::{task::JoinHandle, time::Instant};
@@ -206,14 +209,14 @@ fn other_lists_are_filtered_too() {
         let definition = ConfigEntryDefinition::parse(&entry).unwrap();
         write(&view, &WriteOp::ConfigSet { definition, cas: None });
     }
-    let entries = Operation::ConfigRead {
+    let entries = Operation::Read(RecordRead::ConfigRead {
         kind: Some("service-defaults".into()),
         name: None,
         replicate: false,
-    };
+    });
     let entries = answer(&view, &entries, &token("service:web"));
     assert!(body(&entries).contains("web") && !body(&entries).contains("db"));
-    let coordinates = Operation::CoordinateRead(CoordinateRead { node: None });
+    let coordinates = Operation::Read(RecordRead::CoordinateRead(CoordinateRead { node: None }));
     assert_eq!(body(&answer(&view, &coordinates, &token("node:n1"))), "[]");
 }
 
@@ -222,7 +225,7 @@ fn earlier_versions_never_replicate_a_part_of_the_config_entries() {
     let view = StateView::default();
     let definition = ConfigEntryDefinition::parse(r#"{"Kind":"service-defaults","Name":"web"}"#);
     write(&view, &WriteOp::ConfigSet { definition: definition.unwrap(), cas: None });
-    let all = Operation::ConfigRead { kind: None, name: None, replicate: false };
+    let all = Operation::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: false });
     let read = |accessor, permissions| {
         engine().answer(&view.load(), &all, &authorizer(accessor, permissions))
     };
@@ -242,11 +245,11 @@ fn prepared_queries_require_their_name_and_hide_their_token() {
         write(&view, &WriteOp::QuerySet { id: format!("id-{name}").into(), definition, new: true });
     }
     let token = token("query:geo");
-    let all = body(&answer(&view, &Operation::QueryRead { id: None }, &token));
+    let all = body(&answer(&view, &Operation::Read(RecordRead::QueryRead { id: None }), &token));
     assert!(all.contains("geo") && !all.contains("private") && !all.contains("s3cret"), "{all}");
     assert!(all.contains(r#""Token":"<hidden>""#), "{all}");
-    let one = Operation::QueryRead { id: Some("id-private".into()) };
-    let explained = Operation::QueryExplain { name: "private".into() };
+    let one = Operation::Read(RecordRead::QueryRead { id: Some("id-private".into()) });
+    let explained = Operation::Read(RecordRead::QueryExplain { name: "private".into() });
     for operation in [one, explained] {
         let denied = engine().answer(&view.load(), &operation, &token);
         assert!(matches!(denied, Err(RpcError::Denied(_))), "{denied:?}");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use api::{
     acl::Authorizer,
     config_entry::ConfigEntryDefinition,
-    rpc::{Blocking, Operation, RpcError},
+    rpc::{Blocking, Operation, RecordRead, RpcError},
 };
 use expect_test::expect;
 use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, view::StateView};
@@ -44,11 +44,11 @@ fn state() -> ReplicatedState {
 }
 
 fn read(kind: Option<&str>, name: Option<&str>) -> Operation {
-    Operation::ConfigRead {
+    Operation::Read(RecordRead::ConfigRead {
         kind: kind.map(Into::into),
         name: name.map(Into::into),
         replicate: false,
-    }
+    })
 }
 
 #[test]

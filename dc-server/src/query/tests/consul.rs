@@ -14,7 +14,7 @@ use api::{
     acl::Authorizer,
     catalog::{AnswerFormat, CatalogLookup, CheckStatus, LookupSubject, Selection, Text},
     definition::{self, DefinitionError},
-    rpc::{AnswerOutcome, Operation, TxnOp},
+    rpc::{AnswerOutcome, Operation, RecordWrite, TxnOp},
 };
 use serde_json::Value;
 use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp};
@@ -69,12 +69,10 @@ fn put(
 ) -> String {
     let Ok(value) = serde_json::from_str(body) else { return "400".to_owned() };
     let operation = match path {
-        "/v1/catalog/register" => {
-            definition::registration(&value).map(|(_, it)| Operation::Register(Arc::new(it)))
-        }
-        "/v1/catalog/deregister" => {
-            definition::deregistration(&value).map(|(_, it)| Operation::Deregister(it))
-        }
+        "/v1/catalog/register" => definition::registration(&value)
+            .map(|(_, it)| Operation::Write(RecordWrite::Register(Arc::new(it)))),
+        "/v1/catalog/deregister" => definition::deregistration(&value)
+            .map(|(_, it)| Operation::Write(RecordWrite::Deregister(it))),
         _ => transaction(&value),
     };
     let operation = match operation {
@@ -82,7 +80,7 @@ fn put(
         Err(DefinitionError::Malformed(_)) => return "400".to_owned(),
         Err(DefinitionError::Invalid(_)) => return "500".to_owned(),
     };
-    let answer = match WriteOp::from_question(&operation).unwrap() {
+    let answer = match WriteOp::from_operation(&operation).unwrap() {
         None => answers.answer(&state.clone().into(), &operation, &Authorizer::unrestricted()),
         Some(op) => {
             let command = LogCommand::new(None, &op);

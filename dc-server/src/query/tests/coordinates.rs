@@ -9,7 +9,7 @@ use api::{
         Selection,
     },
     rpc::{
-        Blocking, Operation,
+        Blocking, Operation, RecordRead,
         coordinate::{CoordinateRead, CoordinateUpdate},
     },
 };
@@ -53,7 +53,7 @@ fn state() -> ReplicatedState {
 }
 
 fn read(node: Option<&str>) -> Operation {
-    Operation::CoordinateRead(CoordinateRead { node: node.map(Into::into) })
+    Operation::Read(RecordRead::CoordinateRead(CoordinateRead { node: node.map(Into::into) }))
 }
 
 /// Returns the nodes in the answer to a lookup with `near`, in order.

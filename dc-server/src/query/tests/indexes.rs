@@ -5,7 +5,7 @@ use api::{
     acl_record::{AclDefinition, GLOBAL_KINDS, Grants, Link, Policy, Role, Token},
     catalog::Text,
     rpc::{
-        Answer, AnswerMeta, Operation,
+        Answer, AnswerMeta, Operation, RecordRead,
         acl::{AclKind, AclRead, AclSelect},
         coordinate::{CoordinateRead, CoordinateUpdate},
         session::SessionSelect,
@@ -142,14 +142,14 @@ proptest! {
     ) {
         let ops: Vec<_> = steps.into_iter().map(|(_, op)| op).collect();
         let selects = [SessionSelect::All, SessionSelect::Node("n1".into()), SessionSelect::Id("s1".into())];
-        check_all(&ops, &selects.map(Operation::SessionRead));
+        check_all(&ops, &selects.map(RecordRead::SessionRead).map(Operation::Read));
     }
 
     #[test]
     fn changed_coordinates_have_a_new_index_and_wake(
         ops in prop::collection::vec(coordinate_ops(), 1..12),
     ) {
-        let reads = [None, Some("a".into())].map(|node| Operation::CoordinateRead(CoordinateRead { node }));
+        let reads = [None, Some("a".into())].map(|node| Operation::Read(RecordRead::CoordinateRead(CoordinateRead { node })));
         check_all(&ops, &reads);
     }
 }

@@ -9,7 +9,7 @@ use api::{
         CheckStatus, HealthCheck, InstanceWithChecks, LookupSubject, NodeServices, Registration,
         SERF_HEALTH, Selection, ServiceProxy, StrMap, Text,
     },
-    rpc::{Answer, CatalogOp, CatalogRecord, CatalogVerb, Operation, RpcError, TxnOp},
+    rpc::{Answer, CatalogOp, CatalogRecord, CatalogVerb, Operation, RecordWrite, RpcError, TxnOp},
 };
 use proptest::prelude::*;
 use state::{
@@ -244,7 +244,8 @@ fn an_invalid_check_definition_is_rejected_before_it_is_written() {
         let checks = vec![check];
         let registration =
             Registration { node: node("a", "r1"), checks, ..Registration::default() };
-        let alone = super::super::check(&Operation::Register(Arc::new(registration)));
+        let alone =
+            super::super::check(&Operation::Write(RecordWrite::Register(Arc::new(registration))));
         assert_eq!(in_transaction, alone);
         alone
     };

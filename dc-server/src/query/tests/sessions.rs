@@ -6,7 +6,7 @@ use api::{
     acl::Authorizer,
     catalog::{CatalogNode, CheckStatus, HealthCheck, Registration},
     rpc::{
-        Blocking, KvOp, KvVerb, Operation, TxnOp,
+        Blocking, KvOp, KvVerb, Operation, RecordRead, TxnOp,
         session::{KvLock, LockVerb, SessionBehavior, SessionDefinition, SessionSelect},
     },
 };
@@ -67,7 +67,7 @@ fn lock(verb: LockVerb, session: &str) -> KvLock {
 
 #[test]
 fn sessions_have_consuls_format() {
-    let read = Operation::SessionRead;
+    let read = |select| Operation::Read(RecordRead::SessionRead(select));
     check_in(
         state(),
         read(SessionSelect::All),
@@ -111,7 +111,7 @@ fn locked_keys_show_their_session_and_fencing_number() {
         ]],
     );
     let fence = |state: &ReplicatedState, raw| {
-        let operation = Operation::KvGet { key: "k".to_owned(), raw };
+        let operation = Operation::Read(RecordRead::KvGet { key: "k".to_owned(), raw });
         answer(state.clone(), &operation).unwrap().meta.lock_fence
     };
     assert_eq!((fence(&state, false), fence(&state, true)), (Some(5), Some(5)));
@@ -144,7 +144,7 @@ async fn a_token_sees_the_sessions_of_its_nodes_and_only_their_changes() {
     let wait = |permissions: &str, select| {
         let (view, authorizer) = (view.clone(), authorizer("a1", permissions));
         let answers = QueryEngine::new("dc1".parse().unwrap());
-        let operation = Operation::SessionRead(select);
+        let operation = Operation::Read(RecordRead::SessionRead(select));
         tokio::spawn(async move {
             let first = answers.read(&view, &operation, &authorizer).await.unwrap();
             let wait = Duration::from_secs(600);

@@ -6,45 +6,49 @@
 //!     len: bytes of keys, values and texts, if it has any;
 //! ```
 //!
-//! Each operation has one entry. `dc_server::dispatch` and `dc_server::query` answer them.
+//! Each operation has one entry: plain reads and writes of stored records in [`record_read`] and [`record_write`],
+//! all others here. `dc_server::dispatch::handlers` says which code answers them.
 //!
 //! Never change or reuse a number, and never rename a parameter without `serde(rename)`: nodes of
 //! other versions know them. New parameters need a default.
 
-use std::sync::Arc;
+mod record_read;
+mod record_write;
+mod table;
 
-use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use topology::Datacenter;
 
 use super::{
-    FeedRequest, RpcError, TxnOp, UnionLookup,
+    FeedRequest, TxnOp, UnionLookup,
     acl::{AclRead, AclScope, AclSelect, AclWrite, Confidential, TemplatedPolicyRead},
     autopilot::AutopilotRequest,
-    coordinate::{CoordinateRead, CoordinateUpdate},
+    coordinate::CoordinateUpdate,
     drain::DrainRequest,
     event::UserEvent,
     import::ImportRequest,
     keyring::KeyringRequest,
-    mesh::{CaChange, LeafRequest, MeshRead, TrafficReport},
-    operation_table::operations,
+    mesh::{CaChange, LeafRequest, TrafficReport},
     requirement::{
-        Requirement::{self, Filtered, Public, Records, Server},
-        config_read, config_write, exact, keys_below, whole,
+        Requirement::{Filtered, Public, Records, Server},
+        exact, whole,
     },
-    session::{KvLock, LockVerb, SessionDefinition, SessionSelect},
+    session::SessionDefinition,
     signals::SignalRequest,
     snapshot::SnapshotRequest,
-    wire::{read, write},
 };
 use crate::{
     acl::{Access, Resource},
-    catalog::{CatalogLookup, Deregistration, LookupSubject, Registration, Text},
+    catalog::{CatalogLookup, LookupSubject, Text},
     intention_change::IntentionChange,
 };
 use Effect::{Read, Write};
 use Place::{AnyServer, Leader, Primary};
-use Priority::{Essential, Internal, LockMonitor, Normal};
+use Priority::{Essential, Internal, Normal};
+use table::operations;
+
+pub use record_read::RecordRead;
+pub use record_write::RecordWrite;
 
 /// Maximum number of operations in one transaction, as in Consul.
 pub const TXN_OPS_MAX: usize = 128;
@@ -96,67 +100,7 @@ pub enum Priority {
 }
 
 operations! {
-    /// Reads one key: a JSON list of one entry, or the raw value. Absent if the key does not exist.
-    1 KvGet {
-        /// Without a leading slash.
-        key: String,
-        /// Return only the bytes of the value.
-        #[serde(default)]
-        raw: bool,
-    } =>
-        effect: Read, place: Leader, priority: LockMonitor,
-        needs: exact(Resource::Key, Access::Read, key), len: key.len();
-
-    /// Lists all entries below a prefix as JSON. Absent if there are none.
-    2 KvList {
-        /// Empty for all keys.
-        prefix: String,
-    } =>
-        effect: Read, place: Leader, priority: LockMonitor, needs: Filtered, len: prefix.len();
-
-    /// Lists the keys below a prefix, up to and including the first separator after it.
-    3 KvKeys {
-        /// Empty for all keys.
-        prefix: String,
-        /// Empty for complete keys.
-        #[serde(default)]
-        separator: String,
-    } =>
-        effect: Read, place: Leader, priority: Normal, needs: Filtered,
-        len: prefix.len() + separator.len();
-
-    /// Sets a key. Returns `true`, or `false` if the comparison failed.
-    4 KvPut {
-        key: String,
-        /// At most [`WRITE_LEN_MAX`] bytes.
-        value: Bytes,
-        /// Application-defined.
-        #[serde(default)]
-        flags: u64,
-        /// Set the key only if its modify index has this value; 0: only if it does not exist.
-        #[serde(default)]
-        cas: Option<u64>,
-    } =>
-        effect: Write, place: Leader, priority: Normal,
-        needs: exact(Resource::Key, Access::Write, key), len: key.len() + value.len();
-
-    /// Deletes a key. Returns `true`, or `false` if the comparison failed.
-    5 KvDelete {
-        key: String,
-        /// Delete the key only if its modify index has this value.
-        #[serde(default)]
-        cas: Option<u64>,
-    } =>
-        effect: Write, place: Leader, priority: Normal,
-        needs: exact(Resource::Key, Access::Write, key), len: key.len();
-
-    /// Deletes all keys below a prefix. Returns `true`.
-    6 KvDeleteTree {
-        /// Empty for all keys.
-        prefix: String,
-    } =>
-        effect: Write, place: Leader, priority: Normal, needs: keys_below(prefix),
-        len: prefix.len();
+    enum Operation { Read(RecordRead), Write(RecordWrite) };
 
     /// Applies all operations or none. Returns a JSON object with the results, or
     /// [`super::AnswerOutcome::Conflict`] with the errors. Read-only transactions respect the
@@ -168,39 +112,15 @@ operations! {
         effect: read_if(ops.iter().all(TxnOp::is_read_only)), place: Leader, priority: Normal,
         needs: Records, len: ops.iter().map(TxnOp::written_len).sum();
 
-    /// Acquires or releases the lock of a key. Returns `true`, or `false` if another session holds it.
-    70 KvLock(lock: KvLock) =>
-        effect: Write, place: Leader,
-        // Otherwise the key would stay locked.
-        priority: if lock.verb == LockVerb::Release { Essential } else { Normal },
-        needs: exact(Resource::Key, Access::Write, &lock.key), len: lock.written_len();
-
     /// Creates a session, and returns its ID as JSON.
     71 SessionCreate(new: SessionDefinition) =>
         effect: Write, place: Leader, priority: Normal,
         needs: exact(Resource::Session, Access::Write, &new.node), len: new.written_len();
 
-    /// Ends a session and releases its locks. Returns `true`, also if there is no such session.
-    72 SessionDestroy { id: Text } =>
-        effect: Write, place: Leader, priority: Essential, needs: Records, len: id.len();
-
-    /// Restarts the TTL of a session, and returns the session like [`Operation::SessionRead`]. Only
+    /// Restarts the TTL of a session, and returns the session like [`RecordRead::SessionRead`]. Only
     /// the leader knows when sessions expire.
     73 SessionRenew { id: Text } =>
         effect: Write, place: Leader, priority: Essential, needs: Records, len: id.len();
-
-    /// Lists sessions as JSON.
-    74 SessionRead(select: SessionSelect) =>
-        effect: Read, place: Leader, priority: Normal, needs: Filtered;
-
-    /// Registers a node, a service or checks with at most [`WRITE_LEN_MAX`] bytes of text. Returns
-    /// `true`.
-    12 Register(new: Arc<Registration>) =>
-        effect: Write, place: Leader, priority: Essential, needs: Records, len: new.text_len();
-
-    /// Removes a node, a service or a check. Returns `true`, even if it does not exist.
-    13 Deregister(what: Deregistration) =>
-        effect: Write, place: Leader, priority: Essential, needs: Records, len: what.text_len();
 
     /// Reads from the catalog.
     14 Lookup(lookup: CatalogLookup) =>
@@ -216,86 +136,6 @@ operations! {
     /// requested consistency.
     24 Union(union: UnionLookup) =>
         effect: Read, place: AnyServer, priority: Normal, needs: Filtered;
-
-    /// Sets a configuration entry in the primary datacenter. Returns `true`, or `false` if the
-    /// comparison failed.
-    17 ConfigSet {
-        /// The entry as JSON, as provided by the client; at most [`CONFIG_ENTRY_LEN_MAX`] bytes.
-        entry: Text,
-        /// Set the entry only if its modify index has this value; 0: only if it does not exist.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        cas: Option<u64>,
-    } =>
-        effect: Write, place: Primary, priority: Normal, needs: Records, len: entry.len();
-
-    /// Deletes a configuration entry in the primary datacenter. Returns `true`, or `false` if the
-    /// comparison failed.
-    18 ConfigDelete {
-        kind: Text,
-        name: Text,
-        /// Delete the entry only if its modify index has this value.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        cas: Option<u64>,
-    } =>
-        effect: Write, place: Primary, priority: Normal, needs: config_write(kind, name),
-        len: kind.len() + name.len();
-
-    /// Reads a configuration entry, which may be absent, or lists the entries of a kind as JSON.
-    19 ConfigRead {
-        /// `None` for all kinds.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        kind: Option<Text>,
-        /// `None` for all entries of the kind.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        name: Option<Text>,
-        /// Return all entries and the deleted ones, for their replication by servers. Version 0.1.0
-        /// and earlier return only the entries.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        replicate: bool,
-    } =>
-        effect: Read, place: Leader, priority: if *replicate { Internal } else { Normal },
-        needs: if *replicate { Server } else { config_read(kind.as_deref(), name.as_deref()) };
-
-    /// Restores configuration entry changes that the primary datacenter has lost. Returns `true`.
-    /// Used only by servers of other datacenters.
-    29 ConfigRecover {
-        /// The datacenter that still has the changes.
-        from: Datacenter,
-        /// The changes in the format of the servers; at most [`WRITE_LEN_MAX`] bytes.
-        changes: Bytes,
-    } =>
-        effect: Write, place: Primary, priority: Internal, needs: Server, len: changes.len();
-
-    /// Creates or updates a prepared query. Returns `true`.
-    25 QuerySet {
-        /// A UUID.
-        id: Text,
-        /// The query as JSON, as provided by the client.
-        query: Text,
-        /// `true` to create a query, `false` to update an existing one.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        new: bool,
-    } =>
-        effect: Write, place: Leader, priority: Normal, needs: Records, len: id.len() + query.len();
-
-    /// Deletes a prepared query. Returns `true`.
-    26 QueryDelete { id: Text } =>
-        effect: Write, place: Leader, priority: Normal, needs: Records, len: id.len();
-
-    /// Lists one prepared query, which may be absent, or all of them as JSON.
-    27 QueryRead {
-        /// `None` for all queries.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        id: Option<Text>,
-    } =>
-        effect: Read, place: Leader, priority: Normal, needs: Records;
-
-    /// Returns a prepared query as it would run for a name, with its template rendered.
-    28 QueryExplain {
-        /// A name or an ID.
-        name: Text,
-    } =>
-        effect: Read, place: Leader, priority: Normal, needs: Records;
 
     /// Returns the leader's address as a JSON string; empty if there is no leader.
     8 StatusLeader =>
@@ -440,14 +280,6 @@ operations! {
         effect: Write, place: Leader, priority: Essential,
         needs: exact(Resource::Node, Access::Write, &new.node), len: new.written_len();
 
-    /// Lists the coordinates of nodes as JSON. Absent if a single node has none.
-    41 CoordinateRead(wanted: CoordinateRead) =>
-        effect: Read, place: Leader, priority: Normal,
-        needs: match &wanted.node {
-            Some(node) => exact(Resource::Node, Access::Read, node),
-            None => Filtered,
-        };
-
     /// Lists the coordinates of the servers of all datacenters as JSON, as far as known to the
     /// answering server.
     42 CoordinateDatacenters =>
@@ -494,23 +326,6 @@ operations! {
     /// Returns what the token of the request permits, in a format for agents.
     56 AclResolve =>
         effect: Read, place: Leader, priority: Essential, needs: Public;
-
-    /// Returns all global records and the deleted ones. Used only by servers that replicate them.
-    57 AclReplicate =>
-        effect: Read, place: Leader, priority: Internal, needs: Server;
-
-    /// Restores changes of global records that the primary datacenter has lost. Returns `true`.
-    /// Used only by servers of other datacenters.
-    58 AclRecover {
-        /// The datacenter that still has the changes.
-        from: Datacenter,
-        /// The changes in the format of the servers; at most [`WRITE_LEN_MAX`] bytes.
-        changes: Confidential<Bytes>,
-        /// Nothing was lost: an auth method of a former primary creates or deletes global tokens.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        for_logins: bool,
-    } =>
-        effect: Write, place: Primary, priority: Internal, needs: Server, len: changes.len();
 
     /// `/v1/acl/replication`: what the leader has replicated from the primary datacenter.
     59 AclReplicationStatus =>
@@ -569,12 +384,6 @@ operations! {
         effect: Read, place: Leader, priority: Internal,
         needs: whole(Resource::Operator, Access::Read);
 
-    /// Reads the certificate authority of the service mesh, or intentions, as JSON.
-    100 MeshRead(wanted: MeshRead) =>
-        effect: Read, place: Leader,
-        priority: if *wanted == MeshRead::TrustBundle { Internal } else { Normal },
-        needs: wanted.requirement();
-
     /// Changes the certificate authority of the service mesh.
     101 CaChange(change: CaChange) =>
         effect: Write, place: Primary, priority: Internal, needs: change.requirement();
@@ -599,10 +408,6 @@ operations! {
         needs: whole(Resource::Operator, Access::Read);
 }
 
-/// Operations without parameters are encoded as an empty map.
-#[derive(Serialize)]
-struct NoParameters {}
-
 fn read_if(is_read_only: bool) -> Effect {
     if is_read_only { Read } else { Write }
 }
@@ -613,7 +418,8 @@ fn access_if(is_read_only: bool) -> Access {
 
 impl Operation {
     /// Returns all configuration entries and the deleted ones, for servers.
-    pub const CONFIG_REPLICATE: Self = Self::ConfigRead { kind: None, name: None, replicate: true };
+    pub const CONFIG_REPLICATE: Self =
+        Self::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: true });
 
     pub fn is_read_only(&self) -> bool {
         self.effect() == Read
@@ -629,6 +435,7 @@ impl Operation {
         matches!(self, Self::CoordinateUpdate(_))
     }
 }
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RaftChange {
@@ -684,4 +491,17 @@ pub enum FederationScope {
     Datacenter,
     /// The answering server.
     Server,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn numbers_are_unique_among_all_kinds() {
+        let numbers = [Operation::NUMBERS, RecordRead::NUMBERS, RecordWrite::NUMBERS].concat();
+        assert_eq!(BTreeSet::from_iter(&numbers).len(), numbers.len());
+    }
 }

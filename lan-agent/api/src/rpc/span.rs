@@ -15,6 +15,7 @@ use std::{
     future::Future,
 };
 
+use crate::rpc::RecordRead;
 use futures::{FutureExt, future::Either};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -146,7 +147,9 @@ impl RequestSpan {
         Self::start(request.trace_id, SpanContext::current(), || SpanSubject::Operation {
             name: match &request.operation {
                 // Unlike reads of clients.
-                Operation::ConfigRead { replicate: true, .. } => "ConfigReplicate".to_owned(),
+                Operation::Read(RecordRead::ConfigRead { replicate: true, .. }) => {
+                    "ConfigReplicate".to_owned()
+                }
                 operation => variant_name(operation),
             },
             datacenter: request.dc.clone(),

@@ -34,7 +34,7 @@ use super::{
     span::{self, SpanContext},
     union::DATACENTERS_MAX,
 };
-use crate::{acl::Secret, failover_policy::CallingAgent};
+use crate::{acl::Secret, failover_policy::CallingAgent, rpc::RecordWrite};
 
 pub(super) use reply::microseconds;
 pub use reply::{BodyDigest, DEFLATED_LEN_MAX, decode_reply, encode_deflated_reply, encode_reply};
@@ -84,6 +84,10 @@ struct RequestHead<'a> {
     inflates: Option<usize>,
 }
 
+/// Operations without parameters are encoded as an empty map.
+#[derive(Serialize)]
+struct NoParameters {}
+
 /// How the reply to a request of another datacenter may be shortened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KnownBody {
@@ -123,7 +127,11 @@ pub fn encode_remote_request(
         inflates: known_body.map(|_| DEFLATED_LEN_MAX),
     };
     let mut out = encode_head(&head, OPERATION_LEN_USUAL + request.operation.content_len());
-    request.operation.encode(&mut out);
+    if request.operation.has_parameters() {
+        write(&mut out, &request.operation);
+    } else {
+        write(&mut out, &NoParameters {});
+    }
     out.freeze()
 }
 
@@ -142,7 +150,10 @@ pub fn decode_request_until(bytes: &[u8], deadline: Instant) -> Result<RpcReques
 pub fn decode_request(bytes: &[u8], now: Instant) -> Result<RpcRequest, RpcError> {
     let (head, body) = split_head(bytes).ok_or_else(|| malformed("request", "it is truncated"))?;
     let head: RequestHead<'_> = read(head, "request")?;
-    let operation = check_limits(Operation::decode(head.kind, body)?)?;
+    let operation = Operation::decode(head.kind, body)?.ok_or_else(|| {
+        RpcError::Bad(format!("this server does not support operation {}: upgrade it", head.kind))
+    })?;
+    let operation = check_limits(operation)?;
     let left = Duration::from_millis(head.deadline_ms).min(DEADLINE_MAX);
     let blocking = match head.index {
         None | Some(0) => None,
@@ -187,7 +198,9 @@ fn check_limits(operation: Operation) -> Result<Operation, RpcError> {
     /// The longest URL. A value of the maximum size still needs room for its key.
     const KEY_ROOM: usize = 64 * 1024;
     let len_max = match operation {
-        Operation::KvPut { .. } | Operation::KvLock(_) => WRITE_LEN_MAX + KEY_ROOM,
+        Operation::Write(RecordWrite::KvPut { .. }) | Operation::Write(RecordWrite::KvLock(_)) => {
+            WRITE_LEN_MAX + KEY_ROOM
+        }
         _ => WRITE_LEN_MAX,
     };
     let exceeded = match &operation {
@@ -201,10 +214,14 @@ fn check_limits(operation: Operation) -> Result<Operation, RpcError> {
         Operation::Union(union) if union.datacenters.len() > DATACENTERS_MAX => {
             format!("Too many datacenters: {}, max: {DATACENTERS_MAX}", union.datacenters.len())
         }
-        Operation::ConfigSet { entry, .. } if entry.len() > CONFIG_ENTRY_LEN_MAX => format!(
-            "A config entry of {} bytes is too large, max size: {CONFIG_ENTRY_LEN_MAX} bytes",
-            entry.len()
-        ),
+        Operation::Write(RecordWrite::ConfigSet { entry, .. })
+            if entry.len() > CONFIG_ENTRY_LEN_MAX =>
+        {
+            format!(
+                "A config entry of {} bytes is too large, max size: {CONFIG_ENTRY_LEN_MAX} bytes",
+                entry.len()
+            )
+        }
         Operation::AclWrite(AclWrite { body, .. })
         | Operation::AclBootstrap { body }
         | Operation::AclLogin { body }

@@ -7,6 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api::rpc::{Answer, Blocking, Consistency, RpcError, RpcRequest};
+use host::blocking;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::time::{Instant, MissedTickBehavior, sleep, timeout};
 use tracing::{debug, warn};
@@ -14,7 +15,6 @@ use tracing::{debug, warn};
 use super::{cached, mesh_rules};
 use crate::{
     agent::Agent,
-    blocking,
     cache::{entry::CacheEntry, prune::KnownFailures, rules},
     servers::server_status::DETECTION_TIME_MAX,
 };

@@ -12,13 +12,13 @@
 use std::sync::Arc;
 
 use api::rpc::{Answer, Consistency, RpcError, RpcRequest, mesh::MeshRead};
+use host::blocking;
 use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use super::cache_tasks::SAVE_TIMEOUT;
 use crate::{
     agent::Agent,
-    blocking,
     cache::{CacheKey, CachedRead, entry::CacheEntry},
 };
 

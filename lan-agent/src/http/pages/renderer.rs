@@ -27,10 +27,10 @@ use axum::{
     response::IntoResponse,
 };
 use bytes::Bytes;
+use host::web_pages::{PageFuture, VERSION_HEADER};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::{PageFuture, VERSION_HEADER};
 use crate::{http::rules::is_read, limits::long_work::LongWork, sockets::ClientKey};
 
 /// Clones share the pages and the limit.

@@ -1,7 +1,7 @@
 //! Sessions and locks over HTTP. The defaults and errors are those of Consul 1.8.7.
 
 use api::rpc::{
-    Answer, AnswerMeta, AnswerOutcome, Operation,
+    Answer, AnswerMeta, AnswerOutcome, Operation, RecordRead, RecordWrite,
     session::{KvLock, LockVerb, SessionBehavior, SessionDefinition, SessionSelect},
 };
 
@@ -142,17 +142,21 @@ async fn invalid_sessions_are_rejected() {
 #[tokio::test]
 async fn requests_are_mapped_to_operations() {
     let fixture = fixture();
-    let read = Operation::SessionRead;
+    let read = |select| Operation::Read(RecordRead::SessionRead(select));
     let lock = |verb, session: &str, flags| {
         let (key, session, value) = ("a".to_owned(), session.into(), "v".into());
-        Operation::KvLock(KvLock { verb, key, session, value, flags })
+        Operation::Write(RecordWrite::KvLock(KvLock { verb, key, session, value, flags }))
     };
     for (method, path, operation) in [
         ("GET", "/v1/session/list", read(SessionSelect::All)),
         ("GET", "/v1/session/node/n1", read(SessionSelect::Node("n1".into()))),
         ("GET", "/v1/session/info/s", read(SessionSelect::Id("s".into()))),
         ("PUT", "/v1/session/renew/s", Operation::SessionRenew { id: "s".into() }),
-        ("PUT", "/v1/session/destroy/s", Operation::SessionDestroy { id: "s".into() }),
+        (
+            "PUT",
+            "/v1/session/destroy/s",
+            Operation::Write(RecordWrite::SessionDestroy { id: "s".into() }),
+        ),
         ("PUT", "/v1/kv/a?acquire=s&flags=7", lock(LockVerb::Acquire, "s", 7)),
         ("PUT", "/v1/kv/a?release=s", lock(LockVerb::Release, "s", 0)),
         ("PUT", "/v1/kv/a?acquire", lock(LockVerb::Acquire, "", 0)),

@@ -8,7 +8,7 @@ use api::{
         DeregistrationTarget, HealthCheck, LookupSubject, Registration, Selection, ServiceAddress,
         Weights,
     },
-    rpc::{Answer, Operation, RpcError},
+    rpc::{Answer, Operation, RecordWrite, RpcError},
 };
 use axum::http::HeaderName;
 
@@ -233,7 +233,7 @@ async fn registration_accepts_both_spellings() {
         assert!(!got.headers.contains_key("x-consul-index"));
         assert_eq!(
             rig.fake.last_request().operation,
-            Operation::Register(Arc::new(expected.clone()))
+            Operation::Write(RecordWrite::Register(Arc::new(expected.clone())))
         );
     }
 }
@@ -274,7 +274,11 @@ async fn deregistration_names_its_target() {
         let got = rig.client.send("PUT", "/v1/catalog/deregister", &[], body).await;
         assert_eq!((got.status, got.body.as_str()), (200, "true"));
         let expected = Deregistration { node: "n1".into(), target: what };
-        assert_eq!(rig.fake.last_request().operation, Operation::Deregister(expected), "{body}");
+        assert_eq!(
+            rig.fake.last_request().operation,
+            Operation::Write(RecordWrite::Deregister(expected)),
+            "{body}"
+        );
     }
 }
 

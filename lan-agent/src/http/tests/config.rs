@@ -1,6 +1,8 @@
 //! `/v1/config`: mapping of requests, validation, and responses.
 
-use api::rpc::{Answer, AnswerOutcome, Operation, operation::CONFIG_ENTRY_LEN_MAX};
+use api::rpc::{
+    Answer, AnswerOutcome, Operation, RecordRead, RecordWrite, operation::CONFIG_ENTRY_LEN_MAX,
+};
 
 use super::{
     fake::{FakeRpcClient, HttpFixture, found},
@@ -23,7 +25,7 @@ async fn config_entry_is_passed_on_unchanged() {
         assert!(got.headers.get("x-consul-index").is_none());
         assert_eq!(
             rig.fake.last_request().operation,
-            Operation::ConfigSet { entry: entry.into(), cas }
+            Operation::Write(RecordWrite::ConfigSet { entry: entry.into(), cas })
         );
     }
 }
@@ -31,12 +33,15 @@ async fn config_entry_is_passed_on_unchanged() {
 #[tokio::test]
 async fn entries_are_read_by_kind_and_name() {
     let rig = answering("[]");
-    let read = |kind: &str, name: Option<&str>| Operation::ConfigRead {
-        kind: Some(kind.into()),
-        name: name.map(Into::into),
-        replicate: false,
+    let read = |kind: &str, name: Option<&str>| {
+        Operation::Read(RecordRead::ConfigRead {
+            kind: Some(kind.into()),
+            name: name.map(Into::into),
+            replicate: false,
+        })
     };
-    let everything = Operation::ConfigRead { kind: None, name: None, replicate: false };
+    let everything =
+        Operation::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: false });
     for (path, operation) in [
         ("", everything),
         ("service-resolver", read("service-resolver", None)),
@@ -73,7 +78,10 @@ async fn deletion_returns_success_only_with_cas() {
         let got = rig.client.send("DELETE", &path, &[], "").await;
         assert_eq!((got.status, got.body.as_str()), (200, body));
         let (kind, name) = ("service-defaults".into(), "web".into());
-        assert_eq!(rig.fake.last_request().operation, Operation::ConfigDelete { kind, name, cas });
+        assert_eq!(
+            rig.fake.last_request().operation,
+            Operation::Write(RecordWrite::ConfigDelete { kind, name, cas })
+        );
     }
 }
 

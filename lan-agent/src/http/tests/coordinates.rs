@@ -1,7 +1,7 @@
 //! `/v1/coordinate`: mapping of requests, and validation.
 
 use api::rpc::{
-    Answer, AnswerOutcome, Operation,
+    Answer, AnswerOutcome, Operation, RecordRead,
     coordinate::{CoordinateRead, CoordinateUpdate},
 };
 use topology::Coordinate;
@@ -31,7 +31,9 @@ async fn coordinates_support_blocking_and_datacenters() {
         let request = rig.fake.last_request();
         assert_eq!(
             request.operation,
-            Operation::CoordinateRead(CoordinateRead { node: node.map(Into::into) })
+            Operation::Read(RecordRead::CoordinateRead(CoordinateRead {
+                node: node.map(Into::into)
+            }))
         );
         assert_eq!(request.blocking.map(|blocking| blocking.index), Some(5));
         assert_eq!(request.dc.unwrap().as_str(), "dc2");

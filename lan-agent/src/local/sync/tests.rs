@@ -6,6 +6,7 @@ use api::{
     acl::Secret,
     catalog::CheckStatus,
     definition::{CheckDefinition, Probe, Thresholds},
+    rpc::RecordWrite,
 };
 use proptest::prelude::*;
 use tokio::time::Instant;
@@ -24,7 +25,7 @@ struct FakeCatalog {
 impl FakeCatalog {
     /// A token of one service cannot replace the records of another one.
     fn permits(&self, operation: &Operation) -> bool {
-        let Operation::Register(it) = operation else { return true };
+        let Operation::Write(RecordWrite::Register(it)) = operation else { return true };
         let is_own = |new: &CatalogService| {
             self.services.get(&new.id).is_none_or(|old| old.name == new.name)
         };
@@ -36,7 +37,7 @@ impl FakeCatalog {
 
     fn apply(&mut self, operation: &Operation) {
         match operation {
-            Operation::Register(it) => {
+            Operation::Write(RecordWrite::Register(it)) => {
                 if self.node.is_none() || !it.skip_node_update {
                     self.node = Some(it.node.clone());
                 }
@@ -45,7 +46,7 @@ impl FakeCatalog {
                 self.services.extend(service);
                 self.checks.extend(it.checks.iter().map(|check| (check.id.clone(), check.clone())));
             }
-            Operation::Deregister(it) => match &it.target {
+            Operation::Write(RecordWrite::Deregister(it)) => match &it.target {
                 DeregistrationTarget::Node => *self = Self::default(),
                 DeregistrationTarget::Service(id) => {
                     self.services.remove(id);
@@ -266,7 +267,7 @@ fn records_are_registered_with_their_own_tokens() {
     let expected = expected.map(|(stage, it, token)| (stage, it.to_owned(), token.to_owned()));
     assert_eq!(sent, expected);
     let updates_node = |change: &&CatalogChange| match &change.operation {
-        Operation::Register(it) => !it.skip_node_update,
+        Operation::Write(RecordWrite::Register(it)) => !it.skip_node_update,
         _ => false,
     };
     assert_eq!(changes.iter().filter(updates_node).count(), 1);

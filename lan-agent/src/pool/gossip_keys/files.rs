@@ -13,7 +13,7 @@ use api::{
     catalog::Text,
     rpc::{acl::Confidential, keyring::IndexedKeys},
 };
-use host::files;
+use host::files::{self, saved_file::SavedFile};
 use serde::{Deserialize, Serialize};
 use topology::NodeName;
 use tracing::warn;
@@ -77,11 +77,9 @@ impl KeyFiles {
     }
 
     pub fn load(&self) -> SavedKeys {
-        let index = files::read_json(&self.data_dir.join(INDEX_FILE), LEN_MAX);
-        let IndexFile { index, setting, servers } = index.unwrap_or_else(|error| {
-            warn!(%error, file = INDEX_FILE, "could not read a file, ignoring it");
-            IndexFile::default()
-        });
+        let index_path = Some(self.data_dir.join(INDEX_FILE));
+        let IndexFile { index, setting, servers } =
+            SavedFile::new(index_path, "the index of the gossip keys", LEN_MAX).load();
         let keys = self.read_keyring().unwrap_or_else(|error| {
             warn!(%error, file = KEYRING_FILE, "could not read a file, ignoring it");
             Vec::new()

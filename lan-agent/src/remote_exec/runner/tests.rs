@@ -1,6 +1,6 @@
 //! Jobs with real commands and simulated servers.
 
-use api::rpc::{AnswerMeta, SendFuture};
+use api::rpc::{AnswerMeta, RecordRead, RecordWrite, SendFuture};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
 
@@ -71,8 +71,8 @@ impl RpcClient for FakeServers {
                 [TxnOp::Lock(lock)] => self.write(lock),
                 other => panic!("{other:?}"),
             },
-            Operation::KvLock(lock) => self.write(lock),
-            Operation::KvGet { key, raw: true } => {
+            Operation::Write(RecordWrite::KvLock(lock)) => self.write(lock),
+            Operation::Read(RecordRead::KvGet { key, raw: true }) => {
                 assert_eq!(key, "p/s/job");
                 let body = Bytes::from(self.job.clone());
                 return Box::pin(async move {

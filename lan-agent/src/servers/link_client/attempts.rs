@@ -4,7 +4,7 @@ use std::{net::SocketAddr, pin::pin, time::Duration};
 
 use api::rpc::{Answer, RpcError, RpcRequest, wire};
 use certs::{
-    error::CallError,
+    error::{CallEffect, CallError},
     link::{LinkRequest, RETRIES_RENEWED_AFTER},
 };
 use futures::future::select_all;
@@ -29,7 +29,7 @@ enum AttemptOutcome {
     TryNextServer(RpcError),
     /// The connection was lost. Another server may answer. Contains the reason and the possible
     /// effect.
-    ConnectionLost(String, WriteEffect),
+    ConnectionLost(String, CallEffect),
 }
 
 struct CompletedAttempt {
@@ -46,13 +46,6 @@ struct SelectedServer {
     as_leader: bool,
 }
 
-/// Whether failed attempts may have changed data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum WriteEffect {
-    None,
-    Possible,
-}
-
 pub(super) struct RequestAttempts {
     is_read_only: bool,
     tried: Vec<SocketAddr>,
@@ -60,7 +53,7 @@ pub(super) struct RequestAttempts {
     ended: Vec<SocketAddr>,
     /// Whether no server is left to try.
     exhausted: bool,
-    effect: WriteEffect,
+    effect: CallEffect,
     last_error: Option<RpcError>,
 }
 
@@ -250,9 +243,7 @@ fn classify_error(error: &CallError) -> AttemptOutcome {
     let text = error.to_string();
     match error {
         CallError::Dial(_) | CallError::ConnectionLost { .. } => {
-            let is_safe = error.is_safe_to_retry();
-            let effect = if is_safe { WriteEffect::None } else { WriteEffect::Possible };
-            AttemptOutcome::ConnectionLost(text, effect)
+            AttemptOutcome::ConnectionLost(text, error.effect())
         }
         CallError::Rejected { .. } => AttemptOutcome::TryNextServer(RpcError::Disconnected(text)),
         CallError::Deadline { .. } => AttemptOutcome::Final(Err(RpcError::Deadline(text))),
@@ -261,17 +252,15 @@ fn classify_error(error: &CallError) -> AttemptOutcome {
     }
 }
 
-impl WriteEffect {
-    /// Replaces errors that exclude an effect if there may have been one.
-    pub(super) fn apply_to(self, outcome: Result<Answer, RpcError>) -> Result<Answer, RpcError> {
-        outcome.map_err(|error| match self {
-            WriteEffect::Possible if error.had_no_effect() => RpcError::Failed(format!(
-                "the connection was lost after the request was sent; it may have been applied. \
-                 Retry failed: {error}"
-            )),
-            WriteEffect::Possible | WriteEffect::None => error,
-        })
+/// Replaces an error that excludes an effect if an earlier attempt may have had one.
+pub(super) fn admit_effect(earlier: CallEffect, error: RpcError) -> RpcError {
+    if earlier == CallEffect::None || !error.had_no_effect() {
+        return error;
     }
+    RpcError::Failed(format!(
+        "the connection was lost after the request was sent; it may have been applied. \
+         Retry failed: {error}"
+    ))
 }
 
 impl RequestAttempts {
@@ -281,7 +270,7 @@ impl RequestAttempts {
             tried: Vec::new(),
             ended: Vec::new(),
             exhausted: false,
-            effect: WriteEffect::None,
+            effect: CallEffect::None,
             last_error: None,
         }
     }
@@ -297,8 +286,8 @@ impl RequestAttempts {
         self.exhausted = false;
     }
 
-    fn record(&mut self, effect: WriteEffect) {
-        if !self.is_read_only && effect == WriteEffect::Possible {
+    fn record(&mut self, effect: CallEffect) {
+        if !self.is_read_only && effect == CallEffect::Unknown {
             self.effect = effect;
         }
     }
@@ -310,8 +299,8 @@ impl RequestAttempts {
         others: usize,
     ) -> Result<Answer, RpcError> {
         if others > 0 {
-            self.record(WriteEffect::Possible);
+            self.record(CallEffect::Unknown);
         }
-        self.effect.apply_to(outcome)
+        outcome.map_err(|error| admit_effect(self.effect, error))
     }
 }

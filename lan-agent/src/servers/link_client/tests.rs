@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use api::{
     acl::Secret,
-    rpc::{Blocking, Consistency, Operation, RequestId, TraceId, wire},
+    rpc::{Blocking, Consistency, Operation, RecordRead, RecordWrite, RequestId, TraceId, wire},
 };
 use certs::{
     ca::{Authority, CertificateSubject, KeyAlgorithm},
+    error::CallEffect,
     identity::{Identity, IdentityDomains},
     link::{self, AcceptPolicy, LinkLimits, sockets::KernelSockets},
     store::{KeyStore, PemBundle, WallClock},
@@ -18,7 +19,7 @@ use topology::{MemberStatus, NodeId, NodeName, NodeRole, PoolMember};
 use uuid::Uuid;
 
 use super::{
-    attempts::{RequestAttempts, WriteEffect},
+    attempts::{RequestAttempts, admit_effect},
     *,
 };
 use crate::{
@@ -69,7 +70,7 @@ impl PeerService for NamedServer {
         let hanging = self.hanging.clone();
         Box::pin(async move {
             let request = wire::decode_request(&request.body, Instant::now()).unwrap();
-            let hangs = matches!(&request.operation, Operation::KvGet { key, .. } if key == "hang");
+            let hangs = matches!(&request.operation, Operation::Read(RecordRead::KvGet { key, .. }) if key == "hang");
             if hangs || request.blocking.is_some_and(|blocking| blocking.index == 1) {
                 hanging.add_permits(1);
                 std::future::pending::<()>().await;
@@ -142,7 +143,10 @@ impl LinkClientFixture {
 
 /// A request that needs the leader.
 fn read(key: &str) -> RpcRequest {
-    RpcRequest { operation: Operation::KvGet { key: key.into(), raw: false }, ..request(None) }
+    RpcRequest {
+        operation: Operation::Read(RecordRead::KvGet { key: key.into(), raw: false }),
+        ..request(None)
+    }
 }
 
 fn request(index: Option<u64>) -> RpcRequest {
@@ -273,11 +277,13 @@ async fn without_servers_requests_fail_immediately() {
 
 #[test]
 fn error_after_lost_write_does_not_exclude_an_effect() {
-    let outcome = WriteEffect::Possible.apply_to(Err(RpcError::NoLeader)).unwrap_err();
+    let outcome = admit_effect(CallEffect::Unknown, RpcError::NoLeader);
     assert!(!outcome.had_no_effect(), "{outcome}");
-    assert_eq!(WriteEffect::None.apply_to(Err(RpcError::NoLeader)), Err(RpcError::NoLeader));
-    let write =
-        RpcRequest { operation: Operation::KvDeleteTree { prefix: "k".into() }, ..request(None) };
+    assert_eq!(admit_effect(CallEffect::None, RpcError::NoLeader), RpcError::NoLeader);
+    let write = RpcRequest {
+        operation: Operation::Write(RecordWrite::KvDeleteTree { prefix: "k".into() }),
+        ..request(None)
+    };
     let refused = || Err(RpcError::Busy("full".into()));
     assert_eq!(RequestAttempts::new(&write).finish(refused(), 0), refused());
     let with_another_under_way = RequestAttempts::new(&write).finish(refused(), 1).unwrap_err();

@@ -57,7 +57,7 @@ async fn request_fails_within_two_seconds_if_relays_miss_heartbeats_too() {
         silence_dc2(&harness),
     );
     let (answer, duration) = answer;
-    assert_eq!(answer.unwrap_err().effect(), RemoteEffect::Unknown);
+    assert_eq!(answer.unwrap_err().effect(), CallEffect::Unknown);
     assert!(duration < Duration::from_secs(2), "{duration:?}");
     assert_eq!(harness.requests().len(), 1 + relays.len());
 }
@@ -271,7 +271,7 @@ async fn request_for_own_datacenter_uses_detours_only() {
         harness.script(name, ServerScript::Fail(refused.clone()));
     }
     let error = harness.forwarder.forward(home()).await.unwrap_err();
-    assert_eq!(error.effect(), RemoteEffect::None);
+    assert_eq!(error.effect(), CallEffect::None);
     assert!(!harness.forwarder.can_detour_to_leader(), "no server left");
 }
 
@@ -281,7 +281,7 @@ async fn lost_response_behind_relay_has_unknown_effect() {
     harness
         .script("c1", ServerScript::Fail(EnvelopeSendError::Lost("b1: stopped responding".into())));
     let error = harness.forward(envelope(EnvelopeConsistency::Leader, 9)).await.unwrap_err();
-    assert_eq!(error.effect(), RemoteEffect::Unknown);
+    assert_eq!(error.effect(), CallEffect::Unknown);
     let sentence = error.to_string();
     assert!(sentence.contains("via c1 in dc3: b1: stopped responding"), "{sentence}");
 }

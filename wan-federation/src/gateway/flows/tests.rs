@@ -23,7 +23,7 @@ fn flows_of(name: &str, bounds: FlowLimits) -> Flows {
     for server in map.indexes() {
         map.set_addr(server, SERVER.parse().unwrap());
     }
-    Flows::new(map, bounds, Duration::ZERO)
+    Flows::new(map, bounds)
 }
 
 fn flows() -> Flows {

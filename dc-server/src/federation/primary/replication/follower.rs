@@ -6,16 +6,14 @@ use std::{
 };
 
 use api::rpc::{Answer, Blocking, Consistency, Operation, RpcError, RpcRequest};
+use host::blocking;
 use lan_agent::servers::rpc_client::RpcClient;
 use raft::{RaftError, ReadConsistency};
-use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use rand::{SeedableRng, rngs::SmallRng};
 use serde_json::Value;
 use state::{LogCommand, WriteOp, record_table::changes::RecordChanges};
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep},
-};
-use topology::Primary;
+use tokio::time::{Instant, sleep};
+use topology::{Primary, backoff::Backoff};
 use tracing::{debug, info, warn};
 
 use super::{
@@ -47,10 +45,7 @@ const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 const LARGE_LEN: usize = 256 * 1024;
 
 /// Delay after the first failure, doubled after each further one.
-const RETRY_FIRST: Duration = Duration::from_millis(500);
-
-/// Maximum delay after failures.
-const RETRY_MAX: Duration = Duration::from_secs(10);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReplicationError {
@@ -208,7 +203,7 @@ impl<'a> PrimaryFollower<'a> {
         let (state, table, index, len) = (raft.view().load(), self.table, meta.index, body.len());
         let compare = move || table.compare(&state, &body, index);
         let comparison = match len > LARGE_LEN {
-            true => spawn_blocking(compare).await.map_err(InvalidResponse::new)??,
+            true => blocking::spawn(compare).await.map_err(InvalidResponse::new)??,
             false => compare()?,
         };
         Ok(Response { comparison, index, len })
@@ -275,10 +270,9 @@ impl<'a> PrimaryFollower<'a> {
         self.metrics.failures.increment(1);
         self.metrics.failing.set(1.0);
         self.metrics.lag.set(self.last_success.elapsed().as_secs_f64());
-        let doubled = RETRY_FIRST.saturating_mul(1 << self.failures.min(8));
         self.failures = self.failures.saturating_add(1);
         self.index = 0;
-        doubled.min(RETRY_MAX).mul_f64(self.random.random_range(0.5..1.0))
+        RETRY.jittered_delay(self.failures, &mut self.random)
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use api::{
     acl_record::{self, AclDefinition},
     config_entry::ConfigEntryDefinition,
-    rpc::Operation,
+    rpc::{Operation, RecordRead, RecordWrite},
 };
 use bytes::Bytes;
 use state::{
@@ -74,7 +74,7 @@ impl ReplicatedTable {
     pub(super) fn read(self) -> Operation {
         match self {
             ReplicatedTable::ConfigEntries => Operation::CONFIG_REPLICATE,
-            ReplicatedTable::Acl => Operation::AclReplicate,
+            ReplicatedTable::Acl => Operation::Read(RecordRead::AclReplicate),
         }
     }
 
@@ -82,10 +82,14 @@ impl ReplicatedTable {
     pub(super) fn recover(self, from: Datacenter, changes: &RecordChanges) -> Operation {
         let changes = changes.encode();
         match self {
-            ReplicatedTable::ConfigEntries => Operation::ConfigRecover { from, changes },
-            ReplicatedTable::Acl => {
-                Operation::AclRecover { from, changes: changes.into(), for_logins: false }
+            ReplicatedTable::ConfigEntries => {
+                Operation::Write(RecordWrite::ConfigRecover { from, changes })
             }
+            ReplicatedTable::Acl => Operation::Write(RecordWrite::AclRecover {
+                from,
+                changes: changes.into(),
+                for_logins: false,
+            }),
         }
     }
 

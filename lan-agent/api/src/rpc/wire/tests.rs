@@ -15,7 +15,7 @@ use crate::{
     },
     rpc::{
         Answer, AnswerMeta, AnswerOutcome, CatalogOp, CatalogRecord, CatalogVerb, FeedRequest,
-        KvOp, KvVerb, TxnOp, UnionLookup, UnionPart, acl,
+        KvOp, KvVerb, RecordRead, RecordWrite, TxnOp, UnionLookup, UnionPart, acl,
         coordinate::{CoordinateRead, CoordinateUpdate},
         feed::FeedPage,
         operation,
@@ -76,7 +76,7 @@ fn golden(request: &RpcRequest) -> String {
 
 #[test]
 fn kv_get_encoding_is_stable() {
-    let get = request(Operation::KvGet { key: "web/port".to_owned(), raw: true });
+    let get = request(Operation::Read(RecordRead::KvGet { key: "web/port".to_owned(), raw: true }));
     expect![[r#"
         0000005c85a46b696e6401ab636f6e73697374656e6379a764656661756c74a5 ...\..kind..consistency.default.
         7472616365c41000000000000000000000000000000001a772657175657374c4 trace...................request.
@@ -94,7 +94,12 @@ fn kv_put_encoding_is_stable() {
         max_stale: None,
         blocking: Some(Blocking { index: 7, wait: Duration::from_secs(300) }),
         token: Secret::new("secret"),
-        ..request(Operation::KvPut { key: "web/port".to_owned(), value, flags: 42, cas: Some(9) })
+        ..request(Operation::Write(RecordWrite::KvPut {
+            key: "web/port".to_owned(),
+            value,
+            flags: 42,
+            cas: Some(9),
+        }))
     };
     expect![[r#"
         0000008289a46b696e6404a26463a3646332ab636f6e73697374656e6379a573 ......kind..dc.dc2.consistency.s
@@ -179,7 +184,10 @@ fn lookup_encoding_is_stable() {
 #[test]
 fn deregistration_encoding_is_stable() {
     let what = DeregistrationTarget::Check("k".into());
-    let deregister = Operation::Deregister(Deregistration { node: "n1".into(), target: what });
+    let deregister = Operation::Write(RecordWrite::Deregister(Deregistration {
+        node: "n1".into(),
+        target: what,
+    }));
     expect![[r#"
         0000005c85a46b696e640dab636f6e73697374656e6379a764656661756c74a5 ...\..kind..consistency.default.
         7472616365c41000000000000000000000000000000001a772657175657374c4 trace...................request.
@@ -260,11 +268,12 @@ fn federation_encoding_is_stable() {
 
 #[test]
 fn prepared_query_encoding_is_stable() {
-    let set = Operation::QuerySet { id: "i".into(), query: "{}".into(), new: true };
-    let delete = Operation::QueryDelete { id: "i".into() };
-    let one = Operation::QueryRead { id: Some("i".into()) };
-    let all = Operation::QueryRead { id: None };
-    let explain = Operation::QueryExplain { name: "q".into() };
+    let set =
+        Operation::Write(RecordWrite::QuerySet { id: "i".into(), query: "{}".into(), new: true });
+    let delete = Operation::Write(RecordWrite::QueryDelete { id: "i".into() });
+    let one = Operation::Read(RecordRead::QueryRead { id: Some("i".into()) });
+    let all = Operation::Read(RecordRead::QueryRead { id: None });
+    let explain = Operation::Read(RecordRead::QueryExplain { name: "q".into() });
     let run = crate::catalog::PreparedQueryRun {
         name: "q".into(),
         limit: 3,
@@ -353,8 +362,8 @@ fn coordinate_encoding_is_stable() {
     let update = CoordinateUpdate { node: "n1".into(), coordinate: Coordinate::ORIGIN };
     let operations = [
         Operation::CoordinateUpdate(update),
-        Operation::CoordinateRead(CoordinateRead { node: Some("n1".into()) }),
-        Operation::CoordinateRead(CoordinateRead { node: None }),
+        Operation::Read(RecordRead::CoordinateRead(CoordinateRead { node: Some("n1".into()) })),
+        Operation::Read(RecordRead::CoordinateRead(CoordinateRead { node: None })),
         Operation::CoordinateDatacenters,
     ];
     let bytes = operations.map(|operation| golden(&request(operation)));
@@ -387,13 +396,23 @@ fn coordinate_encoding_is_stable() {
 
 #[test]
 fn config_entry_encoding_is_stable() {
-    let set = Operation::ConfigSet { entry: "{}".into(), cas: Some(7) };
+    let set = Operation::Write(RecordWrite::ConfigSet { entry: "{}".into(), cas: Some(7) });
     let kind = || "proxy-defaults".into();
-    let delete = Operation::ConfigDelete { kind: kind(), name: "global".into(), cas: None };
-    let one =
-        Operation::ConfigRead { kind: Some(kind()), name: Some("global".into()), replicate: false };
-    let all = Operation::ConfigRead { kind: None, name: None, replicate: false };
-    let recover = Operation::ConfigRecover { from: "dc2".parse().unwrap(), changes: "c".into() };
+    let delete = Operation::Write(RecordWrite::ConfigDelete {
+        kind: kind(),
+        name: "global".into(),
+        cas: None,
+    });
+    let one = Operation::Read(RecordRead::ConfigRead {
+        kind: Some(kind()),
+        name: Some("global".into()),
+        replicate: false,
+    });
+    let all = Operation::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: false });
+    let recover = Operation::Write(RecordWrite::ConfigRecover {
+        from: "dc2".parse().unwrap(),
+        changes: "c".into(),
+    });
     let operations = [set, delete, one, all, Operation::CONFIG_REPLICATE, recover];
     let bytes = operations.map(|operation| golden(&request(operation)));
     expect![[r#"
@@ -460,8 +479,8 @@ fn acl_operations() -> Vec<Operation> {
         Operation::AclLogout,
         Operation::AclAgentToken { node: "n1".into() },
         Operation::AclResolve,
-        Operation::AclReplicate,
-        Operation::AclRecover { from, changes, for_logins: false },
+        Operation::Read(RecordRead::AclReplicate),
+        Operation::Write(RecordWrite::AclRecover { from, changes, for_logins: false }),
         Operation::AclReplicationStatus,
     ]
 }
@@ -513,7 +532,7 @@ fn acl_operations_round_trip_and_hide_their_bodies() {
 #[test]
 fn too_large_config_entry_is_rejected() {
     let entry = "x".repeat(operation::CONFIG_ENTRY_LEN_MAX + 1).into();
-    let too_large = request(Operation::ConfigSet { entry, cas: None });
+    let too_large = request(Operation::Write(RecordWrite::ConfigSet { entry, cas: None }));
     let refused = decode_request(&encode_request(&too_large, now()), now());
     assert!(matches!(refused, Err(RpcError::TooLarge(_))), "{refused:?}");
 }
@@ -599,7 +618,10 @@ fn request_of_later_version(kind: u16) -> Bytes {
 #[test]
 fn unknown_fields_are_ignored_and_missing_fields_have_defaults() {
     let read = decode_request(&request_of_later_version(1), now()).unwrap();
-    assert_eq!(read.operation, Operation::KvGet { key: "k".to_owned(), raw: false });
+    assert_eq!(
+        read.operation,
+        Operation::Read(RecordRead::KvGet { key: "k".to_owned(), raw: false })
+    );
     assert_eq!(read.consistency, Consistency::Default);
     assert_eq!(read.dc, None);
 }
@@ -637,10 +659,10 @@ fn operations_over_their_limits_are_too_large() {
         ..Registration::default()
     };
     for operation in [
-        Operation::KvPut { key, value, flags: 0, cas: None },
+        Operation::Write(RecordWrite::KvPut { key, value, flags: 0, cas: None }),
         Operation::Txn { ops: vec![TxnOp::Kv(set); 2] },
         Operation::Txn { ops: vec![TxnOp::Kv(op); operation::TXN_OPS_MAX + 1] },
-        Operation::Register(Arc::new(long)),
+        Operation::Write(RecordWrite::Register(Arc::new(long))),
     ] {
         let bytes = encode_request(&request(operation), now());
         let error = decode_request(&bytes, now()).unwrap_err();
@@ -651,7 +673,12 @@ fn operations_over_their_limits_are_too_large() {
 #[test]
 fn key_does_not_count_towards_the_largest_value() {
     let value = Bytes::from(vec![0; operation::WRITE_LEN_MAX]);
-    let put = Operation::KvPut { key: "k".repeat(60_000), value, flags: 0, cas: None };
+    let put = Operation::Write(RecordWrite::KvPut {
+        key: "k".repeat(60_000),
+        value,
+        flags: 0,
+        cas: None,
+    });
     assert!(decode_request(&encode_request(&request(put), now()), now()).is_ok());
 }
 
@@ -686,21 +713,35 @@ fn kv_verbs() -> impl Strategy<Value = KvVerb> {
     ]
 }
 
-fn operations() -> impl Strategy<Value = Operation> {
+fn key_operations() -> impl Strategy<Value = Operation> {
     let value = proptest::collection::vec(any::<u8>(), 0..200).prop_map(Bytes::from);
     let op = (kv_verbs(), any::<String>(), value.clone(), any::<u64>(), any::<u64>()).prop_map(
         |(verb, key, value, flags, index)| TxnOp::Kv(KvOp { verb, key, value, flags, index }),
     );
     prop_oneof![
-        any::<(String, bool)>().prop_map(|(key, raw)| Operation::KvGet { key, raw }),
-        any::<String>().prop_map(|prefix| Operation::KvList { prefix }),
-        any::<(String, String)>()
-            .prop_map(|(prefix, separator)| Operation::KvKeys { prefix, separator }),
-        (any::<String>(), value, any::<u64>(), any::<Option<u64>>())
-            .prop_map(|(key, value, flags, cas)| Operation::KvPut { key, value, flags, cas }),
-        any::<(String, Option<u64>)>().prop_map(|(key, cas)| Operation::KvDelete { key, cas }),
-        any::<String>().prop_map(|prefix| Operation::KvDeleteTree { prefix }),
+        any::<(String, bool)>()
+            .prop_map(|(key, raw)| Operation::Read(RecordRead::KvGet { key, raw })),
+        any::<String>().prop_map(|prefix| Operation::Read(RecordRead::KvList { prefix })),
+        any::<(String, String)>().prop_map(|(prefix, separator)| Operation::Read(
+            RecordRead::KvKeys { prefix, separator }
+        )),
+        (any::<String>(), value, any::<u64>(), any::<Option<u64>>()).prop_map(
+            |(key, value, flags, cas)| Operation::Write(RecordWrite::KvPut {
+                key,
+                value,
+                flags,
+                cas
+            })
+        ),
+        any::<(String, Option<u64>)>()
+            .prop_map(|(key, cas)| Operation::Write(RecordWrite::KvDelete { key, cas })),
+        any::<String>().prop_map(|prefix| Operation::Write(RecordWrite::KvDeleteTree { prefix })),
         proptest::collection::vec(op, 0..5).prop_map(|ops| Operation::Txn { ops }),
+    ]
+}
+
+fn operations() -> impl Strategy<Value = Operation> {
+    let others = prop_oneof![
         any::<String>().prop_map(|name| {
             let subject = LookupSubject::Node(name.into());
             Operation::Lookup(CatalogLookup {
@@ -728,7 +769,10 @@ fn operations() -> impl Strategy<Value = Operation> {
         config_operations(),
         any::<(String, String)>().prop_map(|(node, id)| {
             let what = DeregistrationTarget::Service(id.into());
-            Operation::Deregister(Deregistration { node: node.into(), target: what })
+            Operation::Write(RecordWrite::Deregister(Deregistration {
+                node: node.into(),
+                target: what,
+            }))
         }),
         any::<(String, String)>().prop_map(|(name, output)| {
             let mut registration = Registration::default();
@@ -736,7 +780,7 @@ fn operations() -> impl Strategy<Value = Operation> {
             registration
                 .checks
                 .push(HealthCheck { output: output.into(), ..HealthCheck::default() });
-            Operation::Register(Arc::new(registration))
+            Operation::Write(RecordWrite::Register(Arc::new(registration)))
         }),
         Just(Operation::StatusLeader),
         coordinate_operations(),
@@ -748,7 +792,8 @@ fn operations() -> impl Strategy<Value = Operation> {
         Just(Operation::Segments),
         Just(Operation::FederationStatus),
         federation_operations(),
-    ]
+    ];
+    prop_oneof![1 => key_operations(), 2 => others]
 }
 
 fn federation_operations() -> impl Strategy<Value = Operation> {
@@ -794,7 +839,9 @@ fn coordinate_operations() -> impl Strategy<Value = Operation> {
             Operation::CoordinateUpdate(CoordinateUpdate { node: node.into(), coordinate })
         }),
         any::<Option<String>>().prop_map(|node| {
-            Operation::CoordinateRead(CoordinateRead { node: node.map(Into::into) })
+            Operation::Read(RecordRead::CoordinateRead(CoordinateRead {
+                node: node.map(Into::into),
+            }))
         }),
         Just(Operation::CoordinateDatacenters),
     ]
@@ -802,25 +849,30 @@ fn coordinate_operations() -> impl Strategy<Value = Operation> {
 
 fn config_operations() -> impl Strategy<Value = Operation> {
     prop_oneof![
-        any::<(String, String, bool)>().prop_map(|(id, query, new)| Operation::QuerySet {
-            id: id.into(),
-            query: query.into(),
-            new
-        }),
-        any::<String>().prop_map(|id| Operation::QueryDelete { id: id.into() }),
-        any::<Option<String>>().prop_map(|id| Operation::QueryRead { id: id.map(Into::into) }),
-        any::<String>().prop_map(|name| Operation::QueryExplain { name: name.into() }),
-        any::<(String, Option<u64>)>()
-            .prop_map(|(entry, cas)| Operation::ConfigSet { entry: entry.into(), cas }),
+        any::<(String, String, bool)>().prop_map(|(id, query, new)| Operation::Write(
+            RecordWrite::QuerySet { id: id.into(), query: query.into(), new }
+        )),
+        any::<String>().prop_map(|id| Operation::Write(RecordWrite::QueryDelete { id: id.into() })),
+        any::<Option<String>>()
+            .prop_map(|id| Operation::Read(RecordRead::QueryRead { id: id.map(Into::into) })),
+        any::<String>()
+            .prop_map(|name| Operation::Read(RecordRead::QueryExplain { name: name.into() })),
+        any::<(String, Option<u64>)>().prop_map(|(entry, cas)| Operation::Write(
+            RecordWrite::ConfigSet { entry: entry.into(), cas }
+        )),
         any::<(String, String, Option<u64>)>().prop_map(|(kind, name, cas)| {
-            Operation::ConfigDelete { kind: kind.into(), name: name.into(), cas }
+            Operation::Write(RecordWrite::ConfigDelete {
+                kind: kind.into(),
+                name: name.into(),
+                cas,
+            })
         }),
         any::<(Option<String>, Option<String>)>().prop_map(|(kind, name)| {
-            Operation::ConfigRead {
+            Operation::Read(RecordRead::ConfigRead {
                 kind: kind.map(Into::into),
                 name: name.map(Into::into),
                 replicate: false,
-            }
+            })
         }),
     ]
 }

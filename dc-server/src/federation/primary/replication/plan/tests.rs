@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::{
     acl::Authorizer,
-    rpc::{Operation, RequestId},
+    rpc::{Operation, RecordRead, RecordWrite, RequestId},
 };
 use proptest::prelude::*;
 use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, config_entries::ConfigEntry};
@@ -35,7 +35,7 @@ fn answer(state: &ReplicatedState, version: &PrimaryVersion) -> (Bytes, u64) {
     let operation = match version {
         PrimaryVersion::Current => Operation::CONFIG_REPLICATE,
         PrimaryVersion::Earlier => {
-            Operation::ConfigRead { kind: None, name: None, replicate: false }
+            Operation::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: false })
         }
     };
     let answers = QueryEngine::new("dc1".parse().unwrap());
@@ -60,8 +60,12 @@ fn sync(primary: &mut ReplicatedState, secondary: &mut ReplicatedState) -> (usiz
         plan_for(primary, secondary, &PrimaryVersion::Current);
     for changes in give_back.iter() {
         let (from, changes) = ("dc2".parse().unwrap(), changes.encode());
-        let op =
-            WriteOp::from_question(&Operation::ConfigRecover { from, changes }).unwrap().unwrap();
+        let op = WriteOp::from_operation(&Operation::Write(RecordWrite::ConfigRecover {
+            from,
+            changes,
+        }))
+        .unwrap()
+        .unwrap();
         apply(primary, &LogCommand::new(None, &op));
     }
     apply_pulled(secondary, &take);

@@ -45,7 +45,7 @@ fn sync(primary: &mut ReplicatedState, secondary: &mut ReplicatedState) -> (usiz
     let SyncPlan { pull, push } = ACL.compare(secondary, &body, meta.index).unwrap().plan;
     for changes in push.iter() {
         let operation = ACL.recover("dc2".parse().unwrap(), changes);
-        apply(primary, None, &WriteOp::from_question(&operation).unwrap().unwrap());
+        apply(primary, None, &WriteOp::from_operation(&operation).unwrap().unwrap());
     }
     for changes in pull.iter() {
         apply(secondary, None, &ACL.write(changes.clone()));

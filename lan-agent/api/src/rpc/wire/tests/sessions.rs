@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use super::{golden, request};
 use crate::rpc::{
-    Operation, TxnOp,
+    Operation, RecordRead, RecordWrite, TxnOp,
     event::UserEvent,
     session::{KvLock, LockVerb, SessionBehavior, SessionDefinition, SessionSelect},
 };
@@ -36,17 +36,17 @@ pub(super) fn operations() -> Vec<Operation> {
     };
     let ops = [LockVerb::Acquire, LockVerb::Release, LockVerb::Check];
     vec![
-        Operation::KvLock(lock(LockVerb::Acquire)),
+        Operation::Write(RecordWrite::KvLock(lock(LockVerb::Acquire))),
         Operation::SessionCreate(definition),
         Operation::SessionCreate(SessionDefinition {
             node: "n1".into(),
             ..SessionDefinition::default()
         }),
-        Operation::SessionDestroy { id: "s".into() },
+        Operation::Write(RecordWrite::SessionDestroy { id: "s".into() }),
         Operation::SessionRenew { id: "s".into() },
-        Operation::SessionRead(SessionSelect::All),
-        Operation::SessionRead(SessionSelect::Node("n1".into())),
-        Operation::SessionRead(SessionSelect::Id("s".into())),
+        Operation::Read(RecordRead::SessionRead(SessionSelect::All)),
+        Operation::Read(RecordRead::SessionRead(SessionSelect::Node("n1".into()))),
+        Operation::Read(RecordRead::SessionRead(SessionSelect::Id("s".into()))),
         Operation::EventFire(event),
         Operation::Txn { ops: ops.map(|verb| TxnOp::Lock(lock(verb))).into() },
     ]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::{
+use crate::{
     acl::Secret,
     definition::{CheckTlsOptions, HttpProbe},
     filter::{Filter, FilterError},
@@ -181,7 +181,7 @@ fn finish(fields: RecordFields<'_>) -> Result<(), WatchError> {
 
 #[cfg(test)]
 mod tests {
-    use api::catalog::Text;
+    use crate::catalog::Text;
     use serde_json::json;
 
     use super::*;

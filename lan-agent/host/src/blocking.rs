@@ -11,7 +11,7 @@ type AnyResult = Box<dyn Any + Send>;
 
 /// Starts `work` immediately. It continues if the returned future is dropped. The future fails if the work
 /// panics or the runtime shuts down.
-pub(crate) fn spawn<T: Send + 'static>(
+pub fn spawn<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, JoinError>> {
     result_of(spawn_erased(Box::new(move || Box::new(work()))))

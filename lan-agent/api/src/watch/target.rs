@@ -3,9 +3,9 @@
 //! Handlers get the same values as in Consul: keys with all their fields, checks with complete
 //! definitions, and `null` for missing keys.
 
-use api::{
+use crate::{
     catalog::{AnswerFormat, CatalogLookup, CheckStatus, LookupSubject, Selection, Text},
-    rpc::{Operation, operation::FederationScope},
+    rpc::{Operation, RecordRead, operation::FederationScope},
 };
 use serde_json::{Map, Value, json};
 
@@ -103,10 +103,15 @@ impl WatchTarget {
         let mut selection = Selection { filter: filter.into(), ..Selection::default() };
         let subject = match self {
             WatchTarget::Key(key) => {
-                return WatchQuery::Servers(Operation::KvGet { key: key.clone(), raw: false });
+                return WatchQuery::Servers(Operation::Read(RecordRead::KvGet {
+                    key: key.clone(),
+                    raw: false,
+                }));
             }
             WatchTarget::KeyPrefix(prefix) => {
-                return WatchQuery::Servers(Operation::KvList { prefix: prefix.clone() });
+                return WatchQuery::Servers(Operation::Read(RecordRead::KvList {
+                    prefix: prefix.clone(),
+                }));
             }
             WatchTarget::Event(name) => return WatchQuery::Events(name.clone()),
             WatchTarget::Federation => {

@@ -13,8 +13,7 @@
 //! others. If the instances that answer have no healthy one with the tags, it is made again for the
 //! instances that have them.
 
-pub use answers::forecast::AnsweringInstances;
-use answers::forecast::Reason;
+use answers::forecast::{AnsweringInstances, Reason};
 use api::{
     catalog::{Text, fold},
     failover_policy::{ErrorResponse, FailoverPolicy, InstanceCount},

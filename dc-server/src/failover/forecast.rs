@@ -11,8 +11,7 @@ pub mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use answers::forecast::Answers;
-use answers::forecast::{AnsweringInstances, DrainedAnswer, FailedPath, TargetCeiling};
+use answers::forecast::{AnsweringInstances, Answers, DrainedAnswer, FailedPath, TargetCeiling};
 use api::{
     acl::{Access, Resource},
     catalog::{TargetSelection, Text},

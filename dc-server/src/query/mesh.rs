@@ -1,9 +1,10 @@
 //! Reads of the service mesh: its certificate authority, intentions and discovery chains as JSON. No
 //! answer contains a key.
 
-use api::acl_record::Timestamp;
+use answers::mesh::{CaStatus, Intermediate, Root};
 use api::{
     acl::{Access, Authorizer, DefaultPolicy, Permission, Resource},
+    acl_record::Timestamp,
     catalog::Text,
     config_entry::SERVICE_INTENTIONS,
     discovery_chain::compile::{compile, dependencies},
@@ -270,31 +271,31 @@ fn configuration(ca: &MeshCa, index: u64) -> Value {
 
 fn status(ca: &MeshCa, home: &Datacenter) -> Result<Value, RpcError> {
     let MeshCa { bundle, root_key, intermediate } = ca;
-    let encode = |root: &CaRoot| -> Result<Value, RpcError> {
+    let encode = |root: &CaRoot| -> Result<Root, RpcError> {
         let details = CertificateDetails::from_pem(&root.certificate)
             .map_err(|error| RpcError::Failed(error.to_string()))?;
         let retired = bundle.retired.iter().find(|retired| retired.root.id == root.id);
-        Ok(json!({
-            "ID": root.id,
-            "Name": details.common_name,
-            "Active": retired.is_none(),
-            "NotBefore": Timestamp::of(details.not_before),
-            "NotAfter": root.validity.expires,
-            "TrustedUntil": retired.and_then(|retired| retired.trusted_until),
-        }))
+        Ok(Root {
+            id: root.id.clone(),
+            name: details.common_name,
+            active: retired.is_none(),
+            not_before: Timestamp::of(details.not_before),
+            not_after: root.validity.expires,
+            trusted_until: retired.and_then(|retired| retired.trusted_until),
+        })
     };
-    Ok(json!({
-        "Datacenter": home,
-        "TrustDomain": bundle.trust_domain,
-        "ActiveRootID": bundle.active.id,
-        "IsExternal": bundle.is_external,
-        "HasRootKey": root_key.is_some(),
-        "Roots": bundle.roots().map(encode).collect::<Result<Vec<_>, _>>()?,
-        "Intermediate": {
-            "RootID": bundle.active.id,
-            "NotBefore": intermediate.validity.issued,
-            "NotAfter": intermediate.validity.expires,
-            "RenewAt": intermediate.validity.renewal_time(),
-        },
+    Ok(json!(CaStatus {
+        datacenter: home.to_string(),
+        trust_domain: bundle.trust_domain.clone(),
+        active_root_id: bundle.active.id.clone(),
+        is_external: bundle.is_external,
+        has_root_key: root_key.is_some(),
+        roots: bundle.roots().map(encode).collect::<Result<_, _>>()?,
+        intermediate: Some(Intermediate {
+            root_id: bundle.active.id.clone(),
+            not_before: intermediate.validity.issued,
+            not_after: intermediate.validity.expires,
+            renew_at: intermediate.validity.renewal_time(),
+        }),
     }))
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use answers::forecast::{AnsweringInstances, Answers};
 use api::{
     acl::DefaultPolicy,
     acl_record::{AclDefinition, Grants, Link, Policy, Timestamp, Token},
@@ -11,10 +12,7 @@ use time::OffsetDateTime;
 use tokio::time::{Instant, advance};
 
 use super::*;
-use crate::failover::{
-    decision::AnsweringInstances,
-    forecast::{Answers, DatacenterForecast, ServiceForecast},
-};
+use crate::failover::forecast::{DatacenterForecast, ServiceForecast};
 
 struct AclFixture {
     view: StateView,

@@ -15,7 +15,6 @@ use std::{
     future::Future,
 };
 
-use crate::rpc::RecordRead;
 use futures::{FutureExt, future::Either};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -23,7 +22,7 @@ use topology::Datacenter;
 use tracing::{Level, Span, debug_span, enabled, info, level_filters::LevelFilter};
 use uuid::Uuid;
 
-use super::{Answer, Operation, RpcError, RpcRequest, TraceId};
+use super::{Answer, Operation, RecordRead, RpcError, RpcRequest, TraceId};
 
 const NAME: &str = "request";
 
@@ -150,7 +149,7 @@ impl RequestSpan {
                 Operation::Read(RecordRead::ConfigRead { replicate: true, .. }) => {
                     "ConfigReplicate".to_owned()
                 }
-                operation => variant_name(operation),
+                operation => operation.name().to_owned(),
             },
             datacenter: request.dc.clone(),
             origin: variant_name(origin),

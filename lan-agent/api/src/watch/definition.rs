@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use serde_json::{Map, Value};
+
+use super::{WatchConfig, WatchHandler, WatchTarget, target::WatchQuery};
 use crate::{
     acl::Secret,
     definition::{CheckTlsOptions, HttpProbe},
@@ -9,9 +12,6 @@ use crate::{
     json_record::{FieldError, RecordFields, RecordFormat},
     rpc::Operation,
 };
-use serde_json::{Map, Value};
-
-use super::{WatchConfig, WatchHandler, WatchTarget, target::WatchQuery};
 
 /// Default timeout of HTTP handlers, as in Consul.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -181,10 +181,10 @@ fn finish(fields: RecordFields<'_>) -> Result<(), WatchError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::catalog::Text;
     use serde_json::json;
 
     use super::*;
+    use crate::catalog::Text;
 
     #[test]
     fn watches_of_consul_are_accepted() {

@@ -3,11 +3,12 @@
 //! Handlers get the same values as in Consul: keys with all their fields, checks with complete
 //! definitions, and `null` for missing keys.
 
+use serde_json::{Map, Value, json};
+
 use crate::{
     catalog::{AnswerFormat, CatalogLookup, CheckStatus, LookupSubject, Selection, Text},
     rpc::{Operation, RecordRead, operation::FederationScope},
 };
-use serde_json::{Map, Value, json};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WatchTarget {

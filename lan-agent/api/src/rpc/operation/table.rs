@@ -60,6 +60,14 @@ macro_rules! operations {
                     }
                 }
 
+                /// The name of the entry, whatever its kind. Exported spans have this name.
+                pub fn name(&self) -> &'static str {
+                    match self {
+                        $( $( Self::$kind(operation) => operation.name(), )* )?
+                        $( Self::$name { .. } => stringify!($name), )*
+                    }
+                }
+
                 pub fn effect(&self) -> Effect {
                     match self {
                         $( $( Self::$kind(operation) => operation.effect(), )* )?

@@ -31,7 +31,8 @@ use crate::{
     name::NodeName,
 };
 
-/// Maximum number of remembered rejections. Further nodes are rejected without a log message.
+/// Maximum number of remembered rejections. Further nodes are rejected without a log message, and
+/// without a record of how long they have been rejected.
 const REJECTIONS_MAX: usize = 256;
 
 /// Time after a node's last attempt until its rejection is forgotten; much longer than the interval

@@ -41,7 +41,7 @@ const SLOWNESS_MAX: u32 = 7;
 const SERVER_CHANGE_TIME: Duration = Duration::from_secs(10);
 
 /// The suspicions of this node, and its rating of its own health. Each map has at most one entry
-/// for each member.
+/// for each member, or briefly two if the member has restarted.
 #[derive(Debug, Default)]
 pub(super) struct Suspicions {
     /// Suspicions that this node has raised in a large pool.

@@ -47,7 +47,7 @@ struct PendingVerdict {
 }
 
 impl Verdicts {
-    /// Forgets a member that has failed, or has a new boot number.
+    /// Drops the suspicion and the verdict about a member that has answered, failed or restarted.
     pub(super) fn forget(&mut self, addr: SocketAddr) {
         self.suspicions.remove(&addr);
         self.pending.remove(&addr);

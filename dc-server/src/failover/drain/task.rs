@@ -75,7 +75,7 @@ struct DrainMemory {
 }
 
 impl DrainCoordinator {
-    /// Updates the metric that tells whether this datacenter can be lost, until it is dropped.
+    /// Updates the metric that tells whether this datacenter can be lost. Runs until the future is dropped.
     pub async fn watch_readiness(requests: Arc<FailoverRequests>, federation: Federation) {
         let metrics = ReadinessMetrics::resolve();
         loop {

@@ -309,7 +309,7 @@ def teams() -> str:
     wait_for("the return", lambda: fetch(DC1.url("solo")) == "dc1")
     DC1.kubectl("delete service solo")
     settle()
-    wait_for("the readiness", lambda: shell("causeway federation drain -dry-run -expires=1h dc1"))
+    wait_for("the readiness", lambda: shell("causeway federation drain -dry-run -expires=1h -override=primary dc1"))
     return "pods and policies of other namespaces are reported before a failover, and get no traffic"
 
 

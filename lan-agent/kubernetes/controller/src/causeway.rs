@@ -25,9 +25,13 @@ const WAIT: Duration = Duration::from_secs(30);
 /// Concurrent requests that do not block, so that a start with many Services does not flood the servers.
 const REQUESTS_MAX: usize = 32;
 
+/// Concurrent requests that can wait. They have a limit of their own, so that exports never queue behind them.
+const BACKGROUND_REQUESTS_MAX: usize = 2;
+
 pub(crate) struct Causeway {
     client: kube::Client,
     permits: Semaphore,
+    background_permits: Semaphore,
 }
 
 pub(crate) struct Indexed<T> {
@@ -47,11 +51,23 @@ impl Causeway {
         options.connect_timeout = Some(CONNECT_TIMEOUT);
         options.default_retry = false;
         let client = options.try_into().map_err(Error::from_causeway)?;
-        Ok(Self { client, permits: Semaphore::new(REQUESTS_MAX) })
+        Ok(Self {
+            client,
+            permits: Semaphore::new(REQUESTS_MAX),
+            background_permits: Semaphore::new(BACKGROUND_REQUESTS_MAX),
+        })
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Indexed<T>> {
         let _permit = self.permits.acquire().await;
+        self.send(Method::GET, path, Vec::new(), TIMEOUT).await
+    }
+
+    pub(crate) async fn get_in_background<T: DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> Result<Indexed<T>> {
+        let _permit = self.background_permits.acquire().await;
         self.send(Method::GET, path, Vec::new(), TIMEOUT).await
     }
 

@@ -75,7 +75,7 @@ pub(crate) async fn follow_standby(
         let mut is_settled = !view.rejects_takeover;
         for name in names {
             let path = format!("/v1/health/service/{name}?passing&standby&stale");
-            match context.causeway.get::<Vec<Entry>>(&path).await {
+            match context.causeway.get_in_background::<Vec<Entry>>(&path).await {
                 Ok(Indexed { value, .. }) => {
                     standby.send_if_modified(|all| all.insert(name, value.clone()) != Some(value));
                 }

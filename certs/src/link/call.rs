@@ -137,8 +137,8 @@ async fn exchange(
     })
 }
 
-/// Sends a request on a new stream. The outer error means that sending failed, and the inner one
-/// that there is no successful reply.
+/// Sends a request on a new stream. The outer error means that sending failed. The inner error means
+/// that the request was sent, but no successful reply arrived.
 async fn exchange_on_stream(
     connection: &LinkConnection,
     header: &RequestHeader,

@@ -84,7 +84,7 @@ pub(super) struct LinkConnection {
     /// Whether both sides have agreed to [`HeartbeatRate::Rare`]. Versions before 0.3 never agree.
     permits_rare_pings: AtomicBool,
     /// The payload that this node last sent in a pong or a [`Datagram::Rare`]. If the current
-    /// payload differs, a peer that pings rarely must be told.
+    /// payload differs, this node must send it to a peer that pings rarely.
     sent_payload: Mutex<Bytes>,
     /// Limits the number of large bodies that are buffered.
     pub(super) large_bodies: Arc<Semaphore>,

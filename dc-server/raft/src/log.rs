@@ -61,8 +61,8 @@ pub(super) struct LogStore {
     health: RunHealth,
     /// Cancelled when the log is closed and can be opened again.
     pub(super) closed: CancellationToken,
-    /// Is told how long each vote takes to flush; `None` while the log is used without elections,
-    /// as in a recovery.
+    /// The log reports here how long each vote takes to flush. `None` while the log is used without
+    /// elections, as in a recovery.
     pub(super) pace: Option<ElectionPace>,
 }
 

@@ -18,8 +18,8 @@ use openraft::SnapshotPolicy;
 use super::{APPEND_ENTRIES_MAX, SNAPSHOT_TIMEOUT, StartError};
 
 /// The leader lease is shorter than the follower lease by one part in this number: 570 ms instead
-/// of 600 ms. So the speeds of two clocks may differ by 5 %, a hundred times more than those of
-/// quartz clocks.
+/// of 600 ms. This tolerates two clocks whose speeds differ by 5 %, which is a hundred times the
+/// drift of quartz clocks.
 const DRIFT_PARTS: u32 = 20;
 
 /// The timeouts of Raft, scaled by Consul's `raft_multiplier`.

@@ -58,8 +58,8 @@ impl Balancing {
     }
 }
 
-/// Returns the portion of each target's instances that one agent gets; `None` if it gets no instance of that
-/// target. `targets` has each target's share and instances: the shares must add up to 1, and each target must
+/// Selects, for each target, which of its instances appear in the answers to one agent; `None` if none of them
+/// do. `targets` has each target's share and instances: the shares must add up to 1, and each target must
 /// have a healthy instance. `seed` identifies the agent.
 pub(super) fn portions(
     targets: &[(f64, InstanceCount)],

@@ -71,7 +71,7 @@ impl FailoverRequests {
         }
     }
 
-    /// Permits the lookups of a service to return, or those of all services if the name is empty. Answers
+    /// Lets the lookups of a service move back after a failover. An empty name selects all services. Answers
     /// `true` if any service had a stored failover or a move because of errors.
     pub(crate) async fn permit_return(&self, service: &Text) -> Result<Answer, RpcError> {
         let wanted = fold(service);

@@ -54,7 +54,7 @@ impl From<AppendResult<TypeConfig>> for AppendResponse {
 }
 
 impl AppendResponse {
-    /// Converts the response for openraft. `previous` is the entry before those of the request, and
+    /// Converts the response for openraft. `previous` is the entry before the request's entries, and
     /// `last` is the last entry of the request, or `previous` if it had none. Returns `None` for a
     /// conflict without a previous entry, which is an invalid response.
     pub(super) fn into_result(

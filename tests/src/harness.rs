@@ -21,6 +21,7 @@ pub mod gateway;
 pub mod namespaces;
 pub mod object_storage;
 pub mod relay;
+pub mod signal;
 pub mod timeouts;
 
 use std::{env, path::PathBuf, time::Duration};

@@ -12,7 +12,7 @@ use std::{
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::{Value, json};
 
-use super::{binary, client::Client, namespaces::Namespace, timeouts, until};
+use super::{binary, client::Client, namespaces::Namespace, signal::send_signal, timeouts, until};
 
 /// Bytes of an agent's log that a failing test prints.
 const LOG_TAIL: usize = 6_000;
@@ -182,9 +182,7 @@ impl AgentProcess {
 
     /// Sends a signal such as `STOP`, `CONT`, `INT` or `TERM`.
     pub fn signal(&self, name: &str) {
-        let pid = self.child.as_ref().expect("the agent is running").id().to_string();
-        let status = Command::new("kill").args([&format!("-{name}"), &pid]).status();
-        assert!(status.expect("could not run kill").success(), "kill -{name} {pid}");
+        send_signal(self.child.as_ref().expect("the agent is running"), name);
     }
 
     /// Sets the limit of open file descriptors; `None` sets the maximum.

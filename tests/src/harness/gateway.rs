@@ -7,7 +7,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use super::{binary, cluster::Cluster};
+use super::{binary, cluster::Cluster, signal::send_signal};
 
 /// Bytes of a gateway's log that a failing test prints.
 const LOG_TAIL: usize = 3_000;
@@ -69,8 +69,7 @@ impl GatewayProcess {
     /// Stops the process with SIGTERM and returns its exit code.
     pub fn terminate(&mut self) -> Option<i32> {
         let mut child = self.child.take().expect("the gateway is running");
-        let status = Command::new("kill").args(["-TERM", &child.id().to_string()]).status();
-        assert!(status.expect("could not run kill").success());
+        send_signal(&child, "TERM");
         child.wait().expect("a child process").code()
     }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use tests::harness::{binary, cluster::Cluster, timeouts, until};
+use tests::harness::{binary, cluster::Cluster, signal::send_signal, timeouts, until};
 
 use crate::dc1;
 
@@ -35,8 +35,7 @@ async fn monitor_streams_debug_logs_of_a_quiet_agent() {
         if lines.iter().any(matches) { Ok(()) } else { Err(text) }
     })
     .await;
-    let pid = monitor.id().to_string();
-    assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
+    send_signal(&monitor, "INT");
     assert_eq!(monitor.wait().unwrap().code(), Some(0));
     assert!(!agent.full_log().contains("HTTP request"), "the agent's own log level changed");
     let rejected = agent.client().get("/v1/agent/monitor?loglevel=loud").await.unwrap();
@@ -67,8 +66,7 @@ async fn agent_keeps_serving_when_its_output_is_not_read() {
         let answer = client.get(&format!("/v1/kv/none?token={nth}")).await.unwrap();
         assert!(answer.status == 404 || answer.status == 500, "{}", answer.text());
     }
-    let pid = unread.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
+    send_signal(&unread, "TERM");
     until(timeouts::ANSWER, "the agent exits", async || {
         unread.try_wait().unwrap().ok_or_else(|| "it is still running".to_owned()).map(drop)
     })

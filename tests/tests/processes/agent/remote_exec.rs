@@ -12,6 +12,7 @@ use tests::harness::{
     agent::AgentProcess,
     binary,
     cluster::{Cluster, DatacenterSpec},
+    signal::send_signal,
     timeouts, until,
 };
 
@@ -147,8 +148,7 @@ async fn interrupted_commands_are_stopped_on_the_nodes() {
     };
     let mut client = exec(agent, &[&command]).spawn().unwrap();
     wait_for_state("running").await;
-    let interrupted = Command::new("kill").args(["-INT", &client.id().to_string()]).status();
-    assert!(interrupted.unwrap().success());
+    send_signal(&client, "INT");
     assert_eq!(client.wait().unwrap().code(), Some(1));
     wait_for_state("stopped").await;
     wait_for_cleanup(agent).await;

@@ -4,7 +4,7 @@
 use std::{
     io::{BufRead, BufReader},
     os::unix::net::UnixDatagram,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
 use certs::identity::Identity;
@@ -12,6 +12,7 @@ use serde_json::json;
 use tests::harness::{
     binary,
     cluster::{Cluster, issue},
+    signal::send_signal,
     timeouts,
 };
 use topology::{NodeName, NodeRole};
@@ -65,14 +66,14 @@ fn systemd_is_notified() {
     let mut log = BufReader::new(process.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert!(log.any(|line| line.contains("loaded certificate")), "the agent starts");
     // The agent reloads its configuration as soon as it has started.
-    signal(&process, "HUP");
+    send_signal(&process, "HUP");
     assert_eq!(next_state(&systemd), "READY=1");
     assert!(next_state(&systemd).starts_with("RELOADING=1\nMONOTONIC_USEC="));
     assert_eq!(next_state(&systemd), "READY=1");
     let mut buffer = [0; KEEP_ALIVE.len()];
     systemd.recv(&mut buffer).unwrap();
     assert_eq!(buffer, KEEP_ALIVE.as_bytes());
-    signal(&process, "TERM");
+    send_signal(&process, "TERM");
     assert_eq!(next_state(&systemd), "STOPPING=1");
     assert!(process.wait().unwrap().success());
 }
@@ -88,10 +89,4 @@ fn next_state(systemd: &UnixDatagram) -> String {
         }
     }
     panic!("only keep-alive messages");
-}
-
-fn signal(process: &Child, name: &str) {
-    let pid = process.id().to_string();
-    let status = Command::new("kill").args([&format!("-{name}"), &pid]).status();
-    assert!(status.unwrap().success(), "kill -{name} {pid}");
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use tests::harness::{binary, cluster::Cluster, timeouts, until};
+use tests::harness::{binary, cluster::Cluster, signal::send_signal, timeouts, until};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
@@ -61,8 +61,7 @@ async fn watch_command_runs_its_handler_for_each_change() {
     assert!(client.kv_put("a", "2").await.unwrap());
     let text = wait_for_record(&file, |value| value["Value"] == "Mg==").await;
     assert_eq!(text.lines().count(), 3, "{text}");
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
+    send_signal(&child, "INT");
     assert_eq!(child.wait().unwrap().code(), Some(0));
 }
 

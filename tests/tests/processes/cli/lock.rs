@@ -11,6 +11,7 @@ use tests::harness::{
     agent::AgentProcess,
     binary,
     cluster::{Cluster, DatacenterSpec},
+    signal::send_signal,
     timeouts, until,
 };
 
@@ -61,8 +62,7 @@ impl LockCommand {
     }
 
     fn signal(&self, name: &str) {
-        let arguments = [format!("-{name}"), self.process.id().to_string()];
-        assert!(Command::new("kill").args(&arguments).status().unwrap().success());
+        send_signal(&self.process, name);
     }
 
     /// Waits for the exit code.

@@ -8,7 +8,8 @@ use std::{
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tests::harness::{
-    agent::AgentProcess, binary, cluster::Cluster, object_storage::ObjectStorage, timeouts, until,
+    agent::AgentProcess, binary, cluster::Cluster, object_storage::ObjectStorage,
+    signal::send_signal, timeouts, until,
 };
 
 use crate::dc1;
@@ -142,8 +143,7 @@ async fn one_agent_saves_snapshots_and_another_one_takes_over() {
     wait_for_check(server, "second", SAVING, None).await;
     assert_eq!(snapshots(&second.dir), [""; 0]);
 
-    let pid = first.process.id().to_string();
-    assert!(Command::new("kill").arg(&pid).status().unwrap().success());
+    send_signal(&first.process, "TERM");
     second.wait_for_snapshots(|names| !names.is_empty()).await;
     assert!(first.process.wait().unwrap().success());
     wait_for_check(server, "first", ALIVE, None).await;

@@ -1,13 +1,10 @@
 //! Drills of an application whose faults are programs of the user. The application is a directory with one file for each
 //! record. `tests/containers/application_drills.py` tests Compose projects.
 
-use std::{
-    fs,
-    path::Path,
-    process::{Child, Command},
-};
+use std::{fs, path::Path, process::Child};
 
 use serde_json::Value;
+use tests::harness::signal::send_signal;
 
 use crate::drills::{
     runs::{drill_command, wait_for_step},
@@ -84,9 +81,7 @@ fn an_interrupt_clears_the_fault() {
     let run = TopologyRun::start_plan(ONE_SERVER, dir);
     let mut child = start(dir, &run, &["-for=30m"]);
     let _progress = wait_for_step(&mut child, " s  kill dc1");
-    assert!(
-        Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success()
-    );
+    send_signal(&child, "INT");
     assert_eq!(child.wait().unwrap().code(), Some(1));
     assert!(dir.join("injected").exists() && dir.join("cleared").exists());
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use serde_json::Value;
-use tests::harness::{binary, client::Client, timeouts, until};
+use tests::harness::{binary, client::Client, signal::send_signal, timeouts, until};
 
 use crate::drills::topology_runs::TopologyRun;
 
@@ -171,8 +171,7 @@ fn interrupted_drill_leaves_no_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut child = start_drill(dir.path(), &["freeze-datacenter", "-plan=two-dc"]);
     let _progress = wait_for_step(&mut child, "freeze dc2");
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
+    send_signal(&child, "INT");
     assert_eq!(child.wait().unwrap().code(), Some(1));
     let left: Vec<_> =
         fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -230,8 +229,7 @@ async fn drill_against_a_running_federation_cleans_up() {
         // The clients of dc2 have the same rate, so they also write in this state.
         wait_for_new_keys(&client).await;
     }
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
+    send_signal(&child, "INT");
 
     let report = check_report(child, &SAFETY_LIMITS[..6]);
     assert!(was_reported(&report, "dc2", "lost"), "{}", report["verdicts"]);

@@ -10,7 +10,7 @@ use std::{
 };
 
 use serde_json::Value;
-use tests::harness::{binary, client::Client, timeouts, until};
+use tests::harness::{binary, client::Client, signal::send_signal, timeouts, until};
 
 const PLAN: &str = "[[datacenter]]\nname = \"dc1\"\nservers = 1\nclients = 1\n";
 
@@ -52,9 +52,7 @@ impl TopologyRun {
     }
 
     fn stop(&mut self, signal: &str) {
-        let pid = self.child.id().to_string();
-        let sent = Command::new("kill").args([&format!("-{signal}"), &pid]).status().unwrap();
-        assert!(sent.success());
+        send_signal(&self.child, signal);
         self.child.wait().unwrap();
     }
 

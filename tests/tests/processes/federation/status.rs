@@ -12,6 +12,7 @@ use tests::harness::{
     binary,
     client::Client,
     cluster::{Cluster, DatacenterSpec},
+    signal::send_signal,
     timeouts, until,
 };
 
@@ -169,8 +170,7 @@ async fn federation_commands_show_status_and_follow_the_timeline() {
     cluster.run(lost).await;
     // The datacenter can be one-way for a moment.
     next("-> healthy after");
-    let interrupted = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
-    assert!(interrupted.expect("could not run kill").success());
+    send_signal(&child, "INT");
     assert_eq!(child.wait().expect("could not wait for the command").code(), Some(0));
 }
 

@@ -8,7 +8,9 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use tests::harness::{agent::AgentProcess, binary, client::Client, timeouts, until};
+use tests::harness::{
+    agent::AgentProcess, binary, client::Client, signal::send_signal, timeouts, until,
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
@@ -105,9 +107,7 @@ impl ProxyProcess {
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        let status =
-            Command::new("kill").arg(format!("-{name}")).arg(self.child.id().to_string()).status();
-        assert!(status.unwrap().success());
+        send_signal(&self.child, name);
     }
 
     pub(crate) async fn exit_code(&mut self) -> Option<i32> {
@@ -161,7 +161,8 @@ impl EchoClient {
         let mut stream =
             BufReader::new(TcpStream::connect(addr).await.map_err(|it| it.to_string())?);
         let mut name = String::new();
-        stream.read_line(&mut name).await.map_err(|error| error.to_string())?;
+        let read = timeout(timeouts::ANSWER, stream.read_line(&mut name)).await;
+        read.map_err(|_| "connected, but no answer")?.map_err(|error| error.to_string())?;
         let name = name.strip_suffix('\n').ok_or("closed by the proxy")?.to_owned();
         Ok(Self { stream, name })
     }

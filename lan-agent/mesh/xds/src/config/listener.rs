@@ -128,7 +128,8 @@ pub(super) fn gateway_addresses(
         addrs.extend(if is_only_mesh_port {
             settings.mesh_addr()
         } else {
-            settings.bind_addr(fixed_port.unwrap_or(registration.port))
+            let addr = settings.bind_addr(fixed_port.unwrap_or(registration.port));
+            addr.map(|addr| SocketAddr::new(addr.ip(), fixed_port.unwrap_or(addr.port())))
         });
     }
     let all = addrs.clone();
@@ -215,6 +216,8 @@ mod tests {
             gateway_addresses(&settings, port).iter().map(|it| format!("{it} ")).collect::<String>()
         };
         assert_eq!(addrs(json!({}), None), "127.0.0.2:1 ");
+        assert_eq!(addrs(json!({ "bind_port": 7 }), None), "127.0.0.2:7 ");
+        assert_eq!(addrs(json!({ "bind_port": 7 }), Some(9)), "127.0.0.2:9 ");
         assert_eq!(
             addrs(json!({ "envoy_mesh_gateway_bind_tagged_addresses": true }), Some(9)),
             "127.0.0.2:9 127.0.0.3:9 "

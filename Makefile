@@ -74,6 +74,7 @@ demo:
 release $(CROSS_RELEASES) optimized: export AWS_LC_SYS_NO_JITTER_ENTROPY = 0
 
 # Separate target directory: the different RUSTFLAGS would otherwise rebuild everything. CPU profiles need frame pointers.
+# Name a package: without one, cargo adds the features that the crate `tests` needs, such as tokio's simulated clock.
 BUILD_RELEASE = RUSTFLAGS='-C target-feature=+crt-static -C force-frame-pointers=yes --cfg getrandom_backend="linux_getrandom"' \
 	$(CARGO) build --locked --release --target $(TARGET) --target-dir target/static
 
@@ -83,7 +84,7 @@ release $(CROSS_RELEASES): export CAUSEWAY_REVISION = $(shell git rev-parse --sh
 release $(CROSS_RELEASES): export CAUSEWAY_BUILD_DATE = $(shell TZ=UTC git log -1 --date=format-local:%Y-%m-%dT%H:%M:%SZ --format=%cd)
 endif
 release:
-	$(BUILD_RELEASE) --bin causeway
+	$(BUILD_RELEASE) --package dc-server --bin causeway
 
 release-$(MACHINE): release
 
@@ -92,7 +93,7 @@ $(CROSS_RELEASES): TARGET = $*-unknown-linux-gnu
 $(CROSS_RELEASES): release-%:
 	@tests/tools/install.sh cross-$*
 	if [ -x $(TOOLS)/rust-$*/rustc ]; then export RUSTC=$(TOOLS)/rust-$*/rustc; fi; \
-		$(BUILD_RELEASE) --bin causeway --config 'target.$(TARGET).linker="$*-linux-gnu-gcc"'
+		$(BUILD_RELEASE) --package dc-server --bin causeway --config 'target.$(TARGET).linker="$*-linux-gnu-gcc"'
 
 # Reports what is missing before the long builds start.
 dist-tools:

@@ -46,7 +46,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use topology::Datacenter;
 
 pub use body_cache::StateVersion;
-pub(crate) use json::session::SessionJson;
+pub(crate) use json::session::describe_session;
 pub use lookup::{
     InstanceSample, count, healthy_addresses,
     portion::{InstancePortion, PortionWeights},

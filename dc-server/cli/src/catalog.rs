@@ -5,13 +5,13 @@ use std::{
     io::Write,
 };
 
-use serde::Deserialize;
+use answers::catalog::{Node, NodeWithServices};
 use serde_json::{Value, json};
 
 use super::{
     CliCommand, FILTER, FORMAT, Invocation,
     flags::ParsedArgs,
-    response::{self, ReadResponse},
+    response::ReadResponse,
     table::{columns, row},
 };
 
@@ -58,21 +58,6 @@ pub(super) const SERVICES: CliCommand = CliCommand {
     ..CliCommand::for_datacenter(services)
 };
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ListedNode {
-    #[serde(rename = "ID", default)]
-    id: String,
-    node: String,
-    address: String,
-    #[serde(default)]
-    datacenter: String,
-    #[serde(default)]
-    tagged_addresses: Option<BTreeMap<String, String>>,
-    #[serde(default, alias = "NodeMeta")]
-    meta: Option<BTreeMap<String, String>>,
-}
-
 fn datacenters(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let list: Vec<String> = fetch(call, "/v1/catalog/datacenters", &[], "datacenters")?;
     match call.wants_json()? {
@@ -94,12 +79,12 @@ fn nodes(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         let all: Value = fetch(call, &path, &query, "nodes")?;
         return call.print_json(&all);
     }
-    let mut list: Vec<ListedNode> = fetch(call, &path, &query, "nodes")?;
+    let mut list: Vec<Node> = fetch(call, &path, &query, "nodes")?;
     // A node with several instances of a service is returned several times.
     let mut seen = BTreeSet::new();
-    list.retain(|it| seen.insert(it.node.clone()));
+    list.retain(|it| seen.insert(it.name.clone()));
     if args.value("near").is_none() {
-        list.sort_by(|a, b| a.node.cmp(&b.node));
+        list.sort_by(|a, b| a.name.cmp(&b.name));
     }
     if list.is_empty() {
         writeln!(call.io.err, "No nodes match the given query - try expanding your search.")?;
@@ -113,7 +98,7 @@ fn nodes(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     for node in &list {
         let short = &node.id[..node.id.floor_char_boundary(ID_LEN_SHORT)];
         let id = if detailed { &node.id } else { short };
-        let mut cells = row([&node.node, id, &node.address, &node.datacenter]);
+        let mut cells = row([&node.name, id, &node.address, &node.datacenter]);
         if detailed {
             cells.extend([format_pairs(&node.tagged_addresses), format_pairs(&node.meta)]);
         }
@@ -130,7 +115,7 @@ fn services(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         None => fetch(call, "/v1/catalog/services", &query, "services")?,
         Some(node) => {
             let path = format!("/v1/catalog/node/{node}");
-            let node: Option<Value> = fetch(call, &path, &query, "services")?;
+            let node: Option<NodeWithServices> = fetch(call, &path, &query, "services")?;
             services_on_node(&node.unwrap_or_default())
         }
     };
@@ -157,14 +142,13 @@ fn query<'a>(args: &'a ParsedArgs, filter: Option<&'a str>) -> Vec<(&'static str
 }
 
 /// Collects names and tags of the services on a node.
-fn services_on_node(node: &Value) -> BTreeMap<String, Vec<String>> {
+fn services_on_node(node: &NodeWithServices) -> BTreeMap<String, Vec<String>> {
     let mut list: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for service in node["Services"].as_object().into_iter().flat_map(|all| all.values()) {
-        let Some(name) = service["Service"].as_str() else { continue };
-        let tags = list.entry(name.to_owned()).or_default();
-        for tag in response::list(service, "Tags").iter().filter_map(Value::as_str) {
-            if !tags.iter().any(|existing| existing == tag) {
-                tags.push(tag.to_owned());
+    for service in node.services.values() {
+        let tags = list.entry(service.name.clone()).or_default();
+        for tag in &service.tags {
+            if !tags.iter().any(|existing| **existing == **tag) {
+                tags.push(tag.to_string());
             }
         }
     }
@@ -180,7 +164,7 @@ fn fetch<T: serde::de::DeserializeOwned>(
     call.client()?.get(path, query).read_json(format!("Error listing {subject}"))
 }
 
-fn format_pairs(pairs: &Option<BTreeMap<String, String>>) -> String {
-    let pairs = pairs.iter().flatten().map(|(name, value)| format!("{name}={value}"));
+fn format_pairs(pairs: &BTreeMap<String, String>) -> String {
+    let pairs = pairs.iter().map(|(name, value)| format!("{name}={value}"));
     pairs.collect::<Vec<_>>().join(", ")
 }

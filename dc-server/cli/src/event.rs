@@ -1,12 +1,9 @@
 //! `event`: fires an event.
 
+use answers::CreatedRecord;
 use anyhow::{Context, bail, ensure};
 
-use super::{
-    ArgumentCount, CliCommand, Invocation,
-    response::{CreatedRecord, ReadResponse},
-    usage_error,
-};
+use super::{ArgumentCount, CliCommand, Invocation, response::ReadResponse, usage_error};
 
 pub(super) const COMMAND: CliCommand = CliCommand {
     name: "event",

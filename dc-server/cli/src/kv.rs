@@ -2,9 +2,10 @@
 
 mod transfer;
 
+use answers::kv::KvEntry;
 use anyhow::{Context, anyhow, bail, ensure};
 use api::wrapped_base64;
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub(super) use self::transfer::{EXPORT, IMPORT};
@@ -13,35 +14,6 @@ use super::{
     flags::{ArgumentCount, Flag, ParsedArgs},
     response::ReadResponse,
 };
-
-/// Entry of `/v1/kv/`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct KvEntry {
-    pub(super) key: String,
-    pub(super) flags: u64,
-    /// In base64.
-    pub(super) value: Option<String>,
-    pub(super) lock_index: u64,
-    /// The session that has locked the key.
-    pub(super) session: Option<String>,
-    pub(super) create_index: u64,
-    pub(super) modify_index: u64,
-    /// Only while the key is locked, and not from agents of Consul.
-    pub(super) lock_fence: Option<u64>,
-}
-
-impl KvEntry {
-    /// Returns the decoded value.
-    pub(super) fn bytes(&self) -> anyhow::Result<Vec<u8>> {
-        Ok(wrapped_base64::decode(self.base64())?)
-    }
-
-    /// Returns the value as base64.
-    fn base64(&self) -> &str {
-        self.value.as_deref().unwrap_or_default()
-    }
-}
 
 pub(super) const CAS: Flag =
     Flag::new("cas", "Only if the key has not changed since -modify-index.");
@@ -114,7 +86,7 @@ fn keys(call: &mut Invocation<'_>, prefix: &str) -> anyhow::Result<()> {
 fn value(call: &Invocation<'_>, pair: &KvEntry) -> anyhow::Result<Vec<u8>> {
     match call.args.is_set("base64") {
         true => Ok(pair.base64().as_bytes().to_vec()),
-        false => pair.bytes(),
+        false => Ok(wrapped_base64::decode(pair.base64())?),
     }
 }
 

@@ -1,11 +1,12 @@
 //! `members`: lists the members of a gossip pool.
 
-use std::{collections::BTreeMap, io::Write};
+use std::io::Write;
 
+use answers::agent::Member;
 use anyhow::anyhow;
 use regex::Regex;
-use serde::Deserialize;
 use serde_json::{Value, json};
+use topology::MemberStatus;
 
 use super::{
     CliCommand, FILTER, FORMAT, Invocation,
@@ -32,18 +33,6 @@ pub(super) const COMMAND: CliCommand = CliCommand {
     ..CliCommand::for_agent(run)
 };
 
-/// Entry of `/v1/agent/members`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ListedMember {
-    name: String,
-    addr: String,
-    port: u16,
-    #[serde(default)]
-    tags: BTreeMap<String, String>,
-    status: u8,
-}
-
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let pattern = format!("^(?:{})$", call.args.value("status").unwrap_or(".*"));
     let status = Regex::new(&pattern)
@@ -54,7 +43,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         true => query.push(("wan", "1")),
         false => query.push(("segment", call.args.value("segment").unwrap_or("_all"))),
     }
-    let mut members: Vec<ListedMember> =
+    let mut members: Vec<Member> =
         call.client()?.get("/v1/agent/members", &query).read_json("Error retrieving members")?;
     // An agent always lists at least itself.
     if filter.is_none() && members.is_empty() {
@@ -67,7 +56,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         };
         writeln!(call.io.err, "{hint}")?;
     }
-    members.retain(|member| status.is_match(status_name(member.status)));
+    members.retain(|member| status.is_match(status_name(member)));
     members.sort_by(|a, b| a.name.cmp(&b.name));
     if members.is_empty() {
         call.exit_code = NO_MEMBERS;
@@ -80,98 +69,75 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
 }
 
-/// Returns the name of a Serf status.
-fn status_name(status: u8) -> &'static str {
-    match status {
-        1 => "alive",
-        2 => "leaving",
-        3 => "left",
-        4 => "failed",
-        _ => "none",
+fn status_name(member: &Member) -> &'static str {
+    member.status().map_or("none", MemberStatus::as_str)
+}
+
+fn address(Member { addr, port, .. }: &Member) -> String {
+    if addr.contains(':') { format!("[{addr}]:{port}") } else { format!("{addr}:{port}") }
+}
+
+fn kind(member: &Member) -> &'static str {
+    match member.tag("role") {
+        "consul" => "server",
+        "node" => "client",
+        _ => "unknown",
     }
 }
 
-impl ListedMember {
-    fn tag(&self, name: &str) -> &str {
-        self.tags.get(name).map_or("", String::as_str)
-    }
-
-    fn address(&self) -> String {
-        match self.addr.contains(':') {
-            true => format!("[{}]:{}", self.addr, self.port),
-            false => format!("{}:{}", self.addr, self.port),
-        }
-    }
-
-    fn kind(&self) -> &'static str {
-        match self.tag("role") {
-            "consul" => "server",
-            "node" => "client",
-            _ => "unknown",
-        }
-    }
-
-    /// Returns the segment as Consul shows it: servers are in all segments, clients in the default
-    /// one.
-    fn segment(&self) -> &str {
-        match (self.tag("segment"), self.kind()) {
-            ("", "server") => "<all>",
-            ("", _) => "<default>",
-            (segment, _) => segment,
-        }
-    }
-
-    /// Returns the version of Causeway. Other members only have the tag of Consul, with a revision
-    /// after the colon.
-    fn build(&self) -> &str {
-        match self.tag("causeway_version") {
-            "" => self.tag("build").split(':').next().unwrap_or_default(),
-            version => version,
-        }
+/// Returns the segment as Consul shows it: servers are in all segments, clients in the default one.
+fn segment(member: &Member) -> &str {
+    match member.tag("segment") {
+        "" if member.is_server() => "<all>",
+        "" => "<default>",
+        segment => segment,
     }
 }
 
-fn standard(members: &[ListedMember]) -> String {
+/// Returns the version of Causeway. Other members only have the tag of Consul, with a revision after the colon.
+fn build(member: &Member) -> &str {
+    match member.tag("causeway_version") {
+        "" => member.tag("build").split(':').next().unwrap_or_default(),
+        version => version,
+    }
+}
+
+fn standard(members: &[Member]) -> String {
     let mut rows =
         vec![row(["Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Segment"])];
     for member in members {
         rows.push(row([
             &member.name,
-            &member.address(),
-            status_name(member.status),
-            member.kind(),
-            member.build(),
+            &address(member),
+            status_name(member),
+            kind(member),
+            build(member),
             member.tag("vsn"),
             member.tag("dc"),
-            member.segment(),
+            segment(member),
         ]));
     }
     columns(&rows)
 }
 
-fn detailed(members: &[ListedMember]) -> String {
+fn detailed(members: &[Member]) -> String {
     let mut rows = vec![row(["Node", "Address", "Status", "Tags"])];
     for member in members {
-        let value = |name: &str, value| if name == "segment" { member.segment() } else { value };
+        let value = |name: &str, value| if name == "segment" { segment(member) } else { value };
         let tags: Vec<String> =
             member.tags.iter().map(|(k, v)| format!("{k}={}", value(k, v))).collect();
-        rows.push(row([
-            &member.name,
-            &member.address(),
-            status_name(member.status),
-            &tags.join(","),
-        ]));
+        rows.push(row([&member.name, &address(member), status_name(member), &tags.join(",")]));
     }
     columns(&rows)
 }
 
-fn as_json(member: &ListedMember) -> Value {
+fn as_json(member: &Member) -> Value {
     json!({
         "Node": member.name,
-        "Address": member.address(),
-        "Status": status_name(member.status),
-        "Type": member.kind(),
-        "Build": member.build(),
+        "Address": address(member),
+        "Status": status_name(member),
+        "Type": kind(member),
+        "Build": build(member),
         "DC": member.tag("dc"),
         "Tags": member.tags,
     })

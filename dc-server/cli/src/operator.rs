@@ -3,9 +3,11 @@
 pub(super) mod autopilot;
 pub(super) mod usage;
 
-use answers::operator::{RaftConfiguration, RaftPeer};
+use answers::{
+    failure::Failure,
+    operator::{RaftConfiguration, RaftPeer},
+};
 use anyhow::{anyhow, bail};
-use client::response::Failure;
 use serde_json::{Value, json};
 
 use super::{

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use anyhow::anyhow;
 use bytes::Bytes;
 use hyper::StatusCode;
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use client::response::ApiResponse;
@@ -58,13 +58,6 @@ impl ReadResponse for anyhow::Result<ApiResponse> {
             _ => self.read_json(failed),
         }
     }
-}
-
-/// The answer to a request that creates a session or an event.
-#[derive(Deserialize)]
-pub(crate) struct CreatedRecord {
-    #[serde(rename = "ID")]
-    pub(crate) id: String,
 }
 
 /// Returns a string field; empty if missing.

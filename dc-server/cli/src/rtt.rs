@@ -1,15 +1,14 @@
 //! `rtt`: estimates the round-trip time between two nodes from their network coordinates.
 
+use answers::{
+    agent::AgentSelf,
+    coordinates::{DatacenterCoordinates, NodeCoordinate},
+};
 use anyhow::{Context, bail};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use topology::Coordinate;
 
-use super::{
-    ArgumentCount, CliCommand, FORMAT, Invocation,
-    response::{ReadResponse, text},
-    usage_error,
-};
+use super::{ArgumentCount, CliCommand, FORMAT, Invocation, response::ReadResponse, usage_error};
 use crate::api_client::ApiClient;
 
 pub(super) const COMMAND: CliCommand = CliCommand {
@@ -29,22 +28,6 @@ pub(super) const COMMAND: CliCommand = CliCommand {
     },
     ..CliCommand::for_datacenter(run)
 };
-
-/// Entry of `/v1/coordinate`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct NodeCoordinate {
-    node: String,
-    coord: Coordinate,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct DatacenterCoordinates {
-    datacenter: String,
-    #[serde(default)]
-    coordinates: Vec<NodeCoordinate>,
-}
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let wan = call.args.is_set("wan");
@@ -79,11 +62,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 
 /// Returns the name of the agent's node.
 fn own_name(client: &mut ApiClient, wan: bool) -> anyhow::Result<String> {
-    let agent: Value =
+    let AgentSelf { config, .. } =
         client.get("/v1/agent/self", &[]).read_json("Error retrieving the agent's name")?;
-    let config = |field| text(&agent["Config"], field);
-    let (node, dc) = (config("NodeName"), config("Datacenter"));
-    Ok(if wan { format!("{node}.{dc}") } else { node.to_owned() })
+    Ok(if wan { format!("{}.{}", config.node_name, config.datacenter) } else { config.node_name })
 }
 
 fn lan_coordinate(client: &mut ApiClient, node: &str) -> anyhow::Result<Coordinate> {

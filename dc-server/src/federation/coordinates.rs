@@ -10,28 +10,10 @@ use std::{
     time::Duration,
 };
 
+use answers::coordinates::{DatacenterCoordinates, NodeCoordinate};
 use api::rpc::Answer;
-use serde::Serialize;
-use topology::{Coordinate, Datacenter, MemberStatus, NodeName, PoolMember, coordinate::embed};
+use topology::{Coordinate, Datacenter, MemberStatus, PoolMember, coordinate::embed};
 use wan_federation::{Federation, Matrix};
-
-/// Consul's format for `/v1/coordinate/datacenters`.
-#[derive(Debug, PartialEq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct WanArea {
-    datacenter: Datacenter,
-    #[serde(rename = "AreaID")]
-    area_id: &'static str,
-    coordinates: Vec<ServerCoordinate>,
-}
-
-#[derive(Debug, PartialEq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServerCoordinate {
-    node: NodeName,
-    segment: &'static str,
-    coord: Coordinate,
-}
 
 /// Returns the coordinates of all members of the WAN pool; an empty list without a WAN.
 pub(crate) fn answer(home: &Datacenter, federation: Option<&Federation>) -> Answer {
@@ -40,7 +22,7 @@ pub(crate) fn answer(home: &Datacenter, federation: Option<&Federation>) -> Answ
     Answer::plain(serde_json::to_vec(&areas).unwrap_or_default())
 }
 
-fn areas(home: &Datacenter, members: &[PoolMember], matrix: &Matrix) -> Vec<WanArea> {
+fn areas(home: &Datacenter, members: &[PoolMember], matrix: &Matrix) -> Vec<DatacenterCoordinates> {
     let places = embed(&round_trips(matrix));
     // A single datacenter is at the origin. One without measurements has no coordinates.
     let origin = Coordinate::ORIGIN;
@@ -52,14 +34,14 @@ fn areas(home: &Datacenter, members: &[PoolMember], matrix: &Matrix) -> Vec<WanA
     let servers = |dc: &Datacenter, coord: Coordinate| {
         let of_it = present.iter().filter(|member| member.profile.dc == *dc);
         let server = |member: &&PoolMember| {
-            let node = member.profile.name.clone();
-            ServerCoordinate { node, segment: "", coord }
+            let node = member.profile.name.to_string();
+            NodeCoordinate { node, segment: String::new(), coord }
         };
         of_it.map(server).collect()
     };
-    let area = |dc: &Datacenter| WanArea {
-        datacenter: dc.clone(),
-        area_id: "wan",
+    let area = |dc: &Datacenter| DatacenterCoordinates {
+        datacenter: dc.to_string(),
+        area_id: "wan".to_owned(),
         coordinates: place(dc).map_or_else(Vec::new, |coord| servers(dc, *coord)),
     };
     dcs.into_iter().map(area).collect()

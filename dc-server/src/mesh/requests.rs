@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use answers::mesh::{Rotation, ServiceUsage};
+use answers::{
+    CreatedRecord,
+    mesh::{Rotation, ServiceUsage},
+};
 use api::{
     acl::{Access, Authorizer, Permission, Resource},
     acl_record::Timestamp,
@@ -212,7 +215,9 @@ impl MeshRequests {
             };
             if is_written {
                 return Ok(Answer::plain(match change {
-                    IntentionChange::Create { id, .. } => json!({ "ID": id }).to_string(),
+                    IntentionChange::Create { id, .. } => {
+                        json!(CreatedRecord { id: id.to_string() }).to_string()
+                    }
                     IntentionChange::Set { .. } | IntentionChange::Delete(_) => "true".to_owned(),
                 }));
             }

@@ -5,8 +5,9 @@
 pub(super) mod catalog;
 pub(super) mod session;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
+use answers::{CreatedRecord, coordinates::NodeCoordinate};
 use api::go_json;
 use bytes::Bytes;
 use serde::Serialize;
@@ -16,7 +17,7 @@ use state::{
     kv::{KeyLock, KvEntry},
     txn,
 };
-use topology::{Coordinate, Datacenter};
+use topology::Datacenter;
 
 /// Upper estimate of an entry's length without key and value.
 const ENTRY_FRAME_LEN: usize = 160;
@@ -27,14 +28,6 @@ const ENTRY_FRAME_LEN: usize = 160;
 struct FailureJson<'a> {
     op_index: usize,
     what: &'a str,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct CoordinateJson<'a> {
-    node: &'a str,
-    segment: &'a str,
-    coord: &'a Coordinate,
 }
 
 /// Whether the answer to a transaction contains the freshness fields. As in Consul, it does if the
@@ -60,7 +53,7 @@ pub(super) fn entries<'a>(entries: impl Iterator<Item = (&'a str, &'a KvEntry)> 
 
 /// Encodes the ID of a created record.
 pub(super) fn created(id: &str) -> Bytes {
-    go_json::to_string(&BTreeMap::from([("ID", id)])).into()
+    go_json::to_string(&CreatedRecord { id: id.to_owned() }).into()
 }
 
 pub(super) fn config_entry(entry: &config_entries::ConfigEntry) -> Bytes {
@@ -96,10 +89,10 @@ fn put_indexes(out: &mut Vec<u8>, create_index: u64, modify_index: u64) {
 pub(super) fn coordinates<'a>(
     coordinates: impl Iterator<Item = (&'a str, &'a StoredCoordinate)>,
 ) -> Bytes {
-    let coordinate = |(segment, stored): (&'a str, &'a StoredCoordinate)| CoordinateJson {
-        node: &stored.node,
-        segment,
-        coord: &stored.coordinate,
+    let coordinate = |(segment, stored): (&'a str, &'a StoredCoordinate)| NodeCoordinate {
+        node: stored.node.to_string(),
+        segment: segment.to_owned(),
+        coord: stored.coordinate,
     };
     go_json::to_string(&coordinates.map(coordinate).collect::<Vec<_>>()).into()
 }

@@ -1,7 +1,10 @@
 //! Reads of the service mesh: its certificate authority, intentions and discovery chains as JSON. No
 //! answer contains a key.
 
-use answers::mesh::{CaStatus, Intermediate, Root};
+use answers::{
+    certificates::{RootCertificate, RootList},
+    mesh::{CaStatus, Intermediate, Root},
+};
 use api::{
     acl::{Access, Authorizer, DefaultPolicy, Permission, Resource},
     acl_record::Timestamp,
@@ -218,34 +221,34 @@ fn read_permission(intention: &Intention) -> Permission<'_> {
 
 fn roots(ca: &MeshCa, index: u64) -> Result<Value, RpcError> {
     let bundle = &ca.bundle;
-    let encode = |root: &CaRoot| -> Result<Value, RpcError> {
+    let encode = |root: &CaRoot| -> Result<RootCertificate, RpcError> {
         let details = CertificateDetails::from_pem(&root.certificate)
             .map_err(|error| RpcError::Failed(error.to_string()))?;
         let is_active = root.id == bundle.active.id;
         let chain = bundle.cross_signed.iter().chain([&ca.intermediate.certificate]);
         let serial = details.serial.split(':').filter_map(|byte| u8::from_str_radix(byte, 16).ok());
-        Ok(json!({
-            "ID": root.id,
-            "Name": details.common_name,
-            // The last bits: clients read a number.
-            "SerialNumber": serial.fold(0_u32, |number, byte| number << 8 | u32::from(byte)),
-            "SigningKeyID": details.key_id,
-            "ExternalTrustDomain": bundle.trust_domain.trim_end_matches(".consul"),
-            "NotBefore": Timestamp::of(details.not_before),
-            "NotAfter": root.validity.expires,
-            "RootCert": root.certificate,
-            "IntermediateCerts": is_active.then(|| chain.collect::<Vec<_>>()),
-            "Active": is_active,
-            "PrivateKeyType": details.key.0,
-            "PrivateKeyBits": details.key.1,
-            "CreateIndex": index,
-            "ModifyIndex": index,
-        }))
+        Ok(RootCertificate {
+            id: root.id.clone(),
+            serial_number: serial.fold(0_u32, |number, byte| number << 8 | u32::from(byte)).into(),
+            name: details.common_name,
+            signing_key_id: details.key_id,
+            external_trust_domain: bundle.trust_domain.trim_end_matches(".consul").to_owned(),
+            not_before: Timestamp::of(details.not_before),
+            not_after: root.validity.expires,
+            root_cert: root.certificate.to_string(),
+            intermediate_certs: is_active.then(|| chain.map(ToString::to_string).collect()),
+            active: is_active,
+            private_key_type: details.key.0.to_owned(),
+            private_key_bits: details.key.1,
+            create_index: index,
+            modify_index: index,
+        })
     };
-    let roots: Vec<Value> = bundle.roots().map(encode).collect::<Result<_, _>>()?;
-    Ok(
-        json!({ "ActiveRootID": bundle.active.id, "TrustDomain": bundle.trust_domain, "Roots": roots }),
-    )
+    Ok(json!(RootList {
+        active_root_id: bundle.active.id.clone(),
+        trust_domain: bundle.trust_domain.clone(),
+        roots: bundle.roots().map(encode).collect::<Result<_, _>>()?,
+    }))
 }
 
 fn configuration(ca: &MeshCa, index: u64) -> Value {

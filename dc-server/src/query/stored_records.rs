@@ -26,7 +26,7 @@ use state::{
 };
 
 use super::{
-    json::{self, session::SessionJson},
+    json::{self, session::describe_session},
     lan_segment,
     visibility::Visibility,
 };
@@ -117,7 +117,10 @@ pub(super) fn sessions(
     };
     let shown = selected.into_iter().map(|session| {
         let locked = state.kv().locked_by(&session.id);
-        SessionJson::new(session, locked.filter(|key| visibility.may_name_key(key)).collect())
+        describe_session(
+            session,
+            locked.filter(|key| visibility.may_name_key(key)).cloned().collect(),
+        )
     });
     go_json::to_string(&shown.collect::<Vec<_>>()).into()
 }

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use answers::failure::Failure;
 use api::{acl::DefaultPolicy, intention::DEFAULT_POLICY_HEADER};
 use axum::{
     body::Body,
@@ -33,27 +34,15 @@ const AGE_REPORTED: Duration = Duration::from_secs(10);
 pub(crate) struct PageError {
     pub(crate) status: StatusCode,
     pub(crate) text: String,
-    pub(crate) unknown_acl: Option<UnknownAcl>,
-}
-
-/// What an ACL error did not find. As in Consul, both have status 403, and only the text tells them apart.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UnknownAcl {
-    /// The token, policy or role that the request names.
-    Record,
-    /// The token with which the request was sent.
-    Token,
 }
 
 impl PageError {
     pub(crate) fn new(status: StatusCode, text: impl Into<String>) -> Self {
-        let text = text.into();
-        let unknown_acl = if text.contains("does not exist: ACL not found") {
-            Some(UnknownAcl::Record)
-        } else {
-            text.contains("ACL not found").then_some(UnknownAcl::Token)
-        };
-        Self { status, text, unknown_acl }
+        Self { status, text: text.into() }
+    }
+
+    pub(crate) fn failure(&self) -> Failure {
+        Failure::of(self.status.as_u16(), &self.text)
     }
 
     pub(crate) fn not_found(text: impl Into<String>) -> Self {

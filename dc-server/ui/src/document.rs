@@ -4,7 +4,7 @@ mod permissions;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use answers::status::FederationStatus;
+use answers::{failure::Failure, status::FederationStatus};
 use axum::{
     body::Body,
     http::{HeaderValue, Method, Response, StatusCode, header},
@@ -219,7 +219,7 @@ pub(crate) fn sign_in_url(cx: &Context<'_>) -> Url {
 pub(crate) fn advice(cx: &Context<'_>, error: &PageError) -> Markup {
     let (state, link) = if cx.request.token().is_empty() {
         ("You are not signed in.", "Sign in with a token")
-    } else if error.unknown_acl.is_some() {
+    } else if error.failure() == Failure::UnknownToken {
         ("Your token has expired or was deleted.", "Sign in with a new token")
     } else {
         ("Your token does not permit this.", "Sign in with another token")

@@ -1,14 +1,13 @@
 //! The start page. Its first screen has the most urgent advice beside a picture of the traffic. The affected
 //! services, the latest incidents and the state of each datacenter follow.
 
-use std::collections::BTreeMap;
-
 use answers::{
+    agent::Member,
     forecast::{FailoverReport, LookupOutcome},
     status::FederationStatus,
 };
 use maud::{Markup, html};
-use serde::Deserialize;
+use topology::MemberStatus;
 
 use crate::{
     advice::{Advice, advise},
@@ -141,25 +140,11 @@ fn services(cx: &Context<'_>, report: &FailoverReport) -> Markup {
     }
 }
 
-/// An agent of the LAN pool.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Member {
-    name: String,
-    addr: String,
-    status: u8,
-    #[serde(default)]
-    tags: BTreeMap<String, String>,
-}
-
 /// Shows what an agent knows that cannot ask any server.
 async fn without_servers(cx: &Context<'_>, error: &PageError) -> Page {
     let dc = &cx.config.dc;
     let members: Vec<Member> = cx.api.poll(Url::new("/v1/agent/members")).await.unwrap_or_default();
-    let servers: Vec<&Member> = members
-        .iter()
-        .filter(|it| it.tags.get("role").is_some_and(|role| role == "consul"))
-        .collect();
+    let servers: Vec<&Member> = members.iter().filter(|it| it.is_server()).collect();
     let title = format!("This agent reaches no server of {dc}");
     let content = html! {
         h1.state.lost { (title) }
@@ -176,7 +161,7 @@ async fn without_servers(cx: &Context<'_>, error: &PageError) -> Page {
         @if !servers.is_empty() {
             h2 { "Servers, as this agent sees them" }
             (table(servers, &[
-                ("Status", &|server| html! { (gossip_status(server.status)) }),
+                ("Status", &|server| html! { (gossip_status(server.status())) }),
                 ("Server", &|server| html! { (server.name) }),
                 ("Address", &|server| html! { (server.addr) }),
             ]))
@@ -185,13 +170,11 @@ async fn without_servers(cx: &Context<'_>, error: &PageError) -> Page {
     Page::new(Section::Federation, title, content)
 }
 
-/// Shows the status of a member, in Serf's numbers.
-fn gossip_status(status: u8) -> Markup {
-    match status {
-        1 => badge("passing", "alive"),
-        2 => badge("left", "leaving"),
-        3 => badge("left", "left"),
-        4 => badge("critical", "failed"),
-        _ => badge("left", "unknown"),
-    }
+fn gossip_status(status: Option<MemberStatus>) -> Markup {
+    let class = match status {
+        Some(MemberStatus::Alive) => "passing",
+        Some(MemberStatus::Failed) => "critical",
+        Some(MemberStatus::Leaving | MemberStatus::Left) | None => "left",
+    };
+    badge(class, status.map_or("unknown", MemberStatus::as_str))
 }

@@ -1,8 +1,8 @@
 //! How health is shown: always with a word, so that nobody depends on colours.
 
+use answers::catalog::Check;
 use api::catalog::CheckStatus;
 use maud::{Markup, html};
-use serde::Deserialize;
 
 /// Whether the state of a datacenter is known now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,31 +25,9 @@ pub(crate) fn badge(class: &str, text: &str) -> Markup {
     html! { span class={ "state " (class) } { (text) } }
 }
 
-/// A check of `/v1/health`.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(crate) struct HealthCheck {
-    #[serde(rename = "CheckID")]
-    pub(crate) id: String,
-    pub(crate) node: String,
-    pub(crate) name: String,
-    pub(crate) status: CheckStatus,
-    pub(crate) notes: String,
-    pub(crate) output: String,
-    #[serde(rename = "ServiceID")]
-    pub(crate) service_id: String,
-    #[serde(rename = "Type")]
-    pub(crate) kind: String,
-}
-
-/// Returns the worst status; passing without checks.
-pub(crate) fn worst<'a>(checks: impl IntoIterator<Item = &'a HealthCheck>) -> CheckStatus {
-    checks.into_iter().map(|check| check.status).max().unwrap_or(CheckStatus::Passing)
-}
-
 /// Lists checks with their output, problems first.
-pub(crate) fn checks(checks: &[HealthCheck], freshness: Freshness) -> Markup {
-    let mut sorted: Vec<&HealthCheck> = checks.iter().collect();
+pub(crate) fn checks(checks: &[Check], freshness: Freshness) -> Markup {
+    let mut sorted: Vec<&Check> = checks.iter().collect();
     sorted.sort_by(|a, b| (b.status, &a.name).cmp(&(a.status, &b.name)));
     html! {
         @if sorted.is_empty() {

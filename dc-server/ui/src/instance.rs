@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use answers::catalog::HealthEntry;
 use api::catalog::CheckStatus;
 use maud::{Markup, html};
-use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{
     api::PageError,
     document::{Context, Page, Section, problem},
     error_rates, failover,
-    health::{self, Freshness, HealthCheck, worst},
+    health::{self, Freshness},
     links::Url,
     mesh,
     pager::{Pager, matches, search},
@@ -19,83 +19,39 @@ use crate::{
     share_plot,
 };
 
-/// An entry of `/v1/health/service`.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Instance {
-    node: InstanceNode,
-    service: RegisteredService,
-    checks: Vec<HealthCheck>,
+/// Returns the datacenter of an instance; `default` if the answer does not name it.
+fn datacenter<'a>(instance: &'a HealthEntry, default: &'a str) -> &'a str {
+    if instance.node.datacenter.is_empty() { default } else { &instance.node.datacenter }
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct InstanceNode {
-    node: String,
-    address: String,
-    datacenter: String,
-}
-
-/// An instance, as `/v1/health` and `/v1/catalog` show it.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(crate) struct RegisteredService {
-    #[serde(rename = "ID")]
-    pub(crate) id: String,
-    pub(crate) service: String,
-    pub(crate) address: String,
-    pub(crate) port: u32,
-    pub(crate) tags: Option<Vec<String>>,
-    pub(crate) meta: Option<BTreeMap<String, String>>,
-}
-
-impl Instance {
-    /// Returns the datacenter; `default` if the answer does not name it.
-    fn datacenter<'a>(&'a self, default: &'a str) -> &'a str {
-        if self.node.datacenter.is_empty() { default } else { &self.node.datacenter }
-    }
-
-    fn is_healthy(&self) -> bool {
-        worst(&self.checks) != CheckStatus::Critical
-    }
-
-    fn address(&self) -> String {
-        let address = if self.service.address.is_empty() {
-            &self.node.address
-        } else {
-            &self.service.address
-        };
-        if self.service.port == 0 {
-            address.clone()
-        } else {
-            format!("{address}:{}", self.service.port)
-        }
+fn address(instance: &HealthEntry) -> String {
+    match instance.service.port {
+        0 => instance.host().to_owned(),
+        port => format!("{}:{port}", instance.host()),
     }
 }
 
 pub(crate) async fn page(cx: &Context<'_>, dc: &str, name: &str) -> Result<Page, PageError> {
     let url = Url::new("/v1/health/service").name(name);
     let (instances, answered, error_rates, policy) = tokio::join!(
-        cx.api.read_registered::<Vec<Instance>>(dc, url),
+        cx.api.read_registered::<Vec<HealthEntry>>(dc, url),
         failover::report(cx, &[], name),
         error_rates::read(cx, name),
         policy(cx, name),
     );
     let mut instances = instances?;
     let freshness_of = cx.freshness().await;
-    let freshness = |instance: &Instance| freshness_of(instance.datacenter(dc));
-    let is_healthy = |it: &&Instance| it.is_healthy() && freshness(it) == Freshness::Current;
+    let freshness = |instance: &HealthEntry| freshness_of(datacenter(instance, dc));
+    let is_healthy = |it: &&HealthEntry| {
+        it.status() != CheckStatus::Critical && freshness(it) == Freshness::Current
+    };
     let healthy = instances.iter().filter(is_healthy).count();
     let all = instances.len();
     let place = if dc == "*" { "all datacenters" } else { dc };
     let text = cx.request.query.get("q");
-    instances.retain(|it| matches(&it.service.id, text) || matches(&it.node.node, text));
+    instances.retain(|it| matches(&it.service.id, text) || matches(&it.node.name, text));
     instances.sort_by(|a, b| {
-        (worst(&b.checks), &a.node.node, &a.service.id).cmp(&(
-            worst(&a.checks),
-            &b.node.node,
-            &b.service.id,
-        ))
+        (b.status(), &a.node.name, &a.service.id).cmp(&(a.status(), &b.node.name, &b.service.id))
     });
     let pager = Pager::new(&cx.request.query, instances.len());
     let content = html! {
@@ -175,28 +131,28 @@ async fn policy(cx: &Context<'_>, name: &str) -> Markup {
     }
 }
 
-fn show(cx: &Context<'_>, dc: &str, instance: &Instance, freshness: Freshness) -> Markup {
-    let status = worst(&instance.checks);
+fn show(cx: &Context<'_>, dc: &str, instance: &HealthEntry, freshness: Freshness) -> Markup {
+    let status = instance.status();
     let open = status != CheckStatus::Passing;
     let service = &instance.service;
-    let dc = instance.datacenter(dc);
+    let dc = datacenter(instance, dc);
     html! {
-        details.record id=(format!("{}/{}", instance.node.node, service.id)) open[open] {
+        details.record id=(format!("{}/{}", instance.node.name, service.id)) open[open] {
             summary {
                 (health::status(status, freshness))
-                " " b { (service.id) } " on " (instance.node.node) " in " (dc) " " span.note { (instance.address()) }
+                " " b { (service.id) } " on " (instance.node.name) " in " (dc) " " span.note { (address(instance)) }
             }
-            p { a href=(cx.page_of(dc, "nodes").name(&instance.node.node)) { "Node " (instance.node.node) } }
-            p { (tags(service.tags.as_deref().unwrap_or_default(), usize::MAX)) }
-            (metadata(service.meta.as_ref()))
+            p { a href=(cx.page_of(dc, "nodes").name(&instance.node.name)) { "Node " (instance.node.name) } }
+            p { (tags(service.tags.iter(), usize::MAX)) }
+            (metadata(&service.meta))
             (health::checks(&instance.checks, freshness))
         }
     }
 }
 
-pub(crate) fn metadata(meta: Option<&BTreeMap<String, String>>) -> Markup {
+pub(crate) fn metadata(meta: &BTreeMap<String, String>) -> Markup {
     html! {
-        @if let Some(meta) = meta.filter(|meta| !meta.is_empty()) {
+        @if !meta.is_empty() {
             dl.meta { @for (name, value) in meta { div { dt { (name) } dd { (value) } } } }
         }
     }

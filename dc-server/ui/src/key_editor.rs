@@ -1,9 +1,9 @@
 //! A single key: view, edit, create and delete, without overwriting the changes of others.
 
+use answers::kv::KvEntry;
 use axum::http::{Method, StatusCode};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use maud::{Markup, html};
-use serde::Deserialize;
 
 use crate::{
     api::{ApiAnswer, PageError},
@@ -16,22 +16,8 @@ use crate::{
     sessions,
 };
 
-/// An entry of `/v1/kv`.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct KeyEntry {
-    /// In base64; `None` if it is empty.
-    value: Option<String>,
-    flags: u64,
-    modify_index: u64,
-    lock_index: u64,
-    session: Option<String>,
-}
-
-impl KeyEntry {
-    fn value(&self) -> Vec<u8> {
-        BASE64_STANDARD.decode(self.value.as_deref().unwrap_or_default()).unwrap_or_default()
-    }
+fn decoded(entry: &KvEntry) -> Vec<u8> {
+    BASE64_STANDARD.decode(entry.base64()).unwrap_or_default()
 }
 
 /// The form of an existing key.
@@ -44,8 +30,8 @@ struct KeyForm {
 }
 
 impl KeyForm {
-    fn of(entry: &KeyEntry) -> Self {
-        let value = ValueForm::of(&entry.value());
+    fn of(entry: &KvEntry) -> Self {
+        let value = ValueForm::of(&decoded(entry));
         Self { value, index: entry.modify_index.to_string(), flags: entry.flags.to_string() }
     }
 
@@ -55,8 +41,8 @@ impl KeyForm {
     }
 }
 
-async fn read(cx: &Context<'_>, dc: &str, key: &str) -> Result<Option<KeyEntry>, PageError> {
-    let found: Option<Vec<KeyEntry>> = cx.api.read_latest(dc, Url::new("/v1/kv/").key(key)).await?;
+async fn read(cx: &Context<'_>, dc: &str, key: &str) -> Result<Option<KvEntry>, PageError> {
+    let found: Option<Vec<KvEntry>> = cx.api.read_latest(dc, Url::new("/v1/kv/").key(key)).await?;
     Ok(found.and_then(|entries| entries.into_iter().next()))
 }
 
@@ -92,7 +78,7 @@ async fn editor(
     cx: &Context<'_>,
     dc: &str,
     key: &str,
-    entry: Option<&KeyEntry>,
+    entry: Option<&KvEntry>,
     form: &KeyForm,
     refusal: Option<&Refusal>,
 ) -> Page {
@@ -117,7 +103,7 @@ async fn editor(
                 id: "delete",
                 change: "Delete this key",
                 effect: html! {
-                    "This deletes " b { (key) } " with its value (" (entry.value().len()) " bytes). It cannot be undone."
+                    "This deletes " b { (key) } " with its value (" (decoded(entry).len()) " bytes). It cannot be undone."
                     @if entry.session.is_some() { " The session that has locked it loses its lock." }
                 },
                 fields: &[("index", form.index.as_str())],
@@ -128,20 +114,20 @@ async fn editor(
 }
 
 /// Shows the present value next to what the operator has entered.
-fn conflict(entry: Option<&KeyEntry>) -> Markup {
+fn conflict(entry: Option<&KvEntry>) -> Markup {
     html! {
         div.notice.problem role="alert" {
             p { b { "Nothing was changed: somebody else has changed this key in the meantime." } }
             @if let Some(entry) = entry {
                 p { "Its value is now:" }
-                pre { (ValueForm::of(&entry.value()).text) }
+                pre { (ValueForm::of(&decoded(entry)).text) }
             } @else { p { "It was deleted." } }
             p { "To replace it nevertheless, send the form below again." }
         }
     }
 }
 
-async fn properties(cx: &Context<'_>, dc: &str, entry: &KeyEntry) -> Markup {
+async fn properties(cx: &Context<'_>, dc: &str, entry: &KvEntry) -> Markup {
     let session = match &entry.session {
         Some(id) => sessions::read(cx, dc, id).await.ok().flatten(),
         None => None,

@@ -6,46 +6,25 @@ use std::{
     time::Duration,
 };
 
+use answers::{
+    catalog::{Check, Node, NodeWithServices, Service, worst_status},
+    coordinates::NodeCoordinate,
+    kv::Session,
+};
 use api::catalog::CheckStatus;
 use maud::{Markup, html};
-use serde::Deserialize;
 use topology::Coordinate;
 
 use crate::{
     api::PageError,
     document::{Context, Page, Section, problem, table},
-    health::{self, Freshness, HealthCheck, worst},
-    instance::{RegisteredService, metadata},
+    health::{self, Freshness},
+    instance::metadata,
     links::Url,
     pager::{Pager, matches, search},
     services::tags,
-    sessions::{self, Session},
+    sessions,
 };
-
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct Node {
-    node: String,
-    address: String,
-    meta: Option<BTreeMap<String, String>>,
-}
-
-/// An entry of `/v1/coordinate/nodes`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct PlacedNode {
-    node: String,
-    coord: Coordinate,
-}
-
-/// Answer of `/v1/catalog/node`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct NodeWithServices {
-    node: Node,
-    #[serde(default)]
-    services: BTreeMap<String, RegisteredService>,
-}
 
 pub(crate) async fn list(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> {
     let mut nodes: Vec<Node> = cx.api.read_stale(dc, Url::new("/v1/catalog/nodes")).await?;
@@ -53,7 +32,7 @@ pub(crate) async fn list(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
     let mut statuses = BTreeMap::<String, CheckStatus>::new();
     for status in ["warning", "critical"] {
         let url = Url::new("/v1/health/state").name(status).with("no-failover", "true");
-        let checks: Vec<HealthCheck> = cx.api.read_stale(dc, url).await?;
+        let checks: Vec<Check> = cx.api.read_stale(dc, url).await?;
         for check in checks {
             let worst = statuses.entry(check.node).or_insert(check.status);
             *worst = (*worst).max(check.status);
@@ -63,9 +42,9 @@ pub(crate) async fn list(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
     let places = places(cx, dc).await;
     let leader_place = leader.as_ref().and_then(|leader| places.get(leader));
     let text = cx.request.query.get("q");
-    nodes.retain(|node| matches(&node.node, text) || matches(&node.address, text));
-    let status = |node: &Node| statuses.get(&node.node).copied().unwrap_or(CheckStatus::Passing);
-    nodes.sort_by(|a, b| (status(b), &a.node).cmp(&(status(a), &b.node)));
+    nodes.retain(|node| matches(&node.name, text) || matches(&node.address, text));
+    let status = |node: &Node| statuses.get(&node.name).copied().unwrap_or(CheckStatus::Passing);
+    nodes.sort_by(|a, b| (status(b), &a.name).cmp(&(status(a), &b.name)));
     let pager = Pager::new(&cx.request.query, nodes.len());
     let freshness = (cx.freshness().await)(dc);
     let content = html! {
@@ -75,12 +54,12 @@ pub(crate) async fn list(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
             (table(pager.visible(&nodes), &[
                 ("Status", &|node| html! { (health::status(status(node), freshness)) }),
                 ("Node", &|node| html! {
-                    a href=(cx.page_of(dc, "nodes").name(&node.node)) { (node.node) }
-                    @if leader.as_ref() == Some(&node.node) { " " span.tag { "leader" } }
+                    a href=(cx.page_of(dc, "nodes").name(&node.name)) { (node.name) }
+                    @if leader.as_ref() == Some(&node.name) { " " span.tag { "leader" } }
                 }),
                 ("Address", &|node| html! { (node.address) }),
                 ("Round trip to the leader", &|node| html! {
-                    @match (leader_place, places.get(&node.node)) {
+                    @match (leader_place, places.get(&node.name)) {
                         (Some(leader), Some(place)) if place != leader => data { (millis(leader.distance(place))) },
                         _ => "–",
                     }
@@ -97,12 +76,12 @@ async fn leader(cx: &Context<'_>, dc: &str, nodes: &[Node]) -> Option<String> {
     let leader: String = cx.api.read_stale(dc, Url::new("/v1/status/leader")).await.ok()?;
     let leader: SocketAddr = leader.parse().ok()?;
     let mut found = nodes.iter().filter(|node| node.address.parse::<IpAddr>() == Ok(leader.ip()));
-    found.next().map(|node| node.node.clone())
+    found.next().map(|node| node.name.clone())
 }
 
 /// Returns the coordinates of all nodes by their names; nothing if they are not available.
 async fn places(cx: &Context<'_>, dc: &str) -> BTreeMap<String, Coordinate> {
-    let places: Result<Vec<PlacedNode>, _> =
+    let places: Result<Vec<NodeCoordinate>, _> =
         cx.api.measure(dc, Url::new("/v1/coordinate/nodes")).await;
     places.unwrap_or_default().into_iter().map(|place| (place.node, place.coord)).collect()
 }
@@ -117,21 +96,21 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, name: &str) -> Result<Page,
     let Some(NodeWithServices { node, services }) = found else {
         return Err(PageError::not_found(format!("There is no node {name} in {dc}")));
     };
-    let checks: Vec<HealthCheck> =
-        cx.api.read_stale(dc, Url::new("/v1/health/node").name(&node.node)).await?;
+    let checks: Vec<Check> =
+        cx.api.read_stale(dc, Url::new("/v1/health/node").name(&node.name)).await?;
     let (of_node, of_services): (Vec<_>, Vec<_>) =
         checks.iter().cloned().partition(|check| check.service_id.is_empty());
     let found: Result<Vec<Session>, _> =
-        cx.api.read_stale(dc, Url::new("/v1/session/node").name(&node.node)).await;
+        cx.api.read_stale(dc, Url::new("/v1/session/node").name(&node.name)).await;
     let freshness = (cx.freshness().await)(dc);
     let content = html! {
         p.path { a href=(cx.page_of(dc, "nodes")) { "Nodes in " (dc) } }
-        h1 { (node.node) }
-        p { (health::status(worst(&checks), freshness)) " " (node.address) }
-        (metadata(node.meta.as_ref()))
+        h1 { (node.name) }
+        p { (health::status(worst_status(&checks), freshness)) " " (node.address) }
+        (metadata(&node.meta))
         section aria-labelledby="checks" { h2 #checks { "Checks of the node" } (health::checks(&of_node, freshness)) }
-        (list_services(cx, (dc, freshness), &node.node, services, &of_services))
-        (round_trips(cx, dc, &node.node).await)
+        (list_services(cx, (dc, freshness), &node.name, services, &of_services))
+        (round_trips(cx, dc, &node.name).await)
         section aria-labelledby="sessions" {
             h2 #sessions { "Sessions and locks" }
             (match &found {
@@ -140,7 +119,7 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, name: &str) -> Result<Page,
             })
         }
     };
-    Ok(Page::new(Section::Nodes, node.node, content).of(dc))
+    Ok(Page::new(Section::Nodes, node.name, content).of(dc))
 }
 
 /// Lists the services of a node with their checks, problems first.
@@ -148,16 +127,16 @@ fn list_services(
     cx: &Context<'_>,
     (dc, freshness): (&str, Freshness),
     node: &str,
-    services: BTreeMap<String, RegisteredService>,
-    checks: &[HealthCheck],
+    services: BTreeMap<String, Service>,
+    checks: &[Check],
 ) -> Markup {
-    let mut checks_of = BTreeMap::<&str, Vec<HealthCheck>>::new();
+    let mut checks_of = BTreeMap::<&str, Vec<Check>>::new();
     for check in checks {
         checks_of.entry(&check.service_id).or_default().push(check.clone());
     }
     let services = services.into_values().map(|service| {
         let checks = checks_of.remove(&*service.id).unwrap_or_default();
-        (worst(&checks), service, checks)
+        (worst_status(&checks), service, checks)
     });
     let mut services: Vec<_> = services.collect();
     services.sort_by(|(a, ..), (b, ..)| b.cmp(a));
@@ -168,8 +147,8 @@ fn list_services(
             @for (status, service, checks) in pager.visible(&services) {
                 details.record id={ "service-" (service.id) } open[*status != CheckStatus::Passing] {
                     summary { (health::status(*status, freshness)) " " b { (service.id) } }
-                    p { a href=(cx.page_of(dc, "services").name(&service.service)) { "Service " (service.service) } }
-                    p { (tags(service.tags.as_deref().unwrap_or_default(), usize::MAX)) }
+                    p { a href=(cx.page_of(dc, "services").name(&service.name)) { "Service " (service.name) } }
+                    p { (tags(service.tags.iter(), usize::MAX)) }
                     (health::checks(checks, freshness))
                 }
             }

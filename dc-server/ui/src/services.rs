@@ -1,10 +1,9 @@
 //! The services of one or all datacenters, problems first.
 
-use answers::forecast::FailoverReport;
-use api::catalog::CheckStatus;
+use answers::{catalog::ServiceSummary, forecast::FailoverReport};
+use api::catalog::{CheckStatus, Text};
 use futures::future::join_all;
 use maud::{Markup, html};
-use serde::Deserialize;
 
 use crate::{
     api::{Api, PageError},
@@ -18,34 +17,6 @@ use crate::{
 
 /// Tags shown for a service.
 const TAGS_SHOWN: usize = 5;
-
-/// An entry of `/v1/internal/ui/services`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct ServiceSummary {
-    name: String,
-    datacenter: String,
-    kind: String,
-    tags: Vec<String>,
-    instance_count: usize,
-    /// Instances by the worst status of their checks.
-    instances_critical: usize,
-    instances_warning: usize,
-}
-
-impl ServiceSummary {
-    fn status(&self) -> CheckStatus {
-        match (self.instances_critical, self.instances_warning) {
-            (0, 0) => CheckStatus::Passing,
-            (0, _) => CheckStatus::Warning,
-            _ => CheckStatus::Critical,
-        }
-    }
-
-    fn healthy(&self) -> usize {
-        self.instance_count.saturating_sub(self.instances_critical)
-    }
-}
 
 /// `dc` is `*` for all datacenters.
 pub(crate) async fn page(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> {
@@ -154,10 +125,10 @@ fn table(
             ("Datacenter", &|service| html! { (service.datacenter) }),
             ("Healthy instances", &|service| html! {
                 @if freshness(service) == Freshness::LastKnown { "was " }
-                (service.healthy()) " of " (service.instance_count)
+                (service.healthy_instances()) " of " (service.instance_count)
             }),
             ("Failover", &|service| html! { (failed_over(service, failover)) }),
-            ("Tags", &|service| html! { (tags(&service.tags, TAGS_SHOWN)) }),
+            ("Tags", &|service| html! { (tags(service.tags.iter(), TAGS_SHOWN)) }),
         ]))
     }
 }
@@ -174,10 +145,11 @@ fn failed_over(service: &ServiceSummary, failover: &FailoverReport) -> Markup {
     }
 }
 
-pub(crate) fn tags(tags: &[String], shown: usize) -> Markup {
+pub(crate) fn tags<'a>(tags: impl ExactSizeIterator<Item = &'a Text>, shown: usize) -> Markup {
+    let hidden = tags.len().saturating_sub(shown);
     html! {
-        @for tag in tags.iter().take(shown) { span.tag { (tag) } " " }
-        @if tags.len() > shown { span.note { "+" (tags.len() - shown) } }
+        @for tag in tags.take(shown) { span.tag { (tag) } " " }
+        @if hidden > 0 { span.note { "+" (hidden) } }
     }
 }
 
@@ -187,13 +159,12 @@ mod tests {
 
     fn service(name: &str, critical: usize, warning: usize) -> ServiceSummary {
         ServiceSummary {
-            name: name.to_owned(),
-            datacenter: "dc1".to_owned(),
-            kind: String::new(),
-            tags: vec![format!("{name}-tag")],
+            name: name.into(),
+            tags: [format!("{name}-tag").into()].into(),
             instance_count: 3,
             instances_critical: critical,
             instances_warning: warning,
+            ..ServiceSummary::default()
         }
     }
 
@@ -202,7 +173,7 @@ mod tests {
         let services = vec![service("a", 0, 0), service("b", 0, 1), service("c", 1, 0)];
         let names = |query: &str| {
             let shown = select(services.clone(), &Fields::parse(query));
-            shown.into_iter().map(|service| service.name).collect::<Vec<_>>()
+            shown.into_iter().map(|service| service.name.to_string()).collect::<Vec<_>>()
         };
         assert_eq!(names(""), ["c", "b", "a"]);
         assert_eq!(names("q=B-TAG"), ["b"]);

@@ -1,8 +1,9 @@
 //! Sessions: the keys that they have locked, and what happens when they end.
 
+use answers::kv::Session;
+use api::rpc::session::SessionBehavior;
 use axum::http::Method;
 use maud::{Markup, html};
-use serde::Deserialize;
 
 use crate::{
     api::PageError,
@@ -12,36 +13,15 @@ use crate::{
     links::Url,
 };
 
-/// An entry of `/v1/session`.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(crate) struct Session {
-    #[serde(rename = "ID")]
-    id: String,
-    name: String,
-    node: String,
-    #[serde(rename = "TTL")]
-    ttl: String,
-    behavior: String,
-    /// Those that the token may read.
-    locked_keys: Vec<String>,
+fn effect_of_end(session: &Session) -> &'static str {
+    match session.behavior {
+        SessionBehavior::Delete => "its locked keys are deleted",
+        SessionBehavior::Release => "its locks are released",
+    }
 }
 
-impl Session {
-    pub(crate) fn title(&self) -> &str {
-        if self.name.is_empty() { &self.id } else { &self.name }
-    }
-
-    fn end(&self) -> &'static str {
-        match &*self.behavior {
-            "delete" => "its locked keys are deleted",
-            _ => "its locks are released",
-        }
-    }
-
-    fn ttl(&self) -> &str {
-        if self.ttl.is_empty() { "none" } else { &self.ttl }
-    }
+fn ttl(session: &Session) -> &str {
+    if session.ttl.is_empty() { "none" } else { &session.ttl }
 }
 
 pub(crate) fn url(cx: &Context<'_>, dc: &str, id: &str) -> Url {
@@ -64,8 +44,8 @@ pub(crate) fn table(cx: &Context<'_>, dc: &str, sessions: &[Session]) -> Markup 
         @if sessions.is_empty() { p.note { "No sessions." } } @else {
             (document::table(sessions, &[
                 ("Session", &|session| html! { a href=(url(cx, dc, &session.id)) { (session.title()) } }),
-                ("TTL", &|session| html! { (session.ttl()) }),
-                ("When it ends", &|session| html! { (session.end()) }),
+                ("TTL", &|session| html! { (ttl(session)) }),
+                ("When it ends", &|session| html! { (effect_of_end(session)) }),
                 ("Locked keys", &|session| html! { (locked_keys(cx, dc, session)) }),
             ]))
         }
@@ -97,8 +77,8 @@ pub(crate) async fn page(
         (notice(cx, error))
         dl.meta {
             div { dt { "ID" } dd { code { (session.id) } } }
-            div { dt { "TTL" } dd { (session.ttl()) } }
-            div { dt { "When it ends" } dd { (session.end()) } }
+            div { dt { "TTL" } dd { (ttl(&session)) } }
+            div { dt { "When it ends" } dd { (effect_of_end(&session)) } }
         }
         h2 { "Locked keys" }
         (locked_keys(cx, dc, &session))
@@ -106,7 +86,7 @@ pub(crate) async fn page(
             id: "end",
             change: "End this session",
             effect: html! {
-                "This session has locked " (session.locked_keys.len()) " keys. When it ends, " (session.end())
+                "This session has locked " (session.locked_keys.len()) " keys. When it ends, " (effect_of_end(&session))
                 ". Its holder may continue to work until it notices."
             },
             fields: &[],

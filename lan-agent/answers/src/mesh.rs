@@ -2,6 +2,7 @@
 
 use api::{acl_record::Timestamp, catalog::Text};
 use serde::{Deserialize, Serialize};
+use topology::Datacenter;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "MeshCa"))]
@@ -72,7 +73,7 @@ pub struct ServiceUsage {
 }
 
 /// What a proxy or an application reports every few seconds.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct UsageReport {
@@ -81,21 +82,22 @@ pub struct UsageReport {
     pub service: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inbound: Option<Traffic>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub upstreams: Option<Vec<UpstreamTraffic>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upstreams: Vec<UpstreamTraffic>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct UpstreamTraffic {
     pub service: String,
-    pub datacenter: String,
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub datacenter: Datacenter,
     #[serde(flatten)]
     pub traffic: Traffic,
 }
 
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Traffic {

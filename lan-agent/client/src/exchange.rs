@@ -65,6 +65,11 @@ pub fn full_body(body: Bytes) -> RequestBody {
 
 impl HttpConnection {
     pub async fn open(stream: impl IoStream) -> Result<Self, ExchangeError> {
+        Self::open_boxed(Box::new(stream)).await
+    }
+
+    /// Not generic, so that hyper's client is compiled once for all kinds of streams.
+    async fn open_boxed(stream: Box<dyn IoStream>) -> Result<Self, ExchangeError> {
         let (sender, connection) = http1::Builder::new()
             .title_case_headers(true)
             .max_buf_size(HEAD_LEN_MAX as usize)
@@ -96,6 +101,14 @@ pub async fn over_http1(
 /// Sends a request over HTTP/2. Its URI is absolute.
 pub async fn over_http2(
     stream: impl IoStream,
+    request: Request<Bytes>,
+) -> Result<HttpReply, ExchangeError> {
+    over_http2_boxed(Box::new(stream), request).await
+}
+
+/// Not generic, so that h2's client is compiled once for all kinds of streams.
+async fn over_http2_boxed(
+    stream: Box<dyn IoStream>,
     request: Request<Bytes>,
 ) -> Result<HttpReply, ExchangeError> {
     let (sender, connection) = h2::client::Builder::new()

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use answers::failure::Failure;
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use hyper::{HeaderMap, StatusCode};
@@ -12,14 +13,6 @@ use crate::exchange::{HttpReply, body_error};
 /// Header of answers that lack records.
 const FILTERED: &str = "x-consul-results-filtered-by-acls";
 
-/// The parts of Consul's error messages that identify a failure.
-const FAILURE_TEXTS: [(&str, Failure); 4] = [
-    ("No cluster leader", Failure::NoLeader),
-    ("already exists", Failure::AlreadyExists),
-    ("invalid config entry kind", Failure::MeshUnsupported),
-    ("Connect must be enabled", Failure::MeshUnsupported),
-];
-
 #[derive(Debug, Clone)]
 pub struct ApiResponse {
     pub status: StatusCode,
@@ -27,20 +20,6 @@ pub struct ApiResponse {
     pub body: Bytes,
     /// Shown after a permission error; empty if the request contained a token.
     pub(crate) hint: &'static str,
-}
-
-/// Why a request has failed, as far as callers depend on it. Consul's API has no error codes, so
-/// [`ApiResponse::failure`] derives it from the text.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Failure {
-    /// The token lacks a permission, or the request had no token.
-    MissingPermission,
-    NoLeader,
-    /// Another record has the same name.
-    AlreadyExists,
-    /// Consul 1.8 does not know a kind of configuration entry, or a later version runs without a service mesh.
-    MeshUnsupported,
-    Other,
 }
 
 /// Response whose body is read incrementally.
@@ -78,13 +57,7 @@ impl ApiResponse {
         if self.status.is_success() {
             return None;
         }
-        let text = String::from_utf8_lossy(&self.body);
-        let is_denied = text.contains("lacks permission") || text.trim_end() == "Permission denied";
-        if self.status == StatusCode::FORBIDDEN && is_denied {
-            return Some(Failure::MissingPermission);
-        }
-        let known = FAILURE_TEXTS.iter().find(|(part, _)| text.contains(part));
-        Some(known.map_or(Failure::Other, |(_, failure)| *failure))
+        Some(Failure::of(self.status.as_u16(), &String::from_utf8_lossy(&self.body)))
     }
 
     /// Describes a response that is not successful.
@@ -112,27 +85,4 @@ impl ApiResponse {
 
 fn number(headers: &HeaderMap, header: &str) -> Option<u64> {
     headers.get(header)?.to_str().ok()?.parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn failures_are_classified_by_status_and_text() {
-        for (status, body, expected) in [
-            (200, "No cluster leader", None),
-            (500, "rpc error: No cluster leader", Some(Failure::NoLeader)),
-            (403, "Permission denied\n", Some(Failure::MissingPermission)),
-            (403, "ACL not found", Some(Failure::Other)),
-            (500, "Permission denied", Some(Failure::Other)),
-            (400, "a policy with this name already exists", Some(Failure::AlreadyExists)),
-            (500, "Connect must be enabled in order to", Some(Failure::MeshUnsupported)),
-        ] {
-            let status = StatusCode::from_u16(status).unwrap();
-            let response =
-                ApiResponse { status, headers: HeaderMap::new(), body: body.into(), hint: "" };
-            assert_eq!(response.failure(), expected, "{status} {body}");
-        }
-    }
 }

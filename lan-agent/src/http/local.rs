@@ -1,7 +1,8 @@
 //! `/v1/agent/`: information about this node, and its operation.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
+use answers::agent::{AgentConfig, Member};
 use api::{
     acl::{Access, Permission, Resource},
     versions::CONSUL_VERSION,
@@ -34,17 +35,15 @@ const WAN_PORT: u16 = 8302;
 /// `/v1/agent/members`: the LAN pool with `?segment`, or the WAN pool with `?wan`; with `?filter`.
 pub(super) async fn members(cx: RequestContext) -> ApiResult {
     let filter = JsonFilter::from_request(&cx, MissingField::Invalid).await?;
-    let mut list: Vec<Value> = if cx.query.is_true("wan") {
+    let mut members: Vec<Member> = if cx.query.is_true("wan") {
         let members = cx.agent.rpc_client.server().map(|server| server.wan_members());
-        members.unwrap_or_default().iter().map(wan_member_json).collect()
+        members.unwrap_or_default().iter().map(describe_wan_member).collect()
     } else {
-        lan_members(&cx)?.iter().map(member_json).collect()
+        lan_members(&cx)?.iter().map(describe_member).collect()
     };
     let mut readable = ListFilter::new(cx.authorizer().await?);
-    list.retain(|member| {
-        let name = member["Name"].as_str().unwrap_or_default();
-        readable.shows(&Permission::exact(Resource::Node, Access::Read, name))
-    });
+    members.retain(|it| readable.shows(&Permission::exact(Resource::Node, Access::Read, &it.name)));
+    let list = members.iter().map(|member| json!(member)).collect();
     Ok(readable.mark(ApiReply::value(&Value::from(filter.select(list)?))))
 }
 
@@ -88,19 +87,19 @@ pub(super) async fn agent_self(cx: RequestContext) -> ApiResult {
         .cloned()
         .unwrap_or_else(|| PoolMember { profile: me.clone(), status: MemberStatus::Alive });
     let mut shown = json!({
-        "Config": {
-            "Datacenter": me.dc,
-            "PrimaryDatacenter": config.primary_dc,
-            "NodeName": me.name,
-            "NodeID": me.id,
-            "Revision": config.revision,
-            "Server": me.role == NodeRole::Server,
-            "Version": CONSUL_VERSION,
-            "CausewayVersion": me.version,
+        "Config": AgentConfig {
+            datacenter: me.dc.clone(),
+            primary_datacenter: config.primary_dc.to_string(),
+            node_name: me.name.to_string(),
+            node_id: me.id.to_string(),
+            revision: config.revision.to_owned(),
+            server: me.role == NodeRole::Server,
+            version: CONSUL_VERSION.to_owned(),
+            causeway_version: Some(me.version.clone()),
         },
         "DebugConfig": debug_config(&cx.agent),
         "Coord": cx.agent.pool.coordinate(),
-        "Member": member_json(&member),
+        "Member": describe_member(&member),
         "Stats": stats(&cx.agent, &members),
         "Meta": cx.agent.local.read(|state| state.node().meta.clone()),
     });
@@ -220,52 +219,36 @@ fn node_name<'a>(given: &'a str, dc: &Datacenter, members: &[PoolMember]) -> &'a
     node.unwrap_or(given)
 }
 
-fn member_json(member: &PoolMember) -> Value {
-    member_json_named(member, member.profile.name.to_string())
-}
-
 /// Members of the WAN pool are named `node.dc`.
-fn wan_member_json(member: &PoolMember) -> Value {
+fn describe_wan_member(member: &PoolMember) -> Member {
     let profile = &member.profile;
-    member_json_named(member, profile.name.wan_name(&profile.dc))
+    Member { name: profile.name.wan_name(&profile.dc), ..describe_member(member) }
 }
 
-fn member_json_named(member: &PoolMember, name: String) -> Value {
-    let profile = &member.profile;
-    let status = match member.status {
-        MemberStatus::Alive => 1,
-        MemberStatus::Leaving => 2,
-        MemberStatus::Left => 3,
-        MemberStatus::Failed => 4,
-    };
-    json!({
-        "Name": name,
-        "Addr": profile.addr.ip().to_string(),
-        "Port": profile.addr.port(),
-        "Tags": tags(profile),
-        "Status": status,
-        // Fixed versions of Serf's protocols, expected by Consul's clients.
-        "ProtocolMin": 1,
-        "ProtocolMax": 5,
-        "ProtocolCur": 2,
-        "DelegateMin": 2,
-        "DelegateMax": 5,
-        "DelegateCur": 4,
-    })
+fn describe_member(PoolMember { profile, status }: &PoolMember) -> Member {
+    Member {
+        name: profile.name.to_string(),
+        addr: profile.addr.ip().to_string(),
+        port: profile.addr.port(),
+        tags: tags(profile),
+        status_number: Member::number_of(*status),
+        protocol_min: 1,
+        protocol_max: 5,
+        protocol_cur: 2,
+        delegate_min: 2,
+        delegate_max: 5,
+        delegate_cur: 4,
+    }
 }
 
 /// Returns Consul's tags, which include fields of the profile.
-fn tags(profile: &MemberProfile) -> Map<String, Value> {
-    let mut tags: Map<String, Value> = profile
-        .tags
-        .iter()
-        .map(|(name, value)| (name.clone(), Value::from(value.clone())))
-        .collect();
+fn tags(profile: &MemberProfile) -> BTreeMap<String, String> {
+    let mut tags = profile.tags.clone();
     // Consul's tag of a server that bootstraps alone.
     let bootstraps_alone = tags.get("expect").is_some_and(|expected| expected == "1");
     let has_acls = tags.contains_key(ACLS_TAG);
     let mut add = |name: &str, value: String| {
-        tags.insert(name.to_owned(), Value::from(value));
+        tags.insert(name.to_owned(), value);
     };
     if bootstraps_alone {
         add("bootstrap", "1".to_owned());
@@ -294,7 +277,6 @@ fn tags(profile: &MemberProfile) -> Map<String, Value> {
             }
         }
     }
-    tags.sort_keys();
     tags
 }
 

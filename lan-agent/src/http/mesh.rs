@@ -1,6 +1,10 @@
 //! `/v1/connect/ca`, `/v1/agent/connect/ca` and `/v1/federation/mesh`: certificates of the service
 //! mesh, and reports of its proxies.
 
+use answers::{
+    certificates::RootList,
+    mesh::{self, UsageReport},
+};
 use api::{
     catalog::Text,
     json_record::spelling::{normalized, resembles},
@@ -11,9 +15,7 @@ use api::{
         mesh::{CaChange, MeshRead, RequestCounts, Traffic, TrafficReport},
     },
 };
-use serde::Deserialize;
-use serde_json::{Map, Value};
-use topology::Datacenter;
+use serde_json::Value;
 
 use super::{
     context::RequestContext,
@@ -34,43 +36,6 @@ const TRAFFIC_FIELDS: [&str; 5] = ["OpenConnections", "Rate", "Requests", "Error
 
 const FIXED_LIMIT: &str = "The limit is not configurable.";
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct UsageBody {
-    proxy: Text,
-    service: Text,
-    #[serde(default)]
-    inbound: TrafficBody,
-    #[serde(default)]
-    upstreams: Vec<UpstreamBody>,
-    #[serde(flatten)]
-    unknown: Map<String, Value>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct UpstreamBody {
-    service: Text,
-    datacenter: Datacenter,
-    #[serde(flatten)]
-    traffic: TrafficBody,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct TrafficBody {
-    open_connections: u64,
-    /// Per second.
-    rate: Option<f64>,
-    /// Since the last report, like the next two.
-    requests: u64,
-    errors: u64,
-    /// The mean time until a response.
-    latency_ms: Option<f64>,
-    #[serde(flatten)]
-    unknown: Map<String, Value>,
-}
-
 /// `GET /v1/agent/connect/ca/roots`: from the cache.
 pub(super) async fn cached_roots(cx: RequestContext) -> ApiResult {
     Ok(ApiReply::answer(cx.agent.watch_roots(cx.blocking()?).await?, IndexHeader::Yes))
@@ -82,11 +47,9 @@ pub(super) async fn roots(cx: RequestContext) -> ApiResult {
     if !cx.query.is_true("pem") || answer.outcome != AnswerOutcome::Found {
         return Ok(authority_reply(answer));
     }
-    let roots: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-    let roots = roots["Roots"].as_array().into_iter().flatten();
-    let certificates = roots.flat_map(|root| {
-        let intermediates = root["IntermediateCerts"].as_array().into_iter().flatten();
-        [&root["RootCert"]].into_iter().chain(intermediates).filter_map(Value::as_str)
+    let RootList { roots, .. } = serde_json::from_slice(&answer.body).unwrap_or_default();
+    let certificates = roots.into_iter().flat_map(|root| {
+        [root.root_cert].into_iter().chain(root.intermediate_certs.unwrap_or_default())
     });
     Ok(ApiReply::text("application/pem-certificate-chain", certificates.collect()))
 }
@@ -112,7 +75,8 @@ pub(super) async fn status(cx: RequestContext) -> ApiResult {
 pub(super) async fn leaf(cx: RequestContext) -> ApiResult {
     let (service, blocking) = (cx.name(MISSING_SERVICE)?, cx.blocking()?);
     let token = cx.agent.config.tokens.or_default(cx.client_token());
-    Ok(ApiReply::answer(cx.agent.watch_leaf(&service, &token, blocking).await?, IndexHeader::Yes))
+    let answer = cx.agent.watch_leaf_json(&service, &token, blocking).await?;
+    Ok(ApiReply::answer(answer, IndexHeader::Yes))
 }
 
 /// `PUT /v1/federation/mesh/usage`.
@@ -123,22 +87,32 @@ pub(super) async fn report_usage(mut cx: RequestContext) -> ApiResult {
 }
 
 fn parse_report(node: Text, body: &str) -> Result<TrafficReport, RequestError> {
-    let UsageBody { proxy, service, inbound, upstreams, unknown } =
-        serde_json::from_str(body).map_err(decode_error)?;
-    check_spelling(&unknown, &USAGE_FIELDS)?;
-    if let Some(name) = unknown.keys().find(|name| TRAFFIC_FIELDS.contains(&name.as_str())) {
+    let report: UsageReport = serde_json::from_str(body).map_err(decode_error)?;
+    check_fields(&serde_json::from_str(body).map_err(decode_error)?)?;
+    let mut upstreams = Vec::new();
+    for upstream in report.upstreams {
+        upstreams.push((upstream.datacenter, upstream.service.into(), traffic(&upstream.traffic)?));
+    }
+    let inbound = traffic(&report.inbound.unwrap_or_default())?;
+    let (proxy, service) = (report.proxy.into(), report.service.into());
+    Ok(TrafficReport { node, proxy, service, inbound, upstreams })
+}
+
+/// Rejects misspelled and misplaced fields. A report with `Error` instead of `Errors` would count as one without errors.
+fn check_fields(report: &Value) -> Result<(), RequestError> {
+    check_spelling(report, &USAGE_FIELDS)?;
+    if let Some(name) = TRAFFIC_FIELDS.iter().find(|name| report.get(name).is_some()) {
         return Err(RequestError::bad_request(format!(
             "{name} has no effect at the top: move it into Inbound or Upstreams"
         )));
     }
-    let upstream = |it: UpstreamBody| Ok((it.datacenter, it.service, it.traffic.try_into()?));
-    let upstreams = upstreams.into_iter().map(upstream).collect::<Result<_, RequestError>>()?;
-    Ok(TrafficReport { node, proxy, service, inbound: inbound.try_into()?, upstreams })
+    let upstreams = report["Upstreams"].as_array().into_iter().flatten();
+    upstreams.chain([&report["Inbound"]]).try_for_each(|it| check_spelling(it, &TRAFFIC_FIELDS))
 }
 
-/// A report with `Error` instead of `Errors` would count as one without errors.
-fn check_spelling(unknown: &Map<String, Value>, known: &[&str]) -> Result<(), RequestError> {
-    for name in unknown.keys() {
+fn check_spelling(object: &Value, known: &[&str]) -> Result<(), RequestError> {
+    let names = object.as_object().into_iter().flat_map(|fields| fields.keys());
+    for name in names.filter(|name| !known.contains(&name.as_str())) {
         if let Some(known) = known.iter().find(|it| resembles(&normalized(name), &normalized(it))) {
             return Err(RequestError::bad_request(format!(
                 "json: unknown field {name:?}: did you mean {known:?}?"
@@ -163,23 +137,22 @@ fn authority_reply(answer: Answer) -> ApiReply {
     reply.or_missing("The datacenter has no mesh CA yet: it is created when it is first used")
 }
 
-impl TryFrom<TrafficBody> for Traffic {
-    type Error = RequestError;
-
-    fn try_from(body: TrafficBody) -> Result<Self, RequestError> {
-        let TrafficBody { open_connections, rate, requests, errors, latency_ms, unknown } = body;
-        check_spelling(&unknown, &TRAFFIC_FIELDS)?;
-        if errors > requests {
-            return Err(RequestError::bad_request(format!(
-                "Errors ({errors}) exceeds Requests ({requests}): count failed requests in both"
-            )));
-        }
-        let timed = if latency_ms.is_some() { requests } else { 0 };
-        let wait_us = (latency_ms.unwrap_or_default() * 1000.0 * timed as f64) as u64;
-        let counts = RequestCounts { requests, errors, timed, wait_us };
-        let rate = rate.unwrap_or(requests as f64 / REPORT_SECONDS);
-        Ok(Self { open_connections, per_minute: (rate * 60.0).round() as u64, counts })
+fn traffic(reported: &mesh::Traffic) -> Result<Traffic, RequestError> {
+    let requests = reported.requests.unwrap_or_default();
+    let errors = reported.errors.unwrap_or_default();
+    if errors > requests {
+        return Err(RequestError::bad_request(format!(
+            "Errors ({errors}) exceeds Requests ({requests}): count failed requests in both"
+        )));
     }
+    let timed = if reported.latency_ms.is_some() { requests } else { 0 };
+    let wait_us = (reported.latency_ms.unwrap_or_default() * 1000.0 * timed as f64) as u64;
+    let rate = reported.rate.unwrap_or(requests as f64 / REPORT_SECONDS);
+    Ok(Traffic {
+        open_connections: reported.open_connections.unwrap_or_default(),
+        per_minute: (rate * 60.0).round() as u64,
+        counts: RequestCounts { requests, errors, timed, wait_us },
+    })
 }
 
 #[cfg(test)]

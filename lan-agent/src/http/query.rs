@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use answers::CreatedRecord;
 use api::{
     catalog::{
         AnswerFormat, CatalogLookup, LookupSubject, PreparedQueryRun, Selection, TargetSelection,
@@ -40,7 +41,7 @@ pub(super) async fn create(mut cx: RequestContext) -> ApiResult {
     // Anyone who knows the ID of a query can run it with the token of the query.
     let id: Text = Uuid::new_v4().to_string().into();
     cx.call(Operation::Write(RecordWrite::QuerySet { id: id.clone(), query, new: true })).await?;
-    Ok(ApiReply::value(&serde_json::json!({ "ID": &*id })))
+    Ok(ApiReply::value(&serde_json::json!(CreatedRecord { id: id.to_string() })))
 }
 
 /// `GET /v1/query/:id`, `/v1/query/:name/execute` and `/v1/query/:name/explain`.

@@ -144,7 +144,7 @@ async fn query(agent: &Arc<Agent>, watch: &WatchConfig, index: Option<u64>) -> W
             ask_servers(agent, watch, operation, token, blocking).await
         }
         WatchQuery::Roots => agent.watch_roots(blocking).await,
-        WatchQuery::Leaf(service) => agent.watch_leaf(&service, &token, blocking).await,
+        WatchQuery::Leaf(service) => agent.watch_leaf_json(&service, &token, blocking).await,
         WatchQuery::Events(name) => {
             let events = agent.list_events(&EventQuery { name, token, blocking }).await;
             let events = events.map_err(|error| error.to_string())?;

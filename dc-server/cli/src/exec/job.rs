@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use answers::CreatedRecord;
 use anyhow::{Context, ensure};
 use api::remote_exec::{JobKeys, JobSpec, NodeKey, REMOTE_EXEC};
 use bytes::Bytes;
@@ -21,7 +22,7 @@ use super::results::JobResults;
 use crate::{
     Io,
     api_client::{ApiClient, Completion},
-    response::{CreatedRecord, ReadResponse},
+    response::ReadResponse,
 };
 
 const SESSION_TTL: Duration = Duration::from_secs(15);

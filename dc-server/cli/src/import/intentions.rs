@@ -3,9 +3,10 @@
 //! All sources of a destination are written at once, so that a wildcard never allows a service whose own deny is still
 //! missing.
 
+use answers::failure::Failure;
 use anyhow::Context;
 use api::config_entry::SERVICE_INTENTIONS;
-use client::response::{ApiResponse, Failure};
+use client::response::ApiResponse;
 use hyper::StatusCode;
 use serde_json::{Map, Value};
 use state::consul_snapshot::intentions;

@@ -3,10 +3,11 @@
 //! The servers refuse a write of the import if their own users have written the record, so that no change of an
 //! application is lost.
 
+use answers::failure::Failure;
 use anyhow::Context;
 use api::wrapped_base64;
 use bytes::Bytes;
-use client::{AgentConnection, ApiRequest, response::Failure};
+use client::{AgentConnection, ApiRequest};
 use futures::future::try_join_all;
 use hyper::Method;
 use serde_json::{Value, json};

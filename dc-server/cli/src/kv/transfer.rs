@@ -4,13 +4,14 @@
 //! and unknown fields, and accepts null and missing values. It also reads the output of `/v1/kv/`,
 //! and a single entry without a list, which PowerShell creates.
 
+use answers::kv::KvEntry;
 use anyhow::anyhow;
 use api::wrapped_base64;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use topology::text;
 
-use super::{KvEntry, key_or_prefix, query_keys, strip_leading_slash};
+use super::{key_or_prefix, query_keys, strip_leading_slash};
 use crate::{ArgumentCount, CliCommand, Invocation, response::ReadResponse};
 
 pub(crate) const EXPORT: CliCommand = CliCommand {

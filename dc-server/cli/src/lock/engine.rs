@@ -17,6 +17,7 @@
 
 use std::time::Duration;
 
+use answers::kv::KvEntry;
 use tokio::time::Instant;
 use topology::backoff::Backoff;
 
@@ -24,7 +25,6 @@ use super::{
     keys::{AcquireStep, KvWrite, LockKeys},
     lease::{GRACE_PERIOD, Lease},
 };
-use crate::kv::KvEntry;
 
 /// Time between failed attempts. It doubles up to the maximum.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));

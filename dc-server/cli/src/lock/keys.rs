@@ -11,9 +11,9 @@
 
 use std::collections::BTreeMap;
 
+use answers::kv::KvEntry;
+use api::wrapped_base64;
 use serde::{Deserialize, Serialize};
-
-use crate::kv::KvEntry;
 
 /// Flags that mark the keys of exclusive locks and of semaphores.
 const EXCLUSIVE: u64 = 0x2ddc_cbc0_58a5_0c18;
@@ -145,16 +145,6 @@ impl LockKeys {
     }
 }
 
-impl KvEntry {
-    fn is_locked_by(&self, session: &str) -> bool {
-        self.session.as_deref() == Some(session)
-    }
-
-    fn is_locked(&self) -> bool {
-        self.session.as_ref().is_some_and(|session| !session.is_empty())
-    }
-}
-
 fn acquire_exclusive(
     key: &str,
     entries: &[KvEntry],
@@ -205,7 +195,8 @@ fn live_holders(
     if entry.flags != SEMAPHORE {
         return Err(KeysError::NotSemaphore);
     }
-    let value = entry.bytes().map_err(|error| KeysError::Invalid(error.to_string()))?;
+    let value = wrapped_base64::decode(entry.base64())
+        .map_err(|error| KeysError::Invalid(error.to_string()))?;
     if value.is_empty() {
         return Ok((entry.modify_index, BTreeMap::new()));
     }

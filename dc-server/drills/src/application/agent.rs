@@ -2,9 +2,8 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use answers::{OpenEnum, drain::DrainStatus};
-use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::Value;
+use answers::{OpenEnum, agent::AgentSelf, drain::DrainStatus};
+use serde::de::DeserializeOwned;
 use topology::{Datacenter, NodeRole, drain::DrainState, site::SITE_TAG};
 
 use super::{
@@ -53,24 +52,6 @@ impl From<AgentError> for String {
     }
 }
 
-/// `/v1/agent/self`
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct AgentSelf {
-    config: AgentConfig,
-    member: Value,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct AgentConfig {
-    datacenter: Datacenter,
-    primary_datacenter: Option<String>,
-    node_name: String,
-    server: bool,
-    causeway_version: Option<String>,
-}
-
 impl AgentApi {
     /// Asks the agent who it is.
     pub(super) async fn identify(self) -> Result<Agent, AgentError> {
@@ -78,7 +59,7 @@ impl AgentApi {
         let answer = serde_json::from_str(&text)
             .ok()
             .filter(|it: &AgentSelf| it.config.causeway_version.is_some());
-        let AgentSelf { config, member } =
+        let AgentSelf { config, member, .. } =
             answer.ok_or("it is not an agent of Causeway".to_owned())?;
         let endpoint = AgentEndpoint {
             label: format!("{}.{}", config.node_name, config.datacenter),
@@ -87,12 +68,11 @@ impl AgentApi {
             http: self.address,
             dns: None,
         };
-        let datacenter = |name: Option<&str>| Datacenter::new(name?).ok();
         Ok(Agent {
             api: self,
             endpoint: Arc::new(endpoint),
-            site: datacenter(member["Tags"][SITE_TAG].as_str()),
-            primary: datacenter(config.primary_datacenter.as_deref()),
+            site: Datacenter::new(member.tag(SITE_TAG)).ok(),
+            primary: Datacenter::new(config.primary_datacenter).ok(),
         })
     }
 

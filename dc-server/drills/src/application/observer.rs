@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use answers::catalog::HealthEntry;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
@@ -165,13 +166,12 @@ async fn watch_lookups(
 ) {
     let name = utf8_percent_encode(&service, NON_ALPHANUMERIC);
     let path = format!("/v1/health/service/{name}?passing&stale");
-    let label = |entry: &Value| {
-        let text = |key: &str| entry["Node"][key].as_str().unwrap_or_default();
-        Arc::from(format!("{}.{}", text("Node"), text("Datacenter")))
+    let label = |HealthEntry { node, .. }: &HealthEntry| {
+        Arc::from(format!("{}.{}", node.name, node.datacenter))
     };
     loop {
         let sent = start.elapsed();
-        let result = match agent.api.get_within::<Vec<Value>>(&path, POLL_TIMEOUT).await {
+        let result = match agent.api.get_within::<Vec<HealthEntry>>(&path, POLL_TIMEOUT).await {
             Ok(entries) if entries.is_empty() => LookupResult::NoInstances,
             Ok(entries) => {
                 let labels = entries.iter().map(label).collect();

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
+use answers::agent::{AgentConfig, AgentSelf};
 use bytes::Bytes;
 use hyper::Method;
 use serde::Deserialize;
@@ -34,21 +35,6 @@ const SERVICES_MAX: usize = 8;
 /// Services that are not looked up.
 const EXCLUDED_SERVICES: [&str; 2] = ["consul", TEST_SERVICE];
 
-/// `/v1/agent/self`
-#[derive(Debug, Deserialize)]
-struct ExternalAgentSelf {
-    #[serde(rename = "Config")]
-    config: ExternalAgentConfig,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ExternalAgentConfig {
-    datacenter: Datacenter,
-    node_name: String,
-    server: bool,
-}
-
 /// Queries the given agents for their identity, and discovers datacenters and services.
 pub async fn discover(
     http: &HttpClient,
@@ -56,8 +42,8 @@ pub async fn discover(
 ) -> Result<DrillTargets, DrillError> {
     let mut agents = Vec::new();
     for at in addresses {
-        let ExternalAgentConfig { datacenter: dc, node_name, server } =
-            get_json::<ExternalAgentSelf>(http, *at, "/v1/agent/self").await?.config;
+        let AgentConfig { datacenter: dc, node_name, server, .. } =
+            get_json::<AgentSelf>(http, *at, "/v1/agent/self").await?.config;
         let role = if server { NodeRole::Server } else { NodeRole::Client };
         let label = format!("{node_name}.{dc}");
         agents.push(Arc::new(AgentEndpoint { dc, label, role, http: *at, dns: None }));

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use answers::status::FederationStatus;
+use answers::{catalog::CatalogEntry, status::FederationStatus};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::Deserialize;
 use tokio::{
@@ -161,14 +161,8 @@ pub async fn registered_instances(
     dc: &Datacenter,
     within: Duration,
 ) -> Option<BTreeSet<String>> {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "PascalCase")]
-    struct RegisteredInstance {
-        #[serde(rename = "ServiceID")]
-        id: String,
-    }
     let path = format!("/v1/catalog/service/{TEST_SERVICE}?consistent&dc={dc}");
-    let instances: Vec<RegisteredInstance> = first_answer(http, agents, &path, within).await?;
+    let instances: Vec<CatalogEntry> = first_answer(http, agents, &path, within).await?;
     Some(instances.into_iter().map(|instance| instance.id).collect())
 }
 

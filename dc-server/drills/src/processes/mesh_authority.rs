@@ -6,6 +6,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use answers::certificates::{LeafCertificate, RootList};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use certs::{
     mesh::{
@@ -14,7 +15,7 @@ use certs::{
     },
     store::PemBundle,
 };
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 use time::OffsetDateTime;
 use tokio::{net::TcpStream, time::timeout};
 
@@ -28,29 +29,6 @@ use crate::{
 };
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The answer of `/v1/connect/ca/roots`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct MeshRoots {
-    roots: Vec<MeshRoot>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct MeshRoot {
-    root_cert: String,
-    active: bool,
-}
-
-/// The answer of `/v1/agent/connect/ca/leaf`.
-#[derive(Deserialize)]
-struct LeafCertificate {
-    #[serde(rename = "CertPEM")]
-    chain: String,
-    #[serde(rename = "PrivateKeyPEM")]
-    key: String,
-}
 
 /// Replaces the root certificate by a new one. Does nothing if the plan has no mesh.
 pub async fn rotate(http: &HttpClient, layout: &FederationLayout) -> Result<(), ProcessesError> {
@@ -92,7 +70,7 @@ fn agent_of_authority(layout: &FederationLayout) -> Option<SocketAddr> {
 
 /// Returns the active root certificate as PEM.
 async fn active_root(http: &HttpClient, agent: SocketAddr) -> Result<String, String> {
-    let MeshRoots { roots } = read(http, agent, "/v1/connect/ca/roots?consistent").await?;
+    let RootList { roots, .. } = read(http, agent, "/v1/connect/ca/roots?consistent").await?;
     let active = roots.into_iter().find(|root| root.active);
     active.map(|root| root.root_cert).ok_or_else(|| "no root is active".to_owned())
 }
@@ -127,8 +105,8 @@ async fn presented_chain(
     service: &str,
 ) -> Result<String, Box<dyn std::error::Error + Send + Sync>> {
     let path = format!("/v1/agent/connect/ca/leaf/{service}");
-    let LeafCertificate { chain, key } = read(http, proxy.agent_http, &path).await?;
-    let MeshRoots { roots } = read(http, proxy.agent_http, "/v1/connect/ca/roots").await?;
+    let LeafCertificate { chain, key, .. } = read(http, proxy.agent_http, &path).await?;
+    let RootList { roots, .. } = read(http, proxy.agent_http, "/v1/connect/ca/roots").await?;
     let authorities = roots.into_iter().map(|root| root.root_cert).collect();
     let tls = MeshTls::new(&PemBundle { certificates: chain, key, authorities })?;
     let destination = Destination { service, dc: proxy.dc.as_str(), subset: "" };

@@ -4,10 +4,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use answers::{agent::Member, catalog::Check};
+use api::catalog::CheckStatus;
 use futures::{StreamExt, TryStreamExt, stream};
-use serde::Deserialize;
 use topology::{
-    NodeRole,
+    MemberStatus, NodeRole,
     plan::{PlannedFailover, PlannedService},
 };
 
@@ -24,29 +25,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of nodes that are queried in parallel.
 const QUERIES_MAX: usize = 16;
-
-/// The status of a live member in `/v1/agent/members`.
-const ALIVE: u8 = 1;
-
-/// The status of a healthy check.
-const PASSING: &str = "passing";
-
-/// An entry of `/v1/agent/members`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ReadinessMember {
-    name: String,
-    status: u8,
-}
-
-/// An entry of `/v1/health/node`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ReadinessCheck {
-    #[serde(rename = "ServiceID")]
-    service_id: String,
-    status: String,
-}
 
 /// Checks all nodes. Returns whether they are ready, and a summary in one line.
 pub async fn check(client: &HttpClient, layout: &FederationLayout) -> (bool, String) {
@@ -122,10 +100,10 @@ async fn failing_instance(
     assigned.peek()?;
     let path = format!("/v1/health/node/{}", node.name);
     let answer = client.get(node.http(), &path, ANSWER_TIMEOUT).await.ok();
-    let checks: Vec<ReadinessCheck> = answer.and_then(|it| it.json()).unwrap_or_default();
+    let checks: Vec<Check> = answer.and_then(|it| it.json()).unwrap_or_default();
     let is_healthy = |id: &str| {
         let mut own = checks.iter().filter(|it| it.service_id == id).peekable();
-        own.peek().is_some() && own.all(|it| it.status == PASSING)
+        own.peek().is_some() && own.all(|it| it.status == CheckStatus::Passing)
     };
     assigned.find(|(id, _)| !is_healthy(id)).map(|(_, label)| label)
 }
@@ -166,10 +144,11 @@ async fn check_members(
     all: BTreeSet<String>,
 ) -> Result<(), String> {
     let answer = client.get(node.http(), path, ANSWER_TIMEOUT).await.ok();
-    let members: Option<Vec<ReadinessMember>> = answer.and_then(|answer| answer.json());
+    let members: Option<Vec<Member>> = answer.and_then(|answer| answer.json());
     let members = members.ok_or_else(|| no_answer(node))?;
-    let is_alive =
-        |name: &&String| members.iter().any(|it| it.name == **name && it.status == ALIVE);
+    let is_alive = |name: &&String| {
+        members.iter().any(|it| it.name == **name && it.status() == Some(MemberStatus::Alive))
+    };
     match all.iter().filter(is_alive).count() {
         alive if alive == all.len() => Ok(()),
         alive => Err(format!("{} sees {alive} of {} members", node.label(), all.len())),

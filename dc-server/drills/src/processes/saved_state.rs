@@ -3,7 +3,7 @@
 
 use std::{path::Path, time::Duration};
 
-use serde_json::Value;
+use answers::agent::AgentSelf;
 use topology::NodeRole;
 
 use crate::{
@@ -53,6 +53,5 @@ impl LocalFederation {
 
 async fn has_snapshot(http: &HttpClient, node: &NodeLayout) -> bool {
     let answer = http.get(node.http(), "/v1/agent/self", ANSWER_TIMEOUT).await.ok();
-    let agent: Value = answer.and_then(|answer| answer.json()).unwrap_or_default();
-    agent["Stats"]["raft"]["last_snapshot_index"].as_str().is_some_and(|index| index != "0")
+    answer.and_then(|answer| answer.json()).is_some_and(|agent: AgentSelf| agent.has_snapshot())
 }

@@ -18,7 +18,7 @@ use state::{
     txn::{TxnCatalogResult, TxnKvResult, TxnOutcome, TxnResult},
 };
 
-use crate::query::{QueryEngine, SessionJson};
+use crate::query::{QueryEngine, describe_session};
 
 /// A record without its content.
 pub(super) struct RecordSummary {
@@ -228,7 +228,7 @@ fn authority_value(ca: &MeshCa) -> Value {
 }
 
 fn session_value(session: &Session) -> Value {
-    let mut value = json!(SessionJson::new(session, Vec::new()));
+    let mut value = json!(describe_session(session, Vec::new()));
     value["ServiceChecks"] = json!(session.definition.service_checks);
     value
 }

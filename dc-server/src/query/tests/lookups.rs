@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use answers::catalog::{CatalogEntry, HealthEntry};
 use api::{
     acl::Authorizer,
     catalog::{
@@ -12,6 +13,7 @@ use api::{
     rpc::{Answer, CatalogOp, CatalogRecord, CatalogVerb, Operation, RecordWrite, RpcError, TxnOp},
 };
 use proptest::prelude::*;
+use serde_json::json;
 use state::{
     ChangeSet, LogCommand, ReplicatedState, WriteOp,
     fixtures::catalog_commands,
@@ -86,6 +88,37 @@ fn health(passing: bool) -> LookupSubject {
 
 fn names_of(instances: &[InstanceWithChecks]) -> Vec<&str> {
     instances.iter().map(|instance| &*instance.node.name).collect()
+}
+
+/// A misspelled name in the readers' types would silently yield a default.
+#[test]
+fn clients_read_the_fields_of_their_types_from_the_json() {
+    let upstream = json!({
+        "DestinationName": "db", "DestinationType": "service", "Datacenter": "dc2", "LocalBindPort": 9191,
+    });
+    let registration = json!({
+        "Node": "a", "ID": "aaaaaaaa-0000-0000-0000-000000000001", "Address": "10.0.0.1",
+        "TaggedAddresses": { "wan": "192.0.2.1" }, "NodeMeta": { "rack": "r1" },
+        "Service": {
+            "ID": "web-1", "Service": "web", "Kind": CONNECT_PROXY, "Address": "10.0.0.2", "Port": 80,
+            "TaggedAddresses": { "wan": { "Address": "192.0.2.2", "Port": 443 } },
+            "Tags": ["v1"], "Meta": { "team": "shop" }, "Weights": { "Passing": 3, "Warning": 2 },
+            "Proxy": { "DestinationServiceName": "api", "Upstreams": [upstream] },
+        },
+        "Check": {
+            "CheckID": "ping", "Name": "Ping", "Status": "warning", "Notes": "note", "Output": "slow",
+            "ServiceID": "web-1", "Type": "tcp",
+        },
+    });
+    let mut state = ReplicatedState::default();
+    put(&mut state, api::definition::registration(&registration).unwrap().1);
+    let body = |subject| ask(&state, of(subject)).unwrap().body;
+    let entries: Vec<HealthEntry> = serde_json::from_slice(&body(health(false))).unwrap();
+    expect_test::expect![[r#"[HealthEntry { node: Node { id: "aaaaaaaa-0000-0000-0000-000000000001", name: "a", address: "10.0.0.1", datacenter: "dc1", tagged_addresses: {"wan": "192.0.2.1"}, meta: {"rack": "r1"} }, service: Service { id: "web-1", name: "web", kind: "connect-proxy", address: "10.0.0.2", port: 80, tagged_addresses: {"wan": TaggedAddress { address: "192.0.2.2", port: 443 }}, tags: ["v1"], meta: {"team": "shop"}, weights: Some(Weights { passing: 3, warning: 2 }), proxy: Some(Proxy { destination_service_name: "api", linked_services: [], upstreams: [Upstream { destination_name: "db", destination_type: "service", datacenter: "dc2", local_bind_port: 9191 }] }) }, checks: [Check { id: "ping", node: "a", name: "Ping", status: Warning, notes: "note", output: "slow", service_id: "web-1", kind: "tcp" }] }]"#]].assert_eq(&format!("{entries:?}"));
+    let entries: Vec<CatalogEntry> =
+        serde_json::from_slice(&body(LookupSubject::Service("web".into()))).unwrap();
+    assert_eq!(entries[0].id, "web-1");
+    assert_eq!(entries[0].proxy.as_ref().unwrap().destination_service_name, "api");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Pages to view, create, change and delete a token, a policy or a role.
 
+use answers::failure::Failure;
 use axum::http::{Method, StatusCode};
 use maud::{Markup, html};
 use serde_json::{Value, json};
@@ -11,7 +12,7 @@ use super::{
     permissions, text, time, title,
 };
 use crate::{
-    api::{PageError, UnknownAcl},
+    api::PageError,
     document::{Context, Outcome, Page, Section},
     forms::{Confirmation, FormError, notice},
 };
@@ -41,7 +42,7 @@ pub(crate) async fn page(
 async fn read(cx: &Context<'_>, dc: &str, kind: RecordKind, id: &str) -> Result<Value, PageError> {
     let found: Option<Value> = match cx.api.read_latest(dc, kind.record(id)).await {
         // As in Consul, unknown tokens and policies have status 403.
-        Err(error) if error.unknown_acl == Some(UnknownAcl::Record) => None,
+        Err(error) if error.failure() == Failure::UnknownAclRecord => None,
         found => found?,
     };
     found.ok_or_else(|| PageError::not_found(format!("There is no {} {id}", kind.singular())))

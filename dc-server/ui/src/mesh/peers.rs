@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use answers::catalog::{CatalogEntry, Upstream};
 use api::{
     acl::DefaultPolicy,
     intention::{Decision, Intention, WILDCARD, decide},
 };
 use maud::{Markup, html};
-use serde::Deserialize;
 
 use super::{connections, edit_url, form_url, peers_url, service_link, title, verdict};
 use crate::{
@@ -33,28 +33,6 @@ struct Rules<'a> {
     side: Side,
     intentions: Vec<Intention>,
     default: DefaultPolicy,
-}
-
-/// An entry of `/v1/catalog/connect`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct ConnectInstance {
-    service_proxy: Option<ProxySettings>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct ProxySettings {
-    upstreams: Option<Vec<Upstream>>,
-}
-
-#[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct Upstream {
-    destination_name: String,
-    destination_type: String,
-    datacenter: String,
-    local_bind_port: u32,
 }
 
 impl<'a> Rules<'a> {
@@ -135,8 +113,8 @@ async fn upstreams(
     wanted: &str,
 ) -> Result<Vec<Upstream>, PageError> {
     let url = Url::new("/v1/catalog/connect").name(service);
-    let instances: Vec<ConnectInstance> = cx.api.read_stale(dc, url).await?;
-    let upstreams = instances.into_iter().filter_map(|it| it.service_proxy?.upstreams).flatten();
+    let instances: Vec<CatalogEntry> = cx.api.read_stale(dc, url).await?;
+    let upstreams = instances.into_iter().filter_map(|it| it.proxy).flat_map(|it| it.upstreams);
     let upstreams: BTreeSet<_> =
         upstreams.filter(|upstream| matches(&upstream.destination_name, wanted)).collect();
     Ok(upstreams.into_iter().collect())

@@ -1,6 +1,6 @@
 //! Follows the roots of the mesh, and the leaf certificates of services. The agent renews them.
 
-use serde::Deserialize;
+use answers::certificates::RootList;
 use tracing::warn;
 
 use crate::{
@@ -9,40 +9,29 @@ use crate::{
     watch::Watched,
 };
 
-#[derive(Debug, PartialEq, Deserialize)]
-#[serde(rename_all = "PascalCase")]
+/// What a proxy trusts. Unlike the [`RootList`], it does not change when a datacenter renews its intermediate.
+#[derive(Debug, PartialEq)]
 pub struct Roots {
     pub trust_domain: String,
-    roots: Vec<Root>,
-}
-
-#[derive(Debug, PartialEq, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Root {
-    root_cert: String,
+    /// In PEM form.
+    pub certificates: Vec<String>,
 }
 
 /// In PEM form.
-#[derive(PartialEq, Deserialize)]
+#[derive(PartialEq)]
 pub struct Leaf {
-    #[serde(rename = "CertPEM")]
     pub certificates: String,
-    #[serde(rename = "PrivateKeyPEM")]
     pub key: String,
 }
 
 impl Roots {
     pub fn watch(agent: &AgentApi) -> Watched<Self> {
         Read::Roots.watch(agent, |response| {
-            let roots = response.json::<Self>()?;
-            anyhow::ensure!(!roots.roots.is_empty(), "the mesh has no root yet");
-            Ok(roots)
+            let RootList { trust_domain, roots, .. } = response.json()?;
+            anyhow::ensure!(!roots.is_empty(), "the mesh has no root yet");
+            let certificates = roots.into_iter().map(|root| root.root_cert).collect();
+            Ok(Self { trust_domain: trust_domain.to_string(), certificates })
         })
-    }
-
-    /// Returns each root in PEM form.
-    pub fn certificates(&self) -> Vec<String> {
-        self.roots.iter().map(|root| root.root_cert.clone()).collect()
     }
 }
 
@@ -53,7 +42,8 @@ impl Leaf {
         Read::Leaf(service.clone()).watch(agent, move |response| {
             let Err(Refusal::Denied(reason)) = &response.body else {
                 was_denied = false;
-                return response.json();
+                let leaf = response.leaf()?;
+                return Ok(Some(Self { certificates: leaf.chain.clone(), key: leaf.key.clone() }));
             };
             if !std::mem::replace(&mut was_denied, true) {
                 warn!(service, reason, "cannot get a certificate; admitting no connections");

@@ -5,12 +5,12 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use answers::catalog::{HealthEntry, QueryResult};
 use api::{
     catalog::{CONNECT_PROXY, CheckStatus, NODE_MAINTENANCE},
     discovery_chain::SubsetSelection,
     gateway_mode::GatewayMode,
 };
-use serde::Deserialize;
 use topology::Datacenter;
 
 use crate::{
@@ -46,12 +46,10 @@ pub enum InstanceKind {
     Native,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort {
     /// A name or an IP address.
-    #[serde(rename = "Address")]
     pub host: String,
-    #[serde(rename = "Port")]
     pub port: u16,
 }
 
@@ -274,69 +272,13 @@ impl fmt::Display for HostPort {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct QueryAnswer {
-    nodes: Option<Vec<HealthEntry>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct HealthEntry {
-    node: NodeFields,
-    service: ServiceFields,
-    checks: Option<Vec<CheckFields>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct NodeFields {
-    address: String,
-    datacenter: String,
-    tagged_addresses: Option<BTreeMap<String, String>>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct ServiceFields {
-    kind: String,
-    service: String,
-    address: String,
-    port: u16,
-    tagged_addresses: Option<BTreeMap<String, HostPort>>,
-    weights: Option<WeightFields>,
-    proxy: Option<ProxyFields>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct WeightFields {
-    passing: u32,
-    warning: u32,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct ProxyFields {
-    destination_service_name: String,
-    linked_services: Vec<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct CheckFields {
-    #[serde(rename = "CheckID", default)]
-    id: String,
-    status: CheckStatus,
-}
-
 fn parse(response: Reply, subject: Subject, health: Health) -> anyhow::Result<Vec<Instance>> {
     let is_filtered = response.is_filtered;
     let entries = match subject {
-        Subject::PreparedQuery => response.json::<QueryAnswer>()?.nodes,
-        Subject::Mesh | Subject::Plain => response.json()?,
+        Subject::PreparedQuery => response.json::<QueryResult>()?.instances,
+        Subject::Mesh | Subject::Plain => response.json::<Option<_>>()?.unwrap_or_default(),
     };
-    let mut instances = into_instances(entries.unwrap_or_default(), subject, health);
+    let mut instances = into_instances(entries, subject, health);
     // Otherwise, an ingress gateway would take the service for one outside of the mesh.
     anyhow::ensure!(
         !(is_filtered && instances.is_empty()),
@@ -352,54 +294,52 @@ fn into_instances(
     subject: Subject,
     health: Health,
 ) -> Vec<Instance> {
-    if health == Health::ByChecksOrInMaintenance && entries.iter().all(|it| it.weight(health) == 0)
-    {
-        let lists = entries.iter_mut().filter_map(|entry| entry.checks.as_mut());
-        lists.for_each(|checks| checks.retain(|check| check.id != NODE_MAINTENANCE));
+    let have_all_failed = entries.iter().all(|entry| weight(entry, health) == 0);
+    if health == Health::ByChecksOrInMaintenance && have_all_failed {
+        for entry in &mut entries {
+            entry.checks.retain(|check| check.id != NODE_MAINTENANCE);
+        }
     }
-    entries.into_iter().map(|entry| entry.into_instance(subject, health)).collect()
+    entries.into_iter().map(|entry| into_instance(entry, subject, health)).collect()
 }
 
-impl HealthEntry {
-    fn into_instance(self, subject: Subject, health: Health) -> Instance {
-        let weight = self.weight(health);
-        let Self { node, service, .. } = self;
-        let (kind, name) = match (subject, service.proxy) {
-            (Subject::Plain, _) => (InstanceKind::Plain, service.service),
-            (_, Some(proxy)) if service.kind == CONNECT_PROXY => {
-                let is_sidecar = proxy.linked_services.is_empty();
-                let kind = if is_sidecar { InstanceKind::Proxy } else { InstanceKind::Terminating };
-                (kind, proxy.destination_service_name)
-            }
-            _ => (InstanceKind::Native, service.service),
-        };
-        let (host, wan_host) = if service.address.is_empty() {
-            (node.address, node.tagged_addresses.and_then(|mut tagged| tagged.remove("wan")))
-        } else {
-            (service.address, None)
-        };
-        let addr = HostPort { host, port: service.port };
-        let tagged = service.tagged_addresses.and_then(|mut tagged| tagged.remove("wan"));
-        let HostPort { host: tagged_host, port: tagged_port } = tagged.unwrap_or_default();
-        let wan_host =
-            [Some(tagged_host), wan_host].into_iter().flatten().find(|it| !it.is_empty());
-        let wan_addr = HostPort {
-            host: wan_host.unwrap_or_else(|| addr.host.clone()),
-            port: if tagged_port == 0 { addr.port } else { tagged_port },
-        };
-        Instance { service: name, dc: node.datacenter, kind, addr, wan_addr, weight }
-    }
-
-    fn weight(&self, health: Health) -> u32 {
-        let has = |status| self.checks.iter().flatten().any(|check| check.status == status);
-        let weights = self.service.weights.as_ref();
-        if has(CheckStatus::Critical) && health != Health::Listed {
-            0
-        } else if has(CheckStatus::Warning) {
-            weights.map_or(1, |weights| weights.warning)
-        } else {
-            weights.map_or(1, |weights| weights.passing.max(1))
+fn into_instance(entry: HealthEntry, subject: Subject, health: Health) -> Instance {
+    let weight = weight(&entry, health);
+    let addr = HostPort { host: entry.host().to_owned(), port: entry.service.port };
+    let wan_addr = wan_addr(&entry);
+    let HealthEntry { node, service, .. } = entry;
+    let (kind, name) = match (subject, service.proxy) {
+        (Subject::Plain, _) => (InstanceKind::Plain, service.name),
+        (_, Some(proxy)) if service.kind == CONNECT_PROXY => {
+            let is_sidecar = proxy.linked_services.is_empty();
+            let kind = if is_sidecar { InstanceKind::Proxy } else { InstanceKind::Terminating };
+            (kind, proxy.destination_service_name)
         }
+        _ => (InstanceKind::Native, service.name),
+    };
+    Instance { service: name, dc: node.datacenter, kind, addr, wan_addr, weight }
+}
+
+/// The WAN address of the node only applies to an instance that has no address of its own.
+fn wan_addr(entry: &HealthEntry) -> HostPort {
+    let HealthEntry { node, service, .. } = entry;
+    let tagged = service.tagged_addresses.get("wan");
+    let of_node = node.tagged_addresses.get("wan").filter(|_| service.address.is_empty());
+    let mut hosts = tagged.map(|tagged| &tagged.address).into_iter().chain(of_node);
+    let host = hosts.find(|host| !host.is_empty()).map_or(entry.host(), String::as_str);
+    let port = tagged.map(|tagged| tagged.port).filter(|port| *port != 0);
+    HostPort { host: host.to_owned(), port: port.unwrap_or(service.port) }
+}
+
+fn weight(entry: &HealthEntry, health: Health) -> u32 {
+    let has = |status| entry.checks.iter().any(|check| check.status == status);
+    let weights = entry.service.weights;
+    if has(CheckStatus::Critical) && health != Health::Listed {
+        0
+    } else if has(CheckStatus::Warning) {
+        weights.map_or(1, |weights| weights.warning)
+    } else {
+        weights.map_or(1, |weights| weights.passing.max(1))
     }
 }
 
@@ -414,9 +354,7 @@ mod tests {
         let tagged = json!({ "wan": "192.0.2.1" });
         let node = json!({ "Address": "10.0.0.1", "Datacenter": "dc2", "TaggedAddresses": tagged });
         let entry = json!({ "Node": node, "Service": service, "Checks": checks });
-        serde_json::from_value::<HealthEntry>(entry)
-            .unwrap()
-            .into_instance(subject, Health::ByChecks)
+        into_instance(serde_json::from_value(entry).unwrap(), subject, Health::ByChecks)
     }
 
     #[test]

@@ -1,16 +1,14 @@
 //! Where a proxy gets its data from. The built-in one uses the HTTP API of its agent ([`crate::http_source`]);
 //! for Envoy, the agent answers itself. Both check the token of the proxy, and answer from the agent's cache.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use answers::{certificates::LeafCertificate, failure::Failure};
 use anyhow::Context;
-use api::{
-    acl::{DefaultPolicy, UNCHECKED_TOKEN},
-    discovery_chain::ChainRequest,
-    gateway_mode::GatewayMode,
-};
+use api::{acl::DefaultPolicy, discovery_chain::ChainRequest, gateway_mode::GatewayMode};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use hyper::StatusCode;
 use serde::de::DeserializeOwned;
 
 use crate::registration::Registration;
@@ -95,6 +93,8 @@ pub enum Body {
     Json(Bytes),
     /// The answer to [`Read::Registration`] within the agent, which has no reason to encode it.
     Registration(Box<Registration>),
+    /// The answer to [`Read::Leaf`] within the agent.
+    Leaf(Arc<LeafCertificate>),
 }
 
 /// An answer of a working agent that has no data.
@@ -108,14 +108,13 @@ pub enum Refusal {
 
 impl Reply {
     /// Fails if the agent could not check the token, as after a restart without servers. That is an outage, and
-    /// no refusal. Agents answer both with status 403, so only the text tells them apart.
+    /// no refusal.
     pub(crate) fn checked(self) -> anyhow::Result<Self> {
-        match &self.body {
-            Err(Refusal::Denied(reason)) if reason.contains(UNCHECKED_TOKEN) => {
-                anyhow::bail!("{reason}")
-            }
-            _ => Ok(self),
+        if let Err(Refusal::Denied(reason)) = &self.body {
+            let failure = Failure::of(StatusCode::FORBIDDEN.as_u16(), reason);
+            anyhow::ensure!(failure != Failure::UncheckedToken, "{reason}");
         }
+        Ok(self)
     }
 
     pub fn json<T: DeserializeOwned>(self) -> anyhow::Result<T> {
@@ -129,10 +128,17 @@ impl Reply {
         }
     }
 
+    pub(crate) fn leaf(self) -> anyhow::Result<Arc<LeafCertificate>> {
+        match self.body {
+            Ok(Body::Leaf(leaf)) => Ok(leaf),
+            _ => self.json(),
+        }
+    }
+
     fn into_json(self) -> anyhow::Result<Bytes> {
         match self.body? {
             Body::Json(bytes) => Ok(bytes),
-            Body::Registration(_) => anyhow::bail!(UNEXPECTED),
+            Body::Registration(_) | Body::Leaf(_) => anyhow::bail!(UNEXPECTED),
         }
     }
 }

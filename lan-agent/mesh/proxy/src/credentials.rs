@@ -33,7 +33,7 @@ pub(crate) fn watch(context: &Arc<Context>, service: &str) -> Credentials {
                 continue;
             };
             let settings = mesh.latest().await;
-            let authorities = roots.latest().await.certificates();
+            let authorities = roots.latest().await.certificates.clone();
             let (certificates, key) = (leaf.certificates.clone(), leaf.key.clone());
             let root_count = authorities.len();
             let bundle = PemBundle { certificates, key, authorities };

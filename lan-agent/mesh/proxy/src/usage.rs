@@ -10,13 +10,17 @@ use std::{
     time::Duration,
 };
 
+use answers::mesh::{Traffic, UpstreamTraffic, UsageReport};
 use api::rpc::mesh::RequestCounts;
 use client::{AgentConnection, ApiRequest};
 use hyper::Method;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
-use topology::series::{Counter, Gauge};
+use topology::{
+    Datacenter,
+    series::{Counter, Gauge},
+};
 use tracing::debug;
 
 use crate::metrics::ProxyMetrics;
@@ -148,7 +152,7 @@ impl Usage {
             let reports = self.take_reports(last.elapsed());
             last = Instant::now();
             for report in reports {
-                let (path, body) = ("/v1/federation/mesh/usage", report.to_string().into());
+                let (path, body) = ("/v1/federation/mesh/usage", json!(report).to_string().into());
                 let request = ApiRequest { method: Method::PUT, path, query: &[], body };
                 let response = agent.send(request, REPORT_INTERVAL).await;
                 if let Err(error) = response.and_then(|response| response.ok()) {
@@ -159,35 +163,37 @@ impl Usage {
     }
 
     /// Returns one report for each service of this process, and starts the next period.
-    fn take_reports(&self, period: Duration) -> Vec<Value> {
+    fn take_reports(&self, period: Duration) -> Vec<UsageReport> {
         let mut meters = self.0.lock();
         let mut reports = BTreeMap::new();
         for (MeterKey { flow, service, dc }, meter) in meters.iter() {
             let (Flow::Inbound(reporter) | Flow::Outbound(reporter)) = flow else { continue };
             let rate = meter.started.swap(0, Relaxed) as f64 / period.as_secs_f64();
             let counts = meter.take_counts();
-            let mut figures = json!({
-                "OpenConnections": meter.open.load(Relaxed), "Rate": rate,
-                "Requests": counts.requests, "Errors": counts.errors, "LatencyMs": counts.latency_ms(),
+            let traffic = Traffic {
+                open_connections: Some(meter.open.load(Relaxed)),
+                rate: Some(rate),
+                requests: Some(counts.requests),
+                errors: Some(counts.errors),
+                latency_ms: counts.latency_ms(),
+            };
+            let report = reports.entry(reporter).or_insert_with(|| UsageReport {
+                proxy: reporter.proxy.clone(),
+                service: reporter.service.clone(),
+                inbound: None,
+                upstreams: Vec::new(),
             });
-            let (inbound, upstreams) = reports.entry(reporter).or_insert((None, Vec::new()));
             if matches!(flow, Flow::Inbound(_)) {
-                *inbound = Some(figures);
-            } else {
-                figures["Service"] = service.as_str().into();
-                figures["Datacenter"] = dc.as_str().into();
-                upstreams.push(figures);
+                report.inbound = Some(traffic);
+            } else if let Ok(datacenter) = Datacenter::new(dc) {
+                report.upstreams.push(UpstreamTraffic {
+                    service: service.clone(),
+                    datacenter,
+                    traffic,
+                });
             }
         }
-        let reports = reports.into_iter().map(|(Reporter { proxy, service }, figures)| {
-            let (inbound, upstreams) = figures;
-            let mut report = json!({ "Proxy": proxy, "Service": service, "Upstreams": upstreams });
-            if let Some(inbound) = inbound {
-                report["Inbound"] = inbound;
-            }
-            report
-        });
-        let reports = reports.collect();
+        let reports = reports.into_values().collect();
         meters.retain(|_, meter| Arc::strong_count(meter) > 1);
         reports
     }
@@ -212,14 +218,14 @@ mod tests {
         drop(db);
         let expected = json!({
             "Proxy": "p", "Service": "web",
-            "Inbound": { "OpenConnections": 3, "Rate": 2.0, "Requests": 4, "Errors": 0, "LatencyMs": null },
+            "Inbound": { "OpenConnections": 3, "Rate": 2.0, "Requests": 4, "Errors": 0 },
             "Upstreams": [{
                 "Service": "db", "Datacenter": "dc2", "OpenConnections": 0, "Rate": 0.5,
                 "Requests": 1, "Errors": 1, "LatencyMs": 3.0,
             }],
         });
-        assert_eq!(usage.take_reports(Duration::from_secs(2)), [expected]);
-        let next = &usage.take_reports(Duration::from_secs(2))[0];
-        assert_eq!((&next["Inbound"]["Rate"], &next["Upstreams"]), (&json!(0.0), &json!([])));
+        assert_eq!(json!(usage.take_reports(Duration::from_secs(2))), json!([expected]));
+        let next = json!(usage.take_reports(Duration::from_secs(2))[0]);
+        assert_eq!((&next["Inbound"]["Rate"], &next["Upstreams"]), (&json!(0.0), &json!(null)));
     }
 }

@@ -74,10 +74,9 @@ impl AgentSource {
             Read::Registration(id) => return self.registration(id, known).await,
             Read::Roots => return agent.watch_roots(blocking).await.map(encoded),
             Read::Leaf(name) => {
-                return agent
-                    .watch_leaf(&name.as_str().into(), &token, blocking)
-                    .await
-                    .map(encoded);
+                let (leaf, meta) =
+                    agent.watch_leaf(&name.as_str().into(), &token, blocking).await?;
+                return Ok((Ok(Body::Leaf(leaf)), meta));
             }
             Read::Datacenters => {
                 return agent.call_with_token(Operation::Datacenters, token).await.map(encoded);

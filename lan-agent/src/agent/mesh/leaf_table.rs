@@ -3,10 +3,10 @@
 
 pub mod renewal;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
+use answers::certificates::LeafCertificate;
 use api::{acl::Secret, acl_record::Timestamp, catalog::Text};
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::renewal::RenewalSchedule;
@@ -25,8 +25,7 @@ pub(crate) struct LeafTable {
 pub(crate) struct Leaf {
     /// Grows with each renewal, also after a restart of the agent.
     pub(crate) index: u64,
-    /// In Consul's JSON, with the key.
-    pub(crate) body: Bytes,
+    pub(crate) certificate: Arc<LeafCertificate>,
     pub(crate) expires: Timestamp,
     /// The DNS names that it was signed for; `None` unless the service is an ingress gateway.
     pub(crate) host_names: Option<Vec<String>>,

@@ -6,6 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use answers::certificates::LeafCertificate;
 use api::{
     acl::{Access, Permission, Resource, Secret},
     acl_record::Timestamp,
@@ -18,9 +19,8 @@ use api::{
         mesh::{LeafGrant, LeafRequest},
     },
 };
-use bytes::Bytes;
 use certs::mesh::authority::{CertificateDetails, MeshKey};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
 
@@ -46,21 +46,32 @@ impl Agent {
         service: &Text,
         token: &Secret,
         blocking: Option<Blocking>,
-    ) -> Result<Answer, RpcError> {
+    ) -> Result<(Arc<LeafCertificate>, AnswerMeta), RpcError> {
         let permission = Permission::exact(Resource::Service, Access::Write, service);
         let until = Instant::now() + blocking.map_or(Duration::ZERO, |blocking| blocking.wait);
         loop {
             self.authorizer(token).await?.require(&permission)?;
-            let Leaf { index, body, .. } = self.leaf(service, token).await?;
+            let Leaf { index, certificate, .. } = self.leaf(service, token).await?;
             let is_known = blocking.is_some_and(|blocking| blocking.index == index);
             if !is_known || Instant::now() >= until || self.stopping().is_cancelled() {
                 let known_leader = Some(self.rpc_client.current_status().is_connected());
                 let meta = AnswerMeta { index, known_leader, ..AnswerMeta::default() };
-                return Ok(Answer { meta, ..Answer::plain(body) });
+                return Ok((certificate, meta));
             }
             let next = sleep_until(until.min(Instant::now() + CHECK_INTERVAL));
             self.stopping().run_until_cancelled(next).await;
         }
+    }
+
+    /// Returns the result of [`Self::watch_leaf`] as the HTTP API sends it.
+    pub(crate) async fn watch_leaf_json(
+        self: &Arc<Self>,
+        service: &Text,
+        token: &Secret,
+        blocking: Option<Blocking>,
+    ) -> Result<Answer, RpcError> {
+        let (certificate, meta) = self.watch_leaf(service, token, blocking).await?;
+        Ok(Answer { meta, ..Answer::plain(go_json::to_string(&certificate)) })
     }
 
     /// Returns a valid leaf of a service, which is renewed first if that is due.
@@ -177,9 +188,9 @@ impl Agent {
             leaves.retain(|key, _| Some(key) != oldest.as_ref());
         }
         let index = now.max(before.as_ref().map_or(0, |(leaf, _)| leaf.index + 1));
-        let body = encode(&service, &grant, &private, index)?;
+        let certificate = Arc::new(describe(&service, &grant, &private, index)?);
         let host_names = Some(grant.host_names.clone()).filter(|it| is_ingress || !it.is_empty());
-        let leaf = Leaf { index, body, expires: grant.validity.expires, host_names };
+        let leaf = Leaf { index, certificate, expires: grant.validity.expires, host_names };
         let random = self.new_request_id().0.as_u64_pair().1;
         let schedule = RenewalSchedule::new(&grant, before.as_ref().map(|it| &it.1), random);
         leaves.insert(key, (leaf.clone(), schedule));
@@ -194,21 +205,24 @@ fn wall_clock_ms() -> u64 {
     u64::try_from(now.unix_timestamp_nanos() / 1_000_000).unwrap_or_default()
 }
 
-fn encode(service: &str, grant: &LeafGrant, key: &MeshKey, index: u64) -> Result<Bytes, RpcError> {
+fn describe(
+    service: &str,
+    grant: &LeafGrant,
+    key: &MeshKey,
+    index: u64,
+) -> Result<LeafCertificate, RpcError> {
     let details = CertificateDetails::from_pem(&grant.chain).map_err(failed)?;
-    let valid_after = u64::try_from(details.not_before.unix_timestamp()).unwrap_or_default() * 1000;
-    let leaf = json!({
-        "SerialNumber": details.serial,
-        "CertPEM": grant.chain,
-        "PrivateKeyPEM": key.private_pem,
-        "Service": service,
-        "ServiceURI": grant.uri,
-        "ValidAfter": Timestamp(valid_after),
-        "ValidBefore": grant.validity.expires,
-        "CreateIndex": index,
-        "ModifyIndex": index,
-    });
-    Ok(go_json::to_string(&leaf).into())
+    Ok(LeafCertificate {
+        serial_number: details.serial,
+        chain: grant.chain.to_string(),
+        key: key.private_pem.to_string(),
+        service: service.to_owned(),
+        service_uri: grant.uri.to_string(),
+        valid_after: Timestamp::of(details.not_before),
+        valid_before: grant.validity.expires,
+        create_index: index,
+        modify_index: index,
+    })
 }
 
 fn failed(error: impl std::fmt::Display) -> RpcError {

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use answers::agent::AgentSelf;
 use anyhow::bail;
-use serde_json::Value;
 
 /// What can be added to the name, always in this order.
 const DETAILS: [&str; 4] = ["version", "dc", "node", "status"];
@@ -19,26 +19,19 @@ pub(super) fn parse_details(list: &str) -> anyhow::Result<Vec<&str>> {
     }
 }
 
-/// Adds details before the extension. `agent` is the response of `/v1/agent/self`, and `datacenter`
-/// the one that is saved, if it is not that of the agent.
+/// Adds details before the extension. `datacenter` is the one that is saved, if it is not that of the agent.
 pub(super) fn with_details(
     path: &Path,
     details: &[&str],
-    agent: &Value,
+    agent: &AgentSelf,
     datacenter: Option<&str>,
 ) -> PathBuf {
-    let config = |name: &str| agent["Config"][name].as_str();
-    let status = match agent["Stats"]["consul"]["leader"].as_str() {
-        Some("true") => Some("leader"),
-        Some(_) => Some("follower"),
-        // Not a server.
-        None => None,
-    };
+    let config = &agent.config;
     let values = [
-        config("CausewayVersion"),
-        datacenter.or_else(|| config("Datacenter")),
-        config("NodeName"),
-        status,
+        config.causeway_version.as_deref(),
+        Some(datacenter.unwrap_or(config.datacenter.as_str())),
+        Some(&config.node_name),
+        agent.is_leader().map(|is_leader| if is_leader { "leader" } else { "follower" }),
     ];
     let mut name = path.file_stem().unwrap_or_default().to_owned();
     for (detail, value) in DETAILS.iter().zip(values) {
@@ -57,7 +50,7 @@ pub(super) fn with_details(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -68,7 +61,8 @@ mod tests {
         let client = json!({ "Config": config, "Stats": { "consul": {} } });
         let name = |path: &str, details: &str, agent: &Value, dc| {
             let details = parse_details(details).unwrap();
-            with_details(Path::new(path), &details, agent, dc).display().to_string()
+            let agent = serde_json::from_value(agent.clone()).unwrap();
+            with_details(Path::new(path), &details, &agent, dc).display().to_string()
         };
         let all = "status, node,dc,version";
         assert_eq!(name("/a.b/c.snap", all, &server, None), "/a.b/c-1.2.3-dc1-a_b-follower.snap");

@@ -6,9 +6,9 @@ use std::{
     time::Duration,
 };
 
-use answers::drain::DrainAnswer;
+use answers::{agent::AgentSelf, catalog::Check, drain::DrainAnswer};
+use api::catalog::NODE_MAINTENANCE;
 use futures::future::try_join_all;
-use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use topology::{Datacenter, drain::DrainState};
 
@@ -270,8 +270,8 @@ impl ComposeTarget {
             let Some(Agent { api, endpoint, .. }) = &member.agent else { continue };
             if endpoint.dc == *dc
                 && !api.origin.is_down()
-                && let Ok(own) = api.get::<Value>("/v1/agent/self").await
-                && own["Stats"]["consul"]["leader"] == "true"
+                && let Ok(own) = api.get::<AgentSelf>("/v1/agent/self").await
+                && own.is_leader() == Some(true)
             {
                 return Some(member.name.clone());
             }
@@ -281,7 +281,8 @@ impl ComposeTarget {
 }
 
 async fn is_in_maintenance(api: &AgentApi) -> Result<bool, String> {
-    Ok(!api.get::<Value>("/v1/agent/checks").await?["_node_maintenance"].is_null())
+    let checks: BTreeMap<String, Check> = api.get("/v1/agent/checks").await?;
+    Ok(checks.contains_key(NODE_MAINTENANCE))
 }
 
 async fn set_maintenance(api: &AgentApi, enable: bool) -> Result<(), String> {

@@ -121,7 +121,7 @@ impl Caller {
         }
         let upstreams = counts.into_iter().map(|(dc, (all, failed))| UpstreamTraffic {
             service: service.to_string(),
-            datacenter: dc.to_string(),
+            datacenter: dc.clone(),
             traffic: Traffic { requests: Some(all), errors: Some(failed), ..Traffic::default() },
         });
         let caller = format!("drill-caller-{}", self.number);
@@ -129,7 +129,7 @@ impl Caller {
             proxy: format!("{caller}-{service}"),
             service: caller,
             inbound: None,
-            upstreams: Some(upstreams.collect()),
+            upstreams: upstreams.collect(),
         });
         // Like a proxy, the caller does not repeat a lost report.
         let _lost = self

@@ -11,7 +11,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use serde::Deserialize;
+use answers::CreatedRecord;
 use serde_json::json;
 use tokio::task::JoinSet;
 use topology::Datacenter;
@@ -49,13 +49,6 @@ struct LockSession {
     id: Arc<str>,
     /// When the last successful renewal was sent.
     renewed: Duration,
-}
-
-/// The answer of `/v1/session/create`.
-#[derive(Debug, Deserialize)]
-struct CreatedSession {
-    #[serde(rename = "ID")]
-    id: Arc<str>,
 }
 
 struct LockClient {
@@ -164,8 +157,8 @@ impl LockClient {
         let body = json!({ "Name": "drill", "TTL": time, "LockDelay": time });
         let answer = self.put("session/create?", body.to_string()).await;
         let created = answer.ok().filter(|answer| answer.status.is_success());
-        let created = created.and_then(|answer| answer.json::<CreatedSession>());
-        self.session = created.map(|created| LockSession { id: created.id, renewed: sent });
+        let created = created.and_then(|answer| answer.json::<CreatedRecord>());
+        self.session = created.map(|created| LockSession { id: created.id.into(), renewed: sent });
         self.session.is_some()
     }
 

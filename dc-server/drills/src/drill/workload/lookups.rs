@@ -3,7 +3,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use serde::Deserialize;
+use answers::catalog::HealthEntry;
 use tokio::task::JoinSet;
 use topology::Datacenter;
 
@@ -19,27 +19,6 @@ const LOOKUP_INTERVAL: Duration = Duration::from_millis(250);
 const DNS_TIMEOUT: Duration = Duration::from_secs(3);
 
 const INSTANCE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// An entry of `/v1/health/service`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ResolvedInstance {
-    node: ResolvedNode,
-    service: ResolvedService,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ResolvedNode {
-    address: String,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ResolvedService {
-    address: String,
-    port: u16,
-}
 
 /// Starts the clients at the first agent of a datacenter: one for each service that must resolve
 /// there, and each method.
@@ -97,12 +76,11 @@ impl LookupClient {
         let path = format!("/v1/health/service/{}?passing&stale", self.service);
         let answer = self.context.http.get(self.via.http, &path, ANSWER_TIMEOUT).await;
         let answer = answer.map_err(|error| error.to_string())?.ok()?;
-        let listed: Vec<ResolvedInstance> =
+        let listed: Vec<HealthEntry> =
             serde_json::from_slice(&answer.body).map_err(|error| error.to_string())?;
-        let addresses = listed.iter().filter_map(|ResolvedInstance { node, service }| {
-            let address = if service.address.is_empty() { &node.address } else { &service.address };
-            Some(SocketAddr::new(address.parse().ok()?, service.port))
-        });
+        let addresses = listed
+            .iter()
+            .filter_map(|it| Some(SocketAddr::new(it.host().parse().ok()?, it.service.port)));
         Ok(self.call_instance(addresses.collect(), answer_age(&answer)).await)
     }
 

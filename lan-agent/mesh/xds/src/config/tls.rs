@@ -71,7 +71,7 @@ impl Peer {
 }
 
 pub(super) fn roots_secret(roots: &Roots) -> Secret {
-    let trusted_ca = inline(roots.certificates().join("\n"));
+    let trusted_ca = inline(roots.certificates.join("\n"));
     let context = CertificateValidationContext { trusted_ca, ..Default::default() };
     Secret { name: ROOTS.to_owned(), validation_context: Some(context), ..Secret::default() }
 }

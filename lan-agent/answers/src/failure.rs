@@ -1,0 +1,70 @@
+//! Why a request has failed. Consul's API has no error codes, so this is the one place that reads the texts of its errors.
+
+use api::acl::UNCHECKED_TOKEN;
+
+const FORBIDDEN: u16 = 403;
+
+/// The parts of error messages that identify a failure. A message may contain several, so the first match counts.
+const TEXTS: [(&str, Failure); 7] = [
+    (UNCHECKED_TOKEN, Failure::UncheckedToken),
+    ("does not exist: ACL not found", Failure::UnknownAclRecord),
+    ("ACL not found", Failure::UnknownToken),
+    ("No cluster leader", Failure::NoLeader),
+    ("already exists", Failure::AlreadyExists),
+    ("invalid config entry kind", Failure::MeshUnsupported),
+    ("Connect must be enabled", Failure::MeshUnsupported),
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Failure {
+    /// The token lacks a permission, or the request had no token.
+    MissingPermission,
+    /// The agent reaches no server that could check the token. Despite its status 403, this is an outage.
+    UncheckedToken,
+    /// The token of the request does not exist, or has expired.
+    UnknownToken,
+    /// The token, policy or role that the request asks for does not exist.
+    UnknownAclRecord,
+    NoLeader,
+    /// Another record has the same name.
+    AlreadyExists,
+    /// Consul 1.8 does not know a kind of configuration entry, or a later version runs without a service mesh.
+    MeshUnsupported,
+    Other,
+}
+
+impl Failure {
+    /// Classifies the status and the body of a response that is not successful.
+    pub fn of(status: u16, text: &str) -> Self {
+        let is_denied = text.contains("lacks permission") || text.trim_end() == "Permission denied";
+        if status == FORBIDDEN && is_denied {
+            return Self::MissingPermission;
+        }
+        let known = TEXTS.iter().find(|(part, _)| text.contains(part));
+        known.map_or(Self::Other, |(_, failure)| *failure)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::rpc::RpcError;
+
+    use super::*;
+
+    #[test]
+    fn failures_are_classified_by_status_and_text() {
+        let no_leader = RpcError::NoLeader.to_string();
+        for (status, text, expected) in [
+            (500, &*no_leader, Failure::NoLeader),
+            (403, &format!("{UNCHECKED_TOKEN}: {no_leader}"), Failure::UncheckedToken),
+            (403, "Permission denied\n", Failure::MissingPermission),
+            (500, "Permission denied", Failure::Other),
+            (403, &RpcError::token_not_found().to_string(), Failure::UnknownToken),
+            (403, "Requested role does not exist: ACL not found", Failure::UnknownAclRecord),
+            (400, "a policy with this name already exists", Failure::AlreadyExists),
+            (500, "Connect must be enabled in order to", Failure::MeshUnsupported),
+        ] {
+            assert_eq!(Failure::of(status, text), expected, "{status} {text}");
+        }
+    }
+}

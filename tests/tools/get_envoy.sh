@@ -15,6 +15,6 @@ fetch() { # NAME VERSION
   echo "$2" >"$dir/version"
 }
 
-# lan-agent/src/envoy_support.rs lists the supported versions.
+# lan-agent/src/agent/mesh/envoy_support.rs lists the supported versions.
 fetch oldest 1.36.2.post1
 fetch newest 1.38.3

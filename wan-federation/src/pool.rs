@@ -278,8 +278,10 @@ impl WanPool {
         // any server could answer and would block the connection to the right one.
         let is_behind = gateway::is_virtual(addr);
         let known = self.by_addr.get(&addr).filter(|member| member.is_alive() || is_behind);
-        let expect = match known {
-            Some(member) => expect(&member.profile),
+        let known = known.map(|member| &member.profile);
+        // Local servers must join each other. Otherwise, those that reach different remote servers form separate pools.
+        let expect = match known.or_else(|| self.gateways.local_server(addr)) {
+            Some(profile) => expect(profile),
             None if is_behind => return None,
             None => ExpectedPeer::any_server(),
         };

@@ -24,8 +24,8 @@ const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 pub(crate) struct GatewayDirectory {
     me: (Datacenter, NodeName),
     own: Vec<String>,
-    /// The real WAN addresses of local servers behind gateways, by their address in the pool.
-    local_servers: BTreeMap<SocketAddr, SocketAddr>,
+    /// The local servers behind gateways with their real WAN addresses, by their address in the pool.
+    local_servers: BTreeMap<SocketAddr, (MemberProfile, SocketAddr)>,
     hosts: BTreeMap<String, GatewayHost>,
 }
 
@@ -72,8 +72,16 @@ impl GatewayDirectory {
 
     /// Updates the servers of this datacenter.
     pub(crate) fn set_local_servers(&mut self, servers: &[MemberProfile]) {
-        let addrs = servers.iter().filter_map(pool_addr);
-        self.local_servers = addrs.filter(|(in_pool, wan)| in_pool != wan).collect();
+        let behind_gateways = servers.iter().filter_map(|server| {
+            let (in_pool, wan) = pool_addr(server)?;
+            (in_pool != wan).then(|| (in_pool, (server.clone(), wan)))
+        });
+        self.local_servers = behind_gateways.collect();
+    }
+
+    /// Returns the local server with this virtual address, even if it is not in the WAN pool yet.
+    pub(crate) fn local_server(&self, in_pool: SocketAddr) -> Option<&MemberProfile> {
+        self.local_servers.get(&in_pool).map(|(server, _)| server)
     }
 
     /// Returns the routes to all members.
@@ -90,13 +98,13 @@ impl GatewayDirectory {
                 routes.add_peer(&profile.dc, &profile.name, profile.addr);
             }
             match (self.local_servers.get(&profile.addr), gateways) {
-                (Some(wan), _) => routes.add_gateways(profile.addr, [*wan]),
+                (Some((_, wan)), _) => routes.add_gateways(profile.addr, [*wan]),
                 (None, Some(hosts)) => routes.add_gateways(profile.addr, self.addrs(&hosts)),
                 (None, None) => {}
             }
         }
         // A local server that is not in the pool yet is joined by its address there.
-        for (in_pool, wan) in &self.local_servers {
+        for (in_pool, (_, wan)) in &self.local_servers {
             routes.add_gateways(*in_pool, [*wan]);
         }
         routes

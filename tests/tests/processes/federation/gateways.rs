@@ -267,3 +267,20 @@ async fn disconnected_agent_uses_fallback_servers_behind_gateways() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn servers_behind_gateways_join_each_other_without_a_remote_datacenter() {
+    let mut cluster = Cluster::plan(&crate::dc1(3, 0));
+    let gateway = SocketAddr::new(cluster.agents[0].host, 9302);
+    for server in &mut cluster.agents {
+        server.configure(json!({ "federation": { "gateways": [gateway] }, "retry_join_wan": [] }));
+    }
+    cluster.launch().await;
+    for server in &cluster.agents {
+        until(timeouts::CHANGE, "the WAN pool has all servers", async || {
+            let members = server.client().json("/v1/agent/members?wan=1").await.unwrap();
+            (members.as_array().unwrap().len() == 3).then_some(()).ok_or(members.to_string())
+        })
+        .await;
+    }
+}

@@ -22,6 +22,8 @@ link set eth0 up
 route add default via 10.77.0.254
 route add 10.20$other.0.0/24 via 10.77.0.$other
 COMMANDS
+  # Otherwise, the connections that failed during a cut would disturb later scenarios: see "Limits" in docs/reference/kubernetes.md.
+  ip netns exec "$name" sysctl --quiet --write net.netfilter.nf_conntrack_tcp_timeout_syn_sent=10
   ip route add "10.20$1.0.0/24" via "10.77.0.$1"
   ip route add "10.10$1.0.0/16" via "10.77.0.$1"
   # Children of the present cgroups, so that the limits of the caller still apply.

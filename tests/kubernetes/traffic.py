@@ -9,6 +9,7 @@ import urllib.request
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from typing import Self
 
 from commands import wait_for
@@ -29,6 +30,8 @@ class Traffic:
     def __init__(self, *targets: str | Callable[[], object]) -> None:
         self.targets = [functools.partial(fetch, it) if isinstance(it, str) else it for it in targets]
         self.results: list[tuple[float, str]] = []
+        # The start and the target of each failed request, for comparison with the logs.
+        self.failures: list[str] = []
         self.stopped = threading.Event()
         self.thread = threading.Thread(target=self.run)
 
@@ -47,6 +50,7 @@ class Traffic:
                     pool.submit(self.send, target)
 
     def send(self, target: Callable[[], object]) -> None:
+        sent = datetime.now(UTC)
         try:
             answer = str(target())
         except urllib.error.HTTPError as error:
@@ -54,6 +58,8 @@ class Traffic:
         except (OSError, ValueError, http.client.HTTPException) as error:
             answer = f"failed: {error}"
         self.results.append((time.monotonic(), answer))
+        if answer.startswith("failed"):
+            self.failures.append(f"{sent:%H:%M:%S.%f}, target {self.targets.index(target)}")
 
     def wait_until_only(self, *datacenters: str) -> None:
         start, count = len(self.results), STREAK * len(self.targets)
@@ -72,5 +78,5 @@ class Traffic:
         return Counter(answer for _, answer in self.results)
 
     def expect_no_failure(self) -> str:
-        assert not any(answer.startswith("failed") for answer in self.answers()), self.answers()
+        assert not self.failures, (self.answers(), self.failures[:20])
         return f"0 of {len(self.results)} requests failed"

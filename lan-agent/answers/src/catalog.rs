@@ -91,7 +91,7 @@ pub struct Upstream {
     pub destination_type: String,
     /// Empty if the failover policy selects the datacenter.
     pub datacenter: String,
-    /// Not a `u16`, so that one imported registration with an invalid port does not make a whole list unreadable.
+    /// Accepts any integer. With `u16`, one invalid port would make decoding fail for the whole list of instances.
     pub local_bind_port: i64,
 }
 

@@ -41,7 +41,7 @@ pub(super) const STATUS_WINDOW: Duration = Duration::from_secs(30);
 
 /// Maximum number of witnesses of all targets, which take about 100 MiB.
 const WITNESSES_MAX: usize = 200_000;
-/// Maximum number of witnesses that one ordinary token may create, so that no single token can fill the table.
+/// Limit on the witnesses that the reports of one ordinary token can add. It leaves room for the reports of other tokens.
 const TOKEN_WITNESSES_MAX: usize = 20_000;
 /// Maximum number of witnesses of one target. The service's own reports are accepted even beyond it.
 const TARGET_WITNESSES_MAX: usize = 64;

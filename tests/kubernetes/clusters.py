@@ -75,6 +75,12 @@ class Cluster:
             (self.www / pod / "ready").unlink(missing_ok=True)
         return wait_for("unready pods", lambda: not any(self.pods().values()), interval=0.05)
 
+    def ready_endpoints(self) -> int:
+        """Counts the ready pods of the Service `web` in the EndpointSlices that the controller exports."""
+        selector = "labelSelector=kubernetes.io/service-name=web-local"
+        slices = self.api(f"/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?{selector}")["items"]
+        return sum(endpoint["conditions"]["ready"] for item in slices for endpoint in item["endpoints"] or [])
+
     def repair_pods(self, count: int | None = None) -> None:
         for pod in list(self.pods())[:count]:
             (self.www / pod / "ready").touch()

@@ -6,6 +6,7 @@ begin and end with a healthy production setup.
 """
 
 import contextlib
+import functools
 import json
 import os
 import re
@@ -24,6 +25,8 @@ from traffic import Traffic, fetch
 
 DC1, DC2 = Cluster(1), Cluster(2)
 SERVICES = 2000
+# The status of a member in the HTTP API.
+ALIVE = 1
 # Longer than the controller's comparison with the catalog, and than its blocking queries.
 IDLE_SECONDS = 35
 
@@ -70,6 +73,11 @@ def settle() -> None:
 
 def wait_until_drainable() -> None:
     wait_for("a healthy federation", lambda: shell("causeway federation drain -dry-run -expires=1h dc2"))
+
+
+def knows_all_servers(cluster: Cluster) -> bool:
+    """Returns whether all seven servers are alive in the WAN pool of the server that answers."""
+    return [member["Status"] for member in cluster.causeway("/v1/agent/members?wan=1")] == [ALIVE] * 7
 
 
 def chart() -> str:
@@ -145,6 +153,8 @@ def install() -> str:
         cluster.deploy("service=true")
     for heading in "Check the federation", "Let a Service fail over", "Choose a policy":
         follow(heading)
+    for cluster in DC1, DC2:
+        wait_for("one WAN pool", functools.partial(knows_all_servers, cluster))
     assert "Warning" not in DC1.kubectl("label namespace causeway pod-security.kubernetes.io/enforce=restricted")
     token = DC1.kubectl("-n causeway get secret causeway-credentials -o jsonpath={.data.metrics} | base64 -d")
     assert "causeway_wan_health" in fetch(f"http://localhost:8500/v1/agent/metrics?format=prometheus&token={token}")
@@ -165,8 +175,10 @@ def failover() -> str:
     with Traffic(DC1.url()) as traffic:
         traffic.wait_until_only("dc1")
         unready_at = DC1.fail_pods()
+        # If two pods change at once, Kubernetes may find its own cache outdated, and retry after one second.
+        published_at = wait_for("the endpoints", lambda: DC1.ready_endpoints() == 0, interval=0.05)
         passing = "/v1/health/service/web?passing&no-failover"
-        export = wait_for("the export", lambda: not DC1.causeway(passing), interval=0.05) - unready_at
+        export = wait_for("the export", lambda: not DC1.causeway(passing), interval=0.05) - published_at
         traffic.wait_until_only("dc2")
         assert fetch(DC1.url("shop", 90)) == "dc2"
         cut_at = time.monotonic()
@@ -174,7 +186,10 @@ def failover() -> str:
         traffic.wait_until_only("dc3")
     shell("ip link set dc2 up")
     first, second = traffic.first_answer("dc2") - unready_at, traffic.first_answer("dc3") - cut_at
-    result = f"exported after {export:.2f} s, dc2 answers after {first:.2f} s; cut off: dc3 after {second:.2f} s"
+    result = (
+        f"endpoints after {published_at - unready_at:.2f} s, exported {export:.2f} s later, "
+        f"dc2 answers after {first:.2f} s; cut off: dc3 after {second:.2f} s"
+    )
     DC1.expect_event("web", "FailedOver", "dc3")
     wait_for("the link", DC2.pods)
     settle()

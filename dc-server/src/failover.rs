@@ -50,10 +50,7 @@ pub mod usage;
 pub mod view;
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, AtomicUsize},
-    },
+    sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -61,7 +58,7 @@ use answers::forecast::Reason;
 use api::{
     catalog::{CatalogLookup, LookupSubject, TargetSelection},
     config_entry::ConfigEntries,
-    failover_policy::{CallingAgent, FailoverPolicy},
+    failover_policy::{CallingAgent, DatacenterPreference, FailoverPolicy},
     rpc::{Answer, AnswerMeta, AnswerOutcome, Blocking, RpcError},
 };
 use arc_swap::ArcSwap;
@@ -100,10 +97,11 @@ pub struct Failover {
     translate_wan: bool,
     mirrors: Mirrors,
     federation: Option<Federation>,
-    decisions: ArcSwap<cache::Decisions>,
-    /// The total length in bytes of the names and filters in the keys of `decisions`. Callers choose these
-    /// texts, so the cache is emptied when they exceed a limit.
-    filters_len: AtomicUsize,
+    /// Counts the changes of the datacenters' health; `None` without a federation.
+    health_changes: Option<watch::Receiver<u64>>,
+    /// Counts the changes of the datacenters' order by distance; `None` without a federation.
+    order_changes: Option<watch::Receiver<u64>>,
+    decisions: cache::Decisions,
     usage: Usage,
     signals: Signals,
     share_log: Mutex<ShareLog>,
@@ -154,9 +152,10 @@ impl Failover {
             default: default.map(Arc::new),
             translate_wan,
             mirrors,
+            health_changes: federation.as_ref().map(Federation::health_changes),
+            order_changes: federation.as_ref().map(Federation::order_changes),
             federation,
-            decisions: ArcSwap::default(),
-            filters_len: AtomicUsize::new(0),
+            decisions: cache::Decisions::default(),
             usage: Usage::default(),
             signals: Signals::default(),
             share_log: Mutex::default(),
@@ -211,6 +210,20 @@ impl Failover {
         let view = self.view_with(states);
         let Some(dc) = remote_caller else { return Ok(view) };
         view.for_callers_in(dc).ok_or_else(|| no_mirror(dc))
+    }
+
+    /// Returns whether the default policy tries the nearest datacenters. Resolvers always name their targets.
+    fn services_follow_distance(&self) -> bool {
+        self.default.as_ref().is_some_and(|it| matches!(it.to, DatacenterPreference::Nearest(_)))
+    }
+
+    /// Returns the counters of the changes in the federation that can affect the decision for a subject.
+    fn federation_versions(
+        &self,
+        subject: &FailoverSubject,
+    ) -> impl Iterator<Item = &watch::Receiver<u64>> {
+        let follows_distance = subject.as_service().is_none() || self.services_follow_distance();
+        self.health_changes.iter().chain(self.order_changes.as_ref().filter(|_| follows_distance))
     }
 
     /// Returns whether the server has run long enough to know all datacenters.

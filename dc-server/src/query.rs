@@ -26,6 +26,7 @@ mod summary;
 mod validation;
 mod visibility;
 mod visible_changes;
+mod wake_queue;
 
 pub mod link_replies;
 
@@ -64,6 +65,7 @@ use large::{AnswerKey, EncodingQueue, LargeAnswerEncoder};
 use lookup::CatalogSource;
 use reads::resources;
 use visibility::Visibility;
+use wake_queue::WakeQueue;
 
 /// What decides which results of a transaction are visible.
 const TXN_RESOURCES: [Resource; 3] = [Resource::Key, Resource::Node, Resource::Service];
@@ -85,6 +87,7 @@ pub struct QueryEngine {
     encoder: Arc<LargeAnswerEncoder>,
     changes: Arc<VisibleChanges>,
     waits: Arc<Semaphore>,
+    woken: Arc<WakeQueue>,
 }
 
 impl QueryEngine {
@@ -101,8 +104,8 @@ impl QueryEngine {
 
     fn build(home: Datacenter, is_remote: bool, bodies: BodyCache) -> Self {
         let waits = Arc::new(Semaphore::new(BLOCKING_QUERIES_MAX));
-        let (encoder, changes) = Default::default();
-        Self { home, is_remote, cache: Arc::new(bodies), encoder, changes, waits }
+        let (encoder, changes, woken) = Default::default();
+        Self { home, is_remote, cache: Arc::new(bodies), encoder, changes, waits, woken }
     }
 
     /// Returns a permit that a blocking query holds while it waits. Fails if too many are waiting.
@@ -113,6 +116,11 @@ impl QueryEngine {
                 "More than {BLOCKING_QUERIES_MAX} blocking queries are waiting on this server: retry later"
             ))
         })
+    }
+
+    /// Waits until a blocking query that a change has woken may continue ([`wake_queue`]).
+    pub async fn wait_for_turn(&self) {
+        self.woken.wait_for_turn().await;
     }
 
     /// Answers a request from the current state, with what the token may read. Large answers are

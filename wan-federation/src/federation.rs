@@ -391,9 +391,15 @@ impl Federation {
         self.0.state.table.load().remotes.get(dc).map(|remote| remote.verdict.health)
     }
 
-    /// Returns the current value of [`Federation::changes`].
-    pub fn version(&self) -> u64 {
-        *self.0.state.changes.borrow()
+    /// Returns a counter that increases when a datacenter appears, disappears, or changes its health. Such
+    /// changes are much rarer than the changes that [`Federation::changes`] counts.
+    pub fn health_changes(&self) -> signal::Receiver<u64> {
+        self.0.state.health_changes.subscribe()
+    }
+
+    /// Returns a counter that increases when the order of [`Federation::datacenters`] changes.
+    pub fn order_changes(&self) -> signal::Receiver<u64> {
+        self.0.state.order_changes.subscribe()
     }
 
     /// Returns a counter that increases when members, health, breakers or the matrix change.

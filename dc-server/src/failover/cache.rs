@@ -14,11 +14,9 @@ use api::{
     failover_policy::FAILOVER_INDEX_MIN,
     rpc::RpcError,
 };
-use foldhash::fast::RandomState;
-use imbl::{GenericHashMap, shared_ptr::DefaultSharedPtr};
+use host::cache_table::{CacheEntry, CacheTable};
 use state::{catalog::CatalogPart, view::CurrentState};
-use topology::Datacenter;
-use wan_federation::Federation;
+use topology::{Datacenter, hash::hash};
 
 use super::{
     Failover,
@@ -29,20 +27,30 @@ use super::{
 };
 use crate::query::{self, StateVersion};
 
-/// Maximum number of cached decisions. Lookups of services that don't exist are cached too, so the
-/// number must be limited.
-const DECISIONS_MAX: usize = 16 * 1024;
+/// Maximum number of cached decisions: several kinds of lookups for each of 20,000 services. Lookups of
+/// services that don't exist are cached too, so the cache must be limited.
+const DECISIONS_MAX: usize = 128 * 1024;
 
-/// Maximum total length in bytes of the names and filters in the keys of cached decisions.
-const FILTERS_LEN_MAX: usize = 16 * 1024 * 1024;
+/// Maximum size of all cached decisions, in bytes.
+const DECISIONS_LEN_MAX: usize = 128 * 1024 * 1024;
+
+/// The number of low bits of an index that identify who answers.
+const FINGERPRINT_BITS: u32 = 16;
 
 /// Minimum time between two entries of the same lookup in the usage table. Writing an entry takes a lock,
 /// which is too slow for every request.
 const RECORD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The cached decisions. Every lookup with a policy hashes its key, so the map uses a fast hash function.
-pub(super) type Decisions =
-    GenericHashMap<DecisionKey, Arc<CachedDecision>, RandomState, DefaultSharedPtr>;
+pub(super) struct Decisions {
+    table: CacheTable<DecisionEntry>,
+    /// The next value for [`CachedDecision::lineage`].
+    next_lineage: AtomicU64,
+}
+
+struct DecisionEntry {
+    key: DecisionKey,
+    cached: Arc<CachedDecision>,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct DecisionKey {
@@ -58,8 +66,10 @@ pub(super) struct CachedDecision {
     pub(super) caller: Datacenter,
     /// A datacenter whose mirror the answer needs, but which has none yet. The lookup then fails.
     pub(super) missing_mirror: Option<Datacenter>,
-    /// The index that clients get for blocking queries. It grows whenever the answer may have changed.
+    /// The index that clients get for blocking queries. It changes whenever the answer may have changed.
     pub(super) index: u64,
+    /// The same for a decision and all that replace it in the cache. The index only grows within a lineage.
+    lineage: u64,
     rules: RulesVersion,
     /// The parts of catalogs that the decision has read, each with its version at that time; `None` if the
     /// datacenter had no mirror.
@@ -72,7 +82,7 @@ pub(super) struct CachedDecision {
 /// The versions of all inputs of a decision except the catalogs. If one differs, the decision is outdated.
 #[derive(Debug, PartialEq, Eq)]
 struct RulesVersion {
-    /// Counts the changes of the federation.
+    /// The sum of [`Failover::federation_versions`].
     federation: u64,
     /// Index of the last change of all resolvers, or of all queries.
     rules: u64,
@@ -84,11 +94,43 @@ struct RulesVersion {
     observations: u64,
 }
 
+impl Default for Decisions {
+    fn default() -> Self {
+        let table = CacheTable::new(DECISIONS_MAX, DECISIONS_LEN_MAX);
+        Self { table, next_lineage: AtomicU64::new(0) }
+    }
+}
+
+impl CacheEntry for DecisionEntry {
+    type Key<'a> = &'a DecisionKey;
+
+    fn key(&self) -> &DecisionKey {
+        &self.key
+    }
+
+    fn has_key(&self, key: &&DecisionKey) -> bool {
+        self.key == **key
+    }
+
+    fn size(&self) -> usize {
+        let CachedDecision { decision, versions, .. } = &*self.cached;
+        size_of::<(Self, CachedDecision)>()
+            + self.key.subject.text_len()
+            + size_of_val(&*decision.plan.targets)
+            + size_of_val(&*decision.candidates)
+            + size_of_val(&**versions)
+    }
+}
+
 impl CachedDecision {
-    /// Returns the index of the answer as a version. Its lineage is always 0, because the index is calculated
-    /// by this server and does not belong to any replicated state.
+    /// Returns the parts of catalogs that the decision has read.
+    pub(super) fn catalog_parts(&self) -> impl Iterator<Item = (&Datacenter, &CatalogPart)> {
+        self.versions.iter().map(|(dc, part, _)| (dc, part))
+    }
+
+    /// Returns the index of the answer as a version.
     pub(super) fn version(&self) -> StateVersion {
-        StateVersion { lineage: 0, index: self.index }
+        StateVersion { lineage: self.lineage, index: self.index }
     }
 }
 
@@ -100,7 +142,7 @@ impl Failover {
         states: &mut RequestStates<'_>,
         key: &DecisionKey,
     ) -> Result<Option<Arc<CachedDecision>>, RpcError> {
-        let before = self.decisions.load().get(key).cloned();
+        let before = self.decisions.table.get(&key, |entry| Some(entry.cached.clone()));
         if let Some(cached) = before.as_ref().filter(|it| self.is_current(it, states, key)) {
             return Ok(Some(cached.clone()));
         }
@@ -108,15 +150,9 @@ impl Failover {
         let rules = self.rules_version(&states.local, key);
         let view = self.view_for(states, key.remote_caller.as_ref())?;
         let Some(decision) = decide(&view, &key.subject)? else { return Ok(None) };
-        let cached = Arc::new(with_versions(&view, decision, rules, before.as_deref()));
-        let added = if before.is_some() { 0 } else { key.subject.text_len() };
-        let is_full = self.filters_len.fetch_add(added, Relaxed) > FILTERS_LEN_MAX
-            || (before.is_none() && self.decisions.load().len() >= DECISIONS_MAX);
-        if is_full {
-            self.filters_len.store(0, Relaxed);
-            self.decisions.store(Arc::default());
-        }
-        self.decisions.rcu(|all| all.update(key.clone(), cached.clone()));
+        let cached =
+            Arc::new(self.decisions.with_versions(&view, decision, rules, before.as_deref()));
+        self.decisions.table.insert(DecisionEntry { key: key.clone(), cached: cached.clone() });
         Ok(Some(cached))
     }
 
@@ -150,7 +186,7 @@ impl Failover {
     }
 
     /// Tells whether nothing has changed since the decision was made.
-    fn is_current(
+    pub(super) fn is_current(
         &self,
         cached: &CachedDecision,
         states: &mut RequestStates<'_>,
@@ -171,7 +207,7 @@ impl Failover {
     fn rules_version(&self, state: &CurrentState, key: &DecisionKey) -> RulesVersion {
         let stored = key.subject.as_service().and_then(|it| state.failovers().get(&it.name));
         RulesVersion {
-            federation: self.federation.as_ref().map_or(0, Federation::version),
+            federation: self.federation_versions(&key.subject).map(|it| *it.borrow()).sum(),
             rules: key.subject.rules_index(state),
             failover: stored.map_or(0, |stored| stored.modify_index),
             drains: state.drains().index(),
@@ -180,48 +216,120 @@ impl Failover {
     }
 }
 
-/// Turns a decision into a cache entry, with the versions of the catalog parts that it has read. `before` is
-/// the previous entry for the same lookup. The new entry keeps that index if the answer is the same, and gets
-/// a higher one otherwise.
-fn with_versions(
-    view: &FederationView,
-    decision: Decision,
-    rules: RulesVersion,
-    before: Option<&CachedDecision>,
-) -> CachedDecision {
-    let parts = decision.plan.catalog_parts(view, decision.targets_read).into_iter();
-    let versions = parts.map(|(dc, part)| {
-        let version = view.state(&dc).map(|state| query::version(state, &part));
-        (dc, part, version)
+impl Decisions {
+    /// Turns a decision into a cache entry, with the versions of the catalog parts that it has read. `before`
+    /// is the previous entry for the same lookup. The new entry keeps that index if the answer is the same, and
+    /// gets a higher one otherwise.
+    fn with_versions(
+        &self,
+        view: &FederationView,
+        decision: Decision,
+        rules: RulesVersion,
+        before: Option<&CachedDecision>,
+    ) -> CachedDecision {
+        let parts = decision.plan.catalog_parts(view, decision.targets_read).into_iter();
+        let versions = parts.map(|(dc, part)| {
+            let version = view.state(&dc).map(|state| query::version(state, &part));
+            (dc, part, version)
+        });
+        let versions: Vec<_> = versions.collect();
+        let sum = versions
+            .iter()
+            .flat_map(|(_, _, version)| *version)
+            .map(|version| version.index)
+            .sum::<u64>();
+        let is_same = |it: &CachedDecision| {
+            it.versions == versions
+                && it.decision.targets().eq(decision.targets())
+                && it.decision.ignores_checks() == decision.ignores_checks()
+                && it.decision.query == decision.query
+        };
+        let index = match before {
+            Some(it) if is_same(it) => it.index,
+            _ => next_index(sum, fingerprint(&decision, &rules), before.map(|it| it.index)),
+        };
+        let reachable = decision.candidates.iter().filter(|it| it.status.reachable);
+        let missing =
+            reachable.map(|it| it.target.datacenter(view)).find(|dc| view.state(dc).is_none());
+        CachedDecision {
+            missing_mirror: missing.filter(|_| decision.reason == Reason::NoMirror).cloned(),
+            caller: view.home().clone(),
+            decision,
+            index,
+            lineage: before
+                .map_or_else(|| self.next_lineage.fetch_add(1, Relaxed), |it| it.lineage),
+            rules,
+            versions,
+            record_at: Default::default(),
+        }
+    }
+}
+
+/// Returns the index of a changed answer. `sum` adds up the indexes of the catalog parts that it has read.
+///
+/// The loss of a datacenter changes an answer, but no catalog. A server that has no `previous` index must
+/// still not repeat the index of the old answer, which a client may have from another server. So the low bits
+/// are the fingerprint of the decision, and only the high bits count:
+///
+/// ```text
+/// FAILOVER_INDEX_MIN + (sum, or one more than before) * 65,536 + fingerprint
+/// ```
+fn next_index(sum: u64, fingerprint: u64, previous: Option<u64>) -> u64 {
+    let lowest = (FAILOVER_INDEX_MIN >> FINGERPRINT_BITS) + sum;
+    let count = lowest.max(previous.map_or(0, |index| (index >> FINGERPRINT_BITS) + 1));
+    count << FINGERPRINT_BITS | fingerprint
+}
+
+/// Returns a hash of who answers, which is the same on all servers.
+fn fingerprint(decision: &Decision, rules: &RulesVersion) -> u64 {
+    let parts = decision.parts.iter().flat_map(|part| {
+        decision.candidates[part.target].name.bytes().chain(part.share.to_le_bytes())
     });
-    let versions: Vec<_> = versions.collect();
-    let sum = versions
-        .iter()
-        .flat_map(|(_, _, version)| *version)
-        .map(|version| version.index)
-        .sum::<u64>();
-    let sum = sum + FAILOVER_INDEX_MIN;
-    let is_same = |it: &CachedDecision| {
-        it.versions == versions
-            && it.decision.targets().eq(decision.targets())
-            && it.decision.ignores_checks() == decision.ignores_checks()
-            && it.decision.query == decision.query
-    };
-    let index = match before {
-        Some(it) if is_same(it) => it.index,
-        Some(it) => sum.max(it.index + 1),
-        None => sum,
-    };
-    let reachable = decision.candidates.iter().filter(|it| it.status.reachable);
-    let missing =
-        reachable.map(|it| it.target.datacenter(view)).find(|dc| view.state(dc).is_none());
-    CachedDecision {
-        missing_mirror: missing.filter(|_| decision.reason == Reason::NoMirror).cloned(),
-        caller: view.home().clone(),
-        decision,
-        index,
-        rules,
-        versions,
-        record_at: Default::default(),
+    // The name of a target does not show the other settings of a prepared query.
+    let query_index = if decision.query.is_some() { rules.rules } else { 0 };
+    let settings = query_index.to_le_bytes().into_iter().chain([decision.ignores_checks().into()]);
+    hash(parts.chain(settings)) % (1 << FINGERPRINT_BITS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failover::fixture::{TestFederation, dc};
+
+    /// Returns the view of dc1, where `web` is answered by dc2, and the view after the loss of dc2.
+    fn views() -> [FederationView; 2] {
+        let mut federation = TestFederation::new(3);
+        federation.register(2, "web", "a", 2, 0);
+        federation.register(3, "web", "a", 2, 0);
+        let healthy = federation.views().remove(0);
+        let lost = healthy.assume_lost(&[dc(2)]);
+        [healthy, lost]
+    }
+
+    fn entry(view: &FederationView, before: Option<&CachedDecision>) -> CachedDecision {
+        let decision = decide(view, &FailoverSubject::service(&"web".into())).unwrap().unwrap();
+        let rules =
+            RulesVersion { federation: 0, rules: 0, failover: 0, drains: 0, observations: 0 };
+        Decisions::default().with_versions(view, decision, rules, before)
+    }
+
+    #[test]
+    fn a_loss_changes_the_index_even_if_the_earlier_decision_is_not_cached() {
+        let [healthy, lost] = views();
+        assert_eq!(entry(&healthy, None).index, entry(&healthy, None).index);
+        assert_ne!(entry(&lost, None).index, entry(&healthy, None).index);
+    }
+
+    #[test]
+    fn the_index_grows_with_each_move_and_only_then() {
+        let [healthy, lost] = views();
+        let mut cached = entry(&healthy, None);
+        assert!(cached.index >= FAILOVER_INDEX_MIN);
+        for view in [&lost, &healthy, &lost] {
+            let next = entry(view, Some(&cached));
+            assert!(next.index > cached.index);
+            assert_eq!(entry(view, Some(&next)).index, next.index);
+            cached = next;
+        }
     }
 }

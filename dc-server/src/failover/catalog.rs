@@ -57,7 +57,9 @@ impl Failover {
         loop {
             let changes = match &request.subject {
                 LookupSubject::Service(name) => {
-                    self.watch_changes(&self.health_lookup(name, request, caller.remote)?.1)?
+                    let (_, key) = self.health_lookup(name, request, caller.remote)?;
+                    let cached = self.decide_cached(&mut self.states(), &key)?;
+                    self.watch_decision(&key, cached.as_deref())
                 }
                 _ => self.watch_catalogs(),
             };
@@ -65,7 +67,7 @@ impl Failover {
             if answer.meta.index != blocking.index || Instant::now() >= until {
                 return Ok(answer);
             }
-            changes.wait(until).await;
+            self.wait_for_change(changes, until).await;
             sleep(CHANGE_INTERVAL).await;
         }
     }

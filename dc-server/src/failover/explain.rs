@@ -14,6 +14,7 @@ use api::{
     },
 };
 use bytes::Bytes;
+use host::blocking::in_place;
 use serde::Serialize;
 use tokio::time::Instant;
 use topology::Datacenter;
@@ -88,9 +89,8 @@ impl FailoverRequests {
 
     /// Returns the cost of a forecast, expressed in encoded bytes.
     fn explain_cost(&self, explain: &FailoverExplain) -> usize {
-        let state = self.context.raft.view().load();
         let services =
-            explain.service.as_ref().map_or_else(|| state.catalog().names().len(), |_| 1);
+            if explain.service.is_some() { 1 } else { self.failover.view().largest_catalog_len() };
         services * SERVICE_COST
     }
 
@@ -126,7 +126,9 @@ impl FailoverRequests {
         let mut silent = Vec::new();
         let mut disconnected = Vec::new();
         for (datacenter, answer) in answers {
-            match answer.and_then(|answer| Ok((decode(&answer)?, answer.meta.filtered))) {
+            match answer
+                .and_then(|answer| Ok((in_place(|| decode(&answer))?, answer.meta.filtered)))
+            {
                 Ok((remote, is_filtered)) => {
                     filtered |= is_filtered;
                     callers.push(remote);
@@ -224,7 +226,8 @@ impl FailoverRequests {
     }
 
     fn explain_answer(&self, what: &impl Serialize, filtered: bool) -> Result<Answer, RpcError> {
-        let body = serde_json::to_vec(what).map_err(|error| RpcError::Failed(error.to_string()))?;
+        let body = in_place(|| serde_json::to_vec(what))
+            .map_err(|error| RpcError::Failed(error.to_string()))?;
         let last_contact = self.context.raft.last_contact();
         let meta = AnswerMeta { last_contact, filtered, ..AnswerMeta::default() };
         Ok(Answer { outcome: AnswerOutcome::Found, meta, body: Bytes::from(body) })

@@ -8,16 +8,21 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
 use api::failover_policy::InstanceCount;
-use imbl::OrdMap;
+use foldhash::fast::RandomState;
+use imbl::{GenericHashMap, shared_ptr::DefaultSharedPtr};
 use state::{
-    catalog::{Catalog, FoldedKey},
+    catalog::{Catalog, CatalogPart, FoldedKey},
     view::CurrentState,
 };
+use tokio::task::coop::consume_budget;
 use topology::Datacenter;
+
+use crate::query::{self, StateVersion};
 
 /// How long a smaller size must last to become the normal capacity. This is longer than most deployments
 /// pause, and than a scheduler needs to replace instances.
@@ -32,9 +37,19 @@ const PERIOD: Duration = Duration::from_secs(SETTLING_TIME.as_secs() / (PERIODS 
 /// one.
 #[derive(Debug, Clone, Default)]
 pub struct HealthHistory {
-    services: OrdMap<(FoldedKey, Datacenter), RecentHealth>,
+    /// Each decision reads several entries of a service, so they are stored together, behind a fast hash.
+    services: GenericHashMap<FoldedKey, Arc<Vec<HistoryEntry>>, RandomState, DefaultSharedPtr>,
     /// The time of the last update.
     now: Duration,
+}
+
+/// The history of a service in one datacenter.
+#[derive(Debug, Clone)]
+struct HistoryEntry {
+    dc: Datacenter,
+    health: RecentHealth,
+    /// The version of the service's instances and checks when they were last counted.
+    counted: StateVersion,
 }
 
 /// Keeps a [`HealthHistory`] up to date.
@@ -68,7 +83,7 @@ pub struct RecentHealth {
 
 impl HistoryWriter {
     /// Counts the instances of all services that have changed, and adds these services to `changed`.
-    pub fn update(
+    pub async fn update(
         &mut self,
         dc: &Datacenter,
         state: &CurrentState,
@@ -82,11 +97,20 @@ impl HistoryWriter {
         if before.version() == state.catalog().version() && known.is_some() {
             return;
         }
-        for service in state.catalog().changed_services(before) {
-            let entry = self.history.services.entry((service.clone(), dc.clone()));
-            let count = count(service);
-            entry.or_insert_with(|| RecentHealth::new(count, now)).update(count, now);
-            changed.insert(service.clone());
+        for service in Vec::from_iter(state.catalog().changed_services(before).cloned()) {
+            consume_budget().await;
+            let count = count(&service);
+            let counted = health_version(state, &service);
+            let entries = Arc::make_mut(self.history.services.entry(service.clone()).or_default());
+            let at = entries.iter().position(|entry| entry.dc == *dc).unwrap_or_else(|| {
+                let health = RecentHealth::new(count, now);
+                entries.reserve_exact(1);
+                entries.push(HistoryEntry { dc: dc.clone(), health, counted });
+                entries.len() - 1
+            });
+            entries[at].health.update(count, now);
+            entries[at].counted = counted;
+            changed.insert(service);
         }
         self.catalogs.insert(dc.clone(), (state.lineage(), state.catalog().clone()));
     }
@@ -100,14 +124,18 @@ impl HistoryWriter {
             return changed;
         }
         self.period_began = now;
-        for (key, mut health) in std::mem::take(&mut self.history.services) {
-            let before = health.settled_size();
-            health.begin_period();
-            if health.settled_size() != before {
-                changed.insert(key.0.clone());
-            }
-            if health.settled_size() > 0 {
-                self.history.services.insert(key, health);
+        for (service, entries) in std::mem::take(&mut self.history.services) {
+            let mut entries = Arc::unwrap_or_clone(entries);
+            entries.retain_mut(|HistoryEntry { health, .. }| {
+                let before = health.settled_size();
+                health.begin_period();
+                if health.settled_size() != before {
+                    changed.insert(service.clone());
+                }
+                health.settled_size() > 0
+            });
+            if !entries.is_empty() {
+                self.history.services.insert(service, Arc::new(entries));
             }
         }
         changed
@@ -116,7 +144,9 @@ impl HistoryWriter {
     /// Lowers the normal capacity of a service to `size` at once, because an operator has accepted that size.
     /// Returns whether the capacity was higher before.
     pub fn accept_size(&mut self, dc: &Datacenter, service: &FoldedKey, size: u64) -> bool {
-        let health = self.history.services.get_mut(&(service.clone(), dc.clone()));
+        let Some(entries) = self.history.services.get_mut(service) else { return false };
+        let entry = Arc::make_mut(entries).iter_mut().find(|entry| entry.dc == *dc);
+        let health = entry.map(|entry| &mut entry.health);
         let Some(health) = health.filter(|health| size < health.normal.0) else { return false };
         health.normal.0 = size;
         true
@@ -125,7 +155,19 @@ impl HistoryWriter {
 
 impl HealthHistory {
     pub fn get(&self, dc: &Datacenter, service: &FoldedKey) -> Option<&RecentHealth> {
-        self.services.get(&(service.clone(), dc.clone()))
+        self.entry(dc, service).map(|entry| &entry.health)
+    }
+
+    /// Returns the count of all instances of a service in `state`, the state of `dc`; `None` if they have
+    /// changed since the last update.
+    pub fn current_count(
+        &self,
+        dc: &Datacenter,
+        state: &CurrentState,
+        service: &FoldedKey,
+    ) -> Option<InstanceCount> {
+        let entry = self.entry(dc, service)?;
+        (entry.counted == health_version(state, service)).then_some(entry.health.count)
     }
 
     /// Returns the normal capacity of a service; `None` if this server has not seen it yet.
@@ -133,9 +175,9 @@ impl HealthHistory {
         self.get(dc, service).map(|health| health.normal_at(self.now).0)
     }
 
-    /// Returns the present numbers of instances, by service and datacenter.
+    /// Returns the present numbers of instances of each service in each datacenter, in no particular order.
     pub fn counts(&self) -> impl Iterator<Item = (&FoldedKey, &Datacenter, InstanceCount)> {
-        self.services.iter().map(|((service, dc), health)| (service, dc, health.count))
+        self.entries().map(|(service, entry)| (service, &entry.dc, entry.health.count))
     }
 
     /// Returns the percentage of the recently healthy instances that health checks alone have removed.
@@ -151,8 +193,8 @@ impl HealthHistory {
     ) -> usize {
         let mut failing = 0;
         let mut all = 0;
-        for ((service, dc), health) in
-            self.services.iter().filter(|((service, dc), _)| counts(dc, service))
+        for (service, HistoryEntry { dc, health, .. }) in
+            self.entries().filter(|(service, entry)| counts(&entry.dc, service))
         {
             let before = health.healthy_before().max(recorded(dc, service));
             all += before;
@@ -160,6 +202,19 @@ impl HealthHistory {
         }
         failing * 100 / all.max(1)
     }
+
+    fn entry(&self, dc: &Datacenter, service: &FoldedKey) -> Option<&HistoryEntry> {
+        self.services.get(service)?.iter().find(|entry| entry.dc == *dc)
+    }
+
+    fn entries(&self) -> impl Iterator<Item = (&FoldedKey, &HistoryEntry)> {
+        let services = self.services.iter();
+        services.flat_map(|(service, entries)| entries.iter().map(move |entry| (service, entry)))
+    }
+}
+
+fn health_version(state: &CurrentState, service: &FoldedKey) -> StateVersion {
+    query::version(state, &CatalogPart::Health(service.clone()))
 }
 
 impl RecentHealth {
@@ -227,6 +282,7 @@ impl RecentHealth {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failover::fixture::{TestFederation, dc};
 
     fn count(healthy: usize, total: usize) -> InstanceCount {
         let (healthy_weight, total_weight) = (healthy as u64, total as u64);
@@ -295,13 +351,32 @@ mod tests {
         assert_eq!(normal_at(45, &[(0, 10, 10), (30, 20, 20), (45, 10, 10)]), 20);
     }
 
+    #[tokio::test]
+    async fn a_count_is_current_until_its_own_service_changes() {
+        let mut federation = TestFederation::new(1);
+        federation.register(1, "web", "a", 2, 0);
+        federation.register(1, "db", "a", 2, 0);
+        let mut writer = HistoryWriter::default();
+        let view = federation.views().remove(0);
+        let mut changed = BTreeSet::new();
+        writer.update(&dc(1), view.rules(), |_| count(2, 2), Duration::ZERO, &mut changed).await;
+
+        federation.register(1, "db", "a", 1, 1);
+        let view = federation.views().remove(0);
+        let current = |name: &str| writer.history.current_count(&dc(1), view.rules(), &name.into());
+        assert_eq!(["web", "db"].map(current), [Some(count(2, 2)), None]);
+    }
+
     #[test]
     fn only_instances_that_were_healthy_count_as_removed_by_checks() {
         let percent = |counts: &[InstanceCount]| {
             let mut health = RecentHealth::new(counts[0], Duration::ZERO);
             counts.iter().for_each(|count| health.update(*count, Duration::ZERO));
-            let services = OrdMap::unit(("web".into(), "dc1".parse().unwrap()), health);
-            HealthHistory { services, now: Duration::ZERO }.failing_percent(|_, _| true, |_, _| 0)
+            let counted = StateVersion { lineage: 0, index: 0 };
+            let entry = HistoryEntry { dc: dc(1), health, counted };
+            let mut history = HealthHistory::default();
+            history.services.insert("web".into(), Arc::new(vec![entry]));
+            history.failing_percent(|_, _| true, |_, _| 0)
         };
         assert_eq!(percent(&[count(1, 4)]), 0);
         assert_eq!(percent(&[count(4, 4), count(1, 4)]), 75);

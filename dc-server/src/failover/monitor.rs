@@ -11,10 +11,12 @@ use state::{
 };
 use tokio::{sync::watch, time::Instant};
 use topology::Datacenter;
-use wan_federation::Federation;
 
 use super::{
-    Failover, cache::DecisionKey, plan::plan_subject, step::LookupRequest, subject::FailoverSubject,
+    Failover,
+    cache::{CachedDecision, DecisionKey},
+    step::LookupRequest,
+    subject::{FailoverSubject, ServiceSubject},
 };
 use crate::query::blocking::with_jitter;
 
@@ -41,15 +43,6 @@ impl ChangeWatcher {
         version.mark_unchanged();
         self.changed.push(Box::pin(async move { drop(version.changed().await) }));
     }
-
-    /// Waits for the first change, or until the given time.
-    pub(super) async fn wait(self, until: Instant) {
-        let until = self.retry_at.map_or(until, |retry_at| retry_at.min(until));
-        tokio::select! {
-            _ = select_all(self.changed) => {}
-            () = tokio::time::sleep_until(until) => {}
-        }
-    }
 }
 
 impl Failover {
@@ -60,23 +53,32 @@ impl Failover {
         request: LookupRequest<'_>,
         blocking: Blocking,
     ) -> Result<(), RpcError> {
-        let index = move |this: &Self, LookupRequest { key, .. }: LookupRequest<'_>| {
+        // Returns `None` if the index differs, and otherwise a watcher for the next change.
+        let watch = move |this: &Self, LookupRequest { key, .. }: LookupRequest<'_>| {
             let mut states = this.states();
-            Ok(match this.decide_cached(&mut states, key)? {
+            let cached = this.decide_cached(&mut states, key)?;
+            let index = match &cached {
                 Some(cached) if cached.decision.reason == Reason::NoMirror => blocking.index,
                 Some(cached) => cached.index,
                 None => key.subject.rules_index(&states.local).max(1),
-            })
+            };
+            Ok((index == blocking.index).then(|| this.watch_decision(key, cached.as_deref())))
         };
         let until = self.wait_end(blocking);
         while Instant::now() < until {
-            let changes = self.watch_changes(request.key)?;
-            if self.run_step(request, index).await? != blocking.index {
-                return Ok(());
-            }
-            changes.wait(until).await;
+            let Some(watcher) = self.run_step(request, watch).await? else { break };
+            self.wait_for_change(watcher, until).await;
         }
         Ok(())
+    }
+
+    /// Waits for the first change that a watcher reports, or until the given time.
+    pub(super) async fn wait_for_change(&self, mut watcher: ChangeWatcher, until: Instant) {
+        let until = watcher.retry_at.map_or(until, |retry_at| retry_at.min(until));
+        // Keep the registrations until it is this query's turn: removing them is a part of its work.
+        let changed = select_all(watcher.changed.iter_mut());
+        let _timed_out = tokio::time::timeout_at(until, changed).await;
+        self.local.queries.wait_for_turn().await;
     }
 
     /// Returns when a blocking query times out. Jitter keeps clients from all asking again at the same
@@ -86,23 +88,36 @@ impl Failover {
         Instant::now() + with_jitter(blocking.wait, seed)
     }
 
-    /// Registers for all changes that can affect the decision. Call it before reading the state, or a change
-    /// in between would be missed.
-    pub(super) fn watch_changes(&self, key: &DecisionKey) -> Result<ChangeWatcher, RpcError> {
-        let mut watcher = self.watch_rules(key.subject.topics());
-        let view = self.view_for(&mut self.states(), key.remote_caller.as_ref())?;
-        let plan = plan_subject(&view, &key.subject)?;
-        let parts = plan.map(|(plan, _)| plan.catalog_parts(&view, usize::MAX));
-        for (dc, part) in parts.unwrap_or_default() {
-            self.watch_catalog(&mut watcher, &dc, part);
+    /// Registers for the changes that make a decision outdated, including any since it was made. `cached` is
+    /// `None` for a prepared query that does not exist.
+    pub(super) fn watch_decision(
+        &self,
+        key: &DecisionKey,
+        cached: Option<&CachedDecision>,
+    ) -> ChangeWatcher {
+        let mut watcher = self.watch_rules(&key.subject, key.subject.topics());
+        for (dc, part) in cached.into_iter().flat_map(CachedDecision::catalog_parts) {
+            self.watch_catalog(&mut watcher, dc, part.clone());
         }
-        Ok(watcher)
+        let mut states = self.states();
+        let is_current = match (cached, &key.subject) {
+            (Some(cached), _) => self.is_current(cached, &mut states, key),
+            (None, FailoverSubject::Query { name, .. }) => {
+                states.local.queries().find(name).is_none()
+            }
+            (None, FailoverSubject::Service(_)) => true,
+        };
+        if !is_current {
+            watcher.changed.push(Box::pin(std::future::ready(())));
+        }
+        watcher
     }
 
     /// Registers for all changes that can affect the decision for any service, for answers that list the
-    /// catalog.
+    /// catalog. Call it before reading the state, or a change in between would be missed.
     pub(super) fn watch_catalogs(&self) -> ChangeWatcher {
-        let mut watcher = self.watch_rules(vec![WatchTopic::Drains]);
+        let any_service = FailoverSubject::Service(ServiceSubject::default());
+        let mut watcher = self.watch_rules(&any_service, vec![WatchTopic::Drains]);
         for dc in self.view().datacenters() {
             for part in [CatalogPart::Nodes, CatalogPart::Instances, CatalogPart::Checks(None)] {
                 self.watch_catalog(&mut watcher, &dc.name, part);
@@ -115,10 +130,10 @@ impl Failover {
         watcher
     }
 
-    fn watch_rules(&self, topics: Vec<WatchTopic>) -> ChangeWatcher {
+    fn watch_rules(&self, subject: &FailoverSubject, topics: Vec<WatchTopic>) -> ChangeWatcher {
         let mut watcher = ChangeWatcher::default();
-        let federation = self.federation.as_ref().map(Federation::changes);
-        for version in federation.into_iter().chain([self.observations_version.subscribe()]) {
+        let federation = self.federation_versions(subject).cloned();
+        for version in federation.chain([self.observations_version.subscribe()]) {
             watcher.add_version(version);
         }
         watcher.add(self.local.view.watches().watch(topics));

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use answers::forecast::Reason;
 use api::rpc::RpcError;
 use state::{catalog::FoldedKey, failovers::FailoverTable};
-use tokio::task::yield_now;
+use tokio::task::coop::consume_budget;
 use topology::Datacenter;
 use tracing::info;
 use wan_federation::health::timeline::{EventSummary, TimelineEventKind, TimelineNote};
@@ -22,12 +22,10 @@ use super::{
 };
 use crate::metrics::FailoverMetrics;
 
-/// Maximum number of services that get their own timeline events in one check. The loss of a datacenter may
-/// move thousands, which would displace all other events. Further services share one event for each reason.
+/// Maximum number of services that get their own timeline events and log lines in one check. The loss of a
+/// datacenter may move thousands, which would displace all other events. Further services share one event for
+/// each reason.
 const EVENTS_MAX: usize = 20;
-
-/// Number of services to process before yielding to other tasks.
-const BATCH_LEN: usize = 256;
 
 /// The reasons that the gauge of moved lookups reports, each with its value of the label `reason`.
 const METRIC_REASONS: [(Reason, &str); 7] = [
@@ -61,6 +59,7 @@ struct Move {
 impl MoveReporter {
     pub(super) fn new() -> Self {
         let reporter = Self { moves: BTreeMap::new(), metrics: FailoverMetrics::resolve() };
+        reporter.count_records(&FailoverTable::default());
         reporter.set_gauges();
         reporter
     }
@@ -93,10 +92,8 @@ impl MoveReporter {
         }
         let view = failover.view();
         let mut events = Vec::new();
-        for (position, service) in checked.into_iter().enumerate() {
-            if position % BATCH_LEN == BATCH_LEN - 1 {
-                yield_now().await;
-            }
+        for service in checked {
+            consume_budget().await;
             let before = self.moves.remove(&service);
             let has_record = view.failover(&service).is_some();
             let is_followed = before.is_some() || written.contains(&service);
@@ -111,12 +108,18 @@ impl MoveReporter {
                 && before
                     .is_none_or(|last| last.percent != now.percent || last.answer != now.answer)
             {
-                info!("lookups of {service} {now}");
+                if events.len() < EVENTS_MAX {
+                    info!("lookups of {service} {now}");
+                }
                 events.push((service.clone(), now.clone()));
             }
             if has_record {
                 self.moves.insert(service, now);
             }
+        }
+        if events.len() > EVENTS_MAX {
+            let services = events.len() - EVENTS_MAX;
+            info!(services, "lookups of more services have moved: see `causeway failover status`");
         }
         self.set_gauges();
         if let Some(federation) = &failover.federation {

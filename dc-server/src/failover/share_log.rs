@@ -1,7 +1,7 @@
 //! Remembers how the lookups of each service were divided during the last hour, for the plot of the web UI.
 //!
 //! Every server samples its own decisions for the services that have a policy, and logs a sample if it differs
-//! from the previous one. No decision depends on the log.
+//! from the previous one. No decision depends on the log, so it may lag behind when many services move at once.
 //!
 //! The log is in memory and bounded. The history of a service has no gaps, but after a restart or after very
 //! many changes it begins less than an hour ago.
@@ -17,7 +17,7 @@ use api::{
     config_entry::ConfigEntries,
 };
 use state::catalog::FoldedKey;
-use tokio::task::yield_now;
+use tokio::task::coop::consume_budget;
 use topology::Datacenter;
 
 use super::{Failover, decision::decide, subject::FailoverSubject, view::FederationView};
@@ -35,8 +35,9 @@ const ANSWERED_MAX: usize = 240;
 /// Minimum time between two samples, which limits the work in a busy catalog.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Number of services to sample before yielding to other tasks.
-const BATCH_LEN: usize = 256;
+/// Maximum number of services to sample in one interval. After the loss of a datacenter, lookups need the
+/// processor more than the plot does: 20,000 services are sampled within ten intervals.
+const BATCH_LEN: usize = 2000;
 
 /// The recent samples of each service, oldest first. Times count from the start of the server.
 #[derive(Default)]
@@ -52,6 +53,8 @@ pub(super) struct ShareLog {
 pub(super) struct ShareSampler {
     due: BTreeSet<FoldedKey>,
     are_all_due: bool,
+    /// The rest of the services that were due earlier. They come first, so that every service gets its turn.
+    backlog: BTreeSet<FoldedKey>,
     next_at: Duration,
 }
 
@@ -73,19 +76,21 @@ impl ShareSampler {
 
     pub(super) async fn sample(&mut self, failover: &Failover) {
         let now = failover.start.elapsed();
-        if now < self.next_at || (self.due.is_empty() && !self.are_all_due) {
+        let is_idle = self.due.is_empty() && !self.are_all_due && self.backlog.is_empty();
+        if now < self.next_at || is_idle {
             return;
         }
         self.next_at = now + SAMPLE_INTERVAL;
         let view = failover.view();
-        if std::mem::take(&mut self.are_all_due) {
-            self.due.extend(view.service_names().iter().map(fold));
-            self.due.extend(failover.share_log.lock().samples.keys().cloned());
-        }
-        for (position, service) in std::mem::take(&mut self.due).into_iter().enumerate() {
-            if position % BATCH_LEN == BATCH_LEN - 1 {
-                yield_now().await;
+        if self.backlog.is_empty() {
+            self.backlog = std::mem::take(&mut self.due);
+            if std::mem::take(&mut self.are_all_due) {
+                self.backlog.extend(view.service_names().iter().map(fold));
+                self.backlog.extend(failover.share_log.lock().samples.keys().cloned());
             }
+        }
+        for service in std::iter::from_fn(|| self.backlog.pop_first()).take(BATCH_LEN) {
+            consume_budget().await;
             let is_logged = view.default_policy().is_some()
                 || view.rules().config_entries().resolver(&service).is_some()
                 || failover.share_log.lock().samples.contains_key(&service);

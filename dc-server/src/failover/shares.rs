@@ -70,6 +70,9 @@ pub(super) fn divide(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<f
         division.spread(zip(targets, &ceilings).map(|(target, ceiling)| {
             healthy(target) * f64::from(ceiling.value() > 0.0 && ceiling.drain == 1.0)
         }));
+        if division.rest <= EPSILON {
+            break;
+        }
         offered = ceilings.iter().map(Ceiling::value).collect();
     }
     division.spread(zip(targets, &ceilings).map(|(it, ceiling)| healthy(it) * ceiling.drain));

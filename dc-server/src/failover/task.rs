@@ -19,12 +19,12 @@ use state::{
     LogCommand, WriteOp,
     catalog::{CatalogPart, FoldedKey},
     command::support::CommandGroup,
-    failovers::{ServiceFailover, StoredCeiling},
+    failovers::{FailoverTable, ServiceFailover, StoredCeiling},
     view::CurrentState,
     watch::WatchTopic,
 };
 use tokio::{
-    task::yield_now,
+    task::coop::consume_budget,
     time::{sleep, timeout},
 };
 use topology::Datacenter;
@@ -60,7 +60,7 @@ pub(super) const MIRRORS_WAIT: Duration = Duration::from_secs(15);
 /// How often to check whether health checks alone still remove too many instances.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Maximum number of services in one Raft command, and to check before yielding to other tasks.
+/// Maximum number of services in one Raft command.
 const BATCH_LEN: usize = 256;
 
 pub struct FailoverRecorder {
@@ -70,9 +70,8 @@ pub struct FailoverRecorder {
     memories: BTreeMap<FoldedKey, ProgressMemory>,
     /// When to check services again although nothing has changed.
     next_checks: BTreeMap<FoldedKey, Duration>,
-    /// The modify index of each service's stored failover at the last check, to notice which ones were
-    /// written or removed.
-    records: BTreeMap<FoldedKey, u64>,
+    /// The stored failovers at the last check, to notice which ones were written or removed.
+    records: FailoverTable,
     /// The rules at the last check as the leader. All services are checked again if the present rules differ,
     /// or if this is `None`.
     checked: Option<FailoverRules>,
@@ -86,7 +85,8 @@ pub struct FailoverRecorder {
 /// The inputs that all services share. If one of them changes, every service must be checked again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct FailoverRules {
-    /// The datacenters in order of their distance, with their health and whether they have a mirror.
+    /// The datacenters, with their health and whether they have a mirror. They are in order of their distance
+    /// only if decisions depend on that, because datacenters at similar distances often change places.
     datacenters: Vec<(Datacenter, DatacenterHealth, bool)>,
     resolvers_index: u64,
     drains_index: u64,
@@ -101,7 +101,7 @@ impl FailoverRecorder {
             history: HistoryWriter::default(),
             memories: BTreeMap::new(),
             next_checks: BTreeMap::new(),
-            records: BTreeMap::new(),
+            records: FailoverTable::default(),
             checked: None,
             moves: MoveReporter::new(),
             shares: ShareSampler::default(),
@@ -130,12 +130,11 @@ impl FailoverRecorder {
     /// Updates the history, and on the leader also stores the ceilings of the services that may have changed.
     async fn check(&mut self) -> Result<(), RpcError> {
         let now = self.failover.start.elapsed();
-        let (view, mut due) = self.observe(now)?;
+        let (view, mut due) = self.observe(now).await?;
         let state = view.rules();
-        self.moves.count_records(state.failovers());
         add_dependents(state, &mut due);
         self.shares.mark(&due);
-        let rules = FailoverRules::of(&view);
+        let rules = FailoverRules::of(&view, &self.failover);
         if self.sampled.as_ref() != Some(&rules) {
             self.shares.mark_all();
             self.sampled = Some(rules.clone());
@@ -149,16 +148,14 @@ impl FailoverRecorder {
         }
         if self.checked.as_ref() != Some(&rules) {
             due.extend(view.service_names().iter().map(fold));
-            due.extend(self.records.keys().cloned());
+            due.extend(self.records.all().map(|(service, _)| service.clone()));
             self.checked = Some(rules);
         }
         due.extend(self.next_checks.extract_if(.., |_, at| now >= *at).map(|(service, _)| service));
         let mut changes = Vec::new();
         let mut failing = None;
-        for (position, service) in due.iter().enumerate() {
-            if position % BATCH_LEN == BATCH_LEN - 1 {
-                yield_now().await;
-            }
+        for service in &due {
+            consume_budget().await;
             let failing = || *failing.get_or_insert_with(|| failing_percent(&view));
             let next = self.next(&view, service, failing, now)?;
             if next.as_ref() != view.failover(service) {
@@ -177,7 +174,7 @@ impl FailoverRecorder {
     /// Updates the history and publishes it to lookups, with the reported drains and the stored limits.
     /// Returns the view with these observations, and the services whose instances, records or limits have
     /// changed.
-    fn observe(
+    async fn observe(
         &mut self,
         now: Duration,
     ) -> Result<(FederationView, BTreeSet<FoldedKey>), RpcError> {
@@ -191,17 +188,16 @@ impl FailoverRecorder {
                 let lookup = FailoverTarget::local(service.clone()).count_lookup(None);
                 view.count(&dc.name, &lookup).unwrap_or_default()
             };
-            self.history.update(&dc.name, state, count, now, &mut changed);
+            self.history.update(&dc.name, state, count, now, &mut changed).await;
         }
         let table = view.rules().failovers();
-        let written =
-            table.indexes().filter(|(name, index)| self.records.get(*name) != Some(index));
-        let removed = self.records.keys().filter(|service| table.get(service).is_none());
-        for service in Vec::from_iter(written.map(|(name, _)| name).chain(removed).cloned()) {
-            match table.get(&service) {
-                Some(stored) => self.records.insert(service.clone(), stored.modify_index),
-                None => self.records.remove(&service),
-            };
+        let written = Vec::from_iter(table.changed_since(&self.records).cloned());
+        self.records = table.clone();
+        if !written.is_empty() {
+            self.moves.count_records(table);
+        }
+        for service in written {
+            consume_budget().await;
             wakes_lookups |= self.accept_sizes(&view, &service)?;
             changed.insert(service);
         }
@@ -327,13 +323,16 @@ fn add_dependents(state: &CurrentState, changed: &mut BTreeSet<FoldedKey>) {
 }
 
 impl FailoverRules {
-    fn of(view: &FederationView) -> Self {
+    fn of(view: &FederationView, failover: &Failover) -> Self {
         let state = view.rules();
         let datacenters = view.datacenters().iter();
+        let mut datacenters =
+            Vec::from_iter(datacenters.map(|dc| (dc.name.clone(), dc.health, dc.state.is_some())));
+        if !failover.services_follow_distance() {
+            datacenters.sort_unstable();
+        }
         Self {
-            datacenters: datacenters
-                .map(|dc| (dc.name.clone(), dc.health, dc.state.is_some()))
-                .collect(),
+            datacenters,
             resolvers_index: state.config_entries().index_of_kind(SERVICE_RESOLVER),
             drains_index: state.drains().index(),
             lineage: state.lineage(),

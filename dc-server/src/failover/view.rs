@@ -9,7 +9,7 @@ use std::{
 };
 
 use api::{
-    catalog::{CONSUL_SERVICE, CatalogLookup, CheckStatus, Text, fold},
+    catalog::{CONSUL_SERVICE, CatalogLookup, CheckStatus, LookupSubject, Selection, Text, fold},
     config_entry::{SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER},
     failover_policy::{FailoverPolicy, InstanceCount},
     rpc::RpcError,
@@ -177,13 +177,27 @@ impl FederationView {
             .len()
     }
 
+    /// Returns the number of service names in the largest catalog, as an estimate of the cost of a forecast.
+    pub fn largest_catalog_len(&self) -> usize {
+        let states = self.datacenters.iter().filter_map(|dc| dc.state.as_deref());
+        states.map(|state| state.catalog().names().len()).max().unwrap_or(0)
+    }
+
     /// Counts the instances in a datacenter; none without a mirror. Fails for invalid filters.
     pub fn count(
         &self,
         dc: &Datacenter,
         lookup: &CatalogLookup,
     ) -> Result<InstanceCount, RpcError> {
-        self.state(dc).map_or(Ok(InstanceCount::default()), |it| query::count(it, dc, lookup))
+        let Some(state) = self.state(dc) else { return Ok(InstanceCount::default()) };
+        // Visiting the instances would be most of the cost of a decision, and the history has counted them.
+        if let LookupSubject::Health { service, .. } = &lookup.subject
+            && lookup.selection == Selection::default()
+            && let Some(count) = self.history().current_count(dc, state, &fold(service))
+        {
+            return Ok(count);
+        }
+        query::count(state, dc, lookup)
     }
 
     /// Returns the percentage of a service's lookups that a drain moves away from `dc`. The service `consul`
@@ -245,7 +259,10 @@ impl FederationView {
 /// Returns the service names that clients look up. A proxy counts under the name of the service that it
 /// represents, and gateways are left out. A name may appear more than once.
 fn application_names(state: &CurrentState) -> impl Iterator<Item = Text> + '_ {
-    state.catalog().names().iter().filter_map(|(name, _)| {
+    state.catalog().names().iter().filter_map(|(name, usage)| {
+        if !usage.has_proxies_or_gateways() {
+            return Some(name.clone());
+        }
         let (_, instance) = state.catalog().instances(name).next()?;
         let service = &instance.service().value;
         if service.kind.is_empty() {

@@ -206,7 +206,7 @@ async fn wait(
         }
         tokio::select! {
             biased;
-            () = changed => {}
+            () = changed => queries.wait_for_turn().await,
             () = &mut timer => return Ok(()),
         }
     }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use api::catalog::Text;
-use imbl::OrdMap;
+use imbl::{OrdMap, ordmap::DiffItem};
 use serde::{Deserialize, Serialize};
 
 use crate::{ChangeSet, catalog::FoldedKey, range_after};
@@ -94,9 +94,12 @@ impl FailoverTable {
         self.services.iter().map(|(service, stored)| (service, &stored.failover))
     }
 
-    /// Returns the index of the last change of each record.
-    pub fn indexes(&self) -> impl Iterator<Item = (&FoldedKey, u64)> {
-        self.services.iter().map(|(service, stored)| (service, stored.modify_index))
+    /// Returns the services whose records were written or removed since an earlier version of the table.
+    pub fn changed_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a FoldedKey> {
+        earlier.services.diff(&self.services).map(|change| match change {
+            DiffItem::Add(service, _) | DiffItem::Remove(service, _) => service,
+            DiffItem::Update { new: (service, _), .. } => service,
+        })
     }
 
     pub(super) fn update(

@@ -5,7 +5,10 @@
 
 use std::any::Any;
 
-use tokio::task::{JoinError, JoinHandle, spawn_blocking};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    task::{JoinError, JoinHandle, block_in_place, spawn_blocking},
+};
 
 type AnyResult = Box<dyn Any + Send>;
 
@@ -15,6 +18,16 @@ pub fn spawn<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, JoinError>> {
     result_of(spawn_erased(Box::new(move || Box::new(work()))))
+}
+
+/// Runs a long calculation that borrows its data. Another thread takes over the other tasks of this thread
+/// meanwhile; only the calling task waits. A runtime with a single thread, as in simulations, waits too.
+pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
+    if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+        block_in_place(work)
+    } else {
+        work()
+    }
 }
 
 fn spawn_erased(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyResult> {
@@ -30,6 +43,8 @@ async fn result_of<T: 'static>(task: JoinHandle<AnyResult>) -> Result<T, JoinErr
 
 #[cfg(test)]
 mod tests {
+    use std::{sync::mpsc, time::Duration};
+
     use super::*;
 
     #[tokio::test]
@@ -47,5 +62,15 @@ mod tests {
         let (done, finished) = tokio::sync::oneshot::channel();
         drop(spawn(move || done.send(())));
         finished.await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_during_a_calculation_in_place() {
+        let calculation = tokio::spawn(async {
+            let (sender, receiver) = mpsc::channel();
+            tokio::spawn(async move { sender.send(()) });
+            in_place(|| receiver.recv_timeout(Duration::from_secs(60)))
+        });
+        assert_eq!(calculation.await.unwrap(), Ok(()));
     }
 }

@@ -312,7 +312,7 @@ impl FederationDriver {
         let before = self.state.table.load_full();
         self.metrics.clear_removed(&before, &output.table);
         let rows_changed = !Arc::ptr_eq(&output.table.matrix, &before.matrix);
-        self.state.table.store(Arc::new(output.table));
+        self.state.publish_table(output.table);
         self.state.row.store(output.row);
         self.request_rows(&output.row_requests);
         output.changes.iter().for_each(log_change);

@@ -250,7 +250,7 @@ impl TestFederation {
 
     /// Waits until a datacenter has the given health at a server.
     async fn until(&self, name: &str, dc: &str, wanted: DatacenterHealth) -> HealthVerdict {
-        let mut changes = self.server(name).changes();
+        let mut changes = self.server(name).health_changes();
         let waiting = async {
             loop {
                 if let Some(verdict) = self.health(name, dc).filter(|v| v.health == wanted) {
@@ -455,7 +455,7 @@ async fn datacenter_that_left_is_unknown() {
     let federation = TestFederation::with(&["a1", "b1"]);
     federation.until_all("dc2", DatacenterHealth::Healthy).await;
     federation.server("b1").leave().await.unwrap();
-    let mut changes = federation.server("a1").changes();
+    let mut changes = federation.server("a1").health_changes();
     let gone = async {
         while federation.health("a1", "dc2").is_some() {
             changes.changed().await.unwrap();

@@ -24,6 +24,10 @@ pub(crate) struct FederationState {
     pub(crate) cluster_conflicts: Arc<ArcSwap<Vec<ClusterConflict>>>,
     /// Incremented when members, health, breakers or the matrix change.
     pub(crate) changes: Arc<signal::Sender<u64>>,
+    /// Incremented when a datacenter appears in the table, disappears, or changes its health.
+    pub(crate) health_changes: Arc<signal::Sender<u64>>,
+    /// Incremented when the order of the datacenters by distance changes.
+    pub(crate) order_changes: Arc<signal::Sender<u64>>,
 }
 
 impl FederationState {
@@ -32,5 +36,17 @@ impl FederationState {
     pub(crate) fn new(boot: u64) -> Self {
         let changes = Arc::new(signal::Sender::new(boot.max(1)));
         Self { changes, ..Self::default() }
+    }
+
+    /// Replaces the table, and then announces what has changed.
+    pub(crate) fn publish_table(&self, table: RoutingTable) {
+        let table = Arc::new(table);
+        let before = self.table.swap(table.clone());
+        if !table.health().eq(before.health()) {
+            self.health_changes.send_modify(|count| *count += 1);
+        }
+        if !table.order().eq(before.order()) {
+            self.order_changes.send_modify(|count| *count += 1);
+        }
     }
 }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     health::{
-        HealthVerdict,
+        DatacenterHealth, HealthVerdict,
         matrix::{Matrix, MatrixCell, MatrixRow},
     },
     protocol::{envelope::EnvelopeConsistency, heartbeat::Heartbeat},
@@ -104,6 +104,16 @@ impl RoutingTable {
     pub(crate) fn primary(&self) -> Option<&Primary> {
         let servers = self.remotes.values().flat_map(|remote| &remote.servers);
         Primary::latest(servers.filter_map(|server| server.heartbeat.as_ref()?.primary.as_ref()))
+    }
+
+    /// Returns the health of each datacenter, sorted by name.
+    pub(crate) fn health(&self) -> impl Iterator<Item = (&Datacenter, DatacenterHealth)> {
+        self.remotes.iter().map(|(dc, remote)| (dc, remote.verdict.health))
+    }
+
+    /// Returns the names of the datacenters, nearest first.
+    pub(crate) fn order(&self) -> impl Iterator<Item = &Datacenter> {
+        self.by_distance().into_iter().map(|(dc, _)| dc)
     }
 
     /// Returns the datacenters, nearest first. Those at about the same distance are sorted by name, so

@@ -4,10 +4,11 @@
 //! with the number that is registered now. So deployments and scaling are no failure, and an operator
 //! who resumes a drain accepts the present number. A new coordinator starts with the present number, too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 
 use answers::forecast::{FailoverReport, Reason};
 use api::{catalog::fold, failover_policy::InstanceCount};
+use foldhash::fast::RandomState;
 use state::catalog::FoldedKey;
 use topology::{Datacenter, drain::DatacenterDrain};
 
@@ -23,10 +24,10 @@ const COLLAPSE_PERCENT: usize = 50;
 #[derive(Debug, Default)]
 pub struct ReceiverWatch {
     /// The datacenters that receive the lookups of each service, or have done so.
-    receivers: BTreeMap<FoldedKey, BTreeSet<Datacenter>>,
+    receivers: HashMap<FoldedKey, BTreeSet<Datacenter>, RandomState>,
     /// How many instances of each service and datacenter should be healthy: the highest healthy number since
     /// the last reset, but no more than are registered.
-    expected: BTreeMap<(FoldedKey, Datacenter), usize>,
+    expected: HashMap<(FoldedKey, Datacenter), usize, RandomState>,
 }
 
 /// A service whose receiving instances have begun to fail.
@@ -55,14 +56,15 @@ impl ReceiverWatch {
     }
 
     /// Updates the expected numbers with the present `counts`, and returns the services whose receivers fall
-    /// short. With 10 expected instances, 7 healthy ones are a shortage, and 4 are a collapse.
+    /// short, by name. With 10 expected instances, 7 healthy ones are a shortage, and 4 are a collapse.
     pub fn update<'a>(
         &mut self,
         drained: &Datacenter,
         counts: impl Iterator<Item = (&'a FoldedKey, &'a Datacenter, InstanceCount)>,
     ) -> Vec<Shortage> {
-        let mut sums: BTreeMap<&FoldedKey, (usize, usize, bool)> = BTreeMap::new();
         let before = std::mem::take(&mut self.expected);
+        self.expected.reserve(before.len());
+        let mut sums: HashMap<&FoldedKey, (usize, usize, bool), RandomState> = HashMap::default();
         for (service, dc, count) in counts {
             let key = (service.clone(), dc.clone());
             let known = before.get(&key).copied().unwrap_or(0);
@@ -84,7 +86,9 @@ impl ReceiverWatch {
                 is_collapse: can_return && is_below(COLLAPSE_PERCENT),
             })
         };
-        sums.into_iter().filter_map(shortage).collect()
+        let mut shortages = Vec::from_iter(sums.into_iter().filter_map(shortage));
+        shortages.sort_unstable_by(|one, other| one.service.cmp(&other.service));
+        shortages
     }
 
     /// Forgets the expected numbers, so that the next update takes the present ones as normal.

@@ -10,6 +10,7 @@ use api::{
         drain::{DrainChange, DrainOptions, DrainRequest},
     },
 };
+use host::blocking::in_place;
 use topology::{
     Datacenter,
     drain::{DatacenterDrain, DrainState, Practice, PracticeOutcome, PracticeResult},
@@ -102,7 +103,8 @@ impl FailoverRequests {
         if let Some(unknown) = options.services.iter().find(|name| !exists(name)) {
             return Err(RpcError::Bad(format!("there is no service {unknown:?}")));
         }
-        let mut found = objections(&self.readiness_facts(dc, &gathered), &options.services);
+        let mut found =
+            in_place(|| objections(&self.readiness_facts(dc, &gathered), &options.services));
         let too_early = options.expires.is_some_and(|expires| expires <= options.over);
         let too_early = too_early
             .then(|| "the drain would end before its last step: raise -expires".to_owned());
@@ -123,7 +125,7 @@ impl FailoverRequests {
         let facts = self.federation_facts(&request).await?;
         let gathered = self.gather_readiness(&request, &drain.datacenter, facts).await?;
         let facts = self.readiness_facts(&drain.datacenter, &gathered);
-        let mut found = objections(&facts, &drain.services);
+        let mut found = in_place(|| objections(&facts, &drain.services));
         found.retain(|finding| !is_overridden(&drain.overrides, finding));
         Ok((gathered.failover, found))
     }

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use answers::{forecast::FailoverReport, readiness::Readiness};
 use api::{catalog::CheckStatus, rpc::RpcError};
+use host::blocking::in_place;
 use parking_lot::Mutex;
 use state::command::support::CommandGroup;
 use tokio::time::{Instant, sleep};
@@ -46,6 +47,9 @@ const STEP_SPREADS: Duration = Duration::from_secs(5);
 /// which counts as at least three.
 const READINESS_INTERVAL: Duration = Duration::from_secs(10);
 
+/// An evaluation takes longer with more services, so one interval is skipped per this number of services.
+const READINESS_SERVICES: usize = 2000;
+
 pub struct DrainCoordinator {
     pub requests: Arc<FailoverRequests>,
     pub federation: Federation,
@@ -78,10 +82,16 @@ impl DrainCoordinator {
     /// Updates the metric that tells whether this datacenter can be lost. Runs until the future is dropped.
     pub async fn watch_readiness(requests: Arc<FailoverRequests>, federation: Federation) {
         let metrics = ReadinessMetrics::resolve();
+        let mut skipped = 0;
         loop {
             // Each datacenter asks all others, so many of them have to ask less often.
             let count = u32::try_from(federation.datacenters().len()).unwrap_or(u32::MAX);
             sleep(READINESS_INTERVAL * count.max(3)).await;
+            if skipped < requests.failover.view().largest_catalog_len() / READINESS_SERVICES {
+                skipped += 1;
+                continue;
+            }
+            skipped = 0;
             let value = if requests.context.raft.is_leader() {
                 requests.own_readiness().await.unwrap_or(Readiness::Unknown)
             } else {
@@ -153,7 +163,7 @@ impl DrainCoordinator {
             let next = {
                 let mut memories = memories.lock();
                 let memory = memories.entry(drain.datacenter.clone()).or_default();
-                let next = next(drain, &self.facts(view, drain, memory), now_ms);
+                let next = next(drain, &in_place(|| self.facts(view, drain, memory)), now_ms);
                 memory.version = next.as_ref().unwrap_or(drain).version;
                 next
             };
@@ -237,7 +247,7 @@ impl DrainCoordinator {
                 let event = match self.requests.examine_drain(drain).await {
                     Ok((report, objections)) => memories.lock().get_mut(dc).and_then(|memory| {
                         memory.objections.update(drain, objections);
-                        memory.update(drain, &report)
+                        in_place(|| memory.update(drain, &report))
                     }),
                     Err(error) => {
                         warn!(%dc, %error, "could not find out what a drained datacenter answers");

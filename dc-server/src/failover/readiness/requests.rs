@@ -15,6 +15,7 @@ use api::{
     rpc::{Answer, Operation, RpcError, RpcRequest},
 };
 use futures::{StreamExt, TryStreamExt, stream};
+use host::blocking::in_place;
 use state::{
     catalog::FoldedKey, config_entries::ConfigEntryTable, record_table::changes::ChangeTime,
     view::CurrentState,
@@ -143,9 +144,9 @@ impl FailoverRequests {
     ) -> Result<ReadinessReport, RpcError> {
         let gathered = self.gather_readiness(request, dc, facts.clone()).await?;
         let facts = self.readiness_facts(dc, &gathered);
-        let mut report = super::evaluate(&facts, self.context.unix_time_ms());
+        let mut report = in_place(|| super::evaluate(&facts, self.context.unix_time_ms()));
         report.state = self.datacenter_state(dc);
-        self.add_last_practice(&mut report);
+        in_place(|| self.add_last_practice(&mut report));
         Ok(report)
     }
 
@@ -159,15 +160,13 @@ impl FailoverRequests {
         let stretched = self.context.stretched_datacenters().await;
         let view = self.failover.view();
         let mut measured_use = MeasuredUse::new();
-        for dc in view.datacenters() {
-            dc.state.iter().for_each(|state| add_measured_use(&dc.name, state, &mut measured_use));
-        }
-        Ok(Arc::new(FederationFacts {
-            weights: available_weights(&view, None)?,
-            measured_use,
-            usage,
-            stretched,
-        }))
+        let weights = in_place(|| {
+            for dc in view.datacenters() {
+                dc.state.iter().for_each(|it| add_measured_use(&dc.name, it, &mut measured_use));
+            }
+            available_weights(&view, None)
+        })?;
+        Ok(Arc::new(FederationFacts { weights, measured_use, usage, stretched }))
     }
 
     /// Asks all datacenters where their lookups would go without `dc`.

@@ -13,6 +13,8 @@ pub struct ServiceNameTable {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServiceNameUsage {
     instances: usize,
+    /// How many of the instances have a kind.
+    proxies_and_gateways: usize,
     tags: OrdMap<Text, usize>,
 }
 
@@ -35,6 +37,7 @@ impl ServiceNameTable {
         let entry = self.table.entry(service.name.clone()).or_default();
         let usage = Arc::make_mut(entry);
         usage.instances += 1;
+        usage.proxies_and_gateways += usize::from(!service.kind.is_empty());
         let mut is_new = usage.instances == 1;
         for tag in &service.tags {
             let count = usage.tags.entry(tag.clone()).or_default();
@@ -49,6 +52,7 @@ impl ServiceNameTable {
         let Some(entry) = self.table.get_mut(&service.name) else { return false };
         let usage = Arc::make_mut(entry);
         usage.instances -= 1;
+        usage.proxies_and_gateways -= usize::from(!service.kind.is_empty());
         if usage.instances == 0 {
             self.table.remove(&service.name);
             return true;
@@ -80,6 +84,10 @@ impl ServiceNameTable {
 }
 
 impl ServiceNameUsage {
+    pub fn has_proxies_or_gateways(&self) -> bool {
+        self.proxies_and_gateways > 0
+    }
+
     /// Returns the tags of the instances, sorted.
     pub fn tags(&self) -> impl Iterator<Item = &Text> {
         self.tags.keys()

@@ -9,6 +9,7 @@ DEFAULT = ("kv", "acl", "locks")
 
 # The tables in docs/reference/measurements.md. The others are only printed and saved.
 PUBLISHED = (
+    "failover-at-scale",
     "wan",
     "federation-reads",
     "federation-traffic",
@@ -266,6 +267,35 @@ FAILOVERS = Table(
     ],
 )
 
+AT_SCALE = Table(
+    "failover-at-scale",
+    (
+        "event",
+        "services",
+        "marked as lost, s",
+        "last query has moved, s",
+        "CPU of the servers, s",
+        "elections",
+        "failed requests",
+        "99th percentile of writes / reads / DNS, ms",
+    ),
+    [
+        (
+            label,
+            "<#>",
+            "<candidate:#.loss.detected>" if event == "loss" else "",
+            *(f"<candidate:#.{event}.{name}>" for name in ("last", "cpu", "elections", "failed")),
+            " / ".join(f"<candidate:#.{event}.{kind}.p99>" for kind in ("write", "read", "dns")),
+        )
+        for event, label in (
+            ("loss", "dc2 is killed"),
+            ("restart", "dc2 restarts"),
+            ("drain", "drain of dc2 over 20 s"),
+            ("return", "return at once"),
+        )
+    ],
+)
+
 POLICY_COST = Table(
     "failover-policy",
     ("request", *(f"{policy} policy, {unit}" for unit in ("requests/s", "CPU µs") for policy in ("without", "with"))),
@@ -474,6 +504,15 @@ COMPARISONS = (
         tables=[LOSSES, FAILOVERS],
         settings={"REPETITIONS": "1", "ROUNDS": "1", "HOWS": "cut"},
         defaults={"REPETITIONS": "20"},
+    ),
+    Comparison(
+        name="scale",
+        description="the loss and the drain of a datacenter with 10 and with 20,000 services",
+        minutes=3,
+        programs=[],
+        steps=[Step("failover_at_scale.py", [])],
+        tables=[AT_SCALE],
+        settings={"SIZES": "10"},
     ),
     Comparison(
         name="failover",

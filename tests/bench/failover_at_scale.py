@@ -208,7 +208,7 @@ class Measurement:
             yield {kind: stack.enter_context(paced(RATES[kind], send)) for kind, send in senders.items()}
 
     def drain(self) -> None:
-        # With 20,000 services on few cores, the other datacenters send their forecasts too late.
+        # With 20,000 services on few cores, the other datacenters may send their forecasts too late.
         self.change_drain(f"drain/dc2?over={DRAIN_SECONDS}s&expires=1h&override=capacity,unreachable")
         time.sleep(DRAIN_SECONDS)
 

@@ -14,7 +14,8 @@ reports=$(realpath -m "$2")
 envoy=$(realpath "$(dirname "$0")/../../target/envoy/newest/envoy")
 here=$(realpath "$(dirname "$0")")
 work=$(mktemp -d)
-project=causeway$$
+envoy_image=causeway$$-envoy
+federations=0
 compose() {
   if docker compose version >/dev/null 2>&1; then
     docker compose -p "$project" "$@"
@@ -29,7 +30,7 @@ finish() {
     if [ $status -ne 0 ]; then compose logs --tail 20; fi
     compose down -v --rmi all >"$work/down.log" 2>&1 || cat "$work/down.log"
   fi
-  docker image rm "$project-envoy" >/dev/null 2>&1 || true
+  docker image rm "$envoy_image" >/dev/null 2>&1 || true
   rm -rf "$work"
   exit $status
 }
@@ -39,10 +40,10 @@ await() { # WHAT COMMAND...
   local what=$1
   shift
   for _ in $(seq 300); do
-    if "$@" >/dev/null 2>&1; then return; fi
+    if "$@" >"$work/await.log" 2>&1; then return; fi
     sleep 0.2
   done
-  echo "$0: timed out after 60 s: $what" >&2
+  echo "$0: timed out after 60 s: $what; last output: $(tail -n 5 "$work/await.log")" >&2
   exit 1
 }
 get() { curl -fsS --max-time 5 "http://127.0.0.1:850$1/v1/$2"; }
@@ -58,7 +59,10 @@ finds() { # DATACENTER SERVICE EXPECTED-DATACENTER
   [ "$(get "$1" "health/service/$2?passing" | python3 -c 'import json, sys; print(json.load(sys.stdin)[0]["Node"]["Datacenter"])')" = "$3" ]
 }
 calls() { # PORT EXPECTED-DATACENTER, through the sidecar of web in dc1
-  curl -fsS --max-time 5 "http://127.0.0.1:$1/" | grep -q "\"Datacenter\":\"$2\""
+  local answer
+  answer=$(curl -fsS --max-time 5 "http://127.0.0.1:$1/") || return
+  echo "$answer"
+  grep -q "\"Datacenter\":\"$2\"" <<<"$answer"
 }
 is_denied() { # PORT; 52 and 56 mean that the proxy closed the connection
   curl -fsS --max-time 5 "http://127.0.0.1:$1/" && return 1
@@ -68,9 +72,29 @@ all_healthy() {
   [ "$(compose ps -q | xargs docker inspect -f '{{.State.Health.Status}}' | sort -u)" = healthy ]
 }
 
-"$binary" topology render -dir="$work/federation" >/dev/null
-cd "$work/federation"
-compose up -d --build >"$work/up.log" 2>&1 || { cat "$work/up.log"; exit 1; }
+free_subnet() { # Drills use the networks below 10.128.
+  local second
+  for second in $(seq 128 255); do
+    if [ -z "$(ip -4 route show root "10.$second.0.0/16")" ]; then
+      echo "10.$second.0.0/16"
+      return
+    fi
+  done
+  echo "$0: all networks from 10.128.0.0 to 10.255.0.0 are in use" >&2
+  return 1
+}
+# Docker sometimes cannot remove a network ("has active endpoints"), so each federation gets new names and addresses.
+start_federation() { # FLAGS... PLAN
+  local subnet
+  subnet=$(free_subnet)
+  federations=$((federations + 1))
+  project=causeway$$-$federations
+  "$binary" topology render -dir="$work/federation" -subnet="$subnet" "$@" >/dev/null
+  cd "$work/federation"
+  compose up -d --build >"$work/up.log" 2>&1 || { cat "$work/up.log"; exit 1; }
+}
+
+start_federation
 for at in 1 2 3; do
   for dc in dc1 dc2 dc3; do await "dc$at reaches $dc" get "$at" "catalog/nodes?dc=$dc"; done
 done
@@ -92,9 +116,7 @@ echo "a killed datacenter was marked as lost and recovered with its data"
 replace_federation() { # FLAGS... PLAN
   compose down -v --rmi all >"$work/down.log" 2>&1 || cat "$work/down.log"
   cd "$work" && rm -rf federation
-  "$binary" topology render -dir="$work/federation" "$@" >/dev/null
-  cd "$work/federation"
-  compose up -d --build >"$work/up.log" 2>&1 || { cat "$work/up.log"; exit 1; }
+  start_federation "$@"
 }
 
 replace_federation global
@@ -120,8 +142,8 @@ check_mesh -proxy=builtin
 install -D "$envoy" "$work/envoy/usr/local/bin/envoy"
 install -d -m 1777 "$work/envoy/tmp"
 ldd "$envoy" | grep -o '/[^ ]*' | xargs cp --dereference --parents --target-directory="$work/envoy"
-tar --create --directory="$work/envoy" . | docker import - "$project-envoy" >/dev/null
-check_mesh -proxy=envoy -base="$project-envoy"
+tar --create --directory="$work/envoy" . | docker import - "$envoy_image" >/dev/null
+check_mesh -proxy=envoy -base="$envoy_image"
 
 compose down -v >"$work/down.log" 2>&1 || cat "$work/down.log"
 # One drill for two faults, because starting a federation takes longer than a fault.

@@ -141,7 +141,7 @@ for group; do
     compare) debian ip:iproute2 openssl:openssl ;;
     alerts) debian prometheus:prometheus ;;
     containers) docker compose version >/dev/null 2>&1 || debian docker:docker.io docker-compose:docker-compose ;;
-    images) debian mmdebstrap:mmdebstrap ;;
+    images) debian mmdebstrap:mmdebstrap ip:iproute2 ;;
     compose)
       debian curl:curl ca-certificates
       required traefik 3.7

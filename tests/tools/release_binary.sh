@@ -6,6 +6,10 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 binary=$PWD/target/upgrade/causeway-$1
+# All builds use the same directory for their sources, so a second call waits for the first.
+mkdir -p target/upgrade
+exec 9>target/upgrade/lock
+flock 9
 if [ ! -x "$binary" ]; then
   commit=$(git rev-parse --verify --quiet "$1^{commit}") || {
     echo "$0: commit $1 is not in this clone: check the name, or run git fetch --unshallow" >&2

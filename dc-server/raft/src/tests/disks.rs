@@ -155,7 +155,8 @@ async fn a_damaged_snapshot_is_replaced_by_the_previous_one_or_reported() {
     stop(raft).await;
     let snapshots = files(dir.path(), "snapshots");
     damage(&snapshots[1]);
-    match start(dir.path(), 16).await {
+    // A new snapshot could be completed after the stop, and so escape the damage below.
+    match start(dir.path(), 1000).await {
         Ok(raft) => {
             raft.write(set(100)).await.unwrap();
             assert!((0..=100).all(|i| get(&raft.state(), i) == Some(i)));

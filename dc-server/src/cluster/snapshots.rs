@@ -89,8 +89,8 @@ impl Snapshots {
                 Ok(Answer::plain("true"))
             }
             SnapshotRequest::Convert { id, parts } => {
-                let (source, report) = self.convert_from_consul(*id, *parts).await?;
-                self.begin_save(request, source, 0, Some(report))
+                let (source, report) = self.convert(*id, *parts).await?;
+                self.begin_save(request, source, 0, report)
             }
         }
     }

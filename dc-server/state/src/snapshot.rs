@@ -9,9 +9,10 @@
 //! The first frame is the header: the Raft metadata and the indexes of the state. The frames of all
 //! [`sections`] follow. A frame of an unknown kind is an error, unless the top bit of the kind is set. Unknown fields are ignored, so new state of which earlier
 //! versions must not lose anything needs a new kind of frame. Every byte is covered by a checksum,
-//! and a file without an end frame is not a snapshot.
+//! and a file without an end frame is not a snapshot. Saved files are compressed ([`gzip`]).
 
 pub mod frames;
+pub mod gzip;
 pub mod sections;
 
 mod columns;

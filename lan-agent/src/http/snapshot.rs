@@ -3,7 +3,7 @@
 //! Both directions stream: the agent keeps one part in memory. If saving fails in the middle, the
 //! connection is closed without the end of the body, so that no client takes it for complete.
 //!
-//! Snapshots of Consul are converted by the leader. The agent transfers them there and back before it
+//! The leader converts snapshots of Consul, and decompresses other gzip files. The agent transfers them there and back before it
 //! restores the result.
 
 use std::{sync::Arc, time::Duration};

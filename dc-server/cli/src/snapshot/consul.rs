@@ -1,26 +1,21 @@
 //! Snapshots of Consul as files.
 
-use std::{
-    fs::File,
-    io::{ErrorKind, Read, Seek},
-    path::Path,
+use std::{fs::File, io::Seek, path::Path};
+
+use anyhow::anyhow;
+use api::rpc::snapshot::GZIP;
+use state::{
+    consul_snapshot::{self, ArchiveMeta, ConsulRecord},
+    snapshot::gzip,
 };
 
-use anyhow::{Context, anyhow};
-use api::rpc::snapshot::GZIP;
-use state::consul_snapshot::{self, ArchiveMeta, ConsulRecord};
-
-use super::save::open_error;
+use super::{reader::read_start, save::open_error};
 
 /// Opens a file if it is a snapshot of Consul. `None` for other files.
 pub fn open(path: &Path) -> anyhow::Result<Option<File>> {
     let mut file = File::open(path).map_err(|error| open_error(path, &error))?;
-    let mut start = [0; GZIP.len()];
-    match file.read_exact(&mut start) {
-        Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
-        read => read.with_context(|| format!("Error reading snapshot: {}", path.display()))?,
-    }
-    if start != GZIP {
+    let start = read_start(&mut file, path)?;
+    if !start.starts_with(GZIP) || gzip::is_gzipped(&start) {
         return Ok(None);
     }
     file.rewind()?;

@@ -15,7 +15,11 @@ use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 
-use super::{consul, reader::SnapshotReader, save::open_error};
+use super::{
+    consul,
+    reader::{self, Content, SnapshotReader},
+    save::open_error,
+};
 use crate::{ArgumentCount, CliCommand, Invocation, response::ReadResponse};
 
 /// Time for everything but the transfer.
@@ -46,9 +50,11 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let path = call.working_dir.join(PathBuf::from(call.required_argument("FILE")?));
     let len = verify(&path)?;
     let file = File::open(&path).map_err(|error| open_error(&path, &error))?;
+    // Servers before version 0.4 take every compressed file for a snapshot of Consul.
+    let content = reader::content(file, &path)?;
     let (runtime, mut agent) = call.client()?.into_parts();
     let timeout = RESPONSE_TIMEOUT + Duration::from_secs(len / THROUGHPUT_MIN);
-    let restored = runtime.block_on(agent.upload("/v1/snapshot", body(file), timeout));
+    let restored = runtime.block_on(agent.upload("/v1/snapshot", body(content), timeout));
     let answer = restored.read_body("Error restoring snapshot")?;
     call.print("Restored snapshot")?;
     // Only the answer for a snapshot of Consul has a body.
@@ -84,7 +90,7 @@ fn describe(report: &ConversionReport) -> String {
 }
 
 /// Returns a body that is read from a file while it is sent.
-fn body(file: File) -> RequestBody {
+fn body(file: Content) -> RequestBody {
     let chunks = stream::try_unfold(file, |mut file| async move {
         let mut chunk = vec![0; CHUNK_LEN];
         let len = file.read(&mut chunk)?;

@@ -11,7 +11,10 @@ use std::{
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use client::{AgentConnection, ApiRequest, go_error_text};
-use flate2::write::GzDecoder;
+use flate2::{
+    Compression,
+    write::{GzDecoder, GzEncoder},
+};
 use host::files::{PRIVATE_FILE_MODE, new_file::NewFile};
 use state::{consul_snapshot::RecordKind, snapshot::frames::FrameReader};
 
@@ -20,6 +23,9 @@ use crate::{ArgumentCount, CliCommand, Invocation};
 
 /// Standard output, as a file name.
 const STANDARD_OUTPUT: &str = "-";
+
+/// Higher levels take much longer, and save little more.
+const COMPRESSION: Compression = Compression::new(3);
 
 /// How long the agent may send nothing: it may wait for the election of a leader.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
@@ -34,8 +40,9 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
     arguments: ArgumentCount::One,
     help: "Saves the state of a datacenter at one moment: keys, catalog, sessions, ACLs,\n\
            configuration entries and prepared queries. The file gets its name when it is\n\
-           complete and verified. It contains all tokens: keep it secret. FILE can be a pipe or a\n\
-           device, or \"-\" for standard output. With ACLs, this requires the permission acl:write.\n\n    \
+           complete and verified. It is compressed with gzip, and contains all tokens: keep it\n\
+           secret. FILE can be a pipe or a device, or \"-\" for standard output. With ACLs, this\n\
+           requires the permission acl:write.\n\n    \
            $ % snapshot save backup.snap\n\n\
            Without a leader, any server can save its state, which may be outdated:\n\n    \
            $ % snapshot save -stale backup.snap\n\n\
@@ -71,37 +78,52 @@ impl SnapshotFormat {
     }
 }
 
-/// Verifies a snapshot while it is received.
-enum SnapshotVerifier {
-    Frames(Box<FrameReader>),
-    Compressed(GzDecoder<Sink>),
+/// Verifies a snapshot while it is received, and turns it into the content of its file.
+enum SnapshotFilter {
+    /// The agent sends the plain format, which the commands of all versions can verify.
+    Causeway(Box<FrameReader>, GzEncoder<Vec<u8>>),
+    /// The format of Consul is compressed already.
+    Consul(GzDecoder<Sink>),
 }
 
-impl SnapshotVerifier {
+impl SnapshotFilter {
     fn new(format: SnapshotFormat) -> Self {
         match format {
-            SnapshotFormat::Causeway => Self::Frames(Box::default()),
-            SnapshotFormat::Consul => Self::Compressed(GzDecoder::new(io::sink())),
-        }
-    }
-
-    fn feed(&mut self, data: &[u8]) -> anyhow::Result<()> {
-        match self {
-            Self::Frames(frames) => {
-                frames.feed(data);
-                while frames.next_frame()?.is_some() {}
+            SnapshotFormat::Causeway => {
+                Self::Causeway(Box::default(), GzEncoder::new(Vec::new(), COMPRESSION))
             }
-            Self::Compressed(decoder) => decoder.write_all(data)?,
+            SnapshotFormat::Consul => Self::Consul(GzDecoder::new(io::sink())),
         }
-        Ok(())
     }
 
-    fn finish(self) -> anyhow::Result<()> {
+    /// Returns the next bytes of the file.
+    fn feed(&mut self, data: Bytes) -> anyhow::Result<Bytes> {
         match self {
-            Self::Frames(frames) => frames.finish()?,
-            Self::Compressed(decoder) => _ = decoder.finish()?,
+            Self::Causeway(frames, encoder) => {
+                frames.feed(&data);
+                while frames.next_frame()?.is_some() {}
+                encoder.write_all(&data)?;
+                Ok(std::mem::take(encoder.get_mut()).into())
+            }
+            Self::Consul(decoder) => {
+                decoder.write_all(&data)?;
+                Ok(data)
+            }
         }
-        Ok(())
+    }
+
+    /// Returns the last bytes of the file.
+    fn finish(self) -> anyhow::Result<Bytes> {
+        match self {
+            Self::Causeway(frames, encoder) => {
+                frames.finish()?;
+                Ok(encoder.finish()?.into())
+            }
+            Self::Consul(decoder) => {
+                decoder.finish()?;
+                Ok(Bytes::new())
+            }
+        }
     }
 }
 
@@ -110,7 +132,7 @@ impl SnapshotVerifier {
 pub(crate) struct SavedSnapshot {
     /// The index of the last change that it contains.
     pub(crate) index: u64,
-    /// In bytes.
+    /// The size of the file in bytes.
     pub(crate) len: u64,
     /// The number of records that it lacks, by type.
     skipped: Option<String>,
@@ -133,18 +155,18 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         path = file_name::with_details(&path, &details, &agent, datacenter);
     }
     let (runtime, mut agent) = call.client()?.into_parts();
-    let saved = match is_file {
-        true => runtime.block_on(to_file(&mut agent, &call.working_dir.join(&path), format)),
-        false => {
-            let out = call.io.out.raw();
-            runtime.block_on(receive(&mut agent, format, |data| Ok(out.write_all(&data)?)))
-        }
+    let saved = if is_file {
+        runtime.block_on(to_file(&mut agent, &call.working_dir.join(&path), format))
+    } else {
+        let out = call.io.out.raw();
+        runtime.block_on(receive(&mut agent, format, |data| Ok(out.write_all(&data)?)))
     };
     let saved = saved.map_err(|error| anyhow!("Error saving snapshot: {error:#}"))?;
     let text = format!("Saved and verified snapshot to index {}", saved.index);
-    match is_file {
-        true => call.print(text)?,
-        false => writeln!(call.io.err, "{text}")?,
+    if is_file {
+        call.print(text)?;
+    } else {
+        writeln!(call.io.err, "{text}")?;
     }
     if let Some(skipped) = saved.skipped {
         writeln!(call.io.err, "Not in the snapshot, because Consul does not know it: {skipped}")?;
@@ -173,7 +195,7 @@ pub(crate) async fn to_file(
     let saved = saved.await?;
     match (file.stored().with_context(|| failure("write", path))?, format) {
         (Some(stored), SnapshotFormat::Causeway) => {
-            let mut stored = SnapshotReader::new(stored, path);
+            let mut stored = SnapshotReader::new(stored, path)?;
             while stored.next_frame()?.is_some() {}
         }
         (Some(stored), SnapshotFormat::Consul) => {
@@ -196,14 +218,18 @@ pub(crate) async fn receive(
         SnapshotFormat::Consul => (&[("format", "consul")], CONVERSION_TIMEOUT),
     };
     let mut response = agent.open(ApiRequest::get("/v1/snapshot", query), timeout).await?;
-    let (mut verifier, mut len) = (SnapshotVerifier::new(format), 0);
-    let invalid = |error| anyhow!("the agent has sent an invalid snapshot: it is {error}");
-    while let Some(data) = response.next(STALL_TIMEOUT).await? {
-        verifier.feed(&data).map_err(invalid)?;
+    let mut filter = SnapshotFilter::new(format);
+    let mut len = 0;
+    let mut write_counted = |data: anyhow::Result<Bytes>| {
+        let data =
+            data.map_err(|error| anyhow!("the agent has sent an invalid snapshot: it is {error}"))?;
         len += data.len() as u64;
-        write(data)?;
+        write(data)
+    };
+    while let Some(data) = response.next(STALL_TIMEOUT).await? {
+        write_counted(filter.feed(data))?;
     }
-    verifier.finish().map_err(invalid)?;
+    write_counted(filter.finish())?;
     let index = response.number("x-consul-index").unwrap_or_default();
     let skipped_names = response.header(SKIPPED_NAMES).unwrap_or_default();
     Ok(SavedSnapshot { index, len, skipped: response.header(SKIPPED_RECORDS), skipped_names })

@@ -2,7 +2,8 @@
 //!
 //! A client transfers a snapshot of Consul to the leader, which keeps it in memory until it is complete.
 //! The client then receives the converted snapshot, and restores it like any other. So the other
-//! servers do not need to know the format of Consul.
+//! servers do not need to know the format of Consul. A compressed snapshot of Causeway takes the
+//! same route, and is only decompressed.
 
 use std::{
     collections::VecDeque,
@@ -13,13 +14,14 @@ use std::{
 
 use api::rpc::{RpcError, snapshot::ConversionReport};
 use bytes::{Buf, Bytes};
+use flate2::read::MultiGzDecoder;
 use host::blocking;
 use parking_lot::Mutex;
 use state::{
     command::support::CommandGroup,
     consul_snapshot::{self, ExportSource},
     restore::ABANDONED,
-    snapshot::SnapshotEncoder,
+    snapshot::{SnapshotEncoder, gzip},
 };
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
@@ -42,7 +44,7 @@ const CHUNK_LEN: usize = 256 * 1024;
 pub(super) struct PendingImport(Arc<Mutex<Option<ImportParts>>>);
 
 #[derive(Debug)]
-struct ImportParts {
+pub(super) struct ImportParts {
     id: Uuid,
     parts: VecDeque<Bytes>,
     len: usize,
@@ -110,6 +112,24 @@ impl Read for ImportParts {
     }
 }
 
+/// A compressed snapshot of Causeway, which is decompressed while the client receives it.
+#[derive(Debug)]
+pub(super) struct GzippedSnapshot {
+    decoder: MultiGzDecoder<ImportParts>,
+    offset: u64,
+}
+
+impl GzippedSnapshot {
+    /// Returns `None` after the last chunk.
+    pub(super) fn next_chunk(&mut self) -> Result<Option<Bytes>, RpcError> {
+        let mut chunk = Vec::with_capacity(CHUNK_LEN);
+        let read = self.decoder.by_ref().take(CHUNK_LEN as u64).read_to_end(&mut chunk);
+        self.offset += chunk.len() as u64;
+        read.map_err(|error| invalid(gzip::damaged(self.offset, &error)))?;
+        Ok((!chunk.is_empty()).then(|| chunk.into()))
+    }
+}
+
 /// Collects what is written.
 #[derive(Default)]
 struct Chunks(VecDeque<Bytes>);
@@ -126,13 +146,25 @@ impl Write for Chunks {
 }
 
 impl Snapshots {
-    /// Converts a transferred snapshot of Consul.
-    pub(super) async fn convert_from_consul(
+    /// Converts a transferred gzip file. There is only a report for a snapshot of Consul.
+    pub(super) async fn convert(
         &self,
         id: Uuid,
         parts: u32,
-    ) -> Result<(SnapshotSource, ConversionReport), RpcError> {
+    ) -> Result<(SnapshotSource, Option<ConversionReport>), RpcError> {
         let import = self.import.take(id, parts)?;
+        if import.parts.front().is_some_and(|start| gzip::is_gzipped(start)) {
+            let snapshot = GzippedSnapshot { decoder: MultiGzDecoder::new(import), offset: 0 };
+            return Ok((SnapshotSource::Gzipped(snapshot.into()), None));
+        }
+        let (source, report) = self.convert_from_consul(import).await?;
+        Ok((source, Some(report)))
+    }
+
+    async fn convert_from_consul(
+        &self,
+        import: ImportParts,
+    ) -> Result<(SnapshotSource, ConversionReport), RpcError> {
         let converted = blocking::spawn(move || consul_snapshot::read(import)).await;
         let converted = converted.map_err(|error| RpcError::Failed(error.to_string()))?;
         let mut snapshot = converted.map_err(invalid)?;

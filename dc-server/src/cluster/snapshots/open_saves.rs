@@ -15,6 +15,8 @@ use parking_lot::Mutex;
 use state::snapshot::SnapshotEncoder;
 use tokio::time::{Instant, sleep_until};
 
+use super::conversion::GzippedSnapshot;
+
 /// Maximum number of snapshots that are being saved. Operators and backups need one or two.
 const SAVES_MAX: usize = 8;
 
@@ -38,6 +40,7 @@ pub(super) enum SnapshotSource {
     Encoder(Box<SnapshotEncoder>),
     /// Encoded completely.
     Chunks(VecDeque<Bytes>),
+    Gzipped(Box<GzippedSnapshot>),
 }
 
 #[derive(Debug)]
@@ -111,6 +114,7 @@ impl SnapshotSource {
                 encoder.next_chunk().map_err(|error| RpcError::Failed(error.to_string()))
             }
             Self::Chunks(chunks) => Ok(chunks.pop_front()),
+            Self::Gzipped(snapshot) => snapshot.next_chunk(),
         }
     }
 }

@@ -183,12 +183,19 @@ fn watch_all(clients: &[Client]) -> Vec<JoinHandle<()>> {
 }
 
 async fn reject_damaged_snapshot(client: &Client, path: &str) {
-    let mut snapshot = std::fs::read(path).unwrap();
-    let middle = snapshot.len() / 2;
-    snapshot[middle] ^= 1;
-    let response = client.put("/v1/snapshot", snapshot).await.unwrap();
-    assert_eq!(response.status, StatusCode::BAD_REQUEST, "{}", response.text());
-    assert!(response.text().contains("damaged at offset"), "{}", response.text());
+    let compressed = std::fs::read(path).unwrap();
+    let plain = client.get("/v1/snapshot").await.unwrap().body.to_vec();
+    assert!(compressed.len() < plain.len() / 10, "{} of {}", compressed.len(), plain.len());
+    for mut snapshot in [compressed, plain] {
+        let truncated = snapshot[..snapshot.len() - 4].to_vec();
+        let middle = snapshot.len() / 2;
+        snapshot[middle] ^= 1;
+        for damaged in [snapshot, truncated] {
+            let response = client.put("/v1/snapshot", damaged).await.unwrap();
+            assert_eq!(response.status, StatusCode::BAD_REQUEST, "{}", response.text());
+            assert!(response.text().contains("damaged at offset"), "{}", response.text());
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -211,7 +218,7 @@ async fn snapshots_are_inspected_and_restored_into_a_rebuilt_datacenter() {
     };
     assert_eq!(count("KVS"), 1, "{inspected}");
     let len = std::fs::metadata(&path).unwrap().len();
-    assert_eq!(inspected["Meta"]["Size"], len);
+    assert!(inspected["Meta"]["Size"].as_u64() > Some(len), "the size before compression");
     let decoded = run(&cluster.agents[0], &["snapshot", "decode", &path]);
     let lines = decoded.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let found = lines.filter(|line| line["Data"]["Key"] == "a/b/c").collect::<Vec<_>>();
@@ -234,8 +241,20 @@ async fn snapshots_are_inspected_and_restored_into_a_rebuilt_datacenter() {
     })
     .await;
     assert_eq!(client.json("/v1/catalog/service/web").await.unwrap()[0]["Node"], "n");
+    restore_over_http(&client, &path).await;
     reject_other_files(&cluster.agents[0], cluster.dir());
     save_to_pipe(&cluster.agents[0], cluster.dir());
+}
+
+/// Restores a compressed file, and a snapshot in the plain format that earlier versions have saved.
+async fn restore_over_http(client: &Client, path: &str) {
+    let plain = client.get("/v1/snapshot").await.unwrap().body.to_vec();
+    for snapshot in [std::fs::read(path).unwrap(), plain] {
+        client.kv_put("a/b/c", "2").await.unwrap();
+        let response = client.put("/v1/snapshot", snapshot).await.unwrap();
+        assert_eq!((response.status, &*response.text()), (StatusCode::OK, ""));
+        assert_eq!(client.kv_get("a/b/c").await.unwrap().unwrap().value, "1");
+    }
 }
 
 fn save_to_pipe(agent: &AgentProcess, dir: &Path) {

@@ -159,6 +159,15 @@ impl Usage {
         }
     }
 
+    /// Records a read that has got the same answer as before. It counts only if the first read did.
+    pub fn record_repetition(&self, dc: &Datacenter, operation: &Operation) {
+        for used in RemoteUse::of(dc, operation) {
+            if self.uses.lock().contains_key(&used) {
+                self.record(used);
+            }
+        }
+    }
+
     fn record(&self, used: RemoteUse) {
         let now = Instant::now();
         let mut uses = self.uses.lock();

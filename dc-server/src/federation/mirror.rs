@@ -198,11 +198,15 @@ impl Mirror {
         Ok(Answer { meta: AnswerMeta { mirrored, ..self.mark_stale(answer.meta) }, ..answer })
     }
 
+    /// Returns whether an answer of this age may say that its datacenter has a leader.
+    pub(crate) fn knows_leader(&self, age: Duration) -> bool {
+        self.has_leader.load(Ordering::Relaxed) && age <= self.settings.limits.fresh
+    }
+
     /// Adds the metadata of a mirrored answer.
     pub(crate) fn mark_stale(&self, meta: AnswerMeta) -> AnswerMeta {
-        let is_fresh = meta.last_contact <= self.settings.limits.fresh;
-        let has_leader = self.has_leader.load(Ordering::Relaxed) && is_fresh;
-        AnswerMeta { known_leader: Some(has_leader), consistency: Consistency::Stale, ..meta }
+        let known_leader = Some(self.knows_leader(meta.last_contact));
+        AnswerMeta { known_leader, consistency: Consistency::Stale, ..meta }
     }
 
     pub(crate) fn publish(&self, state: ReplicatedState, wake: WakeScope) {

@@ -48,7 +48,7 @@ pub trait ServerControl: Send + Sync {
     fn authorizer(&self, secret: &Secret) -> SendFuture<Result<Arc<Authorizer>, RpcError>>;
 
     /// Returns a receipt for the answer that a read would get now. `None` unless it only depends on the
-    /// replicated state of this server.
+    /// replicated state of this server, and on one of its mirrors.
     fn receipt(&self, _request: RpcRequest) -> Option<Box<dyn ReadReceipt>> {
         None
     }

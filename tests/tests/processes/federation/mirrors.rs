@@ -373,3 +373,42 @@ async fn mirror_skips_a_lagging_nearest_server() {
     let found = wait_for_mirror(&local, &source, WEB).await;
     assert!(found.text().contains("10.9.0.2"), "{}", found.text());
 }
+
+async fn repeated_responses(server: &Client) -> u64 {
+    let metrics = server.get("/v1/agent/metrics?format=prometheus").await.unwrap().text();
+    let value = metrics.lines().find_map(|line| line.strip_prefix("causeway_http_repeated "));
+    value.unwrap().parse().unwrap()
+}
+
+/// Repeats a read until the response cache of a server answers it, and returns that response.
+async fn repeat_until_cached(server: &Client, path: &str) -> Response {
+    until(timeouts::CHANGE, "the response is repeated", async || {
+        let before = repeated_responses(server).await;
+        let response = get(server, path).await?;
+        if repeated_responses(server).await > before { Ok(response) } else { Err(response.text()) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_read_follows_the_mirror_and_its_age() {
+    let mut cluster = start(1).await;
+    let server = cluster.agents[0].client();
+    let source = cluster.agents[2].client();
+    let path = format!("{WEB}?dc=dc2&stale");
+    for address in ["10.0.0.1", "10.0.0.2"] {
+        register(&source, address).await;
+        let expected = wait_for_mirror(&server, &source, WEB).await;
+        let repeated = repeat_until_cached(&server, &path).await;
+        assert!(is_mirrored(&repeated));
+        assert_eq!((repeated.index(), &repeated.body), (expected.index(), &expected.body));
+    }
+    cluster.agents[2].kill();
+    until(timeouts::LONG, "the answer is too old to name a leader", async || {
+        let response = get(&server, &path).await?;
+        let knows_leader = response.header("x-consul-knownleader") == "true";
+        assert!(!knows_leader || age(&response) <= Duration::from_secs(10), "{response:?}");
+        if knows_leader { Err(format!("{:?}", age(&response))) } else { Ok(()) }
+    })
+    .await;
+}

@@ -28,8 +28,9 @@ use super::{
 };
 use crate::member::NodeRole;
 
-/// Maximum number of clients that a server lets join at the same time. Further clients wait.
-const TURNS_MAX: usize = 32;
+/// Maximum number of clients that a server lets join at the same time. Further clients wait. With twice
+/// as many, 10,000 agents take twice as long on two cores.
+const TURNS_MAX: usize = 16;
 
 /// How long a client keeps its turn without becoming a member: the time for a handshake. Then the
 /// turn passes to the next client.

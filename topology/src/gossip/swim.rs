@@ -4,11 +4,7 @@
 //! state. Its assertions can't be triggered by received bytes, because packets are decoded
 //! completely before they are applied.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use foca::{AccumulatingRuntime, BroadcastHandler, Foca, OwnedNotification, PostcardCodec, State};
@@ -28,6 +24,9 @@ pub(crate) enum SwimEffect {
     Schedule(Duration, SwimTimer),
     Notify(OwnedNotification<SwimIdentity>),
 }
+
+/// Up to this number of addresses, a linear search is the fastest.
+const FEW_ADDRS: usize = 16;
 
 /// Disables foca's own broadcasts: profiles are sent next to SWIM messages, not inside them.
 #[derive(Debug)]
@@ -80,9 +79,19 @@ impl Swim {
         &self,
         addrs: impl Iterator<Item = SocketAddr>,
     ) -> BTreeMap<SocketAddr, SwimMember> {
-        let addrs: BTreeSet<SocketAddr> = addrs.collect();
+        let mut addrs = Vec::from_iter(addrs);
+        addrs.sort_unstable();
+        // foca has no index, so each admission of an agent visits all members. It asks for only a
+        // few addresses, and comparing them for equality is much faster than for their order.
+        let is_wanted = |addr: SocketAddr| {
+            if addrs.len() <= FEW_ADDRS {
+                addrs.contains(&addr)
+            } else {
+                addrs.binary_search(&addr).is_ok()
+            }
+        };
         let members =
-            self.foca.iter_membership_state().filter(|member| addrs.contains(&member.id().addr));
+            self.foca.iter_membership_state().filter(|member| is_wanted(member.id().addr));
         members.map(|member| (member.id().addr, member.clone())).collect()
     }
 

@@ -30,17 +30,17 @@ const WINDOW_MIN: f64 = (8 << 10) as f64;
 const WINDOW_START: f64 = (32 << 10) as f64;
 
 /// The tolerated queueing delay, as a share of the shortest round trip.
-const QUEUE_SHARE: f64 = 0.125;
+const QUEUE_SHARE: f64 = 0.0625;
 
 /// A queueing delay up to this long is always tolerated, because a busy process causes such delays
 /// without any queue.
-const QUEUE_MIN: Duration = Duration::from_millis(10);
+const QUEUE_MIN: Duration = Duration::from_millis(5);
 
 /// The queueing delay that is tolerated while the window is below [`WINDOW_FAIR`].
 const QUEUE_MAX: Duration = Duration::from_millis(100);
 
 /// How strongly the window reacts to the distance from the target round trip. Without a queue, a
-/// large window grows by `GAIN * QUEUE_SHARE`, a quarter, in each round trip.
+/// large window grows by `GAIN * QUEUE_SHARE`, an eighth, in each round trip.
 const GAIN: f64 = 2.0;
 
 /// The window shrinks by at most this share of the acknowledged bytes. So each acknowledgement
@@ -105,8 +105,8 @@ impl QueueLimit {
 
     /// Adjusts the window after `bytes` were acknowledged. `rtt` is the smoothed round-trip time.
     ///
-    /// With a target of 90 ms, a round trip of 80 ms adds 2 × (90/80 - 1) = 0.25 bytes for each
-    /// acknowledged byte, and a round trip of 120 ms removes 0.5 bytes.
+    /// With a target of 85 ms, a round trip of 80 ms adds 2 × (85/80 - 1) = 0.125 bytes for each
+    /// acknowledged byte, and a round trip of 100 ms removes 0.3 bytes.
     fn acknowledge(&mut self, now: Instant, bytes: u64, rtt: Duration) {
         if now >= self.period_end {
             self.shortest = [self.shortest[1], rtt];
@@ -140,8 +140,8 @@ impl QueueLimit {
         self.with_short_queue()
     }
 
-    /// Returns the shortest recent round trip plus the tolerated queueing delay: 160 + 20 ms, or 40
-    /// + 10 ms because of [`QUEUE_MIN`].
+    /// Returns the shortest recent round trip plus the tolerated queueing delay: 160 + 10 ms, or
+    /// 40 + 5 ms because of [`QUEUE_MIN`].
     fn with_short_queue(&self) -> Duration {
         let shortest = self.shortest[0].min(self.shortest[1]).min(self.latest);
         shortest + shortest.mul_f64(QUEUE_SHARE).max(QUEUE_MIN)

@@ -10,6 +10,7 @@
 //! - [`mesh`] has the certificates of the service mesh.
 //! - [`resolver::HostResolver`] resolves host names.
 //! - [`coarse_timer::CoarseTimer`] is a cheap timeout for requests.
+//! - [`wake_queue::WakeQueue`] keeps thousands of requests from delaying Raft's heartbeats.
 //! - [`progress`] extends the deadline of a request while a long transfer advances.
 //!
 //! This is the only crate that uses rustls, tokio-rustls, rcgen or quinn. A certificate that is
@@ -29,6 +30,7 @@ pub mod mesh;
 pub mod progress;
 pub mod resolver;
 pub mod store;
+pub mod wake_queue;
 pub mod warning_limiter;
 
 mod metrics;

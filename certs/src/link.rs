@@ -67,6 +67,7 @@ pub use self::{
     endpoint::{LinkEndpoint, Listener},
     enrolment::{ChannelBinding, EnrolmentPeer, EnrolmentService},
     frame::parses_frame,
+    heartbeat::silence_limit,
     probe::{PathMeasurement, TcpResponse},
     routes::GatewayRoutes,
     sockets::SocketFactory,
@@ -250,6 +251,8 @@ pub struct PeerPath {
     /// When the peer last showed that it is alive, by a heartbeat or by the data of a long
     /// transfer; `None` if there was no connection yet.
     pub last_heard: Option<Instant>,
+    /// Since when no packet of any kind has arrived; `None` if there was no connection yet.
+    pub silent_since: Option<Instant>,
     /// When the first unanswered heartbeat was sent; `None` if all are answered or none are sent.
     pub unanswered_since: Option<Instant>,
     /// When the peer last tried to connect, successfully or not. Only recorded for peers that are

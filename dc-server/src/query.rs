@@ -26,7 +26,6 @@ mod summary;
 mod validation;
 mod visibility;
 mod visible_changes;
-mod wake_queue;
 
 pub mod link_replies;
 
@@ -37,6 +36,7 @@ use api::{
     catalog::CatalogLookup,
     rpc::{Answer, AnswerMeta, AnswerOutcome, Operation, RecordRead, RpcError},
 };
+use certs::wake_queue::WakeQueue;
 use state::{
     ApplyResult,
     catalog::{RejectionCause, WriteRejection},
@@ -65,7 +65,10 @@ use large::{AnswerKey, EncodingQueue, LargeAnswerEncoder};
 use lookup::CatalogSource;
 use reads::resources;
 use visibility::Visibility;
-use wake_queue::WakeQueue;
+
+/// The number of woken blocking queries that run between two rounds of all other tasks. Each takes about
+/// 0.1 ms, and a write needs about ten rounds.
+const WOKEN_TURNS: usize = 16;
 
 /// What decides which results of a transaction are visible.
 const TXN_RESOURCES: [Resource; 3] = [Resource::Key, Resource::Node, Resource::Service];
@@ -87,7 +90,7 @@ pub struct QueryEngine {
     encoder: Arc<LargeAnswerEncoder>,
     changes: Arc<VisibleChanges>,
     waits: Arc<Semaphore>,
-    woken: Arc<WakeQueue>,
+    woken: WakeQueue,
 }
 
 impl QueryEngine {
@@ -104,7 +107,8 @@ impl QueryEngine {
 
     fn build(home: Datacenter, is_remote: bool, bodies: BodyCache) -> Self {
         let waits = Arc::new(Semaphore::new(BLOCKING_QUERIES_MAX));
-        let (encoder, changes, woken) = Default::default();
+        let (encoder, changes) = Default::default();
+        let woken = WakeQueue::new(WOKEN_TURNS);
         Self { home, is_remote, cache: Arc::new(bodies), encoder, changes, waits, woken }
     }
 
@@ -118,9 +122,9 @@ impl QueryEngine {
         })
     }
 
-    /// Waits until a blocking query that a change has woken may continue ([`wake_queue`]).
-    pub async fn wait_for_turn(&self) {
-        self.woken.wait_for_turn().await;
+    /// Returns the queue through which changes wake blocking queries.
+    pub fn woken(&self) -> &WakeQueue {
+        &self.woken
     }
 
     /// Answers a request from the current state, with what the token may read. Large answers are

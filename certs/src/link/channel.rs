@@ -78,8 +78,9 @@ const TCP_STABLE_AFTER: Duration = Duration::from_secs(60);
 const TCP_FAILURES_MAX: u32 = 3;
 
 /// Maximum number of calls that wait for their replies on one channel. Further calls get streams of
-/// their own.
-const CALLS_MAX: usize = 4096;
+/// their own, which costs several times as much. A peer ends the channel above
+/// [`LinkLimits::streams`](super::LinkLimits::streams), and counts calls slightly longer.
+const CALLS_MAX: usize = 12_288;
 
 /// A client agent opens a channel in a LAN if it sends this many calls within [`COUNT_INTERVAL`].
 const CLIENT_CALLS_MIN: u32 = 32;

@@ -6,6 +6,7 @@
 use std::{
     net::SocketAddr,
     ops::Range,
+    pin::pin,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
@@ -215,7 +216,6 @@ pub(super) async fn run(shared: Arc<EndpointState>, connection: Arc<LinkConnecti
     tokio::join!(
         accept_streams(&shared, &connection),
         long_reply::accept(&connection),
-        receive_datagrams(&shared, &connection),
         run_heartbeats(&shared, &connection),
     );
     shared.connection_ended(&connection);
@@ -232,48 +232,57 @@ async fn accept_streams(shared: &Arc<EndpointState>, connection: &Arc<LinkConnec
             allowed = allowed.saturating_mul(2).min(limit);
             connection.quic.set_max_concurrent_bi_streams(allowed.into());
         }
-        tokio::spawn(serve::serve(Arc::clone(shared), busy, Arc::clone(connection), send, receive));
+        let shared = Arc::clone(shared);
+        let role = connection.peer.role;
+        let served = Box::pin(serve::serve(
+            Arc::clone(&shared),
+            busy,
+            Arc::clone(connection),
+            send,
+            receive,
+        ));
+        tokio::spawn(async move { shared.serve_in_turn(role, served).await });
     }
 }
 
-async fn receive_datagrams(shared: &Arc<EndpointState>, connection: &Arc<LinkConnection>) {
-    while let Ok(data) = connection.quic.read_datagram().await {
-        match (Datagram::decode(data), connection.initiator) {
-            (Some(Datagram::Application(data)), _) => {
-                if let Some(service) = shared.service() {
-                    service.datagram(&connection.peer, connection.addr, data);
-                }
+fn handle_datagram(
+    shared: &Arc<EndpointState>,
+    connection: &Arc<LinkConnection>,
+    datagram: Datagram,
+) {
+    match (datagram, connection.initiator) {
+        (Datagram::Application(data), _) => {
+            if let Some(service) = shared.service() {
+                service.datagram(&connection.peer, connection.addr, data);
             }
-            (Some(Datagram::Ping(heartbeat)), _) => {
-                connection.send(&Datagram::Pong(own_heartbeat(shared, heartbeat.seq)));
-                handle_heartbeat(shared, connection, &heartbeat, HeartbeatMonitor::receive_ping);
-            }
-            (Some(Datagram::Pong(heartbeat)), _) => {
-                handle_heartbeat(shared, connection, &heartbeat, HeartbeatMonitor::receive_pong);
-            }
-            (Some(Datagram::Rare(heartbeat)), initiator) => {
-                connection.permits_rare_pings.store(true, Ordering::Relaxed);
-                if initiator == Initiator::Remote {
-                    connection.send(&Datagram::Rare(own_heartbeat(shared, 0)));
-                }
-                handle_heartbeat(shared, connection, &heartbeat, HeartbeatMonitor::receive);
-            }
-            (Some(Datagram::Repeated { stream, frame }), _) => {
-                connection.repetitions.receive(stream, frame);
-            }
-            (Some(Datagram::Advancing { stream }), _) => {
-                connection.stream_calls.record_progress(stream)
-            }
-            (Some(Datagram::Echo { number }), _) => {
-                let clock = probe::micros(shared.config.keys.clock().now());
-                connection.send(&Datagram::EchoReply(EchoReply { number, clock }));
-            }
-            (Some(Datagram::Renew), Initiator::Local) => {
-                connection.peer_requests_renewal.store(true, Ordering::Relaxed);
-            }
-            // Not valid from this side, or a datagram of a later version.
-            (Some(Datagram::Renew | Datagram::EchoReply(_)) | None, _) => {}
         }
+        (Datagram::Ping(heartbeat), _) => {
+            connection.send(&Datagram::Pong(own_heartbeat(shared, heartbeat.seq)));
+            handle_heartbeat(shared, connection, &heartbeat, HeartbeatMonitor::receive_ping);
+        }
+        (Datagram::Pong(heartbeat), _) => {
+            handle_heartbeat(shared, connection, &heartbeat, HeartbeatMonitor::receive_pong);
+        }
+        (Datagram::Rare(heartbeat), initiator) => {
+            connection.permits_rare_pings.store(true, Ordering::Relaxed);
+            if initiator == Initiator::Remote {
+                connection.send(&Datagram::Rare(own_heartbeat(shared, 0)));
+            }
+            handle_heartbeat(shared, connection, &heartbeat, HeartbeatMonitor::receive);
+        }
+        (Datagram::Repeated { stream, frame }, _) => {
+            connection.repetitions.receive(stream, frame);
+        }
+        (Datagram::Advancing { stream }, _) => connection.stream_calls.record_progress(stream),
+        (Datagram::Echo { number }, _) => {
+            let clock = probe::micros(shared.config.keys.clock().now());
+            connection.send(&Datagram::EchoReply(EchoReply { number, clock }));
+        }
+        (Datagram::Renew, Initiator::Local) => {
+            connection.peer_requests_renewal.store(true, Ordering::Relaxed);
+        }
+        // Not valid from this side.
+        (Datagram::Renew | Datagram::EchoReply(_), _) => {}
     }
 }
 
@@ -293,22 +302,36 @@ fn handle_heartbeat(
     }
 }
 
-/// Sends pings and checks certificates until the connection is closed. Closes it if the peer is
-/// silent or no longer trusted.
+/// Receives datagrams, sends pings and checks certificates until the connection is closed. Closes it
+/// if the peer is silent or no longer trusted.
 async fn run_heartbeats(shared: &Arc<EndpointState>, connection: &Arc<LinkConnection>) {
     let keys = &shared.config.keys;
     let mut certificates =
         CertificateMonitor::new(keys, connection.key_generation, &connection.quic);
     let mut rates = connection.heartbeat_rate.subscribe();
-    let mut next = Instant::now();
+    let mut timer = pin!(sleep_until(Instant::now()));
     loop {
         tokio::select! {
             biased;
-            _ = connection.quic.closed() => return,
+            () = &mut timer => {}
+            data = connection.quic.read_datagram() => {
+                let Ok(data) = data else { return };
+                // Datagrams of later versions are ignored.
+                let Some(datagram) = Datagram::decode(data) else { continue };
+                let is_heartbeat = matches!(datagram, Datagram::Ping(_) | Datagram::Pong(_));
+                handle_datagram(shared, connection, datagram);
+                // A heartbeat postpones the next check. Moving the timer now saves a wake-up, which
+                // is most of the cost of an idle server.
+                if !is_heartbeat {
+                    continue;
+                }
+            }
             // The sender exists as long as the connection.
             _ = rates.changed() => {}
-            () = sleep_until(next) => {}
         };
+        if connection.quic.close_reason().is_some() {
+            return;
+        }
         let rate = negotiate_rate(shared, connection, *rates.borrow_and_update());
         let actions = match check_heartbeat(shared, connection, rate) {
             Ok(actions) => actions,
@@ -332,11 +355,12 @@ async fn run_heartbeats(shared: &Arc<EndpointState>, connection: &Arc<LinkConnec
                 return;
             }
         }
-        next = if connection.is_rarely_pinged() {
+        let next = if connection.is_rarely_pinged() {
             certificates.next_check(keys)
         } else {
             actions.next_check
         };
+        timer.as_mut().reset(next);
         if let Some(seq) = actions.ping {
             connection.send(&Datagram::Ping(own_heartbeat(shared, seq)));
         }

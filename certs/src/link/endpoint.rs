@@ -22,6 +22,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tokio_util::sync::CancellationToken;
+use topology::NodeRole;
 use tracing::{debug, warn};
 
 pub use self::listener::Listener;
@@ -49,6 +50,7 @@ use crate::{
     },
     metrics::RejectionReason,
     store::WallClock,
+    wake_queue::WakeQueue,
     warning_limiter::WarningLimiter,
 };
 
@@ -58,6 +60,10 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which a replaced or unused connection is checked. It stays open at least this long,
 /// so that the peer knows about the new one and callers that are about to use it can continue.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The number of channels and streams of client agents that are served between two rounds of all other
+/// tasks.
+const CLIENT_TURNS: usize = 16;
 
 /// Connects to peers over one UDP socket. Clones are handles to the same endpoint.
 #[derive(Clone)]
@@ -84,6 +90,8 @@ pub(super) struct EndpointState {
     pub(super) gateway_failures: Mutex<GatewayFailures>,
     pub(super) table: Mutex<PeerTable>,
     pub(super) timer: Arc<CoarseTimer>,
+    /// Wakes the tasks that serve the requests of client agents.
+    woken: WakeQueue,
     pub(super) payload: Mutex<OwnPayload>,
     warnings: Mutex<WarningLimiter>,
     admission: Mutex<HandshakeAdmission>,
@@ -129,6 +137,7 @@ impl LinkEndpoint {
             routes: ArcSwap::default(),
             gateway_failures: Mutex::default(),
             timer: Arc::default(),
+            woken: WakeQueue::new(CLIENT_TURNS),
             payload: Mutex::default(),
             warnings: Mutex::default(),
             admission: Mutex::default(),
@@ -328,6 +337,16 @@ impl LinkEndpoint {
 }
 
 impl EndpointState {
+    /// Runs work for a peer. Work for client agents takes turns, so that it cannot delay the Raft
+    /// messages of servers.
+    pub(super) async fn serve_in_turn(
+        &self,
+        role: NodeRole,
+        work: impl Future<Output = ()> + Unpin,
+    ) {
+        if role == NodeRole::Server { work.await } else { self.woken.run(work).await }
+    }
+
     /// Returns the service; `None` before [`Listener::serve`] and after its end.
     pub(super) fn service(&self) -> Option<Arc<dyn PeerService>> {
         self.service.get().and_then(Weak::upgrade)

@@ -5,18 +5,20 @@
 //! requests are pending, once per second to detect failures, and none for unused connections.
 //!
 //! ```text
-//!   ping ---------> lost        answer grace      1.9 s: failed
-//!    |------------------------------|--ping--ping--ping--|
-//!    unanswered since                   every 250 ms
+//!   ping --> lost   grace          1 s and a round trip   1.9 s: failed
+//!    |----------------|--ping--ping--ping--|.................|
+//!    unanswered since      every 250 ms      WAN: every 40 ms
 //! ```
 //!
 //! If a ping is not answered in the usual time, further pings follow quickly. If nothing is
 //! received within [`ANSWER_TIMEOUT`] after the first of them, the connection has failed and is
-//! closed. With 2 % packet loss in each direction and 300 ms round-trip time, five consecutive
-//! losses are necessary to close a working connection; this happens about once a day for a hundred
-//! idle connections. If packets arrive but no heartbeats, the peer's process hangs, and the timeout
-//! is longer. In a LAN, the accepting side only checks for silence. Delays of this node itself do
-//! not count, nor does the time that an answer waits behind a long transfer or on a very slow path.
+//! closed. If packets arrive but no heartbeats, the peer's process hangs, and the timeout is longer.
+//! In a LAN, the accepting side only checks for silence. Delays of this node itself do not count,
+//! nor does the time that an answer waits behind a long transfer or on a very slow path.
+//!
+//! The federation does not wait for connections to close if a whole datacenter is silent. So that
+//! it can tell a pause from a loss early, the last ping is repeated rapidly from the moment when a
+//! pause would be over ([`silence_limit`]).
 
 mod window;
 
@@ -41,13 +43,24 @@ const SILENCE_TIMEOUT: Duration = Duration::from_millis(2200);
 /// Interval between pings after an unanswered one.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The longest interruption of a WAN line, or pause of a peer, that must not look like a failure.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Interval between the repetitions of a ping when a pause would be over.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(40);
+
+/// Time for three repetitions, so that a lost packet or a busy peer does not prolong a pause into
+/// a failure.
+const REPEAT_MARGIN: Duration = Duration::from_millis(100);
+
 /// Limits of the time that a ping may stay unanswered before the quick retries begin. That time is
 /// twice the round trip plus 100 ms: 260 ms for a round trip of 80 ms.
 const ANSWER_GRACE_MIN: Duration = Duration::from_millis(200);
 const ANSWER_GRACE_MAX: Duration = Duration::from_millis(600);
 
-/// Longest time between two checks on a side that expects pings and sends none.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Longest time between two checks on a side that expects pings and sends none. Each ping causes
+/// a check, so this timer only expires if a ping is missing.
+const CHECK_INTERVAL: Duration = Duration::from_millis(750);
 
 /// Longest time between any two checks. A connection without heartbeats needs them, too, because
 /// its certificates can expire.
@@ -61,8 +74,8 @@ const LOCAL_DELAY_MIN: Duration = Duration::from_millis(500);
 /// trip extends both by the difference.
 const RTT_EXPECTED_MAX: Duration = Duration::from_millis(300);
 
-/// If this many bytes arrive between two checks, a long transfer is under way. With checks 250 ms
-/// apart, that is 130 kbit/s.
+/// If this many bytes arrive within [`RETRY_INTERVAL`], or between two later checks, a long transfer
+/// is under way. That is 130 kbit/s.
 const TRANSFER_LEN_MIN: u64 = 4 << 10;
 
 /// Percentage of lost pings from which the fast rate replaces the normal rate. It is below the loss
@@ -86,6 +99,8 @@ pub(super) struct HeartbeatSchedule {
     expects_pings: bool,
     /// Whether this side sends no pings while the peer does.
     defers_to_peer: bool,
+    /// Whether a ping is repeated every [`REPEAT_INTERVAL`] when a pause would be over.
+    repeats_pings: bool,
 }
 
 /// Heartbeat state of a connection.
@@ -94,6 +109,7 @@ pub(super) struct HeartbeatMonitor {
     started: Instant,
     /// Scheduled time of the next check.
     next_check: Instant,
+    last_check: Instant,
     /// When the last heartbeat arrived, or the data of a long transfer that delays heartbeats.
     pub(super) last_heard: Instant,
     /// When the first unanswered ping was sent; `None` if no answer is outstanding. Local delays
@@ -106,10 +122,12 @@ pub(super) struct HeartbeatMonitor {
     /// When a packet of any kind was last noticed. Packets other than heartbeats are only noticed
     /// at the next check.
     last_packet: Instant,
+    /// The time of the check before the one that noticed the last packet. The packet is not older.
+    last_packet_earliest: Instant,
     /// QUIC's total of received packets at the last check.
     packets_received: u64,
-    /// QUIC's total of received bytes at the last check.
-    bytes_received: u64,
+    /// QUIC's total of received bytes at an earlier check, and the time of that check.
+    bytes_received: (u64, Instant),
     pub(super) pings: RecentPings,
     /// Payload of the peer's last heartbeat.
     pub(super) payload: Bytes,
@@ -165,7 +183,7 @@ impl HeartbeatSchedule {
             }
             (NetworkProfile::Wan, Initiator::Local) => {
                 let rate = if proven { rate } else { HeartbeatRate::Fast };
-                Self { ping_interval: rate.interval(), ..Self::default() }
+                Self { ping_interval: rate.interval(), repeats_pings: true, ..Self::default() }
             }
             // The peer's pings do not prove that requests reach the peer. So they only replace this
             // side's pings below the fast rate, which is used while requests are pending.
@@ -173,6 +191,7 @@ impl HeartbeatSchedule {
                 ping_interval: rate.interval(),
                 expects_pings: false,
                 defers_to_peer: rate != HeartbeatRate::Fast,
+                repeats_pings: true,
             },
         }
     }
@@ -197,6 +216,15 @@ impl HeartbeatRate {
 /// 80 ms.
 pub(super) fn excess_rtt(rtt: Duration) -> Duration {
     rtt.saturating_sub(RTT_EXPECTED_MAX)
+}
+
+/// Returns how long a ping on the WAN can stay unanswered because of a pause: 1.26 s for a round
+/// trip of 80 ms. A longer silence is a failure.
+///
+/// A pause also hits a ping that was sent up to a round trip before it. The first ping after the
+/// pause then needs another round trip.
+pub fn silence_limit(rtt: Duration) -> Duration {
+    PAUSE_MAX + rtt * 2 + REPEAT_MARGIN
 }
 
 impl RecentPings {
@@ -231,14 +259,16 @@ impl HeartbeatMonitor {
         Self {
             started: now,
             next_check: now,
+            last_check: now,
             last_heard: now,
             unanswered_since: None,
             last_ping: None,
             pings_sent: 0,
             last_peer_ping: None,
             last_packet: now,
+            last_packet_earliest: now,
             packets_received: 0,
-            bytes_received: 0,
+            bytes_received: (0, now),
             pings: RecentPings::default(),
             payload: Bytes::new(),
         }
@@ -257,18 +287,22 @@ impl HeartbeatMonitor {
         if packets != self.packets_received {
             self.packets_received = packets;
             self.last_packet = now;
+            self.last_packet_earliest = self.last_check;
         }
+        self.last_check = now;
         let mut actions = HeartbeatActions { ping: None, next_check: now + IDLE_CHECK_INTERVAL };
         if let Some(interval) = schedule.ping_interval {
             let failure_at = self.check_answer(now, excess_rtt(rtt))?;
-            let grace = (rtt * 2 + ANSWER_GRACE_MIN / 2).clamp(ANSWER_GRACE_MIN, ANSWER_GRACE_MAX);
-            if now >= self.next_ping(interval, grace, schedule.defers_to_peer) {
-                self.pings_sent += 1;
+            if now >= self.next_ping(interval, rtt, schedule) {
+                // A repetition keeps its number, so that it does not count as another lost ping.
+                if self.repeats_from(rtt, schedule).is_none_or(|from| now < from) {
+                    self.pings_sent += 1;
+                }
                 self.last_ping = Some(now);
                 self.unanswered_since.get_or_insert(now);
                 actions.ping = Some(self.pings_sent);
             }
-            let next = self.next_ping(interval, grace, schedule.defers_to_peer);
+            let next = self.next_ping(interval, rtt, schedule);
             actions.next_check = actions.next_check.min(next).min(failure_at.unwrap_or(next));
         } else {
             self.unanswered_since = None;
@@ -285,8 +319,9 @@ impl HeartbeatMonitor {
         // Ignore answers to pings that were never sent.
         if heartbeat.seq <= self.pings_sent {
             self.unanswered_since = None;
-            self.pings.own.receive(heartbeat.seq);
-            self.pings.peer.note_opposite_ping();
+            if self.pings.own.receive(heartbeat.seq) {
+                self.pings.peer.note_opposite_ping();
+            }
         }
         self.receive(now, heartbeat)
     }
@@ -296,8 +331,7 @@ impl HeartbeatMonitor {
         // Ignore sequence numbers that the peer cannot have reached, even with a ping every 10 ms:
         // after 2 s, those above 210. They would count as a long run of losses.
         let possible = now.duration_since(self.started).as_millis() as u64 / 10 + 10;
-        if heartbeat.seq <= possible {
-            self.pings.peer.receive(heartbeat.seq);
+        if heartbeat.seq <= possible && self.pings.peer.receive(heartbeat.seq) {
             self.pings.own.note_opposite_ping();
         }
         self.last_peer_ping = Some(now);
@@ -308,8 +342,12 @@ impl HeartbeatMonitor {
     /// alive, while the pong waits behind that data. Call this before each check, with the total
     /// number of received bytes.
     pub(super) fn note_received_bytes(&mut self, now: Instant, bytes: u64) {
-        let before = std::mem::replace(&mut self.bytes_received, bytes);
-        if self.unanswered_since.is_some() && bytes - before >= TRANSFER_LEN_MIN {
+        let (before, counted_at) = self.bytes_received;
+        let is_transfer = bytes - before >= TRANSFER_LEN_MIN;
+        if is_transfer || self.unanswered_since.is_none() || now >= counted_at + RETRY_INTERVAL {
+            self.bytes_received = (bytes, now);
+        }
+        if self.unanswered_since.is_some() && is_transfer {
             self.last_heard = now;
             self.unanswered_since = Some(now);
         }
@@ -328,6 +366,13 @@ impl HeartbeatMonitor {
         true
     }
 
+    /// Returns since when no packet has arrived. The time by which a check is overdue does not
+    /// count, because this node may then have left packets unread.
+    pub(super) fn silent_since(&self, now: Instant) -> Instant {
+        let overdue = now.saturating_duration_since(self.next_check);
+        self.last_heard.max(self.last_packet_earliest) + overdue
+    }
+
     /// Extends the timeouts by the time that this check is late. This node was then delayed itself,
     /// and may not have processed the peer's packets yet.
     fn compensate_local_delay(&mut self, now: Instant) {
@@ -337,6 +382,7 @@ impl HeartbeatMonitor {
         }
         self.last_heard = (self.last_heard + late).min(now);
         self.last_packet = (self.last_packet + late).min(now);
+        self.last_packet_earliest = (self.last_packet_earliest + late).min(now);
         self.unanswered_since =
             self.unanswered_since.map(|first_unanswered| (first_unanswered + late).min(now));
     }
@@ -376,25 +422,31 @@ impl HeartbeatMonitor {
         Ok(silence_timeout.min(hang_timeout))
     }
 
+    /// Returns from when the unanswered ping is repeated rapidly; `None` if all pings are answered,
+    /// and in a LAN.
+    fn repeats_from(&self, rtt: Duration, schedule: HeartbeatSchedule) -> Option<Instant> {
+        let first_unanswered = self.unanswered_since.filter(|_| schedule.repeats_pings)?;
+        Some(first_unanswered + PAUSE_MAX + rtt)
+    }
+
     /// Returns when to send the next ping.
     ///
-    /// With an interval of 1 s and a grace of 260 ms, an unanswered ping at 0 ms is followed by
-    /// pings at 260, 510 and 760 ms. A side that defers to its peer only pings when the peer has
-    /// not done so for one and a half intervals.
-    fn next_ping(&self, interval: Duration, grace: Duration, defers_to_peer: bool) -> Instant {
-        let Some(pinged) = self.last_ping else {
-            // The first ping is due at once, unless this side defers to a peer that already pings.
-            let peer = self.last_peer_ping.filter(|_| defers_to_peer);
-            return peer.map_or(self.started, |peer| peer + interval * 3 / 2);
+    /// With an interval of 1 s and a round trip of 80 ms, an unanswered ping at 0 ms is followed by
+    /// pings at 260, 510, 760 and 1010 ms, and by repetitions from 1080 ms. A side that defers to
+    /// its peer only pings when the peer has not done so for one and a half intervals.
+    fn next_ping(&self, interval: Duration, rtt: Duration, schedule: HeartbeatSchedule) -> Instant {
+        let peer_ping = self.last_peer_ping.filter(|_| schedule.defers_to_peer);
+        let deferred = peer_ping.map(|peer| peer + interval * 3 / 2);
+        let Some(pinged) = self.last_ping else { return deferred.unwrap_or(self.started) };
+        let regular = pinged + interval;
+        let Some(first_unanswered) = self.unanswered_since else {
+            return deferred.map_or(regular, |deferred| deferred.max(regular));
         };
-        match (self.unanswered_since, self.last_peer_ping.filter(|_| defers_to_peer)) {
-            (Some(first_unanswered), _) => {
-                let retry = (pinged + interval.min(RETRY_INTERVAL)).max(first_unanswered + grace);
-                retry.min(pinged + interval)
-            }
-            (None, Some(peer)) => (pinged + interval).max(peer + interval * 3 / 2),
-            (None, None) => pinged + interval,
-        }
+        let grace = (rtt * 2 + ANSWER_GRACE_MIN / 2).clamp(ANSWER_GRACE_MIN, ANSWER_GRACE_MAX);
+        let retry = (pinged + RETRY_INTERVAL).max(first_unanswered + grace).min(regular);
+        let repeat =
+            self.repeats_from(rtt, schedule).map(|from| from.max(pinged + REPEAT_INTERVAL));
+        repeat.map_or(retry, |repeat| repeat.min(retry))
     }
 }
 

@@ -115,6 +115,7 @@ pub(super) struct DialAttempt {
 struct PeerSnapshot {
     peer: Option<Arc<Identity>>,
     last_heard: Option<Instant>,
+    silent_since: Option<Instant>,
     heartbeat_payload: Bytes,
     unanswered_since: Option<Instant>,
     instance: Option<u64>,
@@ -499,6 +500,7 @@ impl PeerSnapshot {
         Self {
             peer: Some(Arc::clone(&connection.peer)),
             last_heard: Some(heartbeat.last_heard),
+            silent_since: Some(heartbeat.silent_since(Instant::now())),
             unanswered_since: heartbeat.unanswered_since,
             heartbeat_payload: heartbeat.payload.clone(),
             instance: connection.instance.get().copied(),
@@ -537,6 +539,7 @@ impl PeerEntry {
             heartbeats,
             heartbeats_lost,
             last_heard: last.last_heard,
+            silent_since: last.silent_since,
             unanswered_since: last.unanswered_since,
             inbound_attempt: self.inbound_attempt,
             heartbeat_payload: last.heartbeat_payload,

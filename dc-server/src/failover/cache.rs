@@ -307,10 +307,18 @@ mod tests {
     }
 
     fn entry(view: &FederationView, before: Option<&CachedDecision>) -> CachedDecision {
+        entry_in(&Decisions::default(), view, before)
+    }
+
+    fn entry_in(
+        decisions: &Decisions,
+        view: &FederationView,
+        before: Option<&CachedDecision>,
+    ) -> CachedDecision {
         let decision = decide(view, &FailoverSubject::service(&"web".into())).unwrap().unwrap();
         let rules =
             RulesVersion { federation: 0, rules: 0, failover: 0, drains: 0, observations: 0 };
-        Decisions::default().with_versions(view, decision, rules, before)
+        decisions.with_versions(view, decision, rules, before)
     }
 
     #[test]
@@ -318,6 +326,15 @@ mod tests {
         let [healthy, lost] = views();
         assert_eq!(entry(&healthy, None).index, entry(&healthy, None).index);
         assert_ne!(entry(&lost, None).index, entry(&healthy, None).index);
+    }
+
+    #[test]
+    fn a_decision_continues_the_lineage_of_the_one_that_it_replaces() {
+        let [healthy, lost] = views();
+        let decisions = Decisions::default();
+        let first = entry_in(&decisions, &healthy, None);
+        assert_eq!(entry_in(&decisions, &lost, Some(&first)).lineage, first.lineage);
+        assert_ne!(entry_in(&decisions, &lost, None).lineage, first.lineage);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use api::{
     filter,
     rpc::{Answer, AnswerMeta, AnswerOutcome, Blocking, RpcError},
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use topology::{Datacenter, hash::hash};
 
 use super::{
@@ -67,8 +67,7 @@ impl Failover {
             if answer.meta.index != blocking.index || Instant::now() >= until {
                 return Ok(answer);
             }
-            self.wait_for_change(changes, until).await;
-            sleep(CHANGE_INTERVAL).await;
+            self.wait_for_change(changes, until, CHANGE_INTERVAL).await;
         }
     }
 

@@ -3,11 +3,12 @@
 //! clients; the contacted server combines them. Datacenters that are lost now are always included in
 //! the lost ones.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use answers::forecast::{FailoverReport, UnreachableDatacenter};
 use api::{
     acl::Authorizer,
+    catalog::Text,
     rpc::{
         Answer, AnswerMeta, AnswerOutcome, FailoverExplain, Operation, RpcError, RpcRequest,
         operation::{FederationScope, OVERLOAD_PERCENT},
@@ -31,6 +32,10 @@ use crate::{
 /// The estimated cost of the forecast for one service, which counts the instances of each target. The unit is
 /// bytes of an encoded answer, by which the query engine judges all its work.
 const SERVICE_COST: usize = 16 * 1024;
+
+/// The time that a datacenter gets for the forecast of each service: 5 s for 20,000. An idle core needs a
+/// fifth of it.
+const SERVICE_TIME: Duration = Duration::from_micros(250);
 
 impl FailoverRequests {
     pub(crate) async fn explain(
@@ -89,9 +94,23 @@ impl FailoverRequests {
 
     /// Returns the cost of a forecast, expressed in encoded bytes.
     fn explain_cost(&self, explain: &FailoverExplain) -> usize {
-        let services =
-            if explain.service.is_some() { 1 } else { self.failover.view().largest_catalog_len() };
-        services * SERVICE_COST
+        self.forecast_len(explain.service.as_ref()) * SERVICE_COST
+    }
+
+    /// Returns the number of services in the forecast for one service or for all.
+    fn forecast_len(&self, service: Option<&Text>) -> usize {
+        if service.is_some() { 1 } else { self.failover.view().largest_catalog_len() }
+    }
+
+    /// Returns how long a busy server may need for a forecast, in addition to the usual timeouts.
+    fn forecast_time(&self, service: Option<&Text>) -> Duration {
+        SERVICE_TIME.saturating_mul(self.forecast_len(service).try_into().unwrap_or(u32::MAX))
+    }
+
+    /// Returns a request of this server whose deadline leaves time for a forecast of all services.
+    pub(crate) fn forecast_request(&self, operation: Operation) -> RpcRequest {
+        let request = self.context.internal_request(operation);
+        RpcRequest { deadline: request.deadline + self.forecast_time(None), ..request }
     }
 
     /// Asks all datacenters for their forecasts and combines them. Also returns whether services were hidden
@@ -105,7 +124,8 @@ impl FailoverRequests {
         let lost = &explain.lost;
         let others = self.context.remote_datacenters();
         self.check_datacenters(lost, &others)?;
-        let deadline = request.deadline.min(Instant::now() + GATHER_TIMEOUT);
+        let timeout = GATHER_TIMEOUT + self.forecast_time(explain.service.as_ref());
+        let deadline = request.deadline.min(Instant::now() + timeout);
         let explain_local =
             FailoverExplain { scope: FederationScope::Datacenter, ..explain.clone() };
         let request_to = |dc: &Datacenter| RpcRequest {
@@ -172,7 +192,8 @@ impl FailoverRequests {
         request: &RpcRequest,
         dc: &Datacenter,
     ) -> Result<FailoverReport, RpcError> {
-        let deadline = request.deadline.min(Instant::now() + 2 * GATHER_TIMEOUT);
+        let timeout = 2 * GATHER_TIMEOUT + self.forecast_time(None);
+        let deadline = request.deadline.min(Instant::now() + timeout);
         let request = RpcRequest { deadline, blocking: None, ..request.clone() };
         let explain = FailoverExplain {
             service: None,

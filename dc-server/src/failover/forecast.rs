@@ -180,8 +180,13 @@ impl Views<'_> {
     fn whole_service(&self, name: &Text) -> Result<ServiceForecast, RpcError> {
         let plain = self.subject(&FailoverSubject::service(name))?.unwrap_or_default();
         let proxies = FailoverSubject::proxies(name, TargetSelection::default());
-        let mut mesh = self.subject(&proxies)?.unwrap_or_default();
         let routes = routes(self.now, name);
+        // Most services have no proxies. One decision shows that, and a forecast needs three.
+        let is_unanswered = |decision: Decision| decision.answering(self.now, false).is_empty();
+        if routes.is_empty() && decide(self.now, &proxies)?.is_none_or(is_unanswered) {
+            return Ok(plain);
+        }
+        let mut mesh = self.subject(&proxies)?.unwrap_or_default();
         if !routes.is_empty() {
             mesh.answers = self.routes(&routes)?;
         }

@@ -1,6 +1,6 @@
 //! Watches everything that a decision depends on, for blocking queries.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use answers::forecast::Reason;
 use api::rpc::{Blocking, RpcError};
@@ -9,7 +9,10 @@ use state::{
     catalog::CatalogPart,
     watch::{StateWatch, WatchTopic},
 };
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout_at},
+};
 use topology::Datacenter;
 
 use super::{
@@ -65,20 +68,31 @@ impl Failover {
             Ok((index == blocking.index).then(|| this.watch_decision(key, cached.as_deref())))
         };
         let until = self.wait_end(blocking);
+        // Clients repeat their queries at once. The queries that still lack their new answers go first.
+        self.local.queries.woken().give_way().await;
         while Instant::now() < until {
             let Some(watcher) = self.run_step(request, watch).await? else { break };
-            self.wait_for_change(watcher, until).await;
+            self.wait_for_change(watcher, until, Duration::ZERO).await;
         }
         Ok(())
     }
 
-    /// Waits for the first change that a watcher reports, or until the given time.
-    pub(super) async fn wait_for_change(&self, mut watcher: ChangeWatcher, until: Instant) {
+    /// Waits for the first change that a watcher reports, or until the given time. Then waits for
+    /// `pause`, and for the query's turn.
+    pub(super) async fn wait_for_change(
+        &self,
+        mut watcher: ChangeWatcher,
+        until: Instant,
+        pause: Duration,
+    ) {
         let until = watcher.retry_at.map_or(until, |retry_at| retry_at.min(until));
-        // Keep the registrations until it is this query's turn: removing them is a part of its work.
-        let changed = select_all(watcher.changed.iter_mut());
-        let _timed_out = tokio::time::timeout_at(until, changed).await;
-        self.local.queries.wait_for_turn().await;
+        let changed = pin!(async {
+            let _timed_out = timeout_at(until, select_all(watcher.changed.iter_mut())).await;
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+        });
+        self.local.queries.woken().run(changed).await;
     }
 
     /// Returns when a blocking query times out. Jitter keeps clients from all asking again at the same

@@ -154,6 +154,8 @@ impl FailoverRecorder {
         due.extend(self.next_checks.extract_if(.., |_, at| now >= *at).map(|(service, _)| service));
         let mut changes = Vec::new();
         let mut failing = None;
+        // Lookups do not need the records for a failover, so they get their answers first.
+        self.failover.local.queries.woken().give_way().await;
         for service in &due {
             consume_budget().await;
             let failing = || *failing.get_or_insert_with(|| failing_percent(&view));

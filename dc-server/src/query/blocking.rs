@@ -206,7 +206,7 @@ async fn wait(
         }
         tokio::select! {
             biased;
-            () = changed => queries.wait_for_turn().await,
+            () = queries.woken().run(changed) => {}
             () = &mut timer => return Ok(()),
         }
     }

@@ -11,6 +11,7 @@
 use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
 
 use axum::Router;
+use certs::wake_queue::WakeQueue;
 use certs::{
     https::{HandshakeError, HttpsAcceptor},
     warning_limiter::WarningLimiter,
@@ -96,6 +97,9 @@ const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/pla
     Connection: close\r\nContent-Length: 49\r\n\r\n\
     This address requires HTTPS: use an https:// URL\n";
 
+/// The number of connections that are served between two rounds of all other tasks.
+const CONNECTION_TURNS: usize = 32;
+
 struct HttpServer {
     agent: Arc<Agent>,
     router: Router,
@@ -105,6 +109,8 @@ struct HttpServer {
     protocol: auto::Builder<TokioExecutor>,
     reported_errors: Mutex<WarningLimiter>,
     tasks: TaskTracker,
+    /// Keeps busy connections from delaying Raft, gossip and DNS.
+    woken: WakeQueue,
     /// Closes the remaining connections after the grace period.
     force_close: CancellationToken,
 }
@@ -152,6 +158,7 @@ pub fn bind(
         protocol: protocol(bounds.head_len_max),
         reported_errors: Mutex::default(),
         tasks: TaskTracker::new(),
+        woken: WakeQueue::new(CONNECTION_TURNS),
         force_close: CancellationToken::new(),
         agent,
     });
@@ -225,24 +232,23 @@ fn handle_connection(server: &Arc<HttpServer>, incoming: IncomingConnection, cal
         Ok(permit) => permit,
         Err(exceeded) => return reject_connection(server, incoming, exceeded),
     };
-    let server = server.clone();
-    let tasks = server.tasks.clone();
     if let IncomingConnection::Tcp(stream, _) = &incoming
         && let Err(error) = stream.set_nodelay(true)
     {
         debug!(%peer, %error, "could not set TCP_NODELAY");
     }
-    match incoming {
+    let served: BoxFuture<'static, ()> = match incoming {
         IncomingConnection::Tcp(stream, None) => {
-            tasks.spawn(serve_connection(server, Box::new(stream), caller, permit))
+            Box::pin(serve_connection(server.clone(), Box::new(stream), caller, permit))
         }
         IncomingConnection::Tcp(stream, Some(acceptor)) => {
-            tasks.spawn(serve_tls(server, stream, acceptor, caller, permit))
+            Box::pin(serve_tls(server.clone(), stream, acceptor, caller, permit))
         }
         IncomingConnection::Unix(stream) => {
-            tasks.spawn(serve_connection(server, Box::new(stream), caller, permit))
+            Box::pin(serve_connection(server.clone(), Box::new(stream), caller, permit))
         }
     };
+    server.tasks.spawn(server.woken.run(served));
 }
 
 fn reject_connection(

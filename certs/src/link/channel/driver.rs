@@ -22,6 +22,10 @@ use super::frame::{InvalidFrame, next_frame, put_part, take_frame};
 /// Free space in bytes that the receive buffer has before each read.
 const READ_LEN: usize = 16 << 10;
 
+/// After this many frames, the driver lets other tasks run before it reads again. It answers requests
+/// itself, so a busy peer could otherwise occupy a thread for seconds.
+const FRAMES_MAX: usize = 64;
+
 /// An empty send buffer with a larger capacity is freed, so that idle channels need little memory.
 const IDLE_BUFFER_LEN_MAX: usize = 4 << 10;
 
@@ -141,8 +145,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: FrameHandler> Driver<S, H> {
         Self { stream, handler, outbox, received: BytesMut::new(), sending: BytesMut::new() }
     }
 
-    /// Reads and handles what has arrived; pending if there is nothing.
-    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Reads and handles what has arrived; pending if there is nothing. Returns the number of frames.
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.received.reserve(READ_LEN);
         let read = poll_read_buf(Pin::new(&mut self.stream), cx, &mut self.received);
         if read.is_pending() && self.received.is_empty() {
@@ -151,11 +155,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: FrameHandler> Driver<S, H> {
         if ready!(read)? == 0 {
             return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
         }
+        let mut frames = 0;
         while let Some((id, len)) = next_frame(&self.received).map_err(invalid)? {
             let frame = take_frame(&mut self.received, len);
             self.handler.handle(id, &frame).map_err(invalid)?;
+            frames += 1;
         }
-        Poll::Ready(Ok(()))
+        Poll::Ready(Ok(frames))
     }
 
     fn handle_copies(&mut self) -> Result<(), InvalidFrame> {
@@ -189,6 +195,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: FrameHandler> Future for Driver<S, H>
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Error> {
         let driver = &mut *self;
+        let mut handled = 0;
         loop {
             if let Err(error) = driver.handle_copies() {
                 return Poll::Ready(invalid(error));
@@ -200,9 +207,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: FrameHandler> Future for Driver<S, H>
             if !sent && driver.outbox.is_full() {
                 return Poll::Pending;
             }
+            if handled >= FRAMES_MAX {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             match driver.poll_receive(cx) {
                 Poll::Ready(Err(error)) => return Poll::Ready(error),
-                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Ok(frames)) => handled += frames,
                 Poll::Pending if !sent || driver.outbox.wait(cx.waker()) => return Poll::Pending,
                 Poll::Pending => {}
             }

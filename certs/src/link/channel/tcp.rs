@@ -134,8 +134,9 @@ pub(in crate::link) async fn accept(shared: &Arc<EndpointState>, listener: Box<d
                     // channel if the previous one is broken, so end the previous channel.
                     let replaced = CancellationToken::new();
                     std::mem::replace(&mut *link.tcp_channel.lock(), replaced.clone()).cancel();
-                    let served = inbound::serve(&shared, link, stream, None);
-                    replaced.run_until_cancelled(served).await;
+                    let role = link.peer.role;
+                    let served = Box::pin(inbound::serve(&shared, link, stream, None));
+                    replaced.run_until_cancelled(shared.serve_in_turn(role, served)).await;
                 }
                 Ok(Err(error)) => debug!(%from, %error, "channel rejected"),
                 Err(_) => debug!(%from, "no channel: the handshake took too long"),

@@ -67,13 +67,15 @@ fn a_path_is_pinged_at_the_configured_rate() {
 
 #[test]
 fn unanswered_pings_are_retried_until_the_path_fails() {
-    for (rtt, pings) in [
-        (MILLI * 20, [0, 250, 500, 750, 1000, 1250, 1500, 1750].as_slice()),
-        (MILLI * 300, [0, 600, 850, 1100, 1350, 1600, 1850].as_slice()),
+    for (rtt, retries, repeated_from) in [
+        (MILLI * 80, [0, 260, 510, 760, 1010].as_slice(), 1080),
+        (MILLI * 300, [0, 600, 850, 1100].as_slice(), 1300),
     ] {
         let mut path = TestPath::new(wan(Initiator::Local, HeartbeatRate::Normal), rtt);
-        let before = ANSWER_TIMEOUT - MILLI;
-        assert_eq!(path.run(before, false).unwrap(), pings);
+        let repetitions = (repeated_from..1899).step_by(40);
+        let pings: Vec<u64> = retries.iter().copied().chain(repetitions).collect();
+        assert_eq!(path.run(ANSWER_TIMEOUT - MILLI, false).unwrap(), pings);
+        assert_eq!(path.monitor.pings_sent, retries.len() as u64);
         assert!(path.run(SECOND * 3, false).is_err());
         assert_eq!(path.now.duration_since(path.begin), ANSWER_TIMEOUT);
     }
@@ -162,6 +164,30 @@ fn a_local_delay_does_not_fail_the_path() {
         let elapsed = path.now.duration_since(resumed);
         assert!(elapsed > SECOND / 2 && elapsed < SECOND * 3, "{elapsed:?}");
     }
+}
+
+#[test]
+fn silence_begins_at_the_last_packet_and_excludes_local_delays() {
+    let mut path = TestPath::new(wan(Initiator::Local, HeartbeatRate::Normal), MILLI * 20);
+    path.run(MILLI * 500, false).unwrap();
+    assert_eq!(path.monitor.silent_since(path.now), path.begin);
+    // The check at 500 ms notices a packet, and the check before it was at 250 ms.
+    path.packets += 1;
+    path.run(MILLI * 750, false).unwrap();
+    assert_eq!(path.monitor.silent_since(path.now), path.begin + MILLI * 250);
+    let resumed = path.now + SECOND * 30;
+    assert_eq!(resumed - path.monitor.silent_since(resumed), MILLI * 500);
+}
+
+#[test]
+fn a_slow_transfer_is_recognised_between_frequent_checks() {
+    let mut path = TestPath::new(wan(Initiator::Local, HeartbeatRate::Normal), MILLI * 20);
+    path.run(MILLI, false).unwrap();
+    for step in 1..=5 {
+        let now = path.begin + REPEAT_INTERVAL * step;
+        path.monitor.note_received_bytes(now, u64::from(step) * 1000);
+    }
+    assert_eq!(path.monitor.unanswered_since, Some(path.begin + REPEAT_INTERVAL * 5));
 }
 
 #[test]

@@ -24,8 +24,8 @@ pub(super) struct LossWindow {
 }
 
 impl LossWindow {
-    /// Notes a received ping. Sequence numbers start at 1.
-    pub(super) fn receive(&mut self, number: u64) {
+    /// Notes a received ping. Sequence numbers start at 1. Returns `false` for a duplicate.
+    pub(super) fn receive(&mut self, number: u64) -> bool {
         if number > self.newest {
             let ahead = u32::try_from(number - self.newest).unwrap_or(LEN);
             self.arrived = self.arrived.checked_shl(ahead).unwrap_or(0);
@@ -34,7 +34,10 @@ impl LossWindow {
         }
         self.idle = 0;
         let age = u32::try_from(self.newest - number).unwrap_or(LEN);
-        self.arrived |= 1_u64.checked_shl(age).unwrap_or(0);
+        let bit = 1_u64.checked_shl(age).unwrap_or(0);
+        let is_new = self.arrived & bit == 0;
+        self.arrived |= bit;
+        is_new
     }
 
     /// Adds the pings of the previous connection as if they had preceded ping 1 of this connection.
@@ -67,7 +70,9 @@ mod tests {
 
     fn window_of(numbers: impl IntoIterator<Item = u64>) -> LossWindow {
         let mut window = LossWindow::default();
-        numbers.into_iter().for_each(|number| window.receive(number));
+        for number in numbers {
+            window.receive(number);
+        }
         window
     }
 
@@ -90,6 +95,8 @@ mod tests {
     #[test]
     fn duplicates_count_once() {
         assert_eq!(window_of([1, 2, 2, 2, 3]).counts(), (3, 0));
+        let mut window = window_of([2]);
+        assert_eq!([2, 1, 1, 3].map(|number| window.receive(number)), [false, true, false, true]);
     }
 
     #[test]
@@ -97,7 +104,9 @@ mod tests {
         let mut window = window_of([2]);
         window.inherit(&window_of([1, 5]));
         assert_eq!(window.counts(), (7, 4));
-        (3..=64).for_each(|number| window.receive(number));
+        for number in 3..=64 {
+            window.receive(number);
+        }
         assert_eq!(window.counts(), (64, 1));
     }
 

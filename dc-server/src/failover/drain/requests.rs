@@ -120,7 +120,7 @@ impl FailoverRequests {
         &self,
         drain: &DatacenterDrain,
     ) -> Result<(FailoverReport, Vec<Finding>), RpcError> {
-        let request = self.context.internal_request(Operation::DrainStatus);
+        let request = self.forecast_request(Operation::DrainStatus);
         let request = RpcRequest { consistency: Consistency::Stale, ..request };
         let facts = self.federation_facts(&request).await?;
         let gathered = self.gather_readiness(&request, &drain.datacenter, facts).await?;
@@ -136,7 +136,7 @@ impl FailoverRequests {
         dc: Datacenter,
         options: DrainOptions,
     ) -> Result<(), RpcError> {
-        let request = self.context.internal_request(Operation::DrainStatus);
+        let request = self.forecast_request(Operation::DrainStatus);
         let obstacle = match self.drain_objections(&request, &dc, &options).await {
             Ok(found) => {
                 let first = found.iter().find(|it| !is_overridden(&options.overrides, it));

@@ -49,7 +49,7 @@ impl FailoverRequests {
 
     /// Asks all datacenters who answers their lookups. Servers without a leader answer lookups, too.
     async fn stale_loss_report(&self, dc: &Datacenter) -> Result<FailoverReport, RpcError> {
-        let request = self.context.internal_request(Operation::DrainStatus);
+        let request = self.forecast_request(Operation::DrainStatus);
         self.loss_report(&RpcRequest { consistency: Consistency::Stale, ..request }, dc).await
     }
 

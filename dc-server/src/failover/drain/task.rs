@@ -87,12 +87,14 @@ impl DrainCoordinator {
             // Each datacenter asks all others, so many of them have to ask less often.
             let count = u32::try_from(federation.datacenters().len()).unwrap_or(u32::MAX);
             sleep(READINESS_INTERVAL * count.max(3)).await;
-            if skipped < requests.failover.view().largest_catalog_len() / READINESS_SERVICES {
+            let is_leader = requests.context.raft.is_leader();
+            let skips = requests.failover.view().largest_catalog_len() / READINESS_SERVICES;
+            if is_leader && skipped < skips {
                 skipped += 1;
                 continue;
             }
             skipped = 0;
-            let value = if requests.context.raft.is_leader() {
+            let value = if is_leader {
                 requests.own_readiness().await.unwrap_or(Readiness::Unknown)
             } else {
                 Readiness::Unknown

@@ -131,7 +131,7 @@ impl FailoverRequests {
     }
 
     pub(crate) async fn own_readiness(&self) -> Result<Readiness, RpcError> {
-        let request = self.context.internal_request(Operation::Readiness { dc: None });
+        let request = self.forecast_request(Operation::Readiness { dc: None });
         let facts = self.federation_facts(&request).await?;
         Ok(self.readiness_report(&request, &self.context.home, &facts).await?.ready)
     }

@@ -14,11 +14,14 @@
 //!        or is up for LEADERLESS_RECOVERY_MIN without one
 //! ```
 //!
+//! A datacenter is also lost before its connections close, if all of them are silent for longer than
+//! a pause ([`silence`]).
+//!
 //! The observations of a single server never make a datacenter `Lost`, because its own connection
 //! may be the cause. It only decides alone if it has no contact to another observer: then it is the
 //! last server of its datacenter or isolated, and can't reach anything anyway. Packet loss does not
-//! make a datacenter lost either, unless it affects every heartbeat on all connections for two
-//! seconds.
+//! make a datacenter lost either, unless it affects every packet on all connections for more than
+//! a second.
 //!
 //! A problem changes the health after it has lasted for a minimum time, and a recovery as well: the
 //! constants below define these times. If there are several problems, the most severe one is
@@ -31,6 +34,7 @@
 pub(crate) mod evaluator;
 pub mod matrix;
 pub mod report;
+pub mod silence;
 pub mod timeline;
 
 mod outages;
@@ -41,6 +45,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use topology::{Datacenter, NodeName};
 
+use self::silence::Silence;
 use crate::protocol::heartbeat::Heartbeat;
 
 /// The number of observers that must agree that a server is down, if there are as many.
@@ -210,6 +215,8 @@ pub struct Observation {
     pub age: Duration,
     /// Why the server is down; empty if it is not.
     pub reason: String,
+    /// `None` while packets arrive as usual. Servers of version 0.3 and earlier report no silence.
+    pub silence: Option<Silence>,
     /// Whether the server tries to connect: then it is alive, even if it can't be reached.
     pub inbound_attempt: bool,
     pub rtt: Option<Duration>,
@@ -227,12 +234,23 @@ impl Observation {
         path: PathStatus::Unknown,
         age: Duration::ZERO,
         reason: String::new(),
+        silence: None,
         inbound_attempt: false,
         rtt: None,
         heartbeats: 0,
         heartbeats_lost: 0,
         heartbeat: None,
     };
+
+    /// Marks a connection as down that is silent but still open. That is what operators expect to
+    /// see when the silence has made its datacenter lost.
+    pub(crate) fn count_silence_as_down(&mut self) {
+        if let (PathStatus::Up, Some(silence)) = (self.path, self.silence) {
+            self.path = PathStatus::Down;
+            self.age = silence.lasted;
+            self.reason = silence::REASON.to_owned();
+        }
+    }
 }
 
 /// What the local servers have observed about one remote server.

@@ -98,6 +98,8 @@ pub struct PathReport {
     /// Time since the server last showed that it is alive, by a heartbeat or by the data of a long
     /// transfer.
     pub silent_for: Duration,
+    /// Time since the last packet of any kind.
+    pub no_packet_for: Duration,
     /// How long the oldest heartbeat has been unanswered; `None`: all are answered.
     pub awaited_for: Option<Duration>,
     /// Whether the server recently tried to connect.
@@ -376,9 +378,11 @@ impl DatacenterMonitor {
 
     fn is_unsettled(&self, now: Duration) -> bool {
         self.datacenters.values().any(|datacenter| datacenter.activity.is_recent())
-            || self
-                .monitored()
-                .any(|(_, tracked)| tracked.is_answer_delayed || now < tracked.since + SETTLE_TIME)
+            || self.monitored().any(|(key, tracked)| {
+                tracked.is_answer_delayed
+                    || now < tracked.since + SETTLE_TIME
+                    || self.peers.has_silent_connection(key)
+            })
     }
 
     fn table(&self) -> RoutingTable {

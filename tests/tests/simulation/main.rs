@@ -8,6 +8,7 @@
 mod agents;
 mod clients;
 mod coordinates;
+mod detection;
 mod drain;
 mod events;
 mod failover;

@@ -22,6 +22,9 @@ pub(crate) struct HealthEvaluator {
     lossy_since: Option<Duration>,
     /// Since when the round trip has been too long.
     slow_since: Option<Duration>,
+    /// When all servers were last silent. Their connections may survive that, so the age of a
+    /// connection does not show for how long the datacenter has been back.
+    last_silent: Option<Duration>,
     usual_rtt: UsualRoundTrip,
     outages: RecentOutages,
     /// Since when the mirror has been behind, although it could be updated.
@@ -43,6 +46,7 @@ impl HealthEvaluator {
             partial_since: None,
             lossy_since: None,
             slow_since: None,
+            last_silent: None,
             usual_rtt: UsualRoundTrip::new(now),
             outages: RecentOutages::default(),
             lagging_since: None,
@@ -114,9 +118,14 @@ impl HealthEvaluator {
             && self.lossy_since.or(self.slow_since).is_none()
             && !is_lagging;
         let healthy = duration_while(&mut self.healthy_since, now, is_healthy);
+        if tally.is_silent {
+            self.last_silent = Some(now);
+        }
+        let is_recovered =
+            tally.is_recovered() && self.last_silent.is_none_or(|at| now >= at + RECOVERY_MIN);
         match (seen, bad_line) {
             _ if !seen.accepts_requests() => seen,
-            _ if self.is_unreachable() && !tally.is_recovered() => self.verdict.health,
+            _ if self.is_unreachable() && !is_recovered => self.verdict.health,
             _ if leaderless > Some(LEADERLESS_MIN) => {
                 DatacenterHealth::Degraded(Degradation::Leaderless)
             }

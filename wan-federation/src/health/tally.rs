@@ -7,7 +7,7 @@ use topology::NodeName;
 use super::{
     DOWN_MIN, DatacenterHealth, DatacenterObservations, Degradation, LEADERLESS_RECOVERY_MIN,
     LOSSY_HEARTBEATS_MIN, LOSSY_PERCENT_CLEARED, LOSSY_PERCENT_MIN, OBSERVERS_MIN, Observation,
-    ObservedServer, PathStatus, RECOVERY_MIN,
+    ObservedServer, PathStatus, RECOVERY_MIN, silence,
 };
 
 /// The status of one server that the observers agree on.
@@ -16,7 +16,8 @@ enum AgreedStatus {
     /// No observer has seen the server down for [`DOWN_MIN`], and at least one sees it up or only
     /// briefly down.
     Up,
-    /// Enough observers have seen the server down for [`DOWN_MIN`], and none sees it up.
+    /// Enough observers have seen the server down for [`DOWN_MIN`], and none sees it up. Or the
+    /// whole datacenter is silent.
     Down,
     /// Some observers have seen the server down for [`DOWN_MIN`], but too few, or another observer
     /// sees it up.
@@ -30,6 +31,8 @@ pub(super) struct ObserverTally<'a> {
     servers: Vec<(&'a NodeName, &'a ObservedServer, AgreedStatus)>,
     /// The number of servers that have left.
     left: usize,
+    /// Whether all servers have been silent for longer than a pause.
+    pub(super) is_silent: bool,
     /// Whether any server that is up knows a leader; `None` if none has reported yet.
     pub(super) leader_known: Option<bool>,
     /// The shortest round trip of all connections that are up. Using the shortest means that a long
@@ -50,10 +53,12 @@ impl<'a> ObserverTally<'a> {
         // the failed connections are used.
         let is_any_up = up().next().is_some();
         let counted = || all().filter(|seen| seen.path == PathStatus::Up || !is_any_up);
+        let is_silent = silence::are_all_silent(present().map(|(_, server)| server));
+        let status =
+            |server| if is_silent { AgreedStatus::Down } else { agreed_status(server, needed) };
         Self {
-            servers: present()
-                .map(|(name, server)| (name, server, agreed_status(server, needed)))
-                .collect(),
+            servers: present().map(|(name, server)| (name, server, status(server))).collect(),
+            is_silent,
             left: observations.servers.len() - present().count(),
             leader_known: up()
                 .filter_map(|seen| seen.heartbeat.as_ref())
@@ -101,7 +106,7 @@ impl<'a> ObserverTally<'a> {
         self.servers
             .iter()
             .flat_map(|(_, server, _)| server.observations.values())
-            .any(|seen| seen.path == PathStatus::Up && seen.age >= needed)
+            .any(|seen| seen.path == PathStatus::Up && seen.silence.is_none() && seen.age >= needed)
     }
 
     /// Returns whether the heartbeat loss is too high. A datacenter that is already lossy has a
@@ -237,11 +242,15 @@ fn describe_failure(server: &ObservedServer, status: AgreedStatus) -> String {
     let mut observers: Vec<&str> = Vec::new();
     let mut reason = "";
     for (observer, seen) in &server.observations {
-        if seen.path == PathStatus::Down {
-            observers.push(observer.as_str());
-            if !seen.reason.is_empty() {
-                reason = &seen.reason;
-            }
+        let is_silent = status == AgreedStatus::Down && seen.silence.is_some();
+        if seen.path != PathStatus::Down && !is_silent {
+            continue;
+        }
+        observers.push(observer.as_str());
+        if !seen.reason.is_empty() {
+            reason = &seen.reason;
+        } else if reason.is_empty() && seen.path == PathStatus::Up {
+            reason = silence::REASON;
         }
     }
     let disputed = if status == AgreedStatus::Disputed { ", not by all" } else { "" };

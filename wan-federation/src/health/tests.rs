@@ -4,7 +4,7 @@
 //! Each line of a script has a time in milliseconds, then the observations of a1, a2 and a3 for the
 //! servers b1, b2 and b3: `U` up, `D` down, `?` unknown, `-` not observing. A lower-case `u` is a
 //! server that is up and knows no leader, `l` one with every eighth heartbeat lost, `s` one with a round trip of 4 s, `k` one that is
-//! down and tries to connect, `d` one that is down after such losses. The output shows the health when it changes.
+//! down and tries to connect, `d` one that is down after such losses, `q` one that is connected but has been silent for 1.5 s. The output shows the health when it changes.
 
 use std::fmt::Write;
 
@@ -12,6 +12,8 @@ use expect_test::{Expect, expect};
 use proptest::prelude::*;
 
 use super::{evaluator::HealthEvaluator, *};
+
+const SILENT: Duration = Duration::from_millis(1500);
 
 fn node(name: &str) -> NodeName {
     NodeName::new(name).unwrap()
@@ -35,7 +37,7 @@ impl ObservationHistory {
             observations.observers += 1;
             for (server, sign) in row.chars().enumerate() {
                 let path = match sign {
-                    'U' | 'u' | 'l' | 's' => PathStatus::Up,
+                    'U' | 'u' | 'l' | 's' | 'q' => PathStatus::Up,
                     'D' | 'd' | 'k' => PathStatus::Down,
                     _ => PathStatus::Unknown,
                 };
@@ -52,6 +54,7 @@ impl ObservationHistory {
                     } else {
                         String::new()
                     },
+                    silence: (sign == 'q').then(|| Silence::new(SILENT, Some(SILENT))),
                     inbound_attempt: sign == 'k',
                     rtt: Some(Duration::from_millis(if sign == 's' { 4000 } else { 30 })),
                     heartbeats: 64,
@@ -415,6 +418,22 @@ fn flapping_datacenter_stays_lost() {
         expect![[r#"
             0 healthy: 3 of 3 servers up
             3400 lost: 3 of 3 servers down: b1, b2, b3 (no heartbeat; seen by a1, a2, a3)
+        "#]],
+    );
+}
+
+#[test]
+fn silent_datacenter_is_lost_until_it_has_responded_for_a_second() {
+    play(
+        "0     UUU UUU UUU
+         3000  qqq qqq qqU
+         3200  qqq qqq qqq
+         3500  UUU UUU UUU
+         6000  UUU UUU UUU",
+        expect![[r#"
+            0 healthy: 3 of 3 servers up
+            3200 lost: 3 of 3 servers down: b1, b2, b3 (no packet for over 1s; seen by a1, a2, a3)
+            4400 healthy: 3 of 3 servers up
         "#]],
     );
 }

@@ -21,7 +21,7 @@ use topology::{Datacenter, NodeName, duration, primary::Primary, site::VoterLayo
 
 use super::assignment::ServerKey;
 use crate::{
-    health::{Observation, PathStatus},
+    health::{Observation, PathStatus, silence::Silence},
     protocol::heartbeat::Heartbeat,
 };
 
@@ -70,6 +70,9 @@ struct ObservationWire {
     age_ms: u64,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     reason: String,
+    /// [`Silence::lasted`] and [`Silence::overdue`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    silence_ms: Option<(u64, u64)>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     knocks: bool,
     #[serde(default)]
@@ -94,6 +97,9 @@ impl Observations {
             },
             age_ms: duration::millis(seen.age),
             reason: shorten(&seen.reason),
+            silence_ms: seen.silence.map(|silence| {
+                (duration::millis(silence.lasted), duration::millis(silence.overdue))
+            }),
             knocks: seen.inbound_attempt,
             rtt_us: seen.rtt.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
             beats: seen.heartbeats,
@@ -122,6 +128,10 @@ impl Observations {
                 path,
                 age: Duration::from_millis(entry.age_ms),
                 reason: shorten(&entry.reason),
+                silence: entry.silence_ms.map(|(lasted, overdue)| Silence {
+                    lasted: Duration::from_millis(lasted),
+                    overdue: Duration::from_millis(overdue),
+                }),
                 inbound_attempt: entry.knocks,
                 rtt: entry.rtt_us.map(Duration::from_micros),
                 heartbeats: entry.beats,
@@ -147,6 +157,7 @@ fn is_significant(before: &Observation, now: &Observation) -> bool {
         ))
     }
     before.path != now.path
+        || before.silence.is_some() != now.silence.is_some()
         || before.inbound_attempt != now.inbound_attempt
         || reported(before) != reported(now)
 }
@@ -181,6 +192,7 @@ mod tests {
                 path,
                 age: Duration::from_millis(age.into()),
                 reason,
+                silence: rtt.map(|ms| Silence::new(Duration::from_millis(ms.into()), None)),
                 inbound_attempt: knocks,
                 rtt: rtt.map(|rtt| Duration::from_micros(rtt.into())),
                 heartbeats: beats,

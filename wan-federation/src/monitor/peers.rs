@@ -75,9 +75,18 @@ impl PeerObservations {
     ) -> impl Iterator<Item = (&NodeName, Observation)> {
         self.peers.iter().filter_map(move |(name, peer)| {
             let TimedObservation { observation, received_at, .. } = peer.servers.get(key)?;
-            let age = observation.age + now.saturating_sub(*received_at);
-            Some((name, Observation { age, ..observation.clone() }))
+            let elapsed = now.saturating_sub(*received_at);
+            let age = observation.age + elapsed;
+            let silence = observation.silence.map(|silence| silence.after(elapsed));
+            Some((name, Observation { age, silence, ..observation.clone() }))
         })
+    }
+
+    /// Returns whether a peer has a connection to the server that is open, but silent.
+    pub(super) fn has_silent_connection(&self, key: &ServerKey) -> bool {
+        let stored = self.peers.values().filter_map(|peer| peer.servers.get(key));
+        let mut observations = stored.map(|stored| &stored.observation);
+        observations.any(|seen| seen.path == PathStatus::Up && seen.silence.is_some())
     }
 
     /// Returns the most favourable observation of a server: up, then unknown, then down, because a

@@ -6,7 +6,10 @@ use topology::{Datacenter, PoolMember};
 
 use super::{DatacenterMonitor, event_detector::leader};
 use crate::{
-    health::report::{DatacenterReport, RouteStatus, ServerReport},
+    health::{
+        Observation,
+        report::{DatacenterReport, RouteStatus, ServerReport},
+    },
     routing::limiter::RequestLimiter,
 };
 
@@ -24,13 +27,17 @@ impl DatacenterMonitor {
             let server = |member: &PoolMember| {
                 let key = (dc.clone(), member.profile.name.clone());
                 let tracked = self.servers.get(&key)?;
+                let mut observations = self.observations_of(now, &key, &own);
+                if !remote.verdict.health.accepts_requests() {
+                    observations.values_mut().for_each(Observation::count_silence_as_down);
+                }
                 let server = ServerReport {
                     addr: tracked.addr,
                     status: member.status,
                     site: member.profile.site(),
                     rtt: tracked.rtt,
                     heartbeat: tracked.heartbeat.clone(),
-                    observations: self.observations_of(now, &key, &own),
+                    observations,
                 };
                 Some((key.1, server))
             };

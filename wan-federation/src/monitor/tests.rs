@@ -41,6 +41,7 @@ fn profile(name: &str) -> MemberProfile {
 
 fn connected() -> PathReport {
     PathReport {
+        no_packet_for: Duration::ZERO,
         link: LinkState::Up,
         silent_for: Duration::ZERO,
         awaited_for: None,

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::{DELAYED_AFTER, FIRST_DIAL_TIMEOUT, LinkState, PathReport, SILENT_AFTER, STALE_AFTER};
 use crate::{
-    health::{Observation, PathStatus},
+    health::{Observation, PathStatus, silence::Silence},
     protocol::heartbeat::Heartbeat,
     routing::ranking::ServerReachability,
 };
@@ -23,7 +23,7 @@ pub(super) struct TrackedServer {
     pub(super) path: PathStatus,
     /// When `path` last changed, or when monitoring started or stopped.
     pub(super) since: Duration,
-    /// Whether the response to a heartbeat is late.
+    /// Whether a heartbeat, or the response to one, is late.
     pub(super) is_answer_delayed: bool,
     /// Why the connection is down; empty if it is not, or if the link gives no reason.
     pub(super) reason: String,
@@ -34,6 +34,7 @@ pub(super) struct TrackedServer {
     /// Whether the connection has been up since monitoring started. If so, its loss counts as down
     /// at once, without waiting for [`FIRST_DIAL_TIMEOUT`].
     ever_up: bool,
+    silence: Option<Silence>,
     inbound_attempt: bool,
     heartbeats: u32,
     heartbeats_lost: u32,
@@ -54,6 +55,7 @@ impl TrackedServer {
             heartbeat: None,
             reachability: watch::Sender::new(ServerReachability::Dialing),
             ever_up: false,
+            silence: None,
             inbound_attempt: false,
             heartbeats: 0,
             heartbeats_lost: 0,
@@ -84,7 +86,10 @@ impl TrackedServer {
             self.update_path(now, up.is_some());
         }
         self.inbound_attempt = report.is_some_and(|report| report.inbound_attempt);
-        self.is_answer_delayed = up.is_some_and(|report| report.awaited_for >= Some(DELAYED_AFTER));
+        self.silence = report.and_then(|report| self.current_silence(now, report));
+        self.is_answer_delayed = up.is_some_and(|report| {
+            report.awaited_for >= Some(DELAYED_AFTER) || self.silence.is_some()
+        });
         self.heartbeats = report.map_or(0, |report| report.heartbeats);
         self.heartbeats_lost = report.map_or(0, |report| report.heartbeats_lost);
         let peer_up =
@@ -121,6 +126,16 @@ impl TrackedServer {
         self.ever_up |= up;
     }
 
+    fn current_silence(&self, now: Duration, report: &PathReport) -> Option<Silence> {
+        let silence = |lasted| Silence::new(lasted, report.awaited_for);
+        match self.path {
+            PathStatus::Up => Some(silence(report.no_packet_for)).filter(|it| it.is_unusual()),
+            // A server that has never been connected has no last packet.
+            PathStatus::Down => Some(silence(report.no_packet_for.max(now - self.since))),
+            PathStatus::Unknown => None,
+        }
+    }
+
     fn current_reachability(
         &self,
         up: Option<&PathReport>,
@@ -145,6 +160,7 @@ impl TrackedServer {
             path: self.path,
             age: now.saturating_sub(self.since),
             reason: self.reason.clone(),
+            silence: self.silence,
             inbound_attempt: self.inbound_attempt,
             rtt: self.rtt,
             heartbeats: self.heartbeats,

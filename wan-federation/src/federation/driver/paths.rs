@@ -91,9 +91,10 @@ impl WanPaths {
             if now.is_some_and(|now| now.server == path.server) {
                 continue;
             }
-            match now.is_none() && is_member(*addr) {
-                true => self.endpoint.stop_monitoring(&target(*addr, path)),
-                false => self.endpoint.disconnect(&target(*addr, path)),
+            if now.is_none() && is_member(*addr) {
+                self.endpoint.stop_monitoring(&target(*addr, path));
+            } else {
+                self.endpoint.disconnect(&target(*addr, path));
             }
         }
         for (addr, path) in &paths {
@@ -134,6 +135,7 @@ fn report(path: &link::PeerPath, member: &MemberProfile) -> PathReport {
         inbound_attempt: link != LinkState::Up && own.is_some_and(has_inbound_attempt),
         link,
         silent_for: path.last_heard.map_or(Duration::ZERO, |at| at.elapsed()),
+        no_packet_for: path.silent_since.map_or(Duration::ZERO, |since| since.elapsed()),
         awaited_for: path.awaited_for(Instant::now()),
         rtt: path.rtt,
         heartbeats: own.map_or(0, |path| path.heartbeats),

@@ -1,6 +1,7 @@
 //! Simulates all servers of one datacenter and the servers that they monitor, without
 //! sockets or clocks. A model of the heartbeats (the real ones are in `certs::link`) determines the
-//! state of the connections.
+//! state of the connections. The model leaves out the rapid repetitions of a ping, so it loses a
+//! connection more easily than the real link.
 //!
 //! ```text
 //!   ping every second --- lost? --- pong after a round trip --- lost?   none for 1.9 s: lost,
@@ -18,8 +19,8 @@ use super::super::*;
 /// The time step.
 pub(super) const TICK: Duration = Duration::from_millis(50);
 
-/// The interval between checks while something changes, and after each change of a connection.
-/// While nothing changes, the health does not depend on it.
+/// The interval between checks while something changes, or while a heartbeat is missing.
+/// Otherwise, the health does not depend on it.
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -259,6 +260,7 @@ impl SimulatedPath {
                 false => LinkState::Down { reason: "no packet for 1.9s".to_owned() },
             },
             silent_for: now - self.last_heard,
+            no_packet_for: now - self.last_heard,
             awaited_for: self.unanswered_since.map(|unanswered_since| now - unanswered_since),
             inbound_attempt: false,
             rtt: Some(rtt),
@@ -344,6 +346,8 @@ impl MonitorSimulation {
                 let mut network = PathNetwork { links: &mut self.links, from, to: *addr };
                 if path.tick(now, condition, &mut network, &mut self.rng) {
                     observer.next_check = now;
+                } else if path.up && now - path.last_heard > PING + ACTIVE_INTERVAL {
+                    observer.next_check = observer.next_check.min(now + ACTIVE_INTERVAL);
                 }
             }
             if now < observer.next_check {

@@ -284,7 +284,8 @@ AT_SCALE = Table(
             label,
             "<#>",
             "<candidate:#.loss.detected>" if event == "loss" else "",
-            *(f"<candidate:#.{event}.{name}>" for name in ("last", "cpu", "elections", "failed")),
+            "" if event == "busy" else f"<candidate:#.{event}.last>",
+            *(f"<candidate:#.{event}.{name}>" for name in ("cpu", "elections", "failed")),
             " / ".join(f"<candidate:#.{event}.{kind}.p99>" for kind in ("write", "read", "dns")),
         )
         for event, label in (
@@ -292,6 +293,8 @@ AT_SCALE = Table(
             ("restart", "dc2 restarts"),
             ("drain", "drain of dc2 over 20 s"),
             ("return", "return at once"),
+            ("reload", "dc2 restores a snapshot"),
+            ("busy", "every core is busy for 15 s"),
         )
     ],
 )
@@ -508,8 +511,8 @@ COMPARISONS = (
     Comparison(
         name="scale",
         description="the loss and the drain of a datacenter with 10 and with 20,000 services",
-        minutes=3,
-        programs=[],
+        minutes=4,
+        programs=["wrk"],
         steps=[Step("failover_at_scale.py", [])],
         tables=[AT_SCALE],
         settings={"SIZES": "10"},

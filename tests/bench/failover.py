@@ -12,6 +12,7 @@ Takes the options of the harness.
 
 import json
 import os
+import random
 import threading
 import time
 
@@ -29,6 +30,8 @@ Relayed, REPETITIONS = wan.Relayed, wan.REPETITIONS
 ROUNDS = int(os.environ.get("ROUNDS", "3"))
 HOWS = os.environ.get("HOWS", "kill freeze cut").split()
 WEB = "/v1/health/service/web?passing"
+# Of the lines on which a datacenter fails, in seconds.
+ROUND_TRIP = 0.08
 
 
 def instance(service, number):
@@ -102,8 +105,10 @@ def failovers(f):
     for dc, count in (("dc2", 2), ("dc3", 1)):
         pump(cluster.leader(dc).http, (instance("web", number) for number in range(count)))
     assert put(cluster.leader("dc1").http, "/v1/config", resolver("web", ["dc2", "dc3"])).ok
+    wan.require_relay().delay = ROUND_TRIP / 2
     for how in HOWS:
         measure_failover(f, cluster, how)
+    wan.require_relay().delay = 0.0
     cluster.stop()
 
 
@@ -122,7 +127,8 @@ def measure_failover(f, cluster, how):
             time.sleep(2)
             loops = {kind: LookupLoop(lookup) for kind, lookup in lookups.items()}
             [loop.start() for loop in loops.values()]
-            time.sleep(0.5)
+            # At a random moment between two heartbeats.
+            time.sleep(0.5 + random.random())
             lost = time.monotonic()
             wan.lose(cluster, how)
             moved = lambda loop: next((at for at, count in loop.answers if at > lost and count == 1), None)

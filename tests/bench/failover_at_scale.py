@@ -6,7 +6,8 @@
 dc1 has three servers and only callers. dc2 and dc3 have one server each, and SIZES services (10,20000) with five
 instances. At two client agents of dc1, a blocking query waits for each of the first 10,000 services, five proxies
 follow 100 services, and DNS lookups go through all services. dc2 is killed and restarts. Then it is drained, and
-returns.
+returns. It restores a snapshot, so that dc1 loads its mirror again. At last, thousands of clients and other programs
+keep every core busy.
 """
 
 import contextlib
@@ -17,6 +18,7 @@ import re
 import resource
 import select
 import socket
+import sys
 import tempfile
 import threading
 import time
@@ -26,7 +28,7 @@ from pathlib import Path
 
 from harness.clients import Address, Request, dns, get, put
 from harness.cluster import Cluster, until
-from harness.load import percentile, pump
+from harness.load import percentile, pump, wrk
 from harness.machine import Window, spawn
 from harness.network import Namespace
 from harness.results import Results, report
@@ -44,6 +46,9 @@ RATES = {"write": 50, "read": 50, "dns": 200}
 # How long an event is measured after the last query has moved. The leader may still be writing records.
 SETTLE_SECONDS = sized(4, 1)
 DRAIN_SECONDS = sized(20, 2)
+BUSY_SECONDS = sized(15, 1)
+# Connections to each server of dc1 that send one lookup after the other while every core is busy.
+BUSY_CONNECTIONS = sized(2000, 10)
 TIMEOUT = 120
 # Concurrent requests of each caller.
 THREADS = 200
@@ -73,6 +78,7 @@ class Queries(threading.Thread):
             self.sockets[-1].recv(1, socket.MSG_PEEK)
             self.sockets[-1].settimeout(None)
         self.answers = [("", 0.0)] * count
+        self.responded = [0.0] * count
         self.failures = 0
         self.stopped = False
 
@@ -101,6 +107,7 @@ class Queries(threading.Thread):
         if not found or len(body) < int(found[2]):
             return data
         answering = " ".join(f"dc{number}" for number in (2, 3) if b'"10.%d.' % number in body)
+        self.responded[service] = time.time()
         if found[1] != b"200" or not answering:
             self.failures += 1
         elif answering != self.answers[service][0]:
@@ -117,6 +124,11 @@ class Queries(threading.Thread):
 
         until(have_moved, TIMEOUT, 0.2, f"{dc} to answer all queries")
         return [moved_at for _, moved_at in self.answers]
+
+    def wait_for_responses(self, after: float) -> list[float]:
+        """Waits until all queries have got a response after a time. Returns the times of their last responses."""
+        until(lambda: min(self.responded) > after, TIMEOUT, 0.2, "a response to each query")
+        return list(self.responded)
 
     def close(self) -> None:
         self.stopped = True
@@ -168,17 +180,27 @@ class Measurement:
         self.queries.wait_for("dc2")
         time.sleep(SETTLE_SECONDS)
         (dc2,) = self.cluster.servers("dc2")
-        self.measure("loss", lambda: self.cluster.kill(dc2), "dc3")
-        self.measure("restart", lambda: self.cluster.start(dc2), "dc2")
-        self.measure("drain", self.drain, "dc3")
-        self.measure("return", lambda: self.change_drain("return/dc2?now"), "dc2")
+        self.measure_move("loss", lambda: self.cluster.kill(dc2), "dc3")
+        self.measure_move("restart", lambda: self.cluster.start(dc2), "dc2")
+        self.measure_move("drain", self.drain, "dc3")
+        self.measure_move("return", lambda: self.change_drain("return/dc2?now"), "dc2")
+        snapshot = get(dc2.http, "/v1/snapshot", TIMEOUT).body
+        self.measure("reload", lambda: self.restore(dc2, snapshot))
+        self.measure("busy", self.overload)
 
-    def measure(self, event: str, trigger: Callable[[], None], answering: str) -> None:
+    def measure_move(self, event: str, trigger: Callable[[], None], answering: str) -> None:
+        def move() -> list[float]:
+            trigger()
+            return self.queries.wait_for(answering)
+
+        self.measure(event, move)
+
+    def measure(self, event: str, run: Callable[[], list[float]]) -> None:
+        """`run` causes the event, and returns when each query has got its new answer."""
         term, failures = self.term(), self.queries.failures
         with self.callers() as calls, Window(node.pid for node in self.cluster.servers("dc1")) as servers:
             began = time.time()
-            trigger()
-            moved = self.queries.wait_for(answering)
+            moved = run()
             time.sleep(SETTLE_SECONDS)
 
         def add(name: str, value: float, unit: str) -> None:
@@ -186,7 +208,8 @@ class Measurement:
 
         if event == "loss":
             add("detected", self.first_event("requests are no longer sent there", began) - began, "s")
-        add("last", max(moved) - began, "s")
+        if moved:
+            add("last", max(moved) - began, "s")
         add("cpu", servers.own, "s")
         add("elections", self.term() - term, "elections")
         for kind, seconds in calls.items():
@@ -208,9 +231,29 @@ class Measurement:
             yield {kind: stack.enter_context(paced(RATES[kind], send)) for kind, send in senders.items()}
 
     def drain(self) -> None:
-        # With 20,000 services on few cores, the other datacenters may send their forecasts too late.
-        self.change_drain(f"drain/dc2?over={DRAIN_SECONDS}s&expires=1h&override=capacity,unreachable")
+        self.change_drain(f"drain/dc2?over={DRAIN_SECONDS}s&expires=1h&override=capacity")
         time.sleep(DRAIN_SECONDS)
+
+    def restore(self, server: Node, snapshot: bytes) -> list[float]:
+        """A restore gives every record a new index, so all answers change."""
+        began = time.time()
+        if not (reply := put(server.http, "/v1/snapshot", snapshot, TIMEOUT)).ok:
+            raise RuntimeError(f"the snapshot was not restored: {reply.text[:1000]}")
+        return self.queries.wait_for_responses(began)
+
+    def overload(self) -> list[float]:
+        """Sends lookups faster than the servers answer them, beside an endless loop for each core."""
+        servers = self.cluster.servers("dc1")
+        with contextlib.ExitStack() as stack, ThreadPoolExecutor() as pool:
+            for _ in os.sched_getaffinity(0):
+                loop = spawn([sys.executable, "-c", "while True: pass"], Path(os.devnull))
+                stack.callback(loop.wait)
+                stack.callback(loop.kill)
+            path = "/v1/health/service/s0?passing&stale"
+            loads = [pool.submit(wrk, it.http, path, BUSY_CONNECTIONS, BUSY_SECONDS) for it in servers]
+            if not all(load.result().requests for load in loads):
+                raise RuntimeError("a server has answered no lookup")
+        return []
 
     def change_drain(self, path: str) -> None:
         reply = put(self.leader, f"/v1/federation/{path}", timeout=TIMEOUT)

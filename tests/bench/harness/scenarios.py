@@ -14,7 +14,8 @@ from .settings import sized
 
 def idle(f: Federation) -> None:
     """Measures the CPU time and the memory of agents without requests."""
-    time.sleep(sized(3, 0))
+    # For some seconds after a change, servers check their connections more often.
+    time.sleep(sized(15, 0))
     roles = {
         "leader": f.cluster.leader("dc1"),
         "follower": f.cluster.follower("dc1"),

@@ -501,7 +501,7 @@ COMPARISONS = (
     Comparison(
         name="losses",
         description="how fast a lost datacenter is detected, and its services fail over",
-        minutes=40,
+        minutes=20,
         programs=[],
         steps=[scenarios("federation.py", "Relayed", "losses"), scenarios("failover.py", "Relayed", "failovers")],
         tables=[LOSSES, FAILOVERS],

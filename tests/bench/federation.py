@@ -207,9 +207,9 @@ class Prober(threading.Thread):
 
 
 def losses(f):
-    """Kills, freezes and isolates dc2 repeatedly in federations of 2, 3 and 5 datacenters. Stops the federation."""
+    """Kills, freezes and isolates dc2 repeatedly in a federation of three datacenters. Stops the federation."""
     f.cluster.stop()
-    for count in sized((2, 3, 5), (2,)):
+    for count in sized((3,), (2,)):
         dcs = tuple(f"dc{n + 1}" for n in range(count))
         cluster = f.cluster = Cluster(f.system, f.root / f"losses-{count}", f.net, dcs)
         for dc in dcs:

@@ -44,7 +44,8 @@ struct LastReported {
 /// Detours to one datacenter.
 #[derive(Debug, Default)]
 struct DetourActivity {
-    /// The total number of detours at the last check.
+    /// The total number of answered detours at the last check. Failed ones do not count, because
+    /// servers also try detours to a datacenter that is lost for everyone.
     count: u64,
     /// When a check last found a new detour; `None` before the first detour, and after detours have
     /// ended.
@@ -80,7 +81,7 @@ impl EventDetector {
         dc: &Datacenter,
         limiter: &RequestLimiter,
     ) -> Option<TimelineNote> {
-        let text = self.local_detours.step(now, limiter.admitted(), DetourActivity::LOCAL_TEXTS)?;
+        let text = self.local_detours.step(now, limiter.answered(), DetourActivity::LOCAL_TEXTS)?;
         Some(TimelineNote::new(dc, TimelineEventKind::Effect, text))
     }
 
@@ -137,7 +138,7 @@ impl LastReported {
         } else {
             DetourActivity::UNREACHABLE_TEXTS
         };
-        if let Some(text) = self.detours.step(now, limiters.detours.admitted(), texts) {
+        if let Some(text) = self.detours.step(now, limiters.detours.answered(), texts) {
             events.push(TimelineNote::new(dc, TimelineEventKind::Effect, text));
         }
     }
@@ -322,10 +323,11 @@ mod tests {
             let now = SECOND * at as u32;
             texts(&detector.step(now, &BTreeMap::new(), &[], &table(&limiters, &[])))
         };
-        assert_eq!(step(0), [""; 0]);
-        drop(limiters.detours.acquire().unwrap());
+        limiters.detours.acquire().unwrap().finish(CallOutcome::Failed);
+        assert_eq!(step(0), [""; 0], "a detour that has not reached the datacenter");
+        limiters.detours.acquire().unwrap().finish(CallOutcome::Answered);
         assert!(step(1)[0].starts_with("effect: requests are sent through other datacenters"));
-        drop(limiters.detours.acquire().unwrap());
+        limiters.detours.acquire().unwrap().finish(CallOutcome::Answered);
         assert_eq!(step(8), [""; 0]);
         assert_eq!(step(17), [""; 0]);
         assert!(step(18)[0].starts_with("effect: requests are sent directly again"));

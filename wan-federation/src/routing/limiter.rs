@@ -80,7 +80,7 @@ pub struct RequestLimiter {
     start: Instant,
     breaker: Mutex<Breaker>,
     under_way: AtomicUsize,
-    admitted: AtomicU64,
+    answered: AtomicU64,
     under_way_max: usize,
 }
 
@@ -111,7 +111,7 @@ impl RequestLimiter {
             start: Instant::now(),
             breaker: Mutex::default(),
             under_way: AtomicUsize::new(0),
-            admitted: AtomicU64::new(0),
+            answered: AtomicU64::new(0),
             under_way_max: bound,
         })
     }
@@ -129,14 +129,11 @@ impl RequestLimiter {
                 self.under_way.fetch_sub(1, Ordering::AcqRel);
                 Err(RequestRejection::BreakerOpen { retry_after })
             }
-            BreakerDecision::Allow { .. } | BreakerDecision::Probe => {
-                self.admitted.fetch_add(1, Ordering::Relaxed);
-                Ok(RequestPermit {
-                    limiter: self.clone(),
-                    decision: admission,
-                    outcome: CallOutcome::Abandoned,
-                })
-            }
+            BreakerDecision::Allow { .. } | BreakerDecision::Probe => Ok(RequestPermit {
+                limiter: self.clone(),
+                decision: admission,
+                outcome: CallOutcome::Abandoned,
+            }),
         }
     }
 
@@ -149,9 +146,9 @@ impl RequestLimiter {
         self.under_way.load(Ordering::Acquire)
     }
 
-    /// Returns the number of requests admitted so far.
-    pub fn admitted(&self) -> u64 {
-        self.admitted.load(Ordering::Relaxed)
+    /// Returns the number of requests that the datacenter has answered so far.
+    pub fn answered(&self) -> u64 {
+        self.answered.load(Ordering::Relaxed)
     }
 
     /// Returns whether the breaker rejects requests.
@@ -170,6 +167,9 @@ impl RequestPermit {
 impl Drop for RequestPermit {
     fn drop(&mut self) {
         self.limiter.under_way.fetch_sub(1, Ordering::AcqRel);
+        if self.outcome == CallOutcome::Answered {
+            self.limiter.answered.fetch_add(1, Ordering::Relaxed);
+        }
         let now = self.limiter.start.elapsed();
         self.limiter.breaker.lock().record(now, self.decision, self.outcome);
     }

@@ -59,7 +59,9 @@ const PUBLIC_AUTHORITY_FIELDS: [&str; 9] = [
 pub enum ConsulSnapshotError {
     #[error("a compressed snapshot of Causeway: decompress it first")]
     Compressed,
-    #[error("not a snapshot of Consul: {0}")]
+    #[error("compressed twice: run gunzip on it once")]
+    CompressedTwice,
+    #[error("not a snapshot of Causeway or Consul: {0}")]
     OtherFile(String),
     #[error("damaged: {0}")]
     Damaged(String),

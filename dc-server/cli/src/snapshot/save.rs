@@ -159,7 +159,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         runtime.block_on(to_file(&mut agent, &call.working_dir.join(&path), format))
     } else {
         let out = call.io.out.raw();
-        runtime.block_on(receive(&mut agent, format, |data| Ok(out.write_all(&data)?)))
+        runtime.block_on(receive(&mut agent, format, |data| {
+            out.write_all(&data).context("cannot write to standard output")
+        }))
     };
     let saved = saved.map_err(|error| anyhow!("Error saving snapshot: {error:#}"))?;
     let text = format!("Saved and verified snapshot to index {}", saved.index);

@@ -11,6 +11,7 @@ use std::{
     io::{self, BufRead, BufReader, Read, Write},
 };
 
+use api::rpc::snapshot::GZIP;
 use aws_lc_rs::digest::{Context, SHA256};
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,8 @@ use crate::snapshot::MAGIC;
 const META: &str = "meta.json";
 const STATE: &str = "state.bin";
 const SUMS: &str = "SHA256SUMS";
+
+const OTHER_CONTENT: &str = "it is a gzip file with other content";
 
 /// Largest accepted `state.bin`. Consul keeps the state in memory, and so does Causeway.
 const STATE_LEN_MAX: u64 = 8 * 1024 * 1024 * 1024 - 1;
@@ -128,11 +131,18 @@ pub(super) fn read<T>(
     if unpacked.fill_buf()?.starts_with(MAGIC) {
         return Err(ConsulSnapshotError::Compressed);
     }
+    if unpacked.fill_buf()?.starts_with(GZIP) {
+        return Err(ConsulSnapshotError::CompressedTwice);
+    }
     let mut archive = Archive::new(unpacked);
     let mut files = ArchiveFiles::default();
     // Extensions of the format may have any size, and Consul does not use them.
     for entry in archive.entries()?.raw(true) {
-        let entry = entry.map_err(|error| ConsulSnapshotError::OtherFile(error.to_string()))?;
+        let entry = entry.map_err(|error| match error.kind() {
+            // The errors of tar quote the content of the file.
+            io::ErrorKind::Other => ConsulSnapshotError::OtherFile(OTHER_CONTENT.to_owned()),
+            _ => error.into(),
+        })?;
         files.add(entry, &mut read_state)?;
     }
     // Only the end of the compressed data has its checksum.

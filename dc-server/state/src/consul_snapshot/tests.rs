@@ -383,7 +383,11 @@ fn damaged_archives_are_rejected() {
     assert!(
         error(&compress(crate::snapshot::MAGIC)).starts_with("a compressed snapshot of Causeway")
     );
-    assert!(error(&compress(b"any text")).starts_with("not a snapshot of Consul"));
+    for text in [b"any text".to_vec(), b"any text\n".repeat(100)] {
+        let expected = "not a snapshot of Causeway or Consul: it is a gzip file with other content";
+        assert_eq!(error(&compress(&text)), expected);
+    }
+    assert!(error(&compress(&compress(crate::snapshot::MAGIC))).starts_with("compressed twice"));
     assert!(error(&compress(&tar("passwd", b"x"))).contains(r#"it contains "passwd""#));
     let state = tar("state.bin", &Records::new().0);
     assert!(error(&compress(&state)).contains("is missing"));

@@ -16,7 +16,7 @@ pub enum SnapshotFormatError {
     Gzip,
     #[error("written by a newer version, with {what}: upgrade to read it")]
     Newer { what: String },
-    #[error("damaged at offset {offset}: {why}")]
+    #[error("damaged at offset {offset} of the uncompressed data: {why}")]
     Damaged {
         /// Offset of the invalid frame.
         offset: u64,

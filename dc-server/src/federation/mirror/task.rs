@@ -11,6 +11,7 @@ use std::{
 };
 
 use api::rpc::{Answer, Blocking, Consistency, Operation, RpcError, RpcRequest};
+use host::blocking::in_place;
 use lan_agent::servers::rpc_client::RpcClient;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::{
@@ -216,7 +217,10 @@ impl MirrorTask {
             self.replica.roll_back();
             return Ok(BatchOutcome::More);
         }
-        let mut outcome = self.replica.apply(batch, as_of)?;
+        // A page of a full copy takes tens of milliseconds.
+        let is_page = !batch.is_last();
+        let apply = || self.replica.apply(batch, as_of);
+        let mut outcome = if is_page { in_place(apply) } else { apply() }?;
         self.lagging = matches!(outcome, BatchOutcome::Behind) || meta.last_contact > LAG_MAX;
         match &mut outcome {
             BatchOutcome::Unchanged { as_of } => self.publish(None, direct, (*as_of, has_leader)),

@@ -8,6 +8,7 @@ use std::{
 };
 
 use certs::https::system_ca_file;
+use tempfile::NamedTempFile;
 use tokio::process::Command;
 
 use crate::{
@@ -38,12 +39,7 @@ impl CompanionImage {
             let libraries = listed.split_whitespace().filter(|word| word.starts_with('/'));
             files.extend(libraries.map(|library| (library.into(), library.into())));
         }
-        let mut archive = tar::Builder::new(tempfile::NamedTempFile::new()?);
-        for (path, source) in files {
-            archive
-                .append_file(path.strip_prefix("/").unwrap_or(&path), &mut File::open(source)?)?;
-        }
-        let archive = archive.into_inner()?;
+        let archive = pack(&files)?;
         docker(["import", &archive.path().to_string_lossy(), &tag]).await?;
         Ok(Self { tag })
     }
@@ -51,5 +47,32 @@ impl CompanionImage {
     /// Returns the end of a `docker run` command.
     pub(in crate::application) fn arguments(&self) -> [&str; 4] {
         [&self.tag, "/causeway", "drill", "companion"]
+    }
+}
+
+/// Returns a tar archive of files, each given by its path in the image and its source.
+fn pack(files: &[(PathBuf, PathBuf)]) -> io::Result<NamedTempFile> {
+    let mut archive = tar::Builder::new(NamedTempFile::new()?);
+    // A linker can leave holes in a program, and Docker rejects sparse entries.
+    archive.sparse(false);
+    for (path, source) in files {
+        archive.append_file(path.strip_prefix("/").unwrap_or(path), &mut File::open(source)?)?;
+    }
+    archive.into_inner()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_with_holes_is_packed_as_a_regular_file() {
+        const LEN: u64 = 1 << 20;
+        let program = NamedTempFile::new().unwrap();
+        program.as_file().set_len(LEN).unwrap();
+        let packed = pack(&[("/causeway".into(), program.path().to_owned())]).unwrap();
+        let mut archive = tar::Archive::new(packed.reopen().unwrap());
+        let entry = archive.entries().unwrap().next().unwrap().unwrap();
+        assert_eq!((entry.header().entry_type(), entry.size()), (tar::EntryType::Regular, LEN));
     }
 }

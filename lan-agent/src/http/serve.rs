@@ -11,9 +11,9 @@
 use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
 
 use axum::Router;
-use certs::wake_queue::WakeQueue;
 use certs::{
     https::{HandshakeError, HttpsAcceptor},
+    wake_queue::WakeQueue,
     warning_limiter::WarningLimiter,
 };
 use client::exchange::IoStream;
@@ -26,10 +26,11 @@ use hyper::{
     Request, Response,
     body::Incoming as Body,
     header::{self, HeaderValue},
+    rt::Executor,
     service::Service,
 };
 use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::{TokioIo, TokioTimer},
     server::conn::auto,
     service::TowerToHyperService,
 };
@@ -97,7 +98,8 @@ const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/pla
     Connection: close\r\nContent-Length: 49\r\n\r\n\
     This address requires HTTPS: use an https:// URL\n";
 
-/// The number of connections that are served between two rounds of all other tasks.
+/// The number of connections and HTTP/2 streams that are served between two rounds of all other
+/// tasks.
 const CONNECTION_TURNS: usize = 32;
 
 struct HttpServer {
@@ -106,13 +108,23 @@ struct HttpServer {
     responses: Option<Arc<ResponseCache>>,
     connections: Arc<ConnectionLimiter>,
     connections_per_client_max: AdjustableLimit,
-    protocol: auto::Builder<TokioExecutor>,
+    protocol: auto::Builder<StreamExecutor>,
     reported_errors: Mutex<WarningLimiter>,
     tasks: TaskTracker,
     /// Keeps busy connections from delaying Raft, gossip and DNS.
     woken: WakeQueue,
     /// Closes the remaining connections after the grace period.
     force_close: CancellationToken,
+}
+
+/// Runs the task of each HTTP/2 stream. Streams take turns in the same queue as connections.
+#[derive(Clone)]
+struct StreamExecutor(WakeQueue);
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamExecutor {
+    fn execute(&self, stream: F) {
+        tokio::spawn(self.0.run(stream.boxed()));
+    }
 }
 
 /// The client of a connection, and the listener that it has chosen.
@@ -147,6 +159,7 @@ pub fn bind(
         }
         Endpoints::HealthUrl => (routes::health_url_router(state), None),
     };
+    let woken = WakeQueue::new(CONNECTION_TURNS);
     let server = Arc::new(HttpServer {
         router,
         responses,
@@ -155,19 +168,19 @@ pub fn bind(
             agent.metrics.http_connections.clone(),
         ),
         connections_per_client_max: config.connections_per_client_max,
-        protocol: protocol(bounds.head_len_max),
+        protocol: protocol(bounds.head_len_max, woken.clone()),
         reported_errors: Mutex::default(),
         tasks: TaskTracker::new(),
-        woken: WakeQueue::new(CONNECTION_TURNS),
+        woken,
         force_close: CancellationToken::new(),
         agent,
     });
     Ok((places, run(server, listeners, config.shutdown_grace)))
 }
 
-fn protocol(head_len_max: usize) -> auto::Builder<TokioExecutor> {
+fn protocol(head_len_max: usize, woken: WakeQueue) -> auto::Builder<StreamExecutor> {
     let head_len_max = head_len_max.max(BUFFER_LEN_MIN);
-    let mut protocol = auto::Builder::new(TokioExecutor::new());
+    let mut protocol = auto::Builder::new(StreamExecutor(woken));
     protocol
         .http1()
         .timer(TokioTimer::new())
@@ -423,5 +436,53 @@ impl HttpServer {
             }
             _ => debug!(%peer, %error, "HTTPS handshake failed"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use futures::StreamExt;
+    use hyper_util::rt::TokioExecutor;
+    use tokio::{sync::Notify, task::yield_now};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn another_task_waits_for_only_a_few_woken_http2_streams() {
+        const STREAMS: usize = 100;
+        const TURNS: usize = 4;
+        let change = Arc::new(Notify::new());
+        let waiting = Arc::new(AtomicUsize::new(0));
+        let answered = Arc::new(AtomicUsize::new(0));
+        let shared = (change.clone(), waiting.clone(), answered.clone());
+        let service = hyper::service::service_fn(move |_| {
+            let (change, waiting, answered) = shared.clone();
+            async move {
+                waiting.fetch_add(1, Relaxed);
+                change.notified().await;
+                answered.fetch_add(1, Relaxed);
+                Ok::<_, Infallible>(Response::new(String::new()))
+            }
+        });
+        let (near, far) = tokio::io::duplex(64 * 1024);
+        let server = protocol(BUFFER_LEN_MIN, WakeQueue::new(TURNS));
+        tokio::spawn(async move { server.serve_connection(TokioIo::new(far), service).await });
+        let handshake =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
+        let (mut client, connection) = handshake.await.unwrap();
+        tokio::spawn(connection);
+        let request = || Request::get("http://agent/").body(String::new()).unwrap();
+        let responses: futures::stream::FuturesUnordered<_> =
+            (0..STREAMS).map(|_| client.send_request(request())).collect();
+        while waiting.load(Relaxed) < STREAMS {
+            yield_now().await;
+        }
+
+        change.notify_waiters();
+        let ahead = tokio::spawn(async move { answered.load(Relaxed) }).await.unwrap();
+        assert!(ahead <= TURNS, "{ahead} streams ran ahead");
+        assert!(responses.all(|response| async move { response.is_ok() }).await);
     }
 }

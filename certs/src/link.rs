@@ -67,7 +67,7 @@ pub use self::{
     endpoint::{LinkEndpoint, Listener},
     enrolment::{ChannelBinding, EnrolmentPeer, EnrolmentService},
     frame::parses_frame,
-    heartbeat::silence_limit,
+    heartbeat::{HEARTBEAT_INTERVAL, silence_limit},
     probe::{PathMeasurement, TcpResponse},
     routes::GatewayRoutes,
     sockets::SocketFactory,

@@ -59,10 +59,6 @@ use crate::{
     },
 };
 
-/// How long a heartbeat may be unanswered before other servers are preferred: a round trip of 300
-/// ms, and the same again.
-pub const DELAYED_AFTER: Duration = Duration::from_millis(600);
-
 /// How long a heartbeat may be unanswered before packet loss is no longer a likely explanation:
 /// four consecutive heartbeats were lost. Requests in progress then give up on the server, so that
 /// a request sent just before its datacenter failed still fails within 2 s.

@@ -30,6 +30,9 @@ use tokio::time::Instant;
 use self::window::LossWindow;
 use crate::link::{HeartbeatRate, NetworkProfile, frame::HeartbeatFrame};
 
+/// Interval between pings at [`HeartbeatRate::Normal`].
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How long a ping can remain unanswered before the connection has failed.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1900);
 
@@ -206,7 +209,7 @@ impl HeartbeatRate {
         match self {
             HeartbeatRate::Off => None,
             HeartbeatRate::Rare(interval) => Some(interval),
-            HeartbeatRate::Normal => Some(Duration::from_secs(1)),
+            HeartbeatRate::Normal => Some(HEARTBEAT_INTERVAL),
             HeartbeatRate::Fast => Some(Duration::from_millis(300)),
         }
     }

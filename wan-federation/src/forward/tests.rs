@@ -15,8 +15,8 @@ use super::{
     *,
 };
 use crate::{
-    health::{Degradation, HealthVerdict},
-    monitor::{DELAYED_AFTER, SILENT_AFTER},
+    health::{Degradation, HealthVerdict, silence::DELAYED_AFTER},
+    monitor::SILENT_AFTER,
     protocol::{
         envelope::{EnvelopeConsistency, EnvelopeError},
         heartbeat::Heartbeat,

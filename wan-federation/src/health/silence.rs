@@ -18,19 +18,16 @@
 
 use std::time::Duration;
 
-use certs::link::silence_limit;
+use certs::link::{HEARTBEAT_INTERVAL, silence_limit};
 
 use super::{OBSERVERS_MIN, Observation, ObservedServer, PathStatus};
 
-/// A monitored connection carries a heartbeat at least this often, from one of its sides.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-
 /// A connection without packets for this long has missed a heartbeat. The margin is for jitter.
-const MISSED_AFTER: Duration = Duration::from_millis(1100);
+const MISSED_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_millis(100));
 
-/// A response that is overdue by this time is late on any usual line. Reporting that early makes
-/// the local peers check their own connections often enough.
-const LATE_AFTER: Duration = Duration::from_millis(600);
+/// How long a heartbeat may be unanswered before it is late: a round trip of 300 ms, and the same
+/// again. Requests then prefer other servers, and the local peers learn of the silence.
+pub const DELAYED_AFTER: Duration = Duration::from_millis(600);
 
 /// Why the servers of a silent datacenter are down.
 pub(super) const REASON: &str = "no packet for over 1s";
@@ -53,7 +50,7 @@ impl Silence {
 
     /// Returns whether the silence is longer than the usual gap between two heartbeats.
     pub(crate) fn is_unusual(self) -> bool {
-        self.lasted >= MISSED_AFTER || self.overdue >= LATE_AFTER
+        self.lasted >= MISSED_AFTER || self.overdue >= DELAYED_AFTER
     }
 
     /// Returns the silence after it has lasted for some more time.

@@ -6,7 +6,10 @@ mod model;
 use topology::{NodeId, NodeRole};
 
 use super::{assignment::WATCHERS_PER_SERVER, *};
-use crate::routing::{activity, breaker, ranking::ServerReachability};
+use crate::{
+    health::silence::DELAYED_AFTER,
+    routing::{activity, breaker, ranking::ServerReachability},
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -5,9 +5,12 @@ use std::{net::SocketAddr, time::Duration};
 use certs::link::HeartbeatRate;
 use tokio::sync::watch;
 
-use super::{DELAYED_AFTER, FIRST_DIAL_TIMEOUT, LinkState, PathReport, SILENT_AFTER, STALE_AFTER};
+use super::{FIRST_DIAL_TIMEOUT, LinkState, PathReport, SILENT_AFTER, STALE_AFTER};
 use crate::{
-    health::{Observation, PathStatus, silence::Silence},
+    health::{
+        Observation, PathStatus,
+        silence::{DELAYED_AFTER, Silence},
+    },
     protocol::heartbeat::Heartbeat,
     routing::ranking::ServerReachability,
 };

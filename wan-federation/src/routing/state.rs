@@ -50,3 +50,56 @@ impl FederationState {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use topology::Datacenter;
+
+    use super::*;
+    use crate::{
+        health::{DatacenterHealth, HealthVerdict},
+        routing::{
+            activity::RequestActivity,
+            limiter::DatacenterLimiters,
+            ranking::ServerReachability,
+            table::{RemoteDatacenter, RemoteServer},
+        },
+    };
+
+    /// Returns a table in which dc2 and dc3 have these round trips, in milliseconds.
+    fn table(rtts: [u64; 2], health: DatacenterHealth) -> RoutingTable {
+        let remote = |(name, rtt): (&str, u64)| {
+            let dc = Datacenter::new(name).unwrap();
+            let server = RemoteServer {
+                dc: dc.clone(),
+                name: "server".parse().unwrap(),
+                addr: "127.0.0.1:8302".parse().unwrap(),
+                rtt: Some(Duration::from_millis(rtt)),
+                heartbeat: None,
+                reachability: signal::channel(ServerReachability::Live).1,
+                reason: String::new(),
+                activity: RequestActivity::new(Arc::default()),
+            };
+            let verdict = HealthVerdict { health, since: Duration::ZERO, evidence: String::new() };
+            let limiters = DatacenterLimiters::default();
+            (dc, RemoteDatacenter { verdict, servers: vec![server], limiters })
+        };
+        let remotes = ["dc2", "dc3"].into_iter().zip(rtts).map(remote).collect();
+        RoutingTable { remotes, ..RoutingTable::default() }
+    }
+
+    #[test]
+    fn changes_of_health_and_of_order_are_announced_separately() {
+        let state = FederationState::default();
+        let publish = |rtts, health| {
+            state.publish_table(table(rtts, health));
+            (*state.health_changes.borrow(), *state.order_changes.borrow())
+        };
+        assert_eq!(publish([20, 80], DatacenterHealth::Healthy), (1, 1));
+        assert_eq!(publish([40, 70], DatacenterHealth::Healthy), (1, 1));
+        assert_eq!(publish([90, 70], DatacenterHealth::Healthy), (1, 2));
+        assert_eq!(publish([90, 70], DatacenterHealth::Lost), (2, 2));
+    }
+}

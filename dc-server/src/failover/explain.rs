@@ -33,8 +33,8 @@ use crate::{
 /// bytes of an encoded answer, by which the query engine judges all its work.
 const SERVICE_COST: usize = 16 * 1024;
 
-/// The time that a datacenter gets for the forecast of each service: 5 s for 20,000. An idle core needs a
-/// fifth of it.
+/// The time that a datacenter gets for the forecast of each service: 5 s for 20,000. The margin is for
+/// servers that also answer woken queries.
 const SERVICE_TIME: Duration = Duration::from_micros(250);
 
 impl FailoverRequests {

@@ -28,8 +28,8 @@ use super::{
 };
 use crate::member::NodeRole;
 
-/// Maximum number of clients that a server lets join at the same time. Further clients wait. With twice
-/// as many, 10,000 agents take twice as long on two cores.
+/// Maximum number of clients that a server lets join at the same time. Further clients wait,
+/// because joins that compete for the processor time out and have to be repeated.
 const TURNS_MAX: usize = 16;
 
 /// How long a client keeps its turn without becoming a member: the time for a handshake. Then the

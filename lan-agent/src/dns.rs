@@ -29,11 +29,12 @@ mod source;
 pub mod settings;
 
 use std::{
-    future::Future,
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
+
+use futures::future::BoxFuture;
 
 use self::{
     request::IncomingMessage, resolve::DnsResolver, serve::DnsSockets, settings::DnsSettings,
@@ -98,7 +99,7 @@ pub fn can_parse(bytes: &[u8]) -> bool {
 pub fn bind(
     config: Config,
     agent: Arc<Agent>,
-) -> Result<(DnsHandle, impl Future<Output = ()> + Send + use<>), DnsBindError> {
+) -> Result<(DnsHandle, BoxFuture<'static, ()>), DnsBindError> {
     let mut sockets = Vec::new();
     let mut addresses = Vec::new();
     for addr in config.listen {
@@ -110,5 +111,6 @@ pub fn bind(
     settings.recursors.exclude(&addresses);
     let resolver = Arc::new(DnsResolver::new(agent, settings));
     let dns = DnsHandle { resolver: resolver.clone(), addresses: addresses.into() };
-    Ok((dns, serve::run(resolver, sockets)))
+    // With the box, the server is compiled in this crate, which is optimised for speed.
+    Ok((dns, Box::pin(serve::run(resolver, sockets))))
 }

@@ -2,6 +2,7 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
+    pin::Pin,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
@@ -48,7 +49,12 @@ impl Listener {
 
     /// Accepts connections. `service` handles the requests on all of them, including those that
     /// this node dialled. It is passed here because it usually needs the endpoint itself.
-    pub async fn serve(mut self, service: Arc<dyn PeerService>) {
+    pub fn serve(self, service: Arc<dyn PeerService>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        // With the box, the connections are compiled in this crate, which is optimised for speed.
+        Box::pin(self.run(service))
+    }
+
+    async fn run(mut self, service: Arc<dyn PeerService>) {
         // Cannot fail: only this method sets the service, and it consumes the only listener.
         let _ = self.shared.service.set(Arc::downgrade(&service));
         if let Some(listener) = self.tcp.take() {

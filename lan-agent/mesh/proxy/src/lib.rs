@@ -53,6 +53,7 @@ use std::{net::SocketAddr, sync::Arc};
 use api::config_entry::{GLOBAL, PROXY_DEFAULTS};
 use client::AgentConnection;
 use discovery::{records::watch_entry, registration::SettingsLayer};
+use futures::future::BoxFuture;
 use host::metrics::MetricsRegistry;
 use tokio_util::sync::CancellationToken;
 
@@ -90,7 +91,12 @@ pub struct ProxyConfig {
 }
 
 /// Runs a proxy or gateway until it has been stopped and its connections have been drained.
-pub async fn run(config: ProxyConfig) -> Result<(), ProxyError> {
+pub fn run(config: ProxyConfig) -> BoxFuture<'static, Result<(), ProxyError>> {
+    // With the box, the proxy is compiled in this crate, which is optimised for speed.
+    Box::pin(serve(config))
+}
+
+async fn serve(config: ProxyConfig) -> Result<(), ProxyError> {
     let ProxyConfig { role, agent, limits, metrics, seed, ready, stopping } = config;
     let context = Arc::new(Context::new(agent, limits, seed, stopping));
     // A proxy that follows a registration later replaces these settings by its own.

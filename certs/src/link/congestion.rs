@@ -47,8 +47,9 @@ const GAIN: f64 = 2.0;
 /// still frees some room, in which heartbeats can be sent.
 const SHRINK_MAX: f64 = 0.75;
 
-/// The window only changes while at least this share of it is in flight. Otherwise, the delay says
-/// nothing about whether the window is too large or too small.
+/// Acknowledgements only change the window if at least this share of it was in flight within the
+/// last round trip. Otherwise, the delay says nothing about whether the window is too large or too
+/// small.
 const USED_SHARE_MIN: f64 = 0.25;
 
 /// The shortest round trip is forgotten after one to two periods of this length, because routes
@@ -147,8 +148,8 @@ impl QueueLimit {
         shortest + shortest.mul_f64(QUEUE_SHARE).max(QUEUE_MIN)
     }
 
-    /// Lets the acknowledgements of the next round trip change the window, if the `bytes` in flight
-    /// use enough of it.
+    /// Lets acknowledgements change the window for one more round trip, if the `bytes` in flight
+    /// are at least [`USED_SHARE_MIN`] of the window. Losses shrink the window in any case.
     fn note_flight(&mut self, now: Instant, bytes: u64) {
         if bytes as f64 >= self.window * USED_SHARE_MIN {
             self.used_until = now + self.latest;

@@ -50,7 +50,8 @@ const REASON_LEN_MAX: usize = 300;
 pub(super) enum CloseCode {
     /// The node or its endpoint shuts down.
     Shutdown = 0,
-    /// Another connection to the same peer is used.
+    /// Another connection to the same peer is used instead, or a new one is needed because the
+    /// gateway routes have changed the peer's address.
     Duplicate = 1,
     /// The peer did not respond.
     Silent = 2,

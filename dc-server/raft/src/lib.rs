@@ -146,8 +146,8 @@ pub enum RaftError {
     /// The request is not possible, for the given reason. Nothing was changed.
     #[error("{0}")]
     Refused(String),
-    /// The storage of this server currently fails. The write may have been applied, or another
-    /// leader may still apply it.
+    /// Raft has stopped on this server, usually because its storage fails, and will be restarted.
+    /// The write may have been applied, or another leader may still apply it.
     #[error("{0}")]
     Unavailable(String),
     #[error("Raft has been shut down")]

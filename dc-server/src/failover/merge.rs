@@ -16,7 +16,8 @@ pub fn lists(form: AnswerFormat, mut bodies: Vec<Bytes>) -> Result<Bytes, RpcErr
     }
 }
 
-/// Joins JSON lists that this server encoded: the brackets are the first and the last byte.
+/// Joins JSON lists without parsing them. The servers of all datacenters encode a list with its
+/// brackets as the first and the last byte.
 fn json(bodies: &[Bytes]) -> Bytes {
     let mut list = BytesMut::with_capacity(2 + bodies.iter().map(Bytes::len).sum::<usize>());
     list.put_u8(b'[');

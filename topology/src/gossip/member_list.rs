@@ -423,7 +423,8 @@ impl MemberList {
         entry.member.profile.id == self.me().member.profile.id
     }
 
-    /// Tells whether a record is about this node.
+    /// Tells whether a record has both this node's name in the pool and its ID. The address may
+    /// differ.
     fn is_own(&self, record: &MemberRecord) -> bool {
         self.scope.key(&record.profile) == self.own_key
             && record.profile.id == self.me().member.profile.id

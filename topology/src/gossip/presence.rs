@@ -10,7 +10,8 @@ use super::GossipEngine;
 /// How long a member may already have been away when it is marked as failed. Added to each absence.
 const DETECTION_TIME: Duration = Duration::from_secs(15);
 
-/// When this node has seen a member alive. Points in time count from the start of this node.
+/// Since when this node has known a member, and how long the member was away since then. Points in
+/// time count from the start of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberPresence {
     /// When the member was first alive.

@@ -38,7 +38,8 @@ const DOWN: u8 = 2;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct StateEntry {
     pub(crate) record: MemberRecord,
-    /// SWIM state; `None` if unknown to the sender.
+    /// The sender's SWIM state for the record's address, which another node may have taken over;
+    /// `None` if the sender has no state for the address.
     #[serde(default)]
     #[serde(rename = "life")]
     pub(crate) swim: Option<SwimState>,

@@ -105,9 +105,9 @@ impl MemoryDisk {
         self.timing.lock().delay = delay;
     }
 
-    /// Waits for the simulated time of a flush, completes the directory's operations up to this
-    /// call, and calls `done`. If the disk crashes or the log is reopened meanwhile, `done` is not
-    /// called.
+    /// Starts a task that waits for the simulated time of a flush, and then until the disk is not
+    /// stalled. The task makes the directory's operations before this call durable, and calls
+    /// `done`. If the disk crashes or the log is reopened meanwhile, `done` is not called.
     fn complete(&self, directory: MemoryDirectory, done: impl FnOnce() + Send + 'static) {
         let operations = directory.operations();
         let wait = self.timing.lock().next_wait();

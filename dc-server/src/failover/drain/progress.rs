@@ -43,7 +43,8 @@ pub struct DrainFacts {
     /// The objection that callers cannot reach the instances that take over, or get errors from them; `None`
     /// without one.
     pub harm: Option<String>,
-    /// A lookup that the loss of the datacenter would leave without instances.
+    /// The name of a lookup that a real loss of the datacenter would leave without instances, and
+    /// that no operator has accepted. It makes a practice fail.
     pub stranded_lookup: Option<String>,
     /// Whether the drained datacenter has left the federation. It may only be switched off for a while, so
     /// its drain continues until it expires, and then ends without steps.

@@ -40,7 +40,8 @@ use crate::{
     failover::{plan::FailoverTarget, requests::FailoverRequests, view::FederationView},
 };
 
-/// Maximum number of failing targets in an answer to another datacenter, and of services in its request.
+/// Maximum number of failing targets that the leader evaluates or reports, and of services that
+/// another datacenter may ask for in addition.
 pub(super) const TARGETS_MAX: usize = 512;
 
 /// Maximum number of changed limits in one Raft command.

@@ -36,8 +36,8 @@ struct LogInterval {
     entries: u64,
     /// Size of the entries in bytes.
     len: u64,
-    /// Index of the last entry of a user's restore of a snapshot; `None` if this interval has no
-    /// restore.
+    /// Last index of the applied batch that completed a user's restore of a snapshot; `None` if
+    /// this interval has no restore.
     restored: Option<u64>,
 }
 
@@ -65,13 +65,14 @@ pub(super) struct LogCompactor {
 
 /// The entries that a new snapshot replaces.
 pub(super) struct ReplacedEntries {
-    /// Index of the last entry of a user's restore, if the new snapshot contains one.
+    /// Last index of the applied batch that completed a user's restore; `None` if the interval that
+    /// the new snapshot ends had no restore.
     restored: Option<u64>,
     requests: OrderedSender<CompactionRequest>,
 }
 
 /// Creates the meter for the state machine, and the compactor that carries out its requests.
-/// `entries_max` is the number of entries in an interval.
+/// `entries_max` is the number of entries after which a snapshot is due at the latest.
 pub(super) fn channel(entries_max: u64) -> (LogMeter, LogCompactor) {
     let (sender, requests) = ordered_watch::channel(CompactionRequest::default());
     let meter = LogMeter { entries_max, interval: LogInterval::default(), requests: sender };
@@ -110,7 +111,8 @@ impl LogMeter {
         });
     }
 
-    /// Starts the next interval, because there is a snapshot of everything that was applied.
+    /// Starts the next interval, because a snapshot of everything that was applied is about to be
+    /// written, or was received.
     pub(super) fn start_interval(&mut self) -> ReplacedEntries {
         let LogInterval { restored, .. } = std::mem::take(&mut self.interval);
         self.request_snapshot(0);

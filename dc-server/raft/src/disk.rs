@@ -30,7 +30,8 @@ pub use memory::{FlushLatency, MemoryDisk};
 pub(super) use record::{entry_size, size_limit};
 pub use recovery::DamagedLogFile;
 
-/// Called once, when everything written before is durable or when that has failed.
+/// Called at most once, when everything written before is durable or when that has failed. A
+/// simulated crash drops the callback without a call.
 pub type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 #[derive(Debug, thiserror::Error)]
@@ -47,13 +48,15 @@ impl DiskError {
     }
 }
 
-/// A disk. File names contain no directories.
+/// A disk with a log and a directory for snapshots. File names refer to that directory, and contain
+/// no directories themselves.
 pub trait Disk: Send + Sync + 'static {
-    /// Runs the task that opens and owns the log. It may block.
+    /// Starts the task that opens and owns the log, and returns at once. The task may block its
+    /// thread.
     fn run(&self, task: SendFuture<()>) -> io::Result<()>;
 
-    /// Opens the log. Removes an incomplete record at the end, which a power failure leaves behind.
-    /// The remaining log is durable.
+    /// Opens the log. If a power failure has left the last flush incomplete, removes that flush
+    /// from its first unreadable record on. The remaining log is durable.
     fn open_log(&self) -> Result<Box<dyn Wal>, DiskError>;
 
     /// Writes data at an offset. Offset 0 replaces the file. The data is not durable yet.
@@ -94,7 +97,7 @@ pub trait Wal: Send + 'static {
     fn stored_state(&self) -> StoredLogState;
 
     /// Reads the existing entries with indexes from `from` to below `to`. Stops after about
-    /// `bytes_max` bytes, but returns at least one entry.
+    /// `bytes_max` bytes, but returns at least one entry if the range has any.
     fn read(&mut self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<LogEntry>>;
 
     fn append(&mut self, entries: Vec<LogEntry>) -> io::Result<()>;
@@ -104,7 +107,7 @@ pub trait Wal: Send + 'static {
     /// Records the last committed entry. Losing this is harmless.
     fn save_committed(&mut self, committed: &LogId) -> io::Result<()>;
 
-    /// Removes the entries after `last`.
+    /// Removes the entries after `last`, or all entries for `None`.
     fn truncate_after(&mut self, last: Option<&LogId>) -> io::Result<()>;
 
     /// Removes the entries up to and including `upto`, which may be beyond the last one.

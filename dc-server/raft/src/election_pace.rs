@@ -15,7 +15,8 @@ use tokio::time::Instant;
 /// server was suspended.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// The time for which this server starts no election; clones share it.
+/// The time for which this server sends no pre-votes, and so starts no normal election; clones
+/// share it. A leadership transfer and a single voter need no pre-vote, and do not wait.
 #[derive(Clone)]
 pub(super) struct ElectionPace(Arc<Mutex<Pause>>);
 
@@ -31,7 +32,8 @@ impl ElectionPace {
     }
 
     /// Pauses elections after a vote that was requested at `started` and is complete now. The pause
-    /// is 3 to 5 times as long as the vote took: 0.6 to 1 s after a vote of 200 ms.
+    /// is 3 to 5 times as long as the vote took, but at most 15 s: 0.6 to 1 s after a vote of 200
+    /// ms.
     pub(super) fn record_vote(&self, started: Instant) {
         let mut pause = self.0.lock();
         // The election needs time for further flushes: the winner stores its vote again, and then

@@ -67,8 +67,8 @@ struct TransitTimes {
 }
 
 impl StateFreshness {
-    /// Records a message from a leader: when it was sent, and up to which index the log was
-    /// committed.
+    /// Records that the state is as fresh as `at` once it is applied up to `committed`. A follower
+    /// records the messages of leaders here, and a leader its own writes and confirmations.
     pub(super) fn record(&self, at: Instant, committed: u64) {
         let pending = &mut self.0.lock().pending;
         let is_full = pending.len() >= PENDING_MAX;
@@ -85,7 +85,8 @@ impl StateFreshness {
     }
 
     /// Estimates when a message was sent, on this server's clock. `leader` is the sender's term and
-    /// ID, and `sent_us` the send time on the sender's clock.
+    /// ID, and `sent_us` the send time on the sender's clock. The first messages of a leader count
+    /// as sent at the start of this server, and a message without a send time as not delayed.
     ///
     /// Example: arrival time minus send time is 7 ms for the fastest recent message, and 507 ms for
     /// this one. The offset between the clocks cancels out: this message counts as sent 500 ms

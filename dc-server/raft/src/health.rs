@@ -29,8 +29,8 @@ impl RunHealth {
         self.failure.load_full()
     }
 
-    /// Ends the run because of a storage failure that may be temporary. Only the first failure is
-    /// recorded.
+    /// Ends the run because of a failure that may be temporary: a storage error, or a crash of
+    /// openraft. Only the first failure is recorded.
     pub(super) fn fail(&self, what: &str, error: &io::Error) {
         let message = format!(
             "{what}: {error}. This server acknowledges no writes until its storage works again. It retries automatically"
@@ -40,7 +40,8 @@ impl RunHealth {
         }
     }
 
-    /// Ends the run because of a failure that only a restart or an upgrade of this server can fix.
+    /// Ends the run because of a failure that another run cannot fix. An operator has to act, for
+    /// example upgrade this server or delete its data.
     pub(super) fn fail_permanently(&self, message: String) {
         if self.set(message.clone(), false) {
             tracing::error!(reason = message, "Raft stopped");

@@ -29,7 +29,7 @@ pub enum RaftMessageError {
     UnknownKind(u16),
     #[error("invalid Raft message of kind {kind}: {why}")]
     Malformed { kind: u16, why: String },
-    /// The message was meant for a previous server at this address.
+    /// The message was meant for another server, usually a previous one at this address.
     #[error("the Raft message is for server ID {to}, but this server has ID {me}")]
     WrongServer {
         /// The ID of the intended server.

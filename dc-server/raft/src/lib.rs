@@ -90,7 +90,8 @@ type OpenRaft = openraft::Raft<TypeConfig, StateMachine>;
 /// Maximum number of entries in a message. [`network::APPEND_LEN_MAX`] limits their size.
 const APPEND_ENTRIES_MAX: u64 = 1024;
 
-/// Time limit for the transfer of a snapshot.
+/// The time limit that openraft suggests for the transfer of a snapshot. The network ignores it,
+/// and limits the time for each chunk instead.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long to wait until a new leader has reached a quorum. This usually takes a few milliseconds.
@@ -111,14 +112,17 @@ pub struct Config {
     pub name: NodeName,
     /// The address for Raft messages.
     pub addr: SocketAddr,
-    /// Consul's `raft_multiplier`, 1 to 10. It multiplies all timeouts.
+    /// Consul's `raft_multiplier`, 1 to 10. It multiplies the heartbeat interval, the election
+    /// timeouts and the leases, but not the time limits for storage and snapshots.
     pub multiplier: u8,
-    /// Maximum number of entries between two snapshots. The default is [`SNAPSHOT_ENTRIES`].
+    /// Number of applied entries after which a snapshot is due, unless their size requires one
+    /// earlier. The default is [`SNAPSHOT_ENTRIES`].
     pub snapshot_entries: u64,
     /// Seed for the election timeouts: entropy, or the seed of a simulation.
     pub seed: u64,
     /// Start time of this server in milliseconds since 1970. If it becomes the first leader of the
-    /// datacenter, the stamps of commands start from this value.
+    /// datacenter, the stamps of commands start from this value. After a recovery with
+    /// `peers.json`, this value also counts as the time of the recovery.
     pub boot_ms: u64,
 }
 
@@ -134,20 +138,24 @@ pub enum StartError {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RaftError {
-    /// Another server is the leader, or there is none. Nothing was changed.
+    /// This server cannot act as the leader now, and the caller may retry. Either it is not the
+    /// leader, or it has no quorum, or a membership change has to complete first. Nothing was
+    /// changed, except by the earlier steps of a membership change.
     #[error("this server is not the leader")]
     NotLeader {
-        /// ID and address of the leader; `None` if it is unknown.
+        /// ID and address of the leader; `None` if it is unknown or is this server.
         leader: Option<(u64, SocketAddr)>,
     },
     /// The write may have been applied, or may still be applied.
     #[error("the outcome of the write is unknown")]
     OutcomeUnknown,
-    /// The request is not possible, for the given reason. Nothing was changed.
+    /// The request failed for the given reason. A refused write has changed nothing, but a
+    /// leadership transfer that has timed out may still take effect.
     #[error("{0}")]
     Refused(String),
-    /// Raft has stopped on this server, usually because its storage fails, and will be restarted.
-    /// The write may have been applied, or another leader may still apply it.
+    /// Raft has stopped on this server, usually because its storage fails. It is restarted unless
+    /// the failure is permanent. The write may have been applied, or another leader may still apply
+    /// it.
     #[error("{0}")]
     Unavailable(String),
     #[error("Raft has been shut down")]

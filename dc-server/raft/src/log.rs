@@ -45,7 +45,8 @@ use super::{
     protocol::{LogEntry, LogId, TypeConfig, Vote},
 };
 
-/// Maximum size of the entries that are read from the log at once, to send or to apply them.
+/// Maximum size of the entries that are read from the log at once, to send or to apply them. A
+/// single larger entry is read alone.
 pub(super) const READ_LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// The log of one run; clones share it.

@@ -26,7 +26,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 const REJOIN_DELAY: Duration = Duration::from_secs(60);
 
 impl Raft {
-    /// Returns whether this server already belongs to a cluster. Then [`Raft::bootstrap`] fails.
+    /// Returns whether this server already has a log entry, or has stored a vote. Then
+    /// [`Raft::bootstrap`] fails.
     pub async fn is_bootstrapped(&self) -> Result<bool, RaftError> {
         let run = self.current_run();
         run.raft.is_initialized().await.map_err(|fatal| self.fatal(&run, &fatal))
@@ -43,7 +44,8 @@ impl Raft {
         }
     }
 
-    /// Adds a server as a learner, or changes its address. Does not wait until it has caught up.
+    /// Adds a server as a learner, and does not wait until it has caught up. For a server that is
+    /// already a member, updates its name, address, site and witness flag instead.
     pub async fn add_learner(&self, id: u64, peer: RaftNode) -> Result<(), RaftError> {
         let current = {
             let metrics = self.raft().metrics();
@@ -57,9 +59,10 @@ impl Raft {
         }
     }
 
-    /// Fails if any server does not announce support for a group of commands, because an earlier
-    /// version stops at a command that it does not know. Once the group is in use, the check always
-    /// passes: all servers knew it then, and a failed server must not block further commands.
+    /// Fails if another server does not announce support for a group of commands, because an
+    /// earlier version stops at a command that it does not know. The error is `Refused` on the
+    /// leader, and `NotLeader` on other servers. Once the group is in use, the check always passes:
+    /// all servers knew it then, and a failed server must not block further commands.
     pub fn check_support(&self, group: CommandGroup) -> Result<(), RaftError> {
         if group.is_in_use(&self.view.load()) {
             return Ok(());
@@ -146,7 +149,8 @@ impl Raft {
         removed
     }
 
-    /// Returns whether an operator has removed this server recently.
+    /// Returns whether an operator has recently removed server `id` while this server was the
+    /// leader.
     pub fn was_removed(&self, id: u64) -> bool {
         self.removed.current().contains_key(&id)
     }
@@ -197,8 +201,9 @@ impl Raft {
         }
     }
 
-    /// Transfers leadership from this server to the given one, or to the voter with the longest log.
-    /// Returns when that server is the leader.
+    /// Transfers leadership from this server to the given voter, or to the responsive voter with
+    /// the longest log; a witness is the last choice. Returns when that server is the leader, and
+    /// fails if that takes too long.
     pub async fn transfer_leadership(&self, to: Option<u64>) -> Result<(), RaftError> {
         if !self.is_leader() {
             return Err(RaftError::NotLeader { leader: None });

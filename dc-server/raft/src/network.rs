@@ -48,7 +48,7 @@ use super::{
     timing::RaftTiming,
 };
 
-/// Message kind: new log entries.
+/// Message kind: new log entries, or a heartbeat or commit index without entries.
 pub const APPEND: u16 = 16;
 /// Message kind: a candidate asks for a vote.
 pub const VOTE: u16 = 17;
@@ -59,7 +59,8 @@ pub const SNAPSHOT: u16 = 19;
 /// Message kind: the leader asks a server to take over.
 pub const TRANSFER: u16 = 20;
 
-/// Maximum size of the entries in one message, well below the link's limit of 16 MiB.
+/// Maximum estimated size of the entries in one message, well below the link's limit of 16 MiB. A
+/// single larger entry is sent alone.
 pub const APPEND_LEN_MAX: usize = 8 * 1024 * 1024;
 
 /// Time for a server to store entries or a vote. openraft suggests less than a heartbeat interval. With a
@@ -94,8 +95,8 @@ pub enum RaftTransportError {
 /// Sends messages to other servers. Dropping a call cancels it. A call without a response must fail at
 /// its deadline, unless its message is still being transferred.
 pub trait RaftTransport: Send + Sync + 'static {
-    /// Returns the current name and address of server `id`. `logged` is the entry in the Raft
-    /// membership, which may be outdated.
+    /// Returns the current name and address of server `id`. If they are unknown, returns `logged`,
+    /// the entry in the Raft membership, which may be outdated.
     fn locate(&self, _id: u64, logged: &RaftNode) -> RaftNode {
         logged.clone()
     }
@@ -179,8 +180,8 @@ impl LocalLeader {
         *self.metrics.get()?.borrow_watched().replication.as_ref()?.get(&id)?
     }
 
-    /// Returns whether no quorum has responded within the leader timeout, so that this server no
-    /// longer reports itself as the leader. openraft still sends messages in that state.
+    /// Returns whether the last response of a quorum is older than the leader timeout, so that this
+    /// server no longer reports itself as the leader. openraft still sends messages in that state.
     fn lacks_quorum(&self) -> bool {
         self.metrics.get().is_some_and(|metrics| {
             let metrics = metrics.borrow_watched();
@@ -209,7 +210,7 @@ pub struct PeerConnection {
 }
 
 /// openraft's message, with additional fields for the freshness of the followers' state
-/// ([`StateFreshness`]).
+/// ([`StateFreshness`]) and for the loss of the leader's quorum.
 #[derive(Serialize, Deserialize)]
 pub(super) struct AppendMessage {
     vote: Vote,

@@ -30,7 +30,7 @@ pub struct RaftNode {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<Site>,
     /// Whether the server is a witness, which votes but only leads until another server can take
-    /// over.
+    /// over. A server in a drained site does not take over from a witness outside of such sites.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_witness: bool,
 }
@@ -52,10 +52,10 @@ impl RaftNode {
 pub type LogEntry = openraft::alias::EntryOf<TypeConfig>;
 /// The position of a log entry.
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
-/// The leader of a term.
+/// A term, and the ID of its leader or of a candidate in it.
 pub type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
 pub type Vote = openraft::alias::VoteOf<TypeConfig>;
-/// The members, and the log entry that has set them.
+/// The members, and the log entry that has set them. A membership from a recovery has no entry.
 pub type Membership = openraft::alias::StoredMembershipOf<TypeConfig>;
 /// The metadata of a snapshot.
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;

@@ -44,7 +44,7 @@ use super::{
     snapshot::SnapshotStore,
 };
 
-/// Name of the file in the directory of the Raft log.
+/// Name of the file in `<data_dir>/raft`.
 const FILE_NAME: &str = "peers.json";
 
 /// Maximum size of the file: far more than all servers of a datacenter need.

@@ -36,9 +36,9 @@ pub struct SnapshotFile {
 mod tests;
 
 impl Raft {
-    /// Returns the published state as an archive, with the index of its last command. An archive is
-    /// a snapshot that users save, and can restore in any datacenter. It omits recent requests and
-    /// gossip keys, but contains all tokens.
+    /// Returns the published state as an archive, with its last applied log index. An archive is a
+    /// snapshot that users save, and can restore in any datacenter. It omits recent requests,
+    /// gossip keys, lock delays and a snapshot that is being uploaded, but contains all tokens.
     pub fn archive(&self) -> (SnapshotEncoder, u64) {
         let (state, meta) = self.archived();
         let index = state.applied();

@@ -23,7 +23,7 @@ use super::{
     snapshot::{SnapshotFile, SnapshotStore, StoredSnapshot},
 };
 
-/// Maximum number of commands between two publications, so that readers and writers do not have to
+/// Maximum number of entries between two publications, so that readers and writers do not have to
 /// wait while a long log is replayed.
 const BATCH_MAX: usize = 1024;
 

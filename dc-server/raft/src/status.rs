@@ -25,7 +25,8 @@ pub struct RaftLeader {
 }
 
 topology::named_enum! {
-    /// The role of a server in Raft. The texts are those that Consul's `info` shows.
+    /// The role of a server in Raft. The texts are those that Consul's `info` shows, except for
+    /// `Learner`, which Consul does not have.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum RaftRole {
         Leader = "Leader",
@@ -63,7 +64,7 @@ pub struct RaftServer {
     pub voter: bool,
     pub leader: bool,
     /// Whether the server has responded to this leader within the leader timeout. Always `false`
-    /// unless this server is the leader.
+    /// unless this server is the leader. It can also be `false` for the leader itself.
     pub responsive: bool,
     /// How much of the log the server has; `None` unless this server is the leader.
     pub progress: Option<LogProgress>,
@@ -78,7 +79,8 @@ pub struct LogProgress {
     pub index: u64,
     /// The number of entries in the leader's log after `index`.
     pub lag: u64,
-    /// The time since the server's last response; `None` if there was none.
+    /// The time since the last message that the server has acknowledged was sent; `None` if there
+    /// was none. 0 for the leader itself.
     pub contact: Option<Duration>,
 }
 
@@ -194,8 +196,9 @@ impl Raft {
         self.leadership.clone()
     }
 
-    /// Returns whether this server is the leader, and has not been without a response of its quorum
-    /// for the leader timeout. Another leader may exist nevertheless: only
+    /// Returns whether this server is the leader, its storage works, and its quorum has responded
+    /// within the leader timeout. A single voter needs no response, and neither does a new leader
+    /// before its first one. Another leader may exist nevertheless: only
     /// [`Raft::confirm_leadership`] rules that out.
     pub fn is_leader(&self) -> bool {
         let run = self.current.load();
@@ -234,8 +237,8 @@ impl Raft {
         applied_own_term(&metrics)
     }
 
-    /// Returns the leader, unless there was no contact with it within the leader timeout. A server
-    /// whose storage has failed knows the leader from its messages.
+    /// Returns the leader, unless there was no contact with it within the leader timeout or it has
+    /// lost its quorum. A server whose storage has failed knows the leader from its messages.
     pub fn leader(&self) -> Option<RaftLeader> {
         let (id, peer) = {
             // The metrics are locked while they are borrowed: nothing in this block may borrow them
@@ -257,10 +260,12 @@ impl Raft {
         is_leading.then_some(RaftLeader { id, name, addr })
     }
 
-    /// Returns the maximum age of the state, as far as this server knows: the time since the last
-    /// message of a leader that was sure of its leadership, if everything that was committed then
-    /// has been applied. 0 on such a leader. On an isolated leader, the time since the last
-    /// response of its quorum.
+    /// Returns the maximum age of the state, as far as this server knows: the time since it was
+    /// last known to contain everything that was committed. 0 on a leader that has applied an entry
+    /// of its term, until it has been without a quorum for the leader timeout.
+    ///
+    /// Before this server has caught up with any leader, the age is unknown. The result is then the
+    /// time since the last message of a leader, or since the start if there was none.
     pub fn last_contact(&self) -> Duration {
         let applied_own_term = self.applied_own_term().is_some();
         if applied_own_term && self.is_leader() {
@@ -273,9 +278,9 @@ impl Raft {
         received.into_iter().chain(quorum).min().unwrap_or_else(|| self.leader_contact.elapsed())
     }
 
-    /// Records that the state is current, if this server is certainly the leader. When it no longer
-    /// is, and has no contact with another leader, this determines the age of its state. Has to be
-    /// called regularly.
+    /// Records that the state is current, if this server considers itself the leader and has
+    /// applied an entry of its term. When it no longer leads, and has no contact with another
+    /// leader, this determines the age of its state. Has to be called regularly.
     pub fn refresh_own_contact(&self) {
         // The time is taken before the check, because another server may be elected right after it.
         let now = Instant::now();
@@ -284,8 +289,9 @@ impl Raft {
         }
     }
 
-    /// Returns whether this server has caught up with a leader since it started, or is the leader.
-    /// Until then, its state can have any age, and stale reads are refused.
+    /// Returns whether this server has caught up with a leader since it started, or has applied an
+    /// entry of its own term as the leader. Until then, its state can have any age, and stale reads
+    /// are refused.
     pub fn ever_contacted(&self) -> bool {
         self.freshness.age(self.view.load().applied()).is_some()
             || self.applied_own_term().is_some()
@@ -359,7 +365,8 @@ impl Raft {
         self.last_response(metrics, id).is_some_and(|time| time < self.timing.leader_timeout())
     }
 
-    /// Returns the time since a server has responded to this leader.
+    /// Returns the time since this leader sent the last message that a server has acknowledged.
+    /// `None` if there was none, or if this server is not the leader.
     fn last_response(&self, metrics: &RaftMetrics<TypeConfig>, id: u64) -> Option<Duration> {
         metrics.heartbeat.as_ref()?.get(&id)?.as_ref().map(|at| at.elapsed())
     }

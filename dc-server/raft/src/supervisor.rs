@@ -118,7 +118,8 @@ impl RaftSupervisor {
         }
     }
 
-    /// Waits until a run has failed.
+    /// Publishes the leadership of a run until the run has ended. Ends the run itself if openraft
+    /// stops or the disk stalls.
     async fn observe(&self, run: &RaftRun) {
         let mut detector = StallDetector::default();
         let mut checks = api::poll::interval(CHECK_INTERVAL);

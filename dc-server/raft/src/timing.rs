@@ -27,10 +27,11 @@ const DRIFT_PARTS: u32 = 20;
 pub struct RaftTiming {
     /// Interval between two heartbeats of a leader.
     pub heartbeat: Duration,
-    /// Minimum time without a heartbeat after which a server starts an election.
+    /// Minimum of the random election timeout. A follower starts an election when the follower
+    /// lease and then this timeout have passed without a heartbeat: after 900 to 1,200 ms with a
+    /// multiplier of 1.
     pub election_min: Duration,
-    /// Maximum time without a heartbeat after which a server starts an election. It is also the
-    /// duration of the follower lease.
+    /// Maximum of the random election timeout. It is also the duration of the follower lease.
     pub election_max: Duration,
 }
 
@@ -62,8 +63,8 @@ impl RaftTiming {
         self.election_max + self.heartbeat * 2
     }
 
-    /// Returns the longest time that a server usually waits for a new leader after it has lost one:
-    /// 1 s with a multiplier of 1.
+    /// Returns the longest time that a server usually waits for a new leader after it has noticed
+    /// the loss of one: 1 s with a multiplier of 1.
     pub fn election_time(&self) -> Duration {
         self.election_max * 5 / 3
     }

@@ -12,8 +12,9 @@ use std::{
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-/// Size of a log file. Recovery reads one file at a time. This is small enough for a small server,
-/// and large enough that new files are rare.
+/// Length at which the log starts a new file; the last record of a file may end beyond it. Recovery
+/// reads one file at a time. This is small enough for a small server, and large enough that new
+/// files are rare.
 pub(super) const FILE_LEN_MAX: u64 = 4 * 1024 * 1024;
 
 /// Number of file descriptors that are kept open in reserve. If the process runs out of

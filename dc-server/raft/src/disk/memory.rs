@@ -83,7 +83,8 @@ impl MemoryDisk {
         }
     }
 
-    /// Loses any part of the data that is not durable.
+    /// Simulates a power failure: loses a random part of the data that is not durable. An open log
+    /// stops working.
     pub fn crash(&self) {
         self.log.fail_power();
         self.snapshots.fail_power();
@@ -106,8 +107,8 @@ impl MemoryDisk {
     }
 
     /// Starts a task that waits for the simulated time of a flush, and then until the disk is not
-    /// stalled. The task makes the directory's operations before this call durable, and calls
-    /// `done`. If the disk crashes or the log is reopened meanwhile, `done` is not called.
+    /// stalled. The task completes the directory's operations before this call, and calls `done`.
+    /// If the disk crashes or that directory is reopened meanwhile, `done` is not called.
     fn complete(&self, directory: MemoryDirectory, done: impl FnOnce() + Send + 'static) {
         let operations = directory.operations();
         let wait = self.timing.lock().next_wait();

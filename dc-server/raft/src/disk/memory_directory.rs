@@ -144,7 +144,8 @@ impl MemoryDirectory {
         state.generation += 1;
     }
 
-    /// While the disk is full, writes store only a part, and syncs fail.
+    /// While the disk is full, writes store a random part and fail. Creating, allocating and
+    /// syncing a file fail, too.
     pub(super) fn set_full(&self, is_full: bool) {
         self.state.lock().is_full = is_full;
     }

@@ -14,7 +14,8 @@ use openraft::entry::RaftEntry;
 use super::StoredLogState;
 use crate::protocol::{LeaderId, LogEntry, LogId, Vote};
 
-/// Largest encoded entry: a transaction with 128 values of 512 KiB, and a margin.
+/// Maximum length of an encoded entry, for writing and for reading. New commands have a much lower
+/// limit of their own.
 const ENTRY_LEN_MAX: usize = 80 * 1024 * 1024;
 
 const KIND_LEN: usize = 4;
@@ -39,7 +40,7 @@ pub(super) enum LogRecord {
     Entry(LogEntry),
     /// The last committed entry.
     Committed(LogId),
-    /// The entries after this one are removed.
+    /// The entries after this one are removed, or all entries for `None`.
     TruncateAfter(Option<LogId>),
     /// The entries up to and including this one are removed.
     Purge(LogId),

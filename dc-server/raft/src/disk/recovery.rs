@@ -76,7 +76,8 @@ pub(super) fn recover(dir: &impl Directory) -> Result<Vec<String>, DiskError> {
     Ok(files)
 }
 
-/// Removes the files at the end of the log that have no complete first record.
+/// Removes the files at the end of the log that contain no readable record. Reports damage if that
+/// would remove the only file, and earlier files have existed.
 fn remove_empty_files(dir: &impl Directory, files: &mut Vec<String>) -> Result<(), DiskError> {
     while let Some(last) = files.last() {
         let path = dir.path().join(last);

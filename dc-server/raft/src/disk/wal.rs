@@ -35,7 +35,7 @@ pub(super) struct FileLog<D: Directory> {
     buffer: Vec<u8>,
     /// Whether there are records that are not durable.
     is_dirty: bool,
-    /// Whether an operation has failed: the content of the disk is unknown.
+    /// Whether writing a record or a flush has failed: the content of the disk is unknown.
     is_failed: bool,
     /// Names of files whose entries are all purged. They are removed after the next flush, which
     /// makes the purge durable.
@@ -227,7 +227,8 @@ impl<D: Directory> FileLog<D> {
         Ok(())
     }
 
-    /// Ends the log with a vote, which shows that everything before it was durable.
+    /// Ends the log with the current vote, if there is one, which shows that everything before it
+    /// was durable. Then flushes the last file and gives its free space back.
     fn close(&mut self) -> io::Result<()> {
         if let Some(vote) = self.state.vote {
             self.try_write(LogRecord::Vote(vote))?;
@@ -332,7 +333,8 @@ impl<D: Directory> Wal for FileLog<D> {
 }
 
 impl<D: Directory> Drop for FileLog<D> {
-    /// Stores what was written since the last flush, such as commit indexes. Losing it is harmless.
+    /// Stores what was written since the last flush, such as commit indexes, unless the log has
+    /// failed. Losing it is harmless.
     fn drop(&mut self) {
         if !self.is_failed
             && let Err(error) = self.close()

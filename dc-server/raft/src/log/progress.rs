@@ -81,7 +81,8 @@ pub(crate) struct StallDetector {
 }
 
 impl StallDetector {
-    /// Observes the progress. Returns how many times in a row it has not changed.
+    /// Observes the progress. Returns how many times in a row requests were pending and none had
+    /// completed; 0 if no request is pending.
     pub(crate) fn observe(&mut self, progress: &FlushProgress) -> u32 {
         let done = progress.done_while_pending();
         self.unchanged = if done.is_some() && done == self.done { self.unchanged + 1 } else { 0 };

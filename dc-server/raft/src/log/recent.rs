@@ -51,7 +51,8 @@ impl RecentEntries {
     }
 
     /// Returns the entries with indexes from `from` to below `to`. Stops after about `bytes_max`
-    /// bytes, but returns at least one entry. `None` if the first one is not in memory.
+    /// bytes, but returns at least one entry if the range has any. `None` if no entry is in memory,
+    /// or if `from` is before the oldest one.
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: usize) -> Option<Vec<LogEntry>> {
         let first = self.entries.front()?.log_id().index;
         let skip = usize::try_from(from.checked_sub(first)?).ok()?;

@@ -31,7 +31,7 @@ pub(super) enum WriterRequest {
     Append(Vec<LogEntry>, DurableCallback),
     SaveVote(Vote, DurableCallback),
     SaveCommitted(LogId),
-    /// Removes the entries after this one.
+    /// Removes the entries after this one, or all entries for `None`.
     TruncateAfter(Option<LogId>),
     /// Removes the entries up to and including this one.
     Purge(LogId, DurableCallback),

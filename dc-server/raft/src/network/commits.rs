@@ -21,7 +21,8 @@ use crate::protocol::TypeConfig;
 const DELAY_MAX: Duration = Duration::from_millis(1);
 
 /// Replaces a message that only contains a commit index by the next message, if that follows within
-/// [`DELAY_MAX`]. The response to the next message also confirms the omitted one.
+/// [`DELAY_MAX`]. The response to the next message also confirms the omitted one. The first message
+/// of the stream is always sent at once.
 pub(super) fn join_commits(
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static {

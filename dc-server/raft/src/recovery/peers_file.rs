@@ -12,7 +12,7 @@ const EXAMPLE: &str = r#"[{"id": "...", "address": "10.0.0.1:8300", "non_voter":
 /// A server in the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Peer {
-    /// The server's ID in Raft, derived from its node ID.
+    /// The server's ID in Raft. The file gives it directly, or as a node ID.
     pub(super) id: u64,
     /// The ID as written in the file. It serves as the name of a server that the old membership
     /// does not contain.
@@ -69,8 +69,8 @@ fn parse_entry(entry: Value) -> Result<Peer, String> {
     Ok(Peer { id, label, addr, voter: !non_voter })
 }
 
-/// Returns the Raft ID for a node ID. `list-peers` shows the Raft ID of a server that is not in the
-/// LAN pool: 16 hexadecimal digits.
+/// Parses a node ID or a Raft ID of 16 hexadecimal digits, and returns the Raft ID. `list-peers`
+/// shows the second form for a server that is not in the LAN pool.
 fn parse_id(text: &str) -> Option<u64> {
     match text.len() {
         16 => u64::from_str_radix(text, 16).ok(),

@@ -40,8 +40,8 @@ pub struct SnapshotChunk {
 pub enum ChunkResponse {
     /// Continue from this offset.
     GoOn(u64),
-    /// The snapshot is installed, or the sender is no longer the leader. Contains the follower's
-    /// vote.
+    /// The transfer is over: the snapshot is installed, the follower no longer needs it, or the
+    /// sender is no longer the leader. Contains the follower's vote.
     Done(Vote),
     /// Another chunk is being processed. Try again.
     Busy,

@@ -15,7 +15,8 @@ use crate::{
     protocol::SnapshotMeta,
 };
 
-/// Number of snapshots to keep. If the newest is damaged, the previous one and the log replace it.
+/// Number of snapshots to keep. If the newest is damaged, the previous one replaces it, provided
+/// that the log still has the entries in between.
 const SNAPSHOTS_KEPT: usize = 2;
 
 /// Size of the chunks that are read or sent.
@@ -99,7 +100,9 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Restores the newest readable snapshot from which the log continues.
+    /// Restores the newest readable snapshot from which the log continues. `None` if there is no
+    /// such snapshot, and the log was never compacted. Also removes the partial files of earlier
+    /// runs.
     pub async fn restore(
         &self,
         found: &StoredLogState,
@@ -188,8 +191,8 @@ impl SnapshotStore {
         Ok(end)
     }
 
-    /// Gives a complete file its final name, records it as the newest snapshot, and removes the
-    /// oldest ones.
+    /// Makes a complete file durable under its final name, records it as the newest snapshot unless
+    /// a newer one is known, and removes the oldest snapshots.
     pub async fn publish(
         &self,
         from: &str,

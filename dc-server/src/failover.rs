@@ -114,8 +114,8 @@ pub struct Failover {
     observations_version: watch::Sender<u64>,
     /// When this server started. Points in time of the type `Duration` in this module count from here.
     start: Instant,
-    /// The next random seed, for the jitter of blocking queries and the draws of prepared queries. Each use
-    /// adds 1.
+    /// The next random seed, for the jitter of blocking queries, and for prepared queries to draw a
+    /// datacenter and shuffle instances. Each use adds 1.
     jitter: AtomicU64,
 }
 
@@ -137,7 +137,7 @@ pub struct LookupCaller<'a> {
 
 impl Failover {
     /// `default` applies to services without failover settings. `seed` determines the jitter of
-    /// blocking queries.
+    /// blocking queries and the random choices of prepared queries.
     pub fn new(
         local: LocalState,
         default: Option<FailoverPolicy>,
@@ -231,7 +231,9 @@ impl Failover {
         self.start.elapsed() > task::MIRRORS_WAIT
     }
 
-    /// Tells whether a resolver, a policy or a query decides how a lookup is answered.
+    /// Returns whether failover handles a lookup. It handles prepared queries, catalog reads with
+    /// `catalog_failover`, and health lookups that have a resolver, a default policy or a target
+    /// selection and do not set `no_failover`.
     pub fn applies_to(&self, lookup: &CatalogLookup) -> bool {
         match &lookup.subject {
             LookupSubject::Health { service, .. } if !lookup.selection.no_failover => {
@@ -244,8 +246,8 @@ impl Failover {
         }
     }
 
-    /// Answers a lookup of a service or a prepared query with what the token may read, after waiting
-    /// for a change if `blocking` is set.
+    /// Answers a health lookup, a prepared query or a catalog read with what the token may read,
+    /// after waiting for a change if `blocking` has an index.
     pub async fn answer(
         self: &Arc<Self>,
         lookup: &CatalogLookup,
@@ -327,8 +329,9 @@ impl Failover {
     }
 }
 
-/// Sets the age of an answer to the time since the last contact with the leader, unless a mirror in the
-/// answer is even older.
+/// Sets the age of an answer to `last_contact`, unless a mirror in the answer is even older.
+/// `last_contact` is the time since the last contact with the leader or, for remote callers, the
+/// age of the mirror of their datacenter.
 fn with_contact(answer: Answer, last_contact: Duration) -> Answer {
     let last_contact = answer.meta.last_contact.max(last_contact);
     Answer { meta: AnswerMeta { last_contact, ..answer.meta }, ..answer }

@@ -181,8 +181,9 @@ impl Failover {
         std::slice::from_ref(&decision.parts[drawn.unwrap_or(0)])
     }
 
-    /// Returns which instances of a target are shown; `None` for all of them in the usual order. The
-    /// instances of a prepared query are shuffled, unless `ordered` says that they are sorted by distance.
+    /// Returns which instances of a target are shown; `None` for all of them in the usual order.
+    /// The instances of a prepared query are limited and shuffled, except in answers for DNS. They
+    /// are not shuffled if `ordered` says that they are sorted by distance.
     fn sample(
         &self,
         lookup: &CatalogLookup,

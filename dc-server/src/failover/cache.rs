@@ -37,8 +37,8 @@ const DECISIONS_LEN_MAX: usize = 128 * 1024 * 1024;
 /// The number of low bits of an index that identify who answers.
 const FINGERPRINT_BITS: u32 = 16;
 
-/// Minimum time between two entries of the same lookup in the usage table. Writing an entry takes a lock,
-/// which is too slow for every request.
+/// Minimum time between two entries of the same lookup in the usage table, while its decision stays
+/// cached. Writing an entry takes a lock, which is too slow for every request.
 const RECORD_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Decisions {
@@ -66,7 +66,8 @@ pub(super) struct CachedDecision {
     pub(super) caller: Datacenter,
     /// A datacenter whose mirror the answer needs, but which has none yet. The lookup then fails.
     pub(super) missing_mirror: Option<Datacenter>,
-    /// The index that clients get for blocking queries. It changes whenever the answer may have changed.
+    /// The index for blocking queries. It changes whenever the answer may have changed. Tokens with
+    /// restricted access and catalog reads get indexes of their own.
     pub(super) index: u64,
     /// The same for a decision and all that replace it in the cache. The index only grows within a lineage.
     lineage: u64,
@@ -156,8 +157,8 @@ impl Failover {
         Ok(Some(cached))
     }
 
-    /// Records a lookup of a local caller in the usage table, so that readiness checks forecast it
-    /// separately. Skips lookups that the forecast of the whole service covers, and lookups that match no
+    /// Records a lookup of a local caller in the usage table, so that it gets a forecast of its
+    /// own. Skips lookups that the forecast of the whole service covers, and lookups that match no
     /// instance.
     pub(super) fn record_use(
         &self,
@@ -217,9 +218,10 @@ impl Failover {
 }
 
 impl Decisions {
-    /// Turns a decision into a cache entry, with the versions of the catalog parts that it has read. `before`
-    /// is the previous entry for the same lookup. The new entry keeps that index if the answer is the same, and
-    /// gets a higher one otherwise.
+    /// Turns a decision into a cache entry, with the versions of the catalog parts that it has
+    /// read. `before` is the previous entry for the same lookup. The new entry keeps the previous
+    /// index if these versions, the targets with their shares, the treatment of checks and the
+    /// prepared query are unchanged, and gets a higher one otherwise.
     fn with_versions(
         &self,
         view: &FederationView,

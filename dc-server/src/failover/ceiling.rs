@@ -47,8 +47,9 @@ pub struct TargetStatus {
     pub stored: Option<u8>,
 }
 
-/// The limits on the lookups of a target, one for each row of the table in the module documentation. Each is
-/// between 0 (accepts no lookups) and 1 (accepts all), and [`Ceiling::value`] is the lowest.
+/// The limits on the lookups of a target, as in the table in the module documentation; `instances`
+/// covers both rows about instances. Each is between 0 (accepts no lookups) and 1 (accepts all),
+/// and [`Ceiling::value`] is the lowest.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Ceiling {
     pub drain: f64,

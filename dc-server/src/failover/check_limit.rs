@@ -10,12 +10,14 @@ use topology::Datacenter;
 
 use super::{decision::Candidate, view::FederationView};
 
-/// Returns the record to store for a service whose requested instances must answer although their checks
-/// fail; `None` if the checks apply as usual. `known` is the present record.
+/// Returns the record to store for a service whose requested instances must answer although their
+/// checks fail; `None` if the checks apply as usual. `known` is the present record.
 ///
-/// The protection begins when a service falls below `min_healthy` and at least half of its recently healthy
-/// instances fail their checks, while the federation exceeds `max_failing`. `failing_percent` is a closure
-/// because [`failing_percent()`] visits all services, and is rarely needed.
+/// The protection begins when a service falls below `min_healthy` and at least half of its recently
+/// healthy instances fail their checks, while the federation exceeds `max_failing`. It does not
+/// begin if the stored ceiling is already 0, and never applies to a drained target.
+/// `failing_percent` is a closure because [`failing_percent()`] visits all services, and is rarely
+/// needed.
 pub(super) fn ignoring_checks(
     view: &FederationView,
     policy: &FailoverPolicy,
@@ -52,8 +54,9 @@ pub(super) fn ignoring_checks(
     })
 }
 
-/// Returns the percentage of the federation's instances that health checks alone have removed. Instances in
-/// lost or drained datacenters do not count.
+/// Returns the percentage of the federation's recently healthy instances that health checks alone
+/// have removed. Instances do not count if their datacenter accepts no requests, or if a drain
+/// moves lookups away from them.
 pub(super) fn failing_percent(view: &FederationView) -> usize {
     let counts = |dc: &Datacenter, service: &FoldedKey| {
         view.health(dc).accepts_requests() && view.drained_percent(dc, service) == 0

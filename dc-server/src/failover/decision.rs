@@ -45,7 +45,8 @@ pub struct Decision {
     /// The targets in order of preference, each with the count of its instances that match the lookup. Only
     /// the requested target is listed if the decision did not need the others.
     pub candidates: Vec<Candidate>,
-    /// The candidates that answer. If none can, the requested target answers with its failed instances.
+    /// The candidates that answer. If none can, the requested target answers with its failed
+    /// instances, but a standby lookup gets no target at all.
     pub parts: Vec<TargetPart>,
     pub reason: Reason,
     /// The percentage of the lookups that go to other targets than they would if all targets were intact.
@@ -129,8 +130,8 @@ impl Decision {
         self.parts.iter().map(|part| (&self.candidates[part.target].target, part.share))
     }
 
-    /// Returns whether any target but the requested one answers. The answer then only has instances that pass
-    /// all checks.
+    /// Returns whether any target but the requested one answers. The answer for a service then only
+    /// has instances that pass all checks. A prepared query keeps its own rule for checks.
     pub fn has_substitutes(&self) -> bool {
         self.parts.iter().any(|part| part.target != 0)
     }
@@ -140,8 +141,10 @@ impl Decision {
         self.reason == Reason::ChecksIgnored && !self.has_substitutes()
     }
 
-    /// Returns the instances that clients can use. The requested instances may have warnings, unless the
-    /// clients ask for `passing` ones.
+    /// Returns the usable instances of each target that answers. Instances with warnings only count
+    /// if the requested target answers alone, and neither `passing` nor its subset excludes them. A
+    /// prepared query has its own rule for checks. While checks are ignored, instances with
+    /// warnings or failing checks count too.
     pub fn answering(&self, view: &FederationView, passing: bool) -> Vec<AnsweringInstances> {
         let group = |part: &TargetPart| {
             let Candidate { target, status, .. } = &self.candidates[part.target];
@@ -301,9 +304,9 @@ impl Evaluation<'_> {
         Ok(Candidate { target: target.clone(), name, status, stored })
     }
 
-    /// Returns the normal capacity of the instances that `count` covers. The first known value counts: the
-    /// capacity in the stored ceiling, the history of the service, or the weights of the registered
-    /// instances.
+    /// Returns the normal capacity of the instances that `count` covers, at least their healthy
+    /// capacity. The first known value counts: the capacity in the stored ceiling, the history
+    /// (only for a whole service), or the weights of the registered instances.
     fn normal(
         self,
         target: &FailoverTarget,

@@ -60,7 +60,8 @@ impl FailoverRequests {
         self.explain_answer(&report, filtered)
     }
 
-    /// Returns the forecast for clients of this datacenter, and whether services were hidden.
+    /// Returns the forecast for clients of this datacenter, and whether services were hidden. The
+    /// anonymous token is always told that nothing was hidden.
     async fn local_forecast(
         &self,
         request: &RpcRequest,
@@ -97,7 +98,8 @@ impl FailoverRequests {
         self.forecast_len(explain.service.as_ref()) * SERVICE_COST
     }
 
-    /// Returns the number of services in the forecast for one service or for all.
+    /// Estimates the number of services in a forecast: 1 for a named service, and otherwise the
+    /// number in the largest catalog.
     fn forecast_len(&self, service: Option<&Text>) -> usize {
         if service.is_some() { 1 } else { self.failover.view().largest_catalog_len() }
     }
@@ -221,7 +223,8 @@ impl FailoverRequests {
         drained.filter(|dc| view.datacenter(dc).is_none()).cloned().collect()
     }
 
-    /// Rejects unknown datacenter names, for example because of a typing error.
+    /// Rejects names in `lost` that are unknown, for example because of a typing error. The local
+    /// datacenter, the `others` and absent datacenters with an active drain are known.
     pub(crate) fn check_datacenters(
         &self,
         lost: &[Datacenter],

@@ -38,7 +38,8 @@ pub struct DatacenterForecast {
     pub datacenter: Datacenter,
     /// The services that are registered in this datacenter or reached through a policy, sorted by name.
     pub services: Vec<ServiceForecast>,
-    /// Lookups that are in use, and go to other datacenters than those of their whole service.
+    /// Lookups that are in use, and go to other datacenters than the lookups of their whole
+    /// service: now, after the loss or after the drain.
     #[serde(default)]
     pub lookups: Vec<ServiceForecast>,
 }
@@ -59,9 +60,9 @@ pub struct ServiceForecast {
 /// The sum of the weights of the instances without a critical check, by service and datacenter.
 pub type AvailableWeights = BTreeMap<Text, BTreeMap<Datacenter, u64>>;
 
-/// Returns where the lookups of the view's callers go now, and would go without the `lost` datacenters, for
-/// one service or all. `used` are the lookups with tags, subsets or queries that these callers have sent
-/// recently.
+/// Returns where the lookups of the view's callers go now, and would go if the `lost` datacenters
+/// were lost or drained, for one service or all. `used` are the recent lookups of these callers
+/// that need forecasts of their own, such as those with tags, subsets or queries.
 pub fn forecast(
     view: &FederationView,
     service: Option<&Text>,
@@ -94,7 +95,8 @@ pub fn forecast(
     Ok(DatacenterForecast { datacenter: view.home().clone(), services, lookups })
 }
 
-/// Adds up the instances without a critical check in all datacenters, for one service or all.
+/// Adds up the weights of the instances without a critical check in each datacenter, for one
+/// service or all.
 pub fn available_weights(
     view: &FederationView,
     service: Option<&Text>,
@@ -115,7 +117,8 @@ pub fn available_weights(
 
 impl DatacenterForecast {
     /// Removes services that a token may not read, and instances that it may not read in their own
-    /// datacenter. Returns whether anything was hidden.
+    /// datacenter. Returns whether any were removed. Also hides the errors of failed paths unless
+    /// the token may read all nodes.
     pub fn retain_visible(&mut self, access: &RequestAccess) -> bool {
         let mut has_hidden = false;
         let mut is_visible = |dc: &Datacenter, service: &Text| {

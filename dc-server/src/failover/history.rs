@@ -24,8 +24,9 @@ use topology::Datacenter;
 
 use crate::query::{self, StateVersion};
 
-/// How long a smaller size must last to become the normal capacity. This is longer than most deployments
-/// pause, and than a scheduler needs to replace instances.
+/// How long a smaller registered size must last to become the normal capacity, and the longest that
+/// a larger healthy capacity must last. This is longer than most deployments pause, and than a
+/// scheduler needs to replace instances.
 pub const SETTLING_TIME: Duration = Duration::from_secs(10 * 60);
 
 /// The number of periods whose extreme values are kept: the current one, and five of two minutes that cover
@@ -158,8 +159,8 @@ impl HealthHistory {
         self.entry(dc, service).map(|entry| &entry.health)
     }
 
-    /// Returns the count of all instances of a service in `state`, the state of `dc`; `None` if they have
-    /// changed since the last update.
+    /// Returns the count of all instances of a service in `state`, the state of `dc`; `None` if the
+    /// history lacks the service, or its instances have changed since the last update.
     pub fn current_count(
         &self,
         dc: &Datacenter,
@@ -170,7 +171,8 @@ impl HealthHistory {
         (entry.counted == health_version(state, service)).then_some(entry.health.count)
     }
 
-    /// Returns the normal capacity of a service; `None` if this server has not seen it yet.
+    /// Returns the normal capacity of a service; `None` if this server has not seen it in `dc` yet,
+    /// or has forgotten it after the settling time without instances.
     pub fn normal(&self, dc: &Datacenter, service: &FoldedKey) -> Option<u64> {
         self.get(dc, service).map(|health| health.normal_at(self.now).0)
     }

@@ -50,7 +50,8 @@ struct Move {
     /// The percentage of the lookups that have left their usual targets.
     percent: u8,
     reason: Reason,
-    /// Who answers, such as `are answered by web in dc2`.
+    /// How the lookups are answered, such as `are answered by web in dc2` or
+    /// `find no healthy instance`.
     answer: String,
     /// The datacenters whose ceilings move lookups, and why.
     causes: Vec<(Datacenter, Reason)>,
@@ -78,9 +79,10 @@ impl MoveReporter {
         }
     }
 
-    /// Logs the moves of the `checked` services that differ from their last report, and adds them to the
-    /// timeline. A service without an earlier report is only announced if its record was just `written`, so
-    /// that a new leader does not repeat the events of its predecessor.
+    /// Logs the moves of the `checked` services whose percentage or answer differs from their last
+    /// report, and adds them to the timeline. A service without an earlier report is only announced
+    /// if its record was just `written`, so that a new leader does not repeat the events of its
+    /// predecessor.
     pub(super) async fn report(
         &mut self,
         failover: &Failover,

@@ -221,7 +221,8 @@ fn deduplicate(targets: impl Iterator<Item = FailoverTarget>) -> Vec<FailoverTar
 }
 
 impl FailoverTarget {
-    /// All instances of a service in the local datacenter.
+    /// Returns the target with all instances of a service in the callers' datacenter. The lookup
+    /// that counts them names no datacenter, so it also works for the others.
     pub fn local(service: Text) -> Self {
         Self { dc: None, service, selection: Selection::default(), only_passing: false }
     }
@@ -241,9 +242,10 @@ impl FailoverTarget {
         }
     }
 
-    /// Tells whether the instances of this target, which are in `dc`, are shown with their WAN addresses.
-    /// `translate_wan` is this server's `translate_wan_addrs`, which applies unless the request names the
-    /// datacenter outside of which it wants WAN addresses.
+    /// Tells whether the instances of this target, which are in `dc`, are shown with their WAN
+    /// addresses. If the request has `wan_outside_of`, that field alone decides. Otherwise the
+    /// request's `wan` selects them for all targets, and `translate_wan`, this server's
+    /// `translate_wan_addrs`, for remote targets.
     pub fn shows_wan(&self, request: &Selection, dc: &Datacenter, translate_wan: bool) -> bool {
         match &request.wan_outside_of {
             Some(own) => own != dc,
@@ -251,8 +253,9 @@ impl FailoverTarget {
         }
     }
 
-    /// Converts a lookup or the run of a query to a lookup of this target. With `wan`, instances are
-    /// shown with their WAN addresses. Substitutes must pass all checks, unless a query says otherwise.
+    /// Converts a lookup or the run of a query to a lookup of this target. With `wan`, instances
+    /// are shown with their WAN addresses. `is_substitute` is set for all targets if any substitute
+    /// answers. Their instances must then pass all checks, but a prepared query keeps its own rule.
     pub fn lookup<'a>(
         &self,
         request: &'a CatalogLookup,
@@ -284,7 +287,8 @@ impl FailoverTarget {
         Cow::Owned(lookup)
     }
 
-    /// Tells whether the request can be used unchanged.
+    /// Tells whether `subject` is a health lookup of a service, and this target has exactly the
+    /// local instances of that service.
     fn is_plain_lookup_of(&self, subject: &LookupSubject) -> bool {
         matches!(subject, LookupSubject::Health { service, .. } if self.is_all_of(service))
     }

@@ -17,15 +17,16 @@ use crate::query::{InstancePortion, PortionWeights};
 /// The highest weight for clients that may ignore weights. Templates pass it on to HAProxy, which accepts 256.
 const WEIGHT_MAX: f64 = 100.0;
 
-/// All weights in SRV records are multiples of this number, because HAProxy divides them by it.
+/// While targets share the lookups, all weights in SRV records are multiples of this number,
+/// because HAProxy divides them by it.
 const SRV_UNIT: u16 = 256;
 /// The highest weight for proxies and DNS. Multiplied by [`SRV_UNIT`], it still fits into the 16 bits of an
 /// SRV weight.
 const FINE_WEIGHT_MAX: f64 = 255.0;
 
-/// The highest ratio between the weights of instances in different targets; beyond it, some of the lighter
-/// instances are left out. The lowest weight is then about 255 / 32 = 8, so rounding changes a share by at
-/// most a sixteenth of itself.
+/// For readers that follow weights, the highest ratio between the weights of instances in different
+/// targets; beyond it, some of the lighter instances are left out. The lowest weight is then about
+/// 255 / 32 = 8, so rounding changes a share by at most a sixteenth of itself.
 const WEIGHT_RATIO_MAX: f64 = 32.0;
 
 /// How much a share may vary between the answers of different agents, as a standard deviation: 1.5 percentage
@@ -113,9 +114,9 @@ fn numbers(targets: &[(f64, InstanceCount)], balancing: Balancing, seed: u32) ->
     targets.iter().map(number).collect()
 }
 
-/// Returns the number of instances in an answer, between half of `longest` and `longest`. A shorter answer is
-/// chosen if it needs less rounding: 10 instances carry 90 and 10 % exactly for each agent, but 11 only on
-/// average.
+/// Returns the number of instances in an answer for readers that may ignore weights, between half
+/// of `longest` and `longest`. A shorter answer is chosen if it needs less rounding: 10 instances
+/// carry 90 and 10 % exactly for each agent, but 11 only on average.
 fn even_len(targets: &[(f64, InstanceCount)], longest: usize) -> usize {
     let deviation = |len: &usize| {
         let fractions = targets.iter().map(|(share, _)| (share * *len as f64).fract());

@@ -33,7 +33,7 @@ const STEP_PERCENT: u8 = 10;
 /// The hold-down time doubles at most this often.
 const RELAPSES_MAX: u8 = 3;
 
-/// A failure within this many hold-down times after a return is a relapse.
+/// After a return, a failure is a relapse for this many times the policy's `hold_down`.
 const PROBATION_FACTOR: u32 = 10;
 
 /// What the leader remembers of a service between two checks. A new leader begins the hold-down time again.
@@ -93,13 +93,15 @@ pub fn hold_down(policy: &FailoverPolicy, stored: &StoredCeiling) -> Duration {
     policy.hold_down.saturating_mul(1 << stored.relapses.min(RELAPSES_MAX))
 }
 
-/// Returns whether the ceiling may only rise after an operator has run `causeway failover return`.
+/// Returns whether the return to a target waits for an operator to run `causeway failover return`.
+/// A ceiling that follows a move because of errors still rises when that move takes a step back.
 pub fn needs_permission(policy: &FailoverPolicy, stored: &StoredCeiling) -> bool {
     policy.returns == ReturnMode::Manual && !stored.may_return
 }
 
-/// Returns the ceiling of a target after an operator has permitted the return. If a service was made smaller or
-/// removed in a reachable datacenter, its present size counts.
+/// Returns the ceiling of a target after an operator has permitted the return, which also resets
+/// its relapses; `None` if no ceiling is stored. If the service was made smaller or removed in a
+/// reachable datacenter, its present size becomes the normal capacity.
 pub fn permit_return(Candidate { stored, status, .. }: &Candidate) -> Option<StoredCeiling> {
     let stored = stored.clone()?;
     let registered = if status.reachable { status.count.total_weight } else { u64::MAX };
@@ -107,7 +109,8 @@ pub fn permit_return(Candidate { stored, status, .. }: &Candidate) -> Option<Sto
     Some(StoredCeiling { normal, may_return: true, relapses: 0, ..stored })
 }
 
-/// Returns whether all targets that answer instead of the target `at` wait for an operator.
+/// Returns whether other targets than the one at index `at` answer, and all of those targets wait
+/// for an operator.
 fn are_all_waiting(
     policy: &FailoverPolicy,
     candidates: &[Candidate],
@@ -122,8 +125,9 @@ fn are_all_waiting(
     others.peek().is_some() && others.all(waits)
 }
 
-/// Returns whether the ceiling of the target at index `at` must be stored: it moves lookups, or it is stored
-/// already and the target still waits for its return. `statuses` already contain the new ceilings.
+/// Returns whether the ceiling of the target at index `at` must be stored: it moves lookups, or it
+/// is stored already and the target would usually have lookups but still waits for their return.
+/// `statuses` already contain the new ceilings.
 fn is_needed(
     policy: &FailoverPolicy,
     statuses: &[TargetStatus],
@@ -196,9 +200,9 @@ impl Timers<'_> {
         ((next.percent < 100).then_some(next), is_setback)
     }
 
-    /// Raises a ceiling by the steps that are due, up to `limit` percent. The first step follows the
-    /// hold-down time, and each further one a tenth of `return_over`. Reaching the limit begins the time in
-    /// which a failure is a relapse.
+    /// Raises a ceiling by the steps that are due, up to `limit` percent, unless it waits for an
+    /// operator. The first step follows the hold-down time, and each further one a tenth of
+    /// `return_over`. Reaching the limit begins the time in which a failure is a relapse.
     fn raise(&mut self, mut stored: StoredCeiling, limit: u8) -> StoredCeiling {
         let Self { policy, now, .. } = *self;
         if needs_permission(policy, &stored) {

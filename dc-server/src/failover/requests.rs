@@ -27,8 +27,8 @@ pub struct FailoverRequests {
     pub(crate) failover: Arc<Failover>,
     pub(crate) mirrors: Mirrors,
     pub(crate) traffic: Arc<TrafficTable>,
-    /// The cached readiness reports of all datacenters, and when they were last renewed. Changing a drain
-    /// clears them.
+    /// The cached readiness reports of all datacenters, and when they were last renewed. An
+    /// operator's change of a drain clears them, but only on the server that handles the request.
     pub(crate) readiness: Mutex<Option<(Instant, Vec<ReadinessReport>)>>,
 }
 

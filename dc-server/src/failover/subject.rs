@@ -147,8 +147,8 @@ impl FailoverSubject {
         }
     }
 
-    /// Returns whether the lookup may go elsewhere than a lookup of its whole service, so that it needs a
-    /// forecast of its own.
+    /// Returns whether the lookup may have other targets than a lookup of its whole service, so
+    /// that it needs a forecast of its own. Standby lookups never get one.
     pub fn needs_own_forecast(&self) -> bool {
         self.as_service().is_none_or(|it| !it.target.standby && *self != Self::service(&it.name))
     }

@@ -46,15 +46,16 @@ use super::{
     view::{FederationView, Observations},
 };
 
-/// How often the services are checked without a change in this datacenter.
+/// How long the recorder waits for a change of local instances or health checks before it looks for
+/// other changes, such as those in mirrors, and for due timers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Pause after a check, so that frequent changes are checked together.
 const CHECK_PAUSE: Duration = Duration::from_millis(20);
 
-/// How long after its start a server waits for the mirrors of other datacenters. By then, every reachable
-/// datacenter has a mirror. Until then, the leader does not change records whose targets it does not know
-/// yet.
+/// How long after its start a server may still lack other datacenters or their mirrors. Until then,
+/// the leader does not change records whose targets it does not know yet, and a drain does not
+/// treat an unknown datacenter as gone.
 pub(super) const MIRRORS_WAIT: Duration = Duration::from_secs(15);
 
 /// How often to check whether health checks alone still remove too many instances.
@@ -173,9 +174,9 @@ impl FailoverRecorder {
         self.moves.report(&self.failover, due, &changed).await
     }
 
-    /// Updates the history and publishes it to lookups, with the reported drains and the stored limits.
-    /// Returns the view with these observations, and the services whose instances, records or limits have
-    /// changed.
+    /// Updates the history and publishes it to lookups, with the reported drains and the stored
+    /// limits. Returns the view with these observations, and the services whose instances, settled
+    /// sizes, records or limits have changed.
     async fn observe(
         &mut self,
         now: Duration,

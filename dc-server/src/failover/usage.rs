@@ -30,7 +30,7 @@ use super::{
 };
 use crate::mesh::traffic::TrafficTotals;
 
-/// How long a lookup or remote use is remembered after its last request.
+/// How long a lookup, or a remote use other than a lock, is remembered after its last request.
 const MEMORY: Duration = Duration::from_secs(60 * 60);
 
 /// How long a remote lock is remembered after its acquisition, unless it is released earlier. This is longer
@@ -46,8 +46,8 @@ const NAME_LEN_MAX: usize = 256;
 /// When the table is full, remote uses with too few requests to be a dependency are dropped after this time.
 const RARE_MEMORY: Duration = Duration::from_secs(60);
 
-/// The number of requests from which a remote use counts as a dependency. Fewer may be a person trying a
-/// command.
+/// The number of requests from which a remote service, query or key counts as a dependency. Fewer
+/// may be a person trying a command. Locks and sessions count at once.
 const REQUESTS_MIN: u32 = 3;
 
 /// Maximum size of all remembered lookups in bytes, so that they fit into a message.
@@ -89,7 +89,8 @@ pub struct UsageReport {
     /// The recent lookups that need forecasts of their own. Only sent to servers of the same datacenter.
     #[serde(default)]
     pub lookups: Vec<FailoverSubject>,
-    /// How many milliseconds ago a lookup was last answered with instances of each datacenter.
+    /// How many milliseconds ago a lookup was last answered with instances of each datacenter. Only
+    /// answers during an active drain count.
     pub answered_ms: BTreeMap<Datacenter, u64>,
     /// How many milliseconds remain until the first server certificate expires. Each server adds this when it
     /// sends its report.
@@ -140,8 +141,9 @@ pub fn is_internal_service(name: &str) -> bool {
 }
 
 impl Usage {
-    /// Records a request that another datacenter has answered. A lock counts from its acquisition until its
-    /// release.
+    /// Records a request for another datacenter, which that datacenter or its mirror has answered.
+    /// Empty answers do not count, except for reads of a single key. A lock counts from its
+    /// acquisition until its release, and a deletion removes the uses of what it deletes.
     pub fn record_request(&self, dc: &Datacenter, operation: &Operation, answer: &Answer) {
         self.forget_deleted(dc, operation);
         // Tokens without permission get empty lists. They must not change the readiness.

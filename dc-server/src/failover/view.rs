@@ -27,7 +27,8 @@ use crate::query;
 
 #[derive(Debug, Clone)]
 pub struct FederationView {
-    /// All known datacenters: the callers' datacenter first, then the others by distance. Never empty.
+    /// All known datacenters: the callers' datacenter first, then the others by their distance from
+    /// this server. Never empty.
     datacenters: Vec<DatacenterView>,
     /// The local state of this server, from which resolvers, prepared queries and drains are read.
     rules: Arc<CurrentState>,
@@ -170,7 +171,8 @@ impl FederationView {
         self.observations.limits.get(&(fold(service), dc.clone()))
     }
 
-    /// Returns the number of services in a datacenter.
+    /// Returns the number of services in a datacenter, without gateways and Causeway's own
+    /// services; 0 without a mirror. A proxy counts as the service that it represents.
     pub fn service_count(&self, dc: &Datacenter) -> usize {
         let names = self.state(dc).into_iter().flat_map(application_names);
         BTreeSet::from_iter(names.filter(|name| !is_internal_service(name)).map(|name| fold(&name)))
@@ -200,8 +202,9 @@ impl FederationView {
         query::count(state, dc, lookup)
     }
 
-    /// Returns the percentage of a service's lookups that a drain moves away from `dc`. The service `consul`
-    /// is never drained, because the servers of other datacenters have other keys, locks and sessions.
+    /// Returns the percentage of a service's lookups that a drain moves away from `dc`, for the
+    /// callers of this view. The service `consul` is never drained, because the servers of other
+    /// datacenters have other keys, locks and sessions.
     pub fn drained_percent(&self, dc: &Datacenter, service: &str) -> u8 {
         if service.eq_ignore_ascii_case(CONSUL_SERVICE) {
             return 0;
@@ -241,7 +244,9 @@ impl FederationView {
         self.state(dc).map_or(0, |state| state.catalog().version())
     }
 
-    /// Returns the names of all known services. Names that only differ in case appear once.
+    /// Returns the names of the services that are in any catalog or have a resolver, router or
+    /// splitter. A proxy counts as its service, and registered gateways are left out. Names that
+    /// only differ in case appear once.
     pub fn service_names(&self) -> BTreeSet<Text> {
         let states = self.datacenters.iter().filter_map(|dc| dc.state.as_deref());
         let entries = [SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER]

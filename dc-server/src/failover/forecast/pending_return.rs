@@ -53,9 +53,9 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<Pen
     })
 }
 
-/// Describes what an incomplete target needs before lookups return: a number of instances if all have the
-/// same weight, and otherwise a sum of weights. `before` is the highest number of instances that were
-/// recently healthy.
+/// Describes what an incomplete target needs before lookups return: a sum of weights if its
+/// instances have different weights and their sum is too low, and otherwise a number of instances.
+/// `before` is the highest number of instances that were recently healthy.
 fn shortage(
     policy: &FailoverPolicy,
     dc: &Datacenter,

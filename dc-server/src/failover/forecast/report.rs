@@ -64,8 +64,9 @@ fn empty_report(service: &Text) -> ServiceReport {
     ServiceReport { service: service.clone(), ..ServiceReport::default() }
 }
 
-/// Sets the worst outcome and the load of the service. `only_in_lost` tells that all its instances are in
-/// lost datacenters. Returns `None` for a service that would survive but has no callers in the report.
+/// Sets the worst outcome and the load of the service. `only_in_lost` tells that all its instances
+/// without a critical check are in lost datacenters. Returns `None` for a service that would
+/// survive but has no callers in the report.
 fn with_outcome(report: ServiceReport, overload: f64, only_in_lost: bool) -> Option<ServiceReport> {
     let load = load(&report.callers);
     let worst = report.relevant_lookups().map(|caller| caller.outcome).max();

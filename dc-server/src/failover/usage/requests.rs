@@ -29,7 +29,8 @@ use crate::{
 pub(crate) type UsageByDatacenter = BTreeMap<Datacenter, Result<Arc<UsageReport>, String>>;
 
 impl FailoverRequests {
-    /// Returns what the callers in each datacenter use in others.
+    /// Returns the usage report of each datacenter, including the local one. The reports have no
+    /// `lookups`.
     pub(crate) async fn remote_usage_by_datacenter(
         &self,
         request: &RpcRequest,
@@ -61,7 +62,8 @@ impl FailoverRequests {
         self.context.federation_answer(1, &self.remote_usage(request, scope).await)
     }
 
-    /// Returns what callers of this server, or of all servers of the datacenter, use in others.
+    /// Returns the usage report of this server or of the whole datacenter. Only the report of a
+    /// single server has `lookups`.
     pub(crate) async fn remote_usage(
         &self,
         request: &RpcRequest,
@@ -93,7 +95,8 @@ impl FailoverRequests {
         usage
     }
 
-    /// Returns what the callers of all servers of this datacenter use.
+    /// Returns the merged usage reports of the servers of this datacenter, with their `lookups`.
+    /// Servers that do not answer are left out.
     pub(crate) async fn datacenter_usage(&self, request: &RpcRequest) -> UsageReport {
         let mut usage = self.server_usage();
         let deadline = request.deadline.min(Instant::now() + PEER_TIMEOUT);

@@ -10,16 +10,16 @@ use tokio::time::{Instant, sleep};
 
 use crate::failover::Failover;
 
-/// Relative to the data directory.
+/// The path of the usage file, relative to the data directory.
 pub const FILE: &str = "usage.json";
 
-/// Several times what the limits of [`super::Usage`] permit.
+/// Maximum size of the file in bytes: several times what the limits of [`super::Usage`] permit.
 const LEN_MAX: u64 = 64 * 1024 * 1024;
 
-/// How soon a new use is saved.
+/// How soon a new or removed use, or a new lookup, is saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often the remaining times are saved if there is no new use.
+/// How often the remaining times of the entries are saved if no entry is added or removed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// Reads the file, and returns the task that updates it.

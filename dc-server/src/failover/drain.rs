@@ -46,8 +46,9 @@ pub async fn store(raft: &Raft, drains: Vec<DatacenterDrain>) -> Result<(), RpcE
     written.map(|_| ()).map_err(|error| RpcError::Failed(error.to_string()))
 }
 
-/// Waits until all healthy datacenters have stored a drain, so that the next command of an operator builds
-/// on this one wherever it arrives. Of concurrent changes, only the later one remains.
+/// Waits until all healthy datacenters have stored a drain, but at most `SPREAD_TIMEOUT`, so that
+/// the next command of an operator builds on this one wherever it arrives. Of concurrent changes,
+/// only the later one remains.
 pub async fn wait_until_spread(federation: &Federation, drain: &DatacenterDrain) {
     let end = Instant::now() + SPREAD_TIMEOUT;
     let is_missing = || {

@@ -53,7 +53,7 @@ const DEPENDENCIES: [(UseKind, &str, &str, &str); 5] = [
     (UseKind::Session, "session", "sessions", "renewed"),
 ];
 
-/// A server certificate that expires within this time is a finding.
+/// A server certificate in a remaining datacenter is a finding if it expires within this time.
 const CERTIFICATE_LIFE_MIN: Duration = Duration::from_secs(3 * 24 * 60 * 60);
 
 topology::named_enum! {
@@ -61,7 +61,8 @@ topology::named_enum! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
     #[serde(rename_all = "lowercase")]
     pub enum ReadinessRule {
-        /// A service has no instances elsewhere, or no policy that leads there.
+        /// A service has no instances elsewhere, or no policy that leads there. A drain also uses
+        /// this rule for lookups that it would not move.
         Nowhere = "nowhere",
         /// The remaining instances may be overloaded.
         Capacity = "capacity",
@@ -71,15 +72,17 @@ topology::named_enum! {
         Errors = "errors",
         /// Other datacenters use something in this one.
         Dependency = "dependency",
-        /// Another datacenter is unreachable, or its mirror is old.
+        /// Another datacenter does not answer, or its mirror is old or missing.
         Unreachable = "unreachable",
-        /// Another datacenter is lost, degraded or drained.
+        /// Another datacenter is not healthy, is in a drain, or answers with instances whose checks
+        /// fail (`failover.max_failing`).
         Datacenter = "datacenter",
         /// The datacenter is the primary one.
         Primary = "primary",
-        /// Another datacenter has voters in the site of this one, and may lose its majority without them.
+        /// A datacenter with servers in several sites may lose its majority: another one without
+        /// the site of this one, or this one without one of its sites.
         Majority = "majority",
-        /// A certificate expires soon.
+        /// A server certificate or the mesh CA intermediate of another datacenter expires soon.
         Certificate = "certificate",
         /// A drain has no end, would last too long, or would end before its last step.
         Expiry = "expiry",
@@ -95,9 +98,11 @@ pub struct OtherDatacenter {
     pub name: Datacenter,
     /// Why the datacenter cannot take over, for example because it is lost or drained; `None` if it can.
     pub problem: Option<String>,
-    /// The age of this server's copy of the datacenter's catalog; `None` if there is no copy.
+    /// The age of this server's copy of the datacenter's catalog; `None` if there is no copy. For
+    /// the local datacenter, it is the time since the last contact with the leader.
     pub data_age: Option<Duration>,
-    /// What the datacenter's callers use in other datacenters, or why it has not answered.
+    /// The datacenter's report on what its callers use in other datacenters and on its own state,
+    /// such as its certificates, or why it has not answered.
     pub usage: Result<Arc<UsageReport>, String>,
 }
 
@@ -150,8 +155,9 @@ impl ReadinessFacts<'_> {
         self.others.iter().any(|other| own.sites.contains(&other.name)).then_some(own)
     }
 
-    /// Returns whether only the loss of single sites matters. Instances have no site, so the instances of a
-    /// datacenter may all be lost together, wherever its servers stand.
+    /// Returns whether only the loss of single sites matters: the examined datacenter is stretched
+    /// and has no services. Instances have no site, so the instances of a datacenter may all be
+    /// lost together, wherever its servers stand.
     fn is_about_sites(&self) -> bool {
         self.as_stretched().is_some() && !self.has_services(self.dc)
     }

@@ -19,8 +19,10 @@ use crate::failover::{
 /// percentage. At 50 %, the capacity that moves to a receiver equals the receiver's own.
 const DRAINED_USE_MIN: u8 = 50;
 
-/// Returns the findings that forbid a drain of `services`, or of all services if that list is empty.
-/// Dependencies are no objection, because everything in a drained datacenter continues to run.
+/// Returns the findings that forbid a drain of `services`, or of all services if that list is
+/// empty. Lookups that would stay despite the drain are objections, too. Accepted findings and
+/// certificates are none, and neither are dependencies, because everything in a drained datacenter
+/// continues to run.
 pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Finding> {
     let is_drained = |name: &str| {
         services.is_empty() || services.iter().any(|service| is_same_name(service, name))
@@ -69,7 +71,7 @@ pub fn is_overridden(overrides: &[String], Finding { rule, subject, .. }: &Findi
     overrides.iter().any(|name| name == rule.as_str() || names_finding(name, *rule, subject))
 }
 
-/// Returns why `dc` would still answer a lookup after its drain; `None` if the lookup would move.
+/// Returns why `dc` would still answer a lookup after its drain; `None` if it would not.
 fn reason_to_stay(dc: &Datacenter, caller: &CallerReport) -> Option<Reason> {
     let answers = &caller.answers;
     match &answers.drained {
@@ -88,7 +90,8 @@ pub enum RuleCheck {
     #[default]
     Unknown,
     Passed,
-    /// The drain would be refused, with this objection.
+    /// The drain would be refused, with this objection. After the last step, the coordinator also
+    /// reports a shortage of receiving instances this way.
     Refused(String),
 }
 
@@ -98,8 +101,9 @@ pub enum RuleCheck {
 pub struct ObjectionWatch {
     /// The objections of the last check; `None` before the first one.
     last: Option<Vec<Finding>>,
-    /// The services that lacked capacity at the first check after an operator's request. The request accepts
-    /// the present capacity, so these findings do not pause the drain.
+    /// The services that lacked capacity at the first check of this watch, unless a rule had
+    /// already paused the drain. An operator's request accepts the present capacity, and so does a
+    /// new coordinator, so these findings do not pause the drain.
     accepted: Vec<Text>,
     pub result: RuleCheck,
     /// The text of a repeated objection about failed paths or errors at the instances that take over. It

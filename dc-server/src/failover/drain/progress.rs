@@ -19,7 +19,7 @@ use topology::{
 use super::{objections::RuleCheck, receivers::Shortage};
 use crate::failover::readiness::{ReadinessRule, parse_finding};
 
-/// How long lookups take to return after a practice.
+/// How long lookups take to return after a practice that has passed.
 const PRACTICE_RETURN: Duration = Duration::from_secs(60);
 
 const EXPIRES_MAX: Duration = Duration::from_secs(EXPIRES_HOURS_MAX * 60 * 60);
@@ -36,15 +36,15 @@ pub struct DrainFacts {
     pub is_lost: bool,
     /// The services whose receiving instances in other datacenters have begun to fail.
     pub shortages: Vec<Shortage>,
-    /// A text such as `dc3 is lost` if another datacenter is lost. No further lookups may move then, and a
-    /// practice ends.
+    /// A text such as `dc3 is lost` if another datacenter is lost. A practice ends then, and a
+    /// drain moves no further lookups unless the rule `datacenter` is overridden.
     pub emergency: Option<String>,
     pub rules: RuleCheck,
     /// The objection that callers cannot reach the instances that take over, or get errors from them; `None`
     /// without one.
     pub harm: Option<String>,
-    /// The name of a lookup that a real loss of the datacenter would leave without instances, and
-    /// that no operator has accepted. It makes a practice fail.
+    /// The name of a lookup from another datacenter that a real loss of the drained one would leave
+    /// without instances, and that no operator has accepted. It makes a practice fail.
     pub stranded_lookup: Option<String>,
     /// Whether the drained datacenter has left the federation. It may only be switched off for a while, so
     /// its drain continues until it expires, and then ends without steps.
@@ -131,7 +131,8 @@ fn step(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> DatacenterD
     DatacenterDrain { state, share, ..next }
 }
 
-/// Pauses a drain with the present objection, or ends the pause if there is none.
+/// Pauses a drain with the present objection, or ends the pause if the rules pass. Returns `None`
+/// if the pause stays as it is, or no check has had a clear result yet.
 fn follow_objection(
     drain: &DatacenterDrain,
     facts: &DrainFacts,
@@ -153,16 +154,17 @@ fn may_return(drain: &DatacenterDrain, facts: &DrainFacts) -> bool {
     facts.is_healthy && (facts.has_instances || !waits_for_instances(drain))
 }
 
-/// Returns whether the return waits until the drained datacenter has enough healthy instances. Otherwise all
-/// prepared queries would go to the first instance that starts. `return -now` does not wait, and neither does
-/// a practice, which stops no instance.
+/// Returns whether the return waits until the drained datacenter has enough healthy instances.
+/// Otherwise all prepared queries would go to the first instance that starts. A drain that is
+/// already returning without steps does not wait, and neither does a practice, which stops no
+/// instance.
 pub fn waits_for_instances(drain: &DatacenterDrain) -> bool {
     drain.practice.is_none() && !(drain.state == DrainState::Returning && drain.over_ms == 0)
 }
 
-/// Pauses the drain, and lets the services whose receivers have collapsed use the drained datacenter again;
-/// `None` if there are no new such services. If their names do not fit into the record, all lookups move
-/// back.
+/// Pauses the drain, and lets the services whose receivers have collapsed use the drained
+/// datacenter again. If their names do not fit into the record, all lookups move back. Returns
+/// `None` if there are no new such services, no lookups have moved, or the drain is returning.
 fn suspend(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<DatacenterDrain> {
     let is_new = |it: &&Shortage| it.is_collapse && !drain.is_suspended(&it.service);
     let collapsed = || facts.shortages.iter().filter(is_new);
@@ -183,9 +185,10 @@ fn suspend(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<D
     Some(next)
 }
 
-/// Returns the drain of `dc` after an operator's request. `known` is the stored drain, `by` the server that
-/// received the request, and `catalog_index` the present index of the datacenter's catalog. Fails if the
-/// request does not fit the state of the drain.
+/// Returns the drain of `dc` after an operator's request or the start of a scheduled practice.
+/// `known` is the stored drain, `by` the server that received the request or `schedule`, and
+/// `catalog_index` the present index of the datacenter's catalog. Fails if the request is invalid,
+/// exceeds a limit, or does not fit the state of the drain.
 pub fn apply(
     dc: &Datacenter,
     known: Option<&DatacenterDrain>,
@@ -246,7 +249,8 @@ pub fn apply(
     }
 }
 
-/// Starts a drain, or replaces the settings of one. Lookups that have moved stay where they are.
+/// Starts a drain, or replaces the settings of one. The share that has moved stays the same, so it
+/// applies at once to a changed list of services.
 fn start(
     known: DatacenterDrain,
     options: &DrainOptions,
@@ -350,8 +354,8 @@ fn check_over(over: Duration) -> Result<(), String> {
     }
 }
 
-/// Fails if a drain would have no end, or would last longer than [`EXPIRES_MAX`]. An operator can override
-/// that.
+/// Fails if a drain would have no end, or would last longer than [`EXPIRES_MAX`]. An operator can
+/// override that in a request, but not in the schedule of practices.
 pub fn check_expiry(expires: Option<Duration>) -> Result<(), String> {
     match expires {
         None => Err("the drain has no end: set -expires".to_owned()),

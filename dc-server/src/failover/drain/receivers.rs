@@ -14,11 +14,12 @@ use topology::{Datacenter, drain::DatacenterDrain};
 
 use crate::failover::usage::is_internal_service;
 
-/// The drain pauses if less than this percentage of a service's expected receiving instances is healthy.
+/// A drain pauses, and a practice fails, if less than this percentage of a service's expected
+/// receiving instances is healthy.
 const SHORTAGE_PERCENT: usize = 80;
 
-/// A service's lookups use the drained datacenter again if less than this percentage of its expected
-/// receiving instances is healthy.
+/// A service's lookups use the drained datacenter again if less than this percentage of its
+/// expected receiving instances is healthy, and the service has a healthy instance there.
 const COLLAPSE_PERCENT: usize = 50;
 
 #[derive(Debug, Default)]
@@ -55,8 +56,9 @@ impl ReceiverWatch {
         }
     }
 
-    /// Updates the expected numbers with the present `counts`, and returns the services whose receivers fall
-    /// short, by name. With 10 expected instances, 7 healthy ones are a shortage, and 4 are a collapse.
+    /// Updates the expected numbers with the present `counts`, and returns the services whose
+    /// receivers fall short, sorted by name. With 10 expected instances, 7 healthy ones are a
+    /// shortage, and 4 are a collapse if the service has a healthy instance in `drained`.
     pub fn update<'a>(
         &mut self,
         drained: &Datacenter,

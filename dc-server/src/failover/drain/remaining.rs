@@ -13,8 +13,9 @@ use crate::{
     },
 };
 
-/// Returns the lookups that a drained datacenter still answers, the accepted ones last. `report` must be the
-/// forecast for the loss of that datacenter.
+/// Returns the lookups of the drain's services that the drained datacenter still answers, the
+/// accepted ones last. Internal services are left out. `report` must be the forecast for the loss
+/// of that datacenter.
 pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<RemainingLookup> {
     let dc = &drain.datacenter;
     let rule = ReadinessRule::Nowhere;
@@ -96,8 +97,9 @@ pub fn health_obstacle(dc: &Datacenter, health: DatacenterHealth) -> Option<Stri
     }
 }
 
-/// Returns why lookups cannot return to a drained datacenter yet: a service has too few healthy instances
-/// there, or the datacenter does not answer. `None` if they can return.
+/// Returns why lookups cannot return to a drained datacenter yet: one of the drain's services has
+/// too few healthy instances there, or the datacenter does not answer. `None` if neither is the
+/// case; `health_obstacle` checks the health of the datacenter.
 pub fn instances_obstacle(drain: &DatacenterDrain, report: &FailoverReport) -> Option<String> {
     let dc = &drain.datacenter;
     let incomplete = report.callers().find(|(service, caller)| {

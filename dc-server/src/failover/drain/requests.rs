@@ -34,7 +34,8 @@ use crate::failover::{
 const CHECK_OWNERS_MAX: usize = 8;
 
 impl FailoverRequests {
-    /// Starts, changes or ends a drain.
+    /// Starts, changes or ends a drain, or changes which findings are accepted. A start stores
+    /// nothing if it is a dry run, or if an objection is not overridden.
     pub(crate) async fn change_drain(
         &self,
         request: &RpcRequest,
@@ -78,7 +79,8 @@ impl FailoverRequests {
         self.context.federation_answer(1, &DrainAnswer { drain: status, objections })
     }
 
-    /// Returns what speaks against a drain. Fails if the options name something that does not exist.
+    /// Returns the objections to a drain, including the overridden ones. Fails if the options name
+    /// an unknown rule, health check or service to drain.
     async fn drain_objections(
         &self,
         request: &RpcRequest,
@@ -172,8 +174,9 @@ impl FailoverRequests {
         Ok(())
     }
 
-    /// Stores which services have the health checks of a new practice, so that a service that later registers
-    /// a check of the same name cannot end the practice.
+    /// Notes in a practice which services have its health checks, so that a service that later
+    /// registers a check of the same name cannot end the practice. Notes none if there are more
+    /// than `CHECK_OWNERS_MAX`.
     fn set_check_owners(&self, drain: &mut DatacenterDrain) {
         let is_new = |it: &&mut Practice| it.owners.is_none() && !it.checks.is_empty();
         let Some(practice) = drain.practice.as_mut().filter(is_new) else { return };

@@ -20,14 +20,16 @@ use crate::failover::readiness::ReadinessRule;
 pub const WINDOW_FORMAT: &str =
     "texts such as \"Mon-Fri 09:00-16:00\"; write a window over midnight as two windows";
 
-/// How long all datacenters must have been healthy, unless practices are more frequent.
+/// How long all datacenters must have been healthy before a scheduled practice starts, unless the
+/// schedule's interval is shorter.
 const CALM_MIN: Duration = Duration::from_secs(30 * 60);
 
 /// How long a practice waits after the end of a drain, in milliseconds. A datacenter that has not learned of
 /// the end yet would object to the practice.
 const END_SPREADS_MS: u64 = 3000;
 
-/// How long to wait after a practice that could not start, unless the schedule's interval is shorter.
+/// How long to wait before retrying a datacenter whose practice could not start, unless the
+/// schedule's interval is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 const WEEKDAYS: [(&str, Weekday); 7] = [
@@ -42,15 +44,15 @@ const WEEKDAYS: [(&str, Weekday); 7] = [
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PracticeSchedule {
-    /// Time between two practices of the same datacenter.
+    /// Minimum time between the starts of two practices of the same datacenter.
     pub interval: Duration,
     /// How long each practice lasts until its lookups return.
     pub lasts: Duration,
     /// When practices may start; empty: at any time.
     pub windows: Vec<PracticeWindow>,
-    /// Dates without practices.
+    /// Dates, in UTC, on which no scheduled practice starts.
     pub excluded: Vec<Date>,
-    /// Names of the health checks that end a practice when they fail.
+    /// Names or IDs of the health checks that end a practice when they are critical or missing.
     pub checks: Vec<String>,
 }
 

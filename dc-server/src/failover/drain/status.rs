@@ -47,7 +47,8 @@ impl FailoverRequests {
         self.context.federation_answer(state.drains().index().max(1), &statuses)
     }
 
-    /// Asks all datacenters who answers their lookups. Servers without a leader answer lookups, too.
+    /// Asks all datacenters for their forecasts of the loss of `dc`. Reads are stale, because
+    /// servers without a leader answer lookups, too.
     async fn stale_loss_report(&self, dc: &Datacenter) -> Result<FailoverReport, RpcError> {
         let request = self.forecast_request(Operation::DrainStatus);
         self.loss_report(&RpcRequest { consistency: Consistency::Stale, ..request }, dc).await
@@ -100,7 +101,8 @@ impl FailoverRequests {
     }
 }
 
-/// Returns a status that only has the recent lookups and the traffic of the drained datacenter.
+/// Returns a status that only has the age of the drained datacenter's last lookup, the traffic to
+/// the drain's services there, and the datacenters that have not reported their usage.
 fn usage_status(drain: &DatacenterDrain, usage: &UsageByDatacenter) -> DrainStatus {
     let ages = usage.values().flatten().filter_map(|it| it.answered_ms.get(&drain.datacenter));
     let unknown = usage.iter().filter(|(_, report)| report.is_err()).map(|(dc, _)| dc.clone());

@@ -40,7 +40,8 @@ const FORECAST_PAUSE_FACTOR: u32 = 10;
 const FORECAST_PAUSE_MIN: Duration = Duration::from_secs(1);
 const FORECAST_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// How long the last step may take to reach all datacenters, before remaining lookups are reported.
+/// How long the last step may take to reach all datacenters, before the log and the timeline report
+/// remaining lookups.
 const STEP_SPREADS: Duration = Duration::from_secs(5);
 
 /// The time between two evaluations of the readiness metric is this interval times the number of datacenters,
@@ -62,14 +63,15 @@ type Memories = Mutex<BTreeMap<Datacenter, DrainMemory>>;
 
 #[derive(Default)]
 struct DrainMemory {
-    /// The version of the drain after the last check. If the stored version differs, an operator has sent a
-    /// request, and the watches begin again.
+    /// The version of the drain that the last check has seen or tried to store. If the stored
+    /// version differs, usually because of an operator's request, the watches begin again.
     version: u64,
     receivers: ReceiverWatch,
     /// Whether the services of the datacenter had enough instances in the last forecast.
     has_instances: bool,
     objections: ObjectionWatch,
-    /// The name of a remaining lookup that a real loss of the datacenter would leave without instances.
+    /// The name of a remaining lookup from another datacenter that is not accepted, and that a real
+    /// loss of the drained datacenter would leave without instances.
     stranded_lookup: Option<String>,
     /// What the timeline last said after the last step: drained (`true`), or still answering lookups
     /// (`false`). `None` if it has said neither.
@@ -79,7 +81,8 @@ struct DrainMemory {
 }
 
 impl DrainCoordinator {
-    /// Updates the metric that tells whether this datacenter can be lost. Runs until the future is dropped.
+    /// Updates the metric that tells whether this datacenter can be lost. Only the leader evaluates
+    /// that; other servers report unknown. Runs until the future is dropped.
     pub async fn watch_readiness(requests: Arc<FailoverRequests>, federation: Federation) {
         let metrics = ReadinessMetrics::resolve();
         let mut skipped = 0;
@@ -235,8 +238,8 @@ impl DrainCoordinator {
         }
     }
 
-    /// Periodically asks all datacenters who answers the lookups of each drained datacenter, and stores the
-    /// results in `memories`.
+    /// Periodically checks the forecast and the objections for each drain in `memories`, and stores
+    /// the results there. Only the coordinator has such drains.
     async fn follow_lookups(&self, memories: &Memories) {
         let mut pause = FORECAST_PAUSE_MIN;
         loop {
@@ -266,7 +269,8 @@ impl DrainCoordinator {
         }
     }
 
-    /// Records a step in the log and in the timeline.
+    /// Records a step, the start or end of a pause, or the end of a practice in the log and in the
+    /// timeline.
     async fn report(&self, before: &DatacenterDrain, next: &DatacenterDrain) {
         let DatacenterDrain { datacenter: dc, state, share, paused, .. } = next;
         info!(%dc, %state, share, paused, "drain continues");
@@ -327,7 +331,8 @@ impl DrainMemory {
     }
 }
 
-/// Returns the datacenter that decides on the steps of all drains. If possible, it is not drained itself.
+/// Returns the datacenter that decides on the steps of all drains: the first healthy one by name,
+/// if possible without an active drain. `None` if no datacenter is healthy.
 fn coordinator(view: &FederationView) -> Option<&Datacenter> {
     let is_drained =
         |dc: &Datacenter| view.rules().drains().get(dc).is_some_and(|it| it.is_active());

@@ -66,8 +66,9 @@ pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Op
     Some(Finding { use_max: use_then(worst).is_none().then_some(max), ..finding })
 }
 
-/// Returns the receivers for each datacenter whose callers use the examined one; `None` if the service does
-/// not run in the examined datacenter.
+/// Returns the receivers for each datacenter whose callers use the examined one, or did before a
+/// drain. If none of their lookups would move, all remaining datacenters of the service are
+/// receivers. `None` if the service has no available instance in the examined datacenter.
 fn receivers<'a>(
     facts: &ReadinessFacts<'a>,
     service: &'a ServiceReport,

@@ -12,8 +12,9 @@ use topology::Datacenter;
 use super::{Finding, ReadinessFacts, ReadinessRule};
 use crate::failover::signals::evidence::{CLEARLY_WORSE, Evidence};
 
-/// The number of samples in a row with errors that make a receiver a finding. A move needs three, but pausing
-/// a drain costs less than moving lookups, so the finding comes one sample sooner.
+/// The number of samples in a row with errors that make a receiver a finding, if its error rate is
+/// clearly worse than that of the examined datacenter. A move needs three, but pausing a drain
+/// costs less than moving lookups, so the finding comes one sample sooner.
 const ERROR_SAMPLES: usize = 2;
 
 pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> BTreeSet<Finding> {

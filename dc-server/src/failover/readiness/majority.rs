@@ -14,11 +14,13 @@ use topology::{
 use super::{Finding, ReadinessRule};
 use crate::context::stretched::StretchedDatacenter;
 
-/// Returns what the loss of the datacenter `lost` means for the majority of the voters of `dc`; `None` if the
-/// names of its sites give no reason for a finding.
+/// Returns what the loss of the datacenter `lost` means for the majority of the voters of `dc`.
+/// Returns `None` if all sites of `dc` are taken for availability zones. If `dc` is `lost` itself,
+/// there is only a finding if it has no services, no site with its own name, and a site that is
+/// named after no datacenter.
 ///
-/// Sites that are named after none of the `datacenters` are taken for availability zones if `dc` has
-/// services. Otherwise any of them may be beside the lost datacenter.
+/// Sites that are named after none of the `datacenters` are taken for availability zones if `dc`
+/// has services. Otherwise any of them may be beside the lost datacenter.
 pub(super) fn without_datacenter(
     dc: &StretchedDatacenter,
     has_services: bool,

@@ -42,7 +42,8 @@ use crate::{
 /// with a percentage.
 const USE_CHECK: &str = "utilization";
 
-/// How long the readiness reports are cached, and how often blocking queries check for a change.
+/// How long the list of all readiness reports is cached, and how often blocking queries check for a
+/// change. A request for one datacenter does not use the cache.
 const REPORT_LIFE: Duration = Duration::from_secs(10);
 
 /// Number of datacenters that are examined at the same time.
@@ -64,8 +65,8 @@ pub(crate) struct GatheredFacts {
 }
 
 impl FailoverRequests {
-    /// Returns the readiness of one datacenter or all. A blocking query waits until it differs from the
-    /// one with the given index.
+    /// Returns the readiness of one datacenter or all. A blocking query waits until `content_index`
+    /// differs from the given index, or less than `REPORT_LIFE` of its wait time is left.
     pub(crate) async fn readiness(
         &self,
         request: &RpcRequest,
@@ -150,7 +151,8 @@ impl FailoverRequests {
         Ok(report)
     }
 
-    /// Asks all datacenters for what they use in others, and counts the instances of all services.
+    /// Asks all datacenters for what they use in others, and collects the sites of the datacenters
+    /// and the weights and measured use of all services.
     pub(crate) async fn federation_facts(
         &self,
         request: &RpcRequest,
@@ -271,7 +273,8 @@ impl FailoverRequests {
     }
 }
 
-/// Counts the services whose first instance was registered after an index.
+/// Counts the services whose present instances were all registered after an index. That includes an
+/// old service whose instances have all been replaced.
 fn new_services(state: &CurrentState, index: u64) -> usize {
     let names = state.catalog().names().iter().map(|(name, _)| name);
     let is_new = |name: &&Text| {
@@ -310,7 +313,9 @@ fn add_measured_use(dc: &Datacenter, state: &CurrentState, measured: &mut Measur
     }
 }
 
-/// Returns an index that only changes with the content, not with ages and other measurements.
+/// Returns a hash of each report's datacenter, its numbers of new services and changed policies,
+/// and the answer, rule, subject and `use_max` of its findings. Texts, ages, the datacenter's state
+/// and the result of its last practice are left out.
 fn content_index(reports: &[ReadinessReport]) -> u64 {
     let mut hasher = DefaultHasher::new();
     for report in reports {

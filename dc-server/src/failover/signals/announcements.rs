@@ -38,7 +38,7 @@ impl Announcements {
         }
     }
 
-    /// Sets all metrics to 0, because another server is the leader.
+    /// Sets the metrics of all targets and paths to 0 when this server stops acting as the leader.
     pub(super) fn clear(&self) {
         self.targets.iter().for_each(|key| self.set_rates(key, 0.0, 0.0, 0.0));
         self.datacenters

@@ -18,8 +18,8 @@ use crate::failover::{
     shares::{EPSILON, divide},
 };
 
-/// The percentage of its lookups that a target with errors keeps after each step. The last step leaves it
-/// enough requests to notice its recovery.
+/// The percentage of its lookups that a target with errors keeps after each step, if its
+/// substitutes can carry the rest. The last step leaves it enough requests to notice its recovery.
 const STEPS: [u8; 3] = [75, 40, 5];
 
 /// How long a step needs to take effect. The next step waits for a sample of each receiver that has ended at
@@ -38,9 +38,10 @@ pub(super) struct MoveFacts<'a> {
     pub(super) evidence: &'a [Evidence],
     /// The index in `statuses` of the target that lookups may move away from.
     pub(super) source: usize,
-    /// Whether the limits on simultaneous moves permit this move.
+    /// Whether the limits on simultaneous moves permit this move. For a new move, it is also
+    /// `false` if the source has no remaining errors.
     pub(super) has_room: bool,
-    /// The time since the move has last changed.
+    /// The time since this leader first saw the move in its present state; 0 without a move.
     pub(super) unchanged_for: Duration,
 }
 
@@ -138,9 +139,10 @@ fn begin(facts: &MoveFacts<'_>) -> Option<MoveNote> {
     })
 }
 
-/// Continues a move while the source still has errors at this `rate`. Takes a step back if the receivers have
-/// errors too, and a step forward once they have shown that they cope. Returns `None` when a move that was
-/// taken back completely has rested for [`RETRY_AFTER`].
+/// Continues a move while the source still has errors at this `rate`. Takes a step back and stops
+/// if a receiver has errors too, and a step forward once the receivers have shown that they cope. A
+/// stopped or ended move first rests for [`RETRY_AFTER`]. Then it continues, or the result is
+/// `None` if it was taken back completely.
 fn advance(known: ErrorMove, rate: f64, facts: &MoveFacts<'_>) -> Option<ErrorMove> {
     let present = facts.receivers(100, known.percent);
     let unchanged_for = facts.unchanged_for;
@@ -172,7 +174,8 @@ fn next_step(percent: u8) -> Option<u8> {
 }
 
 impl MoveFacts<'_> {
-    /// Returns the shares if errors limit the source to this percentage.
+    /// Returns the shares if errors limit the source to this percentage, ignoring the source's
+    /// stored ceiling.
     fn shares(&self, percent: u8) -> Vec<f64> {
         let mut statuses = self.statuses.to_vec();
         let source = &mut statuses[self.source];

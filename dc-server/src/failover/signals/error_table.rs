@@ -53,9 +53,11 @@ pub(super) struct ErrorTable {
     /// The witnesses of each target, by the name of the calling service. The target's own instances have the
     /// empty name.
     targets: BTreeMap<LimitKey, BTreeMap<FoldedKey, WitnessSeries>>,
-    /// The targets with a witness whose last sample has errors.
+    /// The targets with a witness whose last sample has errors. Targets that have recovered remain
+    /// until the next call of `suspects`.
     suspects: BTreeSet<LimitKey>,
-    /// How many witnesses each token has created.
+    /// How many of the witnesses in `targets` each token has created. All trusted tokens share one
+    /// entry.
     created: BTreeMap<Reporter, usize>,
     /// The total number of witnesses in `targets`.
     witnesses: usize,
@@ -80,8 +82,8 @@ struct WitnessSeries {
     open: Sample,
     /// The number of requests since the last report with an error.
     clean_requests: u64,
-    /// The reports within the [`STATUS_WINDOW`], oldest first. Reports of the same period share one entry,
-    /// which has the time of the first.
+    /// The reports within the [`STATUS_WINDOW`] before the last report, oldest first. Reports of
+    /// the same period share one entry, which has the time of the first.
     recent: VecDeque<(Duration, RequestCounts)>,
 }
 
@@ -149,7 +151,7 @@ impl ErrorTable {
         Some(witnesses.entry(witness).or_insert_with(|| WitnessSeries::new(reporter, now)))
     }
 
-    /// Forgets silent witnesses.
+    /// Forgets the witnesses that have been silent for `MEMORY`.
     pub(super) fn expire(&mut self, now: Duration) {
         self.created.clear();
         self.targets.retain(|_, witnesses| {
@@ -160,7 +162,8 @@ impl ErrorTable {
         self.witnesses = self.created.values().sum();
     }
 
-    /// Returns the targets with a witness whose last sample has errors.
+    /// Returns the targets with a witness whose last sample has errors, even if that witness has
+    /// become silent.
     pub(super) fn suspects(&mut self) -> impl Iterator<Item = &LimitKey> {
         let witnesses =
             |key: &LimitKey| self.targets.get(key).into_iter().flat_map(BTreeMap::values);

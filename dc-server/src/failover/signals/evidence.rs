@@ -34,8 +34,9 @@ pub const CLEARLY_WORSE: f64 = 3.0;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reporter {
-    /// A token with `service:write` on all services, or any token without ACLs. Its reports need no
-    /// confirmation, because it could change every service anyway.
+    /// A token with `service:write` on all services, or any token if ACLs are disabled. It could
+    /// change every service anyway, so its reports need no confirmation unless the service itself
+    /// contradicts them.
     Trusted,
     /// Any other token, identified by a hash of its accessor ID.
     Token(u32),
@@ -54,8 +55,8 @@ pub struct Witness {
     /// The calling service; `None` if the service reports about itself.
     pub caller: Option<Text>,
     pub reporter: Reporter,
-    /// Whether the witness has reported requests recently. Silent witnesses only count for
-    /// [`Evidence::last_known_rate`].
+    /// Whether the witness has reported requests recently. In the evidence, silent witnesses only
+    /// count for [`Evidence::last_known_rate`].
     pub is_current: bool,
     /// The completed samples, newest first.
     pub samples: Vec<ErrorSample>,
@@ -96,8 +97,9 @@ impl Evidence {
         Self(local.iter().chain(remote).filter(|it| !it.samples.is_empty()).cloned().collect())
     }
 
-    /// Returns the error rate, from 0 to 1, if a witness has had errors in each of its last `samples`
-    /// samples, most callers agree, and the errors are confirmed. Otherwise returns what is missing.
+    /// Returns the lowest error rate, from 0 to 1, of the current witnesses that have failed
+    /// steadily in their last `samples` samples, if most callers agree and the errors are
+    /// confirmed. Otherwise returns what is missing.
     pub fn lasting_errors(&self, samples: usize) -> Result<f64, Doubt> {
         let failing = Vec::from_iter(self.current().filter(|it| it.fails_steadily(samples)));
         let onset_ms = failing.iter().map(|it| it.samples[samples - 1].began_ms).max();
@@ -113,8 +115,8 @@ impl Evidence {
         is_confirmed.then(|| lowest_rate(&failing, samples)).ok_or(Doubt::Unconfirmed)
     }
 
-    /// Returns the error rate while the witnesses that have not recovered still confirm errors; `None` once
-    /// the errors have ended.
+    /// Returns the error rate while the current witnesses that have not recovered still confirm
+    /// errors; `None` once too many witnesses have recovered or become silent.
     pub(super) fn remaining_errors(&self) -> Option<f64> {
         let failing = Vec::from_iter(self.current().filter(|it| !it.has_recovered()));
         self.is_confirmed(&failing, &failing).then(|| lowest_rate(&failing, SAMPLES_MAX))
@@ -143,7 +145,8 @@ impl Evidence {
         self.current().any(|it| it.samples[0].ended_ms <= millis(within))
     }
 
-    /// Returns the highest error rate in the last samples, also of witnesses that have become silent.
+    /// Returns the highest error rate that any witness has over all its samples together. Witnesses
+    /// that have become silent count, too.
     pub fn last_known_rate(&self) -> f64 {
         self.0.iter().map(|it| lowest_rate(&[it], SAMPLES_MAX)).fold(0.0, f64::max)
     }
@@ -152,7 +155,7 @@ impl Evidence {
         self.0.iter().filter(|witness| witness.is_current)
     }
 
-    /// Counts the callers whose last sample meets a condition.
+    /// Counts the current, independent callers whose last sample meets a condition.
     fn voices(&self, condition: impl Fn(&ErrorSample) -> bool) -> usize {
         voices(self.current().filter(|witness| condition(&witness.samples[0])))
     }

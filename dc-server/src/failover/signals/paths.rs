@@ -60,7 +60,7 @@ pub(super) enum PathVerdict {
 pub struct PathCoverage {
     pub agents: usize,
     pub paths: usize,
-    /// The paths without a result.
+    /// The paths that have no result yet, or that no agent is responsible for now.
     pub untested: usize,
     /// How many of the untested paths an agent would check if its token permitted that.
     pub denied: usize,
@@ -81,7 +81,7 @@ struct PathState {
     /// When the next routine probe of the path is due.
     due: Duration,
     verdict: PathVerdict,
-    /// The failures of each agent since the last success.
+    /// The failures of each agent since the last success or change of the addresses.
     failures: BTreeMap<Text, u32>,
     /// Failures of probes that were assigned before this time are ignored: the path has worked since, or its
     /// addresses have changed.
@@ -204,8 +204,8 @@ impl PathTable {
         wanted.into_iter().filter_map(assign).collect()
     }
 
-    /// Notes the hash of the addresses that a path's probes test. If it has changed, earlier failures are
-    /// forgotten, because a deployment may have replaced the instances.
+    /// Notes the hash of the addresses that a path's probes test. If it has changed, the failures
+    /// are counted anew, because a deployment may have replaced the instances. The verdict remains.
     pub(super) fn set_addresses(&mut self, path: &ServicePath, addresses: u64, now: Duration) {
         if let Some(state) = self.paths.get_mut(path).filter(|it| it.addresses != addresses) {
             state.failures.clear();

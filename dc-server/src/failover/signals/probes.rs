@@ -37,7 +37,9 @@ pub(super) enum PathRoute {
 pub(super) struct LocalProxies {
     /// The mode that local proxies use for each upstream service, where their registrations set one.
     by_upstream: BTreeMap<FoldedKey, GatewayMode>,
-    /// The mode for a service that no proxy calls yet; `None` if there are no proxies.
+    /// The mode for a service that gets none from an upstream or a configuration entry: `remote` if
+    /// any local proxy has it, else `local` if any has it, else `none`. `None` if there are no
+    /// proxies.
     usual: Option<GatewayMode>,
 }
 
@@ -100,10 +102,11 @@ pub(super) fn paths_of(
     paths.filter(could_answer).map(with_route).collect()
 }
 
-/// Returns the addresses to test. With `wan`, answers contain the WAN addresses of instances.
+/// Returns a probe with a sample of the healthy instances, proxies or mesh gateways on a path. With
+/// `wan`, instances and proxies are tested at their WAN addresses.
 ///
-/// The sample stays the same while the instances do. A changing sample would at some time consist of the few
-/// instances that are dead.
+/// The sample stays the same while the healthy instances do. A changing sample would at some time
+/// consist of the few instances that are dead.
 pub(super) fn probe(
     view: &FederationView,
     path: ServicePath,

@@ -40,8 +40,8 @@ use crate::{
     failover::{plan::FailoverTarget, requests::FailoverRequests, view::FederationView},
 };
 
-/// Maximum number of failing targets that the leader evaluates or reports, and of services that
-/// another datacenter may ask for in addition.
+/// Maximum number of failing targets that the leader takes from its local reports, and of services
+/// that one datacenter may ask another for in addition.
 pub(super) const TARGETS_MAX: usize = 512;
 
 /// Maximum number of changed limits in one Raft command.
@@ -124,8 +124,8 @@ impl FailoverRequests {
         self.witnesses(self.suspects(&self.failover.view()))
     }
 
-    /// Answers a remote leader with the witnesses of local targets: all that have errors, and those of the
-    /// requested `services`.
+    /// Answers a remote leader with the witnesses of local targets: the targets that `suspects`
+    /// returns, and the requested `services`.
     fn local_witnesses(&self, services: &[Text]) -> Result<Answer, RpcError> {
         let home = &self.context.home;
         let mut keys = self.suspects(&self.failover.view());
@@ -136,7 +136,8 @@ impl FailoverRequests {
         self.context.federation_answer(1, &self.witnesses(keys))
     }
 
-    /// Returns the targets with errors. Reports may name any service, so only those with instances count.
+    /// Returns at most `TARGETS_MAX` targets with errors in the local reports. Reports may name any
+    /// service, so only targets with instances count.
     pub(super) fn suspects(&self, view: &FederationView) -> BTreeSet<LimitKey> {
         let mut table = self.failover.signals.errors.lock();
         table.suspects().filter(|key| is_registered(view, key)).take(TARGETS_MAX).cloned().collect()
@@ -249,8 +250,8 @@ impl FailoverRequests {
         rates
     }
 
-    /// Takes back the moves that errors have caused, of one service or of all if the name is empty. Returns whether
-    /// there were any.
+    /// Takes back the moves that errors have caused, of one service or of all if the name is empty,
+    /// and ends the moves that wait for room. Returns whether any lookups had moved.
     pub(crate) async fn end_error_moves(&self, service: &FoldedKey) -> Result<bool, RpcError> {
         let ended = ErrorMove { percent: 100, stage: MoveStage::Ended };
         let mut has_moved = false;

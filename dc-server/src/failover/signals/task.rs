@@ -42,7 +42,7 @@ use crate::{
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often the paths are planned, and the metrics are updated.
+/// How often the paths are planned, old witnesses are forgotten, and the metrics are updated.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often the other datacenters are asked for the errors of their instances.
@@ -50,7 +50,8 @@ const EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the answer of another datacenter about its errors counts.
 const EXCHANGE_LIFE: Duration = Duration::from_secs(30);
 
-/// How long a new leader keeps limits for which it has no observations. Spare agents ask every 30 s.
+/// How long a new leader keeps all stored moves, and the stored failures of paths that no agent
+/// checks yet. Spare agents ask every 30 s.
 const LEADER_GRACE: Duration = Duration::from_secs(45);
 
 /// Maximum number of targets whose lookups move because of errors at the same time. Errors of more targets
@@ -156,6 +157,7 @@ impl SignalRecorder {
     }
 
     /// Returns the limits whose path has newly failed, been confirmed as failed, or recovered.
+    /// After `LEADER_GRACE`, a path that no agent checks counts as recovered.
     fn path_limits(&self, view: &FederationView, memory: &LeaderMemory) -> NewLimits {
         let table = self.requests.failover.signals.paths.lock();
         let now = self.requests.failover.start.elapsed();
@@ -322,7 +324,7 @@ fn has_room(view: &FederationView, moves: &BTreeMap<LimitKey, ErrorMove>, dc: &D
     moved().count() < MOVES_MAX && from_there < (view.service_count(dc) / 2).max(1)
 }
 
-/// Returns whether any policy reacts to errors.
+/// Returns whether any policy reports errors or moves lookups because of them.
 fn follows_errors(view: &FederationView) -> bool {
     let resolvers = view.rules().config_entries().of_kind(SERVICE_RESOLVER);
     let failovers =

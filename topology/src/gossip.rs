@@ -90,7 +90,8 @@ use crate::{
 /// Input of a gossip engine.
 #[derive(Debug, Clone)]
 pub enum GossipInput {
-    /// The driver is ready to send. Must be the first input, once.
+    /// The driver is ready to send. Must be passed once, before all other inputs except the known
+    /// removals.
     Start,
     /// A packet was received.
     Packet { from: SocketAddr, data: Bytes },
@@ -102,11 +103,14 @@ pub enum GossipInput {
     /// Servers of the datacenter that are known from another LAN segment. This node asks them for
     /// admission, unless they are already members of its own segment.
     ServersOfOtherSegment(Vec<MemberProfile>),
-    /// Full state or rejection from a server, see [`GossipEngine::admit`].
+    /// Full state from a server. In the LAN pool, it can also be a part of the state or a
+    /// rejection, see [`GossipEngine::admit`].
     Sync(Bytes),
-    /// Leave the pool. The engine sends packets for another second; then the driver can stop.
+    /// Leave the pool. The engine sends packets for another three gossip intervals (LAN: 0.6 s,
+    /// WAN: 1.5 s); then the driver can stop.
     Leave,
-    /// Mark a failed member as left.
+    /// Mark a failed member as left. A member that responds is listed as leaving until it refutes
+    /// that.
     ForceLeave {
         /// Name in the pool: node name (LAN) or `node.dc` (WAN).
         name: String,
@@ -142,7 +146,8 @@ pub enum GossipOutput {
         timer: GossipTimer,
     },
     Event(GossipEvent),
-    /// Fetch the full state of this member over its link and pass it back as [`GossipInput::Sync`].
+    /// Send this node's state (LAN: its admission request) to this member over its link, and pass
+    /// the response back as [`GossipInput::Sync`].
     Pull {
         /// Always a server. In the LAN pool, its profile has a link address.
         from: MemberProfile,
@@ -154,13 +159,14 @@ pub enum GossipOutput {
 pub enum GossipEvent {
     /// A member is alive that was unknown, had failed or had left.
     Joined(PoolMember),
-    /// A member has changed its profile or started to leave.
+    /// A member has changed its profile, has started to leave, or was leaving and is alive again.
     Updated(PoolMember),
     /// A member stopped responding.
     Failed(PoolMember),
     /// A member left, or a failed member was forced to leave.
     Left(PoolMember),
-    /// A failed or left member was removed from the member list.
+    /// A member was removed from the member list: it was failed or left for long enough, or was
+    /// pruned. Even a live member is removed if it loses a conflict or its datacenter is removed.
     Reaped(PoolMember),
     /// A datacenter was removed from the federation, or its removal was lifted.
     Removal(DatacenterRemoval),
@@ -168,13 +174,15 @@ pub enum GossipEvent {
     ClusterConflict(ClusterConflict),
     /// A server that was rejected for its cluster has disappeared or can join now.
     ClusterConflictResolved(ClusterConflict),
-    /// The first other member was found.
+    /// The first other member was found, since the start or since a rejection reset the membership.
     JoinedPool,
-    /// An address of [`GossipInput::Join`] responded.
+    /// An address of [`GossipInput::Join`] responded. In the LAN pool, this is only reported once
+    /// the node that responded is known as a member.
     SeedAnswered(SocketAddr),
     /// A full state contained records that this version can't read; they were skipped.
     Unreadable { records: usize, first_error: String },
-    /// A node was rejected. Reported once per address; for this node itself, at each rejection.
+    /// A node was rejected. Repeated rejections of another node are usually not reported; each
+    /// rejection of this node is.
     Rejected { profile: MemberProfile, reason: JoinRejection },
 }
 
@@ -344,7 +352,7 @@ impl GossipEngine {
         self.member_list.alive()
     }
 
-    /// Returns the number of malformed or foreign packets and states that were ignored.
+    /// Returns the number of malformed packets, records and states, plus packets of other pools.
     pub fn invalid_messages(&self) -> u64 {
         self.invalid_messages
     }
@@ -354,7 +362,7 @@ impl GossipEngine {
         self.export_datacenters(|_| true)
     }
 
-    /// Returns the part of the full state that is about some datacenters.
+    /// Returns a state with the members of some datacenters only, but with all removals.
     pub fn export_datacenters(&self, is_wanted: impl Fn(&Datacenter) -> bool) -> Bytes {
         let entries = self.member_list.entries().map(|(_, entry)| entry);
         let entries = Vec::from_iter(entries.filter(|entry| is_wanted(&entry.member.profile.dc)));
@@ -515,7 +523,7 @@ impl GossipEngine {
         }
     }
 
-    /// Sends a SWIM message with as many queued records as fit.
+    /// Sends a packet with a SWIM message, which may be empty, and as many queued records as fit.
     fn send(&mut self, to: SocketAddr, kind: PacketKind, swim: &[u8], out: &mut Vec<GossipOutput>) {
         if to == self.swim.me().addr {
             return;

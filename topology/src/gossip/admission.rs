@@ -35,12 +35,13 @@ use crate::{
 /// without a record of how long they have been rejected.
 const REJECTIONS_MAX: usize = 256;
 
-/// Time after a node's last attempt until its rejection is forgotten; much longer than the interval
-/// between attempts.
+/// Time after a node's last attempt from which its rejection is forgotten when another process is
+/// rejected; much longer than the interval between attempts.
 const REJECTION_TTL: Duration = Duration::from_secs(600);
 
-/// Time after which two servers with the same node ID are certainly copies. A server that restarts
-/// with another address conflicts with its old record until that has failed, which takes 10 s.
+/// How long a node must have been rejected to count as a copy of a failed server with its node ID.
+/// A server that restarts with another address conflicts with its old record until that has failed,
+/// which takes about 10 s in a small pool.
 const COPY_MIN_DURATION: Duration = Duration::from_secs(30);
 
 /// Identity in the certificate of a peer on the server link.
@@ -113,7 +114,8 @@ impl JoinRejection {
     }
 }
 
-/// This server is not a member itself, so it can't admit nodes yet.
+/// This server can't admit nodes yet: another server has rejected it, or it is alone and the caller
+/// is a server with the same name or node ID that started first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this server has not joined its datacenter yet")]
 pub struct NotJoined;
@@ -165,11 +167,13 @@ impl RejectedNodes {
 }
 
 impl GossipEngine {
-    /// Admits the node that sent its full state over the server link, and merges that state.
-    /// Returns the response for the node's [`GossipInput::Sync`]: the full state of this server, or
-    /// a rejection. `members` are those of all LAN segments, if this server has several.
+    /// Admits the node that sent its state over the server link, and merges that state. Returns the
+    /// response for the node's [`GossipInput::Sync`]: the full state of this server, a comparison
+    /// for more than 64 members, or a rejection. `members` are those of all LAN segments, if this
+    /// server has several.
     ///
-    /// Fails if this server has not joined yet.
+    /// Fails if another server has rejected this one, or if this server is alone and the node is a
+    /// server with the same name or node ID that started first.
     ///
     /// [`GossipInput::Sync`]: super::GossipInput::Sync
     pub fn admit(

@@ -15,9 +15,10 @@ use std::{fmt, time::Duration};
 use super::{GossipEngine, GossipEvent, GossipOutput, member_list::DroppedMember};
 use crate::member::MemberProfile;
 
-/// How long a datacenter name stays reserved after its last server stopped responding. A server
-/// that is wrongly marked as failed learns this from a notice of its accuser, or when it is
-/// contacted, which happens every five seconds. The name is reserved for two such intervals.
+/// How long a datacenter name stays reserved after its last server was marked as failed or left. A
+/// server that is wrongly marked as failed learns this from a notice of its accuser, or when it is
+/// contacted. Each member contacts a few failed members every five seconds, and the name is
+/// reserved for two such intervals.
 pub(crate) const NAME_HOLD_DURATION: Duration = Duration::from_secs(10);
 
 /// A server that is rejected because another cluster uses its datacenter name.

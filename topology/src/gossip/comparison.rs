@@ -77,13 +77,14 @@ pub(super) struct Comparisons {
     /// On a server: its cached summary, with the time at which it was computed. The deflated list
     /// is added when the first member needs it.
     summary: Option<(Duration, ListSummary)>,
-    /// On a server: until when the lists that it has sent use up its rate. Each list adds its
-    /// length divided by `listed_per_second`.
+    /// On a server: until when the lists that it has sent to clients use up its rate. Each list
+    /// adds its length divided by `listed_per_second`.
     busy_until: Duration,
     /// Length of the server's list according to its last answer; 0 if that answer had no summary.
     awaited: usize,
     /// Names of the members whose records the server's last answer lacked, or had in another
-    /// version. The next request sends these records.
+    /// version; only names of servers if that answer had no list. The next request sends these
+    /// records.
     unreported: Vec<String>,
 }
 

@@ -18,7 +18,7 @@ use super::packet::HEADER_LEN_MAX;
 /// ping their server all the time. A slow member is rare among so few, and the pings cost little.
 pub const SMALL_POOL_MAX: usize = 16;
 
-/// Lower limit for the packet size: a header and a few members.
+/// Lower limit for the packet size that SWIM assumes: a header and a few members.
 const PACKET_LEN_MIN: usize = 256;
 
 /// Number of times that each member sends an update, per decimal digit of the pool size, as in
@@ -30,9 +30,9 @@ const TRANSMITS_PER_DIGIT: usize = 4;
 /// of it add one interval, so that the traffic grows more slowly than the pool.
 const PULL_SCALE_FROM: usize = 32;
 
-/// Minimum average time between two pulls of any members of a pool. While members change, each pull
-/// transfers the whole list, so without this limit the traffic would grow with the square of the
-/// pool size.
+/// Minimum average time between two regular pulls of any members of a pool, except LAN servers.
+/// While members change, each pull transfers the whole list, so without this limit the traffic
+/// would grow with the square of the pool size.
 const PULL_SPACING_MIN: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
@@ -70,13 +70,17 @@ pub struct GossipConfig {
     pub scope: PoolScope,
     /// Maximum packet length in bytes; a single longer profile is sent nevertheless.
     pub packet_len_max: usize,
-    /// Interval at which a random member is probed.
+    /// Interval at which a random member is probed. In a large LAN pool, a slow node stretches it,
+    /// and it is also the time in which a suspect must answer a member that verifies the suspicion.
     pub probe_period: Duration,
-    /// How long to wait for a direct response before others are asked to probe.
+    /// How long to wait for a direct response before others are asked to probe, or before a member
+    /// is asked again about a verdict. A periodic check that is later than this counts as a pause.
     pub probe_rtt: Duration,
     /// Number of members that are asked to probe.
     pub probe_helpers: NonZeroUsize,
-    /// How long a suspected member can refute before it is marked as failed, in a small pool.
+    /// How long a suspected member can refute before it is marked as failed, in the WAN pool or a
+    /// small LAN pool. The timeouts of a large LAN pool and the wait before a verdict is accepted
+    /// are derived from it.
     pub suspicion_timeout: Duration,
     /// How long a member can refute the suspicion that its closed connection has caused, in the WAN
     /// pool or a small LAN pool.
@@ -85,16 +89,18 @@ pub struct GossipConfig {
     pub gossip_interval: Duration,
     /// Number of members that receive updates in each gossip interval.
     pub gossip_fanout: NonZeroUsize,
-    /// Interval at which a random member is asked for the members that it knows.
+    /// Interval at which a random member is asked for the members that it knows. A large LAN pool
+    /// uses `pull_interval` instead.
     pub announce_interval: Duration,
-    /// Interval at which failed members are contacted, so that partitions heal.
+    /// Interval at which failed members are contacted, so that partitions heal. An isolated node
+    /// contacts three of them every second instead.
     pub reconnect_interval: Duration,
     /// Number of failed members that are contacted in each reconnect interval.
     pub reconnect_fanout: usize,
-    /// Interval of full state pulls in a small pool.
+    /// Interval of full state pulls below 32 members, and on LAN servers at any pool size.
     pub pull_interval: Duration,
-    /// Limits the member lists that a server of a large pool sends to clients, in listed members
-    /// per second. 250,000 permits 50 lists of 5,000 members per second.
+    /// Limits the member lists of more than 64 members that a server sends to clients, in listed
+    /// members per second. 250,000 permits 50 lists of 5,000 members per second.
     pub listed_per_second: f64,
     /// How long failed and left members are remembered.
     pub reap_after: Duration,
@@ -112,7 +118,8 @@ impl GossipConfig {
     ///
     /// The probability that a failed member is probed within a second is 1 - 1/e, and the remaining
     /// probability shrinks by e each second. The member is suspected 1 s later and marked as failed
-    /// after another 4 s, or 8 s among 100 members; all members know 1 s later.
+    /// after another 4 s, or 8 s among 100 members if two of them confirm the suspicion; all
+    /// members know 1 s later.
     pub fn lan() -> Self {
         Self {
             scope: PoolScope::Lan,
@@ -185,9 +192,9 @@ impl GossipConfig {
         }
     }
 
-    /// Returns the timeout of a fully confirmed suspicion. It grows with the logarithm of the pool
-    /// size, because a refutation needs more rounds to spread: in the LAN pool, 4 s up to 10
-    /// members, 8 s for 100 and 12 s for 1,000.
+    /// Returns the timeout of a fully confirmed suspicion in a large LAN pool. It grows with the
+    /// logarithm of the pool size, because a refutation needs more rounds to spread: 8 s for 100
+    /// members and 12 s for 1,000. Other pools only use it to decide when to accept a verdict.
     pub(crate) fn suspicion_timeout_min(&self, members: usize) -> Duration {
         self.suspicion_timeout.mul_f64((members as f64).log10().max(1.0))
     }

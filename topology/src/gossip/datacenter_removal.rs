@@ -12,8 +12,9 @@ use super::{
 };
 use crate::{member::MemberStatus, name::Datacenter};
 
-/// Number of members with which each node exchanges its state. One in e^12 nodes is missed (Pittel
-/// 1987), so in a federation of any size all nodes know after a few round trips.
+/// Number of members with which a node exchanges its state when it learns of a removal. One in e^12
+/// nodes is missed (Pittel 1987), so in a federation of any size all nodes know after a few round
+/// trips.
 const REMOVAL_SYNC_FANOUT: usize = 12;
 
 impl GossipEngine {

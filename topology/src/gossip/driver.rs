@@ -30,14 +30,14 @@ pub struct Driver {
 /// Actions for the transport after an input.
 #[derive(Debug, Default)]
 pub struct Actions {
-    /// Whether members, removals or rejected clusters have changed. Publish this before sending the
-    /// packets, because their receivers may be new members.
+    /// Whether members, removals or rejected clusters have changed. The WAN pool must publish the
+    /// change before sending the packets, because their receivers may be new members.
     pub members_changed: bool,
     /// Packets to send, with their destinations.
     pub packets: Vec<(SocketAddr, Bytes)>,
-    /// Servers from which to fetch the full state. Pass the response back as [`GossipInput::Sync`].
+    /// Servers with which to exchange states. Pass the response back as [`GossipInput::Sync`].
     pub pulls: Vec<MemberProfile>,
-    /// Events, which have already been logged.
+    /// Events, which have already been logged, except for a server's rejection of this node.
     pub events: Vec<GossipEvent>,
 }
 

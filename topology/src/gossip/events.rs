@@ -228,7 +228,8 @@ impl EventGossip {
         Ok(Some(event))
     }
 
-    /// Adds an event that this node received in another pool. Returns whether it is new in this one.
+    /// Adds an event that this node fired or received in another pool. Returns `false`, and adds
+    /// nothing, if the event is too old or this pool may have seen it.
     pub fn relay(&mut self, now: Duration, age: Duration, event: PoolEvent) -> bool {
         let born = now.saturating_sub(age);
         let is_new = age < RECENT_TIME && !self.seen.contains(event.id, born);
@@ -358,7 +359,8 @@ impl EventGossip {
         self.next_push = (!is_done).then_some(self.push_not_before);
     }
 
-    /// Sends the IDs of recent events to a random member.
+    /// Drops the events that are no longer recent, and sends the IDs of the others to a random
+    /// member: a random sample if they do not fit into one packet.
     fn compare(&mut self, now: Duration, peers: &[SocketAddr], out: &mut Vec<(SocketAddr, Bytes)>) {
         self.recent.retain(|recent| now.saturating_sub(recent.born) < RECENT_TIME);
         if self.recent.is_empty() {

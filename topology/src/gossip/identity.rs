@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// Maximum difference between two boot numbers of the same process. A process adds one each time
-/// that it rejoins after being marked as failed. A restart adds more than this, because the first
-/// boot number of a process is its start time in milliseconds.
+/// Maximum difference between two boot numbers that count as the same process. A process adds one
+/// each time that it rejoins after being marked as failed or rejected. A restart normally adds more
+/// than this, because the first boot number of a process is its start time in milliseconds.
 const RENEWALS_MAX: u64 = 100;
 
 /// Tells whether two boot numbers for an address belong to the same process.
@@ -18,7 +18,8 @@ pub(crate) fn is_same_process(one: u64, other: u64) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct SwimIdentity {
     pub(crate) addr: SocketAddr,
-    /// Increases with every start, and by one when the member was wrongly marked as failed.
+    /// Increases with every start, and by one when the member rejoins after being marked as failed
+    /// or rejected. To refute a record with a higher boot number, the member takes the next one.
     pub(crate) boot: u64,
 }
 

@@ -62,7 +62,8 @@ pub(super) struct JoinQueue {
 }
 
 impl GossipEngine {
-    /// Tells whether the servers have asked this node to wait for its admission.
+    /// Tells whether a server has asked this node to wait for its admission. Stays `true` for 10 s
+    /// after the wait, but only while this node knows no other live member.
     pub fn is_queued(&self) -> bool {
         self.now < self.join_queue.queued_until && self.swim.is_alone()
     }
@@ -138,8 +139,9 @@ impl GossipEngine {
         self.call_contacts(out);
     }
 
-    /// Drops the contacts if the announced wait has passed without a turn, so that this node sends
-    /// `Hello` again. The servers remember its place in their queues.
+    /// Ends an announced wait that has passed without a turn. If this node is still alone, drops
+    /// the contacts, so that it sends `Hello` again. The servers remember its place in their
+    /// queues.
     pub(super) fn end_expired_wait(&mut self) {
         let expired = self.join_queue.waits_until.take_if(|until| self.now >= *until);
         if expired.is_some() && self.swim.is_alone() {

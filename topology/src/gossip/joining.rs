@@ -35,11 +35,11 @@ use crate::{
 /// Maximum number of contacts: as many servers as one `Welcome` response can contain.
 const CONTACTS_MAX: usize = 12;
 
-/// Number of calls to a contact that does not respond, if this node is already a member.
+/// Number of calls after which a contact is dropped, if this node knows another live member.
 const CALLS_MAX: u8 = 3;
 
 /// Delay after a call, by the number of calls to that contact. It starts short, because a server
-/// that is starting responds soon.
+/// that is starting responds soon. A queued node always uses the longest delay.
 const CALL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
 
 /// Delay after a rejection: short, so that the node joins soon after the cause is fixed.
@@ -142,7 +142,8 @@ impl GossipEngine {
         }
     }
 
-    /// Handles the response of an address to join through.
+    /// Handles a `Welcome` from a non-member, if `reached` is an address to join through or a known
+    /// address, such as that of a failed member.
     fn handle_welcome(
         &mut self,
         reached: SocketAddr,
@@ -164,8 +165,8 @@ impl GossipEngine {
         self.report_joined_seeds(out);
     }
 
-    /// On a client, adds the sender to the contacts if it is a server that has restarted, in case
-    /// no other server brings it back into the pool ([`RESTART_DELAY`]).
+    /// On a client, adds the sender to the contacts if it is a server that has restarted or is new,
+    /// in case no other server brings it into the pool ([`RESTART_DELAY`]).
     pub(super) fn note_restart(&mut self, sender: &MemberRecord) {
         if self.own_profile().role == NodeRole::Server {
             return;
@@ -183,7 +184,8 @@ impl GossipEngine {
         }
     }
 
-    /// Adds a server to the contacts. Without a boot number, its address is that of another segment.
+    /// Adds another server of this datacenter to the contacts, if it has a link address and there
+    /// is room. Without a boot number, its address is that of another segment.
     pub(super) fn insert_contact(
         &mut self,
         profile: MemberProfile,
@@ -211,7 +213,7 @@ impl GossipEngine {
     }
 
     /// Drops the contacts that have become members or have used up their calls. Then, if a call is
-    /// due, asks the contact with the fewest failures and calls for admission.
+    /// due, calls one contact for admission: the one with the fewest failures, then fewest calls.
     pub(super) fn call_contacts(&mut self, out: &mut Vec<GossipOutput>) {
         let member_list = &self.member_list;
         let is_alone = self.swim.is_alone();
@@ -286,8 +288,8 @@ impl GossipEngine {
         }
     }
 
-    /// Resets the membership. The higher boot number makes this node a new member when it is
-    /// admitted again.
+    /// Forgets all other members and takes the next boot number, so that verdicts about the
+    /// previous boot number do not apply when this node is admitted again.
     fn reset_membership(&mut self) {
         let me = self.swim.me();
         let identity = SwimIdentity { boot: me.boot.saturating_add(1), ..me };

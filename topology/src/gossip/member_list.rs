@@ -43,7 +43,8 @@ use super::{
 /// faulty peer.
 pub(crate) const MEMBERS_MAX: usize = 20_000;
 
-/// Maximum number of addresses whose rejection is remembered, so that each is reported once.
+/// Maximum number of addresses whose rejection is remembered, so that it is not reported again. At
+/// this limit, all of them are forgotten.
 const REJECTED_MAX: usize = 256;
 
 /// SWIM state of an address.
@@ -65,8 +66,8 @@ pub(crate) struct MemberEntry {
     pub(crate) reap_at: Option<Duration>,
     /// When this node saw the member fail or leave; `None` while it responds.
     silent_since: Option<Duration>,
-    /// Since when the member is alive and how long it was away; `None` until it is alive for the
-    /// first time.
+    /// Since when the member is known and how long it was away; `None` until it is alive for the
+    /// first time, and always for this node.
     presence: Option<MemberPresence>,
     reported: ReportedState,
 }
@@ -144,7 +145,8 @@ impl MemberEntry {
 /// Result of merging a record.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RecordOutcome {
-    /// The record is not new.
+    /// The record is ignored without a report: it is not new, or it conflicts with a known member
+    /// and its node is neither accepted nor rejected yet.
     Stale,
     /// The record claims to replace this node's own record, so this node must refute it.
     Own,
@@ -281,7 +283,8 @@ impl MemberList {
         self.peers.get(&addr).copied()
     }
 
-    /// Tells whether an address responds, or is not yet known to have failed.
+    /// Tells whether SWIM considers an address alive or only suspects it; `false` for an unknown
+    /// address and for this node's own.
     pub(crate) fn responds(&self, addr: SocketAddr) -> bool {
         self.peers.get(&addr).is_some_and(|peer| peer.active)
     }
@@ -457,7 +460,8 @@ impl MemberList {
         }
     }
 
-    /// Stores a record. Returns the name of the previous member at its address.
+    /// Stores a record. If its member takes over the address from another member, returns the name
+    /// of that other member.
     fn insert(&mut self, key: &str, record: &MemberRecord) -> Option<String> {
         let MemberRecord { stamp, ref profile } = *record;
         self.ids.insert(profile.id, key.to_owned());
@@ -497,7 +501,7 @@ impl MemberList {
         None
     }
 
-    /// Remembers a rejected address. Returns `true` the first time.
+    /// Remembers a rejected address. Returns `false` if the address was already remembered.
     pub(crate) fn note_rejected(&mut self, addr: SocketAddr) -> bool {
         if self.rejected.len() >= REJECTED_MAX {
             self.rejected.clear();
@@ -513,7 +517,8 @@ impl MemberList {
         })
     }
 
-    /// Marks a member as forced to leave, and returns its boot number; `None` for an unknown name.
+    /// Marks a member as forced to leave, and returns its boot number; `None` for an unknown name
+    /// and for this node.
     pub(crate) fn force_leave(&mut self, key: &str, leave_state: LeaveState) -> Option<u64> {
         if key == self.own_key {
             return None;

@@ -36,8 +36,8 @@ pub(crate) struct MalformedMessage;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PacketKind {
     Plain,
-    /// Request to join, with the address that was contacted. The response contains profiles of the
-    /// member and the servers.
+    /// Request to join or to reconnect to a failed member, with the address that was contacted. The
+    /// response contains profiles of the member and the servers.
     Hello(SocketAddr),
     /// Response to `Hello` with the contacted address.
     Welcome(SocketAddr),

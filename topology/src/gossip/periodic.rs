@@ -27,8 +27,8 @@ pub(super) const TASK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of addresses to join through.
 const SEEDS_MAX: usize = 64;
 
-/// Number of attempts for an address to join through that doesn't respond, once this node knows
-/// another live member. An isolated node keeps trying.
+/// Number of rounds after which an address to join through is given up. Rounds only count while
+/// this node knows another live member, so an isolated node keeps trying.
 const SEED_TRIES: u8 = 10;
 
 /// Interval at which old failed and left members are removed.
@@ -38,7 +38,8 @@ const REAP_INTERVAL: Duration = Duration::from_secs(60);
 /// known after a minute, even without pulls.
 const PROFILE_REQUESTS_MAX: usize = 16;
 
-/// Interval between pulls until one succeeds.
+/// Interval between pulls until the first state is received. Also the minimum delay of a regular
+/// pull after a call for admission. Both are jittered.
 pub(super) const PULL_RETRY: Duration = Duration::from_secs(3);
 
 /// Number of status changes since the last pull that triggers an early pull. So many updates at a
@@ -59,8 +60,8 @@ const LEAVE_ROUNDS: u8 = 4;
 /// Number of members that receive each announcement of a leaving node. They spread it by gossip.
 const LEAVE_FANOUT: usize = 8;
 
-/// How long a forced leave is repeated if a record of the member replaces it. Failures are detected
-/// within 25 seconds.
+/// How long a forced leave is repeated if a record of the same process replaces it and the member
+/// is listed as failed. Failures are usually detected within 25 seconds.
 const FORCED_LEAVE_TIME: Duration = Duration::from_secs(30);
 
 /// Number of failed members that an isolated node contacts per second.
@@ -205,7 +206,8 @@ impl GossipEngine {
         }
     }
 
-    /// Pulls from a new member if a pull is due: a joining node pulls at the first contact.
+    /// Pulls from a new member if it is a server and a pull is due: a joining node pulls from the
+    /// first server that it finds.
     pub(super) fn pull_if_due(&mut self, from: &MemberProfile, out: &mut Vec<GossipOutput>) {
         if self.now >= self.pulls.next && self.config.scope.supports_pull(from) {
             self.pull_from(from.clone(), out);

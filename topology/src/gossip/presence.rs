@@ -30,7 +30,7 @@ impl MemberPresence {
         Self { first: now, returned: now, away: Duration::ZERO, left_at: None }
     }
 
-    /// Records that the member failed or left.
+    /// Records that the member failed, left or started to leave.
     pub fn leave(&mut self, now: Duration) {
         self.left_at.get_or_insert(now);
     }
@@ -44,7 +44,7 @@ impl MemberPresence {
     }
 
     /// Returns the highest possible age of an event that the member reports as `age` old; `None` if
-    /// the event may be older than this node's process.
+    /// the event may be from before this node first saw the member alive.
     ///
     /// Example: a member was first alive 130 s ago, was away for 45 s in total, and returned 10 s
     /// ago. A reported age of 5 s is exact, because it lies after the return. 20 s may really be
@@ -59,7 +59,7 @@ impl MemberPresence {
 }
 
 impl GossipEngine {
-    /// Returns since when the member at an address is alive; `None` if it is not.
+    /// Returns the presence of the member at an address; `None` unless it is another live member.
     pub fn presence(&self, addr: SocketAddr) -> Option<MemberPresence> {
         self.member_list.presence(addr)
     }

@@ -21,8 +21,9 @@ use crate::member::{MemberProfile, NodeRole};
 /// Maximum number of records in a `Welcome` response: two full packets.
 const WELCOME_RECORDS_MAX: usize = 12;
 
-/// Maximum number of changes in a full state that this node spreads by gossip. With more changes it
-/// spreads none: it has probably just joined, and other nodes pull the same state.
+/// Maximum number of changed SWIM states in a full state that this node spreads by gossip. With
+/// more, it spreads neither them nor the records: it has probably just joined, and other nodes pull
+/// the same state.
 const REBROADCAST_MAX: usize = 16;
 
 impl GossipEngine {
@@ -91,7 +92,8 @@ impl GossipEngine {
     }
 
     /// Handles a packet of another datacenter or segment: reports the rejected nodes, and answers a
-    /// joining node, so that it learns the reason.
+    /// joining node, so that it learns the reason. A server of another segment that answers a join
+    /// request is called for admission instead.
     fn handle_foreign_packet(
         &mut self,
         from: SocketAddr,
@@ -187,7 +189,7 @@ impl GossipEngine {
     }
 
     /// Passes a member's boot number or leave state to SWIM: a new process is probed, a member that
-    /// left is marked as down.
+    /// left voluntarily is marked as down. A forced leave is not passed on.
     fn update_swim(&mut self, addr: SocketAddr, stamp: Stamp, out: &mut Vec<GossipOutput>) {
         let peer = self.member_list.peer(addr);
         let later = peer.is_none_or(|peer| peer.boot < stamp.boot);
@@ -207,7 +209,7 @@ impl GossipEngine {
         }
     }
 
-    /// Reports a rejected node, once per address.
+    /// Reports a rejected node, unless the member list still remembers a rejection of its address.
     pub(super) fn report_rejected(
         &mut self,
         profile: &MemberProfile,
@@ -234,8 +236,8 @@ impl GossipEngine {
     }
 
     /// Sends a joining node the records of this node and of the live servers, and the record that
-    /// is known for the joining node's address. `reached` is the address that its `Hello` was sent
-    /// to.
+    /// is known for the joining node's address, in this order and at most 12 in total. `reached` is
+    /// the address that its `Hello` was sent to.
     pub(super) fn send_welcome(
         &mut self,
         to: SocketAddr,
@@ -257,8 +259,8 @@ impl GossipEngine {
         }
     }
 
-    /// Merges the full state of another member. In the LAN pool it comes from a server, which has
-    /// thereby admitted this node.
+    /// Merges the full state of another member. In the LAN pool, `state` is the answer of a server:
+    /// either a rejection, or a state with which the server has admitted this node.
     pub(super) fn sync(&mut self, state: &[u8], out: &mut Vec<GossipOutput>) {
         if let Some(reason) =
             state::decode_rejection(state).filter(|_| self.config.scope == PoolScope::Lan)

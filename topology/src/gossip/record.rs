@@ -33,14 +33,15 @@ pub(crate) enum LeaveState {
 pub(crate) struct Stamp {
     /// Boot number of the member.
     pub(crate) boot: u64,
-    /// Incremented with each change since the start.
+    /// Starts at 0 for each boot number, and grows with each change that the member makes itself. A
+    /// forced leave does not increment it.
     pub(crate) version: u32,
     #[serde(rename = "word")]
     pub(crate) leave_state: LeaveState,
 }
 
 impl Stamp {
-    /// Returns the first stamp after a start.
+    /// Returns the first stamp for a boot number.
     pub(crate) fn first(boot: u64) -> Self {
         Self { boot, version: 0, leave_state: LeaveState::Stays }
     }
@@ -69,7 +70,7 @@ pub(crate) struct RecordHeader<'a> {
 }
 
 impl MemberRecord {
-    /// Returns the SWIM identity of the member that wrote the record.
+    /// Returns the SWIM identity of the member that the record describes.
     pub(crate) fn identity(&self) -> SwimIdentity {
         SwimIdentity { addr: self.profile.addr, boot: self.stamp.boot }
     }
@@ -85,7 +86,7 @@ impl MemberRecord {
         postcard::to_stdvec(self).ok()
     }
 
-    /// Tells whether all strings are within their length limits.
+    /// Tells whether the number of tags and the lengths of the version and tags are within limits.
     pub(crate) fn is_within_limits(&self) -> bool {
         let short = |text: &str| text.len() <= LABEL_LEN_MAX;
         let profile = &self.profile;

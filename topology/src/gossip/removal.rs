@@ -36,7 +36,8 @@ pub struct DatacenterRemoval {
 pub(crate) struct DatacenterRemovals(BTreeMap<Datacenter, DatacenterRemoval>);
 
 impl DatacenterRemovals {
-    /// Merges a removal from another node. Returns whether it was new.
+    /// Merges a removal from another node or an earlier run. Returns whether it was new and is now
+    /// stored; a removal whose `by` is too long is ignored.
     pub(crate) fn merge(&mut self, removal: DatacenterRemoval) -> bool {
         let rank =
             |removal: &DatacenterRemoval| (removal.at_ms, removal.is_lifted, removal.by.clone());

@@ -62,8 +62,8 @@ impl GossipEngine {
 /// Returns why a node cannot join the segment `node.segment()`, if a live client in another segment
 /// has its name or node ID. `members` are those of all segments.
 ///
-/// Two such nodes can be admitted by different servers at the same time. Then the one with the
-/// higher node ID has to leave.
+/// Two such nodes can be admitted by different servers at the same time. So if the node is already
+/// a member (`is_member`), it only has to leave if its node ID, then address, is the higher one.
 pub(super) fn conflict_in_other_segment(
     node: &MemberProfile,
     is_member: bool,

@@ -46,7 +46,8 @@ pub(crate) struct StateEntry {
     /// Seconds since the member stopped responding; `None` if it responds.
     #[serde(default)]
     pub(crate) silent_secs: Option<u64>,
-    /// Marks the member that sends the state, so that the server knows which node to admit.
+    /// Marks the member that sends the state. In a request, it tells the server which node to
+    /// admit. In an answer, it tells the node to which server to send missing records.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_sender: bool,
 }

@@ -53,7 +53,7 @@ pub(super) struct Suspicions {
     slowness: u32,
     /// When the local health was last checked; `None` before the first check.
     last_check: Option<Duration>,
-    /// When the last packet of a member arrived.
+    /// When the last packet of a member arrived, or this node last waited for the member list.
     last_packet: Duration,
     /// When a server of a large pool last started or failed.
     last_server_change: Duration,
@@ -72,8 +72,9 @@ struct Suspicion {
 }
 
 impl GossipEngine {
-    /// Tells whether this node can leave the monitoring of servers to gossip: the pool is large, this
-    /// node hears it, and no server is suspected or has just changed.
+    /// Tells whether this node can leave the monitoring of servers to gossip: the LAN pool is
+    /// large, this node receives packets and is not slow, and no server is suspected or has just
+    /// started or failed.
     pub fn monitors_servers(&self) -> bool {
         self.is_large()
             && self.suspicions.slowness == 0
@@ -98,7 +99,9 @@ impl GossipEngine {
         self.suspicions.verifying.remove(&sender);
     }
 
-    /// Ends the suspicion of a process that has sent its own record.
+    /// Drops this node's suspicion and pending verdict about a process that has sent its own
+    /// record; the SWIM state does not change. Marks suspects with a lower boot number at the same
+    /// address as replaced.
     pub(super) fn note_answer(&mut self, member: SwimIdentity) {
         self.verdicts.note_answer(member);
         if self.suspicions.own.remove(&member).is_some() {

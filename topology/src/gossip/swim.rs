@@ -64,7 +64,7 @@ impl Swim {
         *self.foca.identity()
     }
 
-    /// Tells whether no other member is alive.
+    /// Tells whether no other member is alive. Suspected members count as alive.
     pub(crate) fn is_alone(&self) -> bool {
         self.foca.num_members() == 0
     }
@@ -132,7 +132,7 @@ impl Swim {
     }
 
     /// Returns the response to a probe from a node that SWIM doesn't know; `None` for other
-    /// messages.
+    /// messages, and for a probe of another address or boot number than this node's.
     pub(crate) fn acknowledge(&self, message: &[u8]) -> Option<Vec<u8>> {
         let (probe, _rest) =
             postcard::take_from_bytes::<foca::Header<SwimIdentity>>(message).ok()?;
@@ -146,7 +146,8 @@ impl Swim {
         postcard::to_stdvec(&answer).ok().filter(|_| probe.dst == self.me())
     }
 
-    /// Tells whether a message is for a previous process at this address.
+    /// Tells whether a message is for this node's address with a lower boot number: for a previous
+    /// process, or for this process before it rejoined.
     pub(crate) fn is_outdated(&self, message: &[u8]) -> bool {
         let header = postcard::take_from_bytes::<foca::Header<SwimIdentity>>(message);
         let me = self.me();

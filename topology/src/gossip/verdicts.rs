@@ -120,11 +120,12 @@ impl GossipEngine {
         peer.is_some_and(|peer| peer.active && peer.boot == member.boot)
     }
 
-    /// Returns from when a verdict about a member is accepted: half of the shortest suspicion
-    /// timeout after this node heard of the suspicion, or after now if it has heard of none.
+    /// Returns from when a verdict about a member is accepted: half of `suspicion_timeout_min`
+    /// after this node heard of the suspicion, or after now if it knows of no current suspicion.
     ///
-    /// With a timeout of 4 s, a real verdict comes at least 4 s after the suspicion was raised. It
-    /// is accepted without delay if the suspicion needed at most 2 s to reach this node.
+    /// With a timeout of 4 s, the verdict after a failed probe comes at least 4 s after the
+    /// suspicion was raised. It is accepted without delay if the suspicion needed at most 2 s to
+    /// reach this node. The verdict after a closed connection can come earlier.
     fn verdict_due(&self, member: SwimIdentity) -> Duration {
         let timeout = self.config.suspicion_timeout_min(self.size());
         let is_current = |(suspicion, since): &&(SwimMember, Duration)| {

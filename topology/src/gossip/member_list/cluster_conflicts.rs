@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Maximum number of remembered conflicts: the servers of some dozen datacenters. Further servers
-/// are rejected, too.
+/// are rejected, too, but are neither listed nor reported.
 const CLUSTER_CONFLICTS_MAX: usize = 256;
 
 /// A rejected server and the version of its record.
@@ -33,19 +33,19 @@ pub(super) struct ConflictEntry {
 /// Result of checking a record against the owner of its datacenter name.
 #[derive(Debug, PartialEq, Eq)]
 enum NameClaim {
-    /// No other cluster uses the name.
+    /// No other cluster uses the name, or the record has no cluster ID.
     Free,
     /// Another cluster had the name, but its servers have been silent for long enough to lose it.
     Inherits,
     /// Another cluster owns the name. Contains the ID of that cluster.
     Taken(String),
-    /// The record is outdated, or its member does not respond.
+    /// The record is outdated, or another cluster has the name and the record's server is silent.
     Stale,
 }
 
 impl MemberList {
-    /// Removes members that a new record replaces: old processes at its address, and the previous
-    /// owner of the datacenter name.
+    /// In the WAN pool, removes the members of a record's datacenter that the record replaces: old
+    /// processes at its address, and the previous owner of the datacenter name.
     pub(crate) fn remove_superseded(
         &mut self,
         record: &MemberRecord,
@@ -108,8 +108,8 @@ impl MemberList {
             && holds_datacenter_name(known, now)
     }
 
-    /// Removes members of other clusters in this node's own datacenter, after its cluster ID has
-    /// changed.
+    /// In the WAN pool, removes members of other clusters in this node's own datacenter. Call this
+    /// when this node's cluster ID may have changed.
     pub(crate) fn drop_conflicting_clusters(&mut self) -> Vec<DroppedMember> {
         let me = self.me().record();
         let dropped = self.remove_others(|list, _, entry| {
@@ -128,7 +128,8 @@ impl MemberList {
         self.cluster_conflicts.values().map(|stored| &stored.conflict)
     }
 
-    /// Remembers a server that is rejected for its cluster. Returns whether the conflict is new.
+    /// Remembers a server that is rejected for its cluster. Returns whether the conflict is new and
+    /// there was room to remember it.
     pub(crate) fn add_cluster_conflict(
         &mut self,
         mut conflict: ClusterConflict,
@@ -219,7 +220,8 @@ impl MemberList {
         }
     }
 
-    /// Tells whether a newer record is known for the address of a record.
+    /// Tells whether a newer record is known for the address of a record: of a member in the same
+    /// datacenter, or of a server that is rejected for its cluster.
     fn is_outdated(&self, record: &MemberRecord) -> bool {
         let addr = record.profile.addr;
         let rejected_later =
@@ -251,7 +253,8 @@ fn has_cluster_conflict(entry: &MemberEntry, record: &MemberRecord) -> bool {
         && known.cluster().zip(new.cluster()).is_some_and(|(known, new)| known != new)
 }
 
-/// Tells whether a record belongs to a newer process at the address of a member.
+/// Tells whether a record has the address of a member and a higher stamp. The record can be from a
+/// newer process or from the same one.
 fn is_superseded(entry: &MemberEntry, record: &MemberRecord) -> bool {
     entry.member.profile.addr == record.profile.addr && entry.stamp < record.stamp
 }

@@ -42,7 +42,7 @@ impl MemberList {
         written.max(self.peers.get(&addr).map(|peer| peer.boot))
     }
 
-    /// Returns the live node at another address with the same name or node ID.
+    /// Returns the live or leaving member at another address with the same name or node ID.
     pub(crate) fn duplicate_of(&self, node: &MemberRecord) -> Option<&MemberEntry> {
         let profile = &node.profile;
         let by_name = self.entries.get(&self.scope.key(profile));

@@ -53,7 +53,7 @@ impl MemberList {
         event
     }
 
-    /// Returns since when the member at an address is alive; `None` if it is not.
+    /// Returns the presence of the member at an address; `None` unless it is another live member.
     pub(crate) fn presence(&self, addr: SocketAddr) -> Option<MemberPresence> {
         let entry = self.at(addr)?;
         entry.presence.filter(|_| entry.member.is_alive())

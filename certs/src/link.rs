@@ -88,12 +88,13 @@ pub const HEARTBEAT_PAYLOAD_LEN_MAX: usize = 512;
 /// flow of UDP packets, and after which QUIC closes an idle connection.
 pub const RARE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Longest deadline: slightly more than the longest blocking query (10 minutes plus jitter).
+/// Longest remaining time that is sent with a request or accepted from a peer: more than the
+/// longest blocking query (10 minutes plus jitter).
 pub const DEADLINE_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// If a blocking query has waited this long at a server before the attempt fails, it may try the
-/// servers of its earlier attempts again. A rolling restart would otherwise use up the servers one
-/// by one.
+/// servers of its earlier attempts again, and a server restarts its time limit for finding a
+/// leader. A rolling restart would otherwise use up the servers one by one.
 pub const RETRIES_RENEWED_AFTER: Duration = Duration::from_secs(1);
 
 /// Configuration of an endpoint.
@@ -121,35 +122,40 @@ pub enum NetworkProfile {
     Wan,
 }
 
-/// Heartbeat rate of a connection ([`LinkEndpoint::monitor`]). In a LAN, all but `Rare` mean two per second.
+/// Heartbeat rate of a connection ([`LinkEndpoint::monitor`]). In a LAN, only the dialling side
+/// pings, and all rates except `Rare` mean two pings per second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum HeartbeatRate {
-    /// No heartbeats, except for responses. The connection closes after 30 s without traffic.
+    /// On the WAN, no pings once the connection is up; the peer's pings are still answered. The
+    /// connection closes after 30 s without traffic.
     #[default]
     Off,
-    /// One heartbeat per given interval, for a peer that gossip already monitors. The interval must
-    /// not exceed [`RARE_HEARTBEAT_INTERVAL`]. In a LAN, this rate only applies after the peer has
-    /// agreed to it. The peer then reports changes of its payload without waiting for a ping.
+    /// One heartbeat per given interval, for an agent that can rely on gossip or belongs to a large
+    /// pool. The interval must not exceed [`RARE_HEARTBEAT_INTERVAL`]. This rate only applies after
+    /// the peer has agreed to it. The peer then reports changes of its payload without waiting for
+    /// a ping.
     Rare(Duration),
-    /// One per second: a failed peer is detected within 3 s.
+    /// One ping per second: a failed peer is detected within 3 s, or later on a very slow path.
+    /// While many pings are lost, the fast rate is used instead.
     Normal,
-    /// One every 300 ms, for peers with pending requests.
+    /// One ping every 300 ms, for the servers of a datacenter to which requests were sent recently.
     Fast,
 }
 
 /// Resource limits for the peers of an endpoint.
 #[derive(Debug, Clone, Copy)]
 pub struct LinkLimits {
-    /// Maximum number of connections, including handshakes. The default allows for 10,000 agents
-    /// that reconnect before their old connections have timed out.
+    /// Number of connections, including handshakes, from which incoming ones are refused. The
+    /// default allows for 10,000 agents that reconnect before their old connections have timed out.
     pub connections: usize,
-    /// Maximum number of handshakes that run or wait for their turn. Each takes about 1 ms of CPU
-    /// time. From an eighth of this number (32 of 256), a new peer must first prove that its
+    /// Maximum number of incoming handshakes that run or wait for their turn. Each takes about 1 ms
+    /// of CPU time. From an eighth of this number (32 of 256), a new peer must first prove that its
     /// address is not forged.
     pub handshakes: usize,
-    /// Maximum number of simultaneous requests per connection, including blocking queries.
+    /// Maximum number of streams that a peer may have open on a connection; 128 are always allowed.
+    /// It also limits the running requests on each channel, including blocking queries.
     pub streams: u32,
-    /// Maximum number of bodies above 64 KiB that are buffered per connection.
+    /// Maximum number of request bodies above 64 KiB that are buffered per connection.
     pub large_bodies: usize,
 }
 
@@ -173,7 +179,8 @@ impl LinkTarget {
     }
 }
 
-/// Kind of a request; its meaning is defined by the services on both sides.
+/// Kind of a request; its meaning is defined by the services on both sides. It must not be 0, which
+/// cancels a request on a channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RequestKind(pub u16);
 
@@ -192,11 +199,12 @@ pub struct LinkReply {
     pub body: Bytes,
 }
 
-/// Why a service rejects a request. A rejection guarantees that the service did not act on the
-/// request.
+/// Why a service or the link rejects a request. The request had no effect, unless the service
+/// defines the code otherwise, as the federation does for an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceRejection {
-    /// At least [`ServiceRejection::SERVICE_MIN`]; lower codes are reserved for the link.
+    /// The codes below [`ServiceRejection::SERVICE_MIN`] are defined by the link, and services may
+    /// use them too. The other codes are defined by each service.
     pub code: u16,
     /// Truncated to 4 KiB.
     pub message: String,
@@ -205,9 +213,10 @@ pub struct ServiceRejection {
 impl ServiceRejection {
     /// The header or body of the request is invalid.
     pub const MALFORMED: u16 = 1;
-    /// The request body is longer than [`REQUEST_LEN_MAX`].
+    /// The request body is longer than [`REQUEST_LEN_MAX`], or than the lower limit of an
+    /// enrolment.
     pub const TOO_LARGE: u16 = 2;
-    /// The lowest code for services.
+    /// The lowest code that a service may define.
     pub const SERVICE_MIN: u16 = 16;
 
     pub fn new(code: u16, message: impl fmt::Display) -> Self {
@@ -224,7 +233,8 @@ pub type ReplyFuture = Pin<Box<dyn Future<Output = Result<Bytes, ServiceRejectio
 
 /// Handles the requests and datagrams of peers.
 pub trait PeerService: Send + Sync + 'static {
-    /// Handles a request. The future is dropped when the caller cancels or the deadline passes.
+    /// Handles a request. The future is dropped when the caller cancels, the connection or channel
+    /// ends, or the deadline has passed and no transfer advances.
     fn call(&self, peer: Arc<Identity>, from: SocketAddr, request: LinkRequest) -> ReplyFuture;
 
     /// Handles a datagram. Must not block.
@@ -238,7 +248,8 @@ pub trait PeerService: Send + Sync + 'static {
 /// State of the connection to a peer.
 #[derive(Debug, Clone)]
 pub struct PeerPath {
-    /// `None` until the peer has shown its certificate.
+    /// The peer's identity on the current or last connection; `None` if there was no connection
+    /// yet.
     pub peer: Option<Arc<Identity>>,
     pub addr: SocketAddr,
     pub state: PathState,
@@ -254,9 +265,12 @@ pub struct PeerPath {
     /// Since when no packet of any kind has arrived; `None` if there was no connection yet.
     pub silent_since: Option<Instant>,
     /// When the first unanswered heartbeat was sent; `None` if all are answered or none are sent.
+    /// Local delays and long transfers move this time forward. Without a connection, it is the
+    /// value with which the last connection ended.
     pub unanswered_since: Option<Instant>,
-    /// When the peer last tried to connect, successfully or not. Only recorded for peers that are
-    /// kept connected. The attempt is not authenticated, so its source address may be forged.
+    /// When this node last admitted a handshake from the peer's address, even if it then failed.
+    /// Only recorded for peers that are kept connected. The attempt is not authenticated, so its
+    /// source address may be forged.
     pub inbound_attempt: Option<Instant>,
     /// Payload of the peer's last heartbeat.
     pub heartbeat_payload: Bytes,

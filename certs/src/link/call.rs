@@ -22,7 +22,7 @@ use crate::{
     progress::{self, Progress},
 };
 
-/// Stream error code of a cancelled call.
+/// Stream error code of a call that the caller has cancelled, or that the peer has abandoned.
 pub(super) const CANCELLED: VarInt = VarInt::from_u32(1);
 
 /// A peer can notice the deadline this much earlier than the caller, because the remaining time is
@@ -73,7 +73,7 @@ impl Drop for StreamCall<'_> {
     }
 }
 
-/// Sends a request and waits for its reply until the deadline.
+/// Sends a request and waits for its reply until the deadline, or longer while a transfer advances.
 pub(super) async fn call(
     shared: &Arc<EndpointState>,
     connection: &Arc<LinkConnection>,

@@ -62,8 +62,8 @@ use crate::{
     progress::Progress,
 };
 
-/// Number of channels that a QUIC connection carries. A lost packet only delays the calls on one of
-/// them.
+/// Number of channels that each side opens on a QUIC connection if it does not use TCP. A lost
+/// packet only delays the calls on one of them.
 const QUIC_CHANNELS: usize = 4;
 
 /// Time between the end of a channel and the next one.
@@ -73,13 +73,14 @@ const REOPEN_DELAY: Duration = Duration::from_secs(1);
 /// the first failure of a new series.
 const TCP_STABLE_AFTER: Duration = Duration::from_secs(60);
 
-/// After this many failures of TCP channels in a row, the path evidently treats TCP worse than UDP.
-/// The channels then use QUIC streams for as long as the connection lasts.
+/// After this many open TCP channels have failed in a row, the path evidently treats TCP worse than
+/// UDP. The channels then use QUIC streams for as long as the connection lasts.
 const TCP_FAILURES_MAX: u32 = 3;
 
 /// Maximum number of calls that wait for their replies on one channel. Further calls get streams of
 /// their own, which costs several times as much. A peer ends the channel above
-/// [`LinkLimits::streams`](super::LinkLimits::streams), and counts calls slightly longer.
+/// [`LinkLimits::streams`](super::LinkLimits::streams). This number is below that limit's default,
+/// because the peer counts each call slightly longer than the caller does.
 const CALLS_MAX: usize = 12_288;
 
 /// A client agent opens a channel in a LAN if it sends this many calls within [`COUNT_INTERVAL`].

@@ -36,14 +36,16 @@ const QUEUE_SHARE: f64 = 0.0625;
 /// without any queue.
 const QUEUE_MIN: Duration = Duration::from_millis(5);
 
-/// The queueing delay that is tolerated while the window is below [`WINDOW_FAIR`].
+/// The queueing delay that is tolerated while the window is below [`WINDOW_FAIR`], unless the queue
+/// has recently overflowed.
 const QUEUE_MAX: Duration = Duration::from_millis(100);
 
 /// How strongly the window reacts to the distance from the target round trip. Without a queue, a
-/// large window grows by `GAIN * QUEUE_SHARE`, an eighth, in each round trip.
+/// large window grows by `GAIN * QUEUE_SHARE`, an eighth, in each round trip. It grows by more if
+/// the round trip is below 80 ms.
 const GAIN: f64 = 2.0;
 
-/// The window shrinks by at most this share of the acknowledged bytes. So each acknowledgement
+/// An acknowledgement shrinks the window by at most this share of the acknowledged bytes. So it
 /// still frees some room, in which heartbeats can be sent.
 const SHRINK_MAX: f64 = 0.75;
 
@@ -53,7 +55,7 @@ const SHRINK_MAX: f64 = 0.75;
 const USED_SHARE_MIN: f64 = 0.25;
 
 /// The shortest round trip is forgotten after one to two periods of this length, because routes
-/// change.
+/// change. An overflow of the queue is remembered for one period.
 const PERIOD: Duration = Duration::from_secs(30);
 
 pub(super) struct WanCongestion;
@@ -149,7 +151,8 @@ impl QueueLimit {
     }
 
     /// Lets acknowledgements change the window for one more round trip, if the `bytes` in flight
-    /// are at least [`USED_SHARE_MIN`] of the window. Losses shrink the window in any case.
+    /// are at least [`USED_SHARE_MIN`] of the window. The reaction to losses does not depend on
+    /// this.
     fn note_flight(&mut self, now: Instant, bytes: u64) {
         if bytes as f64 >= self.window * USED_SHARE_MIN {
             self.used_until = now + self.latest;

@@ -57,7 +57,7 @@ pub(super) enum CloseCode {
     Silent = 2,
     /// The peer has restarted and connected again.
     Replaced = 3,
-    /// Too many connections, or a handshake timeout.
+    /// The peer's first heartbeat did not arrive in time, or its identity cannot be read.
     Refused = 4,
     /// The dialling side no longer needs it.
     Unwanted = 5,
@@ -65,7 +65,7 @@ pub(super) enum CloseCode {
     Distrusted = 6,
 }
 
-/// The side that rejected the other's certificate.
+/// The side that ended a handshake with a TLS alert, usually because of the other's certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RejectedBy {
     ThisNode,
@@ -88,11 +88,12 @@ pub(super) struct LinkConnection {
     /// The payload that this node last sent in a pong or a [`Datagram::Rare`]. If the current
     /// payload differs, this node must send it to a peer that pings rarely.
     sent_payload: Mutex<Bytes>,
-    /// Limits the number of large bodies that are buffered.
+    /// Limits the number of large request bodies that are buffered.
     pub(super) large_bodies: Arc<Semaphore>,
     /// Generation of this node's certificate and authorities when the handshake started.
     key_generation: KeyGeneration,
-    /// Set when the peer has replaced the certificate that it showed.
+    /// Set on the dialling side when the peer reports that it has replaced the certificate that it
+    /// showed.
     pub(super) peer_requests_renewal: AtomicBool,
     /// Number of running calls in both directions. A drained connection is closed when it is zero.
     active_calls: AtomicUsize,
@@ -196,9 +197,9 @@ impl LinkConnection {
         matches!(self.quic.close_reason(), Some(ConnectionError::ApplicationClosed(close)) if close.error_code == code)
     }
 
-    /// Tells whether the peer has dialled this connection and pings rarely. The heartbeat task then
-    /// sleeps for up to a minute, and [`super::reminders`] wakes it if the payload or the keys
-    /// change.
+    /// Tells whether the peer has dialled this connection and has ever asked for rare pings,
+    /// whatever its current rate is. The heartbeat task then sleeps for up to a minute, and
+    /// [`super::reminders`] wakes it if the payload or the keys change.
     pub(super) fn is_rarely_pinged(&self) -> bool {
         self.initiator == Initiator::Remote && self.permits_rare_pings.load(Ordering::Relaxed)
     }
@@ -370,8 +371,9 @@ async fn run_heartbeats(shared: &Arc<EndpointState>, connection: &Arc<LinkConnec
 
 /// Returns the heartbeat rate to use instead of `wanted`, and sends what rare pings need.
 ///
-/// The dialling side asks for rare pings at each check, and uses the normal rate until the peer
-/// agrees. After agreeing, the accepting side sends each new payload without waiting for a ping.
+/// A dialling side that wants rare pings asks for them at each check, and uses the normal rate,
+/// until the peer agrees. After agreeing, the accepting side sends each new payload without waiting
+/// for a ping.
 fn negotiate_rate(
     shared: &EndpointState,
     connection: &LinkConnection,
@@ -395,7 +397,8 @@ fn negotiate_rate(
     }
 }
 
-/// Checks whether the peer still responds.
+/// Checks whether the peer still responds, and returns the next actions. Also turns the repetition
+/// of frames on if packets were lost.
 fn check_heartbeat(
     shared: &EndpointState,
     connection: &LinkConnection,
@@ -414,7 +417,7 @@ fn check_heartbeat(
 }
 
 /// Returns a heartbeat with the service's current payload, and records that payload for
-/// [`super::reminders`].
+/// [`super::reminders`]. The payload is empty if it would be too long, or if there is no service.
 pub(super) fn own_heartbeat(shared: &EndpointState, seq: u64) -> HeartbeatFrame {
     let mut payload =
         shared.service().map(|service| service.heartbeat_payload()).unwrap_or_default();
@@ -455,8 +458,8 @@ fn strip_rustls_prefix(reason: &str) -> &str {
     reason.strip_prefix("other error: ").unwrap_or(reason)
 }
 
-/// Returns which side rejected the other's certificate, if the connection was closed for that
-/// reason.
+/// Returns which side sent the TLS alert that closed the connection; `None` for other errors. The
+/// alert usually rejects a certificate, but may also reject the protocol name, for example.
 pub(super) fn rejected_by(error: &ConnectionError) -> Option<RejectedBy> {
     match error {
         ConnectionError::TransportError(error) if is_crypto(error.code.into()) => {

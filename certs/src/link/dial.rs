@@ -24,16 +24,18 @@ use crate::{
     },
 };
 
-/// Maximum number of attempts that a call waits for: its own, one by another caller that expected
-/// another identity, and one whose connection was lost immediately.
+/// How often a call looks for a connection, and waits for an attempt if there is none. Another
+/// round follows a successful attempt, whose connection may already be lost, and a failed attempt
+/// of a caller that expected another identity.
 const ATTEMPTS_MAX: usize = 3;
 
 /// Period over which renewals are spread, because a server with a new certificate can have
 /// thousands of clients.
 const RENEWAL_SPREAD: Duration = Duration::from_secs(10);
 
-/// Time until all connections to reachable peers use a replaced certificate. After that, the
-/// authority of the old certificate is no longer needed.
+/// Time until new calls to all reachable peers use a replaced certificate, if the first renewal of
+/// each connection succeeds; a failed one is repeated after a minute. Calls that still run on an
+/// old connection fail if the authority of the old certificate is removed.
 pub const RENEWAL_DURATION_MAX: Duration = Duration::from_secs(15);
 
 /// Reports the result of an attempt to all waiting callers, also when it is cancelled.
@@ -95,7 +97,8 @@ impl EndpointState {
         Err(ConnectError::Failed { addr: to.addr, reason }.into())
     }
 
-    /// Returns the connection to a peer, or starts an attempt if there is none.
+    /// Returns the connection to a peer or the running attempt, and starts an attempt if there is
+    /// neither. Fails during the backoff after a failure, and when the endpoint is closing.
     pub(super) fn dial_state(self: &Arc<Self>, to: &LinkTarget) -> Result<DialState, ConnectError> {
         if self.closing.is_cancelled() {
             return Err(ConnectError::ShuttingDown);

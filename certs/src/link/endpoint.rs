@@ -153,7 +153,8 @@ impl LinkEndpoint {
         self.0.quic.local_addr().unwrap_or(self.0.config.addr)
     }
 
-    /// Returns the clock for checking certificates.
+    /// Returns the node's wall clock. It is used to check certificates, and servers also use it for
+    /// ACLs, autopilot and the mesh authority.
     pub fn clock(&self) -> WallClock {
         self.0.config.keys.clock()
     }
@@ -164,8 +165,8 @@ impl LinkEndpoint {
         (end - self.clock().now()).try_into().unwrap_or_default()
     }
 
-    /// Sends a request and waits for its reply until the deadline. Connects first if necessary.
-    /// Dropping the future cancels the request at the peer.
+    /// Sends a request and waits for its reply until the deadline, or longer while a transfer
+    /// advances. Connects first if necessary. Dropping the future cancels the request at the peer.
     pub async fn call(
         &self,
         to: &LinkTarget,
@@ -178,7 +179,8 @@ impl LinkEndpoint {
         call::call(&self.0, &connection, request).await
     }
 
-    /// Replaces the gateway routes. Existing connections stay open.
+    /// Replaces the gateway routes. A connection that a peer has dialled is drained if the routes
+    /// give that peer another address. All other connections stay open.
     pub fn set_routes(&self, routes: GatewayRoutes) {
         self.0.gateway_failures.lock().retain_known(&routes);
         let before = self.0.routes.swap(Arc::new(routes.clone()));
@@ -201,7 +203,8 @@ impl LinkEndpoint {
         }
     }
 
-    /// Returns the gateways of a peer; `None` if it is dialled directly.
+    /// Returns the gateways of a peer; `None` if the routes have no entry for it. The peer is then
+    /// dialled directly, unless its address is virtual.
     pub fn gateways(&self, addr: SocketAddr) -> Option<Arc<[SocketAddr]>> {
         self.0.routes.load().gateways(addr)
     }
@@ -226,13 +229,14 @@ impl LinkEndpoint {
         self.0.table.lock().set_heartbeat_rate(addr, rate);
     }
 
-    /// Reverts [`LinkEndpoint::monitor`]. The connection stays open while it is used.
+    /// Reverts [`LinkEndpoint::monitor`] without closing the connection. On the WAN, it times out
+    /// when neither side uses it; in a LAN, heartbeats keep it open.
     pub fn stop_monitoring(&self, to: &LinkTarget) {
         self.0.table.lock().stop_keeping(to.addr);
     }
 
     /// Reverts [`LinkEndpoint::connect`], and closes the connection if this node dialled it.
-    /// Pending calls then fail.
+    /// Pending calls then fail. A connection to a peer that was not kept connected stays open.
     pub fn disconnect(&self, to: &LinkTarget) {
         let connection = self.0.table.lock().disconnect(to.addr);
         if let Some(connection) = connection {
@@ -242,7 +246,7 @@ impl LinkEndpoint {
     }
 
     /// Reverts [`LinkEndpoint::connect`]. A connection that this node dialled is closed when it has
-    /// no more calls, unless it is needed again.
+    /// no more calls, unless the peer is kept connected again by then.
     pub fn disconnect_when_idle(&self, to: &LinkTarget) {
         let Some(connection) = self.0.table.lock().disconnect_when_idle(to.addr) else { return };
         let shared = Arc::clone(&self.0);
@@ -256,8 +260,8 @@ impl LinkEndpoint {
         ));
     }
 
-    /// Sends a datagram, which may be lost. Without a connection, the datagram is dropped and a
-    /// connection is opened.
+    /// Sends a datagram, which may be lost. Without a connection, the datagram is dropped, and the
+    /// peer is dialled unless its backoff still lasts.
     pub fn datagram(&self, to: &LinkTarget, data: Bytes) -> Result<(), DatagramError> {
         let Some(Ok(connection)) = self.0.existing_connection(to) else {
             // [`LinkEndpoint::paths`] contains the reason if this fails.
@@ -281,8 +285,9 @@ impl LinkEndpoint {
         matches!(self.0.existing_connection(to), Some(Ok(_)))
     }
 
-    /// Returns the number of packets and replies received on the current connection to a peer; `None`
-    /// without a connection. A live peer acknowledges a request soon, even if the reply takes longer.
+    /// Returns the number of UDP packets plus the number of reply frames on channels that were
+    /// received on the current connection to a peer; `None` without a connection. A live peer
+    /// acknowledges a request soon, even if the reply takes longer.
     pub fn packets_received(&self, to: &LinkTarget) -> Option<u64> {
         let connection = self.0.existing_connection(to)?.ok()?;
         Some(connection.quic.stats().udp_rx.datagrams + connection.replies())
@@ -300,8 +305,8 @@ impl LinkEndpoint {
         connection.map_or(0, |connection| connection.replies())
     }
 
-    /// Returns the state of all peers that are connected, kept connected or were dialled recently,
-    /// sorted by address.
+    /// Returns the state of all peers that are connected or being dialled, and of those that are
+    /// remembered as down, sorted by address.
     pub fn paths(&self) -> Vec<PeerPath> {
         self.0.table.lock().paths()
     }
@@ -322,8 +327,8 @@ impl LinkEndpoint {
         self.0.quic.open_connections()
     }
 
-    /// Returns a counter that is incremented when a connection goes up or down or a heartbeat
-    /// payload changes.
+    /// Returns a counter that is incremented when a connection goes up or down, an attempt to dial
+    /// starts or ends, or the heartbeat payload of a peer changes.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.0.changes.subscribe()
     }
@@ -352,7 +357,8 @@ impl EndpointState {
         self.service.get().and_then(Weak::upgrade)
     }
 
-    /// Notes a failure of the gateway through which a silent connection was made.
+    /// Notes a failure of the gateway through which this node dialled a silent connection. Does
+    /// nothing for accepted or direct connections.
     pub(super) fn note_gateway_failure(&self, connection: &LinkConnection) {
         let gateway = canonical(connection.quic.remote_address());
         if connection.initiator == Initiator::Local && gateway != connection.addr {
@@ -376,7 +382,8 @@ impl EndpointState {
         self.quic.close(code, reason.as_bytes());
     }
 
-    /// Starts to use a connection after the first heartbeat of the peer.
+    /// Starts to use a connection after the first heartbeat of the peer, unless an existing
+    /// duplicate is preferred.
     pub(super) fn publish(self: &Arc<Self>, connection: &Arc<LinkConnection>, instance: u64) {
         let displaced = {
             let mut table = self.table.lock();

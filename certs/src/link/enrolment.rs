@@ -52,7 +52,8 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// heartbeats.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// TLS alert of a server that does not accept the protocol name (RFC 7301, section 3.2).
+/// QUIC error code for the TLS alert of a server that does not accept the protocol name (RFC 7301,
+/// section 3.2).
 const NO_APPLICATION_PROTOCOL: u64 = 0x100 + 120;
 
 /// A value that only the two ends of a connection know. Proofs that depend on it are worthless on
@@ -140,9 +141,9 @@ impl EnrolmentAcceptor {
         }
     }
 
-    /// If the peer has asked for an enrolment, serves it, closes the connection and returns true.
-    /// Otherwise the connection is a link, and gets its full receive window. `holder` is the
-    /// identity in the peer's certificate, if it has shown one.
+    /// If the peer has asked for an enrolment, serves it unless a limit is reached, closes the
+    /// connection and returns true. Otherwise the connection is a link, and gets its full receive
+    /// window. `holder` is the identity in the peer's certificate, if it has shown one.
     pub(super) async fn serve_if_requested(
         &self,
         quic: &Connection,

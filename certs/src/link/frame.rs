@@ -142,7 +142,7 @@ impl Datagram {
         }
     }
 
-    /// Decodes a datagram; `None` for unknown ones.
+    /// Decodes a datagram; `None` if it is malformed or of an unknown type.
     pub(super) fn decode(mut data: Bytes) -> Option<Self> {
         match data.try_get_u8().ok()? {
             PING => HeartbeatFrame::decode(data).map(Datagram::Ping),

@@ -23,7 +23,8 @@ const TURNS: usize = 16;
 /// stall cannot block the queue.
 const TURN_TIME: Duration = Duration::from_millis(400);
 
-/// Longest wait for a turn: half of the 2 s that a peer in a LAN allows for its handshake.
+/// Longest wait for a turn: half of the 2 s that a peer in a LAN allows for its handshake. An
+/// overload also lasts this long after the last refusal.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum number of waiting handshakes during an overload. It is enough to fill each turn that

@@ -33,14 +33,15 @@ use crate::link::{HeartbeatRate, NetworkProfile, frame::HeartbeatFrame};
 /// Interval between pings at [`HeartbeatRate::Normal`].
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a ping can remain unanswered before the connection has failed.
+/// How long a ping can remain unanswered, while no other packet arrives either, before the
+/// connection has failed.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1900);
 
 /// How long a ping can remain unanswered while other packets still arrive from the peer.
 const HANG_TIMEOUT: Duration = Duration::from_millis(4100);
 
 /// How long the accepting side in a LAN waits for any packet before the connection has failed. It
-/// waits twice as long for a heartbeat.
+/// waits twice as long for a heartbeat. Neither limit applies after it has agreed to rare pings.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(2200);
 
 /// Interval between pings after an unanswered one.
@@ -65,8 +66,8 @@ const ANSWER_GRACE_MAX: Duration = Duration::from_millis(600);
 /// a check, so this timer only expires if a ping is missing.
 const CHECK_INTERVAL: Duration = Duration::from_millis(750);
 
-/// Longest time between any two checks. A connection without heartbeats needs them, too, because
-/// its certificates can expire.
+/// Longest time between two checks, except on a side that has accepted rare pings. A connection
+/// without heartbeats needs checks, too, because its certificates can expire.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A check that runs at least this late was delayed by this node, for example by suspension or
@@ -114,6 +115,7 @@ pub(super) struct HeartbeatMonitor {
     next_check: Instant,
     last_check: Instant,
     /// When the last heartbeat arrived, or the data of a long transfer that delays heartbeats.
+    /// Local delays move this time forward.
     pub(super) last_heard: Instant,
     /// When the first unanswered ping was sent; `None` if no answer is outstanding. Local delays
     /// and long transfers move this time forward.
@@ -435,8 +437,9 @@ impl HeartbeatMonitor {
     /// Returns when to send the next ping.
     ///
     /// With an interval of 1 s and a round trip of 80 ms, an unanswered ping at 0 ms is followed by
-    /// pings at 260, 510, 760 and 1010 ms, and by repetitions from 1080 ms. A side that defers to
-    /// its peer only pings when the peer has not done so for one and a half intervals.
+    /// pings at 260, 510, 760 and 1010 ms, and on the WAN by repetitions from 1080 ms. While no
+    /// answer is outstanding, a side that defers to its peer only pings when the peer has not done
+    /// so for one and a half intervals.
     fn next_ping(&self, interval: Duration, rtt: Duration, schedule: HeartbeatSchedule) -> Instant {
         let peer_ping = self.last_peer_ping.filter(|_| schedule.defers_to_peer);
         let deferred = peer_ping.map(|peer| peer + interval * 3 / 2);

@@ -40,7 +40,7 @@ const HEADERS_LEN_V6: u16 = 48;
 #[derive(Debug, Clone)]
 pub struct PathMeasurement {
     pub peer: Identity,
-    /// When the first certificate of the peer's chain expires.
+    /// The earliest expiry among the certificates of the peer's chain that have not expired yet.
     pub certificate_expiry: Option<OffsetDateTime>,
     /// The largest packet that the peer has acknowledged, with IP and UDP headers.
     pub packet_len: u16,

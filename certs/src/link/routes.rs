@@ -37,7 +37,7 @@ pub struct GatewayRoutes {
 pub(super) struct GatewayFailures(BTreeMap<SocketAddr, Instant>);
 
 impl GatewayRoutes {
-    /// Sets the gateways of a peer; the list can be empty.
+    /// Sets the gateways of a peer. With an empty list, the peer cannot be dialled.
     pub fn add_gateways(&mut self, addr: SocketAddr, gateways: impl Into<Arc<[SocketAddr]>>) {
         self.gateways.insert(addr, gateways.into());
     }
@@ -47,7 +47,8 @@ impl GatewayRoutes {
         self.peer_addrs.insert(key(dc, node), addr);
     }
 
-    /// Returns the gateways of a peer; `None` if it is dialled directly.
+    /// Returns the gateways of a peer; `None` if none were set. The peer is then dialled directly,
+    /// unless its address is virtual.
     pub fn gateways(&self, addr: SocketAddr) -> Option<Arc<[SocketAddr]>> {
         self.gateways.get(&addr).cloned()
     }
@@ -76,8 +77,9 @@ fn key(dc: &Datacenter, node: &NodeName) -> (Datacenter, NodeName) {
 }
 
 impl GatewayFailures {
-    /// Returns the gateways in the order in which to try them. Working ones come first, in a
-    /// different order for each peer; failed ones follow, oldest failure first.
+    /// Returns at most `GATEWAYS_MAX` gateways, in the order in which to try them. Those without a
+    /// known failure come first, in an order that depends on the peer; failed ones follow, oldest
+    /// failure first.
     pub(super) fn order(&self, addr: SocketAddr, gateways: &[SocketAddr]) -> Vec<SocketAddr> {
         let weight = |gateway: &SocketAddr| {
             let mut hasher = DefaultHasher::new();

@@ -36,8 +36,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const SMALL_BODY_LEN: usize = 64 << 10;
 
 /// Longest reply that counts as short. A longer reply keeps a thin line busy for a noticeable time.
-/// On the WAN it therefore gets a stream of its own ([`channel::long_reply`]), which is reset if
-/// the caller cancels.
+/// On the WAN it therefore leaves its channel for a stream of its own if the peer permits one
+/// ([`channel::long_reply`]). The stream of any long reply is reset if the caller cancels.
 pub(super) const SHORT_REPLY_LEN_MAX: usize = 16 << 10;
 
 /// Longest reason of a rejection.
@@ -109,7 +109,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Ends a stream whose request gets no answer.
+/// Ends a stream without an answer from the service: sends the rejection, or resets the stream.
 async fn refuse(shared: &EndpointState, send: &mut SendStream, error: ReadRequestError) {
     match error {
         ReadRequestError::Reject(rejection) => {

@@ -19,16 +19,18 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::debug;
 
-/// A TCP connection fails if the peer does not acknowledge data for this long.
+/// A TCP connection fails if the peer does not acknowledge data for this long. Only Linux and the
+/// simulated network apply this timeout.
 const TCP_ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum TCP segment size in bytes. With 40 bytes of IPv4 and TCP headers, a packet has 1228
-/// bytes, which every path that carries QUIC must support. Tunnels may drop larger packets without
-/// a notice. Both directions use the lower limit of the two sides.
+/// Maximum TCP segment size in bytes, except for kernel sockets on a loopback address. With 40
+/// bytes of IPv4 and TCP headers, a packet has 1228 bytes, which every path that carries QUIC must
+/// support. Tunnels may drop larger packets without a notice. Both directions use the lower limit
+/// of the two sides.
 const TCP_SEGMENT_LEN_MAX: u16 = 1188;
 
-/// Size of the send and receive buffers: 3,000 full packets while the runtime is busy. The kernel
-/// reduces it to `net.core.rmem_max`.
+/// Size of a UDP socket's send and receive buffers: 3,000 full packets while the runtime is busy.
+/// Linux reduces them to `net.core.wmem_max` and `net.core.rmem_max`.
 const SOCKET_BUFFER_LEN: usize = 4 << 20;
 
 pub trait SocketFactory: Send + Sync {

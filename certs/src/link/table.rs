@@ -33,8 +33,8 @@ const LAN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::
 
 const WAN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(3));
 
-/// Maximum number of remembered addresses without a connection. Addresses that should stay
-/// connected don't count.
+/// Number of addresses without a connection above which the oldest one is forgotten. Addresses that
+/// should stay connected or are being dialled count, but are never forgotten.
 const FAILED_PEERS_MAX: usize = 1024;
 
 /// [`PeerTable::retry_now`] does not restart an attempt that is younger than this, because QUIC
@@ -84,8 +84,8 @@ struct PeerEntry {
     failures: u32,
     /// Earliest time of the next attempt; `None` if it may start at once.
     not_before: Option<Instant>,
-    /// Since when the peer is unreachable, and the latest reason; `None` while it is connected, and
-    /// before the first failure.
+    /// Since when the peer is unreachable, and the latest reason. It is cleared when a connection
+    /// comes up, and ignored while the peer is connected.
     down: Option<(Instant, Arc<str>)>,
     /// Until when the peer probably refuses connections because it is shutting down; `None` if the
     /// last connection ended for another reason.
@@ -110,7 +110,7 @@ pub(super) struct DialAttempt {
     pub(super) outcome: DialOutcome,
 }
 
-/// State of the peer when its last connection ended.
+/// What a connection knows about its peer: now, or at the time when the connection ended.
 #[derive(Default, Clone)]
 struct PeerSnapshot {
     peer: Option<Arc<Identity>>,
@@ -128,9 +128,10 @@ pub(super) enum DialState {
     Dialing(DialAttempt),
 }
 
-/// What to do with a connection that was replaced.
+/// What to do with the connection that is not used after a new one has come up. That is the old
+/// connection, or the new one if the old one is preferred.
 pub(super) enum DisplacedConnection {
-    /// Leave it alone: no connection was replaced, or the peer has dialled it and will close it.
+    /// Leave it alone: there is no second connection, or the peer has dialled it and will close it.
     None,
     /// Close it when it has no more calls.
     Drain(Arc<LinkConnection>),
@@ -187,7 +188,8 @@ impl PeerTable {
         }
     }
 
-    /// Ends keeping a peer connected. The connection stays open for other uses.
+    /// Ends keeping a peer connected, and resets its heartbeat rate. The connection stays open for
+    /// other uses.
     pub(super) fn stop_keeping(&mut self, addr: SocketAddr) {
         self.set_heartbeat_rate(addr, HeartbeatRate::Off);
         let Some(entry) = self.entries.get_mut(&addr) else { return };
@@ -233,7 +235,8 @@ impl PeerTable {
             .is_some_and(|until| now < until)
     }
 
-    /// Tells whether this node wants a connection to a peer, or has tried to open one.
+    /// Tells whether this node keeps a peer connected, is dialling it, or has failed to dial it
+    /// since the last connection came up. An earlier successful attempt does not count.
     pub(super) fn has_dialled(&self, addr: SocketAddr) -> bool {
         self.entries.get(&addr).is_some_and(|entry| {
             entry.wanted.is_some() || entry.dialing.is_some() || entry.failures > 0
@@ -357,8 +360,8 @@ impl PeerTable {
         }
     }
 
-    /// Reschedules the waiting retries with the longer spread. Called when the first peer is
-    /// connected, because the other peers are then no longer urgent.
+    /// Reschedules the waiting retries with the longer spread. Called if retries are spread and the
+    /// first peer is connected, because the other peers are then no longer urgent.
     fn postpone_retries(&mut self, now: Instant) {
         self.last_retry = None;
         let waiting = self.entries.iter().filter(|(_, entry)| entry.not_before.is_some());
@@ -367,8 +370,8 @@ impl PeerTable {
         }
     }
 
-    /// Lets all waiting retries start at once. Called when the last connection is lost, because
-    /// this node then urgently needs another peer.
+    /// Lets all waiting retries start at once. Called if retries are spread and the last connection
+    /// is lost, because this node then urgently needs another peer.
     fn resume_retries(&mut self) {
         for entry in self.entries.values_mut().filter(|entry| entry.dialing.is_none()) {
             if entry.not_before.take().is_some() {
@@ -377,8 +380,9 @@ impl PeerTable {
         }
     }
 
-    /// Retries the other peers of a datacenter when one is reachable again. After a partition, the
-    /// next QUIC packet and the next attempt would be seconds away.
+    /// Retries the unreachable peers of a datacenter that should stay connected, when one is
+    /// reachable again. After a partition, the next QUIC packet and the next attempt would be
+    /// seconds away.
     fn retry_now(&mut self, now: Instant, dc: &Datacenter) {
         let is_unreachable = |entry: &&mut PeerEntry| {
             let wanted = entry.wanted.as_ref().and_then(|(_, dc)| dc.as_ref());

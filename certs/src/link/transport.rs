@@ -66,12 +66,15 @@ pub(super) struct LinkTimeouts {
     pub(super) idle: Duration,
     /// Assumed round-trip time before the first measurement.
     pub(super) initial_rtt: Duration,
-    /// How long a caller waits for a new connection, including the peer's first heartbeat.
+    /// How long a caller waits for a new connection, including the peer's first heartbeat. Also the
+    /// time for opening a channel over TCP.
     pub(super) handshake: Duration,
-    /// Total time for a handshake. After `handshake`, it continues in the background until this
-    /// limit, so that even a very slow path connects eventually.
+    /// Total time for a handshake on either side, and for opening a channel over QUIC. After
+    /// `handshake`, dialling continues in the background until this limit, so that even a very slow
+    /// WAN path connects eventually.
     pub(super) late_handshake: Duration,
-    /// Time for receiving the header of a request after its stream was opened.
+    /// Time for receiving the header of a request or the hello of a channel after its stream was
+    /// opened. Also the time for sending the rejection of a request that cannot be read.
     pub(super) header: Duration,
 }
 
@@ -226,8 +229,8 @@ pub(super) fn quic_client(
 }
 
 /// Returns the settings of the endpoint. The key for stateless resets is derived from the node's
-/// private key. Therefore a restarted node can tell its peers immediately that their connections
-/// are gone.
+/// private key. Therefore a node that restarts with the same key as at its previous start can tell
+/// its peers immediately that their connections are gone.
 pub(super) fn endpoint(me: &Identity, keys: &KeyStore, random: &mut SmallRng) -> EndpointConfig {
     let reset_key = hmac::Key::new(hmac::HMAC_SHA256, &keys.current().secret);
     let mut seed = [0; 32];

@@ -29,8 +29,9 @@ const FRAMES_MAX: usize = 64;
 /// An empty send buffer with a larger capacity is freed, so that idle channels need little memory.
 const IDLE_BUFFER_LEN_MAX: usize = 4 << 10;
 
-/// An outbox is full above this many bytes of frames, or this many long replies. While it is full
-/// and the peer does not read, the driver reads nothing from the peer either.
+/// An outbox is full above this many bytes of frames, or this many long replies. New calls then get
+/// streams of their own. While the outbox is full and the peer does not read, the driver reads
+/// nothing from the peer either.
 const WAITING_LEN_MAX: usize = 1 << 20;
 const WAITING_REPLIES_MAX: usize = 64;
 

@@ -26,7 +26,7 @@ pub(in crate::link) const HELLO_LEN: usize = 9;
 /// not delay other calls.
 pub(in crate::link) const REQUEST_LEN_MAX: usize = 64 << 10;
 
-/// Longest part of a reply. Parts of several replies alternate.
+/// Most bytes of a reply's body in one part. Parts of several replies alternate.
 pub(super) const PART_LEN_MAX: usize = 32 << 10;
 
 /// Bytes of the length and the ID that start each frame.

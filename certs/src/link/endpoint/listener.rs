@@ -88,7 +88,7 @@ impl Drop for HandshakeGuard {
 }
 
 impl EndpointState {
-    /// Counts a handshake over TCP; `None` if there are too many.
+    /// Counts a handshake over TCP; `None` if there are too many handshakes or connections.
     pub(in crate::link) fn begin_handshake(
         self: &Arc<Self>,
         from: IpAddr,
@@ -141,11 +141,13 @@ impl EndpointState {
         incoming.refuse();
     }
 
-    /// Tells whether a handshake from this address has to queue for a turn.
+    /// Tells whether a handshake from this address has to queue for a turn. A stopping server
+    /// refuses such handshakes.
     ///
-    /// Only agents in a LAN queue. The peer is not authenticated yet, so an address counts as an
-    /// agent's unless this node dials it, too. Servers skip the queue because elections need them.
-    /// On the WAN, a handshake mostly waits for the network, not for the processor.
+    /// Only agents in a LAN should queue. The peer is not authenticated yet, so an address counts
+    /// as an agent's unless this node keeps it connected, is dialling it, or has failed to dial it.
+    /// Servers skip the queue because elections need them. On the WAN, a handshake mostly waits for
+    /// the network, not for the processor.
     fn must_wait(&self, addr: SocketAddr) -> bool {
         self.config.profile == NetworkProfile::Lan && !self.table.lock().has_dialled(addr)
     }

@@ -28,7 +28,8 @@ const RELEASE_TIME_MAX: Duration = Duration::from_secs(5);
 pub(in crate::link) const STOP_TIME_MAX: Duration = Duration::from_secs(8);
 
 impl LinkEndpoint {
-    /// Closes the connections of client agents gradually until few are left, and refuses new agents from now on.
+    /// Closes the connections of client agents gradually until few are left. In a LAN, also refuses
+    /// new connections from now on, except from addresses that this node dials itself.
     pub async fn release_clients(&self) {
         self.0.is_stopping.store(true, Relaxed);
         let connections = self.0.live_connections.load_full();

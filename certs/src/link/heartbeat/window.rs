@@ -24,7 +24,8 @@ pub(super) struct LossWindow {
 }
 
 impl LossWindow {
-    /// Notes a received ping. Sequence numbers start at 1. Returns `false` for a duplicate.
+    /// Notes a received ping. Sequence numbers start at 1. Returns `false` for a duplicate of one
+    /// of the last 64 pings; older duplicates are not recognised.
     pub(super) fn receive(&mut self, number: u64) -> bool {
         if number > self.newest {
             let ahead = u32::try_from(number - self.newest).unwrap_or(LEN);

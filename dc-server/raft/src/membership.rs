@@ -224,10 +224,11 @@ impl Raft {
         triggered.map_err(|fatal| self.fatal(&run, &fatal))?;
         let taken_over = leadership.wait_for(|status| status.leader == Some(successor.id));
         match timeout(TRANSFER_TIMEOUT, taken_over).await {
-            Ok(_) => {
+            Ok(Ok(_)) => {
                 info!(to = %successor.name, "leadership transferred");
                 Ok(())
             }
+            Ok(Err(_closed)) => Err(RaftError::Shutdown),
             Err(_) => {
                 Err(RaftError::Refused(format!("{} did not take over in time", successor.name)))
             }

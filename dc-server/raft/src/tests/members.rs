@@ -91,6 +91,22 @@ async fn leadership_is_transferred_only_to_servers_that_respond() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_transfer_of_leadership_fails_if_raft_is_shut_down_meanwhile() {
+    let mut cluster = RaftTestCluster::new(3, 26);
+    let leader = cluster.bootstrap().await;
+    cluster.write(leader, set(1)).await.unwrap();
+    cluster.wait_until_caught_up().await;
+    let raft = cluster.raft(leader);
+    cluster.isolate(leader);
+    let stop = async {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        raft.shutdown().await;
+    };
+    let (transfer, ()) = tokio::join!(raft.transfer_leadership(None), stop);
+    assert!(matches!(transfer, Err(RaftError::Shutdown)), "{transfer:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cluster_is_bootstrapped_once() {
     let mut cluster = RaftTestCluster::new(3, 25);
     let leader = cluster.bootstrap().await;

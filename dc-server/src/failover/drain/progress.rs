@@ -155,11 +155,10 @@ fn may_return(drain: &DatacenterDrain, facts: &DrainFacts) -> bool {
 }
 
 /// Returns whether the return waits until the drained datacenter has enough healthy instances.
-/// Otherwise all prepared queries would go to the first instance that starts. A drain that is
-/// already returning without steps does not wait, and neither does a practice, which stops no
-/// instance.
+/// Otherwise all prepared queries would go to the first instance that starts. A practice does not
+/// wait, because it stops no instance.
 pub fn waits_for_instances(drain: &DatacenterDrain) -> bool {
-    drain.practice.is_none() && !(drain.state == DrainState::Returning && drain.over_ms == 0)
+    drain.practice.is_none()
 }
 
 /// Pauses the drain, and lets the services whose receivers have collapsed use the drained

@@ -65,6 +65,17 @@ fn a_drain_moves_all_lookups_and_returns_them_when_it_expires() {
 }
 
 #[test]
+fn a_return_waits_for_instances_also_after_a_drain_without_steps() {
+    let at_once = started(DrainOptions { over: Duration::ZERO, ..DrainOptions::default() });
+    let drained = run(at_once, &healthy(), 1000);
+    let change = DrainChange::Return { over: None };
+    let returning = apply(&dc(), Some(&drained), &change, "a1.dc1", 2000).unwrap();
+    let incomplete = DrainFacts { has_instances: false, ..healthy() };
+    assert_eq!(run(returning.clone(), &incomplete, MINUTE).share, 100);
+    assert_eq!(run(returning, &healthy(), MINUTE).state, DrainState::Returned);
+}
+
+#[test]
 fn a_return_waits_for_a_datacenter_that_has_left_but_a_drain_expires() {
     let drained = run(drain(), &healthy(), 10 * MINUTE);
     let gone = DrainFacts { is_gone: true, ..DrainFacts::default() };

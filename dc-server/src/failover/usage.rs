@@ -2,7 +2,7 @@
 //! other datacenters for by name. The readiness checks whether these survive the loss of a datacenter.
 //!
 //! Volumes are not known, because agents answer from their caches. What drills use does not count. Both
-//! tables are bounded: the entries that were used least recently make room.
+//! tables are bounded: the oldest lookups make room for new ones, and so do expired or rare remote uses.
 
 pub(crate) mod requests;
 pub mod store;
@@ -145,7 +145,9 @@ impl Usage {
     /// Empty answers do not count, except for reads of a single key. A lock counts from its
     /// acquisition until its release, and a deletion removes the uses of what it deletes.
     pub fn record_request(&self, dc: &Datacenter, operation: &Operation, answer: &Answer) {
-        self.forget_deleted(dc, operation);
+        if *answer.body != *b"false" {
+            self.forget_deleted(dc, operation);
+        }
         // Tokens without permission get empty lists. They must not change the readiness.
         let is_empty =
             answer.outcome != AnswerOutcome::Found || matches!(&*answer.body, b"[]" | b"\x90");
@@ -186,7 +188,7 @@ impl Usage {
         }
         let kind = used.kind;
         let (count, end) = uses.entry(used).or_insert((0, now));
-        *count = count.saturating_add(1);
+        *count = if *end > now { count.saturating_add(1) } else { 1 };
         *end = now + kind.memory();
         self.version.fetch_add(u64::from(*count == kind.requests_min()), Relaxed);
     }

@@ -34,10 +34,12 @@ pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Op
     let measured = facts.measured_use.get(&fold(name));
     let use_in =
         |dc: &Datacenter| measured.and_then(|uses| uses.get(dc)).map(|percent| f64::from(*percent));
+    let busiest = receivers.iter().filter_map(|it| use_in(it.dc)).reduce(f64::max);
     // Returns the receiver's use after the loss and the present use of the lost instances, in percent. If
-    // only one of the two datacenters is measured, both are assumed to be equally busy.
+    // only one of the two datacenters is measured, both are assumed to be equally busy. If neither is, both
+    // count as busy as the busiest receiver, so that all receivers can be compared.
     let use_then = |it: &Receiver<'_>| {
-        let moved = use_in(facts.dc).or(use_in(it.dc))?;
+        let moved = use_in(facts.dc).or(use_in(it.dc)).or(busiest)?;
         Some((use_in(it.dc).unwrap_or(moved) + moved * it.added, moved))
     };
     let load = |it: &Receiver<'_>| use_then(it).map_or(it.added, |(percent, _)| percent);

@@ -25,7 +25,10 @@ use topology::{
     Datacenter,
     drain::{DrainState, PracticeResult},
 };
-use wan_federation::{DatacenterHealth, health::Degradation};
+use wan_federation::{
+    DatacenterHealth,
+    health::{Degradation, HealthVerdict},
+};
 
 use crate::{
     context::{access::sees_all_services, stretched::StretchedDatacenter},
@@ -206,18 +209,12 @@ impl FailoverRequests {
         }
     }
 
-    /// Returns a text such as `lost and in a drain`; `None` for a healthy datacenter without a drain. It
-    /// never says "drained", because only the status of a drain checks that no lookups remain.
     fn datacenter_state(&self, dc: &Datacenter) -> Option<String> {
-        let view = self.failover.view();
-        let health = Some(view.health(dc)).filter(|health| *health != DatacenterHealth::Healthy);
-        let drain = view.rules().drains().get(dc).and_then(|drain| match drain.state {
-            DrainState::Returned => None,
-            DrainState::Returning => Some("returning from a drain"),
-            DrainState::Planned | DrainState::Draining | DrainState::Drained => Some("in a drain"),
-        });
-        let states = Vec::from_iter(health.map(DatacenterHealth::as_str).into_iter().chain(drain));
-        (!states.is_empty()).then(|| states.join(" and "))
+        describe_state(self.failover.view().health(dc), self.drain_state(dc))
+    }
+
+    fn drain_state(&self, dc: &Datacenter) -> Option<DrainState> {
+        self.failover.view().rules().drains().get(dc).map(|drain| drain.state)
     }
 
     fn other_datacenters(
@@ -229,15 +226,8 @@ impl FailoverRequests {
         let federation = self.context.federation.iter();
         let all = federation.flat_map(|federation| federation.datacenters());
         let others = all.filter(|(name, _)| name != dc).map(|(name, verdict)| {
-            let problem = self.datacenter_state(&name).map(|state| match verdict.health {
-                DatacenterHealth::Healthy => format!("is {state}"),
-                _ => format!("is {state}: {}", verdict.evidence),
-            });
-            // A datacenter with voters in the site of `dc` is not reported for missing servers: the rule
-            // `majority` counts those.
             let is_beside = stretched.iter().any(|it| it.name == name && it.sites.contains(dc));
-            let is_partial = verdict.health == DatacenterHealth::Degraded(Degradation::Partial);
-            let problem = problem.filter(|_| !(is_beside && is_partial));
+            let problem = problem(&verdict, self.drain_state(&name), is_beside);
             let data_age = if name == *home {
                 Some(self.context.raft.last_contact())
             } else {
@@ -271,6 +261,33 @@ impl FailoverRequests {
         };
         report.practised = Some(practised.into());
     }
+}
+
+/// Returns a text such as `lost and in a drain`; `None` for a healthy datacenter without a drain. It
+/// never says "drained", because only the status of a drain checks that no lookups remain.
+fn describe_state(health: DatacenterHealth, drain: Option<DrainState>) -> Option<String> {
+    let health = Some(health).filter(|health| *health != DatacenterHealth::Healthy);
+    let drain = drain.and_then(|state| match state {
+        DrainState::Returned => None,
+        DrainState::Returning => Some("returning from a drain"),
+        DrainState::Planned | DrainState::Draining | DrainState::Drained => Some("in a drain"),
+    });
+    let states = Vec::from_iter(health.map(DatacenterHealth::as_str).into_iter().chain(drain));
+    (!states.is_empty()).then(|| states.join(" and "))
+}
+
+/// Returns why another datacenter cannot be relied on. `is_beside` says that it has voters in the site of the
+/// examined datacenter. Its missing servers are then left out, because the rule `majority` counts them.
+fn problem(verdict: &HealthVerdict, drain: Option<DrainState>, is_beside: bool) -> Option<String> {
+    let health = match verdict.health {
+        DatacenterHealth::Degraded(Degradation::Partial) if is_beside => DatacenterHealth::Healthy,
+        health => health,
+    };
+    let state = describe_state(health, drain)?;
+    Some(match health {
+        DatacenterHealth::Healthy => format!("is {state}"),
+        _ => format!("is {state}: {}", verdict.evidence),
+    })
 }
 
 /// Counts the services whose present instances were all registered after an index. That includes an
@@ -313,16 +330,55 @@ fn add_measured_use(dc: &Datacenter, state: &CurrentState, measured: &mut Measur
     }
 }
 
-/// Returns a hash of each report's datacenter, its numbers of new services and changed policies,
-/// and the answer, rule, subject and `use_max` of its findings. Texts, ages, the datacenter's state
-/// and the result of its last practice are left out.
+/// Returns a hash of each report's datacenter, state and last practice, its numbers of new services
+/// and changed policies, and the answer, rule, subject and `use_max` of its findings. Texts of
+/// findings and ages are left out, because they change all the time.
 fn content_index(reports: &[ReadinessReport]) -> u64 {
     let mut hasher = DefaultHasher::new();
     for report in reports {
         (&report.datacenter, report.new_services, report.changed_policies).hash(&mut hasher);
+        let practice = report.practised.as_ref().map(|practice| practice.started_ms);
+        (&report.state, practice).hash(&mut hasher);
         for Finding { answer, rule, subject, use_max, .. } in &report.findings {
             (*answer as u8, *rule as u8, subject, use_max).hash(&mut hasher);
         }
     }
     hasher.finish().max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_servers_beside_the_datacenter_do_not_hide_a_drain() {
+        let health = DatacenterHealth::Degraded(Degradation::Partial);
+        let verdict = HealthVerdict { health, since: Duration::ZERO, evidence: "2 of 3".into() };
+        assert_eq!(problem(&verdict, None, true), None);
+        assert_eq!(problem(&verdict, Some(DrainState::Drained), true).unwrap(), "is in a drain");
+        assert!(problem(&verdict, None, false).unwrap().ends_with(": 2 of 3"));
+    }
+
+    #[test]
+    fn a_new_state_or_practice_wakes_blocking_queries_but_a_new_age_does_not() {
+        let index = |state: Option<&str>, practised, data_age_ms| {
+            content_index(&[ReadinessReport {
+                datacenter: "dc2".parse().unwrap(),
+                ready: Readiness::Yes,
+                findings: Vec::new(),
+                state: state.map(str::to_owned),
+                stretched: false,
+                practised,
+                new_services: 0,
+                changed_policies: 0,
+                not_checked: Vec::new(),
+                calculated_ms: 0,
+                data_age_ms,
+            }])
+        };
+        let before = index(None, None, 0);
+        assert_eq!(index(None, None, 7), before);
+        assert_ne!(index(Some("lost"), None, 0), before);
+        assert_ne!(index(None, Some(Default::default()), 0), before);
+    }
 }

@@ -15,6 +15,7 @@ struct Federation {
     federation: TestFederation,
     used: Vec<FailoverSubject>,
     measured: Option<u8>,
+    measured_in: Datacenter,
     accepted: Vec<AcceptedFinding>,
     others: Vec<OtherDatacenter>,
     is_primary: bool,
@@ -39,6 +40,7 @@ impl Federation {
             federation,
             used: Vec::new(),
             measured: None,
+            measured_in: dc(2),
             accepted: Vec::new(),
             others,
             is_primary: false,
@@ -53,7 +55,9 @@ impl Federation {
             forecast(&view.assume_drained(&self.drained), None, &self.used, &lost).unwrap()
         });
         let weights = available_weights(&views[0], None).unwrap();
-        let measured = self.measured.map(|percent| ("web".into(), [(dc(2), percent)].into()));
+        let measured = self
+            .measured
+            .map(|percent| ("web".into(), [(self.measured_in.clone(), percent)].into()));
         read(&ReadinessFacts {
             dc: &dc(2),
             failover: &report(&lost, 2.0, &Vec::from_iter(callers), &weights, Vec::new()),
@@ -146,6 +150,17 @@ fn only_datacenters_that_get_the_load_count_as_capacity() {
     assert_eq!(federation.readiness(), (Readiness::No, text));
     federation.federation.policy.as_mut().unwrap().by_capacity = true;
     assert_eq!(federation.readiness().0, Readiness::Yes);
+}
+
+#[test]
+fn a_measured_receiver_does_not_hide_a_small_one_without_measurements() {
+    let mut federation = Federation::new([1, 10, 100]);
+    let weights = [(dc(1), 25), (dc(2), 50), (dc(3), 25)].into();
+    federation.federation.policy.as_mut().unwrap().weights = weights;
+    federation.measured = Some(40);
+    federation.measured_in = dc(3);
+    let text = "uses 40 % of its capacity; dc1 would use 240 %".to_owned();
+    assert_eq!(federation.readiness(), (Readiness::No, text));
 }
 
 #[test]

@@ -65,6 +65,25 @@ async fn repeated_requests_are_dependencies_for_an_hour() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn requests_that_are_hours_apart_are_no_dependency() {
+    let usage = Usage::default();
+    for _ in 0..REQUESTS_MIN {
+        advance(MEMORY * 2).await;
+        usage.record_request(&dc2(), &get("a"), &found());
+    }
+    assert_eq!(usage.report().uses, []);
+}
+
+#[tokio::test]
+async fn a_failed_deletion_leaves_the_dependency() {
+    let usage = Usage::default();
+    repeat(&usage, &get("a"));
+    let delete = Operation::Write(RecordWrite::KvDelete { key: "a".to_owned(), cas: Some(7) });
+    usage.record_request(&dc2(), &delete, &Answer::plain("false"));
+    assert_eq!(names(&usage), ["a"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn keys_count_in_every_form_except_those_of_drills() {
     let usage = Usage::default();
     let op = KvOp { verb: KvVerb::Get, key: "txn".into(), value: Bytes::new(), flags: 0, index: 0 };

@@ -131,7 +131,7 @@ impl Driver {
             GossipEvent::Failed(failed) => warn!(%pool, member = member(failed), "member failed"),
             GossipEvent::Left(left) => info!(%pool, member = member(left), "member left"),
             GossipEvent::Reaped(reaped) => {
-                info!(%pool, member = member(reaped), "member removed after its timeout")
+                info!(%pool, member = member(reaped), "member removed")
             }
             GossipEvent::Removal(DatacenterRemoval { dc, is_lifted: false, by, .. }) => {
                 warn!(%dc, by, "datacenter removed from the federation: its servers are rejected");

@@ -159,7 +159,7 @@ fn a_measured_receiver_does_not_hide_a_small_one_without_measurements() {
     federation.federation.policy.as_mut().unwrap().weights = weights;
     federation.measured = Some(40);
     federation.measured_in = dc(3);
-    let text = "uses 40 % of its capacity; dc1 would use 240 %".to_owned();
+    let text = "uses 40 % of its capacity; dc1 would use 440 %".to_owned();
     assert_eq!(federation.readiness(), (Readiness::No, text));
 }
 

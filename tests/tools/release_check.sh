@@ -7,9 +7,10 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 binary=$1
-# These need the processors. The others mostly wait, so their groups run at the same time, and soak uses what they leave.
+# These need the processors. The others mostly wait, so their groups run at the same time. soak only gets the time that the others
+# leave, so it starts late.
 first=(release dist advisories fuzz compare kubernetes)
-groups=("clients" "migration-test alerts dist-test" "guides aws-test compose containers upgrade-test" "soak")
+groups=("clients soak" "migration-test alerts dist-test" "guides aws-test compose containers upgrade-test")
 
 if [ "$(id -u)" != 0 ]; then
   echo "$0: run this as root: the checks install packages, and create network namespaces" >&2

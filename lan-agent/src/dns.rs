@@ -111,6 +111,6 @@ pub fn bind(
     settings.recursors.exclude(&addresses);
     let resolver = Arc::new(DnsResolver::new(agent, settings));
     let dns = DnsHandle { resolver: resolver.clone(), addresses: addresses.into() };
-    // With the box, the server is compiled in this crate, which is optimised for speed.
+    // Without the box, every crate that awaits this future would compile its code.
     Ok((dns, Box::pin(serve::run(resolver, sockets))))
 }

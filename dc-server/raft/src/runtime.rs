@@ -28,8 +28,8 @@ pub struct Runtime {
 }
 
 impl Runtime {
-    /// Runs a future. The random numbers that it draws from this runtime start from a seed, and so
-    /// do those of the tasks that it spawns with this runtime.
+    /// Runs a future with a seeded random number generator. The seed also determines the random
+    /// numbers of the tasks that the future spawns with this runtime.
     pub fn seeded<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
         SEED.scope(Cell::new(seed), future)
     }

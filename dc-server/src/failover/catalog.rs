@@ -105,9 +105,9 @@ impl Failover {
         self.encode(catalog, request).await
     }
 
-    /// Returns the health lookup that decides for a service, and its key in the cache. Filter
-    /// expressions of the catalog have other selectors than those of health lookups, so they only
-    /// apply to the result. For a list, the decision is about the whole service.
+    /// Returns the health lookup that decides for a service, and its key in the cache. A catalog
+    /// filter uses different field names than a health filter, so it only applies to the result.
+    /// For a list, the decision is about the whole service.
     fn health_lookup(
         &self,
         name: &Text,

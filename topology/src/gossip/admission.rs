@@ -169,8 +169,8 @@ impl RejectedNodes {
 impl GossipEngine {
     /// Admits the node that sent its state over the server link, and merges that state. Returns the
     /// response for the node's [`GossipInput::Sync`]: the full state of this server, a comparison
-    /// for more than 64 members, or a rejection. `members` are those of all LAN segments, if this
-    /// server has several.
+    /// for more than 64 members, or a rejection. If this server has several LAN segments, `members`
+    /// lists the members of all segments.
     ///
     /// Fails if another server has rejected this one, or if this server is alone and the node is a
     /// server with the same name or node ID that started first.

@@ -235,9 +235,9 @@ impl GossipEngine {
         }
     }
 
-    /// Sends a joining node the records of this node and of the live servers, and the record that
-    /// is known for the joining node's address, in this order and at most 12 in total. `reached` is
-    /// the address that its `Hello` was sent to.
+    /// Sends a joining node at most 12 records: first this node, then the live servers, and last
+    /// any earlier record with the joining node's address. `reached` is the address that its
+    /// `Hello` was sent to.
     pub(super) fn send_welcome(
         &mut self,
         to: SocketAddr,

@@ -50,7 +50,7 @@ impl Listener {
     /// Accepts connections. `service` handles the requests on all of them, including those that
     /// this node dialled. It is passed here because it usually needs the endpoint itself.
     pub fn serve(self, service: Arc<dyn PeerService>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        // With the box, the connections are compiled in this crate, which is optimised for speed.
+        // Without the box, every crate that awaits this future would compile its code.
         Box::pin(self.run(service))
     }
 

@@ -40,8 +40,8 @@ use crate::{
     failover::{plan::FailoverTarget, requests::FailoverRequests, view::FederationView},
 };
 
-/// Maximum number of failing targets that the leader takes from its local reports, and of services
-/// that one datacenter may ask another for in addition.
+/// Maximum number of failing targets that the leader takes from its local reports. It also limits
+/// the number of services in a request to another datacenter.
 pub(super) const TARGETS_MAX: usize = 512;
 
 /// Maximum number of changed limits in one Raft command.

@@ -92,7 +92,7 @@ pub struct ProxyConfig {
 
 /// Runs a proxy or gateway until it has been stopped and its connections have been drained.
 pub fn run(config: ProxyConfig) -> BoxFuture<'static, Result<(), ProxyError>> {
-    // With the box, the proxy is compiled in this crate, which is optimised for speed.
+    // Without the box, every crate that awaits this future would compile its code.
     Box::pin(serve(config))
 }
 

@@ -220,8 +220,8 @@ impl MemberList {
         }
     }
 
-    /// Tells whether a newer record is known for the address of a record: of a member in the same
-    /// datacenter, or of a server that is rejected for its cluster.
+    /// Tells whether a newer record has the same address as `record`. Only members of the same
+    /// datacenter count, and servers that were rejected because of their cluster.
     fn is_outdated(&self, record: &MemberRecord) -> bool {
         let addr = record.profile.addr;
         let rejected_later =

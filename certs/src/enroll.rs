@@ -26,6 +26,7 @@ mod server;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use topology::msgpack;
 
 pub use self::{
     client::{EnrolledKeys, EnrolmentClient, EnrolmentConfig, EnrolmentSource},
@@ -53,11 +54,11 @@ struct EnrolmentReply {
 }
 
 fn encode(message: &impl Serialize) -> Result<Bytes, String> {
-    rmp_serde::to_vec_named(message).map(Bytes::from).map_err(|error| error.to_string())
+    msgpack::encode(message).map(Bytes::from).map_err(|error| error.to_string())
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    rmp_serde::from_slice(body).map_err(|error| format!("invalid message: {error}"))
+    msgpack::decode(body).map_err(|error| format!("invalid message: {error}"))
 }
 
 /// Tells whether a request and its signing request can be parsed. For fuzz tests.

@@ -44,6 +44,11 @@ use std::{
 };
 
 use ::client::forward_proxy::ForwardProxies;
+use ::server::{
+    cluster::autopilot::{EXPECT_TAG, READ_REPLICA_TAG},
+    dispatch::{request_rates::RequestLimiter, server_agent::ServerAgent},
+    metrics,
+};
 use certs::{
     identity::Identity,
     link::{LinkEndpoint, SocketFactory},
@@ -82,13 +87,7 @@ use self::{
     join::{JoinAddresses, PoolJoiner},
     reload::ReloadTargets,
 };
-use crate::{
-    cluster::autopilot::{EXPECT_TAG, READ_REPLICA_TAG},
-    config,
-    data_dir::DataDir,
-    dispatch::{request_rates::RequestLimiter, server_agent::ServerAgent},
-    metrics,
-};
+use crate::{config, data_dir::DataDir};
 
 /// A server that has left only leads again if others leave, too. Then its successor has probably stopped already.
 const TRANSFER_TIMEOUT_AFTER_LEAVE: Duration = Duration::from_millis(500);

@@ -59,6 +59,7 @@ use futures::{
 use tokio::sync::{mpsc, oneshot};
 use topology::{
     Coordinate, MemberProfile, NodeName, PoolMember,
+    collect::CollectTree,
     gossip::{self, NotJoined, PeerCredentials},
 };
 
@@ -373,7 +374,7 @@ impl LanPool {
     /// Returns the names of all segments that this node is in. For a server, the first one is the
     /// default segment, whose name is empty.
     pub fn segments(&self) -> BTreeSet<&str> {
-        self.segment_names().collect()
+        self.segment_names().collect_set()
     }
 
     fn segment_names(&self) -> impl Iterator<Item = &str> {

@@ -25,9 +25,9 @@ use api::{
 };
 use bytes::Bytes;
 use certs::{enroll, initial, link};
-use dc_server::federation::mirror::{batch::ReplicationBatch, replica::Replica};
 use lan_agent::{dns, http, pool::encryption};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use server::federation::mirror::{batch::ReplicationBatch, replica::Replica};
 use state::consul_snapshot::{self, ExportSource};
 use tokio::time::Instant;
 use topology::{

@@ -31,7 +31,6 @@ use std::{
 };
 
 use api::{catalog::Text, failover_policy::FailoverPolicy, rpc::SendFuture};
-use dc_server::cluster::autopilot::EXPECT_TAG;
 use lan_agent::{pool::LanPool, servers::rpc_client::RpcClient};
 use parking_lot::Mutex;
 use raft::{
@@ -39,6 +38,7 @@ use raft::{
     disk::{FlushLatency, MemoryDisk},
 };
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use server::cluster::autopilot::EXPECT_TAG;
 use simulated_network::{Clock, Link, SimulatedNetwork};
 use state::{ReplicatedState, command::support::CommandGroup};
 use tempfile::TempDir;

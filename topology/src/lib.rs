@@ -6,6 +6,7 @@
 
 pub mod backoff;
 pub mod boolean;
+pub mod collect;
 pub mod coordinate;
 pub mod deflate;
 pub mod document;
@@ -18,6 +19,7 @@ pub mod letter_case;
 pub mod link;
 pub mod map;
 pub mod member;
+pub mod msgpack;
 pub mod name;
 mod named_enum;
 pub mod plan;

@@ -26,9 +26,12 @@ use certs::{
     identity::Identity,
     link::{ExpectedPeer, GatewayRoutes, LinkEndpoint, LinkRequest, LinkTarget},
 };
+use futures::FutureExt;
 use tokio::{task::JoinSet, time::Instant};
 use topology::{
-    Datacenter, MemberProfile, MemberStatus, PoolMember, gateway,
+    Datacenter, MemberProfile, MemberStatus, PoolMember,
+    collect::CollectTree,
+    gateway,
     gossip::{
         Actions, DatacenterRemoval, Driver, GossipEngine, GossipEvent, GossipInput, PoolScope,
     },
@@ -220,7 +223,7 @@ impl WanPool {
         let by_datacenter = |(by, it): (&SocketAddr, &Exclusion)| {
             Some((self.by_addr.get(by)?.profile.dc.clone(), it.why.clone()))
         };
-        current.filter_map(by_datacenter).collect()
+        current.filter_map(by_datacenter).collect_map()
     }
 
     fn may_warn(&mut self) -> bool {
@@ -257,7 +260,7 @@ impl WanPool {
     /// task.
     pub(crate) fn spawn(&mut self, task: impl Future<Output = Option<Message>> + Send + 'static) {
         if self.calls.len() < CALLS_MAX {
-            self.calls.spawn(task);
+            self.calls.spawn(task.boxed());
         }
     }
 

@@ -5,6 +5,8 @@
 
 use std::{collections::BTreeMap, io, io::Write};
 
+use topology::collect::CollectTree;
+
 use super::{CliCommand, CommandRunner, GROUPS, Io, StartContext, find_command, flags};
 use crate::api_client;
 
@@ -75,7 +77,7 @@ fn subcommands(start: &StartContext, group: Option<&str>) -> BTreeMap<&'static s
             None => Some((name, about)),
         })
         .filter(|(name, _)| !name.contains(' '))
-        .collect()
+        .collect_map()
 }
 
 /// Returns the help for a command line: that of its command, of its group, or of the program.

@@ -2,13 +2,14 @@
 
 pub(super) mod create;
 
-use std::{collections::BTreeMap, io::Write};
+use std::io::Write;
 
 use anyhow::{Context, bail, ensure};
 use host::log::escape::escape;
 use hyper::StatusCode;
 use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339, macros::format_description};
+use topology::collect::CollectTree;
 
 use super::{
     ArgumentCount, CliCommand, FILTER, Invocation,
@@ -113,7 +114,7 @@ fn get(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     ];
     let optional = ["ID", "Description"].map(|name| (name.to_owned(), field(name)));
     fields.extend(optional.into_iter().filter(|(_, value)| !value.is_empty()));
-    let meta: BTreeMap<_, _> = intention["Meta"].as_object().into_iter().flatten().collect();
+    let meta = intention["Meta"].as_object().into_iter().flatten().collect_map();
     fields.extend(meta.into_iter().map(|(key, value)| (format!("Meta[{key}]"), plain(value))));
     fields.extend(rfc_850(&field("CreatedAt")).map(|time| ("Created At".to_owned(), time)));
     let rows = fields.iter().map(|(name, value)| row([&format!("{name}:"), value]));

@@ -52,7 +52,7 @@ pub struct LogOptions {
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Log targets of the crates of this project.
-const OWN_CRATES: [&str; 13] = [
+const OWN_CRATES: [&str; 14] = [
     "api",
     "causeway",
     "certs",
@@ -63,6 +63,7 @@ const OWN_CRATES: [&str; 13] = [
     "lan_agent",
     "proxy",
     "raft",
+    "server",
     "state",
     "topology",
     "wan_federation",

@@ -13,8 +13,17 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 pub(super) struct RunFailure {
     /// What failed, why, and what to do.
     pub(super) message: String,
+    /// Whether the disk has no space left, or the user's quota is exhausted.
+    pub(super) is_disk_full: bool,
     /// Whether another run can succeed.
     pub(super) retry: bool,
+}
+
+impl RunFailure {
+    /// Returns a failure that another run cannot fix.
+    pub(super) fn permanent(message: String) -> Self {
+        Self { message, is_disk_full: false, retry: false }
+    }
 }
 
 /// The health of a run; clones share it.
@@ -35,7 +44,9 @@ impl RunHealth {
         let message = format!(
             "{what}: {error}. This server acknowledges no writes until its storage works again. It retries automatically"
         );
-        if self.set(message, true) {
+        let is_disk_full =
+            matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        if self.set(RunFailure { message, is_disk_full, retry: true }) {
             tracing::error!(%error, what, "Raft storage failed; retrying");
         }
     }
@@ -43,15 +54,15 @@ impl RunHealth {
     /// Ends the run because of a failure that another run cannot fix. An operator has to act, for
     /// example upgrade this server or delete its data.
     pub(super) fn fail_permanently(&self, message: String) {
-        if self.set(message.clone(), false) {
+        if self.set(RunFailure::permanent(message.clone())) {
             tracing::error!(reason = message, "Raft stopped");
         }
     }
 
     /// Records a failure unless there already is one, and ends the run. Returns whether it was the
     /// first.
-    fn set(&self, message: String, retry: bool) -> bool {
-        let failure = Some(Arc::new(RunFailure { message, retry }));
+    fn set(&self, failure: RunFailure) -> bool {
+        let failure = Some(Arc::new(failure));
         let first = self.failure.compare_and_swap(&None::<Arc<RunFailure>>, failure).is_none();
         self.end();
         first

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::{Snapshot, raft::VoteRequest};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
+use topology::msgpack;
 
 use super::{
     OpenRaft,
@@ -68,16 +69,15 @@ fn stopped(error: impl ToString) -> RaftMessageError {
 }
 
 fn encode_response<T: Serialize>(answer: &T) -> Result<Bytes, RaftMessageError> {
-    rmp_serde::to_vec_named(answer).map(Bytes::from).map_err(stopped)
+    msgpack::encode(answer).map(Bytes::from).map_err(stopped)
 }
 
 impl InboundMessages {
     /// Reads a message, and the ID of the intended server after it. Older versions send no ID.
     fn read<T: DeserializeOwned>(&self, kind: u16, body: &[u8]) -> Result<T, RaftMessageError> {
-        let mut reader = rmp_serde::Deserializer::from_read_ref(body);
-        let message = T::deserialize(&mut reader)
+        let (message, rest) = msgpack::decode_first(body)
             .map_err(|error| RaftMessageError::Malformed { kind, why: error.to_string() })?;
-        match u64::deserialize(&mut reader) {
+        match msgpack::decode::<u64>(rest) {
             Ok(to) if to != self.id => Err(RaftMessageError::WrongServer { to, me: self.id }),
             _ => Ok(message),
         }

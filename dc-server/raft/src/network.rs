@@ -31,6 +31,7 @@ use openraft::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use state::command::support::CommandGroup;
 use tokio::time::{Duration, Instant};
+use topology::msgpack;
 use tracing::warn;
 
 use self::messages::{AppendResponse, VoteMessage};
@@ -288,7 +289,7 @@ impl PeerConnection {
         let deadline = Instant::now() + timeout;
         let answer = transport.call(self.id, &peer, kind, body.into(), deadline).await;
         let answer = answer.map_err(|error| unreachable_at(&peer, error))?;
-        rmp_serde::from_slice(&answer).map_err(|error| unreachable_at(&peer, error))
+        msgpack::decode(&answer).map_err(|error| unreachable_at(&peer, error))
     }
 
     /// Asks for a vote or a pre-vote, unless this server lacks committed entries.
@@ -421,9 +422,9 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
 
 /// Encodes a message and, after it, the ID of the intended server. Its address may now belong to a
 /// new server with an empty disk, which must not respond in its place.
-fn encode<Q: Serialize>(message: &Q, target: u64) -> Result<Vec<u8>, rmp_serde::encode::Error> {
-    let mut body = rmp_serde::to_vec_named(message)?;
-    rmp_serde::encode::write(&mut body, &target)?;
+fn encode<Q: Serialize>(message: &Q, target: u64) -> Result<Vec<u8>, msgpack::EncodeError> {
+    let mut body = msgpack::encode(message)?;
+    msgpack::append(&mut body, &target)?;
     Ok(body)
 }
 

@@ -32,7 +32,7 @@ use std::{
 use futures::TryStreamExt;
 use openraft::{EntryPayload, RaftLogReader, entry::RaftEntry};
 use state::{ApplyError, ChangeSet, ReplicatedState};
-use topology::{MemberProfile, text};
+use topology::{MemberProfile, collect::CollectTree, text};
 
 use self::peers_file::Peer;
 use super::{
@@ -156,7 +156,7 @@ struct MembershipPoint {
 }
 
 fn nodes(membership: &Membership) -> BTreeMap<u64, RaftNode> {
-    membership.nodes().map(|(id, node)| (*id, node.clone())).collect()
+    membership.nodes().map(|(id, node)| (*id, node.clone())).collect_map()
 }
 
 /// Applies the log up to the last membership change. Returns `base` if there is none.
@@ -205,9 +205,9 @@ fn new_membership(
         };
         (peer.id, RaftNode { addr: peer.addr, ..node })
     };
-    let nodes: BTreeMap<u64, RaftNode> = peers.iter().map(node).collect();
+    let nodes: BTreeMap<u64, RaftNode> = peers.iter().map(node).collect_map();
     let voters: BTreeSet<u64> =
-        peers.iter().filter(|peer| peer.voter).map(|peer| peer.id).collect();
+        peers.iter().filter(|peer| peer.voter).map(|peer| peer.id).collect_set();
     let membership = openraft::Membership::new(vec![voters], nodes);
     let membership = membership.map_err(|error| StartError::Raft(error.to_string()))?;
     Ok(Membership::new(None, membership))

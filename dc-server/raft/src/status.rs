@@ -312,6 +312,11 @@ impl Raft {
         self.current_run().health.failure().map(|failure| failure.message.clone())
     }
 
+    /// Tells whether the cause of the current [`Raft::failure`] is a full disk or an exhausted quota.
+    pub fn is_disk_full(&self) -> bool {
+        self.current_run().health.failure().is_some_and(|failure| failure.is_disk_full)
+    }
+
     /// Returns the members, sorted by ID.
     pub fn servers(&self) -> Vec<RaftServer> {
         let leader = self.leader().map(|leader| leader.id);

@@ -108,8 +108,7 @@ impl RaftSupervisor {
                         let retry_in = RESTART_BACKOFF.delay(failures + 1);
                         tracing::warn!(%error, ?retry_in, "Raft storage still fails");
                         if is_permanent(&error) {
-                            run.health
-                                .replace(RunFailure { message: error.to_string(), retry: false });
+                            run.health.replace(RunFailure::permanent(error.to_string()));
                             return self.stop.cancelled().await;
                         }
                     }

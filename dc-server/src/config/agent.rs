@@ -30,6 +30,7 @@ use host::log::syslog::SyslogConfig;
 use lan_agent::{dns::settings::DnsSettings, path_checks::PathCheckSettings};
 use serde::Serialize;
 use serde_json::Value;
+use server::{dispatch::request_rates::RequestRates, failover::drain::schedule::PracticeSchedule};
 use topology::{
     Datacenter, NodeId, NodeName, NodeRole, Site, name::DNS_LABEL_LEN_MAX, site::TOO_FEW_SITES,
 };
@@ -42,7 +43,7 @@ use self::{
     enrolment::{CERTIFICATE_FILE, CertificateIssuance, ClientEnrolment},
     federation::FederationOptions,
     http::HttpOptions,
-    limits::{RequestLimits, RequestRates},
+    limits::RequestLimits,
     mesh::MeshOptions,
     segments::SegmentOptions,
     services::{CheckOptions, Definitions},
@@ -58,7 +59,7 @@ use super::{
         alias, ignored, used,
     },
 };
-use crate::{data_dir::permissions::DataDirAccess, failover::drain::schedule::PracticeSchedule};
+use crate::data_dir::permissions::DataDirAccess;
 
 /// Time after which failed members are removed.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(72 * 3600);

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
-use topology::duration;
+use topology::{collect::CollectTree, duration};
 
 use super::{
     error::ConfigError,
@@ -124,7 +124,7 @@ impl MergedSettings {
     /// Returns the keys that have an effect and whose values differ, in alphabetical order.
     pub(super) fn changed_keys(&self, other: &Self) -> Vec<&'static ConfigKey> {
         let value = |settings: &Self, key: &ConfigKey| Some(settings.get(key.path)?.value.clone());
-        let all: BTreeMap<_, _> = self.by_path.iter().chain(&other.by_path).collect();
+        let all = self.by_path.iter().chain(&other.by_path).collect_map();
         let keys = all.into_values().map(|setting| setting.key);
         let effective = keys.filter(|key| !matches!(key.support, KeySupport::Ignored(_)));
         effective.filter(|key| value(self, key) != value(other, key)).collect()

@@ -3,16 +3,14 @@
 use std::sync::Arc;
 
 use lan_agent::servers::link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller};
+use server::dispatch::request_rates::{LimitedRpcClient, RequestLimiter};
 use topology::NodeRole;
 
 use super::{
     BackgroundTask, Environment, LocalNode, NodeBase, NodeCore, core::bind_link,
     enrolment::CertificateRenewal, finish, gossip_keys, join::PoolJoiner, lan_pool::bind_pool, wan,
 };
-use crate::{
-    config::AgentConfig,
-    dispatch::request_rates::{LimitedRpcClient, RequestLimiter},
-};
+use crate::config::AgentConfig;
 
 /// `renewal` is absent if the certificate is configured.
 pub(super) fn start(

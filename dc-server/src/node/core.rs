@@ -10,13 +10,14 @@ use certs::{
 };
 use lan_agent::pool::LanPool;
 use raft::{Raft, disk};
+use server::{
+    cluster::raft_transport::RaftLinkTransport, context::RequestTimeouts,
+    query::blocking::WaitLimits,
+};
 use topology::MemberProfile;
 
 use super::Environment;
-use crate::{
-    cluster::raft_transport::RaftLinkTransport, config, context::RequestTimeouts,
-    data_dir::DataDir, query::blocking::WaitLimits,
-};
+use crate::{config, data_dir::DataDir};
 
 pub(super) fn bind_link(
     addr: SocketAddr,

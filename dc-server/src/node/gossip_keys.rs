@@ -20,14 +20,11 @@ use lan_agent::pool::{
     },
 };
 use raft::Raft;
+use server::{cluster::keyring::RaftCluster, dispatch::Dispatcher};
 use topology::MemberProfile;
 
 use super::Environment;
-use crate::{
-    cluster::keyring::RaftCluster,
-    config::{AgentConfig, agent::cluster::GossipKey},
-    dispatch::Dispatcher,
-};
+use crate::config::{AgentConfig, agent::cluster::GossipKey};
 
 /// Returns the key in the setting `encrypt`, in base64.
 pub fn configured(config: &AgentConfig) -> Confidential<Option<Text>> {

@@ -3,23 +3,21 @@
 use certs::link::LinkEndpoint;
 use lan_agent::pool::LanPool;
 use raft::Raft;
+use server::cluster::{
+    autopilot::health::AutopilotHandle,
+    bootstrap::{
+        agreement::BootstrapAgreement,
+        cluster_search::{ClusterSearch, SearchConfig},
+    },
+    id,
+    task::{LeaderConfig, LeaderTasks},
+};
 use state::autopilot::AutopilotSettings;
 use topology::MemberProfile;
 use wan_federation::Federation;
 
 use super::{BackgroundTask, Environment};
-use crate::{
-    cluster::{
-        autopilot::health::AutopilotHandle,
-        bootstrap::{
-            agreement::BootstrapAgreement,
-            cluster_search::{ClusterSearch, SearchConfig},
-        },
-        id,
-        task::{LeaderConfig, LeaderTasks},
-    },
-    config,
-};
+use crate::config;
 
 /// Returns the handle that the leader's tasks share with the requests about autopilot.
 pub(super) fn autopilot(config: &config::AgentConfig) -> AutopilotHandle {

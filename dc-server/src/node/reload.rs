@@ -23,6 +23,7 @@ use lan_agent::{
     local::LocalError,
     watches::WatchRunner,
 };
+use server::dispatch::request_rates::RequestLimiter;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
@@ -31,14 +32,11 @@ use super::{
     keys::{files, from_secret},
     services,
 };
-use crate::{
-    config::{
-        self, ConfigErrors, HostInfo, LoadedConfig,
-        agent::AgentConfig,
-        flags::ConfigSources,
-        reload::{ReloadPlan, check_overrides, plan},
-    },
-    dispatch::request_rates::RequestLimiter,
+use crate::config::{
+    self, ConfigErrors, HostInfo, LoadedConfig,
+    agent::AgentConfig,
+    flags::ConfigSources,
+    reload::{ReloadPlan, check_overrides, plan},
 };
 
 /// Why a reload was rejected. The previous configuration stays in effect.

@@ -9,27 +9,15 @@ use lan_agent::{
     servers::{link_client::LinkStatePuller, server_status::ServerStatus},
 };
 use raft::Raft;
-use wan_federation::{Federation, Runner};
-
-use super::{
-    BackgroundTask, Environment, LocalNode, NodeBase, NodeCore,
-    core::{bind_link, start_raft, timeouts},
-    enrolment, finish, gossip_keys,
-    join::PoolJoiner,
-    lan_pool::{bind_pool, segment_link_addresses},
-    leader_tasks, wan,
-};
-use crate::{
+use server::{
     acl::{maintenance::AclMaintenance, replication_status::ReplicationStatus},
     cluster::{
         autopilot::health::AutopilotHandle, bootstrap::agreement::BootstrapAgreement, leader_loss,
         sessions::task,
     },
-    config::AgentConfig,
     context::{
         Context, access::engine::AclEngine, primary::PrimaryHandle, stretched::site_violation,
     },
-    data_dir::DataDir,
     dispatch::{
         Dispatcher, Features,
         link_service::LinkService,
@@ -41,6 +29,17 @@ use crate::{
     metrics::RaftMetrics,
     query::{QueryEngine, link_replies::LinkReplies},
 };
+use wan_federation::{Federation, Runner};
+
+use super::{
+    BackgroundTask, Environment, LocalNode, NodeBase, NodeCore,
+    core::{bind_link, start_raft, timeouts},
+    enrolment, finish, gossip_keys,
+    join::PoolJoiner,
+    lan_pool::{bind_pool, segment_link_addresses},
+    leader_tasks, wan,
+};
+use crate::{config::AgentConfig, data_dir::DataDir};
 
 /// Connections and state of a server.
 struct ServerCore {

@@ -7,11 +7,12 @@ use lan_agent::{
     checks::{self, CheckCredentials, CheckRunner, DockerHost},
     local::{self, LocalServices, store::RegistrationStore},
 };
+use server::query::lan_segment::SEGMENT_META;
 use state::{catalog::CatalogPart, view::StateView, watch::WatchTopic};
-use topology::MemberProfile;
+use topology::{MemberProfile, collect::CollectTree};
 
 use super::{BackgroundTask, Environment};
-use crate::{config, data_dir::DataDir, query::lan_segment::SEGMENT_META};
+use crate::{config, data_dir::DataDir};
 
 /// Restores services and checks that were registered through the API, and adds those from the
 /// configuration.
@@ -67,7 +68,7 @@ fn node(config: &config::AgentConfig, me: &MemberProfile) -> CatalogNode {
         id: text(&me.id.to_string()),
         address: text(&me.addr.ip().to_string()),
         // As in Consul, `tagged_addresses` cannot change the advertised addresses.
-        tagged_addresses: configured.chain(advertised).collect(),
+        tagged_addresses: configured.chain(advertised).collect_map(),
         meta: meta(config),
     }
 }
@@ -75,7 +76,7 @@ fn node(config: &config::AgentConfig, me: &MemberProfile) -> CatalogNode {
 /// Returns the node's metadata for the catalog.
 pub(super) fn meta(config: &config::AgentConfig) -> StrMap {
     let mut meta: StrMap =
-        config.node_meta.iter().map(|(name, value)| (text(name), text(value))).collect();
+        config.node_meta.iter().map(|(name, value)| (text(name), text(value))).collect_map();
     meta.insert(text(SEGMENT_META), text(&config.segment));
     meta
 }

@@ -13,17 +13,10 @@ use lan_agent::{
     servers::{fallback::FallbackServers, link_client::ClientLinkService},
 };
 use raft::Raft;
-use tokio::sync::mpsc;
-use topology::{MemberProfile, gossip, member::CLUSTER_TAG};
-use wan_federation::{Detours, Federation, Runner};
-
-use super::{BackgroundTask, Environment};
-use crate::{
+use server::{
     acl::replication_status::ReplicationStatus,
     cluster::id::ClusterId,
-    config,
     context::primary::PromotionRequest,
-    data_dir::DataDir,
     dispatch::server_agent::ServerAgent,
     failover::{drain::task::DrainCoordinator, signals::task::SignalRecorder},
     federation::{
@@ -34,6 +27,12 @@ use crate::{
         roster::WanRoster,
     },
 };
+use tokio::sync::mpsc;
+use topology::{MemberProfile, gossip, member::CLUSTER_TAG};
+use wan_federation::{Detours, Federation, Runner};
+
+use super::{BackgroundTask, Environment};
+use crate::{config, data_dir::DataDir};
 
 /// Binds the WAN address, unless the WAN is disabled, restores the saved state of the federation
 /// and keeps it up to date on disk.

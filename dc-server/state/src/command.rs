@@ -15,6 +15,7 @@ use api::{
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use topology::msgpack;
 
 pub use table::WriteOp;
 
@@ -97,7 +98,7 @@ impl LogCommand {
     pub fn new(request: Option<RequestId>, op: &WriteOp) -> Self {
         // Encoding plain maps of numbers, text and bytes cannot fail. If it ever did, every server
         // would reject the empty body.
-        let body = rmp_serde::to_vec_named(op).unwrap_or_default();
+        let body = msgpack::encode(op).unwrap_or_default();
         let has_locks = |ops: &[TxnOp]| ops.iter().any(|op| matches!(op, TxnOp::Lock(_)));
         let kind = match op {
             WriteOp::Txn { ops } if has_locks(ops) => TXN_WITH_LOCKS,
@@ -130,7 +131,7 @@ impl LogCommand {
     }
 
     fn read<T: DeserializeOwned>(&self) -> Result<T, ApplyError> {
-        rmp_serde::from_slice(&self.body)
+        msgpack::decode(&self.body)
             .map_err(|error| ApplyError::Malformed { kind: self.kind, why: error.to_string() })
     }
 }

@@ -33,6 +33,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::Value;
+use topology::msgpack;
 
 pub use archive::ArchiveMeta;
 pub use config_entries::without_defaults;
@@ -105,7 +106,7 @@ impl ConsulRecord<'_> {
     /// Returns the key, if this is one.
     pub fn key(&self) -> Option<String> {
         let content: KeyContent =
-            (self.kind == RecordKind::KEY).then(|| rmp_serde::from_slice(self.value).ok())??;
+            (self.kind == RecordKind::KEY).then(|| msgpack::decode(self.value).ok())??;
         Some(String::from_utf8_lossy(&content.key).into_owned())
     }
 
@@ -123,7 +124,7 @@ impl ConsulRecord<'_> {
             return Value::from_iter(public.map(|(name, value)| (name, value.clone())));
         }
         if self.kind == RecordKind::KEY
-            && let Ok(KeyContent { value, .. }) = rmp_serde::from_slice(self.value)
+            && let Ok(KeyContent { value, .. }) = msgpack::decode(self.value)
         {
             record["Value"] = value.map(|value| STANDARD.encode(value)).into();
         }

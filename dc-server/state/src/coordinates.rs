@@ -12,7 +12,7 @@ use api::{
 };
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use topology::Coordinate;
+use topology::{Coordinate, collect::CollectTree};
 
 use super::{
     ChangeSet,
@@ -151,7 +151,7 @@ pub fn latest_updates(
     updates: impl IntoIterator<Item = CoordinateUpdate>,
 ) -> Vec<CoordinateUpdate> {
     let by_node: BTreeMap<FoldedKey, CoordinateUpdate> =
-        updates.into_iter().map(|update| (fold(&update.node), update)).collect();
+        updates.into_iter().map(|update| (fold(&update.node), update)).collect_map();
     by_node.into_values().collect()
 }
 

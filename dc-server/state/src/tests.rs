@@ -21,7 +21,7 @@ use api::{
 };
 use bytes::Bytes;
 use proptest::prelude::*;
-use topology::Coordinate;
+use topology::{Coordinate, msgpack};
 use uuid::Uuid;
 
 use super::{
@@ -338,8 +338,8 @@ fn a_transaction_changes_keys_and_the_catalog_together_or_neither() {
     assert!(touched.keys.len() == 1 && !touched.catalog_parts.is_empty());
     let host = state.catalog().host(&"n1".into()).unwrap();
     assert_eq!((host.instances().count(), host.checks().count()), (1, 1));
-    let bytes = rmp_serde::to_vec_named(&*outcome).unwrap();
-    assert_eq!(rmp_serde::from_slice::<TxnOutcome>(&bytes).unwrap(), *outcome);
+    let bytes = msgpack::encode(&*outcome).unwrap();
+    assert_eq!(msgpack::decode::<TxnOutcome>(&bytes).unwrap(), *outcome);
 }
 
 fn entry() -> ConfigEntryDefinition {
@@ -374,7 +374,7 @@ fn coordinates() -> WriteOp {
 
 /// Returns the encoded command in hexadecimal.
 fn hex(command: &LogCommand) -> String {
-    let bytes = rmp_serde::to_vec_named(command).unwrap();
+    let bytes = msgpack::encode(command).unwrap();
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -446,8 +446,8 @@ fn encoding_of_commands_is_stable() {
     ];
     for (command, expected) in golden {
         assert_eq!(hex(&command), expected);
-        let bytes = rmp_serde::to_vec_named(&command).unwrap();
-        let read: LogCommand = rmp_serde::from_slice(&bytes).unwrap();
+        let bytes = msgpack::encode(&command).unwrap();
+        let read: LogCommand = msgpack::decode(&bytes).unwrap();
         assert_eq!((read.op(), read.stamp_ms), (command.op(), command.stamp_ms));
     }
 }
@@ -543,8 +543,8 @@ fn encoding_of_stored_locks_and_sessions_is_stable() {
     apply(&mut state, 2, &set("a", "1"));
     apply(&mut state, 3, &lock);
     let rows = state.kv().entries_below("").map(|(key, entry)| KeyRow::of(key, entry));
-    let rows = rows.map(|row| rmp_serde::to_vec_named(&row).unwrap());
-    let session = rmp_serde::to_vec_named(state.sessions().get("s").unwrap()).unwrap();
+    let rows = rows.map(|row| msgpack::encode(&row).unwrap());
+    let session = msgpack::encode(state.sessions().get("s").unwrap()).unwrap();
     let lines: Vec<String> = rows
         .chain([session])
         .map(|row| row.iter().map(|byte| format!("{byte:02x}")).collect())

@@ -11,9 +11,6 @@ use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::forma
 
 use crate::{api::PageError, document::Context, links::Url};
 
-/// How operating systems describe a full disk or an exhausted quota, in lower case.
-const DISK_FULL: [&str; 3] = ["no space left", "no storage space", "quota exceeded"];
-
 const DAY: &[BorrowedFormatItem<'_>] = format_description!("[year]-[month]-[day]");
 const TIME: &[BorrowedFormatItem<'_>] = format_description!("[hour]:[minute]:[second]");
 
@@ -61,9 +58,7 @@ impl<'a> RaftFailure<'a> {
         let servers = timeline.servers.iter().filter(move |source| source.datacenter == dc);
         servers.filter_map(|source| {
             let error = source.raft_failure.as_ref()?;
-            let lower_case = error.to_lowercase();
-            let is_disk_full = DISK_FULL.iter().any(|text| lower_case.contains(text));
-            Some(Self { server: &source.server, error, is_disk_full })
+            Some(Self { server: &source.server, error, is_disk_full: source.disk_full })
         })
     }
 }

@@ -15,6 +15,21 @@ const TEXTS: [(&str, Failure); 7] = [
     ("Connect must be enabled", Failure::MeshUnsupported),
 ];
 
+/// The fields of ACL records, each with a part of the error messages that reject its value. The first
+/// letter of an identity is left out, because the messages have it in both cases.
+const ACL_FIELD_TEXTS: [(&str, &str); 10] = [
+    ("Name", " Name"),
+    ("Description", "Description"),
+    ("Policies", "No such ACL policy"),
+    ("Roles", "No such ACL role"),
+    ("ServiceIdentities", "ervice identity"),
+    ("NodeIdentities", "ode identity"),
+    ("Rules", "ACL rules"),
+    ("Datacenters", "Datacenters"),
+    ("Local", "local"),
+    ("ExpirationTTL", "Expiration"),
+];
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
     /// The token lacks a permission, or the request had no token.
@@ -43,6 +58,11 @@ impl Failure {
         let known = TEXTS.iter().find(|(part, _)| text.contains(part));
         known.map_or(Self::Other, |(_, failure)| *failure)
     }
+}
+
+/// Tells whether the rejection of a token, a role or a policy is about the field with this name in the API.
+pub fn is_about_acl_field(text: &str, field: &str) -> bool {
+    ACL_FIELD_TEXTS.iter().any(|(name, part)| *name == field && text.contains(part))
 }
 
 #[cfg(test)]

@@ -47,6 +47,9 @@ pub struct TimelineSource {
     /// Why the server takes no part in Raft now, for example a full disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raft_failure: Option<String>,
+    /// Present if the cause of `RaftFailure` is a full disk or an exhausted quota.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disk_full: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,6 +20,7 @@ mod confidential;
 pub mod config_entry;
 pub mod definition;
 pub mod discovery_chain;
+pub mod drill;
 mod error;
 pub mod failover_policy;
 pub mod filter;

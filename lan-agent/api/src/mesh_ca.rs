@@ -1,7 +1,7 @@
 //! The certificate authority of the service mesh, as each datacenter stores it.
 //!
 //! All datacenters have the [`TrustBundle`] of the primary one, and an [`Intermediate`] of their own.
-//! Only the datacenter that has created the active root has its key. `dc_server::mesh` changes these
+//! Only the datacenter that has created the active root has its key. `server::mesh` changes these
 //! records.
 
 use std::time::Duration;

@@ -32,7 +32,7 @@ use std::{borrow::Cow, ops::Not, time::Duration};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
-use topology::Datacenter;
+use topology::{Datacenter, msgpack};
 use uuid::Uuid;
 
 pub use crate::error::RpcError;
@@ -234,7 +234,7 @@ impl Answer {
         if self.outcome != AnswerOutcome::Found || self.body.is_empty() {
             return Ok(None);
         }
-        rmp_serde::from_slice(&self.body)
+        msgpack::decode(&self.body)
             .map_err(|error| RpcError::Failed(format!("cannot decode the answer: {error}")))
     }
 }

@@ -14,7 +14,7 @@ use lan_agent::{pool::StatePuller, servers::link_client::LinkStatePuller};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, time::Instant};
-use topology::{MemberProfile, gossip::GossipConfig};
+use topology::{MemberProfile, gossip::GossipConfig, msgpack};
 
 use crate::agent::AgentStart;
 
@@ -108,8 +108,8 @@ fn edit(state: &[u8], change: impl FnOnce(&mut Summary)) -> Option<Bytes> {
         0xdd => 6,
         _ => 2,
     };
-    let (head, mut rest) = state.split_at_checked(head_len)?;
-    let mut entry: SummaryEntry = rmp_serde::from_read(&mut rest).ok()?;
+    let (head, rest) = state.split_at_checked(head_len)?;
+    let (mut entry, rest) = msgpack::decode_first::<SummaryEntry>(rest).ok()?;
     change(&mut entry.summary);
-    Some([head, &rmp_serde::to_vec_named(&entry).ok()?, rest].concat().into())
+    Some([head, &msgpack::encode(&entry).ok()?, rest].concat().into())
 }

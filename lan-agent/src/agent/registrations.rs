@@ -19,7 +19,7 @@ use api::{
 use host::blocking;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
-use topology::Datacenter;
+use topology::{Datacenter, collect::CollectTree};
 
 use super::Agent;
 use crate::{
@@ -195,7 +195,7 @@ impl Agent {
         added: &[CheckDefinition],
         replace: bool,
     ) -> Result<(), RpcError> {
-        let mut ids: BTreeSet<Text> = added.iter().map(|it| it.id.clone()).collect();
+        let mut ids: BTreeSet<Text> = added.iter().map(|it| it.id.clone()).collect_set();
         if !replace {
             self.local.read(|state| {
                 let own =

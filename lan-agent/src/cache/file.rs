@@ -19,6 +19,7 @@ use bytes::Bytes;
 use host::files;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use topology::msgpack;
 use tracing::{debug, info, warn};
 
 use super::{BYTES_MAX, Cache, CacheKey, entry::CacheEntry, restored};
@@ -197,7 +198,7 @@ impl Cache {
 fn encode(entries: impl Iterator<Item = SavedEntry>) -> Vec<u8> {
     let mut file = HEADER.to_vec();
     for entry in entries {
-        let Ok(record) = rmp_serde::to_vec_named(&entry) else { continue };
+        let Ok(record) = msgpack::encode(&entry) else { continue };
         let Ok(len) = u32::try_from(record.len()) else { continue };
         file.extend(len.to_le_bytes());
         file.extend(crc32fast::hash(&record).to_le_bytes());
@@ -237,7 +238,7 @@ fn decode_record((checksum, record): (u32, &[u8])) -> Option<SavedEntry> {
     if crc32fast::hash(record) != checksum {
         return None;
     }
-    rmp_serde::from_slice(record).ok()
+    msgpack::decode(record).ok()
 }
 
 #[cfg(test)]
@@ -303,8 +304,7 @@ mod tests {
             saved: SavedEntry,
             later: u64,
         }
-        let record =
-            rmp_serde::to_vec_named(&Later { saved: saved("web", b"x"), later: 1 }).unwrap();
+        let record = msgpack::encode(&Later { saved: saved("web", b"x"), later: 1 }).unwrap();
         let mut file = HEADER.to_vec();
         file.extend((record.len() as u32).to_le_bytes());
         file.extend(crc32fast::hash(&record).to_le_bytes());

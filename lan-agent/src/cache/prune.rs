@@ -18,7 +18,7 @@ use api::{
 use bytes::Bytes;
 use imbl::OrdMap;
 use serde_json::{Value, value::RawValue};
-use topology::{MemberStatus, PoolMember};
+use topology::{MemberStatus, PoolMember, collect::CollectTree, msgpack};
 
 use super::CachedRead;
 use crate::local::state::NodeState;
@@ -46,7 +46,7 @@ impl KnownFailures {
         let names =
             members.iter().filter(is_excluded).map(|it| it.profile.name.as_str().to_lowercase());
         // After a leave, the pool also reports the local node as left.
-        let nodes = names.filter(|name| *name != local_node).collect();
+        let nodes = names.filter(|name| *name != local_node).collect_set();
         let critical = local.critical_checks().by_service_id.clone();
         Self { nodes, me: local_node, critical }
     }
@@ -113,11 +113,11 @@ pub fn has_removed_all(answer: &Answer, pruned: &Answer, read: &CachedRead) -> b
             rows.map(|rows| rows.iter().all(is_critical))
         }
         (LookupSubject::Query(_), AnswerFormat::Records) => {
-            let result = rmp_serde::from_slice::<PreparedQueryResult>(&pruned.body).ok();
+            let result = msgpack::decode::<PreparedQueryResult>(&pruned.body).ok();
             result.map(|result| result.instances.is_empty())
         }
         (_, AnswerFormat::Records) => {
-            let rows = rmp_serde::from_slice::<Vec<InstanceWithChecks>>(&pruned.body).ok();
+            let rows = msgpack::decode::<Vec<InstanceWithChecks>>(&pruned.body).ok();
             rows.map(|rows| rows.iter().all(is_critical))
         }
     };
@@ -144,7 +144,7 @@ fn prune_json(body: &[u8], location: [&str; 2], known_failures: &KnownFailures) 
 }
 
 fn prune_records(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes> {
-    let rows: Vec<InstanceWithChecks> = rmp_serde::from_slice(body).ok()?;
+    let rows: Vec<InstanceWithChecks> = msgpack::decode(body).ok()?;
     let is_available =
         |row: &&InstanceWithChecks| !known_failures.contains(&row.node.name, &row.service.id);
     let mut remaining: Vec<_> = rows.iter().filter(is_available).cloned().collect();
@@ -155,7 +155,7 @@ fn prune_records(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes> {
     {
         row.checks.retain(|check| *check.id != *SERF_HEALTH);
     }
-    rmp_serde::to_vec_named(&remaining).ok().map(Bytes::from)
+    msgpack::encode(&remaining).ok().map(Bytes::from)
 }
 
 fn prune_query_json(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes> {
@@ -167,13 +167,13 @@ fn prune_query_json(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes
 }
 
 fn prune_query_result(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes> {
-    let mut result: PreparedQueryResult = rmp_serde::from_slice(body).ok()?;
+    let mut result: PreparedQueryResult = msgpack::decode(body).ok()?;
     let count = result.instances.len();
     result.instances.retain(|row| !known_failures.contains(&row.node.name, &row.service.id));
     if result.instances.len() == count {
         return None;
     }
-    rmp_serde::to_vec_named(&result).ok().map(Bytes::from)
+    msgpack::encode(&result).ok().map(Bytes::from)
 }
 
 #[cfg(test)]
@@ -199,8 +199,8 @@ mod tests {
         let rows = [row("me", CheckStatus::Critical), row("other", CheckStatus::Passing)];
         let (nodes, me) = (["other".to_owned()].into(), "me".to_owned());
         let known = KnownFailures { nodes, me, ..KnownFailures::default() };
-        let pruned = prune_records(&rmp_serde::to_vec_named(&rows).unwrap(), &known).unwrap();
-        let pruned: Vec<InstanceWithChecks> = rmp_serde::from_slice(&pruned).unwrap();
+        let pruned = prune_records(&msgpack::encode(&rows).unwrap(), &known).unwrap();
+        let pruned: Vec<InstanceWithChecks> = msgpack::decode(&pruned).unwrap();
         assert_eq!(pruned, [InstanceWithChecks { checks: Vec::new(), ..rows[0].clone() }]);
     }
 }

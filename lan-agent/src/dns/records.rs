@@ -18,7 +18,7 @@ use api::{
 };
 use hickory_proto::rr::{Name, RecordType, rdata::TXT};
 use serde::Deserialize;
-use topology::Datacenter;
+use topology::{Datacenter, msgpack};
 
 /// Longest string in a TXT record; a longer value becomes several (RFC 1035, section 3.3).
 const TEXT_LEN_MAX: usize = 255;
@@ -146,7 +146,7 @@ impl LookupRecords {
 }
 
 fn decode<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, RpcError> {
-    rmp_serde::from_slice(body)
+    msgpack::decode(body)
         .map_err(|error| RpcError::Failed(format!("cannot decode the records: {error}")))
 }
 
@@ -313,7 +313,7 @@ pub(super) mod tests {
     /// Decodes a response with these instances.
     pub(in crate::dns) fn read(rows: &[catalog::InstanceWithChecks]) -> ServiceInstances {
         let subject = LookupSubject::Health { service: "web".into(), passing: false };
-        match LookupRecords::read(&subject, &rmp_serde::to_vec_named(rows).unwrap()).unwrap() {
+        match LookupRecords::read(&subject, &msgpack::encode(rows).unwrap()).unwrap() {
             LookupRecords::Instances(instances) => instances,
             other => panic!("{other:?}"),
         }

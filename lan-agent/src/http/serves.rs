@@ -8,7 +8,7 @@ use api::{
     catalog::{AnswerFormat, CatalogLookup, InstanceWithChecks, LookupSubject},
 };
 use axum::http::StatusCode;
-use topology::Datacenter;
+use topology::{Datacenter, msgpack};
 
 use super::{
     context::RequestContext,
@@ -44,7 +44,7 @@ pub(super) async fn answer(cx: RequestContext) -> ApiResult {
     let lookup =
         CatalogLookup { subject, selection: selection(&cx), format: AnswerFormat::Records };
     let found = cx.look_up(lookup, CachePolicy::IfRequested).await?;
-    let instances: Vec<InstanceWithChecks> = rmp_serde::from_slice(&found.answer.body)
+    let instances: Vec<InstanceWithChecks> = msgpack::decode(&found.answer.body)
         .map_err(|error| RequestError::internal(format!("invalid answer: {error}")))?;
     let percent = local_percent(&instances, home);
     if percent >= threshold.unwrap_or(1) {

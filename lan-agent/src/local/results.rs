@@ -16,6 +16,7 @@ use host::files::{self, saved_file::SavedFile};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
+use topology::collect::CollectTree;
 
 use super::{
     LocalServices,
@@ -123,7 +124,7 @@ fn results(state: &NodeState) -> BTreeMap<Text, (u64, SavedResult)> {
         let result = SavedResult { status: it.check.status, output };
         (it.check.id.clone(), (probe_hash(&it.definition.probe), result))
     });
-    results.collect()
+    results.collect_map()
 }
 
 fn probe_hash(probe: &Probe) -> u64 {

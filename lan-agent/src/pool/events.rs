@@ -8,9 +8,12 @@ use std::{future::pending, net::SocketAddr, time::Duration};
 use api::rpc::event::{EventError, UserEvent};
 use bytes::Bytes;
 use tokio::{sync::broadcast, time::Instant};
-use topology::gossip::{
-    GossipEngine,
-    events::{EventGossip, PoolEvent},
+use topology::{
+    gossip::{
+        GossipEngine,
+        events::{EventGossip, PoolEvent},
+    },
+    msgpack,
 };
 use tracing::{debug, warn};
 
@@ -121,7 +124,7 @@ impl PoolEvents {
     fn add_to_log(&self, event: PoolEvent) {
         let Some(log) = &self.log else { return };
         let PoolEvent { id, ltime, data } = event;
-        match rmp_serde::from_slice(&data) {
+        match msgpack::decode(&data) {
             Ok(event) => log.push(ReceivedEvent { event: UserEvent { id, ..event }, ltime }),
             Err(error) => debug!(%id, %error, "LAN pool: ignored an event of another version"),
         }
@@ -129,7 +132,7 @@ impl PoolEvents {
 
     pub(super) fn fire(&mut self, now: Duration, event: UserEvent) -> Result<(), EventError> {
         // Encoding to memory cannot fail.
-        let data = rmp_serde::to_vec_named(&event).unwrap_or_default();
+        let data = msgpack::encode(&event).unwrap_or_default();
         let fired = self.gossip.fire(now, event.id, data.into()).map_err(|_| EventError::Busy)?;
         if let Some(event) = fired {
             self.relay(now, &event);
@@ -183,7 +186,7 @@ mod tests {
             tag_filter: "c".repeat(100).as_str().into(),
         };
         assert_eq!((event.written_len(), event.validate()), (SIZE_MAX, Ok(())));
-        let data = rmp_serde::to_vec_named(&event).unwrap();
+        let data = msgpack::encode(&event).unwrap();
         assert!(data.len() <= DATA_LEN_MAX, "{}", data.len());
     }
 }

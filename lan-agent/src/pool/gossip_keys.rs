@@ -31,7 +31,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 
 use tokio::time::{Instant, sleep_until, timeout};
 use topology::{
-    MemberProfile, NodeName, NodeRole, PoolMember, backoff::Backoff, member::CLUSTER_TAG,
+    MemberProfile, NodeName, NodeRole, PoolMember, backoff::Backoff, member::CLUSTER_TAG, msgpack,
 };
 use tracing::{debug, info, warn};
 
@@ -441,7 +441,7 @@ async fn ask_server(link: &LinkEndpoint, server: &LinkTarget) -> Result<IndexedK
     let deadline = Instant::now() + ASK_TIMEOUT;
     let request = LinkRequest { kind: GOSSIP_KEYS, deadline, body: Bytes::new() };
     let reply = link.call(server, request).await.map_err(|error| error.to_string())?;
-    rmp_serde::from_slice(&reply.body).map_err(|error| error.to_string())
+    msgpack::decode(&reply.body).map_err(|error| error.to_string())
 }
 
 /// Returns the addresses of the configured servers, without those that cannot be resolved. The LAN

@@ -12,7 +12,21 @@ use certs::{
     identity::Identity,
     link::{self, AcceptPolicy, LinkEndpoint, LinkLimits, Listener},
 };
-use dc_server::{
+use lan_agent::{
+    pool::{
+        self, LanPool,
+        encryption::KeyRing,
+        gossip_keys::{KeyUpdater, KeyUpdaterConfig, KeysInUse, ServerCluster, selection},
+    },
+    servers::link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller},
+};
+use raft::{
+    Raft, StartError,
+    disk::{Disk, DiskError, MemoryDisk},
+    recovery::{self, RecoveryError},
+};
+use rand::{RngExt, rngs::SmallRng};
+use server::{
     acl::replication_status::ReplicationStatus,
     cluster::{
         autopilot::health::AutopilotHandle,
@@ -47,20 +61,6 @@ use dc_server::{
     },
     query::{QueryEngine, blocking::WaitLimits, link_replies::LinkReplies},
 };
-use lan_agent::{
-    pool::{
-        self, LanPool,
-        encryption::KeyRing,
-        gossip_keys::{KeyUpdater, KeyUpdaterConfig, KeysInUse, ServerCluster, selection},
-    },
-    servers::link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller},
-};
-use raft::{
-    Raft, StartError,
-    disk::{Disk, DiskError, MemoryDisk},
-    recovery::{self, RecoveryError},
-};
-use rand::{RngExt, rngs::SmallRng};
 use simulated_network::SimulatedNetwork;
 use state::autopilot::AutopilotSettings;
 use tempfile::TempDir;

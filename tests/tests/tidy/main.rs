@@ -26,7 +26,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 const WORKSPACES: [&str; 2] = [".", "lan-agent/kubernetes"];
 
 /// Each crate with the workspace crates that it may depend on.
-const CRATES: [(&str, &[&str]); 22] = [
+const CRATES: [(&str, &[&str]); 23] = [
     ("decisions", &[]),
     ("causeway-controller", &["decisions"]),
     ("seeds", &[]),
@@ -41,6 +41,22 @@ const CRATES: [(&str, &[&str]); 22] = [
     ("wan-federation", &["seeds", "simulated-network", "topology", "certs"]),
     ("state", &["topology", "api"]),
     ("raft", &["seeds", "simulated-network", "topology", "certs", "api", "state"]),
+    (
+        "server",
+        &[
+            "seeds",
+            "topology",
+            "certs",
+            "api",
+            "answers",
+            "client",
+            "host",
+            "lan-agent",
+            "wan-federation",
+            "state",
+            "raft",
+        ],
+    ),
     ("cli", &["topology", "certs", "api", "answers", "client", "host", "state"]),
     ("discovery", &["topology", "api", "answers", "client"]),
     ("proxy", &["topology", "certs", "api", "answers", "host", "client", "discovery"]),
@@ -61,6 +77,7 @@ const CRATES: [(&str, &[&str]); 22] = [
             "wan-federation",
             "state",
             "raft",
+            "server",
             "cli",
             "discovery",
             "proxy",
@@ -83,6 +100,7 @@ const CRATES: [(&str, &[&str]); 22] = [
             "wan-federation",
             "state",
             "raft",
+            "server",
             "cli",
             "discovery",
             "proxy",
@@ -399,7 +417,7 @@ fn topology_is_pure() {
 #[test]
 fn wan_federation_cannot_decode_payloads() {
     let deps = dependencies("wan-federation");
-    let decoders = ["serde_json", "lan-agent", "dc-server"];
+    let decoders = ["serde_json", "lan-agent", "server", "dc-server"];
     let found = deps.iter().filter(|dep| decoders.contains(&dep.as_str()));
     assert_none(
         found

@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde::{Deserialize, Serialize};
 
 use super::{
     JoinRejection,
@@ -19,6 +19,7 @@ use super::{
     removal::{DatacenterRemoval, REMOVALS_MAX},
     swim::{self, SwimMember},
 };
+use crate::msgpack;
 
 /// Version of the state format.
 pub(super) const VERSION: u8 = 1;
@@ -133,7 +134,7 @@ pub(crate) fn encode<'a>(
     let encoded: Vec<EncodedEntry> = summary.into_iter().chain(encoded).chain(removals).collect();
     let mut bytes = vec![VERSION];
     // Encoding plain values into memory can't fail.
-    let _written = rmp_serde::encode::write_named(&mut bytes, &encoded);
+    let _written = msgpack::append(&mut bytes, &encoded);
     bytes.into()
 }
 
@@ -161,14 +162,14 @@ pub(crate) struct DecodedState {
 
 impl DecodedState {
     fn add_entry(&mut self, bytes: &[u8]) {
-        let why = match rmp_serde::from_slice::<StateEntry>(bytes) {
+        let why = match msgpack::decode::<StateEntry>(bytes) {
             Ok(entry) if entry.record.is_within_limits() => return self.entries.push(entry),
             Ok(_) => "a string is too long".to_owned(),
             Err(error) => {
-                if let Ok(RemovalEntry { removal }) = rmp_serde::from_slice(bytes) {
+                if let Ok(RemovalEntry { removal }) = msgpack::decode(bytes) {
                     return self.removals.push(removal);
                 }
-                if let Ok(SummaryEntry { summary }) = rmp_serde::from_slice(bytes) {
+                if let Ok(SummaryEntry { summary }) = msgpack::decode(bytes) {
                     self.summary = Some(summary);
                     return;
                 }
@@ -191,17 +192,9 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<DecodedState, MalformedMessage> {
     }
     let mut read = DecodedState::default();
     for _ in 0..count {
-        let (entry, after) = split_value(rest)?;
+        let (entry, after) = msgpack::split_first(rest).map_err(|_| MalformedMessage)?;
         read.add_entry(entry);
         rest = after;
     }
     if rest.is_empty() { Ok(read) } else { Err(MalformedMessage) }
-}
-
-/// Splits off one value of any type.
-fn split_value(bytes: &[u8]) -> Result<(&[u8], &[u8]), MalformedMessage> {
-    let mut rest = bytes;
-    IgnoredAny::deserialize(&mut rmp_serde::Deserializer::new(&mut rest))
-        .map_err(|_| MalformedMessage)?;
-    Ok(bytes.split_at(bytes.len() - rest.len()))
 }

@@ -21,7 +21,7 @@ use super::{
     record::{MemberRecord, Stamp},
     state::{self, StateEntry, SwimState},
 };
-use crate::member::MemberStatus;
+use crate::{member::MemberStatus, msgpack};
 
 fn addr(number: u16) -> SocketAddr {
     profile("any", "dc1", number).addr
@@ -37,7 +37,7 @@ fn encode_alive(records: impl Iterator<Item = MemberRecord>) -> Bytes {
             record,
         })
         .collect();
-    [vec![state::VERSION], rmp_serde::to_vec_named(&encoded).unwrap()].concat().into()
+    [vec![state::VERSION], msgpack::encode(&encoded).unwrap()].concat().into()
 }
 
 /// Waits until all nodes know each other. Returns the time in seconds.

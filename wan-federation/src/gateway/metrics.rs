@@ -6,6 +6,7 @@ use std::{
 };
 
 use topology::{
+    collect::CollectTree,
     series,
     series::{Counter, Gauge},
 };
@@ -110,7 +111,7 @@ impl GatewayMetrics {
             opened: self.opened.value(),
             to_servers: self.to_servers.value(),
             to_clients: self.to_clients.value(),
-            dropped: dropped.into_iter().filter(|(_, count)| *count > 0).collect(),
+            dropped: dropped.into_iter().filter(|(_, count)| *count > 0).collect_map(),
         }
     }
 }

@@ -23,7 +23,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use topology::{Datacenter, NodeName, drain::DatacenterDrain, hash};
+use topology::{Datacenter, NodeName, collect::CollectTree, drain::DatacenterDrain, hash, msgpack};
 
 use crate::health::DatacenterHealth;
 
@@ -113,13 +113,13 @@ impl MatrixRow {
         let cells = self.0.iter().take(CELLS_MAX).map(cell).collect();
         let wire = RowWire { cells, drains: drains.iter().take(CELLS_MAX).cloned().collect() };
         // Can't fail in memory. An empty row has no effect.
-        let bytes = rmp_serde::to_vec_named(&wire).map(Bytes::from).unwrap_or_default();
+        let bytes = msgpack::encode(&wire).map(Bytes::from).unwrap_or_default();
         EncodedRow { fingerprint: fingerprint(&bytes), bytes }
     }
 
     /// Returns the row and the drains that its sender knows; `None` if the bytes are invalid.
     pub(crate) fn decode(bytes: &[u8]) -> Option<(Self, Vec<DatacenterDrain>)> {
-        let wire: RowWire = rmp_serde::from_slice(bytes).ok()?;
+        let wire: RowWire = msgpack::decode(bytes).ok()?;
         if wire.cells.len().max(wire.drains.len()) > CELLS_MAX {
             return None;
         }
@@ -128,7 +128,7 @@ impl MatrixRow {
             (cell.dc, MatrixCell { health, rtt: cell.rtt_us.map(Duration::from_micros) })
         };
         let drains = wire.drains.into_iter().filter(DatacenterDrain::is_within_limits).collect();
-        Some((Self(wire.cells.into_iter().map(cell).collect()), drains))
+        Some((Self(wire.cells.into_iter().map(cell).collect_map()), drains))
     }
 
     /// Keeps the earlier round-trip times that have not changed significantly.

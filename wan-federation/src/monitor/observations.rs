@@ -17,7 +17,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use topology::{Datacenter, NodeName, duration, primary::Primary, site::VoterLayout};
+use topology::{
+    Datacenter, NodeName, collect::CollectTree, duration, msgpack, primary::Primary,
+    site::VoterLayout,
+};
 
 use super::assignment::ServerKey;
 use crate::{
@@ -109,12 +112,12 @@ impl Observations {
         let servers = self.servers.iter().take(SERVERS_MAX).map(entry).collect();
         // Can't fail in memory. An empty message has no effect.
         let wire = ObservationsWire { turn: self.sequence, whole: self.is_full, servers };
-        rmp_serde::to_vec_named(&wire).map(Bytes::from).unwrap_or_default()
+        msgpack::encode(&wire).map(Bytes::from).unwrap_or_default()
     }
 
     /// Returns `None` if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let wire: ObservationsWire = rmp_serde::from_slice(bytes).ok()?;
+        let wire: ObservationsWire = msgpack::decode(bytes).ok()?;
         if wire.servers.len() > SERVERS_MAX {
             return None;
         }
@@ -140,7 +143,7 @@ impl Observations {
             };
             ((entry.dc, entry.node), seen)
         };
-        let servers = wire.servers.into_iter().map(seen).collect();
+        let servers = wire.servers.into_iter().map(seen).collect_map();
         Some(Self { sequence: wire.turn, is_full: wire.whole, servers })
     }
 }

@@ -25,7 +25,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use topology::Datacenter;
+use topology::{Datacenter, msgpack};
 use uuid::Uuid;
 
 /// The version of envelopes that this program writes.
@@ -130,21 +130,21 @@ impl Envelope {
         if self.payload.len() > PAYLOAD_LEN_MAX {
             return Err(EnvelopeError::TooLarge { len: self.payload.len() });
         }
-        rmp_serde::to_vec_named(&VersionedEnvelope { version: VERSION, needs: 1, envelope: self })
+        msgpack::encode(&VersionedEnvelope { version: VERSION, needs: 1, envelope: self })
             .map(Bytes::from)
             .map_err(|error| EnvelopeError::Malformed(error.to_string()))
     }
 
     /// Decodes an envelope. `deadline` is that of the request it arrived in.
     pub fn decode(bytes: &[u8], deadline: Instant) -> Result<Self, EnvelopeError> {
-        let needs = rmp_serde::from_slice::<RequiredVersion>(bytes)
+        let needs = msgpack::decode::<RequiredVersion>(bytes)
             .map_err(|error| EnvelopeError::Malformed(error.to_string()))?
             .needs;
         if needs > VERSION {
             return Err(EnvelopeError::TooNew { needs });
         }
-        let envelope: Self = rmp_serde::from_slice(bytes)
-            .map_err(|error| EnvelopeError::Malformed(error.to_string()))?;
+        let envelope: Self =
+            msgpack::decode(bytes).map_err(|error| EnvelopeError::Malformed(error.to_string()))?;
         if envelope.payload.len() > PAYLOAD_LEN_MAX {
             return Err(EnvelopeError::TooLarge { len: envelope.payload.len() });
         }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use certs::link::HEARTBEAT_PAYLOAD_LEN_MAX;
 use serde::{Deserialize, Serialize};
-use topology::{Datacenter, primary::Primary, site::VoterLayout};
+use topology::{Datacenter, msgpack, primary::Primary, site::VoterLayout};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Heartbeat {
@@ -44,7 +44,7 @@ impl Heartbeat {
     pub fn encode(&self) -> Bytes {
         // Some named numbers and two datacenters take less than 300 bytes and can't fail to be encoded
         // in memory. Otherwise, an empty payload would correctly mean "unknown".
-        let bytes = rmp_serde::to_vec_named(self).unwrap_or_default();
+        let bytes = msgpack::encode(self).unwrap_or_default();
         if bytes.len() > HEARTBEAT_PAYLOAD_LEN_MAX && !self.sites.is_empty() {
             return Self { sites: VoterLayout::default(), ..self.clone() }.encode();
         }
@@ -56,7 +56,7 @@ impl Heartbeat {
         if bytes.is_empty() || bytes.len() > HEARTBEAT_PAYLOAD_LEN_MAX {
             return None;
         }
-        rmp_serde::from_slice(bytes).ok()
+        msgpack::decode(bytes).ok()
     }
 }
 
@@ -103,7 +103,7 @@ mod tests {
             term: u64,
             mood: &'static str,
         }
-        let bytes = rmp_serde::to_vec_named(&Newer { term: 9, mood: "fine" }).unwrap();
+        let bytes = msgpack::encode(&Newer { term: 9, mood: "fine" }).unwrap();
         assert_eq!(Heartbeat::decode(&bytes), Some(Heartbeat { term: 9, ..Heartbeat::default() }));
     }
 

@@ -6,7 +6,9 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio::sync::watch;
-use topology::{Datacenter, NodeName, drain::DatacenterDrain, primary::Primary};
+use topology::{
+    Datacenter, NodeName, collect::CollectTree, drain::DatacenterDrain, primary::Primary,
+};
 
 use super::{
     activity::RequestActivity,
@@ -97,7 +99,7 @@ impl RoutingTable {
             health: Some(remote.verdict.health),
             rtt: remote.rtt(),
         };
-        MatrixRow(self.remotes.iter().map(|(dc, remote)| (dc.clone(), cell(remote))).collect())
+        MatrixRow(self.remotes.iter().map(|(dc, remote)| (dc.clone(), cell(remote))).collect_map())
     }
 
     /// Returns the datacenter that was last promoted to the primary one, as other datacenters report.

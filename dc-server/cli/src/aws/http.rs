@@ -89,7 +89,7 @@ impl AwsRequest {
     pub(super) fn form(url: &str, parameters: &[(&str, &str)]) -> anyhow::Result<Self> {
         let mut request = Self::new("POST", url)?;
         request.headers.push(("content-type", "application/x-www-form-urlencoded".to_owned()));
-        request.body = encode_query(parameters.iter().copied()).into();
+        request.body = encode_query(parameters).into();
         Ok(request)
     }
 
@@ -209,11 +209,18 @@ pub(super) async fn send_with_retries(
 }
 
 /// Returns parameters in the canonical form of signatures.
-pub(crate) fn encode_query<T: AsRef<str>>(parameters: impl Iterator<Item = (T, T)>) -> String {
-    let encode = |text: T| utf8_percent_encode(text.as_ref(), RESERVED).to_string();
-    let mut pairs: Vec<_> = parameters.map(|(name, value)| [encode(name), encode(value)]).collect();
+pub(crate) fn encode_query(parameters: &[(&str, &str)]) -> String {
+    let mut pairs: Vec<_> = parameters
+        .iter()
+        .map(|(name, value)| [name, value].map(|text| encode_component(text)))
+        .collect();
     pairs.sort();
     pairs.iter().map(|pair| pair.join("=")).collect::<Vec<_>>().join("&")
+}
+
+/// Encodes a segment of a path, or the name or the value of a parameter, as signatures require.
+pub(crate) fn encode_component(text: &str) -> String {
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 pub(crate) fn connector(environment: &AwsEnvironment) -> anyhow::Result<HttpsConnector> {

@@ -90,7 +90,7 @@ fn error(code: &str, message: &str) -> String {
 
 #[test]
 fn signature_equals_that_of_botocore() {
-    let query = http::encode_query([("a-b", ""), ("a", "/ +")].into_iter());
+    let query = http::encode_query(&[("a-b", ""), ("a", "/ +")]);
     let mut request =
         AwsRequest::new("PUT", &format!("http://127.0.0.1:9/b/a%20b?{query}")).unwrap();
     request.body = "body".into();

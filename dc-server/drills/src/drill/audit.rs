@@ -14,7 +14,7 @@ use std::{
     sync::Arc,
 };
 
-use topology::{Datacenter, NodeRole};
+use topology::{Datacenter, NodeRole, collect::CollectTree};
 
 use crate::drill::{
     history::{DrillHistory, OperationKind, OperationOutcome, RecordedOperation, StoredKey},
@@ -85,11 +85,12 @@ pub fn check(history: &DrillHistory) -> WriteAudit {
             continue;
         };
         let stored: BTreeMap<&str, &StoredKey> =
-            stored.iter().map(|stored_key| (stored_key.key.as_str(), stored_key)).collect();
+            stored.iter().map(|stored_key| (stored_key.key.as_str(), stored_key)).collect_map();
         let operations = history.operations.iter().filter(|op| op.to == *dc);
         check_own_keys(&mut audit, operations.filter(not_erased), &stored);
     }
-    let erased: BTreeSet<String> = erased.iter().map(|(dc, key)| format!("{dc}: {key}")).collect();
+    let erased: BTreeSet<String> =
+        erased.iter().map(|(dc, key)| format!("{dc}: {key}")).collect_set();
     for (key, calls) in history.shared_keys.iter().filter(|(key, _)| !erased.contains(*key)) {
         audit.shared_keys += 1;
         if let Err(violation) = linearizable::check(key, calls) {

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use answers::agent::{AgentConfig, AgentSelf};
+use api::drill::{KEY_PREFIX, TEST_SERVICE};
 use bytes::Bytes;
 use hyper::Method;
 use serde::Deserialize;
@@ -16,7 +17,7 @@ use crate::{
     drill::{
         DrillError, final_state,
         history::{AgentEndpoint, DrillHistory},
-        workload::{DrillTargets, DrillWorkload, KEY_PREFIX, TEST_SERVICE},
+        workload::{DrillTargets, DrillWorkload},
     },
     http_client::{HttpAnswer, HttpClient},
     processes::progress::ProgressReporter,

@@ -12,7 +12,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use topology::Datacenter;
+use topology::{Datacenter, collect::CollectTree};
 
 use crate::drill::history::{
     AgentEndpoint, HealthObservation, LockHolding, LookupMethod, OperationKind, OperationOutcome,
@@ -71,7 +71,8 @@ struct LockStatus {
 
 impl LiveStatus {
     pub fn new(datacenters: &[Datacenter]) -> Self {
-        let counts = datacenters.iter().map(|dc| (dc.clone(), RequestCounts::default())).collect();
+        let counts =
+            datacenters.iter().map(|dc| (dc.clone(), RequestCounts::default())).collect_map();
         Self { counts, ..Self::default() }
     }
 

@@ -8,18 +8,19 @@ use std::{
 };
 
 use answers::{catalog::CatalogEntry, status::FederationStatus};
+use api::drill::{KEY_PREFIX, TEST_SERVICE};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::Deserialize;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
 };
-use topology::{Datacenter, NodeRole};
+use topology::{Datacenter, NodeRole, collect::CollectTree};
 
 use crate::{
     drill::{
         history::{AgentEndpoint, DrillHistory, HealthObservation, StoredKey},
-        workload::{ClientContext, DrillTargets, KEY_PREFIX, TEST_SERVICE},
+        workload::{ClientContext, DrillTargets},
     },
     http_client::HttpClient,
     processes::layout::NodeLayout,
@@ -163,7 +164,7 @@ pub async fn registered_instances(
 ) -> Option<BTreeSet<String>> {
     let path = format!("/v1/catalog/service/{TEST_SERVICE}?consistent&dc={dc}");
     let instances: Vec<CatalogEntry> = first_answer(http, agents, &path, within).await?;
-    Some(instances.into_iter().map(|instance| instance.id).collect())
+    Some(instances.into_iter().map(|instance| instance.id).collect_set())
 }
 
 /// Returns the first response of any agent; an empty list for status 404.

@@ -13,7 +13,7 @@ mod wait;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep_until};
-use topology::{Datacenter, link::LinkQuality};
+use topology::{Datacenter, collect::CollectTree, link::LinkQuality};
 
 use self::wait::WaitCondition;
 use crate::{
@@ -205,7 +205,7 @@ impl DrillRunner<'_> {
                 let of = |nodes: &NodeSelector| {
                     inventory.get(&nodes.dc).map(|members| nodes.select(members))
                 };
-                nodes.iter().filter_map(of).flatten().collect()
+                nodes.iter().filter_map(of).flatten().collect_set()
             };
         let (kind, what) = (fault.kind(), fault.to_string());
         self.progress.step(&format!("{:>6.1} s  {what}", self.start.elapsed().as_secs_f64()));
@@ -283,7 +283,7 @@ impl DrillRunner<'_> {
 
     /// Returns the nodes that currently do not respond.
     fn unresponsive_nodes(&self) -> BTreeSet<String> {
-        self.active_faults().flat_map(|fault| &fault.affected.unresponsive).cloned().collect()
+        self.active_faults().flat_map(|fault| &fault.affected.unresponsive).cloned().collect_set()
     }
 
     /// Applies a link fault and leaves it in place, after repeating it if it flaps.
@@ -316,7 +316,7 @@ impl DrillRunner<'_> {
     /// Applies the cut links also to requests from clients to service instances.
     fn update_client_links(&self, now: Option<&InjectedFault>) {
         let cut_links = self.active_faults().chain(now).flat_map(|fault| &fault.affected.cut_links);
-        self.live.set_cut_links(cut_links.cloned().collect());
+        self.live.set_cut_links(cut_links.cloned().collect_set());
     }
 
     /// Clears a fault. After a link fault, restores the links of other active link faults.

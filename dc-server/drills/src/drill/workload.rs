@@ -36,7 +36,7 @@ use tokio::{
 };
 use topology::Datacenter;
 
-pub use self::{locks::LOCAL_LOCK, registrations::TEST_SERVICE};
+pub use self::locks::LOCAL_LOCK;
 use crate::{
     drill::{
         history::{AgentEndpoint, DrillHistory, OperationOutcome},
@@ -57,9 +57,6 @@ pub const REQUEST_INTERVAL: Duration = Duration::from_millis(4);
 /// Timeout of a request. A write that is in the log when the quorum is lost fails at the agent's deadline
 /// of ten seconds; a longer wait means that it hangs.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(11);
-
-/// Prefix of all keys.
-pub const KEY_PREFIX: &str = "drill/";
 
 /// The agents that clients use, and the services that they should find.
 #[derive(Debug, Clone, Default)]

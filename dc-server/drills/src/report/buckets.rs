@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use topology::collect::CollectTree;
+
 use crate::report::{DrillReport, RequestSeries};
 
 /// Bucket lengths, in seconds.
@@ -105,7 +107,7 @@ fn weighted_median(mut values: Vec<(f64, f64)>) -> Option<f64> {
 impl DrillReport {
     /// Returns the target datacenters.
     pub(super) fn datacenters(&self) -> Vec<&str> {
-        let all: BTreeSet<&str> = self.series.iter().map(|series| series.dc.as_str()).collect();
+        let all: BTreeSet<&str> = self.series.iter().map(|series| series.dc.as_str()).collect_set();
         all.into_iter().collect()
     }
 

@@ -9,6 +9,7 @@ mod table;
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use topology::collect::CollectTree;
 
 use crate::report::{DrillReport, figures};
 
@@ -172,7 +173,7 @@ fn figure_changes(before: &[&DrillReport], after: &[&DrillReport]) -> Vec<Figure
         for (name, value) in runs.iter().flat_map(|run| &run.figures) {
             values.entry(name.clone()).or_default().push(*value);
         }
-        values.into_iter().map(|(name, all)| (name, median(all))).collect::<BTreeMap<_, _>>()
+        values.into_iter().map(|(name, all)| (name, median(all))).collect_map()
     };
     let (before, after) = (medians(before), medians(after));
     let names = before.keys().chain(after.keys().filter(|name| !before.contains_key(*name)));

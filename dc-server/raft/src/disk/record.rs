@@ -10,6 +10,7 @@
 use std::io;
 
 use openraft::entry::RaftEntry;
+use topology::msgpack;
 
 use super::StoredLogState;
 use crate::protocol::{LeaderId, LogEntry, LogId, Vote};
@@ -100,7 +101,7 @@ impl LogRecord {
                 encode_position(&entry.log_id(), out);
                 let len_at = out.len();
                 out.extend([0; 4]);
-                rmp_serde::encode::write_named(out, entry).map_err(invalid)?;
+                msgpack::append(out, entry).map_err(invalid)?;
                 let len = out.len() - len_at - 4;
                 if len > ENTRY_LEN_MAX {
                     return Err(invalid("the log entry is too large"));
@@ -241,7 +242,7 @@ impl<'a> RecordReader<'a> {
         let content = self.slice(len)?;
         // Verify the checksum first, so that no time is spent on decoding a damaged entry.
         self.check()?;
-        rmp_serde::from_slice(content).map_err(invalid)
+        msgpack::decode(content).map_err(invalid)
     }
 
     fn checkpoint(&mut self) -> io::Result<LogRecord> {

@@ -8,6 +8,7 @@ use expect_test::{Expect, expect};
 use openraft::{EntryPayload, LogId as AnyLogId, Membership as Members, vote::RaftLeaderId};
 use parking_lot::Mutex;
 use state::{LogCommand, WriteOp};
+use topology::msgpack;
 use uuid::Uuid;
 
 use super::*;
@@ -74,10 +75,10 @@ fn text(bytes: &[u8]) -> String {
 
 /// Checks the encoding of a response, and that decoding it gives the same value.
 fn check_answer_bytes<T: Serialize + DeserializeOwned>(answer: &T, expected: Expect) {
-    let bytes = rmp_serde::to_vec_named(answer).unwrap();
+    let bytes = msgpack::encode(answer).unwrap();
     expected.assert_eq(&text(&bytes));
-    let read: T = rmp_serde::from_slice(&bytes).unwrap();
-    assert_eq!(rmp_serde::to_vec_named(&read).unwrap(), bytes);
+    let read: T = msgpack::decode(&bytes).unwrap();
+    assert_eq!(msgpack::encode(&read).unwrap(), bytes);
 }
 
 /// The entries of a message: one of each kind.
@@ -107,7 +108,7 @@ async fn encoding_of_append_entries_is_stable() {
     .await;
     assert_eq!(kind, 16);
     expect![[r#"\x85\xa4vote\x82\xa9leader_id\x82\xa4term\x03\xa7node_id\x07\xa9committed\xc3\xabprev_log_id\x82\xa9leader_id\x82\xa4term\x03\xa7node_id\x07\xa5index\x03\xa7entries\x93\x82\xa6log_id\x82\xa9leader_id\x82\xa4term\x03\xa7node_id\x07\xa5index\x04\xa7payload\xa5Blank\x82\xa6log_id\x82\xa9leader_id\x82\xa4term\x03\xa7node_id\x07\xa5index\x05\xa7payload\x81\xa6Normal\x83\xa1r\xc4\x10\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x02\xa1k\x01\xa1b\xc4\x10\x82\xa3key\xa1k\xa5value\xc4\x01v\x82\xa6log_id\x82\xa9leader_id\x82\xa4term\x03\xa7node_id\x07\xa5index\x06\xa7payload\x81\xaaMembership\x82\xa7configs\x91\x91\x01\xa5nodes\x81\x01\x82\xa4name\xa2s1\xa4addr\x81\xa2V4\x92\x94\n\x00\x00\x01\xcd l\xadleader_commit\x82\xa9leader_id\x82\xa4term\x03\xa7node_id\x07\xa5index\x02\xa7sent_us\x01\x01"#]].assert_eq(&text(&bytes));
-    let read: AppendEntriesRequest<TypeConfig> = rmp_serde::from_slice(&bytes).unwrap();
+    let read: AppendEntriesRequest<TypeConfig> = msgpack::decode(&bytes).unwrap();
     assert_eq!(read.entries, entries());
 }
 
@@ -140,7 +141,7 @@ async fn encoding_of_votes_is_stable() {
     let (kind, pre_vote) =
         sent(async |connection| drop(connection.pre_vote(request(), option()).await)).await;
     assert_eq!((kind, pre_vote), (18, bytes.clone()));
-    assert_eq!(rmp_serde::from_slice::<VoteRequest<TypeConfig>>(&bytes).unwrap(), request());
+    assert_eq!(msgpack::decode::<VoteRequest<TypeConfig>>(&bytes).unwrap(), request());
     let granted = VoteResponse::<TypeConfig> {
         vote: Vote::new(4, 8),
         vote_granted: true,
@@ -165,8 +166,8 @@ async fn a_vote_after_a_transfer_has_the_fields_of_all_versions() {
         VoteRequest { vote: Vote::new(4, 8), last_log_id: None, leadership_transfer_from };
     let (_, bytes) =
         sent(async |connection| drop(connection.vote(request.clone(), option()).await)).await;
-    assert!(rmp_serde::from_slice::<Earlier>(&bytes).unwrap().leadership_transfer);
-    assert_eq!(VoteRequest::from(rmp_serde::from_slice::<VoteMessage>(&bytes).unwrap()), request);
+    assert!(msgpack::decode::<Earlier>(&bytes).unwrap().leadership_transfer);
+    assert_eq!(VoteRequest::from(msgpack::decode::<VoteMessage>(&bytes).unwrap()), request);
 }
 
 #[tokio::test]
@@ -200,7 +201,7 @@ async fn encoding_of_snapshot_chunks_is_stable() {
     .await;
     assert_eq!(kind, 19);
     expect![[r#"\x86\xa4vote\x82\xa9leader_id\x82\xa4term\x03\xa7node_id\x07\xa9committed\xc3\xa4meta\x83\xablast_log_id\x82\xa9leader_id\x82\xa4term\x03\xa7node_id\x07\xa5index\t\xaflast_membership\x82\xa6log_id\x82\xa9leader_id\x82\xa4term\x03\xa7node_id\x07\xa5index\x01\xaamembership\x82\xa7configs\x91\x91\x01\xa5nodes\x81\x01\x82\xa4name\xa2s1\xa4addr\x81\xa2V4\x92\x94\n\x00\x00\x01\xcd l\xabsnapshot_id\xa0\xa3len\xcd\x01,\xa6offset(\xa4data\xc4\x04data\xa3crc\x05\x01"#]].assert_eq(&text(&bytes));
-    let read: SnapshotChunk = rmp_serde::from_slice(&bytes).unwrap();
+    let read: SnapshotChunk = msgpack::decode(&bytes).unwrap();
     assert_eq!((read.meta, read.offset), (chunk().meta, 40));
     check_answer_bytes(&ChunkResponse::GoOn(44), expect![[r#"\x81\xa5go_on,"#]]);
     check_answer_bytes(

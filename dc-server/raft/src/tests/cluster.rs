@@ -15,7 +15,7 @@ use state::{
     ApplyResult, LogCommand, ReplicatedState, command::support::CommandGroup, fixtures::set_key,
 };
 use tokio::time::{Instant, sleep, timeout_at};
-use topology::NodeName;
+use topology::{NodeName, msgpack};
 
 use crate::{
     Config, Raft, RaftError, ReadConsistency,
@@ -96,7 +96,7 @@ impl RaftTransport for TestTransport {
 
 fn has_entries(kind: u16, body: &[u8]) -> bool {
     kind == APPEND
-        && !rmp_serde::from_slice::<AppendMessage>(body).unwrap().into_request().entries.is_empty()
+        && !msgpack::decode::<AppendMessage>(body).unwrap().into_request().entries.is_empty()
 }
 
 impl TestNetwork {

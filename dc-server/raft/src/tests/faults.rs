@@ -61,6 +61,7 @@ async fn another_server_takes_over_while_the_leaders_disk_fails() {
             "{message}"
         );
         assert_eq!(raft.failure(), Some(message));
+        assert_eq!(raft.is_disk_full(), reason == FAULTS[0].1);
         let new = cluster.leader_except(old).await;
         cluster.write(new, set(2)).await.unwrap();
         assert!(began.elapsed() < TAKEOVER_MAX, "{:?}", began.elapsed());

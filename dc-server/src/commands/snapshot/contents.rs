@@ -9,6 +9,7 @@ use api::{
 use raft::protocol::SnapshotMeta;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
+use server::query::{QueryEngine, describe_session};
 use state::{
     catalog::{IndexedRecord, NodeRow, RecordRow},
     kv::KeyRow,
@@ -17,8 +18,7 @@ use state::{
     snapshot::{MAGIC, frames::Frame, sections::FrameContent},
     txn::{TxnCatalogResult, TxnKvResult, TxnOutcome, TxnResult},
 };
-
-use crate::query::{QueryEngine, describe_session};
+use topology::msgpack;
 
 /// A record without its content.
 pub(super) struct RecordSummary {
@@ -186,7 +186,7 @@ fn summarize<T: Serialize>(kind: &'static str, rows: &[T]) -> Vec<RecordSummary>
 }
 
 fn encoded_len(row: &impl Serialize) -> usize {
-    rmp_serde::to_vec_named(row).map_or(0, |encoded| encoded.len())
+    msgpack::encode(row).map_or(0, |encoded| encoded.len())
 }
 
 /// Encodes records like the results of a transaction.

@@ -8,10 +8,10 @@ use cli::{
     snapshot::{consul, reader::SnapshotReader},
 };
 use serde_json::json;
+use server::query::QueryEngine;
 use topology::Datacenter;
 
 use super::contents::{metadata, values};
-use crate::query::QueryEngine;
 
 pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
     name: "snapshot decode",

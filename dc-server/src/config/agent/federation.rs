@@ -18,24 +18,24 @@ use api::{
 use ipnet::IpNet;
 use lan_agent::path_checks::PathCheckSettings;
 use serde::Serialize;
-use topology::{Datacenter, gateway::GATEWAYS_MAX, member::LABEL_LEN_MAX};
-use wan_federation::pool::gateway_directory;
-
-use crate::{
-    config::{
-        build::ConfigBuilder,
-        keys::{
-            ConfigKey,
-            ValueKind::{Block, Bool, Integer, Raw, Text, TextList, Time},
-            used,
-        },
-        settings::SettingValue,
-    },
+use server::{
     failover::drain::{
         progress::check_expiry,
         schedule::{PracticeSchedule, PracticeWindow, WINDOW_FORMAT, parse_date},
     },
     federation::mirror::policy::StalenessLimits,
+};
+use topology::{Datacenter, gateway::GATEWAYS_MAX, member::LABEL_LEN_MAX};
+use wan_federation::pool::gateway_directory;
+
+use crate::config::{
+    build::ConfigBuilder,
+    keys::{
+        ConfigKey,
+        ValueKind::{Block, Bool, Integer, Raw, Text, TextList, Time},
+        used,
+    },
+    settings::SettingValue,
 };
 
 pub(in crate::config) const KEYS: &[ConfigKey] = &[

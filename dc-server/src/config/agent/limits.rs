@@ -15,18 +15,19 @@ use lan_agent::{
     http::rules::{WAIT_DEFAULT, WAIT_MAX},
 };
 use serde::Serialize;
-
-use crate::{
-    config::{
-        build::ConfigBuilder,
-        keys::{
-            ConfigKey,
-            ValueKind::{Block, Float, Integer, Text, Time},
-            ignored, used,
-        },
-        settings::SettingValue,
-    },
+use server::{
+    dispatch::request_rates::{RPC_BURST, RateLimitMode, RequestRates},
     query::blocking::JITTER_FRACTION,
+};
+
+use crate::config::{
+    build::ConfigBuilder,
+    keys::{
+        ConfigKey,
+        ValueKind::{Block, Float, Integer, Text, Time},
+        ignored, used,
+    },
+    settings::SettingValue,
 };
 
 pub(in crate::config) const KEYS: &[ConfigKey] = &[
@@ -59,9 +60,6 @@ const SINGLE_CONNECTION: &str = "agents use a single connection per server, and 
 const FIXED_HANDSHAKE_TIMEOUT: &str =
     "handshakes between agents have fixed timeouts of 2 s within a datacenter and 4 s between them";
 
-/// Default of `limits.rpc_max_burst`, as in Consul.
-const RPC_BURST: u32 = 1000;
-
 /// Maximum wait time of a blocking query whose response arrives before the RPC deadline of the
 /// agents. The jitter is added to the wait time, and the same amount is reserved for transmission.
 fn longest_query_time() -> Duration {
@@ -87,45 +85,6 @@ pub struct RequestLimits {
     /// Maximum wait time of blocking queries.
     #[serde(serialize_with = "go_json::duration")]
     pub max_query_time: Duration,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct RequestRates {
-    pub mode: RateLimitMode,
-    /// Reads that a server accepts per second; `None`: unlimited.
-    pub read_rate: Option<f64>,
-    /// Writes that a server accepts per second; `None`: unlimited.
-    pub write_rate: Option<f64>,
-    /// Requests that a client agent sends to servers per second; `None`: unlimited.
-    pub rpc_rate: Option<f64>,
-    /// Requests that a client agent may send at once after a pause.
-    pub rpc_max_burst: u32,
-}
-
-topology::named_enum! {
-    /// What a server does with requests that exceed a rate.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
-    #[serde(rename_all = "snake_case")]
-    pub enum RateLimitMode {
-        #[default]
-        Disabled = "disabled",
-        /// Counts and logs them.
-        Permissive = "permissive",
-        /// Also rejects them.
-        Enforcing = "enforcing",
-    }
-}
-
-impl Default for RequestRates {
-    fn default() -> Self {
-        Self {
-            mode: RateLimitMode::Disabled,
-            read_rate: None,
-            write_rate: None,
-            rpc_rate: None,
-            rpc_max_burst: RPC_BURST,
-        }
-    }
 }
 
 impl ConfigBuilder<'_> {

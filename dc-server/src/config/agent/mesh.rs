@@ -10,18 +10,16 @@ use api::{
 use lan_agent::local::EXPOSE_PORTS;
 use serde::{Serialize, Serializer};
 use serde_json::json;
+use server::mesh::{MeshActivation, MeshConfig, authority::load_external};
 use topology::{NodeRole, duration};
 
-use crate::{
-    config::{
-        build::ConfigBuilder,
-        keys::{
-            CONSUL_INTERNAL, ConfigKey, NO_ENVOY, NOT_IMPLEMENTED,
-            ValueKind::{Block, Bool, Port, Raw, Text, Time},
-            WAN_GATEWAYS, ignored, used,
-        },
+use crate::config::{
+    build::ConfigBuilder,
+    keys::{
+        CONSUL_INTERNAL, ConfigKey, NO_ENVOY, NOT_IMPLEMENTED,
+        ValueKind::{Block, Bool, Port, Raw, Text, Time},
+        WAN_GATEWAYS, ignored, used,
     },
-    mesh::{MeshActivation, MeshConfig, authority::load_external},
 };
 
 pub(in crate::config) const KEYS: &[ConfigKey] = &[

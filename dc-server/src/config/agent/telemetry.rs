@@ -7,6 +7,7 @@ use host::metrics::{prefix_filter::PrefixFilter, statsd::NAME_PREFIX};
 use hyper::Uri;
 use lan_agent::telemetry::sink::SinkAddress;
 use serde::{Serialize, Serializer};
+use topology::collect::CollectTree;
 
 use crate::config::{
     build::ConfigBuilder,
@@ -151,7 +152,10 @@ impl ConfigBuilder<'_> {
         let url = self.traces_url()?;
         Some(OtlpOptions {
             url,
-            headers: headers.into_iter().map(|(name, value)| (name, Secret::new(value))).collect(),
+            headers: headers
+                .into_iter()
+                .map(|(name, value)| (name, Secret::new(value)))
+                .collect_map(),
             service_name: service_name.to_owned(),
             resource_attributes,
             sample_ratio,

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use api::acl::DefaultPolicy::{Allow, Deny};
+use server::mesh::MeshActivation;
 
 use super::*;
-use crate::mesh::MeshActivation;
 
 #[test]
 fn intentions_have_the_default_of_acls_unless_they_have_their_own() {

@@ -20,7 +20,7 @@ use certs::{
 use host::files;
 use lan_agent::{pool::LanPool, sockets::address::resolve, tokens::AgentTokens};
 use serde_json::Value;
-use topology::{NodeName, NodeRole, text};
+use topology::{NodeName, NodeRole, msgpack, text};
 use tracing::warn;
 
 use super::Credentials;
@@ -191,7 +191,7 @@ impl EnrolmentSource for AgentSource {
             jwt,
             gossip_key_proof: proof.unwrap_or_default().into(),
         };
-        let encoded = rmp_serde::to_vec_named(&credentials);
+        let encoded = msgpack::encode(&credentials);
         encoded.map(Bytes::from).map_err(|error| error.to_string())
     }
 }

@@ -19,18 +19,18 @@ use client::forward_proxy::ForwardProxies;
 use lan_agent::servers::rpc_client::ServerControl;
 use rand::{RngExt, rngs::SmallRng};
 use serde_json::{Value, json};
+use server::{
+    acl::login::{self, AuthMethod, KeySets},
+    dispatch::{route::Origin, server_agent::ServerAgent},
+};
 use tokio::time::Instant;
-use topology::{MemberStatus, NodeName, NodeRole};
+use topology::{MemberStatus, NodeName, NodeRole, msgpack};
 use uuid::Builder;
 
 use super::Credentials;
-use crate::{
-    acl::login::{self, AuthMethod, KeySets},
-    config::agent::{
-        AgentConfig,
-        enrolment::{CertificateIssuance, JwtAuthorization},
-    },
-    dispatch::{route::Origin, server_agent::ServerAgent},
+use crate::config::agent::{
+    AgentConfig,
+    enrolment::{CertificateIssuance, JwtAuthorization},
 };
 
 /// Time for verifying a JWT, which may include a request to its issuer.
@@ -142,7 +142,7 @@ impl EnrolmentPolicy for SharedPolicy {
 
 impl CredentialPolicy {
     async fn authorize(&self, claim: &EnrolmentClaim) -> Result<Bytes, String> {
-        let credentials: Credentials = rmp_serde::from_slice(&claim.credentials)
+        let credentials: Credentials = msgpack::decode(&claim.credentials)
             .map_err(|_| "the credentials can't be read".to_owned())?;
         if credentials.jwt.is_empty() {
             self.check_token(claim, &credentials).await?;

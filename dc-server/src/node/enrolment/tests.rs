@@ -21,6 +21,7 @@ use lan_agent::{
     tokens::{AgentTokens, TokenValues},
 };
 use serde_json::json;
+use server::acl::login::test_issuer::TestKey;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use topology::{Datacenter, NodeName, NodeRole};
@@ -29,16 +30,13 @@ use super::{
     agent::{AgentSource, client},
     *,
 };
-use crate::{
-    acl::login::tests::issuer::TestKey,
-    config::{
-        self, HostInfo,
-        agent::{
-            AgentConfig,
-            enrolment::{CertificateIssuance, ClientEnrolment, IntroToken, JwtAuthorization},
-        },
-        flags::ConfigSources,
+use crate::config::{
+    self, HostInfo,
+    agent::{
+        AgentConfig,
+        enrolment::{CertificateIssuance, ClientEnrolment, IntroToken, JwtAuthorization},
     },
+    flags::ConfigSources,
 };
 
 const GOSSIP_KEY: &str = "aPuGh+5UDskRAbkLaXRzFoSOcSM+5vAK+NEYOWHJH7w=";

@@ -16,6 +16,7 @@ use api::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use topology::collect::CollectTree;
 
 use super::{Catalog, CatalogPart, FoldedKey, connect_group, fold, linked_group};
 use crate::{ChangeSet, config_entries::ConfigEntryTable};
@@ -90,7 +91,7 @@ impl Catalog {
     pub fn gateway_dependencies(&self, kind: &str, service: &Text) -> BTreeSet<FoldedKey> {
         let key = fold(service);
         let links = [&*key, WILDCARD].into_iter().flat_map(|key| self.gateways.named(kind, key));
-        let mut groups: BTreeSet<_> = links.map(|link| fold(&link.gateway)).collect();
+        let mut groups = links.map(|link| fold(&link.gateway)).collect_set();
         if !groups.is_empty() || self.groups.contains_key(&linked_group(service)) {
             groups.extend([key, connect_group(service)]);
         }

@@ -5,6 +5,7 @@ use api::{
     prepared_query::PreparedQueryDefinition,
     rpc::{Operation, RecordWrite, RpcError, import::ImportRequest},
 };
+use topology::msgpack;
 
 use super::WriteOp;
 use crate::record_table::changes::RecordChanges;
@@ -68,7 +69,7 @@ impl WriteOp {
 
 /// Decodes changes that another datacenter has recovered.
 fn recovered(changes: &[u8]) -> Result<RecordChanges, RpcError> {
-    let read = rmp_serde::from_slice::<RecordChanges>(changes);
+    let read = msgpack::decode::<RecordChanges>(changes);
     let changes = read.map_err(|error| RpcError::Bad(format!("invalid changes: {error}")))?;
     Ok(changes.recovered())
 }

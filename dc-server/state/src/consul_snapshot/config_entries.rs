@@ -13,7 +13,7 @@ use bytes::Bytes;
 use rmp::encode::write_map_len;
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use topology::duration;
+use topology::{duration, msgpack};
 
 use super::{
     record::split_value,
@@ -41,10 +41,10 @@ enum EntryValue {
 
 /// Returns the entry in a record, which consists of the kind and a request.
 pub(super) fn decode(record: &[u8]) -> Option<Map<String, Value>> {
-    let inner: Bytes = rmp_serde::from_slice(record).ok()?;
+    let inner: Bytes = msgpack::decode(record).ok()?;
     let (kind, request) = split_value(&inner).ok()?;
     let (kind, request) = (value::decode(&kind).ok()?, split_value(request).ok()?.0);
-    let entry = match rmp_serde::from_slice::<EntryRequest>(&request).ok()?.entry {
+    let entry = match msgpack::decode::<EntryRequest>(&request).ok()?.entry {
         EntryValue::Encoded(entry) => value::decode(&split_value(&entry).ok()?.0).ok()?,
         EntryValue::Plain(GoValue(entry)) => entry,
     };

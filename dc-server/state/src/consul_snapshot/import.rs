@@ -19,6 +19,7 @@ use api::{
 use bytes::Bytes;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
+use topology::msgpack;
 
 use self::acl::ImportedAcl;
 use super::{
@@ -163,7 +164,7 @@ impl Importer {
     }
 
     fn add_key(&mut self, value: &[u8]) -> Result<(), SkipReason> {
-        let record: KeyRecord = rmp_serde::from_slice(value)
+        let record: KeyRecord = msgpack::decode(value)
             .map_err(|_| "the key is not UTF-8, or the record is invalid".to_owned())?;
         [&record.namespace, &record.partition]
             .into_iter()

@@ -11,6 +11,7 @@ use std::{
 use api::json_record::{FieldType, ObjectSchema};
 use rmp::Marker;
 use serde::Deserialize;
+use topology::msgpack;
 
 use super::ConsulSnapshotError;
 
@@ -159,7 +160,7 @@ pub(super) fn read_all(
     let mut input = BufReader::with_capacity(BUFFER_LEN, input);
     let mut value = Vec::new();
     read_value(&mut input, &mut value)?;
-    let header: StateHeader = rmp_serde::from_slice(&value)
+    let header: StateHeader = msgpack::decode(&value)
         .map_err(|error| ConsulSnapshotError::Damaged(format!("invalid header: {error}")))?;
     let mut kind = [0];
     while input.read(&mut kind)? > 0 {

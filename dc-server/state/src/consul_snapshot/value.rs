@@ -15,7 +15,6 @@ use std::{fmt, io::Write};
 
 use api::json_record::{FieldType, ObjectSchema};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use bytes::Bytes;
 use rmp::{Marker, encode};
 use serde::{
     Deserialize, Deserializer,
@@ -23,7 +22,7 @@ use serde::{
 };
 use serde_json::{Map, Number, Value};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-use topology::duration;
+use topology::{duration, msgpack};
 
 /// Seconds from the year 1, where Go's times start, to 1970.
 const UNIX_EPOCH: i64 = 62_135_596_800;
@@ -35,8 +34,8 @@ const TIME_LEN: usize = 13;
 const UTC: [u8; 2] = [0xff, 0xff];
 
 /// Returns a value as JSON. Durations remain numbers.
-pub(super) fn decode(data: &[u8]) -> Result<Value, rmp_serde::decode::Error> {
-    rmp_serde::from_slice::<GoValue>(data).map(|value| value.0)
+pub(super) fn decode(data: &[u8]) -> Result<Value, msgpack::DecodeError> {
+    msgpack::decode::<GoValue>(data).map(|value| value.0)
 }
 
 /// Appends a record. `types` must contain its durations and times.
@@ -200,12 +199,6 @@ impl<'de> Visitor<'de> for GoValueVisitor {
         }
         let text = std::str::from_utf8(bytes).map(str::to_owned);
         Ok(text.unwrap_or_else(|_| STANDARD.encode(bytes)).into())
-    }
-
-    /// An extension: its type, and its data.
-    fn visit_newtype_struct<D: Deserializer<'de>>(self, inner: D) -> Result<Value, D::Error> {
-        let (_, data) = <(i8, Bytes)>::deserialize(inner)?;
-        self.visit_bytes(&data)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {

@@ -216,8 +216,8 @@ mod tests {
                     KvTestChange::Pull { len_aim } => {
                         let changed = table.changed_since(&prefixes, progress.index);
                         let page = table.diff(&prefixes, progress, len_aim);
-                        let bytes = rmp_serde::to_vec_named(&page).unwrap();
-                        let page: KvDiff = rmp_serde::from_slice(&bytes).unwrap();
+                        let bytes = topology::msgpack::encode(&page).unwrap();
+                        let page: KvDiff = topology::msgpack::decode(&bytes).unwrap();
                         prop_assert!(page.since() == 0 || page.since() == progress.index);
                         let (upto, more) = (page.upto(), page.target().is_some());
                         let before = copy.clone();

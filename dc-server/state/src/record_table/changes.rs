@@ -9,6 +9,7 @@
 use api::catalog::Text;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use topology::msgpack;
 
 use super::{Record, RecordDefinition, RecordKey, StoredRecord};
 
@@ -132,7 +133,7 @@ impl RecordChanges {
     }
 
     pub fn encode(&self) -> Bytes {
-        let encoded = rmp_serde::to_vec_named(self);
+        let encoded = msgpack::encode(self);
         assert!(encoded.is_ok(), "maps of text and numbers can always be encoded: {encoded:?}");
         encoded.unwrap_or_default().into()
     }

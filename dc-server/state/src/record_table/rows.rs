@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, ops::Bound};
 use api::catalog::Text;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use topology::{collect::CollectTree, msgpack};
 
 use super::{Record, RecordDefinition, RecordKey, RecordTable, changes::ChangeTime};
 use crate::range_after;
@@ -140,14 +141,14 @@ impl<D: RecordDefinition> RecordTable<D> {
         let kinds = self.kinds.iter().map(|(name, kind)| (name.clone(), kind.index));
         let deletions =
             self.deletions().map(|(key, time)| (key.kind.clone(), Text::from(&*key.name), *time));
-        let (kinds, deletions) = (kinds.collect(), deletions.collect());
+        let (kinds, deletions) = (kinds.collect_map(), deletions.collect());
         TableIndexes { index: self.index, kinds, deletions, forgotten: self.forgotten }
     }
 
     /// Encodes the table for another datacenter.
     pub fn encode(&self) -> Bytes {
         let records = self.all().map(|record| StoredRecord::of(&**record)).collect();
-        let encoded = rmp_serde::to_vec_named(&TableContents { records, indexes: self.indexes() });
+        let encoded = msgpack::encode(&TableContents { records, indexes: self.indexes() });
         assert!(encoded.is_ok(), "maps of text and numbers can always be encoded: {encoded:?}");
         encoded.unwrap_or_default().into()
     }
@@ -159,8 +160,8 @@ impl<D: RecordDefinition> RecordTable<D> {
         Self { index, forgotten: Some(ChangeTime::MAX), ..table }
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
-        let TableContents { records, indexes } = rmp_serde::from_slice(bytes)?;
+    pub fn decode(bytes: &[u8]) -> Result<Self, msgpack::DecodeError> {
+        let TableContents { records, indexes } = msgpack::decode(bytes)?;
         let mut table = Self::default();
         records.into_iter().for_each(|row| table.restore(row));
         table.restore_indexes(indexes);

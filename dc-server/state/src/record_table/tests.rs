@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::config_entry::ConfigEntryDefinition;
 use proptest::prelude::*;
+use topology::msgpack;
 
 use super::{
     DELETIONS_MAX, Record, RecordDefinition, RecordKey, StoredRecord,
@@ -171,8 +172,8 @@ proptest! {
         loop {
             let next = table.after(after.as_ref()).next();
             let Some((position, entry)) = next else { break };
-            let bytes = rmp_serde::to_vec_named(&StoredRecord::of(entry)).unwrap();
-            read.restore(rmp_serde::from_slice(&bytes).unwrap());
+            let bytes = msgpack::encode(&StoredRecord::of(entry)).unwrap();
+            read.restore(msgpack::decode(&bytes).unwrap());
             after = Some(position);
         }
         read.restore_indexes(table.indexes());

@@ -4,6 +4,7 @@ use api::{
     acl::Secret, catalog::Text, config_entry::ConfigEntryDefinition, rpc::session::LockVerb,
 };
 use proptest::prelude::*;
+use topology::msgpack;
 
 use super::*;
 use crate::{
@@ -177,7 +178,7 @@ fn a_snapshot_without_a_header_is_rejected() {
     decoder.feed(&snapshot).unwrap();
     assert_eq!(decoder.check_complete(), Ok(()));
     let magic = &snapshot[..MAGIC.len()];
-    let totals = rmp_serde::to_vec_named(&FrameTotals::default()).unwrap();
+    let totals = msgpack::encode(&FrameTotals::default()).unwrap();
     let (len, crc) = (totals.len() as u32, checksum(END, &totals));
     let head = [&[END][..], &len.to_be_bytes(), &crc.to_be_bytes()].concat();
     let mut cluster = Cluster::new(1_000);

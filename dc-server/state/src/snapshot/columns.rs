@@ -252,7 +252,7 @@ mod tests {
             })
             .collect();
         let (columns, _) = RequestColumns::write(rows.iter().map(|(id, row)| (*id, row)));
-        let bytes = rmp_serde::to_vec_named(&columns).unwrap();
+        let bytes = topology::msgpack::encode(&columns).unwrap();
         assert!(bytes.len() < 3_100, "{}", bytes.len());
     }
 }

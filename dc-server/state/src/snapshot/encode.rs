@@ -4,6 +4,7 @@ use std::{collections::VecDeque, num::NonZeroU64};
 
 use bytes::Bytes;
 use serde::Serialize;
+use topology::msgpack;
 
 use super::{
     END, FRAME_HEAD_LEN, FrameTotals, HEADER, MAGIC, SnapshotHeader, checksum,
@@ -42,7 +43,7 @@ impl SnapshotEncoder {
             acl: state.acl.indexes(),
             sessions_index: NonZeroU64::new(state.sessions.index()),
         };
-        let header = Some(rmp_serde::to_vec_named(&header));
+        let header = Some(msgpack::encode(&header));
         let sections = Some(sections::writers().into());
         Self { state, header, sections, sum: FrameTotals::default() }
     }
@@ -61,7 +62,7 @@ impl SnapshotEncoder {
             sections.pop_front();
         }
         self.sections = None;
-        let totals = rmp_serde::to_vec_named(&self.sum)?;
+        let totals = msgpack::encode(&self.sum)?;
         Ok(Some(self.frame(END, &totals)))
     }
 

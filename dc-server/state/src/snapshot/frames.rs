@@ -2,6 +2,7 @@
 
 use api::rpc::snapshot::GZIP;
 use bytes::{Buf, Bytes, BytesMut};
+use topology::msgpack;
 
 use super::{END, FRAME_HEAD_LEN, FRAME_LEN_MAX, FrameTotals, MAGIC, checksum};
 
@@ -127,7 +128,7 @@ impl FrameReader {
 
     fn end(&mut self, frame: &Frame) -> Result<(), SnapshotFormatError> {
         let totals: FrameTotals =
-            rmp_serde::from_slice(&frame.payload).map_err(|error| frame.damaged(error))?;
+            msgpack::decode(&frame.payload).map_err(|error| frame.damaged(error))?;
         if totals != self.totals {
             return Err(frame.damaged("the totals in the end frame are wrong"));
         }

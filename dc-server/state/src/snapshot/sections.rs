@@ -17,7 +17,7 @@ use api::{
 };
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
-use topology::drain::TEXT_LEN_MAX;
+use topology::{drain::TEXT_LEN_MAX, msgpack};
 
 use super::{
     FRAME_LEN_AIM, HEADER, MaintenanceFrame, OPTIONAL, SnapshotHeader,
@@ -61,7 +61,7 @@ const SERVICE_INDEXES_LEN_TYPICAL: usize = 64;
 /// Maximum number of requests in a frame.
 const REQUESTS_MAX: usize = 8192;
 
-pub(super) type Encoded<T> = Result<T, rmp_serde::encode::Error>;
+pub(super) type Encoded<T> = Result<T, msgpack::EncodeError>;
 
 /// The payload of a frame, and the position of its end in the section.
 type NextFrame<P> = Encoded<Option<(P, Vec<u8>)>>;
@@ -228,7 +228,7 @@ sections! {
     20 => MeshCa(record: MeshCaRecord) {
         write: {
             let is_needed = after.is_none() && state.mesh_ca.get().is_some();
-            is_needed.then(|| Ok(((), rmp_serde::to_vec_named(&state.mesh_ca)?))).transpose()
+            is_needed.then(|| Ok(((), msgpack::encode(&state.mesh_ca)?))).transpose()
         },
         read: snapshot.state.mesh_ca = record,
     }
@@ -237,7 +237,7 @@ sections! {
     21 | OPTIONAL => Import(import: ImportState) {
         write: {
             let import = state.import.as_ref().filter(|_| after.is_none());
-            import.map(|import| Ok(((), rmp_serde::to_vec_named(import)?))).transpose()
+            import.map(|import| Ok(((), msgpack::encode(import)?))).transpose()
         },
         read: snapshot.state.import = Some(import),
     }
@@ -257,7 +257,7 @@ sections! {
         write: {
             let number = after.map_or(0, |last| last + 1);
             let part = state.staged().and_then(|staged| staged.parts().get(number));
-            part.map(|part| Ok((number, rmp_serde::to_vec_named(part)?))).transpose()
+            part.map(|part| Ok((number, msgpack::encode(part)?))).transpose()
         },
         read: snapshot.staged_parts.push_back(part),
     }
@@ -272,7 +272,7 @@ impl Frame {
     }
 
     fn read<T: DeserializeOwned>(&self) -> Result<T, SnapshotFormatError> {
-        rmp_serde::from_slice(&self.payload).map_err(|error| self.damaged(error))
+        msgpack::decode(&self.payload).map_err(|error| self.damaged(error))
     }
 }
 
@@ -286,7 +286,7 @@ impl MaintenanceFrame {
             staged: state.staged().map(|staged| (staged.id(), staged.at_ms())),
         };
         let is_needed = written.is_none() && content != Self::default();
-        is_needed.then(|| Ok(((), rmp_serde::to_vec_named(&content)?))).transpose()
+        is_needed.then(|| Ok(((), msgpack::encode(&content)?))).transpose()
     }
 }
 
@@ -316,7 +316,7 @@ fn next_rows<P, R: Serialize>(
             break;
         }
     }
-    last.map(|last| Ok((last, rmp_serde::to_vec_named(&frame)?))).transpose()
+    last.map(|last| Ok((last, msgpack::encode(&frame)?))).transpose()
 }
 
 fn next_records<D: RecordDefinition>(
@@ -329,5 +329,5 @@ fn next_records<D: RecordDefinition>(
 
 fn next_requests(state: &ReplicatedState, after: Option<RequestId>) -> NextFrame<RequestId> {
     let (columns, last) = RequestColumns::write(state.requests.after(after).take(REQUESTS_MAX));
-    last.map(|last| Ok((last, rmp_serde::to_vec_named(&columns)?))).transpose()
+    last.map(|last| Ok((last, msgpack::encode(&columns)?))).transpose()
 }

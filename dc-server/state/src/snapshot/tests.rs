@@ -14,7 +14,7 @@ use api::{
 };
 use bytes::Bytes;
 use proptest::prelude::*;
-use topology::Coordinate;
+use topology::{Coordinate, msgpack};
 use uuid::Uuid;
 
 use super::{
@@ -233,9 +233,9 @@ fn headers_with_missing_and_unknown_fields_are_read() {
         bytes.extend([head.concat(), payload.clone()].concat());
         (payload.len(), crc)
     };
-    let (len, crc) = push(HEADER, rmp_serde::to_vec_named(&header).unwrap());
+    let (len, crc) = push(HEADER, msgpack::encode(&header).unwrap());
     sum.add(FRAME_HEAD_LEN + len, crc);
-    push(END, rmp_serde::to_vec_named(&sum).unwrap());
+    push(END, msgpack::encode(&sum).unwrap());
     let (state, read) = decoded(&bytes, 100).unwrap();
     assert_eq!((state.applied(), state.kv().index(), read), (7, 5, meta(7)));
     assert_eq!(state.clock(), Default::default());

@@ -1,5 +1,6 @@
 //! The fields of records, as text in forms. All other fields of a record keep their values.
 
+use answers::failure::is_about_acl_field;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
@@ -38,8 +39,6 @@ pub(super) struct RecordField {
     pub(super) label: &'static str,
     hint: &'static str,
     pub(super) content: FieldContent,
-    /// A part of those errors of the API that are about this field.
-    complaint: &'static str,
 }
 
 const fn field(
@@ -47,37 +46,26 @@ const fn field(
     label: &'static str,
     hint: &'static str,
     content: FieldContent,
-    complaint: &'static str,
 ) -> RecordField {
-    RecordField { name, label, hint, content, complaint }
+    RecordField { name, label, hint, content }
 }
 
-const NAME: RecordField =
-    field("Name", "Name", "Letters, digits, - and _", FieldContent::Text, " Name");
-const DESCRIPTION: RecordField =
-    field("Description", "Description", "", FieldContent::Text, "Description");
-const POLICIES: RecordField = field(
-    "Policies",
-    "Policies",
-    "",
-    FieldContent::Links(RecordKind::Policy),
-    "No such ACL policy",
-);
-const ROLES: RecordField =
-    field("Roles", "Roles", "", FieldContent::Links(RecordKind::Role), "No such ACL role");
+const NAME: RecordField = field("Name", "Name", "Letters, digits, - and _", FieldContent::Text);
+const DESCRIPTION: RecordField = field("Description", "Description", "", FieldContent::Text);
+const POLICIES: RecordField =
+    field("Policies", "Policies", "", FieldContent::Links(RecordKind::Policy));
+const ROLES: RecordField = field("Roles", "Roles", "", FieldContent::Links(RecordKind::Role));
 const SERVICES: RecordField = field(
     "ServiceIdentities",
     "Service identities",
     "Services that may be registered and found with this, such as web or web:dc1,dc2. Separate several with spaces.",
     FieldContent::Services,
-    "ervice identity",
 );
 const NODES: RecordField = field(
     "NodeIdentities",
     "Node identities",
     "Agents that may register themselves with this, such as node1:dc1. Separate several with spaces.",
     FieldContent::Nodes,
-    "ode identity",
 );
 
 /// Returns the fields of existing records, or of new ones.
@@ -93,31 +81,22 @@ pub(super) fn fields(kind: RecordKind, is_new: bool) -> Vec<RecordField> {
                 "Rules",
                 "Such as key_prefix \"config/\" { policy = \"read\" }",
                 FieldContent::Rules,
-                "ACL rules",
             ),
             field(
                 "Datacenters",
                 "Valid datacenters",
                 "Separate several with spaces. Empty for all.",
                 FieldContent::Datacenters,
-                "Datacenters",
             ),
         ],
     };
     if kind == RecordKind::Token && is_new {
-        fields.push(field(
-            "Local",
-            "Valid only in this datacenter",
-            "",
-            FieldContent::Locality,
-            "local",
-        ));
+        fields.push(field("Local", "Valid only in this datacenter", "", FieldContent::Locality));
         fields.push(field(
             "ExpirationTTL",
             "Expires after",
             "Such as 8h or 30m. Empty for never.",
             FieldContent::TimeToLive,
-            "Expiration",
         ));
     }
     fields
@@ -125,7 +104,7 @@ pub(super) fn fields(kind: RecordKind, is_new: bool) -> Vec<RecordField> {
 
 /// Assigns an error of the API to the field that it is about.
 pub(super) fn locate(fields: &[RecordField], reason: PageError) -> FormError {
-    let found = fields.iter().find(|field| reason.text.contains(field.complaint));
+    let found = fields.iter().find(|field| is_about_acl_field(&reason.text, field.name));
     FormError { field: found.map_or("", |field| field.name), reason }
 }
 

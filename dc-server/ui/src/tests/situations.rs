@@ -53,12 +53,12 @@ async fn a_lost_datacenter_has_no_readiness() {
 
 #[tokio::test]
 async fn advice_without_a_leader_follows_the_evidence() {
-    for (failure, action) in [
-        (Some("No space left on device"), "Free disk space on dc2-a."),
-        (Some(MARKUP), "Fix the reported error on dc2-a."),
-        (None, "Check the network between the servers of dc2"),
+    for (failure, disk_full, action) in [
+        (Some("cannot write"), true, "Free disk space on dc2-a."),
+        (Some(MARKUP), false, "Fix the reported error on dc2-a."),
+        (None, false, "Check the network between the servers of dc2"),
     ] {
-        let server = json!({ "Datacenter": "dc2", "Server": "dc2-a", "RaftFailure": failure });
+        let server = json!({ "Datacenter": "dc2", "Server": "dc2-a", "RaftFailure": failure, "DiskFull": disk_full });
         let timeline = json!({ "Events": [], "Servers": [server] });
         let api = federation("leaderless", &json!({})).with("/v1/federation/timeline", timeline);
         check(&api, "/ui/", &[action], &["Start the failed servers", "Also:"]).await;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use topology::msgpack;
 
 use super::*;
 use crate::rpc::RpcError;
@@ -250,8 +251,8 @@ proptest! {
     #[test]
     fn rules_round_trip(policies in policies()) {
         for policy in policies {
-            let bytes = rmp_serde::to_vec_named(&policy).unwrap();
-            prop_assert_eq!(rmp_serde::from_slice::<RuleSet>(&bytes).unwrap(), policy);
+            let bytes = msgpack::encode(&policy).unwrap();
+            prop_assert_eq!(msgpack::decode::<RuleSet>(&bytes).unwrap(), policy);
         }
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use topology::msgpack;
 
 use super::{Authorizer, DefaultPolicy, RuleSet, TokenInfo};
 use crate::error::RpcError;
@@ -20,14 +21,14 @@ pub struct TokenPermissions {
 
 impl TokenPermissions {
     pub fn encode(&self) -> Result<Bytes, RpcError> {
-        let encoded = rmp_serde::to_vec_named(self);
+        let encoded = msgpack::encode(self);
         encoded.map(Bytes::from).map_err(|error| {
             RpcError::Failed(format!("could not encode the permissions of a token: {error}"))
         })
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, RpcError> {
-        rmp_serde::from_slice(bytes).map_err(|error| {
+        msgpack::decode(bytes).map_err(|error| {
             RpcError::Failed(format!("could not decode the permissions of a token: {error}"))
         })
     }

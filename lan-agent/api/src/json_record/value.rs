@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Map, Value};
-use topology::{boolean, duration};
+use topology::{boolean, collect::CollectTree, duration};
 
 use super::{
     FieldError, RecordFields, RecordFormat,
@@ -137,7 +137,7 @@ impl<'a> JsonField<'a> {
             },
             Value::Object(fields) => {
                 let fields = fields.iter().map(|(name, json)| (name.clone(), inner(json)));
-                fields.collect::<BTreeMap<_, _>>().into_iter().collect()
+                fields.collect_map().into_iter().collect()
             }
             other => other.clone(),
         }

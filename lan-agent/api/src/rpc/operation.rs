@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each operation has one entry: plain reads and writes of stored records in [`record_read`] and [`record_write`],
-//! all others here. `dc_server::dispatch::handlers` says which code answers them.
+//! all others here. `server::dispatch::handlers` says which code answers them.
 //!
 //! Never change or reuse a number, and never rename a parameter without `serde(rename)`: nodes of
 //! other versions know them. New parameters need a default.

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use topology::msgpack;
 use uuid::Uuid;
 
 use super::{RpcError, acl::Confidential};
@@ -151,13 +152,13 @@ impl SnapshotRequest {
 
 impl SnapshotPart {
     pub fn encode(&self) -> Bytes {
-        let encoded = rmp_serde::to_vec_named(self);
+        let encoded = msgpack::encode(self);
         assert!(encoded.is_ok(), "numbers and bytes can always be encoded: {encoded:?}");
         encoded.unwrap_or_default().into()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, RpcError> {
-        rmp_serde::from_slice(bytes).map_err(|error| {
+        msgpack::decode(bytes).map_err(|error| {
             RpcError::Failed(format!("cannot decode a part of the snapshot: {error}"))
         })
     }

@@ -20,10 +20,10 @@ mod reply;
 
 use std::{borrow::Cow, time::Duration};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use topology::{Datacenter, duration::millis};
+use topology::{Datacenter, duration::millis, msgpack};
 
 use super::{
     Blocking, Consistency, Operation, RequestId, RpcError, RpcRequest, TraceId,
@@ -132,7 +132,7 @@ pub fn encode_remote_request(
     } else {
         write(&mut out, &NoParameters {});
     }
-    out.freeze()
+    out.into()
 }
 
 /// Decodes a request that has just arrived with a deadline. The one in the bytes is too late if the request was
@@ -239,9 +239,9 @@ fn check_limits(operation: Operation) -> Result<Operation, RpcError> {
     Err(RpcError::TooLarge(exceeded))
 }
 
-fn encode_head(head: &impl Serialize, body_len: usize) -> BytesMut {
+fn encode_head(head: &impl Serialize, body_len: usize) -> Vec<u8> {
     const HEAD_LEN_USUAL: usize = 192;
-    let mut out = BytesMut::with_capacity(PREFIX_LEN + HEAD_LEN_USUAL + body_len);
+    let mut out = Vec::with_capacity(PREFIX_LEN + HEAD_LEN_USUAL + body_len);
     out.put_u32(0);
     write(&mut out, head);
     let len = u32::try_from(out.len() - PREFIX_LEN).unwrap_or(u32::MAX);
@@ -255,14 +255,13 @@ fn split_head(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     if len > HEAD_LEN_MAX { None } else { rest.split_at_checked(len) }
 }
 
-pub(super) fn write(out: &mut BytesMut, value: &impl Serialize) {
-    let mut serializer = rmp_serde::Serializer::new(out.writer()).with_struct_map();
-    let written = value.serialize(&mut serializer);
+pub(super) fn write(out: &mut Vec<u8>, value: &impl Serialize) {
+    let written = msgpack::append(out, value);
     assert!(written.is_ok(), "encoding to memory cannot fail: {written:?}");
 }
 
 pub(super) fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8], what: &str) -> Result<T, RpcError> {
-    rmp_serde::from_slice(bytes).map_err(|error| malformed(what, &error.to_string()))
+    msgpack::decode(bytes).map_err(|error| malformed(what, &error.to_string()))
 }
 
 fn malformed(what: &str, why: &str) -> RpcError {

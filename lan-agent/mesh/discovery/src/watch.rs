@@ -4,6 +4,7 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -40,7 +41,8 @@ impl<T: Send + Sync + 'static> Watched<T> {
         F: Future<Output = ()> + Send + 'static,
     {
         let (sender, receiver) = watch::channel(None);
-        let task = AbortOnDropHandle::new(tokio::spawn(task(Publisher(sender))));
+        // Boxed, so that tokio's code for a task is compiled once for all watches.
+        let task = AbortOnDropHandle::new(tokio::spawn(task(Publisher(sender)).boxed()));
         Self::of(Arc::new(Origin { receiver, _task: Some(task) }))
     }
 

@@ -14,6 +14,7 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, timeout},
 };
+use topology::msgpack;
 
 use super::*;
 use crate::{
@@ -116,7 +117,7 @@ impl CatalogReader for ManualCatalog {
 }
 
 fn answer(index: u64, records: &impl Serialize) -> Result<Answer, RpcError> {
-    let body = Bytes::from(rmp_serde::to_vec_named(records).unwrap());
+    let body = Bytes::from(msgpack::encode(records).unwrap());
     let meta = AnswerMeta { index, ..AnswerMeta::default() };
     Ok(Answer { outcome: AnswerOutcome::Found, meta, body })
 }

@@ -12,7 +12,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use topology::{Datacenter, NodeName, drain::DatacenterDrain};
+use topology::{Datacenter, NodeName, collect::CollectTree, drain::DatacenterDrain};
 
 use super::{DrainVersions, EncodedRow, Matrix, MatrixRow, ReportedRow, fingerprint};
 
@@ -70,7 +70,7 @@ impl MatrixCollector {
         let decoded = MatrixRow::decode(bytes).filter(|_| dc != self.dc);
         let Some((row, drains)) = decoded else { return };
         let versions =
-            drains.iter().map(|drain| (drain.datacenter.clone(), drain.version)).collect();
+            drains.iter().map(|drain| (drain.datacenter.clone(), drain.version)).collect_map();
         if self.drain_versions.get(&dc) != Some(&versions) {
             Arc::make_mut(&mut self.drain_versions).insert(dc.clone(), versions);
         }

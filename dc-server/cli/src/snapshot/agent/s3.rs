@@ -3,21 +3,25 @@
 //! A snapshot is uploaded in parts, of which one at a time is in memory. The object appears only
 //! when the upload is completed. If that fails, the parts are deleted.
 
+mod bucket;
 mod list;
 
-use std::{net::IpAddr, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use anyhow::{Context, anyhow, bail};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use hyper::header::ETAG;
 use md5::{Digest, Md5};
-use rusty_s3::{Bucket, S3Action, UrlStyle};
 use tokio::{fs::File, io::AsyncReadExt};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
+use url::Url;
 
-use self::list::{ListPage, NextPage};
+use self::{
+    bucket::Bucket,
+    list::{ListPage, NextPage},
+};
 use super::{names::StoredFile, settings::S3Settings};
 use crate::aws::{
     AwsClient,
@@ -49,20 +53,9 @@ type SignedHeader = (&'static str, String);
 impl S3Storage {
     pub(super) fn new(settings: &S3Settings) -> anyhow::Result<Self> {
         let settings = settings.clone();
-        let endpoint = &settings.endpoint;
-        let open = |style| {
-            let url = endpoint.parse();
-            let url = url.with_context(|| format!("invalid S3 endpoint {endpoint:?}"))?;
-            Bucket::new(url, style, settings.bucket.clone(), settings.region.clone())
-                .with_context(|| format!("bucket {:?} at {endpoint}", settings.bucket))
-        };
-        let mut bucket = open(UrlStyle::Path)?;
-        let host = bucket.base_url().host_str().unwrap_or_default();
-        if !settings.path_style && can_be_in_host(&settings.bucket, host) {
-            bucket = open(UrlStyle::VirtualHost)?;
-        }
+        let bucket = Bucket::new(&settings.endpoint, &settings.bucket, settings.path_style)?;
         let S3Settings { environment, region, credentials, .. } = settings.clone();
-        if bucket.base_url().scheme() == "https" {
+        if bucket.uses_tls() {
             // Reports an unusable CA bundle at the start.
             http::connector(&environment)?;
         }
@@ -100,8 +93,8 @@ impl S3Storage {
         stop: &CancellationToken,
     ) -> anyhow::Result<()> {
         let object = self.object(&stored.name);
-        let create = self.bucket.create_multipart_upload(None, &object);
-        let created = self.send(create, self.encryption(), Bytes::new()).await;
+        let create = self.bucket.url(&object, &[("uploads", "")]);
+        let created = self.send("POST", create, self.encryption(), Bytes::new()).await;
         let created = created.with_context(|| format!("cannot upload {object}"))?;
         let created = Element::parse(&created.body);
         let upload = created.as_ref().and_then(|created| created.text("UploadId"));
@@ -112,8 +105,8 @@ impl S3Storage {
             uploaded = self.upload_parts(file, stored.len, &object, upload) => uploaded,
         };
         if uploaded.is_err() {
-            let abort = self.bucket.abort_multipart_upload(None, &object, upload);
-            if let Err(error) = self.send(abort, Vec::new(), Bytes::new()).await {
+            let abort = self.bucket.url(&object, &[("uploadId", upload)]);
+            if let Err(error) = self.send("DELETE", abort, Vec::new(), Bytes::new()).await {
                 let error = format!("{error:#}");
                 warn!(object, upload, error, "could not delete the parts of a failed upload");
             }
@@ -136,16 +129,14 @@ impl S3Storage {
             let mut part = vec![0; usize::try_from(left.min(part_len))?];
             file.read_exact(&mut part).await?;
             left -= part.len() as u64;
-            let number = u16::try_from(tags.len() + 1)?;
-            let action = self.bucket.upload_part(None, object, number, upload);
-            let response = self.send(action, Vec::new(), part.into()).await?;
+            let number = (tags.len() + 1).to_string();
+            let url = self.bucket.url(object, &[("partNumber", &number), ("uploadId", upload)]);
+            let response = self.send("PUT", url, Vec::new(), part.into()).await?;
             let tag = response.headers.get(ETAG).and_then(|tag| tag.to_str().ok());
             tags.push(tag.context("the storage returned no ETag for a part")?.to_owned());
         }
-        let tags = || tags.iter().map(String::as_str);
-        let complete = self.bucket.complete_multipart_upload(None, object, upload, tags());
-        let body = complete.clone().body();
-        let response = self.send(complete, Vec::new(), body.into()).await?;
+        let complete = self.bucket.url(object, &[("uploadId", upload)]);
+        let response = self.send("POST", complete, Vec::new(), list_of_parts(&tags).into()).await?;
         // The status is sent before the result is known.
         match Element::parse(&response.body) {
             Some(result) if result.name == "CompleteMultipartUploadResult" => Ok(()),
@@ -168,21 +159,22 @@ impl S3Storage {
     /// Lists the snapshots whose names begin with `prefix`.
     pub(super) async fn list(&self, prefix: &str) -> anyhow::Result<Vec<StoredFile>> {
         let key_prefix = self.key_prefix();
+        let prefix = format!("{key_prefix}{prefix}");
         let mut files = Vec::new();
         let mut next = None;
         for _ in 0..LIST_PAGES_MAX {
-            let mut action = self.bucket.list_objects_v2(None);
-            action.with_prefix(format!("{key_prefix}{prefix}"));
-            match next.clone() {
-                Some(NextPage::Token(token)) => action.with_continuation_token(token),
+            let mut parameters =
+                vec![("list-type", "2"), ("encoding-type", "url"), ("prefix", &*prefix)];
+            match &next {
+                Some(NextPage::Token(token)) => parameters.push(("continuation-token", token)),
+                // "marker" is the name in version 1 of this request.
                 Some(NextPage::After(key)) => {
-                    action.with_start_after(key.clone());
-                    // The name in version 1 of this request.
-                    action.query_mut().insert("marker", key);
+                    parameters.extend([("start-after", &**key), ("marker", key)])
                 }
                 None => {}
             }
-            let response = self.send(action, Vec::new(), Bytes::new()).await;
+            let url = self.bucket.url("", &parameters);
+            let response = self.send("GET", url, Vec::new(), Bytes::new()).await;
             let response = response.context("cannot list the stored snapshots")?;
             let page = ListPage::parse(&response.body).context("unexpected list of objects")?;
             files.extend(page.objects.into_iter().filter_map(|object| {
@@ -201,15 +193,15 @@ impl S3Storage {
     }
 
     pub(super) async fn delete(&self, name: &str) -> anyhow::Result<()> {
-        let object = self.object(name);
-        let action = self.bucket.delete_object(None, &object);
-        self.send(action, Vec::new(), Bytes::new()).await.map(drop)
+        let url = self.bucket.url(&self.object(name), &[]);
+        self.send("DELETE", url, Vec::new(), Bytes::new()).await.map(drop)
     }
 
     /// Sends a request, and repeats it after temporary errors.
-    async fn send<'a, A: S3Action<'a>>(
+    async fn send(
         &self,
-        action: A,
+        method: &'static str,
+        url: Url,
         mut headers: Vec<SignedHeader>,
         body: Bytes,
     ) -> anyhow::Result<AwsResponse> {
@@ -217,16 +209,7 @@ impl S3Storage {
             // Buckets with Object Lock require a checksum. All storage knows this one.
             headers.push(("content-md5", STANDARD.encode(Md5::digest(&body))));
         }
-        // An action without credentials only builds the URL.
-        let mut url = action.sign(Duration::ZERO);
-        // The library sends `uploads=1`, which not all storage understands.
-        let query = url.query_pairs().map(|(name, value)| {
-            let value = if name == "uploads" { "".into() } else { value };
-            (name, value)
-        });
-        let query = http::encode_query(query);
-        url.set_query(Some(&query));
-        let mut request = AwsRequest::new(A::METHOD.to_str(), url.as_str())?;
+        let mut request = AwsRequest::new(method, url.as_str())?;
         request.headers.extend(headers);
         request.body = body;
         request.timeout = REQUEST_TIMEOUT;
@@ -234,28 +217,12 @@ impl S3Storage {
     }
 }
 
-/// Returns whether the name of a bucket can be the first part of the host name. Certificates are not
-/// valid for names with dots, and names of old buckets can have capitals and underscores.
-fn can_be_in_host(bucket: &str, host: &str) -> bool {
-    let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    let is_label_byte = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
-    !is_address && bucket.bytes().all(is_label_byte)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_some_buckets_can_be_in_the_host_name() {
-        for (bucket, host, expected) in [
-            ("backups-1", "s3.eu-west-1.amazonaws.com", true),
-            ("backups.example.com", "s3.eu-west-1.amazonaws.com", false),
-            ("Old_Bucket", "s3.amazonaws.com", false),
-            ("backups", "10.0.0.1", false),
-            ("backups", "[::1]", false),
-        ] {
-            assert_eq!(can_be_in_host(bucket, host), expected, "{bucket} {host}");
-        }
-    }
+/// Returns the body of the request that completes an upload, from the ETags of its parts.
+fn list_of_parts(tags: &[String]) -> String {
+    let part = |(number, tag): (usize, &String)| {
+        let tag = tag.replace('&', "&amp;").replace('<', "&lt;");
+        format!("<Part><ETag>{tag}</ETag><PartNumber>{number}</PartNumber></Part>")
+    };
+    let parts: String = (1..).zip(tags).map(part).collect();
+    format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>")
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use topology::{Datacenter, link::LinkQuality};
+use topology::{Datacenter, collect::CollectTree, link::LinkQuality};
 
 use super::members::{self, Member};
 use crate::{
@@ -49,9 +49,9 @@ impl Action {
             }
         };
         let drain = |parameters| {
-            let datacenters = BTreeSet::from_iter(nodes.iter().map(|selector| selector.dc.clone()));
+            let datacenters = nodes.iter().map(|selector| selector.dc.clone()).collect_set();
             let own = members.iter().filter_map(|it| Some(&it.agent.as_ref()?.endpoint.dc));
-            let own = BTreeSet::from_iter(own.cloned());
+            let own = own.cloned().collect_set();
             match datacenters.is_subset(&own) && own.len() > datacenters.len() {
                 true => Ok(Self::Drain(datacenters, parameters)),
                 false => Err("it needs agents in that datacenter and in another one".to_owned()),
@@ -65,8 +65,12 @@ impl Action {
                 let is_remote = |dc: &Datacenter| nodes.iter().all(|selector| selector.dc != *dc);
                 let remote = (0..members.len())
                     .filter(|it| members[*it].place.as_ref().is_some_and(is_remote));
-                let cut =
-                    Impairment::new(members, &select(nodes)?, &remote.collect(), LinkQuality::CUT)?;
+                let cut = Impairment::new(
+                    members,
+                    &select(nodes)?,
+                    &remote.collect_set(),
+                    LinkQuality::CUT,
+                )?;
                 Ok(Self::Impair(Impairment { spares_causeway: true, ..cut }))
             }
             "drain" => {

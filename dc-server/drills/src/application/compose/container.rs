@@ -12,6 +12,7 @@ use std::{
 
 use serde::Deserialize;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use topology::collect::CollectTree;
 
 use crate::{application::ApplicationError, processes::containers::docker};
 
@@ -183,7 +184,8 @@ pub(super) async fn find_project(
         .map(|it| format!("{{{{.Label \"{PROJECT_LABEL}{it}\"}}}}"));
     let (filter, format) = (format!("--filter=label={PROJECT_LABEL}"), labels.join("\t"));
     let listed = docker(["ps", "--all", &filter, "--format", &format]).await?;
-    let names: BTreeSet<&str> = listed.lines().filter_map(|line| project_of(line, &path)).collect();
+    let names: BTreeSet<&str> =
+        listed.lines().filter_map(|line| project_of(line, &path)).collect_set();
     let names = Vec::from_iter(names);
     match (names.as_slice(), preferred) {
         (_, Some(name)) if names.contains(&name) => Ok(name.to_owned()),

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use topology::{Datacenter, NodeRole};
+use topology::{Datacenter, NodeRole, collect::CollectTree};
 
 use super::container::{CausewayProcess, Container};
 use crate::{
@@ -140,7 +140,7 @@ impl Member {
 pub(super) fn place_agents(members: &mut [Member]) {
     let own = members.iter().filter_map(|it| Some(it.agent.as_ref()?.endpoint.dc.clone()));
     let known: BTreeSet<Datacenter> =
-        own.chain(members.iter().filter_map(|it| it.place.clone())).collect();
+        own.chain(members.iter().filter_map(|it| it.place.clone())).collect_set();
     for member in members {
         let Some(agent) = member.agent.take() else { continue };
         let site = agent.site.clone().filter(|site| known.contains(site));
@@ -208,14 +208,14 @@ pub(super) fn select(
         }
         labels.extend(selected);
     }
-    Ok((0..members.len()).filter(|index| labels.contains(&members[*index].label())).collect())
+    Ok((0..members.len()).filter(|index| labels.contains(&members[*index].label())).collect_set())
 }
 
 /// Adds the members that share a network namespace which one of the selected members owns.
 pub(super) fn with_dependents(members: &[Member], selected: &BTreeSet<usize>) -> BTreeSet<usize> {
     let is_owned =
         |member: &Member| selected.iter().any(|it| members[*it].id() == member.network());
-    (0..members.len()).filter(|it| selected.contains(it) || is_owned(&members[*it])).collect()
+    (0..members.len()).filter(|it| selected.contains(it) || is_owned(&members[*it])).collect_set()
 }
 
 /// Lists members by their names.

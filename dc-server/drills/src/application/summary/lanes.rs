@@ -1,9 +1,8 @@
 //! The lanes of the plot: the probes, the detection and the lookups, each as a sequence of states.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
+
+use topology::collect::CollectTree;
 
 use super::ApplicationHistory;
 use crate::{
@@ -84,8 +83,7 @@ pub(super) fn lookups(history: &ApplicationHistory) -> Vec<StateLane> {
     for lookup in history.causeway.lookups.iter().filter(|it| it.start >= history.measured_from) {
         let answer = match &lookup.result {
             LookupResult::Instances { labels, .. } => {
-                let datacenters =
-                    BTreeSet::from_iter(labels.iter().map(|label| datacenter_of(label)));
+                let datacenters = labels.iter().map(|label| datacenter_of(label)).collect_set();
                 Some(Vec::from_iter(datacenters).join(" and "))
             }
             LookupResult::NoInstances => Some(NOTHING.to_owned()),
@@ -106,7 +104,7 @@ pub(super) fn lookups(history: &ApplicationHistory) -> Vec<StateLane> {
         });
         (key, spans(history, states))
     });
-    changed(lanes.collect(), |service| format!("Lookups of {service}"))
+    changed(lanes.collect_map(), |service| format!("Lookups of {service}"))
 }
 
 fn changed(

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use topology::collect::CollectTree;
+
 use super::none_of;
 use crate::{
     drill::{
@@ -91,7 +93,7 @@ fn last_lookups<'a>(
 
 fn datacenters(lookup: &ServiceLookup) -> BTreeSet<String> {
     let LookupResult::Instances { labels, .. } = &lookup.result else { return BTreeSet::new() };
-    labels.iter().map(|label| datacenter_of(label).to_owned()).collect()
+    labels.iter().map(|label| datacenter_of(label).to_owned()).collect_set()
 }
 
 fn is_right(prediction: &Prediction, target: &str, found: &BTreeSet<String>) -> bool {

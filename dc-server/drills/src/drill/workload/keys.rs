@@ -10,11 +10,10 @@ use std::{
     time::Duration,
 };
 
+use api::drill::KEY_PREFIX;
 use topology::Datacenter;
 
-use super::{
-    ANSWER_TIMEOUT, ClientContext, KEY_PREFIX, answer_age, error_outcome, ticker, transport_outcome,
-};
+use super::{ANSWER_TIMEOUT, ClientContext, answer_age, error_outcome, ticker, transport_outcome};
 use crate::drill::{
     history::{
         AgentEndpoint, DrillHistory, OperationKind, OperationOutcome, RecordedOperation, StoredKey,

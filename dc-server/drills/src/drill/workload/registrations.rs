@@ -3,14 +3,13 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use api::drill::TEST_SERVICE;
 use serde_json::json;
 
 use super::{ANSWER_TIMEOUT, ClientContext, error_outcome, ticker, transport_outcome};
 use crate::drill::history::{
     AgentEndpoint, DrillHistory, OperationKind, OperationOutcome, RecordedOperation,
 };
-
-pub const TEST_SERVICE: &str = "drill-visitor";
 
 const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -6,6 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use api::drill::KEY_PREFIX;
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -13,7 +14,7 @@ use tokio::{
 };
 use topology::Datacenter;
 
-use super::{ANSWER_TIMEOUT, ClientContext, DrillTargets, KEY_PREFIX, ticker};
+use super::{ANSWER_TIMEOUT, ClientContext, DrillTargets, ticker};
 use crate::drill::history::{AgentEndpoint, DrillHistory, StoredKey};
 
 const CHANGE_INTERVAL: Duration = Duration::from_secs(1);

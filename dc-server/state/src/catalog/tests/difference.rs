@@ -1,6 +1,7 @@
 //! Patching one version of a catalog results in another one.
 
 use proptest::prelude::*;
+use topology::msgpack;
 
 use super::{apply, check_invariants, part_lines, parts};
 use crate::{ChangeSet, ReplicatedState, WriteOp, catalog::Catalog, fixtures::catalog_commands};
@@ -22,8 +23,8 @@ fn patch(catalog: &mut Catalog, newer: &Catalog, len_aim: usize, touched: &mut C
     let mut after = None;
     for pages in 1.. {
         let page = newer.diff(&older, after.as_ref(), len_aim);
-        let bytes = rmp_serde::to_vec_named(&page).unwrap();
-        let read = rmp_serde::from_slice(&bytes).unwrap();
+        let bytes = msgpack::encode(&page).unwrap();
+        let read = msgpack::decode(&bytes).unwrap();
         assert_eq!(page, read);
         after = page.last().cloned();
         catalog.patch(read, touched).unwrap();
@@ -105,7 +106,7 @@ fn only_changed_records_of_a_node_are_sent() {
     let mut catalog = state.catalog.clone();
     apply(&mut state, 4, &register("b", 2));
     let page = state.catalog().diff(&catalog, None, usize::MAX);
-    let len = rmp_serde::to_vec_named(&page).unwrap().len();
+    let len = msgpack::encode(&page).unwrap().len();
     assert!((10_000..12_000).contains(&len), "{len}");
     catalog.patch(page, &mut ChangeSet::default()).unwrap();
     assert_eq!(catalog, *state.catalog());

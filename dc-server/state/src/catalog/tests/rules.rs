@@ -6,6 +6,7 @@ use api::catalog::{
     CatalogNode, CatalogService, CheckStatus, Deregistration, DeregistrationTarget, HealthCheck,
     Registration, SERF_HEALTH,
 };
+use topology::msgpack;
 
 use super::{CatalogPart, apply};
 use crate::{
@@ -334,11 +335,11 @@ fn records_cannot_be_restored_without_their_node() {
     catalog.register(with(node("a", ""), "web", &[ALIVE]));
     let catalog = catalog.state.catalog();
     let (_, service) = catalog.services_after(None).next().unwrap();
-    let service = rmp_serde::to_vec_named(&service).unwrap();
+    let service = msgpack::encode(&service).unwrap();
     let (_, check) = catalog.checks_after(None).next().unwrap();
-    let check = rmp_serde::to_vec_named(&check).unwrap();
+    let check = msgpack::encode(&check).unwrap();
     let mut empty = crate::catalog::Catalog::default();
-    let orphan = empty.restore_service(rmp_serde::from_slice(&service).unwrap()).unwrap_err();
+    let orphan = empty.restore_service(msgpack::decode(&service).unwrap()).unwrap_err();
     assert_eq!(orphan.to_string(), "it has a record on node \"a\", but not the node");
-    assert!(empty.restore_check(rmp_serde::from_slice(&check).unwrap()).is_err());
+    assert!(empty.restore_check(msgpack::decode(&check).unwrap()).is_err());
 }

@@ -1,4 +1,4 @@
-//! The operations that `dc_server::query::reads` answers from the stored records alone.
+//! The operations that `server::query::reads` answers from the stored records alone.
 //!
 //! [`super`] describes the format of the entries, whose numbers are unique among all kinds.
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use topology::deflate::inflate;
+use topology::{deflate::inflate, msgpack};
 
 use super::{encode_head, error_head::ErrorHead, split_head};
 use crate::rpc::{Answer, AnswerMeta, AnswerOutcome, RpcError};
@@ -47,7 +47,7 @@ pub fn encode_reply(reply: &Result<Answer, RpcError>) -> Bytes {
         Ok(answer) => encode_answer(answer, false),
         Err(error) => {
             let head = ReplyHead { answer: None, error: Some(ErrorHead::from_error(error)) };
-            encode_head(&head, 0).freeze()
+            encode_head(&head, 0).into()
         }
     }
 }
@@ -62,7 +62,7 @@ fn encode_answer(answer: &Answer, deflated: bool) -> Bytes {
     let head = ReplyHead { answer: Some(encoded), error: None };
     let mut out = encode_head(&head, answer.body.len());
     out.put_slice(&answer.body);
-    out.freeze()
+    out.into()
 }
 
 /// Decodes a reply. A body that is not deflated references `bytes` and is not copied.
@@ -71,7 +71,7 @@ pub fn decode_reply(bytes: Bytes) -> Result<Answer, RpcError> {
         |why: &str| RpcError::Failed(format!("cannot decode the server's answer: {why}"));
     let (head, body) = split_head(&bytes).ok_or_else(|| malformed("it is truncated"))?;
     let head: ReplyHead<'_> =
-        rmp_serde::from_slice(head).map_err(|error| malformed(&error.to_string()))?;
+        msgpack::decode(head).map_err(|error| malformed(&error.to_string()))?;
     match (head.answer, head.error) {
         (Some(EncodedAnswer { outcome, deflated: false, meta }), None) => {
             Ok(Answer { outcome, meta, body: bytes.slice(bytes.len() - body.len()..) })

@@ -237,7 +237,7 @@ fn request_of_later_version(kind: u16) -> Bytes {
     let head = LaterHead { kind, trace, request, deadline_ms: 5, invented_later };
     let mut out = encode_head(&head, 0);
     write(&mut out, &LaterKvGet { key: "k", invented_later: true });
-    out.freeze()
+    out.into()
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn unknown_errors_keep_their_text_and_effect() {
     ] {
         let text = "moon phase".into();
         let error = ErrorHead { kind: 999, text, dc: None, no_effect, retry_after_ms: None };
-        let bytes = encode_head(&ReplyHead { answer: None, error: Some(error) }, 0).freeze();
+        let bytes = encode_head(&ReplyHead { answer: None, error: Some(error) }, 0).into();
         assert_eq!(decode_reply(bytes), Err(expected));
     }
 }

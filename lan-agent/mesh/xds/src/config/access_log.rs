@@ -4,6 +4,7 @@ use api::config_entry::access_logs::{AccessLogSink, AccessLogs};
 use bytes::Bytes;
 use prost::Message;
 use serde_json::Value;
+use topology::collect::CollectTree;
 
 use super::tls::inline;
 use crate::{
@@ -60,7 +61,7 @@ fn convert(value: &Value) -> StructValue {
         number_value: value.as_f64(),
         bool_value: value.as_bool(),
         struct_value: value.as_object().map(|fields| Struct {
-            fields: fields.iter().map(|(key, it)| (key.clone(), convert(it))).collect(),
+            fields: fields.iter().map(|(key, it)| (key.clone(), convert(it))).collect_map(),
         }),
         list_value: value
             .as_array()

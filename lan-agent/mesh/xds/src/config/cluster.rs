@@ -19,6 +19,7 @@ use discovery::{
     settings::LocalTarget,
     upstream::{Limits, PassiveHealthCheck},
 };
+use topology::collect::CollectTree;
 
 use super::{
     Builder,
@@ -132,7 +133,7 @@ impl Builder<'_> {
             HostSource::Local(LocalTarget::None) => vec![Reachable::new()],
             HostSource::Local(LocalTarget::Tcp(addr)) => {
                 let addrs = self.proxy.inputs.addresses(addr).into_iter();
-                vec![addrs.map(|addr| ((addr, own.clone()), (1, String::new()))).collect()]
+                vec![addrs.map(|addr| ((addr, own.clone()), (1, String::new()))).collect_map()]
             }
             HostSource::Local(LocalTarget::Socket(path)) => {
                 return vec![vec![Host {
@@ -163,9 +164,9 @@ impl Builder<'_> {
     fn look_up(&mut self, query: &InstanceQuery, routing: &Routing) -> Reachable {
         let instances = self.proxy.inputs.instances(query).unwrap_or_default();
         let dcs: BTreeSet<&str> =
-            instances.iter().filter_map(|it| routing.gateway_dc(it)).collect();
+            instances.iter().filter_map(|it| routing.gateway_dc(it)).collect_set();
         let gateways: Gateways<'_> =
-            dcs.into_iter().filter_map(|dc| Some((dc, self.gateways(dc)?))).collect();
+            dcs.into_iter().filter_map(|dc| Some((dc, self.gateways(dc)?))).collect_map();
         let routing = routing.with_healthy_subsets(|query| self.proxy.inputs.instances(query));
         self.resolve(routing.endpoints(&instances, &gateways))
     }

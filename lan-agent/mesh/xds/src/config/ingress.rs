@@ -8,6 +8,7 @@ use discovery::{
     ingress_ports::{HEAD_TIMEOUT, HostRoutes, IngressListener, IngressPort},
     upstream::UpstreamOptions,
 };
+use topology::collect::CollectTree;
 
 use super::{Builder, listener, route, tls, upstream::Forwarding};
 use crate::{
@@ -116,7 +117,7 @@ impl Builder<'_> {
         all.filter(|(domain, _)| {
             domain.matches('*').count() <= 1 && !domain.contains(char::is_control)
         })
-        .collect()
+        .collect_map()
     }
 
     fn ingress_upstream(

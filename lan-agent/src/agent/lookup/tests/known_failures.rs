@@ -1,5 +1,7 @@
 //! Lookups without a leader leave out the instances that the agent knows to have failed.
 
+use topology::msgpack;
+
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -154,7 +156,7 @@ fn records_are_pruned_like_json() {
         checks: vec![Arc::new(HealthCheck::default())],
         dc: None,
     };
-    let all = rmp_serde::to_vec_named(&[instance("n2"), instance("n3")]).unwrap();
+    let all = msgpack::encode(&[instance("n2"), instance("n3")]).unwrap();
     let subject = LookupSubject::Health { service: "web".into(), passing: false };
     let lookup = CatalogLookup::records(subject).into();
     let own = crate::local::state::NodeState::new(node("n1"), Duration::ZERO);
@@ -164,17 +166,17 @@ fn records_are_pruned_like_json() {
     };
     let known_failures = KnownFailures::collect(&[failed], &own);
     let left = prune::prune_answer(&Answer::plain(all.clone()), &lookup, &known_failures);
-    assert_eq!(left.body, rmp_serde::to_vec_named(&[instance("n2")]).unwrap());
+    assert_eq!(left.body, msgpack::encode(&[instance("n2")]).unwrap());
     assert_eq!(
         prune::prune_answer(&Answer::plain(all.clone()), &lookup, &KnownFailures::default()).body,
         all
     );
     // The results of prepared queries are pruned as well.
     let result = |body: &[u8]| {
-        let instances: Vec<InstanceWithChecks> = rmp_serde::from_slice(body).unwrap();
+        let instances: Vec<InstanceWithChecks> = msgpack::decode(body).unwrap();
         let result =
             PreparedQueryResult { service: "web".into(), ttl: Some(3), sorted: false, instances };
-        rmp_serde::to_vec_named(&result).unwrap()
+        msgpack::encode(&result).unwrap()
     };
     let run = PreparedQueryRun { name: "q".into(), limit: 0, agent: "n1".into(), connect: false };
     let query = CatalogLookup::records(LookupSubject::Query(run)).into();

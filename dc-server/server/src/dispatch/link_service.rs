@@ -1,0 +1,170 @@
+//! Handles requests that arrive over a server's link: requests of agents, and Raft messages.
+//!
+//! Every agent of the datacenter may send requests, exchange the roster, which admits it to the LAN
+//! pool, and get the gossip keys, also if it is not a member yet. Only servers may send Raft messages and observations of other datacenters. The link
+//! has already authenticated the sender.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use api::rpc::{
+    span::SpanContext,
+    wire::{decode_request_until, sender_span},
+};
+use bytes::Bytes;
+use certs::{
+    identity::Identity,
+    link::{LinkRequest, PeerService, ReplyFuture, RequestKind, ServiceRejection},
+};
+use lan_agent::{
+    pool::{JoinError, LanPool, gossip_keys::GOSSIP_KEYS, segments::LAN_SEGMENT_STATE},
+    servers::{
+        leader::heartbeat_payload,
+        link_client::{LAN_STATE, RPC},
+    },
+};
+use raft::{Raft, RaftMessageError};
+use topology::{NodeRole, gossip::PeerCredentials, msgpack};
+use wan_federation::{Federation, protocol::OBSERVATIONS};
+
+use crate::{
+    cluster::bootstrap::agreement::{BOOTSTRAP, BootstrapAgreement},
+    dispatch::{Dispatcher, route::Origin},
+    query::link_replies::LinkReplies,
+};
+
+/// Request kinds of Raft messages.
+const RAFT_KINDS: std::ops::RangeInclusive<u16> = 16..=31;
+
+/// Refusal code: the server is not a member of the LAN pool, or is stopping.
+const NOT_READY: u16 = ServiceRejection::SERVICE_MIN;
+
+/// Refusal code: the request is reserved for servers.
+const SERVERS_ONLY: u16 = ServiceRejection::SERVICE_MIN + 1;
+
+/// Refusal code: unknown request kind.
+const UNKNOWN_KIND: u16 = ServiceRejection::SERVICE_MIN + 2;
+
+/// Refusal code: Raft rejected the message.
+const RAFT_REJECTED: u16 = ServiceRejection::SERVICE_MIN + 3;
+
+pub struct LinkService {
+    pub dispatch: Arc<Dispatcher>,
+    pub raft: Raft,
+    pub pool: LanPool,
+    pub agreement: BootstrapAgreement,
+    /// `bootstrap_expect`.
+    pub expect: Option<usize>,
+    /// Receives the observations of other servers.
+    pub federation: Option<Federation>,
+    pub replies: LinkReplies,
+}
+
+impl PeerService for LinkService {
+    fn call(&self, peer: Arc<Identity>, _from: SocketAddr, request: LinkRequest) -> ReplyFuture {
+        let from_server = peer.role == NodeRole::Server;
+        match request.kind {
+            RPC => self.answer_rpc(from_server, request),
+            LAN_STATE => self.admit(&peer, request.body),
+            LAN_SEGMENT_STATE => self.admit_to_segment(&peer, request.body),
+            GOSSIP_KEYS => self.gossip_keys(),
+            BOOTSTRAP | RequestKind(16..=31) if is_rejected(&self.pool) => {
+                refuse(NOT_READY, "this server was rejected by the LAN pool")
+            }
+            BOOTSTRAP | OBSERVATIONS | RequestKind(16..=31) if !from_server => {
+                refuse(SERVERS_ONLY, "only servers may send this request")
+            }
+            OBSERVATIONS => self.receive_observations(&peer, &request.body),
+            BOOTSTRAP => {
+                let (agreement, raft) = (self.agreement.clone(), self.raft.clone());
+                let expect = self.expect;
+                Box::pin(async move { agreement.answer(&raft, expect, &request.body).await })
+            }
+            RequestKind(kind) if RAFT_KINDS.contains(&kind) => {
+                let raft = self.raft.clone();
+                Box::pin(async move { raft.handle(kind, request.body).await.map_err(rejected) })
+            }
+            RequestKind(kind) => refuse(
+                UNKNOWN_KIND,
+                format_args!("unknown request kind {kind}: upgrade this server"),
+            ),
+        }
+    }
+
+    fn datagram(&self, _peer: &Identity, _from: SocketAddr, _data: Bytes) {}
+
+    fn heartbeat_payload(&self) -> Bytes {
+        heartbeat_payload(self.raft.leader().as_ref().map(|leader| &leader.name))
+    }
+}
+
+impl LinkService {
+    fn answer_rpc(&self, from_server: bool, request: LinkRequest) -> ReplyFuture {
+        let (dispatch, replies) = (self.dispatch.clone(), self.replies.clone());
+        let sender = sender_span(&request.body);
+        let answer = async move {
+            let result = match decode_request_until(&request.body, request.deadline) {
+                // Servers answer their own requests locally. A request from a server means that it
+                // considers this one the leader.
+                Ok(rpc) if from_server => dispatch.call(rpc, Origin::Follower).await,
+                Ok(rpc) => dispatch.call_for_client(rpc).await,
+                Err(error) => Err(error),
+            };
+            Ok(replies.encode(result).await)
+        };
+        Box::pin(SpanContext::scope(sender, answer))
+    }
+
+    /// Returns the gossip keys. The certificate of the peer is enough: its keys may be outdated.
+    fn gossip_keys(&self) -> ReplyFuture {
+        let Some(keys) = self.dispatch.keyring.reported_gossip_keys() else {
+            return refuse(NOT_READY, "no leader: this server does not know the valid gossip keys");
+        };
+        let encoded = msgpack::encode(&keys).map(Bytes::from);
+        let encoded = encoded.map_err(|error| ServiceRejection::new(NOT_READY, error));
+        Box::pin(std::future::ready(encoded))
+    }
+
+    fn receive_observations(&self, peer: &Identity, body: &[u8]) -> ReplyFuture {
+        let sender = self.federation.as_ref().zip(peer.node.as_ref());
+        match sender.is_some_and(|(federation, node)| federation.receive_observations(node, body)) {
+            true => Box::pin(std::future::ready(Ok(Bytes::new()))),
+            false => refuse(
+                NOT_READY,
+                "observations not accepted: the WAN is disabled, or the server is too busy",
+            ),
+        }
+    }
+
+    fn admit(&self, peer: &Identity, roster: Bytes) -> ReplyFuture {
+        let (pool, peer) = (self.pool.clone(), credentials(peer));
+        Box::pin(async move {
+            pool.admit(peer, roster).await.map_err(|error| ServiceRejection::new(NOT_READY, error))
+        })
+    }
+
+    fn admit_to_segment(&self, peer: &Identity, roster: Bytes) -> ReplyFuture {
+        let (pool, peer) = (self.pool.clone(), credentials(peer));
+        Box::pin(async move {
+            let admitted = pool.admit_to_segment(peer, roster).await;
+            admitted.map_err(|error| ServiceRejection::new(NOT_READY, error))
+        })
+    }
+}
+
+fn credentials(peer: &Identity) -> PeerCredentials {
+    PeerCredentials { role: peer.role, node: peer.node.clone() }
+}
+
+/// Tells whether the LAN pool rejected this server. It may be a copy of another one and must not
+/// vote in its name.
+fn is_rejected(pool: &LanPool) -> bool {
+    matches!(pool.join_error().as_deref(), Some(JoinError::Rejected(_)))
+}
+
+fn refuse(code: u16, reason: impl std::fmt::Display) -> ReplyFuture {
+    Box::pin(std::future::ready(Err(ServiceRejection::new(code, reason))))
+}
+
+fn rejected(error: RaftMessageError) -> ServiceRejection {
+    ServiceRejection::new(RAFT_REJECTED, error)
+}

@@ -1,0 +1,219 @@
+//! Requests to drain datacenters: checks whether a drain harms anyone, and stores it.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use answers::{drain::DrainAnswer, forecast::FailoverReport, readiness::Readiness};
+use api::{
+    acl::Authorizer,
+    rpc::{
+        Answer, Consistency, Operation, RpcError, RpcRequest,
+        drain::{DrainChange, DrainOptions, DrainRequest},
+    },
+};
+use host::blocking::in_place;
+use topology::{
+    Datacenter,
+    collect::CollectTree,
+    drain::{DatacenterDrain, DrainState, Practice, PracticeOutcome, PracticeResult},
+    letter_case::is_same_name,
+};
+use tracing::warn;
+
+use crate::failover::{
+    drain::{
+        self,
+        objections::{is_overridden, objections},
+        progress,
+    },
+    hidden_names::hide_in_findings,
+    readiness::{Finding, ReadinessRule, check_subject, parse_finding},
+    requests::FailoverRequests,
+};
+
+/// Maximum number of services that a practice stores as the owners of its health checks. If more services
+/// have a check of such a name, the checks of all services count.
+const CHECK_OWNERS_MAX: usize = 8;
+
+impl FailoverRequests {
+    /// Starts, changes or ends a drain, or changes which findings are accepted. A start stores
+    /// nothing if it is a dry run, or if an objection is not overridden.
+    pub(crate) async fn change_drain(
+        &self,
+        request: &RpcRequest,
+        DrainRequest { dc, change }: &DrainRequest,
+        authorizer: &Arc<Authorizer>,
+    ) -> Result<Answer, RpcError> {
+        let federation = self.context.require_federation()?;
+        self.check_datacenters(std::slice::from_ref(dc), &self.context.remote_datacenters())?;
+        let mut objections = Vec::new();
+        let mut is_refused = false;
+        let mut is_dry_run = false;
+        if let DrainChange::Start(options) = change {
+            objections = self.drain_objections(request, dc, options).await?;
+            is_refused = !objections.iter().all(|it| is_overridden(&options.overrides, it));
+            is_dry_run = options.is_dry_run;
+        }
+        let access = self.context.request_access(request, authorizer);
+        let overridden = objections.clone();
+        hide_in_findings(dc, &mut objections, &access);
+        if is_refused {
+            return self.context.federation_answer(1, &DrainAnswer { drain: None, objections });
+        }
+        let view = self.failover.view();
+        let by = federation.me().name.wan_name(&self.context.home);
+        if let DrainChange::Accept { finding, reason: Some(_) } = change {
+            check_subject(&finding.to_lowercase(), &view.service_names()).map_err(RpcError::Bad)?;
+        }
+        let known = view.rules().drains().get(dc);
+        let index = view.catalog_version(dc);
+        let next = progress::apply(dc, known, change, &by, index, self.context.unix_time_ms());
+        let mut next = next.map_err(RpcError::Bad)?;
+        self.set_check_owners(&mut next);
+        if !is_dry_run {
+            drain::store(&self.context.raft, vec![next.clone()]).await?;
+            let (text, details) = describe(&next, change, &overridden);
+            drain::record(federation, dc, text, &details).await;
+            *self.readiness.lock() = None;
+            drain::wait_until_spread(federation, &next).await;
+        }
+        let status = self.statuses(request, vec![next], &access).await.pop();
+        self.context.federation_answer(1, &DrainAnswer { drain: status, objections })
+    }
+
+    /// Returns the objections to a drain, including the overridden ones. Fails if the options name
+    /// an unknown rule, health check or service to drain.
+    async fn drain_objections(
+        &self,
+        request: &RpcRequest,
+        dc: &Datacenter,
+        options: &DrainOptions,
+    ) -> Result<Vec<Finding>, RpcError> {
+        for name in &options.overrides {
+            parse_finding(name)
+                .map_err(|error| RpcError::Bad(format!("cannot override: {error}")))?;
+        }
+        let view = self.failover.view();
+        let mut checks = options.practice.iter().flatten();
+        if let Some(unknown) = checks.find(|name| view.worst_check(name, None).is_none()) {
+            return Err(RpcError::Bad(format!("there is no check {unknown:?}")));
+        }
+        let facts = self.federation_facts(request).await?;
+        let gathered = self.gather_readiness(request, dc, facts).await?;
+        let exists = |name: &String| {
+            let mut known = gathered.failover.services.iter();
+            known.any(|it| is_same_name(&it.service, name))
+        };
+        if let Some(unknown) = options.services.iter().find(|name| !exists(name)) {
+            return Err(RpcError::Bad(format!("there is no service {unknown:?}")));
+        }
+        let mut found =
+            in_place(|| objections(&self.readiness_facts(dc, &gathered), &options.services));
+        let too_early = options.expires.is_some_and(|expires| expires <= options.over);
+        let too_early = too_early
+            .then(|| "the drain would end before its last step: raise -expires".to_owned());
+        if let Some(text) = progress::check_expiry(options.expires).err().or(too_early) {
+            found.push(Finding::new(Readiness::No, ReadinessRule::Expiry, "expires", &text));
+        }
+        Ok(found)
+    }
+
+    /// Returns the forecast for the loss of a drained datacenter, and the objections to its drain that are
+    /// not overridden. Reads are stale, so that datacenters without a leader answer, too.
+    pub(super) async fn examine_drain(
+        &self,
+        drain: &DatacenterDrain,
+    ) -> Result<(FailoverReport, Vec<Finding>), RpcError> {
+        let request = self.forecast_request(Operation::DrainStatus);
+        let request = RpcRequest { consistency: Consistency::Stale, ..request };
+        let facts = self.federation_facts(&request).await?;
+        let gathered = self.gather_readiness(&request, &drain.datacenter, facts).await?;
+        let facts = self.readiness_facts(&drain.datacenter, &gathered);
+        let mut found = in_place(|| objections(&facts, &drain.services));
+        found.retain(|finding| !is_overridden(&drain.overrides, finding));
+        Ok((gathered.failover, found))
+    }
+
+    /// Starts a practice that is due, or records why it cannot start.
+    pub(super) async fn start_scheduled_practice(
+        &self,
+        dc: Datacenter,
+        options: DrainOptions,
+    ) -> Result<(), RpcError> {
+        let request = self.forecast_request(Operation::DrainStatus);
+        let obstacle = match self.drain_objections(&request, &dc, &options).await {
+            Ok(found) => {
+                let first = found.iter().find(|it| !is_overridden(&options.overrides, it));
+                first.map(|it| format!("{}: {}", it.subject, it.text))
+            }
+            Err(RpcError::Bad(reason)) => Some(reason),
+            Err(error) => return Err(error),
+        };
+        let state = self.context.raft.view().load();
+        let now_ms = self.context.unix_time_ms();
+        let change = DrainChange::Start(options);
+        let known = state.drains().get(&dc);
+        let mut next =
+            progress::apply(&dc, known, &change, "schedule", 0, now_ms).map_err(RpcError::Bad)?;
+        self.set_check_owners(&mut next);
+        let mut text = "scheduled practice begins";
+        let mut details = String::new();
+        if let Some(reason) = obstacle {
+            warn!(%dc, reason, "scheduled practice not started");
+            text = "practice not started";
+            details = format!(": {reason}");
+            next.state = DrainState::Returned;
+            next.practised = Some(PracticeResult {
+                outcome: PracticeOutcome::NotStarted,
+                reason,
+                started_ms: now_ms,
+                lasted_ms: 0,
+                index: known.and_then(|it| it.practised.as_ref()).map_or(0, |it| it.index),
+            });
+        }
+        drain::store(&self.context.raft, vec![next]).await?;
+        drain::record(self.context.require_federation()?, &dc, text.to_owned(), &details).await;
+        Ok(())
+    }
+
+    /// Notes in a practice which services have its health checks, so that a service that later
+    /// registers a check of the same name cannot end the practice. Notes none if there are more
+    /// than `CHECK_OWNERS_MAX`.
+    fn set_check_owners(&self, drain: &mut DatacenterDrain) {
+        let is_new = |it: &&mut Practice| it.owners.is_none() && !it.checks.is_empty();
+        let Some(practice) = drain.practice.as_mut().filter(is_new) else { return };
+        let view = self.failover.view();
+        let checks = practice.checks.iter().flat_map(|name| view.checks_named(name));
+        let owners: BTreeSet<String> = checks.map(|(owner, _)| owner).collect_set();
+        practice.owners = (owners.len() <= CHECK_OWNERS_MAX).then(|| owners.into_iter().collect());
+    }
+}
+
+/// Describes a request for the timeline: a text, and its details.
+fn describe(
+    drain: &DatacenterDrain,
+    change: &DrainChange,
+    overridden: &[Finding],
+) -> (String, String) {
+    let reason = if drain.reason.is_empty() { "" } else { ": " };
+    let what = match change {
+        DrainChange::Start(options) if options.practice.is_some() => "practice requested",
+        DrainChange::Start(_) => "drain requested",
+        DrainChange::Pause { .. } => "drain paused",
+        DrainChange::Resume => "drain resumed",
+        DrainChange::Extend { .. } => "drain extended",
+        DrainChange::Return { .. } => "return of lookups requested",
+        DrainChange::Accept { finding, reason: Some(reason) } => {
+            return ("finding accepted".to_owned(), format!(": {finding}: {reason}"));
+        }
+        DrainChange::Accept { finding, reason: None } => {
+            return ("finding no longer accepted".to_owned(), format!(": {finding}"));
+        }
+    };
+    let mut details = String::new();
+    for finding in overridden {
+        let Finding { rule, subject, text: objection, .. } = finding;
+        let rule = rule.as_str();
+        details.push_str(&format!("; overridden: {rule} ({subject} {objection})"));
+    }
+    (format!("{what} at {}{reason}{}", drain.by, drain.reason), details)
+}

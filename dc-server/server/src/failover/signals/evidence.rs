@@ -1,0 +1,244 @@
+//! Whether the reports about a target prove that it answers with errors. Pure functions.
+//!
+//! Any service can claim that its calls fail, and a broken caller really sees errors. So errors only count if most
+//! callers see them, and if they are confirmed in one of these ways:
+//!
+//! - the service reports them about itself;
+//! - two services report them with different tokens;
+//! - the token needs no confirmation ([`Reporter::Trusted`]), and the service itself does not contradict it.
+
+use std::time::Duration;
+
+use api::catalog::Text;
+use serde::{Deserialize, Serialize};
+use state::caller_limits::LimitKey;
+use topology::{collect::CollectTree, duration::millis};
+
+/// The number of samples that are kept for each witness. Errors must last through all of them before lookups
+/// move.
+pub(super) const SAMPLES_MAX: usize = 3;
+
+/// A sample has errors if it reaches both this rate and [`ERRORS_MIN`]. A service that normally fails 0.5 %
+/// of its requests reaches both by chance in one of 2,000 samples of 30 requests.
+const ERROR_RATE_MIN: f64 = 0.05;
+const ERRORS_MIN: u64 = 3;
+
+/// Errors have ended if a witness has seen none where its earlier rate predicts this many: at a rate of 20 %,
+/// after 70 clean requests. That happens by chance less than once in 100,000 times.
+const MISSING_ERRORS: f64 = 14.0;
+
+/// A rate is clearly worse than another one if it is more than this many times as high.
+pub const CLEARLY_WORSE: f64 = 3.0;
+
+/// The token of a report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reporter {
+    /// A token with `service:write` on all services, or any token if ACLs are disabled. It could
+    /// change every service anyway, so its reports need no confirmation unless the service itself
+    /// contradicts them.
+    Trusted,
+    /// Any other token, identified by a hash of its accessor ID.
+    Token(u32),
+}
+
+/// What one datacenter has been told about a target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetWitnesses {
+    pub key: LimitKey,
+    pub witnesses: Vec<Witness>,
+}
+
+/// A source of reports about a target: the target's own instances, or one service that calls them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Witness {
+    /// The calling service; `None` if the service reports about itself.
+    pub caller: Option<Text>,
+    pub reporter: Reporter,
+    /// Whether the witness has reported requests recently. In the evidence, silent witnesses only
+    /// count for [`Evidence::last_known_rate`].
+    pub is_current: bool,
+    /// The completed samples, newest first.
+    pub samples: Vec<ErrorSample>,
+    /// The number of requests since its last report with an error.
+    pub clean_requests: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ErrorSample {
+    pub requests: u64,
+    pub errors: u64,
+    /// How many milliseconds ago the sample began. Ages are sent instead of times, because the clocks of
+    /// datacenters may differ.
+    pub began_ms: u64,
+    /// How many milliseconds ago the sample ended.
+    pub ended_ms: u64,
+}
+
+/// Why the reports do not prove lasting errors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Doubt {
+    NoErrors,
+    NoMajority,
+    Unconfirmed,
+}
+
+/// The witnesses that count for the callers of one datacenter.
+#[derive(Debug, Clone, Default)]
+pub struct Evidence(Vec<Witness>);
+
+impl Evidence {
+    /// Selects the witnesses that count. `local` are those in the callers' datacenter, and `remote` those in
+    /// the target's datacenter. Remote callers only count if there are no current local ones, because they do
+    /// not see errors that come from the link between the datacenters.
+    pub fn new(local: &[Witness], remote: &[Witness]) -> Self {
+        let has_callers = local.iter().any(|it| it.is_current && it.caller.is_some());
+        let remote = remote.iter().filter(|it| !has_callers || it.caller.is_none());
+        Self(local.iter().chain(remote).filter(|it| !it.samples.is_empty()).cloned().collect())
+    }
+
+    /// Returns the lowest error rate, from 0 to 1, of the current witnesses that have failed
+    /// steadily in their last `samples` samples, if most callers agree and the errors are
+    /// confirmed. Otherwise returns what is missing.
+    pub fn lasting_errors(&self, samples: usize) -> Result<f64, Doubt> {
+        let failing = Vec::from_iter(self.current().filter(|it| it.fails_steadily(samples)));
+        let onset_ms = failing.iter().map(|it| it.samples[samples - 1].began_ms).max();
+        let onset_ms = onset_ms.ok_or(Doubt::NoErrors)?;
+        // Count the callers that see no errors. A quiet caller whose last sample began before the errors does
+        // not count.
+        let dissent = self.voices(|last| !last.has_errors() && last.began_ms <= onset_ms);
+        if dissent > 0 && self.voices(ErrorSample::has_errors) <= dissent {
+            return Err(Doubt::NoMajority);
+        }
+        let agreeing = Vec::from_iter(self.current().filter(|it| it.samples[0].has_errors()));
+        let is_confirmed = self.is_confirmed(&failing, &agreeing);
+        is_confirmed.then(|| lowest_rate(&failing, samples)).ok_or(Doubt::Unconfirmed)
+    }
+
+    /// Returns the error rate while the current witnesses that have not recovered still confirm
+    /// errors; `None` once too many witnesses have recovered or become silent.
+    pub(super) fn remaining_errors(&self) -> Option<f64> {
+        let failing = Vec::from_iter(self.current().filter(|it| !it.has_recovered()));
+        self.is_confirmed(&failing, &failing).then(|| lowest_rate(&failing, SAMPLES_MAX))
+    }
+
+    /// Returns whether this target, a receiver, has errors at more than a third of `rate` in each of its last
+    /// `samples` samples, so that moving lookups to it would not help. Only witnesses whose last sample began
+    /// `within` this time count. The errors must be reported by the service itself, or by a majority of
+    /// callers that is more than a single ordinary token.
+    pub(super) fn is_as_bad_as(&self, rate: f64, samples: usize, within: Duration) -> bool {
+        let is_bad = |it: &ErrorSample| it.has_errors() && it.rate() * CLEARLY_WORSE > rate;
+        let is_failing = |it: &&Witness| {
+            it.samples.get(..samples).is_some_and(|last| last.iter().all(is_bad))
+                && it.samples[0].began_ms <= millis(within)
+        };
+        let failing = Vec::from_iter(self.current().filter(is_failing));
+        let callers = voices(failing.iter().copied());
+        let is_confirmed =
+            callers >= 2 || failing.iter().any(|it| it.reporter == Reporter::Trusted);
+        failing.iter().any(|it| it.caller.is_none())
+            || (is_confirmed && callers > self.voices(|last| !is_bad(last)))
+    }
+
+    /// Returns whether a sample has ended `within` this time.
+    pub(super) fn has_sample(&self, within: Duration) -> bool {
+        self.current().any(|it| it.samples[0].ended_ms <= millis(within))
+    }
+
+    /// Returns the highest error rate that any witness has over all its samples together. Witnesses
+    /// that have become silent count, too.
+    pub fn last_known_rate(&self) -> f64 {
+        self.0.iter().map(|it| lowest_rate(&[it], SAMPLES_MAX)).fold(0.0, f64::max)
+    }
+
+    fn current(&self) -> impl Iterator<Item = &Witness> {
+        self.0.iter().filter(|witness| witness.is_current)
+    }
+
+    /// Counts the current, independent callers whose last sample meets a condition.
+    fn voices(&self, condition: impl Fn(&ErrorSample) -> bool) -> usize {
+        voices(self.current().filter(|witness| condition(&witness.samples[0])))
+    }
+
+    /// Returns whether errors are confirmed in one of the ways that the module documentation lists. `failing`
+    /// are the witnesses that claim the errors, and `agreeing` all witnesses that see errors now.
+    fn is_confirmed(&self, failing: &[&Witness], agreeing: &[&Witness]) -> bool {
+        let is_contradicted =
+            self.current().any(|it| it.caller.is_none() && !agreeing.contains(&it));
+        let needs_no_other = |it: &&Witness| {
+            it.caller.is_none() || (it.reporter == Reporter::Trusted && !is_contradicted)
+        };
+        failing.iter().any(needs_no_other)
+            || (!failing.is_empty() && voices(agreeing.iter().copied()) >= 2)
+    }
+}
+
+/// Counts the independent callers among the witnesses. Callers with the same ordinary token count once,
+/// because one token may be valid for many service names.
+fn voices<'a>(witnesses: impl Iterator<Item = &'a Witness>) -> usize {
+    let voices = witnesses.filter_map(|witness| {
+        let caller = witness.caller.as_ref()?;
+        Some((witness.reporter, (witness.reporter == Reporter::Trusted).then_some(caller)))
+    });
+    voices.collect_set().len()
+}
+
+/// Returns the lowest error rate of any witness in its last `samples`, so that one false report cannot raise it.
+fn lowest_rate(witnesses: &[&Witness], samples: usize) -> f64 {
+    let rate = |witness: &&Witness| {
+        let last = || witness.samples.iter().take(samples);
+        let errors: f64 = last().map(|sample| sample.errors as f64).sum();
+        errors / last().map(|sample| sample.requests as f64).sum::<f64>().max(1.0)
+    };
+    witnesses.iter().map(rate).fold(1.0, f64::min)
+}
+
+impl Witness {
+    /// Returns whether each of the last `samples` samples has errors, with at least a third of the highest
+    /// rate among them. That excludes a short burst, such as a restart, which reaches into the neighbouring
+    /// samples with far fewer errors.
+    fn fails_steadily(&self, samples: usize) -> bool {
+        let Some(last) = self.samples.get(..samples) else { return false };
+        let highest = highest_rate(last);
+        last.iter().all(|sample| sample.has_errors() && sample.rate() * CLEARLY_WORSE >= highest)
+    }
+
+    /// Returns whether the witness's errors have ended: its last two samples are below half of
+    /// [`ERROR_RATE_MIN`], or it has had a long run without errors ([`MISSING_ERRORS`]). The second rule is
+    /// needed because few requests remain after a move, so two samples take long.
+    fn has_recovered(&self) -> bool {
+        let is_clean = |sample: &ErrorSample| sample.rate() < ERROR_RATE_MIN / 2.0;
+        self.samples.iter().take(2).all(is_clean)
+            || self.clean_requests as f64 * highest_rate(&self.samples) >= MISSING_ERRORS
+    }
+}
+
+fn highest_rate(samples: &[ErrorSample]) -> f64 {
+    samples.iter().map(ErrorSample::rate).fold(0.0, f64::max)
+}
+
+impl TargetWitnesses {
+    pub(super) fn has_errors(&self) -> bool {
+        self.witnesses.iter().any(|it| it.samples.first().is_some_and(ErrorSample::has_errors))
+    }
+
+    /// Returns the witnesses with the ages of their samples increased `by` the time since they were received.
+    pub(super) fn aged(&self, by: Duration) -> Vec<Witness> {
+        let mut witnesses = self.witnesses.clone();
+        for sample in witnesses.iter_mut().flat_map(|witness| &mut witness.samples) {
+            sample.began_ms = sample.began_ms.saturating_add(millis(by));
+            sample.ended_ms = sample.ended_ms.saturating_add(millis(by));
+        }
+        witnesses
+    }
+}
+
+impl ErrorSample {
+    pub(super) fn has_errors(&self) -> bool {
+        self.errors >= ERRORS_MIN && self.rate() >= ERROR_RATE_MIN
+    }
+
+    fn rate(&self) -> f64 {
+        self.errors as f64 / self.requests.max(1) as f64
+    }
+}

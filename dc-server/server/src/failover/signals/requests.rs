@@ -1,0 +1,309 @@
+//! Requests about what callers experience: the reports of agents and proxies, and the error rates for operators.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use answers::{
+    error_rates::{ErrorRate, ErrorRates},
+    forecast::UnreachableDatacenter,
+};
+use api::{
+    acl::{Access, Authorizer, Resource},
+    catalog::{Text, fold},
+    rpc::{
+        Answer, Consistency, Operation, RpcError, RpcRequest,
+        mesh::{RequestCounts, TrafficReport},
+        operation::FederationScope,
+        path_check::{PROBES_MAX, PathAssignment, PathCheckRequest, SCOPE_NAMES_MAX},
+        signals::SignalRequest,
+    },
+};
+use state::{
+    ApplyResult, LogCommand, WriteOp,
+    caller_limits::{CallerLimit, ErrorMove, LimitChange, LimitKey, MoveStage},
+    catalog::FoldedKey,
+};
+use tokio::time::Instant;
+use topology::{
+    Datacenter,
+    collect::CollectTree,
+    hash::{hash, short_hash},
+};
+
+use super::{
+    error_moves::MoveNote,
+    error_table::STATUS_WINDOW,
+    evidence::{Reporter, TargetWitnesses},
+    paths::PathCoverage,
+    probes,
+};
+use crate::{
+    context::{decode, forward::GATHER_TIMEOUT},
+    failover::{plan::FailoverTarget, requests::FailoverRequests, view::FederationView},
+};
+
+/// Maximum number of failing targets that the leader takes from its local reports. It also limits
+/// the number of services in a request to another datacenter.
+pub(super) const TARGETS_MAX: usize = 512;
+
+/// Maximum number of changed limits in one Raft command.
+const CHANGES_BATCH_LEN: usize = 256;
+
+/// How often ending the moves is attempted. An attempt fails if the leader changes a limit at the same time.
+const END_ATTEMPTS: usize = 3;
+
+impl FailoverRequests {
+    pub(crate) async fn answer_signals(
+        &self,
+        request: &RpcRequest,
+        signal: &SignalRequest,
+        authorizer: &Arc<Authorizer>,
+    ) -> Result<Answer, RpcError> {
+        match signal {
+            SignalRequest::CheckPaths(check) => self.check_paths(request, check, authorizer),
+            SignalRequest::ErrorRates { service, scope } => {
+                self.error_rates(request, service.as_ref(), *scope, authorizer).await
+            }
+            SignalRequest::ErrorWitnesses { services } => self.local_witnesses(services),
+        }
+    }
+
+    /// Records the results of an agent's path checks, and answers with its next probes.
+    fn check_paths(
+        &self,
+        request: &RpcRequest,
+        PathCheckRequest { node, scope, translates_wan, results }: &PathCheckRequest,
+        authorizer: &Arc<Authorizer>,
+    ) -> Result<Answer, RpcError> {
+        if scope.services.len().max(scope.exclude.len()) > SCOPE_NAMES_MAX {
+            return Err(RpcError::Bad(format!(
+                "path checks name more than {SCOPE_NAMES_MAX} services"
+            )));
+        }
+        let view = self.failover.view();
+        let access = self.context.request_access(request, authorizer);
+        let node = fold(node);
+        let now = self.failover.start.elapsed();
+        let mut table = self.failover.signals.paths.lock();
+        let is_spare = !table.admit(&node, scope, now);
+        let denied =
+            table.authorize(&node, |path| access.may_read_service(&path.dc, &path.service));
+        let mut assignment =
+            PathAssignment { probes: Vec::new(), is_spare, denied_in: denied.map(|path| path.dc) };
+        for (path, outcome) in results.iter().take(PROBES_MAX) {
+            table.record(&node, path, outcome, now);
+        }
+        for (path, route) in table.assign(&node, now) {
+            let probe =
+                probes::probe(&view, path, route, *translates_wan || self.failover.translate_wan);
+            // Hash the untranslated addresses instead of those in the probe: agents may differ in
+            // `translates_wan`, and each different hash would reset the failures.
+            let sample = probes::probe(&view, probe.path.clone(), route, false).addresses;
+            let bytes =
+                sample.iter().flat_map(|(host, port)| host.bytes().chain(port.to_be_bytes()));
+            table.set_addresses(&probe.path, hash(bytes), now);
+            assignment.probes.extend((!probe.addresses.is_empty()).then_some(probe));
+        }
+        self.context.federation_answer(1, &assignment)
+    }
+
+    pub(crate) fn path_coverage(&self) -> PathCoverage {
+        self.failover.signals.paths.lock().coverage(self.failover.start.elapsed())
+    }
+
+    pub(crate) fn record_errors(&self, report: &TrafficReport, authorizer: &Authorizer) {
+        let reporter = if authorizer.allows_all(Resource::Service, Access::Write) {
+            Reporter::Trusted
+        } else {
+            Reporter::Token(short_hash(authorizer.token().accessor.as_bytes()))
+        };
+        let now = self.failover.start.elapsed();
+        self.failover.signals.errors.lock().record(&self.context.home, report, reporter, now);
+    }
+
+    /// Returns the witnesses of the targets with errors.
+    pub(crate) fn suspect_witnesses(&self) -> Vec<TargetWitnesses> {
+        self.witnesses(self.suspects(&self.failover.view()))
+    }
+
+    /// Answers a remote leader with the witnesses of local targets: the targets that `suspects`
+    /// returns, and the requested `services`.
+    fn local_witnesses(&self, services: &[Text]) -> Result<Answer, RpcError> {
+        let home = &self.context.home;
+        let mut keys = self.suspects(&self.failover.view());
+        keys.retain(|(_, dc)| dc == home);
+        keys.extend(
+            services.iter().take(TARGETS_MAX).map(|service| (service.clone(), home.clone())),
+        );
+        self.context.federation_answer(1, &self.witnesses(keys))
+    }
+
+    /// Returns at most `TARGETS_MAX` targets with errors in the local reports. Reports may name any
+    /// service, so only targets with instances count.
+    pub(super) fn suspects(&self, view: &FederationView) -> BTreeSet<LimitKey> {
+        let mut table = self.failover.signals.errors.lock();
+        table
+            .suspects()
+            .filter(|key| is_registered(view, key))
+            .take(TARGETS_MAX)
+            .cloned()
+            .collect_set()
+    }
+
+    fn witnesses(&self, keys: BTreeSet<LimitKey>) -> Vec<TargetWitnesses> {
+        let table = self.failover.signals.errors.lock();
+        let now = self.failover.start.elapsed();
+        let all = keys.iter().map(|key| table.witnesses(key, now));
+        all.filter(|target| !target.witnesses.is_empty()).collect()
+    }
+
+    async fn error_rates(
+        &self,
+        request: &RpcRequest,
+        service: Option<&Text>,
+        scope: FederationScope,
+        authorizer: &Arc<Authorizer>,
+    ) -> Result<Answer, RpcError> {
+        let access = self.context.request_access(request, authorizer);
+        let mut rates = self.local_rates(service);
+        let mut unknown = Vec::new();
+        let all = rates.len();
+        rates.retain(|rate| access.may_read_service(&rate.datacenter, &rate.service));
+        let mut filtered = rates.len() < all;
+        if !self.context.raft.is_leader() {
+            let reason = "only its leader has the reports: ask without ?stale".to_owned();
+            unknown.push(UnreachableDatacenter { datacenter: self.context.home.clone(), reason });
+        }
+        let mut others = self.context.remote_datacenters();
+        others.retain(|dc| scope == FederationScope::Federation && !self.is_lost(dc));
+        let request_to = |dc: &Datacenter| RpcRequest {
+            dc: Some(dc.clone()),
+            consistency: Consistency::Default,
+            blocking: None,
+            deadline: request.deadline.min(Instant::now() + GATHER_TIMEOUT),
+            operation: Operation::Signals(SignalRequest::ErrorRates {
+                service: service.cloned(),
+                scope: FederationScope::Datacenter,
+            }),
+            ..request.clone()
+        };
+        for (datacenter, answer) in self.context.ask_datacenters(&others, request_to).await {
+            match answer.and_then(|it| Ok((decode::<ErrorRates>(&it)?, it.meta.filtered))) {
+                Ok((remote, is_filtered)) => {
+                    rates.extend(remote.rates);
+                    filtered |= is_filtered;
+                }
+                Err(error) => {
+                    unknown.push(UnreachableDatacenter { datacenter, reason: error.to_string() })
+                }
+            }
+        }
+        rates.sort_by_cached_key(|it| {
+            let percent = u128::from(it.errors) * 100 / u128::from(it.requests.max(1));
+            (
+                std::cmp::Reverse(percent),
+                it.service.clone(),
+                it.datacenter.clone(),
+                it.callers.clone(),
+            )
+        });
+        let window_seconds = STATUS_WINDOW.as_secs();
+        let mut answer =
+            self.context.federation_answer(1, &ErrorRates { window_seconds, rates, unknown })?;
+        answer.meta.filtered = filtered && !authorizer.token().is_anonymous();
+        Ok(answer)
+    }
+
+    fn local_rates(&self, wanted: Option<&Text>) -> Vec<ErrorRate> {
+        let view = self.failover.view();
+        let signals = &self.failover.signals;
+        let wanted = wanted.map(fold);
+        let is_wanted = |key: &LimitKey| {
+            wanted.as_ref().is_none_or(|it| *it == key.0) && is_registered(&view, key)
+        };
+        let mut notes = signals.notes.lock().clone();
+        let row = |key: &LimitKey,
+                   callers: Option<&Datacenter>,
+                   counts: RequestCounts,
+                   note: Option<MoveNote>| ErrorRate {
+            service: key.0.clone(),
+            datacenter: key.1.clone(),
+            callers: callers.cloned(),
+            requests: counts.requests,
+            errors: counts.errors,
+            latency_ms: counts.latency_ms(),
+            action: note.map(|note| note.to_string()),
+        };
+        let mut rates = Vec::new();
+        let table = signals.errors.lock();
+        for (key, recent) in
+            table.recent(self.failover.start.elapsed()).filter(|it| is_wanted(it.0))
+        {
+            for (callers, counts) in [(Some(view.home()), recent.callers), (None, recent.instances)]
+            {
+                rates.extend(
+                    (!counts.is_empty()).then(|| row(key, callers, counts, notes.remove(key))),
+                );
+            }
+        }
+        // The remaining notes are about targets without local reports, whose errors were reported in their
+        // own datacenters. Add rows without numbers, so that the action is shown.
+        let unreported = notes.into_iter().filter(|(key, _)| is_wanted(key));
+        rates.extend(
+            unreported.map(|(key, note)| {
+                row(&key, Some(view.home()), RequestCounts::default(), Some(note))
+            }),
+        );
+        rates
+    }
+
+    /// Takes back the moves that errors have caused, of one service or of all if the name is empty,
+    /// and ends the moves that wait for room. Returns whether any lookups had moved.
+    pub(crate) async fn end_error_moves(&self, service: &FoldedKey) -> Result<bool, RpcError> {
+        let ended = ErrorMove { percent: 100, stage: MoveStage::Ended };
+        let mut has_moved = false;
+        for _ in 0..END_ATTEMPTS {
+            let state = self.context.raft.view().load();
+            let is_wanted = |key: &LimitKey| service.is_empty() || key.0 == *service;
+            let moves = state.caller_limits().all().filter(|(key, limit)| {
+                is_wanted(key) && limit.errors.is_some_and(|it| it.percent < 100)
+            });
+            let mut keys = BTreeSet::from_iter(moves.map(|(key, _)| key.clone()));
+            has_moved |= !keys.is_empty();
+            // Also end the moves that wait for room. Otherwise they would begin in place of the ended ones.
+            let notes = self.failover.signals.notes.lock().clone();
+            let waiting = notes.into_iter().filter(|(_, note)| *note == MoveNote::TooManyMoves);
+            keys.extend(waiting.map(|(key, _)| key).filter(is_wanted));
+            let changes = Vec::from_iter(keys.into_iter().map(|key| {
+                let before = state.caller_limits().get(&key).cloned().unwrap_or_default();
+                LimitChange {
+                    key,
+                    after: CallerLimit { errors: Some(ended), ..before.clone() },
+                    before,
+                }
+            }));
+            if self.store_limits(&changes).await? {
+                return Ok(has_moved);
+            }
+        }
+        Err(RpcError::Busy("the lookups are moving right now: repeat the request".to_owned()))
+    }
+
+    /// Writes changed limits through Raft. Returns `false` if a stored limit no longer matched the `before`
+    /// of its change.
+    pub(super) async fn store_limits(&self, changes: &[LimitChange]) -> Result<bool, RpcError> {
+        let mut is_complete = true;
+        for batch in changes.chunks(CHANGES_BATCH_LEN) {
+            let command =
+                LogCommand::new(None, &WriteOp::SetCallerLimits { changes: batch.to_vec() });
+            let written = self.context.raft.write(command).await;
+            let result = written.map_err(|error| RpcError::Failed(error.to_string()))?;
+            is_complete &= matches!(result, ApplyResult::Done(true));
+        }
+        Ok(is_complete)
+    }
+}
+
+pub(super) fn is_registered(view: &FederationView, (service, dc): &LimitKey) -> bool {
+    let count = view.count(dc, &FailoverTarget::local(service.clone()).count_lookup(None));
+    count.is_ok_and(|count| count.total > 0)
+}

@@ -1,0 +1,334 @@
+//! The leader stores the limits that follow from failed paths and from errors, and tells operators about them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use api::{
+    catalog::{Text, fold},
+    config_entry::SERVICE_RESOLVER,
+    failover_policy::ErrorResponse,
+    rpc::{Operation, RpcError, RpcRequest, path_check::ServicePath, signals::SignalRequest},
+};
+use parking_lot::Mutex;
+use state::{
+    caller_limits::{CallerLimit, ErrorMove, LimitChange, LimitKey, PathFailure},
+    command::support::CommandGroup,
+};
+use tokio::{task::yield_now, time::Instant};
+use topology::{Datacenter, collect::CollectTree};
+use tracing::warn;
+
+use super::{
+    announcements::Announcements,
+    error_moves::{self, MoveFacts, MoveNote},
+    evidence::{Evidence, TargetWitnesses},
+    paths::PathVerdict,
+    probes::{LocalProxies, paths_of},
+    requests::TARGETS_MAX,
+};
+use crate::{
+    context::decode,
+    failover::{
+        decision::{Candidate, candidates},
+        plan::plan_subject,
+        requests::FailoverRequests,
+        subject::FailoverSubject,
+        view::FederationView,
+    },
+};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often the paths are planned, old witnesses are forgotten, and the metrics are updated.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often the other datacenters are asked for the errors of their instances.
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the answer of another datacenter about its errors counts.
+const EXCHANGE_LIFE: Duration = Duration::from_secs(30);
+
+/// How long a new leader keeps all stored moves, and the stored failures of paths that no agent
+/// checks yet. Spare agents ask every 30 s.
+const LEADER_GRACE: Duration = Duration::from_secs(45);
+
+/// Maximum number of targets whose lookups move because of errors at the same time. Errors of more targets
+/// probably have a common cause, which an operator should look at.
+const MOVES_MAX: usize = 10;
+
+/// Number of services to process before yielding to other tasks.
+const BATCH_LEN: usize = 256;
+
+pub struct SignalRecorder {
+    requests: Arc<FailoverRequests>,
+    /// The witnesses that remote datacenters have for their own instances, each with the time at which they
+    /// arrived here.
+    remote: Mutex<BTreeMap<LimitKey, (Instant, TargetWitnesses)>>,
+    /// The services whose witnesses are requested from remote datacenters even without errors, because a move
+    /// depends on them.
+    wanted: Mutex<BTreeSet<Text>>,
+}
+
+/// What a leader remembers between two checks.
+struct LeaderMemory {
+    /// When this server began to act as the leader. [`LEADER_GRACE`] counts from here.
+    since: Instant,
+    /// When the paths and metrics were last refreshed; `None` before the first check.
+    refreshed: Option<Instant>,
+    /// Each stored move as it was last seen, and since when it has been unchanged.
+    moves: BTreeMap<LimitKey, (ErrorMove, Instant)>,
+}
+
+/// The limits that differ from the stored ones.
+type NewLimits = BTreeMap<LimitKey, CallerLimit>;
+
+impl SignalRecorder {
+    pub fn new(requests: Arc<FailoverRequests>) -> Self {
+        Self { requests, remote: Mutex::default(), wanted: Mutex::default() }
+    }
+
+    /// Runs until it is dropped.
+    pub async fn run(self) {
+        tokio::join!(self.record(), self.exchange());
+    }
+
+    async fn record(&self) {
+        let raft = &self.requests.context.raft;
+        let signals = &self.requests.failover.signals;
+        let mut memory = None;
+        let mut announcements = Announcements::new();
+        let mut tick = api::poll::interval(CHECK_INTERVAL);
+        loop {
+            tick.tick().await;
+            if !raft.is_leader() || raft.check_support(CommandGroup::Failover).is_err() {
+                if memory.take().is_some() {
+                    signals.clear();
+                    announcements.clear();
+                }
+                continue;
+            }
+            let new =
+                || LeaderMemory { since: Instant::now(), refreshed: None, moves: BTreeMap::new() };
+            if let Err(error) = self.check(memory.get_or_insert_with(new), &mut announcements).await
+            {
+                warn!(%error, "could not store the limits for failed paths and errors, retrying");
+            }
+        }
+    }
+
+    async fn check(
+        &self,
+        memory: &mut LeaderMemory,
+        announcements: &mut Announcements,
+    ) -> Result<(), RpcError> {
+        let failover = &self.requests.failover;
+        let view = failover.view();
+        if memory.refreshed.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL) {
+            memory.refreshed = Some(Instant::now());
+            self.plan_paths(&view).await;
+            failover.signals.errors.lock().expire(failover.start.elapsed());
+            announcements.update_metrics(failover, &view);
+        }
+        let mut limits = self.path_limits(&view, memory);
+        let notes = self.add_error_limits(&view, memory, &mut limits)?;
+        let change = |(key, after)| LimitChange { before: stored(&view, &key), key, after };
+        let changes = Vec::from_iter(limits.into_iter().map(change));
+        if self.requests.store_limits(&changes).await? {
+            announcements.announce(failover, &changes, notes).await;
+        }
+        Ok(())
+    }
+
+    async fn plan_paths(&self, view: &FederationView) {
+        let table = &self.requests.failover.signals.paths;
+        let mut routes = BTreeMap::new();
+        if table.lock().has_agents(self.requests.failover.start.elapsed()) {
+            let proxies = LocalProxies::of(view);
+            for (position, service) in view.service_names().iter().enumerate() {
+                if position % BATCH_LEN == BATCH_LEN - 1 {
+                    yield_now().await;
+                }
+                routes.extend(paths_of(view, &proxies, service));
+            }
+        }
+        table.lock().set_paths(routes);
+    }
+
+    /// Returns the limits whose path has newly failed, been confirmed as failed, or recovered.
+    /// After `LEADER_GRACE`, a path that no agent checks counts as recovered.
+    fn path_limits(&self, view: &FederationView, memory: &LeaderMemory) -> NewLimits {
+        let table = self.requests.failover.signals.paths.lock();
+        let now = self.requests.failover.start.elapsed();
+        let known = view.rules().caller_limits().all().filter(|(_, limit)| limit.path.is_some());
+        let known = known
+            .map(|((service, dc), _)| ServicePath { service: service.clone(), dc: dc.clone() });
+        let mut limits = NewLimits::new();
+        for path in known.chain(table.failed().cloned()) {
+            let verdict = table.verdict(&path, now);
+            let key = (path.service, path.dc);
+            let before = stored(view, &key);
+            let is_confirmed = before.path.as_ref().map(PathFailure::is_confirmed);
+            let path = match verdict {
+                // Only store a failure that is new or newly confirmed (`None < Some(false) < Some(true)`).
+                // Its error text may differ with each probe, which is not worth a write.
+                PathVerdict::Failed(failure) if Some(failure.is_confirmed()) > is_confirmed => {
+                    Some(failure)
+                }
+                PathVerdict::Failed(_) | PathVerdict::Pending => continue,
+                PathVerdict::Unchecked if memory.since.elapsed() < LEADER_GRACE => continue,
+                PathVerdict::Unchecked | PathVerdict::Open => None,
+            };
+            if path != before.path {
+                limits.insert(key, CallerLimit { path, ..before });
+            }
+        }
+        limits
+    }
+
+    /// Adds the moves that begin, change or end to `limits`. Returns what is done about each target with
+    /// errors.
+    fn add_error_limits(
+        &self,
+        view: &FederationView,
+        memory: &mut LeaderMemory,
+        limits: &mut NewLimits,
+    ) -> Result<BTreeMap<LimitKey, MoveNote>, RpcError> {
+        let stored_moves = view
+            .rules()
+            .caller_limits()
+            .all()
+            .filter_map(|(key, it)| Some((key.clone(), it.errors?)));
+        let mut moves = stored_moves.into_iter().collect_map();
+        memory.moves.retain(|key, (seen, _)| moves.get(key) == Some(seen));
+        let mut keys = self.requests.suspects(view);
+        keys.extend(
+            self.remote
+                .lock()
+                .values()
+                .filter(|(_, it)| it.has_errors())
+                .map(|(_, it)| it.key.clone()),
+        );
+        keys.extend(moves.keys().cloned());
+        let mut notes = BTreeMap::new();
+        let mut wanted = BTreeSet::new();
+        for key in keys {
+            let known = moves.get(&key).copied();
+            let unchanged_for = known.map_or(Duration::ZERO, |known| {
+                memory.moves.entry(key.clone()).or_insert((known, Instant::now())).1.elapsed()
+            });
+            let has_room = || has_room(view, &moves, &key.1);
+            let (next, note) =
+                self.next_move(view, &key, known, unchanged_for, has_room, &mut wanted)?;
+            if next.is_none() && known.is_some() && memory.since.elapsed() < LEADER_GRACE {
+                continue;
+            }
+            notes.extend(note.map(|note| (key.clone(), note)));
+            if next != known {
+                limits.entry(key.clone()).or_insert_with(|| stored(view, &key)).errors = next;
+                moves.extend(next.map(|next| (key, next)));
+            }
+        }
+        *self.wanted.lock() = wanted;
+        Ok(notes)
+    }
+
+    /// Returns the next state of the move away from the target `key`, and the note for operators. Adds the
+    /// services of all targets in its plan to `wanted`, because their errors affect the decision.
+    fn next_move(
+        &self,
+        view: &FederationView,
+        key: &LimitKey,
+        known: Option<ErrorMove>,
+        unchanged_for: Duration,
+        has_room: impl FnOnce() -> bool,
+        wanted: &mut BTreeSet<Text>,
+    ) -> Result<(Option<ErrorMove>, Option<MoveNote>), RpcError> {
+        let plan = plan_subject(view, &FailoverSubject::service(&key.0))?;
+        let Some((plan, _)) = plan.filter(|(plan, _)| plan.policy.on_errors != ErrorResponse::Off)
+        else {
+            return Ok((None, None));
+        };
+        let candidates = candidates(view, &plan, view.failover(&key.0))?;
+        let key_of = |Candidate { target, .. }: &Candidate| {
+            (fold(&target.service), target.datacenter(view).clone())
+        };
+        let keys = Vec::from_iter(candidates.iter().map(key_of));
+        let Some(source) = keys.iter().position(|it| it == key) else { return Ok((None, None)) };
+        wanted.extend(keys.iter().map(|(service, _)| service.clone()));
+        let evidence = Vec::from_iter(keys.iter().map(|key| self.evidence(key)));
+        let statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
+        let has_room =
+            known.is_some() || (evidence[source].remaining_errors().is_some() && has_room());
+        let facts = MoveFacts {
+            policy: &plan.policy,
+            statuses: &statuses,
+            evidence: &evidence,
+            source,
+            has_room,
+            unchanged_for,
+        };
+        Ok(error_moves::next(known, &facts))
+    }
+
+    fn evidence(&self, key: &LimitKey) -> Evidence {
+        let failover = &self.requests.failover;
+        let local = failover.signals.errors.lock().witnesses(key, failover.start.elapsed());
+        let remote = self.remote.lock().get(key).map(|(at, target)| target.aged(at.elapsed()));
+        Evidence::new(&local.witnesses, &remote.unwrap_or_default())
+    }
+
+    /// Asks the other datacenters for the errors of their instances, while a policy needs them.
+    async fn exchange(&self) {
+        let context = &self.requests.context;
+        let mut tick = api::poll::interval(EXCHANGE_INTERVAL);
+        loop {
+            tick.tick().await;
+            self.remote.lock().retain(|_, (at, _)| at.elapsed() < EXCHANGE_LIFE);
+            if !context.raft.is_leader() || !follows_errors(&self.requests.failover.view()) {
+                continue;
+            }
+            let services = Vec::from_iter(self.wanted.lock().iter().take(TARGETS_MAX).cloned());
+            let request_to = |dc: &Datacenter| RpcRequest {
+                dc: Some(dc.clone()),
+                ..context.internal_request(Operation::Signals(SignalRequest::ErrorWitnesses {
+                    services: services.clone(),
+                }))
+            };
+            for (dc, answer) in
+                context.ask_datacenters(&context.remote_datacenters(), request_to).await
+            {
+                let Ok(targets) = answer.and_then(|it| decode::<Vec<TargetWitnesses>>(&it)) else {
+                    continue;
+                };
+                let mut remote = self.remote.lock();
+                // Keep entries that the answer lacks until they expire: a new leader in that datacenter has
+                // no reports yet.
+                let own = targets.into_iter().filter(|target| target.key.1 == dc);
+                remote.extend(own.map(|target| (target.key.clone(), (Instant::now(), target))));
+            }
+        }
+    }
+}
+
+fn stored(view: &FederationView, key: &LimitKey) -> CallerLimit {
+    view.rules().caller_limits().get(key).cloned().unwrap_or_default()
+}
+
+/// Returns whether another service may begin to move away from `dc`. At most [`MOVES_MAX`] targets move in
+/// all, and at most half of a datacenter's services, but always at least one.
+fn has_room(view: &FederationView, moves: &BTreeMap<LimitKey, ErrorMove>, dc: &Datacenter) -> bool {
+    let moved = || moves.iter().filter(|(_, it)| it.percent < 100);
+    let from_there = moved().filter(|((_, source), _)| source == dc).count();
+    moved().count() < MOVES_MAX && from_there < (view.service_count(dc) / 2).max(1)
+}
+
+/// Returns whether any policy reports errors or moves lookups because of them.
+fn follows_errors(view: &FederationView) -> bool {
+    let resolvers = view.rules().config_entries().of_kind(SERVICE_RESOLVER);
+    let failovers =
+        resolvers.filter_map(|entry| entry.definition.resolver()).flat_map(|it| it.failovers());
+    let mut policies = view.default_policy().into_iter().chain(failovers.map(|(_, it)| &it.policy));
+    policies.any(|policy| policy.on_errors != ErrorResponse::Off)
+}

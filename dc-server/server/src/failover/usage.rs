@@ -1,0 +1,397 @@
+//! What the callers of this server use: lookups with tags, subsets or prepared queries, and what they ask
+//! other datacenters for by name. The readiness checks whether these survive the loss of a datacenter.
+//!
+//! Volumes are not known, because agents answer from their caches. What drills use does not count. Both
+//! tables are bounded: the oldest lookups make room for new ones, and so do expired or rare remote uses.
+
+pub(crate) mod requests;
+pub mod store;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+
+use api::{
+    catalog::{CONSUL_SERVICE, LookupSubject, Text, fold},
+    drill::{KEY_PREFIX, TEST_SERVICE},
+    rpc::{Answer, AnswerOutcome, Operation, RecordRead, RecordWrite, TxnOp},
+};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use state::catalog::FoldedKey;
+use tokio::time::Instant;
+use topology::{Datacenter, collect::CollectTree, duration};
+
+use super::{
+    signals::{evidence::TargetWitnesses, paths::PathCoverage},
+    subject::FailoverSubject,
+};
+use crate::mesh::traffic::TrafficTotals;
+
+/// How long a lookup, or a remote use other than a lock, is remembered after its last request.
+const MEMORY: Duration = Duration::from_secs(60 * 60);
+
+/// How long a remote lock is remembered after its acquisition, unless it is released earlier. This is longer
+/// than [`MEMORY`] because holding a lock needs no further requests for its key.
+const LOCK_MEMORY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Maximum number of remembered remote uses. More would not fit into a report that people read.
+const USES_MAX: usize = 4096;
+
+/// Maximum length of the name of a remote use, in bytes. Longer names are truncated.
+const NAME_LEN_MAX: usize = 256;
+
+/// When the table is full, remote uses with too few requests to be a dependency are dropped after this time.
+const RARE_MEMORY: Duration = Duration::from_secs(60);
+
+/// The number of requests from which a remote service, query or key counts as a dependency. Fewer
+/// may be a person trying a command. Locks and sessions count at once.
+const REQUESTS_MIN: u32 = 3;
+
+/// Maximum size of all remembered lookups in bytes, so that they fit into a message.
+const LOOKUPS_LEN_MAX: usize = 1024 * 1024;
+/// Maximum size of the remembered lookups of one service, so that its callers cannot displace those of other
+/// services.
+const SERVICE_LOOKUPS_LEN_MAX: usize = LOOKUPS_LEN_MAX / 32;
+
+/// The estimated size in bytes of an encoded lookup without its names and filters.
+const LOOKUP_LEN_MIN: usize = 192;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum UseKind {
+    Service,
+    Query,
+    Key,
+    Lock,
+    Session,
+}
+
+/// A service, prepared query, key, lock or session in a remote datacenter that local callers use.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct RemoteUse {
+    pub dc: Datacenter,
+    pub kind: UseKind,
+    /// The name of the service, query or key, or the ID of the session. The prefix of a tree of keys ends
+    /// with `*`.
+    pub name: Text,
+    /// The session that holds the lock, or the session itself; empty for the other kinds.
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub session: Text,
+}
+
+/// What the callers of one server use, or of all servers of a datacenter after [`Self::merge`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsageReport {
+    pub uses: Vec<RemoteUse>,
+    /// The recent lookups that need forecasts of their own. Only sent to servers of the same datacenter.
+    #[serde(default)]
+    pub lookups: Vec<FailoverSubject>,
+    /// How many milliseconds ago a lookup was last answered with instances of each datacenter. Only
+    /// answers during an active drain count.
+    pub answered_ms: BTreeMap<Datacenter, u64>,
+    /// How many milliseconds remain until the first server certificate expires. Each server adds this when it
+    /// sends its report.
+    pub certificate_life_ms: Option<u64>,
+    /// The number of services whose answers contain instances with failing checks, because of
+    /// `failover.max_failing`.
+    #[serde(default)]
+    pub limited_services: usize,
+    /// The traffic that proxies report. Only the leader has it; it is empty in the reports of other servers.
+    #[serde(default)]
+    pub traffic: TrafficTotals,
+    /// What witnesses report about the targets with errors. Only the leader has these reports.
+    #[serde(default)]
+    pub errors: Vec<TargetWitnesses>,
+    /// How many paths are checked; `None` if the report does not include that of the leader.
+    #[serde(default)]
+    pub paths: Option<PathCoverage>,
+    /// How many milliseconds the intermediate of the mesh CA remains valid; `None` unless it expires before a
+    /// new leaf certificate would.
+    #[serde(default)]
+    pub intermediate_life_ms: Option<u64>,
+}
+
+/// The content of `usage.json`. The last element of each entry is the number of seconds until it expires.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct SavedUsage {
+    uses: Vec<(RemoteUse, u64)>,
+    lookups: Vec<(FoldedKey, FailoverSubject, u64)>,
+}
+
+#[derive(Debug, Default)]
+pub struct Usage {
+    /// For each remote use: the number of its requests, and when it expires.
+    uses: Mutex<HashMap<RemoteUse, (u32, Instant)>>,
+    /// For each lookup: its service, and when it expires.
+    lookups: Mutex<HashMap<FailoverSubject, (FoldedKey, Instant)>>,
+    /// When a lookup was last answered with instances of each datacenter. Only recorded while a drain is
+    /// active.
+    answered: Mutex<BTreeMap<Datacenter, Instant>>,
+    /// Increases when an entry begins to count or a request removes one, so that the file is saved soon.
+    /// Expiry does not change it.
+    version: AtomicU64,
+}
+
+/// Returns whether a service belongs to Causeway itself: it neither needs failover nor holds up a drain.
+pub fn is_internal_service(name: &str) -> bool {
+    [CONSUL_SERVICE, TEST_SERVICE].iter().any(|own| own.eq_ignore_ascii_case(name))
+}
+
+impl Usage {
+    /// Records a request for another datacenter, which that datacenter or its mirror has answered.
+    /// Empty answers do not count, except for reads of a single key. A lock counts from its
+    /// acquisition until its release, and a deletion removes the uses of what it deletes.
+    pub fn record_request(&self, dc: &Datacenter, operation: &Operation, answer: &Answer) {
+        if *answer.body != *b"false" {
+            self.forget_deleted(dc, operation);
+        }
+        // Tokens without permission get empty lists. They must not change the readiness.
+        let is_empty =
+            answer.outcome != AnswerOutcome::Found || matches!(&*answer.body, b"[]" | b"\x90");
+        if is_empty && !matches!(operation, Operation::Read(RecordRead::KvGet { .. })) {
+            return;
+        }
+        for used in RemoteUse::of(dc, operation) {
+            if used.kind != UseKind::Lock || answer.meta.lock_fence.is_some() {
+                self.record(used);
+            } else if *answer.body == *b"true" {
+                self.forget(|known| *known == used);
+            }
+        }
+    }
+
+    /// Records a read that has got the same answer as before. It counts only if the first read did.
+    pub fn record_repetition(&self, dc: &Datacenter, operation: &Operation) {
+        for used in RemoteUse::of(dc, operation) {
+            if self.uses.lock().contains_key(&used) {
+                self.record(used);
+            }
+        }
+    }
+
+    fn record(&self, used: RemoteUse) {
+        let now = Instant::now();
+        let mut uses = self.uses.lock();
+        if uses.len() >= USES_MAX && !uses.contains_key(&used) {
+            // Make room by dropping expired and rare uses. Otherwise keys that are used once would keep real
+            // dependencies out.
+            uses.retain(|used, (count, end)| {
+                let is_recent = *end + RARE_MEMORY > now + used.kind.memory();
+                is_recent || (*end > now && *count >= used.kind.requests_min())
+            });
+            if uses.len() >= USES_MAX {
+                return;
+            }
+        }
+        let kind = used.kind;
+        let (count, end) = uses.entry(used).or_insert((0, now));
+        *count = if *end > now { count.saturating_add(1) } else { 1 };
+        *end = now + kind.memory();
+        self.version.fetch_add(u64::from(*count == kind.requests_min()), Relaxed);
+    }
+
+    /// Forgets keys, locks and sessions that a request deletes.
+    fn forget_deleted(&self, dc: &Datacenter, operation: &Operation) {
+        let is_key =
+            |it: &RemoteUse| it.dc == *dc && matches!(it.kind, UseKind::Key | UseKind::Lock);
+        match operation {
+            Operation::Write(RecordWrite::KvDelete { key, .. }) => {
+                self.forget(|it| is_key(it) && *it.name == **key)
+            }
+            Operation::Write(RecordWrite::KvDeleteTree { prefix }) => {
+                self.forget(|it| is_key(it) && it.name.starts_with(&**prefix));
+            }
+            Operation::Write(RecordWrite::SessionDestroy { id }) => {
+                self.forget(|it| it.session == *id)
+            }
+            _ => {}
+        }
+    }
+
+    fn forget(&self, is_over: impl Fn(&RemoteUse) -> bool) {
+        let removed = self.uses.lock().extract_if(|used, _| is_over(used)).count();
+        self.version.fetch_add(removed as u64, Relaxed);
+    }
+
+    /// Remembers a lookup for [`MEMORY`]. If the lookups of its service, or of all services, then exceed
+    /// their size limit, the least recently used ones are dropped.
+    pub fn record_lookup(&self, service: &Text, subject: &FailoverSubject) {
+        let service = fold(service);
+        let now = Instant::now();
+        let mut lookups = self.lookups.lock();
+        if lookups.insert(subject.clone(), (service.clone(), now + MEMORY)).is_some() {
+            return;
+        }
+        self.version.fetch_add(1, Relaxed);
+        for (only, len_max) in [(Some(&service), SERVICE_LOOKUPS_LEN_MAX), (None, LOOKUPS_LEN_MAX)]
+        {
+            let selected = lookups.iter().filter(|(_, (of, _))| only.is_none_or(|it| it == of));
+            let len = |subject: &FailoverSubject| LOOKUP_LEN_MIN + subject.text_len();
+            let mut total: usize = selected.clone().map(|(subject, _)| len(subject)).sum();
+            if total <= len_max {
+                continue;
+            }
+            let mut oldest: Vec<_> =
+                selected.map(|(subject, (_, end))| (*end, subject.clone())).collect();
+            oldest.sort_unstable();
+            // Shrink to seven eighths of the limit, so that the next new lookup does not have to sort again.
+            for (_, subject) in oldest {
+                if total > len_max * 7 / 8 {
+                    total -= len(&subject);
+                    lookups.remove(&subject);
+                }
+            }
+        }
+    }
+
+    /// Records that a lookup was answered with instances of a datacenter.
+    pub fn record_answer(&self, dc: &Datacenter) {
+        let mut answered = self.answered.lock();
+        let now = Instant::now();
+        match answered.get_mut(dc) {
+            Some(last) => *last = now,
+            None => drop(answered.insert(dc.clone(), now)),
+        }
+    }
+
+    pub fn report(&self) -> UsageReport {
+        let SavedUsage { uses, lookups } = self.to_saved();
+        let age = |last: &Instant| duration::millis(last.elapsed());
+        UsageReport {
+            uses: uses.into_iter().map(|(used, _)| used).collect(),
+            lookups: lookups.into_iter().map(|(_, subject, _)| subject).collect(),
+            answered_ms: self
+                .answered
+                .lock()
+                .iter()
+                .map(|(dc, it)| (dc.clone(), age(it)))
+                .collect_map(),
+            ..UsageReport::default()
+        }
+    }
+
+    fn version(&self) -> u64 {
+        self.version.load(Relaxed)
+    }
+
+    /// Returns the entries that have not expired and have had enough requests to count, sorted.
+    fn to_saved(&self) -> SavedUsage {
+        let now = Instant::now();
+        let rest = |end: &Instant| (*end > now).then(|| (*end - now).as_secs());
+        let mut saved = SavedUsage::default();
+        for (used, (count, end)) in self.uses.lock().iter() {
+            let rest = rest(end).filter(|_| *count >= used.kind.requests_min());
+            saved.uses.extend(rest.map(|rest| (used.clone(), rest)));
+        }
+        for (subject, (service, end)) in self.lookups.lock().iter() {
+            saved.lookups.extend(rest(end).map(|rest| (service.clone(), subject.clone(), rest)));
+        }
+        saved.uses.sort();
+        saved.lookups.sort();
+        saved
+    }
+
+    fn restore(&self, SavedUsage { uses, lookups }: SavedUsage) {
+        let end = |seconds| Instant::now() + Duration::from_secs(seconds).min(LOCK_MEMORY);
+        let uses = uses.into_iter().map(|(used, rest)| (used, (REQUESTS_MIN, end(rest))));
+        self.uses.lock().extend(uses);
+        let lookups =
+            lookups.into_iter().map(|(service, subject, rest)| (subject, (service, end(rest))));
+        self.lookups.lock().extend(lookups);
+    }
+}
+
+impl UsageReport {
+    /// Adds the report of another server.
+    pub fn merge(&mut self, other: Self) {
+        self.uses.extend(other.uses);
+        self.uses.sort();
+        self.uses.dedup();
+        self.lookups.extend(other.lookups);
+        self.lookups.sort();
+        self.lookups.dedup();
+        let lives = [self.certificate_life_ms, other.certificate_life_ms];
+        self.limited_services = self.limited_services.max(other.limited_services);
+        self.certificate_life_ms = lives.into_iter().flatten().min();
+        if other.traffic != TrafficTotals::default() {
+            self.traffic = other.traffic;
+        }
+        self.errors.extend(other.errors);
+        self.paths = self.paths.or(other.paths);
+        for (dc, age) in other.answered_ms {
+            let known = self.answered_ms.entry(dc).or_insert(age);
+            *known = age.min(*known);
+        }
+    }
+}
+
+impl UseKind {
+    fn memory(self) -> Duration {
+        if self == UseKind::Lock { LOCK_MEMORY } else { MEMORY }
+    }
+
+    fn requests_min(self) -> u32 {
+        if matches!(self, UseKind::Lock | UseKind::Session) { 1 } else { REQUESTS_MIN }
+    }
+}
+
+impl RemoteUse {
+    /// Returns what a request uses.
+    fn of(dc: &Datacenter, operation: &Operation) -> Vec<Self> {
+        let used = |kind, name: &str, session: &str| Self {
+            dc: dc.clone(),
+            kind,
+            name: name[..name.floor_char_boundary(NAME_LEN_MAX)].into(),
+            session: session.into(),
+        };
+        let key = |key: &str| used(UseKind::Key, key, "");
+        let mut uses = match operation {
+            Operation::Lookup(lookup) => match &lookup.subject {
+                LookupSubject::Health { service, .. } | LookupSubject::Service(service) => {
+                    vec![used(UseKind::Service, service, "")]
+                }
+                LookupSubject::Query(run) => vec![used(UseKind::Query, &run.name, "")],
+                _ => Vec::new(),
+            },
+            Operation::Read(RecordRead::KvGet { key: name, .. })
+            | Operation::Write(RecordWrite::KvPut { key: name, .. }) => {
+                vec![key(name)]
+            }
+            Operation::Read(RecordRead::KvList { prefix })
+            | Operation::Read(RecordRead::KvKeys { prefix, .. }) => {
+                vec![key(&format!("{prefix}*"))]
+            }
+            Operation::Write(RecordWrite::KvLock(lock)) => {
+                vec![used(UseKind::Lock, &lock.key, &lock.session)]
+            }
+            Operation::SessionRenew { id } => vec![used(UseKind::Session, id, id)],
+            Operation::Txn { ops } => Vec::from_iter(ops.iter().filter_map(|op| match op {
+                TxnOp::Kv(op) => Some(key(&op.key)),
+                TxnOp::Lock(lock) => Some(key(&lock.key)),
+                TxnOp::Catalog(_) => None,
+            })),
+            _ => Vec::new(),
+        };
+        uses.retain(|it| match it.kind {
+            UseKind::Service => !is_internal_service(&it.name),
+            UseKind::Key | UseKind::Lock => !it.name.starts_with(KEY_PREFIX),
+            UseKind::Query | UseKind::Session => true,
+        });
+        uses
+    }
+
+    /// Returns the session of a lock or session, and the key that the session must hold; `None` for other
+    /// uses. The key is empty for a plain session, and for a lock whose name may have been truncated.
+    pub fn session_and_key(&self) -> Option<(Text, Text)> {
+        // Truncation stops at a character boundary, so it can leave a name up to three bytes below the limit.
+        let is_whole = self.kind == UseKind::Lock && self.name.len() + 4 <= NAME_LEN_MAX;
+        let key = if is_whole { self.name.clone() } else { Text::default() };
+        (!self.session.is_empty()).then(|| (self.session.clone(), key))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,174 @@
+//! Collects what callers use ([`crate::failover::usage`]) from all servers of all datacenters.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use api::{
+    catalog::Text,
+    rpc::{Answer, Operation, RpcError, RpcRequest, operation::FederationScope},
+};
+use tokio::time::Instant;
+use topology::{Datacenter, collect::CollectTree};
+
+use crate::{
+    context::{
+        decode,
+        forward::{GATHER_TIMEOUT, PEER_TIMEOUT},
+    },
+    failover::{
+        requests::FailoverRequests,
+        usage::{RemoteUse, UsageReport},
+    },
+    mesh::traffic::{self, ServiceTraffic},
+};
+
+/// The usage report of each datacenter, or the reason why it has not answered.
+pub(crate) type UsageByDatacenter = BTreeMap<Datacenter, Result<Arc<UsageReport>, String>>;
+
+impl FailoverRequests {
+    /// Returns the usage report of each datacenter, including the local one. The reports have no
+    /// `lookups`.
+    pub(crate) async fn remote_usage_by_datacenter(
+        &self,
+        request: &RpcRequest,
+    ) -> UsageByDatacenter {
+        let others = self.context.remote_datacenters();
+        let request_to = |dc: Option<&Datacenter>| RpcRequest {
+            dc: dc.cloned(),
+            blocking: None,
+            deadline: request.deadline.min(Instant::now() + GATHER_TIMEOUT),
+            operation: Operation::RemoteUsage { scope: FederationScope::Datacenter },
+            ..request.clone()
+        };
+        let local = request_to(None);
+        let (local, others) = tokio::join!(
+            self.remote_usage(&local, FederationScope::Datacenter),
+            self.context.ask_datacenters(&others, |dc| request_to(Some(dc)))
+        );
+        let others = others.into_iter().map(|(dc, answer)| (dc, answer.and_then(|it| decode(&it))));
+        let all = others.chain([(self.context.home.clone(), Ok(local))]);
+        all.map(|(dc, report)| (dc, report.map(Arc::new).map_err(|it| it.to_string())))
+            .collect_map()
+    }
+
+    /// Answers [`Operation::RemoteUsage`].
+    pub(crate) async fn answer_usage(
+        &self,
+        request: &RpcRequest,
+        scope: FederationScope,
+    ) -> Result<Answer, RpcError> {
+        self.context.federation_answer(1, &self.remote_usage(request, scope).await)
+    }
+
+    /// Returns the usage report of this server or of the whole datacenter. Only the report of a
+    /// single server has `lookups`.
+    pub(crate) async fn remote_usage(
+        &self,
+        request: &RpcRequest,
+        scope: FederationScope,
+    ) -> UsageReport {
+        match scope {
+            FederationScope::Server => self.server_usage(),
+            _ => UsageReport { lookups: Vec::new(), ..self.datacenter_usage(request).await },
+        }
+    }
+
+    fn server_usage(&self) -> UsageReport {
+        let mut usage = self.failover.usage().report();
+        let life = self.context.link.certificate_life().as_millis();
+        usage.certificate_life_ms = u64::try_from(life).ok();
+        let state = self.context.raft.view().load();
+        let limited = state.failovers().all().filter(|(_, failover)| failover.ignores_checks);
+        usage.limited_services = limited.count();
+        if self.context.raft.is_leader() {
+            usage.traffic = self.traffic.totals(Instant::now());
+            usage.errors = self.suspect_witnesses();
+            usage.paths = Some(self.path_coverage());
+        }
+        usage.intermediate_life_ms = state.mesh_ca().get().and_then(|ca| {
+            let life =
+                ca.intermediate.validity.expires.0.saturating_sub(self.context.unix_time_ms());
+            (Duration::from_millis(life) < ca.bundle.lifetimes.leaf).then_some(life)
+        });
+        usage
+    }
+
+    /// Returns the merged usage reports of the servers of this datacenter, with their `lookups`.
+    /// Servers that do not answer are left out.
+    pub(crate) async fn datacenter_usage(&self, request: &RpcRequest) -> UsageReport {
+        let mut usage = self.server_usage();
+        let deadline = request.deadline.min(Instant::now() + PEER_TIMEOUT);
+        let operation = Operation::RemoteUsage { scope: FederationScope::Server };
+        let request =
+            RpcRequest { dc: None, blocking: None, deadline, operation, ..request.clone() };
+        for (_, answer) in self.context.ask_local_servers(&request).await {
+            // Skip a server that does not answer: its callers repeat their requests at other servers, which
+            // record them.
+            if let Ok(other) = answer.and_then(|it| decode(&it)) {
+                usage.merge(other);
+            }
+        }
+        usage
+    }
+
+    /// Removes the locks and sessions that have ended, according to the datacenters that have them.
+    pub(crate) async fn remove_ended_locks(
+        &self,
+        request: &RpcRequest,
+        usage: &mut UsageByDatacenter,
+    ) {
+        let mut claims: BTreeMap<Datacenter, Vec<(Text, Text)>> = BTreeMap::new();
+        for used in usage.values().flatten().flat_map(|report| &report.uses) {
+            if let Some(claim) = used.session_and_key() {
+                claims.entry(used.dc.clone()).or_default().push(claim);
+            }
+        }
+        let home = &self.context.home;
+        let local = claims.get(home).map(|claims| (home.clone(), self.held_locks(claims)));
+        let remote: Vec<Datacenter> = claims.keys().filter(|dc| *dc != home).cloned().collect();
+        let request_to = |dc: &Datacenter| RpcRequest {
+            dc: Some(dc.clone()),
+            blocking: None,
+            deadline: request.deadline.min(Instant::now() + PEER_TIMEOUT),
+            operation: Operation::HeldLocks { sessions_and_keys: claims[dc].clone() },
+            ..request.clone()
+        };
+        let mut ended = BTreeSet::new();
+        for (dc, answer) in
+            self.context.ask_datacenters(&remote, request_to).await.into_iter().chain(local)
+        {
+            let held: Vec<bool> = answer.and_then(|it| decode(&it)).unwrap_or_default();
+            let over = claims[&dc].iter().zip(held).filter(|(_, is_held)| !is_held);
+            ended.extend(over.map(|(claim, _)| claim.clone()));
+        }
+        let has_ended =
+            |used: &RemoteUse| used.session_and_key().is_some_and(|it| ended.contains(&it));
+        for report in usage.values_mut().flatten() {
+            Arc::make_mut(report).uses.retain(|used| !has_ended(used));
+        }
+    }
+
+    /// Answers [`Operation::HeldLocks`]: for each pair, whether the session exists and holds the key. An
+    /// empty key only asks for the session.
+    pub(crate) fn held_locks(
+        &self,
+        sessions_and_keys: &[(Text, Text)],
+    ) -> Result<Answer, RpcError> {
+        let state = self.context.raft.view().load();
+        let is_held = |(session, key): &(Text, Text)| {
+            let holder = || state.kv().get(key)?.lock.as_ref()?.holder.as_ref();
+            state.sessions().get(session).is_some()
+                && (key.is_empty() || holder().is_some_and(|holder| holder.session == *session))
+        };
+        self.context.federation_answer(1, &Vec::from_iter(sessions_and_keys.iter().map(is_held)))
+    }
+}
+
+/// Returns the traffic to the services of a datacenter that the proxies of all datacenters report.
+pub(crate) fn traffic_to(dc: &Datacenter, usage: &UsageByDatacenter) -> ServiceTraffic {
+    let known = usage.iter().filter_map(|(of, report)| Some((of, &report.as_ref().ok()?.traffic)));
+    traffic::arriving_in(dc, known)
+}

@@ -1,0 +1,252 @@
+//! Mirrors: local copies of the catalogs of other datacenters, and of selected keys.
+//!
+//! ```text
+//! servers of dc2 ──WAN──▶ leader of dc1 ──LAN──▶ its followers
+//!                  batches ─▶ Replica ─▶ StateView ─▶ `?dc=dc2&stale`, DNS
+//! ```
+//!
+//! A mirror equals the state of its datacenter at some moment, and reports how long ago that was.
+//! It is updated by long polling: "I have version 7, what changed?" The other side responds as soon
+//! as something has changed, and after a second at the latest. So the response is also the
+//! heartbeat that determines the age of the mirror. Slow readers need no queue: they ask less often
+//! and get more changes at once.
+
+pub mod batch;
+pub mod policy;
+pub mod rebuilt;
+pub mod replica;
+pub mod task;
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use api::{
+    acl::Authorizer,
+    rpc::{
+        Answer, AnswerMeta, AnswerOutcome, Consistency, FeedRequest, Operation, RpcError,
+        RpcRequest,
+    },
+};
+use arc_swap::ArcSwap;
+use state::{ReplicatedState, view::StateView};
+use tokio::time::Instant;
+use topology::{Datacenter, collect::CollectTree};
+
+use self::{
+    batch::ReplicationBatch,
+    policy::{MirrorStatus, StalenessLimits},
+    replica::WakeScope,
+};
+use crate::query::{
+    QueryEngine,
+    blocking::{self, WaitLimits},
+};
+
+/// The tag in the WAN pool of servers that maintain mirrors.
+pub const MIRRORS_TAG: &str = "mirrors";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MirrorSettings {
+    /// Prefixes of the mirrored keys (`federation.mirror_kv`). None is below another one.
+    pub prefixes: Vec<String>,
+    pub limits: StalenessLimits,
+}
+
+/// The mirrors of a server; clones share them.
+#[derive(Debug, Clone)]
+pub struct Mirrors {
+    pub(crate) settings: Arc<MirrorSettings>,
+    pub(crate) start: Instant,
+    mirrors: Arc<ArcSwap<BTreeMap<Datacenter, Arc<Mirror>>>>,
+}
+
+/// The mirror of one datacenter.
+#[derive(Debug)]
+pub struct Mirror {
+    view: StateView,
+    answers: QueryEngine,
+    pub(crate) settings: Arc<MirrorSettings>,
+    pub(crate) start: Instant,
+    opened: Instant,
+    /// When the published state was current, in microseconds after `start`, plus one. 0: nothing is
+    /// published yet.
+    as_of_us: AtomicU64,
+    /// Whether the datacenter had a leader at that time.
+    has_leader: AtomicBool,
+    /// Whether the mirror may contain data that the datacenter no longer has: it was rebuilt, or
+    /// was lost and has not responded since.
+    pub(crate) may_be_ahead: AtomicBool,
+}
+
+impl Mirrors {
+    pub fn new(settings: MirrorSettings) -> Self {
+        Self { settings: Arc::new(settings), start: Instant::now(), mirrors: Arc::default() }
+    }
+
+    pub fn limits(&self) -> StalenessLimits {
+        self.settings.limits
+    }
+
+    /// Returns the mirror of a datacenter, if it has data.
+    pub fn get(&self, dc: &Datacenter) -> Option<Arc<Mirror>> {
+        self.mirrors.load().get(dc).filter(|mirror| mirror.age().is_some()).cloned()
+    }
+
+    /// Returns the age of each mirror that has data.
+    pub fn ages(&self) -> BTreeMap<Datacenter, Duration> {
+        let mirrors = self.mirrors.load();
+        mirrors.iter().filter_map(|(dc, mirror)| Some((dc.clone(), mirror.age()?))).collect_map()
+    }
+
+    /// Returns how far each mirror is behind: its age, or how long it has been waiting for its first copy.
+    pub fn lags(&self) -> BTreeMap<Datacenter, Duration> {
+        let lag = |mirror: &Mirror| mirror.age().unwrap_or_else(|| mirror.opened.elapsed());
+        self.mirrors.load().iter().map(|(dc, mirror)| (dc.clone(), lag(mirror))).collect_map()
+    }
+
+    /// Adds an empty mirror.
+    pub(crate) fn open(&self, dc: &Datacenter) -> Arc<Mirror> {
+        let mirror = Arc::new(Mirror {
+            view: StateView::default(),
+            answers: QueryEngine::for_mirror(dc.clone()),
+            settings: self.settings.clone(),
+            start: self.start,
+            opened: Instant::now(),
+            as_of_us: AtomicU64::new(0),
+            has_leader: AtomicBool::new(false),
+            may_be_ahead: AtomicBool::new(false),
+        });
+        self.update(|mirrors| drop(mirrors.insert(dc.clone(), mirror.clone())));
+        mirror
+    }
+
+    /// Removes the mirror of a datacenter.
+    pub(crate) fn close(&self, dc: &Datacenter) {
+        self.update(|mirrors| drop(mirrors.remove(dc)));
+    }
+
+    /// Updates the table. Only the puller does this, one update at a time.
+    fn update(&self, change: impl FnOnce(&mut BTreeMap<Datacenter, Arc<Mirror>>)) {
+        let mut mirrors = BTreeMap::clone(&self.mirrors.load());
+        change(&mut mirrors);
+        self.mirrors.store(Arc::new(mirrors));
+    }
+}
+
+impl Mirror {
+    /// Returns how long ago the published state was current; `None` if nothing is published yet.
+    pub fn age(&self) -> Option<Duration> {
+        let as_of = self.as_of_us.load(Ordering::Relaxed).checked_sub(1)?;
+        Some(self.start.elapsed().saturating_sub(Duration::from_micros(as_of)))
+    }
+
+    pub fn view(&self) -> &StateView {
+        &self.view
+    }
+
+    pub fn answers(&self) -> &QueryEngine {
+        &self.answers
+    }
+
+    /// Returns the age and coverage of the mirror for an operation. `lost`: the datacenter is
+    /// marked as lost.
+    pub fn status(&self, operation: &Operation, lost: bool) -> Option<MirrorStatus> {
+        let covers = policy::covers(operation, &self.settings.prefixes);
+        let lost = lost || self.may_be_ahead.load(Ordering::Relaxed);
+        Some(MirrorStatus { age: self.age()?, covers, lost })
+    }
+
+    /// Answers a stale read with what the token may read in the mirrored datacenter, or a request
+    /// from another server that mirrors it.
+    pub async fn answer(
+        &self,
+        request: &RpcRequest,
+        authorizer: &Arc<Authorizer>,
+        limits: WaitLimits,
+        seed: u64,
+    ) -> Result<Answer, RpcError> {
+        if let Operation::Feed(feed) = &request.operation {
+            return self.answer_peer(feed, request).await;
+        }
+        let blocking = limits.apply(request);
+        let (view, operation) = (&self.view, &request.operation);
+        let age = || self.age().unwrap_or(Duration::MAX);
+        let answer =
+            blocking::answer(view, &self.answers, operation, authorizer, blocking, seed, age)
+                .await?;
+        Ok(Answer { meta: AnswerMeta { mirrored: true, ..self.mark_stale(answer.meta) }, ..answer })
+    }
+
+    async fn answer_peer(
+        &self,
+        feed: &FeedRequest,
+        request: &RpcRequest,
+    ) -> Result<Answer, RpcError> {
+        if feed.prefixes != self.settings.prefixes {
+            let message = "federation.mirror_kv differs between the servers of this datacenter";
+            return Err(RpcError::Failed(message.to_owned()));
+        }
+        let age = || self.age().unwrap_or(Duration::MAX);
+        let answer = answer_feed(&self.view, &self.answers, feed, request, age).await?;
+        let mirrored = self.may_be_ahead.load(Ordering::Relaxed);
+        Ok(Answer { meta: AnswerMeta { mirrored, ..self.mark_stale(answer.meta) }, ..answer })
+    }
+
+    /// Returns whether an answer of this age may say that its datacenter has a leader.
+    pub(crate) fn knows_leader(&self, age: Duration) -> bool {
+        self.has_leader.load(Ordering::Relaxed) && age <= self.settings.limits.fresh
+    }
+
+    /// Adds the metadata of a mirrored answer.
+    pub(crate) fn mark_stale(&self, meta: AnswerMeta) -> AnswerMeta {
+        let known_leader = Some(self.knows_leader(meta.last_contact));
+        AnswerMeta { known_leader, consistency: Consistency::Stale, ..meta }
+    }
+
+    pub(crate) fn publish(&self, state: ReplicatedState, wake: WakeScope) {
+        match wake {
+            WakeScope::Affected(changes) => {
+                self.view.publish(state);
+                self.view.watches().wake(&changes);
+            }
+            WakeScope::All => {
+                self.view.publish(state);
+                self.view.watches().wake_all();
+            }
+            WakeScope::Replaced => self.view.replace(state),
+        }
+    }
+
+    /// Records that the published state was current `as_of` after the start.
+    pub(crate) fn confirm(&self, as_of: Duration, has_leader: bool) {
+        let micros = u64::try_from(as_of.as_micros()).unwrap_or(u64::MAX - 1) + 1;
+        self.as_of_us.fetch_max(micros, Ordering::Relaxed);
+        self.has_leader.store(has_leader, Ordering::Relaxed);
+    }
+}
+
+/// Returns what changed in a view since the last request of a mirror. Responds when something has
+/// changed or the wait time is over. `age` is the age of the view.
+pub async fn answer_feed(
+    view: &StateView,
+    queries: &QueryEngine,
+    feed: &FeedRequest,
+    request: &RpcRequest,
+    age: impl FnOnce() -> Duration,
+) -> Result<Answer, RpcError> {
+    let wait = request.blocking.map_or(Duration::ZERO, |blocking| blocking.wait);
+    let (batch, last_contact) = ReplicationBatch::wait_for_changes(view, feed, wait, age).await;
+    let meta = AnswerMeta { last_contact, ..AnswerMeta::default() };
+    let len = if batch.is_last() { 0 } else { batch::PAGE_LEN };
+    let body = queries.run(&Authorizer::unrestricted(), len, move || Ok(batch.encode())).await?;
+    Ok(Answer { outcome: AnswerOutcome::Found, meta, body })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,244 @@
+//! Computes the changes that make the records of this datacenter and the primary one identical.
+//! Pure functions of both tables.
+//!
+//! ```text
+//! latest change of a record
+//! here      primary
+//! any       the same     nothing to do
+//! any       newer        pull
+//! any       older        push: the primary lost the newer change
+//! -         any          pull
+//! any       -            push: the primary lost the record, or never had it
+//! ```
+//!
+//! A record is only deleted here if the primary remembers the deletion. Deletions are forgotten
+//! some time, and earlier versions do not remember them. In that case a missing record counts as
+//! deleted if the two tables share history, which means that they have a record in common.
+//!
+//! Tables without shared history were written independently: a datacenter joined with records of
+//! its own, or the primary was rebuilt. If both have a record with the same name, the primary's
+//! wins, unless it only comes from the primary's configuration.
+
+use std::collections::BTreeMap;
+
+use api::{catalog::Text, config_entry::ConfigEntryDefinition};
+use bytes::Bytes;
+use serde_json::{Map, Value};
+use state::{
+    config_entries::ConfigEntryTable,
+    record_table::{
+        Record, RecordDefinition, RecordKey, RecordTable, RecordText, StoredRecord,
+        changes::{Change, ChangeKind, ChangeTime, RecordChanges},
+    },
+};
+use topology::collect::CollectTree;
+
+/// Size at which a new command is started: all entries together may exceed the limit of one
+/// command.
+const COMMAND_LEN_AIM: usize = 1024 * 1024;
+
+/// The response of the primary datacenter is invalid. Nothing is changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid records in the response of the primary datacenter: {0}")]
+pub(super) struct InvalidResponse(String);
+
+impl InvalidResponse {
+    pub(super) fn new(reason: impl ToString) -> Self {
+        Self(reason.to_string())
+    }
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct SyncPlan {
+    /// Changes to apply here.
+    pub(super) pull: ChangeBatches,
+    /// Changes that the primary datacenter lost.
+    pub(super) push: ChangeBatches,
+}
+
+/// Changes, grouped into as few commands as possible.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct ChangeBatches {
+    all: Vec<RecordChanges>,
+    /// Size of the last command in bytes.
+    len: usize,
+}
+
+/// The table of the primary datacenter, as received.
+pub(super) type PrimaryTable = RecordTable<RecordText>;
+
+/// Compares the records of this datacenter with those of the primary.
+pub(super) fn plan<D: RecordDefinition>(
+    local: &RecordTable<D>,
+    primary: &PrimaryTable,
+) -> SyncPlan {
+    let SyncPlan { mut pull, mut push } = SyncPlan::default();
+    let is_related = shares_history(local, primary);
+    for key in record_keys(local).chain(record_keys(primary)).collect_set() {
+        match (local.latest_change(&key), primary.latest_change(&key)) {
+            (Some(_), Some(_)) if is_in_sync(local, primary, &key) => {}
+            (Some(ours), Some(theirs))
+                if ours.time > theirs.time
+                    && (is_related || is_bootstrap_default(ours, theirs)) =>
+            {
+                push.add(local, &key, ours);
+            }
+            // The record of this deletion would expire at once.
+            (None, Some(theirs))
+                if theirs.kind == ChangeKind::Delete && local.may_have_forgotten(theirs.time) => {}
+            (_, Some(theirs)) => pull.add(primary, &key, theirs),
+            (Some(ours), None) => match (ours.kind, primary.may_have_forgotten(ours.time)) {
+                (ChangeKind::Set, true) if is_related => {
+                    let (kind, time) = (ChangeKind::Delete, ours.time.next());
+                    pull.add(local, &key, Change { kind, time });
+                }
+                (ChangeKind::Delete, true) => {}
+                (ChangeKind::Set, _) | (ChangeKind::Delete, false) => {
+                    push.add(local, &key, ours);
+                }
+            },
+            (None, None) => {}
+        }
+    }
+    SyncPlan { pull, push }
+}
+
+impl ChangeBatches {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &RecordChanges> {
+        self.all.iter()
+    }
+
+    /// Returns the total number of changes.
+    pub(super) fn changes(&self) -> usize {
+        self.iter().map(RecordChanges::len).sum()
+    }
+
+    /// Returns the kinds and names of the changed records, as in `service-resolver/web`.
+    pub(super) fn names(&self) -> Vec<Text> {
+        let name = |key: RecordKey| Text::from(format!("{}/{}", key.kind, key.name));
+        self.iter().flat_map(RecordChanges::keys).map(name).collect()
+    }
+
+    fn add<D: RecordDefinition>(
+        &mut self,
+        table: &RecordTable<D>,
+        key: &RecordKey,
+        change: Change,
+    ) {
+        if self.all.is_empty() || self.len >= COMMAND_LEN_AIM {
+            self.all.push(RecordChanges::default());
+            self.len = 0;
+        }
+        let Some(batch) = self.all.last_mut() else { return };
+        let record = table.get(&key.kind, &key.name);
+        self.len += match record.filter(|_| change.kind == ChangeKind::Set) {
+            Some(record) => batch.set(record),
+            None => batch.delete(key.kind.clone(), Text::from(&*key.name), change.time),
+        };
+    }
+}
+
+/// Returns the keys of all existing and deleted records.
+fn record_keys<D: RecordDefinition>(
+    table: &RecordTable<D>,
+) -> impl Iterator<Item = RecordKey> + use<'_, D> {
+    let deleted = table.deletions().map(|(key, _)| key.clone());
+    table.all().map(|record| record.key()).chain(deleted)
+}
+
+/// Tells whether both have the same version of a record, and the time of its last change is known
+/// here if the primary knows it.
+fn is_in_sync<D: RecordDefinition>(
+    local: &RecordTable<D>,
+    primary: &PrimaryTable,
+    key: &RecordKey,
+) -> bool {
+    match (local.get(&key.kind, &key.name), primary.get(&key.kind, &key.name)) {
+        (Some(ours), Some(theirs)) => {
+            theirs.modified <= ours.modified && is_same_version(ours, theirs)
+        }
+        (None, None) => local.latest_change(key) == primary.latest_change(key),
+        (Some(_), None) | (None, Some(_)) => false,
+    }
+}
+
+fn is_same_version<D: RecordDefinition>(ours: &Record<D>, theirs: &Record<RecordText>) -> bool {
+    let indexes = (ours.create_index, ours.modify_index);
+    indexes == (theirs.create_index, theirs.modify_index)
+        && ours.definition.name() == theirs.definition.name()
+        && ours.definition.body() == theirs.definition.body()
+}
+
+/// Tells whether the primary's entry only comes from its configuration, while somebody wrote the
+/// one here.
+fn is_bootstrap_default(ours: Change, theirs: Change) -> bool {
+    ours.kind == ChangeKind::Set && theirs.time == ChangeTime::CONFIGURED
+}
+
+/// Tells whether the tables have a record that was created by the same write.
+fn shares_history<D: RecordDefinition>(local: &RecordTable<D>, primary: &PrimaryTable) -> bool {
+    let is_there = |record: &Record<D>| {
+        let found = primary.get(record.definition.kind(), record.definition.name());
+        // Configured records may have equal indexes by chance.
+        record.created != ChangeTime::CONFIGURED
+            && found.is_some_and(|found| {
+                (found.create_index, found.created) == (record.create_index, record.created)
+            })
+    };
+    match primary.is_empty() {
+        // An unchanged table has the index 0, or 1 in a response.
+        true => primary.index() > 1,
+        false => local.all().any(|record| is_there(record)),
+    }
+}
+
+/// Parses a whole table in the response of the primary datacenter.
+pub(super) fn parse(body: &Bytes) -> Result<PrimaryTable, InvalidResponse> {
+    PrimaryTable::decode(body).map_err(InvalidResponse::new)
+}
+
+/// Parses the configuration entries of the primary datacenter. `index` is the index of the response.
+pub(super) fn parse_config_entries(
+    local: &ConfigEntryTable,
+    body: &Bytes,
+    index: u64,
+) -> Result<PrimaryTable, InvalidResponse> {
+    match body.first() {
+        Some(b'[') => parse_legacy_list(local, body, index),
+        _ => parse(body),
+    }
+}
+
+/// Parses the JSON list that earlier versions return. It has no change times, so no local change
+/// counts as newer.
+fn parse_legacy_list(
+    local: &ConfigEntryTable,
+    body: &Bytes,
+    index: u64,
+) -> Result<PrimaryTable, InvalidResponse> {
+    let failed = |reason: String| InvalidResponse(reason);
+    let list: Vec<Map<String, Value>> =
+        serde_json::from_slice(body).map_err(|error| failed(error.to_string()))?;
+    let mut entries = BTreeMap::new();
+    for mut fields in list {
+        let create_index = fields.remove("CreateIndex").and_then(|it| it.as_u64());
+        let modify_index = fields.remove("ModifyIndex").and_then(|it| it.as_u64());
+        let definition = ConfigEntryDefinition::from_remote(fields);
+        let (Some(definition), Some(create_index), Some(modify_index)) =
+            (definition, create_index, modify_index)
+        else {
+            return Err(failed("an entry without kind, name or index".to_owned()));
+        };
+        let key = RecordKey::new(&definition.kind, &definition.name);
+        let known = local.get(&key.kind, &key.name);
+        let created = known.map_or(ChangeTime::UNKNOWN, |entry| entry.created);
+        let modified = local.latest_change(&key).map_or(ChangeTime::UNKNOWN, |known| known.time);
+        let entry =
+            Record { definition, create_index, modify_index, changed_index: 0, created, modified };
+        entries.insert(key, StoredRecord::of(&entry));
+    }
+    Ok(PrimaryTable::without_deletions(entries.into_values(), index))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,319 @@
+//! Answers requests about the federation, which combine data from several servers.
+//!
+//! ```text
+//!   contacted server --+--> other servers of its datacenter: events    within PEER_TIMEOUT
+//!                      +--> one server of each other datacenter         within GATHER_TIMEOUT
+//!                             +--> its other servers: events
+//! ```
+//!
+//! Servers that don't respond in time are listed in the answer.
+
+use std::{sync::Arc, time::Duration};
+
+use api::{
+    acl::{Authorizer, Resource},
+    rpc::{
+        Answer, Consistency, Operation, RpcError, RpcRequest,
+        operation::{FederationScope, RemovalMode},
+    },
+};
+use lan_agent::servers::fallback::{self, FALLBACK_SERVERS_MAX, FallbackServer};
+use tokio::time::{Instant, sleep_until, timeout_at};
+use topology::{Datacenter, MemberProfile, NodeName};
+use wan_federation::{
+    Federation,
+    health::timeline::TimelineEvent,
+    pool::removal::{RemovalError, RemovalRequest},
+};
+
+use super::{
+    diagnosis,
+    mirror::{MIRRORS_TAG, Mirrors},
+    removal::RemovalStore,
+    status::{LocalServerInfo, overview},
+    timeline::MergedTimeline,
+};
+use crate::{
+    cluster::autopilot::health::AutopilotHandle,
+    context::{
+        Context,
+        access::{HIDDEN, PermittedAnswer, sees_all_services},
+        decode,
+        forward::{GATHER_TIMEOUT, PEER_TIMEOUT},
+        json,
+        primary::PrimaryChange,
+        retry::RetryReason,
+    },
+};
+
+/// How often a blocking query checks for new results.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy)]
+pub(crate) enum FederationRead<'a> {
+    Status,
+    /// About one datacenter, or all.
+    Timeline(Option<&'a Datacenter>, FederationScope),
+}
+
+pub(crate) struct FederationRequests {
+    pub(crate) context: Arc<Context>,
+    pub(crate) mirrors: Mirrors,
+    pub(crate) removals: RemovalStore,
+    pub(crate) autopilot: AutopilotHandle,
+}
+
+impl FederationRequests {
+    /// Removes a datacenter, or allows it to join again. Answers when that is saved on disk.
+    pub(crate) async fn remove_datacenter(
+        &self,
+        dc: &Datacenter,
+        mode: RemovalMode,
+    ) -> Result<Answer, RpcError> {
+        let federation = self.context.require_federation()?;
+        let request = match mode {
+            RemovalMode::IfGone => RemovalRequest::Remove,
+            RemovalMode::Force => RemovalRequest::ForceRemove,
+            RemovalMode::Undo => RemovalRequest::Restore,
+        };
+        federation.remove(dc.clone(), request).await.map_err(removal_error)?;
+        let saved = self.removals.save(federation).await;
+        saved.map_err(|error| {
+            RpcError::Failed(format!(
+                "done, but could not be saved and will be lost after a restart: {error}"
+            ))
+        })?;
+        Ok(Answer::plain("true"))
+    }
+
+    /// Promotes this datacenter, or lets another one replace it as the primary.
+    pub(crate) async fn change_primary(
+        &self,
+        request: &RpcRequest,
+        change: PrimaryChange,
+    ) -> Result<Answer, RetryReason> {
+        self.context.require_federation()?;
+        self.context.primary.change(request.clone(), change).await.map_err(RetryReason::from_answer)
+    }
+
+    /// Tests the paths to some addresses, or to all servers.
+    pub(crate) async fn diagnose(
+        &self,
+        request: &RpcRequest,
+        addresses: &[String],
+    ) -> Result<Answer, RpcError> {
+        diagnosis::answer(&self.context, request, addresses).await
+    }
+
+    /// Reads the status or the timeline. A blocking query ends when its token changes.
+    pub(crate) async fn read(
+        &self,
+        request: &RpcRequest,
+        authorizer: &Arc<Authorizer>,
+        wanted: FederationRead<'_>,
+    ) -> Result<Answer, RpcError> {
+        let read = async |request: &RpcRequest| match wanted {
+            FederationRead::Status => self.federation_status(request).await,
+            FederationRead::Timeline(about, scope) => {
+                self.federation_timeline(request, about, scope).await
+            }
+        };
+        match self
+            .context
+            .while_permitted(request, &self.context.home, authorizer, read(request))
+            .await?
+        {
+            PermittedAnswer::Current(answer) => Ok(answer),
+            PermittedAnswer::Outdated(_) => {
+                read(&RpcRequest { blocking: None, ..request.clone() }).await
+            }
+        }
+    }
+
+    /// Returns the state of all datacenters. A blocking query waits until the index differs from
+    /// the given one.
+    async fn federation_status(&self, request: &RpcRequest) -> Result<Answer, RpcError> {
+        let federation = self.context.require_federation()?;
+        if let Some((index, until)) = self.context.wait_deadline(request) {
+            let mut changes = federation.changes();
+            let changed = changes.wait_for(|now| *now != index);
+            // After the timeout, the current state is returned.
+            let _ = timeout_at(until, changed).await;
+        }
+        let report =
+            federation.report().await.map_err(|error| RpcError::Failed(error.to_string()))?;
+        let state = self.context.raft.view().load();
+        let health = self.autopilot.health();
+        let stalled = health.iter().flat_map(|health| health.stalled());
+        let home = LocalServerInfo {
+            stalled: stalled.map(|server| server.name.clone()).collect(),
+            me: federation.me().name.clone(),
+            leader: self.context.raft.leader().map(|leader| leader.name),
+            term: self.context.raft.term(),
+            applied: self.context.raft.applied(),
+            primary: self.context.primary.current(),
+            restored: match sees_all_services(
+                &*self.context.authorize(request, &self.context.home)?,
+            ) {
+                true => state.primary().restored().to_vec(),
+                false => vec![HIDDEN.into(); state.primary().restored().len()],
+            },
+            voters: self.context.voter_layout(),
+            sites: self.context.sites(),
+            in_drain: state
+                .drains()
+                .all()
+                .filter(|it| it.is_active())
+                .map(|it| it.datacenter.clone())
+                .collect(),
+        };
+        self.context.federation_answer(
+            report.index,
+            &overview(federation.me(), &home, &report, &self.mirrors.ages()),
+        )
+    }
+
+    /// Returns the events of all servers. A blocking query waits until the index differs from the
+    /// given one.
+    async fn federation_timeline(
+        &self,
+        request: &RpcRequest,
+        about: Option<&Datacenter>,
+        scope: FederationScope,
+    ) -> Result<Answer, RpcError> {
+        let federation = self.context.require_federation()?;
+        let waits = self.context.wait_deadline(request);
+        loop {
+            let timeline =
+                MergedTimeline::merge(self.gather(federation, request, scope).await?, about);
+            let next = Instant::now() + FOLLOW_INTERVAL;
+            match waits {
+                Some((index, until)) if timeline.index() == index && next < until => {
+                    sleep_until(next).await;
+                }
+                _ => return self.context.federation_answer(timeline.index(), &timeline),
+            }
+        }
+    }
+
+    async fn gather(
+        &self,
+        federation: &Federation,
+        request: &RpcRequest,
+        scope: FederationScope,
+    ) -> Result<Vec<MergedTimeline>, RpcError> {
+        let mut events =
+            federation.events().await.map_err(|error| RpcError::Failed(error.to_string()))?;
+        hide_in_events(&mut events, &*self.context.authorize(request, &self.context.home)?);
+        let local = MergedTimeline::from_server(federation.me(), events, &self.context.raft);
+        let peers = async {
+            match scope {
+                FederationScope::Federation | FederationScope::Datacenter => {
+                    self.ask_peers(federation.me(), request).await
+                }
+                FederationScope::Server => Vec::new(),
+            }
+        };
+        let others = async {
+            match scope {
+                FederationScope::Federation => self.ask_remote_datacenters(request).await,
+                FederationScope::Datacenter | FederationScope::Server => Vec::new(),
+            }
+        };
+        let (mut all, others) = tokio::join!(peers, others);
+        all.push(local);
+        all.extend(others);
+        Ok(all)
+    }
+
+    async fn ask_peers(&self, me: &MemberProfile, request: &RpcRequest) -> Vec<MergedTimeline> {
+        let deadline = request.deadline.min(Instant::now() + PEER_TIMEOUT);
+        let request = timeline_request(request, None, FederationScope::Server, deadline);
+        let answers = self.context.ask_local_servers(&request).await.into_iter();
+        answers.map(|(name, answer)| decode_timeline(answer, &me.dc, Some(&name))).collect()
+    }
+
+    /// Requests the events of all other datacenters, from one server each.
+    async fn ask_remote_datacenters(&self, request: &RpcRequest) -> Vec<MergedTimeline> {
+        let deadline = request.deadline.min(Instant::now() + GATHER_TIMEOUT);
+        let request = |dc: &Datacenter| {
+            timeline_request(request, Some(dc), FederationScope::Datacenter, deadline)
+        };
+        let answers =
+            self.context.ask_datacenters(&self.context.remote_datacenters(), request).await;
+        answers.into_iter().map(|(dc, response)| decode_timeline(response, &dc, None)).collect()
+    }
+}
+
+fn timeline_request(
+    request: &RpcRequest,
+    dc: Option<&Datacenter>,
+    scope: FederationScope,
+    deadline: Instant,
+) -> RpcRequest {
+    RpcRequest {
+        dc: dc.cloned(),
+        consistency: Consistency::Stale,
+        blocking: None,
+        deadline,
+        operation: Operation::FederationTimeline { about: None, scope },
+        ..request.clone()
+    }
+}
+
+/// Decodes a response. If it failed, the result lists the server or datacenter as missing.
+fn decode_timeline(
+    response: Result<Answer, RpcError>,
+    dc: &Datacenter,
+    server: Option<&NodeName>,
+) -> MergedTimeline {
+    let timeline = response.and_then(|answer| decode(&answer));
+    timeline.unwrap_or_else(|error| {
+        MergedTimeline::missing(dc.clone(), server.cloned(), error.to_string())
+    })
+}
+
+/// Returns the names of the datacenters, the local one first.
+pub(crate) fn datacenters(home: &Datacenter, federation: Option<&Federation>) -> Answer {
+    match federation {
+        None => json(&[home]),
+        Some(federation) => {
+            json(&federation.datacenters().into_iter().map(|(dc, _)| dc).collect::<Vec<_>>())
+        }
+    }
+}
+
+/// Returns servers of other datacenters that mirror this one. Client agents use them if all local
+/// servers are unreachable.
+pub(crate) fn fallback_servers(federation: Option<&Federation>) -> Answer {
+    let known = federation.map(|it| it.servers_with_tag(MIRRORS_TAG)).unwrap_or_default();
+    let all = known.into_iter().take(FALLBACK_SERVERS_MAX).map(|(dc, name, addr)| {
+        let gateways = federation.map(|it| it.gateways_of(addr)).unwrap_or_default();
+        FallbackServer { dc, name, addr, gateways }
+    });
+    Answer::plain(fallback::encode(&all.collect::<Vec<_>>()))
+}
+
+fn hide_in_events(events: &mut [TimelineEvent], authorizer: &Authorizer) {
+    for event in events {
+        let Some(summary) = event.summary.take() else { continue };
+        let is_visible = match &summary.service {
+            Some(service) => authorizer.may_read(Resource::Service, service),
+            None => sees_all_services(authorizer),
+        };
+        if !is_visible {
+            event.text = format!("{} {HIDDEN}", summary.text);
+        }
+    }
+}
+
+fn removal_error(error: RemovalError) -> RpcError {
+    let text = error.to_string();
+    match error {
+        RemovalError::OwnDatacenter { .. }
+        | RemovalError::Unknown { .. }
+        | RemovalError::Reachable { .. }
+        | RemovalError::NotRemoved { .. } => RpcError::Bad(text),
+        RemovalError::Stopped => RpcError::Failed(text),
+    }
+}

@@ -5,11 +5,11 @@
 //! log  removed |  interval  |  interval  |  current interval ...
 //! ```
 //!
-//! An interval ends after a number of entries, or when its entries are as large as a snapshot: large
-//! values must not fill the disk, and frequent snapshots of a large state would write more than the
-//! log saves. The log keeps two intervals before the newest snapshot. So followers that are slightly
-//! behind need no snapshot, and if the newest snapshot is damaged, the previous one and these entries
-//! replace it.
+//! An interval ends after a number of entries, or when its entries are as large as a snapshot and have
+//! reached a minimum size (64 MiB by default): large values must not fill the disk, and frequent
+//! snapshots of a large state would write more than the log saves. The log keeps two intervals before
+//! the newest snapshot. So followers that are slightly behind need no snapshot, and if the newest
+//! snapshot is damaged, the previous one and these entries replace it.
 //!
 //! When a user restores a snapshot, its parts are in the log. So this ends the interval at once, and
 //! the log keeps nothing from before.
@@ -80,8 +80,10 @@ pub(super) fn channel(entries_max: u64) -> (LogMeter, LogCompactor) {
 }
 
 impl LogInterval {
-    /// Returns whether a snapshot is due. `snapshot_len` is the size of the last snapshot in bytes:
-    /// if that was 200 MiB, size alone ends the interval only after 200 MiB of entries.
+    /// Returns whether a snapshot is due: after `entries_max` entries, after a user's restore, or when
+    /// the entries are as large as both the last snapshot (`snapshot_len` bytes) and `entries_max`
+    /// typical entries. With the defaults, size ends the interval at 64 MiB, or at 200 MiB after a
+    /// snapshot of 200 MiB.
     fn is_complete(&self, entries_max: u64, snapshot_len: u64) -> bool {
         let len_max = snapshot_len.max(entries_max.saturating_mul(ENTRY_LEN_TYPICAL));
         self.entries >= entries_max || self.len >= len_max || self.restored.is_some()
@@ -121,10 +123,11 @@ impl LogMeter {
 }
 
 impl ReplacedEntries {
-    /// Requests that the log is purged up to `oldest`, or up to the end of a user's restore.
+    /// Requests that the log is purged up to the end of a user's restore, or else up to `oldest`. Has to
+    /// be called after the new snapshot is written.
     ///
-    /// `snapshot` is the last index in the new snapshot. `oldest` is the last index in the snapshot
-    /// file that was deleted to make room for it; `None` if there was none.
+    /// `snapshot` is the last index in the new snapshot. `oldest` is the last index in the snapshot file
+    /// that was deleted to make room for it; `None` if there was none.
     pub(super) fn remove(&self, snapshot: u64, oldest: Option<u64>) {
         let obsolete = self.restored.or(oldest).unwrap_or_default();
         self.requests.send_if_modified(|request| {

@@ -35,7 +35,8 @@ type UpdateReply = oneshot::Sender<Result<bool, RaftError>>;
 #[derive(Debug, Clone)]
 pub struct CoordinateWriter(mpsc::Sender<(CoordinateUpdate, UpdateReply)>);
 
-/// Returns the writer and its task, which ends when all clones of the writer are dropped.
+/// Returns the writer and its task, which the caller has to run. The task ends when all clones of the
+/// writer are dropped.
 pub fn writer(raft: Raft) -> (CoordinateWriter, impl Future<Output = ()> + Send + 'static) {
     let (sender, updates) = mpsc::channel(UPDATES_MAX);
     (CoordinateWriter(sender), write_batches(raft, updates))
@@ -47,7 +48,8 @@ pub fn check(update: &CoordinateUpdate) -> Result<(), RpcError> {
 }
 
 impl CoordinateWriter {
-    /// Adds an update to the next command and waits until it is committed.
+    /// Adds an update to the next command and waits until it is committed, which only succeeds on the
+    /// leader. The answer is `true` if the catalog knows the node, and `false` if the update was ignored.
     pub async fn write(&self, update: CoordinateUpdate) -> Result<Answer, CoordinateUpdateError> {
         check(&update)?;
         let (done, outcome) = oneshot::channel();

@@ -104,7 +104,8 @@ pub trait Wal: Send + 'static {
 
     fn save_vote(&mut self, vote: &Vote) -> io::Result<()>;
 
-    /// Records the last committed entry. Losing this is harmless.
+    /// Records the last committed entry, unless it is beyond the end of the log or not newer than the
+    /// recorded one. Losing this is harmless.
     fn save_committed(&mut self, committed: &LogId) -> io::Result<()>;
 
     /// Removes the entries after `last`, or all entries for `None`.
@@ -113,6 +114,8 @@ pub trait Wal: Send + 'static {
     /// Removes the entries up to and including `upto`, which may be beyond the last one.
     fn purge(&mut self, upto: &LogId) -> io::Result<()>;
 
-    /// Makes everything written so far durable, then calls `done`, from this or another task.
+    /// Makes everything written so far durable, then calls `done` with the result, from this or another
+    /// task. Only `done` tells whether the flush has succeeded: this call can return `Ok` even if it has
+    /// failed.
     fn flush(&mut self, done: FlushCallback) -> io::Result<()>;
 }

@@ -73,7 +73,8 @@ fn encode_response<T: Serialize>(answer: &T) -> Result<Bytes, RaftMessageError> 
 }
 
 impl InboundMessages {
-    /// Reads a message, and the ID of the intended server after it. Older versions send no ID.
+    /// Decodes a message, and rejects it if the ID after it names another server. A message without an ID
+    /// is accepted, because older versions send none.
     fn read<T: DeserializeOwned>(&self, kind: u16, body: &[u8]) -> Result<T, RaftMessageError> {
         let (message, rest) = msgpack::decode_first(body)
             .map_err(|error| RaftMessageError::Malformed { kind, why: error.to_string() })?;

@@ -279,7 +279,10 @@ impl Raft {
         self.current_run().inbound.handle(kind, body).await
     }
 
-    /// Writes a command to the log. Returns its result when it is committed and applied here.
+    /// Stamps a command and writes it to the log. Returns its result when it is committed and applied
+    /// here. Only the leader can write: other servers return [`RaftError::NotLeader`] and forward
+    /// nothing. A command is rejected if it is too large, if [`Raft::check_support`] fails for its group,
+    /// or if it concerns sessions or locks while [`Raft::has_unlogged_membership`] is true.
     ///
     /// There is no time limit. If the caller gives up, the outcome is unknown.
     pub async fn write(&self, command: LogCommand) -> Result<ApplyResult, RaftError> {
@@ -425,7 +428,8 @@ impl Raft {
         }
     }
 
-    /// Stops Raft. The state in memory can still be read.
+    /// Stops Raft permanently for all clones, and waits at most 2 s for the log to close. The state in
+    /// memory can still be read. This does not transfer leadership: call [`Raft::step_down`] first.
     pub async fn shutdown(&self) {
         self.stop.token().cancel();
         if timeout(SHUTDOWN_TIMEOUT, self.current_run().stop()).await.is_err() {

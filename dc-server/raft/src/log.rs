@@ -109,11 +109,13 @@ impl LogStore {
         self.request(WriterRequest::GetStoredState).await
     }
 
-    /// Removes entries that a newer snapshot has replaced.
+    /// Removes the end of the log, from the index of `snapshot` on, if `snapshot` is from a later leader
+    /// than the last entry. `snapshot` is the last entry in the restored snapshot; `None` if there is no
+    /// snapshot. Has to be called after the snapshot is restored, before the log is used.
     ///
-    /// A log can end with entries that were never committed and that another leader has replaced:
-    /// the power failed after the snapshot with the replacement was stored, and before the entries
-    /// were removed. openraft would mistake that for damage.
+    /// A log can end with entries that were never committed and that another leader has replaced: the
+    /// power failed after the snapshot with the replacement was stored, and before the entries were
+    /// removed. openraft would mistake that for damage.
     pub(super) async fn start_after(&mut self, snapshot: Option<LogId>) -> io::Result<()> {
         let last = self.stored_state().await?.last;
         let (Some(snapshot), Some(last)) = (snapshot, last) else { return Ok(()) };
@@ -128,8 +130,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Sends a request to the writer, and counts it as pending if it needs a flush. After the end
-    /// of the run, the request is dropped.
+    /// Sends a request to the writer, and counts a vote or a purge as pending. Not for `Append`, which
+    /// has to reserve space in [`FlushProgress`] first. After the end of the run, the request is dropped.
     fn send(&self, request: WriterRequest) {
         let flushed = matches!(request, WriterRequest::SaveVote(..) | WriterRequest::Purge(..));
         let pending = flushed.then(|| self.progress.begin());

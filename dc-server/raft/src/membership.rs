@@ -1,4 +1,8 @@
 //! Membership of the cluster: bootstrap, new and removed servers, leadership transfer.
+//!
+//! After the bootstrap, only the leader can change the membership, one change at a time; otherwise a change
+//! fails with [`RaftError::NotLeader`]. The first change after a recovery with `peers.json` also fences the
+//! locks, like [`Raft::log_membership`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -86,14 +90,19 @@ impl Raft {
         )))
     }
 
-    /// Returns whether the membership comes from a recovery and has no log entry yet.
+    /// Returns whether the membership comes from a recovery with `peers.json` and has no log entry yet.
+    /// While that is the case, [`Raft::write`] rejects commands for sessions and locks, and the leader
+    /// has to call [`Raft::log_membership`].
     pub fn has_unlogged_membership(&self) -> bool {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         metrics.last_log_index.is_some() && metrics.membership_config.log_id().is_none()
     }
 
-    /// Writes the current membership to the log, so that all members learn it.
+    /// Completes a recovery with `peers.json`: the leader calls this while
+    /// [`Raft::has_unlogged_membership`] is true. First fences the locks that the lost servers may have
+    /// granted ([`WriteOp::FenceLocks`]), then writes the membership to the log, so that all members
+    /// learn it.
     pub async fn log_membership(&self) -> Result<(), RaftError> {
         self.change(ChangeMembers::AddNodes(BTreeMap::new())).await
     }
@@ -113,7 +122,8 @@ impl Raft {
         self.change(ChangeMembers::RemoveVoters(ids)).await
     }
 
-    /// Removes servers. The last voter cannot be removed.
+    /// Removes servers. Voters are demoted first, so they may remain as learners after an error. The last
+    /// voter cannot be removed.
     pub async fn remove(&self, ids: BTreeSet<u64>) -> Result<(), RaftError> {
         let voters: BTreeSet<u64> = self.raft().voter_ids().collect();
         if voters.difference(&ids).next().is_none() {
@@ -149,8 +159,8 @@ impl Raft {
         removed
     }
 
-    /// Returns whether an operator has recently removed server `id` while this server was the
-    /// leader.
+    /// Returns whether [`Raft::remove_by_operator`] was called on this server for server `id` within
+    /// [`REJOIN_DELAY`], and has not failed. Autopilot must not add that server meanwhile.
     pub fn was_removed(&self, id: u64) -> bool {
         self.removed.current().contains_key(&id)
     }
@@ -201,9 +211,10 @@ impl Raft {
         }
     }
 
-    /// Transfers leadership from this server to the given voter, or to the responsive voter with
-    /// the longest log; a witness is the last choice. Returns when that server is the leader, and
-    /// fails if that takes too long.
+    /// Transfers leadership from this server to the voter `to`, which must be responsive. `None` selects
+    /// the responsive voter with the longest log; a witness is the last choice. Returns when that server
+    /// is the leader, and fails if that takes too long. Once the transfer has begun, this server gives up
+    /// its lease and accepts no more writes in this term, even if the transfer fails.
     pub async fn transfer_leadership(&self, to: Option<u64>) -> Result<(), RaftError> {
         if !self.is_leader() {
             return Err(RaftError::NotLeader { leader: None });

@@ -64,8 +64,9 @@ pub const TRANSFER: u16 = 20;
 /// single larger entry is sent alone.
 pub const APPEND_LEN_MAX: usize = 8 * 1024 * 1024;
 
-/// Time for a server to store entries or a vote. openraft suggests less than a heartbeat interval. With a
-/// slower disk, every response would be too late, and no write would be committed.
+/// Time limit for the response to entries or to a request for a vote, which the peer has to store first.
+/// openraft suggests less than a heartbeat interval. With a slower disk, every response would be too
+/// late, and no write would be committed.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Additional time for each KiB that a follower has to receive and to store.

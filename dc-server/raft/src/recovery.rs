@@ -72,8 +72,8 @@ impl From<io::Error> for RecoveryError {
     }
 }
 
-/// Replaces the membership if there is a `peers.json` in the directory. Has to be called before
-/// Raft is started.
+/// If there is a `peers.json` in `dir` (`<data_dir>/raft`), replaces the membership and removes the file.
+/// The file must list this server, `me`. Has to be called before Raft is started.
 pub async fn recover(
     dir: &Path,
     me: &MemberProfile,

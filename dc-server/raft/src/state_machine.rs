@@ -54,7 +54,8 @@ struct AppliedBatch {
 }
 
 impl StateMachine {
-    /// Starts from a snapshot, or empty.
+    /// Starts from the `restored` snapshot, or empty for `None`. Publishes that state to `view`, unless
+    /// readers have already seen a newer one.
     pub(super) fn new(
         view: StateView,
         store: SnapshotStore,
@@ -229,8 +230,9 @@ async fn catch_panic<T>(work: impl Future<Output = io::Result<T>>) -> io::Result
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
-    /// Writes the snapshot, and retries until that succeeds or the run ends. An error would stop
-    /// openraft, although a missing snapshot only makes the log grow.
+    /// Writes the snapshot, and then requests the purge of obsolete log entries. Retries until the write
+    /// succeeds or the run ends: an error would stop openraft, although a missing snapshot only makes the
+    /// log grow.
     async fn build_snapshot(&mut self) -> Result<StoredSnapshot, io::Error> {
         let mut delays = SNAPSHOT_BACKOFF.delays();
         let oldest = catch_panic(async { Ok(self.store.next_replaced().await) });

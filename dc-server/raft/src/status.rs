@@ -191,7 +191,8 @@ pub(super) fn is_confirmed_leader(metrics: &RaftMetrics<TypeConfig>, lease: Dura
 }
 
 impl Raft {
-    /// Returns a watch of the leadership.
+    /// Returns a watch of the leadership. Unlike [`Raft::leader`] and [`Raft::is_leader`], it ignores the
+    /// leader timeout, so it can still name a leader that is unreachable or has lost its quorum.
     pub fn leadership(&self) -> OrderedReceiver<LeadershipStatus> {
         self.leadership.clone()
     }

@@ -9,8 +9,9 @@
 //! Every failure ends a run in the same way: a full disk, an I/O error, a disk that does not
 //! respond, no file descriptor or thread left, or a crash of openraft. Meanwhile, other servers can
 //! lead. This server answers stale reads and forwards other requests to the leader, and
-//! [`Raft::failure`](super::Raft::failure) says what is wrong. Only a command of a newer version or
-//! a damaged file stops Raft permanently.
+//! [`Raft::failure`](super::Raft::failure) says what is wrong. Raft stops permanently only at a
+//! command of a newer version, at a damaged file or a missing snapshot, or if the leader lacks an entry
+//! that is committed here, because the other servers were recovered without this one.
 
 use std::{io, sync::Arc, time::Duration};
 

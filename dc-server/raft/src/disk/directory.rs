@@ -44,7 +44,8 @@ pub(super) trait Directory: Send + 'static {
 
     fn sync(&self) -> io::Result<()>;
 
-    /// Reserves file descriptors for [`Self::create`], as far as any are available.
+    /// Reserves file descriptors for [`Self::create`], as far as any are available. Has to be called when
+    /// the log is opened, and after each `create`, which uses one up.
     fn reserve(&mut self) {}
 }
 

@@ -151,7 +151,8 @@ pub(crate) fn entry_size(entry: &LogEntry) -> usize {
     }
 }
 
-/// Returns a condition that accepts entries up to about `bytes_max` bytes, but at least one.
+/// Returns a condition for one pass over entries. It accepts them until their total size exceeds
+/// `bytes_max`, but always accepts the first.
 pub(crate) fn size_limit(bytes_max: usize) -> impl FnMut(&LogEntry) -> bool {
     let mut bytes = 0;
     move |entry| {

@@ -121,7 +121,7 @@ impl<D: Directory> FileLog<D> {
         Ok(())
     }
 
-    /// Starts a new file after the last one, which is durable.
+    /// Starts a new file with a durable checkpoint. The previous file must already be durable and ended.
     fn start_file(&mut self) -> io::Result<()> {
         let start = self.files.back().map_or(0, |last| last.start + last.len);
         let file = self.dir.create(&file_name(start))?;
@@ -135,7 +135,9 @@ impl<D: Directory> FileLog<D> {
         self.sync()
     }
 
-    /// Writes a record. It is in the file after the next flush.
+    /// Buffers a record and applies it to the state; it is durable after the next flush. The call itself
+    /// syncs before a vote, and when the file is full, in which case it starts a new file. An error marks
+    /// the log as failed.
     fn write(&mut self, record: LogRecord) -> io::Result<()> {
         let written = self.try_write(record);
         self.is_failed |= written.is_err();

@@ -89,8 +89,8 @@ impl SnapshotStore {
         format!("{what}-{}{PARTIAL_SUFFIX}", self.run)
     }
 
-    /// Removes the partial files of earlier runs. They only waste space, so the server can start
-    /// even if this fails.
+    /// Removes all partial files, so it must be called before this run writes one. They only waste space,
+    /// so the server can start even if this fails.
     async fn remove_partial_files(&self) -> io::Result<()> {
         for (name, _) in self.disk.list().await? {
             if name.ends_with(PARTIAL_SUFFIX) {
@@ -100,9 +100,9 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Restores the newest readable snapshot from which the log continues. `None` if there is no
-    /// such snapshot, and the log was never compacted. Also removes the partial files of earlier
-    /// runs.
+    /// Reads the newest readable snapshot from which the log `found` continues, and records it as the
+    /// newest. Without such a snapshot, returns `None`, or fails if the log cannot replace it. Has to be
+    /// called at the start of a run, because it also removes all partial files.
     pub async fn restore(
         &self,
         found: &StoredLogState,
@@ -191,8 +191,8 @@ impl SnapshotStore {
         Ok(end)
     }
 
-    /// Makes a complete file durable under its final name, records it as the newest snapshot unless
-    /// a newer one is known, and removes the oldest snapshots.
+    /// Makes the complete file `from` durable and renames it to `file.name`. Records it as the newest
+    /// snapshot unless a newer one is known, and removes all but the newest two snapshots.
     pub async fn publish(
         &self,
         from: &str,

@@ -38,8 +38,8 @@ use wan_federation::{
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(3);
 const SPREAD_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Stores drains in this datacenter. The other datacenters learn of them from this datacenter's row of the
-/// reachability matrix.
+/// Stores drains in this datacenter through Raft. A drain that does not supersede the stored one is ignored.
+/// The other datacenters learn of the drains from this datacenter's row of the reachability matrix.
 pub async fn store(raft: &Raft, drains: Vec<DatacenterDrain>) -> Result<(), RpcError> {
     let command = LogCommand::new(None, &WriteOp::SetDrains { drains });
     let written = raft.write(command).await;

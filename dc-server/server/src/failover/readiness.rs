@@ -133,7 +133,7 @@ pub struct ReadinessFacts<'a> {
 }
 
 /// Returns all findings about the loss of a datacenter, the worst first. Accepted findings have the answer
-/// yes.
+/// yes. For a stretched datacenter without services, the findings are only about the loss of single sites.
 pub fn findings(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
     let mut findings = facts.as_stretched().map(majority::without_each_site).unwrap_or_default();
     if !facts.is_about_sites() {
@@ -280,8 +280,9 @@ fn lost_lookups(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Vec<Find
         .collect()
 }
 
-/// Returns the findings about a datacenter that would remain: whether it can take over, and what its callers
-/// use in the examined datacenter.
+/// Returns the findings about a datacenter that would remain: whether it can take over, whether its
+/// certificates expire soon, and what its callers use in the examined datacenter. If it has a `problem` or
+/// does not answer, the remaining checks are skipped.
 fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<Finding> {
     let name = other.name.as_str();
     let mut findings = Vec::new();

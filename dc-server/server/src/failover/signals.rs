@@ -1,5 +1,7 @@
 //! What callers experience: whether they can reach the instances that would take over, and how many of their
-//! requests fail. Both lower the ceiling of a target ([`super::ceiling`]), and are findings of the readiness.
+//! requests fail. Both are findings of the readiness, and can lower the ceiling of a target
+//! ([`super::ceiling`]): a path if it fails for at least two agents, and errors if the policy's `on_errors`
+//! is `move`.
 //!
 //! ```text
 //! agents ──▶ paths (what to probe: probes) ─────────────┐

@@ -22,7 +22,7 @@ const DRAINED_USE_MIN: u8 = 50;
 /// Returns the findings that forbid a drain of `services`, or of all services if that list is
 /// empty. Lookups that would stay despite the drain are objections, too. Accepted findings and
 /// certificates are none, and neither are dependencies, because everything in a drained datacenter
-/// continues to run.
+/// continues to run. Overridden objections are included: check them with `is_overridden`.
 pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Finding> {
     let is_drained = |name: &str| {
         services.is_empty() || services.iter().any(|service| is_same_name(service, name))
@@ -112,8 +112,10 @@ pub struct ObjectionWatch {
 }
 
 impl ObjectionWatch {
-    /// Updates `result` with the objections that a check has `found`. An objection only counts if the
-    /// previous check had it too, so that a single lost answer does not pause the drain.
+    /// Updates `result` and `harm` with the objections that a check has `found`; the caller removes
+    /// overridden ones first. An objection only counts if the previous check had it too, so that a single
+    /// lost answer does not pause the drain. Until then, `result` stays as it is. The first call also fills
+    /// `accepted`.
     pub fn update(&mut self, drain: &DatacenterDrain, mut found: Vec<Finding>) {
         let is_capacity = |finding: &Finding| finding.rule == ReadinessRule::Capacity;
         if self.last.is_none() && !drain.paused_by_rule {

@@ -1,8 +1,11 @@
 //! Decides how a drain continues. Pure functions.
 //!
-//! A step is only taken while the instances that receive the lookups still pass. Otherwise a drain
-//! pauses until a person resumes it, and a practice ends at once. If most of them fail, the lookups of their
-//! service use the drained datacenter again. A drain also pauses for as long as a rule would refuse it.
+//! A step is only taken while the instances that receive the lookups still pass and no other datacenter is
+//! lost. Otherwise a drain pauses until a person resumes it, and a practice ends at once. If most receivers
+//! of a service fail, its lookups use the drained datacenter again, provided that it has a healthy instance
+//! there. A drain also pauses for as long as a rule would refuse it.
+//!
+//! When a drain expires, its lookups return in steps, but only while the drained datacenter can take them.
 
 use std::time::Duration;
 
@@ -119,7 +122,8 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
     }
 }
 
-/// Moves more lookups, or pauses the drain if the other datacenters cannot take them.
+/// Raises the share by `STEP_PERCENT`, or to 100 if `over_ms` is 0. Pauses the drain instead if `facts` has a
+/// shortage, or an emergency that is not overridden. The caller checks that the step is due.
 fn step(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> DatacenterDrain {
     let next = stepped(drain, now_ms);
     let is_overridden = has_overridden(drain, ReadinessRule::Datacenter);
@@ -189,6 +193,8 @@ fn suspend(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<D
 /// `known` is the stored drain, `by` the server that received the request or `schedule`, and
 /// `catalog_index` the present index of the datacenter's catalog. Fails if the request is invalid,
 /// exceeds a limit, or does not fit the state of the drain.
+///
+/// A start or a return interrupts a running practice. The caller checks the objections to a start.
 pub fn apply(
     dc: &Datacenter,
     known: Option<&DatacenterDrain>,
@@ -249,8 +255,9 @@ pub fn apply(
     }
 }
 
-/// Starts a drain, or replaces the settings of one. The share that has moved stays the same, so it
-/// applies at once to a changed list of services.
+/// Starts a drain, or replaces the settings of one and ends its pause and suspensions. The share stays the
+/// same, so once lookups have moved, the list of services may only change if `over` is 0. Also fails if a
+/// practice would replace an active drain, or a limit is exceeded.
 fn start(
     known: DatacenterDrain,
     options: &DrainOptions,
@@ -380,7 +387,8 @@ fn returning(drain: DatacenterDrain, over_ms: u64) -> DatacenterDrain {
     DatacenterDrain { state: DrainState::Returning, expires_ms: None, over_ms, ..drain }
 }
 
-/// Records that an operator has ended a practice, if one is running.
+/// Records a running practice as interrupted by an operator, with `index` as the catalog index of the result.
+/// The state and the share stay the same: the caller changes them.
 fn interrupt_practice(drain: DatacenterDrain, index: u64, now_ms: u64) -> DatacenterDrain {
     if drain.practice.is_none()
         || matches!(drain.state, DrainState::Returning | DrainState::Returned)

@@ -43,7 +43,8 @@ pub struct Shortage {
 }
 
 impl ReceiverWatch {
-    /// Adds the receivers from a forecast for the drained datacenter.
+    /// Adds the datacenters that receive the drain's lookups according to `report`, the forecast for the loss
+    /// of the drained datacenter. Call it with each new forecast: `update` only watches receivers added here.
     pub fn add_receivers(&mut self, drain: &DatacenterDrain, report: &FailoverReport) {
         for (service, caller) in report.callers() {
             let moved = caller.answers.drained.iter().filter(|it| it.reason == Reason::Drained);

@@ -48,7 +48,8 @@ pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<Remain
     lookups
 }
 
-/// Returns whether it is known that only accepted lookups remain.
+/// Returns whether all `remaining` lookups are accepted, and every datacenter that must confirm the drain has
+/// answered in `report`. The state of the drain is not checked.
 pub fn is_drained(
     drain: &DatacenterDrain,
     remaining: &[RemainingLookup],

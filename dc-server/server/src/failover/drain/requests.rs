@@ -35,8 +35,11 @@ use crate::failover::{
 const CHECK_OWNERS_MAX: usize = 8;
 
 impl FailoverRequests {
-    /// Starts, changes or ends a drain, or changes which findings are accepted. A start stores
-    /// nothing if it is a dry run, or if an objection is not overridden.
+    /// Starts, changes or ends a drain, or changes which findings are accepted. Stores the change, adds it to
+    /// the timeline, and waits up to `SPREAD_TIMEOUT` for the other datacenters to store it.
+    ///
+    /// A start stores nothing if it is a dry run, or if an objection is not overridden. Such a refusal is not
+    /// an error: the answer has the objections and no drain.
     pub(crate) async fn change_drain(
         &self,
         request: &RpcRequest,
@@ -133,7 +136,9 @@ impl FailoverRequests {
         Ok((gathered.failover, found))
     }
 
-    /// Starts a practice that is due, or records why it cannot start.
+    /// Starts the practice that `PracticeSchedule::next` has returned. If there is an objection or an unknown
+    /// health check, stores the outcome `NotStarted` instead, which delays the next attempt, and returns
+    /// `Ok`.
     pub(super) async fn start_scheduled_practice(
         &self,
         dc: Datacenter,

@@ -1,7 +1,12 @@
 //! When the loss of a datacenter is practised, and of which one. Pure functions.
 //!
-//! Within the permitted windows, the datacenter whose last practice is oldest comes first. All
-//! datacenters must have been healthy for a while, and none may be drained.
+//! A datacenter is due if its loss has never been practised, or its last practice began at least `interval`
+//! ago. A practice that could not start is retried after at most `RETRY_INTERVAL`. Of the due datacenters,
+//! the one whose last practice is oldest comes first.
+//!
+//! A practice only starts within the permitted windows and dates, in a federation of at least two
+//! datacenters. All of them must have been healthy for a while, and none may have an active drain or
+//! practice.
 
 use std::time::Duration;
 
@@ -56,7 +61,7 @@ pub struct PracticeSchedule {
     pub checks: Vec<String>,
 }
 
-/// A time of the day on some weekdays, in UTC.
+/// A period of the day on some weekdays, in UTC. It excludes its end, and cannot span midnight.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PracticeWindow {
     days: Vec<Weekday>,
@@ -92,8 +97,11 @@ pub fn parse_date(text: &str) -> Option<Date> {
 }
 
 impl PracticeSchedule {
-    /// Returns the datacenter whose loss is to be practised now, if any. All `datacenters` have been
-    /// healthy for `healthy_for`.
+    /// Returns the due datacenter whose last practice is oldest, and the options to start its practice with.
+    /// `None` if no datacenter is due, or another condition in the module documentation is not met.
+    ///
+    /// `datacenters` is the whole federation, including the local datacenter, and needs at least two entries.
+    /// `healthy_for` is how long all of them have been healthy. `now_ms` is in milliseconds since 1970.
     pub fn next(
         &self,
         drains: &DrainTable,

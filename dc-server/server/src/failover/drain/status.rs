@@ -118,9 +118,9 @@ fn usage_status(drain: &DatacenterDrain, usage: &UsageByDatacenter) -> DrainStat
     }
 }
 
-/// After the last step, lists the lookups that the datacenter still answers. The state is shown as
-/// `draining` until all datacenters confirm that only accepted lookups remain, and no leader is left in
-/// the site.
+/// After the last step, adds the lookups that the datacenter still answers to `status`. Sets `drain.state`
+/// back to `Draining`, for display only, until all datacenters confirm that only accepted lookups remain and
+/// `status.leader_of`, which the caller sets first, is empty. Without a `report`, nothing is confirmed.
 fn check_drained(
     drain: &mut DatacenterDrain,
     status: &mut DrainStatus,

@@ -1,8 +1,8 @@
 //! Takes the steps of drains, and passes on what other datacenters report.
 //!
-//! Every leader stores the latest drains of the others. The leader of the first healthy datacenter by
-//! name that is not drained itself decides on the next step. It asks all datacenters who answers their
-//! lookups in a separate loop, so that one that does not answer delays no step.
+//! Every leader stores the latest drains of the others. The leader of the first healthy datacenter by name,
+//! if possible one that is not drained itself, decides on the next step. It asks all datacenters who answers
+//! their lookups in a separate loop, so that one that does not answer delays no step.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -111,7 +111,8 @@ impl DrainCoordinator {
         }
     }
 
-    /// Runs until it is dropped.
+    /// Runs until the future is dropped. Every server of a federation runs it, but only leaders change
+    /// drains. It does not include `watch_readiness`, which is a separate task.
     pub async fn run(self) {
         let memories = Memories::default();
         tokio::join!(self.take_steps(&memories), self.follow_lookups(&memories));
@@ -141,7 +142,8 @@ impl DrainCoordinator {
     }
 
     /// Stores the newer drains that other datacenters report. If there are none and this datacenter is the
-    /// coordinator, takes the steps that are due and starts a scheduled practice.
+    /// coordinator, takes the steps that are due and starts a scheduled practice. Only call it on the leader.
+    /// All datacenters have been healthy since `healthy_since`.
     async fn check(
         &self,
         view: &FederationView,
@@ -238,8 +240,9 @@ impl DrainCoordinator {
         }
     }
 
-    /// Periodically checks the forecast and the objections for each drain in `memories`, and stores
-    /// the results there. Only the coordinator has such drains.
+    /// Periodically checks the forecast and the objections for each drain in `memories`, and stores the
+    /// results there. Only the coordinator has such drains. After the last step, reports in the log and the
+    /// timeline whether lookups remain.
     async fn follow_lookups(&self, memories: &Memories) {
         let mut pause = FORECAST_PAUSE_MIN;
         loop {

@@ -26,8 +26,8 @@ struct Receiver<'a> {
 /// Returns a finding that tells whether the receivers can carry the load of a service; `None` if no load moves.
 ///
 /// Example: a capacity of 10 moves to a receiver with 20. If both are 60 % used, the receiver would be 60 +
-/// 60 * 0.5 = 90 % used. Without measurements, the finding states the highest use that is safe: 100 / (1 +
-/// 0.5) = 66 %.
+/// 60 * 0.5 = 90 % used. Above 100 %, the answer is no. Without measurements, the answer is yes, and
+/// `use_max` states the highest use that is safe: 100 / (1 + 0.5) = 66 %.
 pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Option<Finding> {
     let name = &service.service;
     let receivers = receivers(facts, service)?;

@@ -5,7 +5,10 @@
 //!                     ◀───────◀───────┘ the errors follow the lookups: steps back, then stopped
 //! ```
 //!
-//! Nothing is known about a receiver without requests, so the first step is also the test of whether it is better.
+//! Lookups only move if the policy's `on_errors` is `move`, other datacenters have the capacity and no
+//! similar errors, and not too many targets have moved already. The percentages are the shares that the
+//! target keeps. Nothing is known about a receiver without requests, so the first step is also the test of
+//! whether it is better.
 
 use std::time::Duration;
 
@@ -82,8 +85,8 @@ impl MoveNote {
     }
 }
 
-/// Returns the move that should be stored now, and the note for operators. `known` is the stored move. No
-/// move means that errors do not limit the target.
+/// Returns the move that should replace the stored move `known`, and the note for operators. If the returned
+/// move is `None`, errors do not limit the target, and a stored move is to be removed.
 pub(super) fn next(
     known: Option<ErrorMove>,
     facts: &MoveFacts<'_>,

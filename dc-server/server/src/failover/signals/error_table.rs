@@ -124,6 +124,7 @@ impl ErrorTable {
     }
 
     /// Returns the series of a witness, and creates it if it is new; `None` if a limit leaves no room for it.
+    /// `witness` is the name of the calling service, or empty for the target's own instances.
     fn series(
         &mut self,
         key: &LimitKey,
@@ -207,7 +208,9 @@ impl WitnessSeries {
         Self { creator, samples: VecDeque::new(), open, clean_requests: 0, recent: VecDeque::new() }
     }
 
-    /// Adds a report to the open sample. Returns whether that has completed the sample.
+    /// Adds a report to the open sample and the recent counts. Returns whether that has completed the sample.
+    /// If the witness has been silent for [`SILENCE_MAX`], first discards the whole series and begins a new
+    /// one.
     fn add(&mut self, counts: RequestCounts, reporter: Reporter, now: Duration) -> bool {
         if now >= self.open.ended + SILENCE_MAX {
             *self = Self::new(self.creator, now);

@@ -1,8 +1,9 @@
 //! Which agent checks which path, and what follows from the results. A pure state machine.
 //!
-//! One agent checks each path every [`CHECK_INTERVAL`], or less often if there are more paths than the agents can
-//! check. After a failure, all agents check the path at once. It has failed when each of them has failed twice and
-//! none has succeeded meanwhile, so an agent with a broken network cannot make a path fail.
+//! One agent checks each path every [`CHECK_INTERVAL`], or less often if there are more paths than the agents
+//! can check. After a failure, all agents that are responsible for the path check it at once. It has failed
+//! when each of them has failed twice and none has succeeded meanwhile. The failure only moves lookups if
+//! these are at least two agents, because a single one may have a broken network.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -20,7 +21,8 @@ use super::probes::PathRoute;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often each agent must fail in a row. One lost connection is no failed path.
+/// How many probes in a row must fail at each responsible agent before a path counts as failed. It is more
+/// than one, so that a single lost connection does not fail a path.
 const FAILURES_MIN: u32 = 2;
 
 /// Maximum number of checking agents with the same scope of services. Further agents are spares.
@@ -127,7 +129,9 @@ impl PathTable {
         true
     }
 
-    /// Notes which paths the present token of an admitted agent does not permit, and returns one of them.
+    /// Notes which paths in the scope of an admitted agent its token does not permit, and returns one of
+    /// them; `None` if there are none. Call it for each request before `record` and `assign`, which skip
+    /// these paths.
     pub(super) fn authorize(
         &mut self,
         node: &Text,
@@ -140,8 +144,9 @@ impl PathTable {
         agent.denied.first().cloned()
     }
 
-    /// Records the outcome of a probe from an agent's last assignment. One success opens the path. It fails
-    /// once every responsible agent has failed [`FAILURES_MIN`] times.
+    /// Records the outcome of a probe from an agent's last assignment, so call it before the next `assign`.
+    /// One success opens the path. It fails once every responsible agent has failed [`FAILURES_MIN`] times. A
+    /// skipped path is withheld from the agent for [`SKIP_TIME`].
     pub(super) fn record(
         &mut self,
         node: &Text,
@@ -177,7 +182,8 @@ impl PathTable {
         }
     }
 
-    /// Returns the paths that an admitted agent checks next, the most urgent first.
+    /// Returns at most `PROBES_MAX` paths that an admitted agent checks next, the most urgent first.
+    /// Postpones their next routine probe by [`CHECK_INTERVAL`], and restarts the agent's [`AGENT_TIMEOUT`].
     pub(super) fn assign(&mut self, node: &Text, now: Duration) -> Vec<(ServicePath, PathRoute)> {
         let Some(agent) = self.agents.get_mut(node) else { return Vec::new() };
         agent.assigned_at = now;

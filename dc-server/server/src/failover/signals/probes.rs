@@ -79,7 +79,9 @@ impl LocalProxies {
     }
 }
 
-/// Returns the paths to the remote targets of a service that could answer now.
+/// Returns the paths to the remote targets in the failover plan of a service. Only targets that could answer
+/// now count: they have a healthy instance, and their datacenter accepts requests. Internal services are left
+/// out.
 pub(super) fn paths_of(
     view: &FederationView,
     proxies: &LocalProxies,

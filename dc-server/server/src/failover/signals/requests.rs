@@ -256,8 +256,9 @@ impl FailoverRequests {
         rates
     }
 
-    /// Takes back the moves that errors have caused, of one service or of all if the name is empty,
-    /// and ends the moves that wait for room. Returns whether any lookups had moved.
+    /// Takes back the moves that errors have caused, of one service or of all if the name is empty, and ends
+    /// the moves that wait for room. While their errors last, these targets begin no new move for
+    /// `RETRY_AFTER`. Returns whether any lookups had moved.
     pub(crate) async fn end_error_moves(&self, service: &FoldedKey) -> Result<bool, RpcError> {
         let ended = ErrorMove { percent: 100, stage: MoveStage::Ended };
         let mut has_moved = false;
@@ -289,7 +290,7 @@ impl FailoverRequests {
     }
 
     /// Writes changed limits through Raft. Returns `false` if a stored limit no longer matched the `before`
-    /// of its change.
+    /// of its change. Only that change is skipped; the others are applied.
     pub(super) async fn store_limits(&self, changes: &[LimitChange]) -> Result<bool, RpcError> {
         let mut is_complete = true;
         for batch in changes.chunks(CHANGES_BATCH_LEN) {

@@ -89,7 +89,8 @@ impl SignalRecorder {
         Self { requests, remote: Mutex::default(), wanted: Mutex::default() }
     }
 
-    /// Runs until it is dropped.
+    /// Runs until the future is dropped. Every server runs it, but only the leader stores limits. A server
+    /// that loses the leadership forgets what agents and proxies have reported.
     pub async fn run(self) {
         tokio::join!(self.record(), self.exchange());
     }
@@ -187,8 +188,8 @@ impl SignalRecorder {
         limits
     }
 
-    /// Adds the moves that begin, change or end to `limits`. Returns what is done about each target with
-    /// errors.
+    /// Adds the moves that begin, change or end to `limits`, but removes no stored move during
+    /// `LEADER_GRACE`. Replaces `self.wanted`. Returns what is done about each target with errors.
     fn add_error_limits(
         &self,
         view: &FederationView,
@@ -234,8 +235,9 @@ impl SignalRecorder {
         Ok(notes)
     }
 
-    /// Returns the next state of the move away from the target `key`, and the note for operators. Adds the
-    /// services of all targets in its plan to `wanted`, because their errors affect the decision.
+    /// Returns the move away from the target `key` that should replace the stored move `known`, and the note
+    /// for operators. `None` means no move, not an unchanged one. Adds the services of all targets in the
+    /// plan to `wanted`, because their errors affect the decision.
     fn next_move(
         &self,
         view: &FederationView,

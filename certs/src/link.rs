@@ -11,6 +11,9 @@
 //!   | <------------------- status, body, FIN -- |
 //! ```
 //!
+//! Most short calls share a channel instead of opening a stream each. To a server in a LAN, that channel
+//! is a TLS connection over TCP if possible. Pings can also be rare or off ([`HeartbeatRate`]).
+//!
 //! A connection is up after the first ping or pong, which proves that both sides accepted each
 //! other. Each endpoint has a random instance number, which is generated at the start. Two
 //! connections with the same instance number are duplicates: the one dialled by the smaller
@@ -148,14 +151,16 @@ pub struct LinkLimits {
     /// Number of connections, including handshakes, from which incoming ones are refused. The
     /// default allows for 10,000 agents that reconnect before their old connections have timed out.
     pub connections: usize,
-    /// Maximum number of incoming handshakes that run or wait for their turn. Each takes about 1 ms
-    /// of CPU time. From an eighth of this number (32 of 256), a new peer must first prove that its
-    /// address is not forged.
+    /// Maximum number of incoming handshakes that run or wait for their turn; one IP address may use
+    /// half of them. Each takes about 1 ms of CPU time. From an eighth of this number (32 of 256), a
+    /// new peer must first prove that its address is not forged.
     pub handshakes: usize,
-    /// Maximum number of streams that a peer may have open on a connection; 128 are always allowed.
-    /// It also limits the running requests on each channel, including blocking queries.
+    /// Maximum number of streams that a peer may have open on a connection; 128 are always allowed. It
+    /// also limits the running requests on each channel, including blocking queries: one more ends the
+    /// channel and all its calls.
     pub streams: u32,
-    /// Maximum number of request bodies above 64 KiB that are buffered per connection.
+    /// Maximum number of requests with a body above 64 KiB that are read or handled at a time on a
+    /// connection. Further ones wait.
     pub large_bodies: usize,
 }
 
@@ -233,15 +238,19 @@ pub type ReplyFuture = Pin<Box<dyn Future<Output = Result<Bytes, ServiceRejectio
 
 /// Handles the requests and datagrams of peers.
 pub trait PeerService: Send + Sync + 'static {
-    /// Handles a request. The future is dropped when the caller cancels, the connection or channel
-    /// ends, or the deadline has passed and no transfer advances.
+    /// Handles a request. `from` is the address that identifies the peer, which is virtual behind a
+    /// gateway. Must not block, nor may the future: both can run in the task that reads the peer's
+    /// other requests.
+    ///
+    /// The future is dropped when the caller cancels, the connection or channel ends, or the deadline
+    /// has passed and no transfer advances.
     fn call(&self, peer: Arc<Identity>, from: SocketAddr, request: LinkRequest) -> ReplyFuture;
 
     /// Handles a datagram. Must not block.
     fn datagram(&self, peer: &Identity, from: SocketAddr, data: Bytes);
 
-    /// Returns the payload of the next heartbeat, at most [`HEARTBEAT_PAYLOAD_LEN_MAX`] bytes. Must
-    /// not block.
+    /// Returns the payload of the next heartbeat. Must not block. If it is longer than
+    /// [`HEARTBEAT_PAYLOAD_LEN_MAX`], an empty payload is sent instead.
     fn heartbeat_payload(&self) -> Bytes;
 }
 
@@ -283,7 +292,8 @@ pub enum PathState {
     },
     /// A connection is being opened.
     Dialing {
-        /// When and why the last connection or attempt failed; `None` on the first attempt.
+        /// Since when the peer is unreachable, and why the last connection or attempt failed; `None` on
+        /// the first attempt.
         after: Option<(Instant, Arc<str>)>,
     },
     Down {

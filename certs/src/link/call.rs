@@ -92,9 +92,9 @@ pub(super) async fn call(
     exchanged.unwrap_or(Err(CallError::Deadline { sent }))
 }
 
-/// Sends a request on a channel if possible, and otherwise on a stream of its own. Sets `sent` as
-/// soon as the peer may have received the request, so that the caller still knows this after a
-/// timeout has dropped the future.
+/// Sends a request on a channel if possible. Otherwise it uses a stream of its own, and may start to
+/// open channels for later calls. Sets `sent` as soon as the peer may have received the request, so
+/// that the caller still knows this after a timeout has dropped the future.
 async fn exchange(
     shared: &Arc<EndpointState>,
     connection: &Arc<LinkConnection>,
@@ -186,7 +186,8 @@ pub(super) async fn read_reply(
     }
 }
 
-/// Returns the body of a complete reply.
+/// Removes the status from a complete reply, and returns the body if the status is 0. Any other status
+/// is a rejection. A reply without a status gives [`ReplyError::Reset`].
 pub(super) fn decode_reply(mut body: Bytes) -> Result<Bytes, ReplyError> {
     let Ok(code) = body.try_get_u16() else { return Err(ReplyError::Reset) };
     if code == 0 {

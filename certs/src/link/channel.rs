@@ -150,7 +150,8 @@ enum OpenError {
 }
 
 impl CallChannels {
-    /// Returns a channel for a request; `None` if it needs a stream of its own.
+    /// Returns the open channels in turn; `None` if none is open, or if the request is too long for a
+    /// channel. The request then needs a stream of its own.
     pub(super) fn select(&self, request_len: usize) -> Option<Arc<CallChannel>> {
         let open = self.open.load();
         let turn = self.next.fetch_add(1, Relaxed);
@@ -242,7 +243,8 @@ async fn run_quic(shared: &EndpointState, connection: &Arc<LinkConnection>) -> O
     run_all(connection, streams).await
 }
 
-/// Runs channels until one of them ends.
+/// Makes streams available to calls as channels, and runs them until one ends, which ends all. The
+/// hellos must have been exchanged. Afterwards, the caller must clear `CallChannels::open`.
 async fn run_all<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     connection: &Arc<LinkConnection>,
     streams: Vec<(S, Option<quinn::StreamId>)>,
@@ -278,8 +280,9 @@ async fn greet(
 }
 
 impl CallChannel {
-    /// Sends a request and waits for its reply. Returns `None`, without having sent anything, if
-    /// the channel is full or has ended. The request then needs a stream of its own.
+    /// Sends a request and waits for its reply, without a timeout. Dropping the future cancels the
+    /// request at the peer. Returns `None`, without having sent anything, if the channel is full or has
+    /// ended. The request then needs a stream of its own.
     pub(super) async fn call(
         &self,
         header: &RequestHeader,

@@ -75,7 +75,8 @@ pub(super) enum RejectedBy {
 #[derive(Debug)]
 pub(super) struct LinkConnection {
     pub(super) quic: quinn::Connection,
-    /// Address of the peer, as in [`crate::link::PeerPath`].
+    /// The address that identifies the peer. Behind a gateway it is virtual, and differs from the
+    /// address to which `quic` sends packets.
     pub(super) addr: SocketAddr,
     pub(super) peer: Arc<Identity>,
     pub(super) initiator: Initiator,
@@ -213,7 +214,8 @@ impl LinkConnection {
     }
 }
 
-/// Runs a connection until it is closed.
+/// Runs a connection until it is closed, and then records its end in the table of peers. Must be
+/// spawned once for each new connection.
 pub(super) async fn run(shared: Arc<EndpointState>, connection: Arc<LinkConnection>) {
     tokio::join!(
         accept_streams(&shared, &connection),
@@ -304,8 +306,8 @@ fn handle_heartbeat(
     }
 }
 
-/// Receives datagrams, sends pings and checks certificates until the connection is closed. Closes it
-/// if the peer is silent or no longer trusted.
+/// Receives datagrams, sends pings and checks certificates until the connection is closed. Closes it if
+/// the peer is silent or no longer trusted, and starts its renewal if a certificate was replaced.
 async fn run_heartbeats(shared: &Arc<EndpointState>, connection: &Arc<LinkConnection>) {
     let keys = &shared.config.keys;
     let mut certificates =

@@ -65,7 +65,8 @@ impl EndpointState {
         Some(check_peer(to, live.get(&to.addr)?))
     }
 
-    /// Returns a connection to a peer and opens one if necessary. Waits until `deadline`.
+    /// Returns a connection to a peer and opens one if necessary. Waits until the attempt fails, at
+    /// most until `deadline`. Fails at once during the backoff after an earlier failure.
     pub(super) async fn connect_to(
         self: &Arc<Self>,
         to: &LinkTarget,
@@ -122,7 +123,8 @@ impl EndpointState {
         Ok(state)
     }
 
-    /// Opens a connection; starts again when the peer may have become reachable.
+    /// Makes one attempt to open a connection, and starts over if `retry_signal` is notified before it
+    /// ends. A failure is returned, not retried.
     async fn attempt(
         self: &Arc<Self>,
         to: &LinkTarget,
@@ -176,8 +178,9 @@ impl EndpointState {
         })
     }
 
-    /// Dials a peer and waits for its first heartbeat. Stores the connection in `made` as soon as
-    /// it exists, so that the caller can close it after a timeout.
+    /// Dials a peer, spawns the task of the connection, and waits for the peer's first heartbeat.
+    /// Stores the connection in `made` as soon as it exists, so that the caller can close it after a
+    /// timeout.
     async fn handshake(
         self: &Arc<Self>,
         to: &LinkTarget,
@@ -206,8 +209,9 @@ impl EndpointState {
         }
     }
 
-    /// Dials a peer directly or through its gateways. If a gateway does not respond in time, the
-    /// next one is tried in parallel.
+    /// Dials a peer directly or through its gateways. If a gateway does not respond in time, the next
+    /// one is tried in parallel. This is only the QUIC handshake: the caller must limit its time, and
+    /// the connection is not registered as a link.
     pub(super) async fn connect_quic(
         self: &Arc<Self>,
         to: &LinkTarget,
@@ -304,9 +308,9 @@ impl EndpointState {
         }
     }
 
-    /// Replaces a connection that this node dialled by a new one, so that both sides use their
-    /// current certificates. The old one is drained. If this fails, the old one stays while its
-    /// certificates are valid.
+    /// Replaces a connection that this node dialled by a new one, so that both sides use their current
+    /// certificates. This happens in the background, after a random delay of up to [`RENEWAL_SPREAD`].
+    /// The old connection is drained; if dialling fails, it stays while its certificates are valid.
     pub(super) fn renew(self: &Arc<Self>, old: &Arc<LinkConnection>) {
         let shared = Arc::clone(self);
         let old = Arc::clone(old);

@@ -102,8 +102,11 @@ pub(super) struct EndpointState {
 }
 
 impl LinkEndpoint {
-    /// Binds the address. The endpoint accepts connections while [`Listener::serve`] runs. Must be
-    /// called within a tokio runtime.
+    /// Binds the UDP port, and on a server in a LAN also the TCP port if possible. Fails if the
+    /// certificate does not match `config.me`. Must be called within a tokio runtime.
+    ///
+    /// The endpoint accepts connections while [`Listener::serve`] runs. Dropping the listener closes
+    /// the endpoint.
     pub fn bind(
         config: LinkConfig,
         sockets: &dyn SocketFactory,
@@ -166,8 +169,9 @@ impl LinkEndpoint {
         (end - self.clock().now()).try_into().unwrap_or_default()
     }
 
-    /// Sends a request and waits for its reply until the deadline, or longer while a transfer
-    /// advances. Connects first if necessary. Dropping the future cancels the request at the peer.
+    /// Sends a request and waits for its reply until the deadline, or longer while a transfer advances.
+    /// Connects first if necessary, but fails at once during the backoff after a failed attempt.
+    /// Dropping the future cancels the request at the peer.
     pub async fn call(
         &self,
         to: &LinkTarget,
@@ -180,8 +184,9 @@ impl LinkEndpoint {
         call::call(&self.0, &connection, request).await
     }
 
-    /// Replaces the gateway routes. A connection that a peer has dialled is drained if the routes
-    /// give that peer another address. All other connections stay open.
+    /// Replaces the gateway routes, and ends the backoff of peers whose gateways are new or have
+    /// changed. A connection that a peer has dialled is drained if the routes give that peer another
+    /// address. All other connections stay open.
     pub fn set_routes(&self, routes: GatewayRoutes) {
         self.0.gateway_failures.lock().retain_known(&routes);
         let before = self.0.routes.swap(Arc::new(routes.clone()));
@@ -334,7 +339,8 @@ impl LinkEndpoint {
         self.0.changes.subscribe()
     }
 
-    /// Closes all connections and sends the reason to the peers. Takes at most a second.
+    /// Closes the endpoint and all its connections permanently, and sends the reason to the peers.
+    /// Takes at most a second.
     pub async fn shutdown(&self, reason: &str) {
         self.0.close(reason);
         // Unreachable peers are not notified.
@@ -385,8 +391,9 @@ impl EndpointState {
         self.quic.close(code, reason.as_bytes());
     }
 
-    /// Starts to use a connection after the first heartbeat of the peer, unless an existing
-    /// duplicate is preferred.
+    /// Starts to use a connection after the first heartbeat of the peer, unless an existing duplicate
+    /// is preferred. Drains the unused duplicate if this node dialled it, and closes the old connection
+    /// of a restarted peer. `instance` is the peer's instance number.
     pub(super) fn publish(self: &Arc<Self>, connection: &Arc<LinkConnection>, instance: u64) {
         let displaced = {
             let mut table = self.table.lock();
@@ -451,7 +458,8 @@ impl EndpointState {
     }
 }
 
-/// Closes a connection when it has no more calls, unless it is needed again.
+/// Checks a connection after each [`DRAIN_INTERVAL`], and closes it when it has no calls. Gives up and
+/// leaves it open if `is_wanted` returns true. New calls are not prevented.
 async fn drain(
     connection: Arc<LinkConnection>,
     close: CloseCode,

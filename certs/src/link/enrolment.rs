@@ -90,7 +90,8 @@ pub struct EnrolmentPeer {
     pub binding: ChannelBinding,
 }
 
-/// Answers the requests of agents for certificates ([`crate::enroll`]).
+/// Answers the requests of agents for certificates ([`crate::enroll`]). Anyone who reaches the port can
+/// send one, so the service must check the agent's credentials itself.
 pub trait EnrolmentService: Send + Sync + 'static {
     fn answer(self: Arc<Self>, request: Bytes, peer: EnrolmentPeer) -> ReplyFuture;
 }
@@ -205,8 +206,8 @@ pub(crate) fn client(
     transport::quic_client(tls, protocols, transport)
 }
 
-/// Connects to a server, sends the request that `prepare` creates, and returns the reply or the
-/// reason why there is none.
+/// Connects to a server, sends the request that `prepare` creates, and returns the reply or the reason
+/// why there is none. `name` is the server name for TLS.
 pub(crate) async fn request(
     endpoint: &Endpoint,
     client: ClientConfig,
@@ -241,7 +242,8 @@ async fn exchange(quic: &Connection, body: &[u8]) -> Result<Bytes, String> {
     })
 }
 
-/// Describes why a connection failed.
+/// Describes why a connection failed. A server that rejects the protocol name does not accept
+/// enrolments, so that error becomes the advice to set `auto_encrypt.allow_tls` on the server.
 fn reason(error: &ConnectionError) -> String {
     match error {
         ConnectionError::ConnectionClosed(close)

@@ -101,7 +101,7 @@ impl RequestHeader {
         Bytes::copy_from_slice(&header)
     }
 
-    /// Decodes the first [`HEADER_LEN`] bytes of a request.
+    /// Decodes the first [`HEADER_LEN`] bytes of a request. Panics with fewer bytes.
     pub(super) fn decode(mut header: &[u8]) -> Result<Self, UnsupportedVersion> {
         assert!(header.len() >= HEADER_LEN, "incomplete header");
         let found = header.get_u8();

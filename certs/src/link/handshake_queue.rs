@@ -2,7 +2,8 @@
 //!
 //! When servers fail or restart, thousands of agents dial within seconds. Handshakes that share the processor all
 //! become slow, time out and are repeated, and the heartbeats of open connections fail with them. A few at a time
-//! proceed at the pace of the machine.
+//! proceed at the pace of the machine. Only incoming handshakes in a LAN queue, and peers that this node
+//! dials itself, such as the other servers, skip the queue.
 //!
 //! A burst waits. If that takes too long, the queue stays short until the overload has ended, and the excess is
 //! refused before it has cost anything (after Maurer 2015, "Fail at Scale", controlled delay). These agents retry
@@ -54,7 +55,8 @@ impl HandshakeQueue {
         Self { turns: Semaphore::new(TURNS), state: Mutex::default() }
     }
 
-    /// Tells whether a further peer may wait. The caller must refuse it otherwise.
+    /// Tells whether a further peer may wait: always, except during an overload with a full queue. The
+    /// caller must then refuse the peer, and the overload is extended. Call this before [`Self::wait`].
     pub(super) fn admit(&self) -> bool {
         let mut state = self.state.lock();
         let now = Instant::now();

@@ -53,8 +53,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Interval between the repetitions of a ping when a pause would be over.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(40);
 
-/// Time for three repetitions, so that a lost packet or a busy peer does not prolong a pause into
-/// a failure.
+/// Margin that [`silence_limit`] adds to a pause. Three repetitions fit into it, so that a lost packet
+/// or a busy peer does not prolong a pause into a failure.
 const REPEAT_MARGIN: Duration = Duration::from_millis(100);
 
 /// Limits of the time that a ping may stay unanswered before the quick retries begin. That time is
@@ -279,8 +279,9 @@ impl HeartbeatMonitor {
         }
     }
 
-    /// Checks the connection and returns the next actions. `packets` is the total number of
-    /// received packets. Call this at [`HeartbeatActions::next_check`] or earlier.
+    /// Checks the connection and returns the next actions. A returned ping already counts as sent, so
+    /// the caller must send it; after an error, it must close the connection. `packets` is the total
+    /// number of received packets. Call this at [`HeartbeatActions::next_check`] or earlier.
     pub(super) fn check(
         &mut self,
         now: Instant,

@@ -25,7 +25,7 @@ use tokio::{
 
 use crate::link::{channel::driver::Outbox, connection::LinkConnection, frame::Datagram};
 
-/// Longest body that fits into a datagram of every path, with its headers.
+/// Longest body that is repeated. With its headers, it fits into a datagram on every path.
 const BODY_LEN_MAX: usize = 1100;
 
 /// A body of at least this length delays the frames behind it, so those are repeated for
@@ -125,7 +125,8 @@ impl Repeater {
         Self { connection: Arc::downgrade(connection), stream }
     }
 
-    /// Sends a copy of a frame soon, if that is worthwhile. `put` writes the frame.
+    /// Sends a copy of the frame that `put` writes, if repetition is on, the body is short, the path is
+    /// distant and few copies wait. Call this for long bodies too, because they turn repetition on.
     pub(super) fn repeat(&self, body_len: usize, put: impl FnOnce(&mut BytesMut)) {
         let Some(connection) = self.connection.upgrade() else { return };
         if !connection.repetitions.is_needed(body_len, Instant::now()) {

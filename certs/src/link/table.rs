@@ -1,7 +1,7 @@
 //! State of all peers by address: current connection, attempts, failures and whether to stay
 //! connected.
 //!
-//! It uses neither sockets nor the clock. Calls only need [`PeerTable::live`], which is published
+//! It opens no sockets and runs no timers. Calls only need [`PeerTable::live`], which is published
 //! as an immutable map after each change.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
@@ -189,7 +189,7 @@ impl PeerTable {
     }
 
     /// Ends keeping a peer connected, and resets its heartbeat rate. The connection stays open for
-    /// other uses.
+    /// other uses. A peer that is neither connected nor being dialled is forgotten, with its backoff.
     pub(super) fn stop_keeping(&mut self, addr: SocketAddr) {
         self.set_heartbeat_rate(addr, HeartbeatRate::Off);
         let Some(entry) = self.entries.get_mut(&addr) else { return };
@@ -243,11 +243,11 @@ impl PeerTable {
         })
     }
 
-    /// Returns the connection to a peer or the running attempt, and registers a new attempt if
-    /// there is neither. Fails while the backoff after a failure lasts.
+    /// Returns the connection to a peer or the running attempt, and registers a new attempt if there is
+    /// neither. Fails while the backoff after a failure lasts.
     ///
-    /// A signal is only returned with a new attempt. The caller must then run the attempt, and
-    /// restart it whenever the signal is notified.
+    /// A signal is only returned with a new attempt. The caller must then run the attempt, restart it
+    /// whenever the signal is notified, and call [`Self::dial_ended`] at its end.
     pub(super) fn dial_state(
         &mut self,
         now: Instant,
@@ -276,7 +276,8 @@ impl PeerTable {
         Ok((DialState::Dialing(dialing), Some(Arc::clone(&entry.retry_signal))))
     }
 
-    /// Notes the end of an attempt, with its error if it failed.
+    /// Notes the end of an attempt. `failure` is `None` after a success; an error marks the peer as
+    /// down and starts its backoff.
     pub(super) fn dial_ended(&mut self, now: Instant, addr: SocketAddr, failure: Option<Arc<str>>) {
         let Some(entry) = self.entries.get_mut(&addr) else { return };
         entry.dialing = None;
@@ -291,7 +292,9 @@ impl PeerTable {
     }
 
     /// Starts to use a connection, unless an existing duplicate is preferred. `me` is the instance
-    /// number of this node, and `instance` is that of the peer.
+    /// number of this node, and `instance` is that of the peer. Using it clears the peer's failures,
+    /// and may reschedule the retries to other peers. The caller must drain or close the returned
+    /// connection.
     pub(super) fn publish(
         &mut self,
         now: Instant,
@@ -398,7 +401,8 @@ impl PeerTable {
         }
     }
 
-    /// Notes that a connection was closed. Returns whether it was the current one.
+    /// Notes that a connection was closed. Returns whether it was the current one. In that case an open
+    /// spare connection takes over; without one, the peer is marked as down or forgotten.
     pub(super) fn connection_ended(
         &mut self,
         now: Instant,
@@ -443,7 +447,7 @@ impl PeerTable {
         true
     }
 
-    /// Allows the next attempt immediately.
+    /// Allows the next attempt immediately, but neither starts it nor wakes the task that reconnects.
     pub(super) fn reset_backoff(&mut self, addr: SocketAddr) {
         if let Some(entry) = self.entries.get_mut(&addr) {
             entry.not_before = None;

@@ -151,7 +151,8 @@ pub(super) fn server(config: &LinkConfig) -> Result<ServerConfig, rustls::Error>
     Ok(server)
 }
 
-/// Returns the TLS settings for a single connection, which can be a link or an enrolment.
+/// Returns the TLS settings for a single connection, which can be a link or an enrolment. They must not
+/// be shared, because their verifier remembers whether the peer may omit its certificate.
 pub(super) fn link_or_enrolment_tls(
     config: &LinkConfig,
 ) -> Result<QuicServerConfig, rustls::Error> {
@@ -214,7 +215,8 @@ pub(super) fn client_tls(
     Ok(tls)
 }
 
-/// Adds the settings that all dialled connections need.
+/// Returns the QUIC settings for dialling with `tls` and `transport`. Sets `protocols` as the protocol
+/// names (ALPN), and disables session resumption.
 pub(super) fn quic_client(
     mut tls: rustls::ClientConfig,
     protocols: Vec<Vec<u8>>,

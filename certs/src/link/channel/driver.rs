@@ -39,7 +39,10 @@ const WAITING_REPLIES_MAX: usize = 64;
 /// harmless because the originals arrive on the stream.
 const WAITING_COPIES_MAX: usize = 64;
 
-/// Handles the frames that arrive.
+/// Receives the frames of a channel from its [`Driver`]: replies on the calling side, requests and
+/// cancellations on the answering side. `id` is the ID of the call, and `frame` is what follows the
+/// length and the ID. The methods run in the driver's task and must not block. An error ends the
+/// channel.
 pub(super) trait FrameHandler: Unpin {
     fn handle(&mut self, id: u32, frame: &[u8]) -> Result<(), InvalidFrame>;
 
@@ -65,7 +68,8 @@ struct WaitingFrames {
     driver: Option<Waker>,
 }
 
-/// Runs a channel until its stream ends.
+/// A future that writes the frames of `outbox` to `stream`, and passes received frames to `handler`. It
+/// ends when the stream ends or fails, or when a frame is invalid.
 pub(super) struct Driver<S, H> {
     pub(super) stream: S,
     pub(super) handler: H,
@@ -75,7 +79,7 @@ pub(super) struct Driver<S, H> {
 }
 
 impl Outbox {
-    /// Appends a frame.
+    /// Queues the frame that `put` writes, even if the outbox is full, and wakes the driver.
     pub(super) fn push(&self, put: impl FnOnce(&mut BytesMut)) {
         self.add(|waiting| put(&mut waiting.frames));
     }

@@ -28,7 +28,9 @@ use crate::{
     progress::EXTENSION_MAX,
 };
 
-/// Sends a successful reply on its own stream. Returns false if it is short, or if the peer permits no further stream.
+/// Starts to send the successful reply to the call `id` of `channel` on a stream of its own. Returns
+/// false if the reply is short, or if the peer permits no further stream. The caller must then send the
+/// reply on the channel.
 pub(super) fn send(
     connection: &Arc<LinkConnection>,
     channel: StreamId,

@@ -55,7 +55,8 @@ pub(in crate::link) fn listen(
         .ok()
 }
 
-/// Connects to the peer of a link; `None` if its channels have to use QUIC.
+/// Opens a TLS connection to the peer of a link and exchanges the hellos. Returns `None` if that fails,
+/// or if the peer is not a server in a LAN with a real address. The channels then use QUIC.
 pub(super) async fn connect(
     shared: &EndpointState,
     link: &LinkConnection,
@@ -98,7 +99,8 @@ pub(in crate::link) async fn open(shared: &EndpointState, to: SocketAddr) -> io:
     shared.tcp.connect(local, to).await
 }
 
-/// Accepts channels until the endpoint closes.
+/// Accepts channels and answers their requests until the endpoint closes. A peer's new channel ends its
+/// previous one.
 pub(in crate::link) async fn accept(shared: &Arc<EndpointState>, listener: Box<dyn TcpListener>) {
     let mut tls = match transport::server_tls(&shared.config) {
         Ok(tls) => tls,

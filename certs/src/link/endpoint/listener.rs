@@ -40,15 +40,16 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Also accepts agents that have no certificate yet and ask for one.
+    /// Also accepts agents that have no certificate yet and ask for one. Panics if called twice.
     pub fn with_enrolment(self, service: impl EnrolmentService) -> Result<Self, EndpointError> {
         let acceptor = EnrolmentAcceptor::new(&self.shared.config, &self.shared.quic, service)?;
         assert!(self.shared.enrolment.set(acceptor).is_ok(), "enrolment is set up once");
         Ok(self)
     }
 
-    /// Accepts connections. `service` handles the requests on all of them, including those that
-    /// this node dialled. It is passed here because it usually needs the endpoint itself.
+    /// Accepts connections until the endpoint shuts down; dropping the future closes the endpoint.
+    /// `service` handles the requests on all connections, including those that this node dialled. It is
+    /// passed here because it usually needs the endpoint itself.
     pub fn serve(self, service: Arc<dyn PeerService>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         // Without the box, every crate that awaits this future would compile its code.
         Box::pin(self.run(service))

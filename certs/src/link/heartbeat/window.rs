@@ -49,8 +49,8 @@ impl LossWindow {
         self.len = (self.len + earlier.len).min(LEN);
     }
 
-    /// Notes a ping in the other direction. A side stops pinging while its peer pings, so no new
-    /// pings displace its old losses. Without this, they would count for ever.
+    /// Notes a ping in the other direction, and empties the window after [`IDLE_MAX`] of them in a row.
+    /// A side stops pinging while its peer pings, so its old losses would otherwise count for ever.
     pub(super) fn note_opposite_ping(&mut self) {
         self.idle = self.idle.saturating_add(1);
         if self.idle >= IDLE_MAX {

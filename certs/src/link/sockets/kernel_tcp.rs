@@ -12,8 +12,8 @@ use tokio::net::{self, TcpSocket};
 
 use super::{TCP_SEGMENT_LEN_MAX, TcpConnecting, TcpListener, TcpSockets, TcpStream};
 
-/// TCP keepalive detects the loss of a connection that carries no data because only blocking
-/// queries wait on it.
+/// TCP keepalive settings: a probe after 10 s without traffic, repeated every 2 s. They detect the loss
+/// of a connection that carries no data because only blocking queries wait on it.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(2));
 

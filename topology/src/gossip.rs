@@ -418,7 +418,8 @@ impl GossipEngine {
         }
     }
 
-    /// Updates a member's status and reports changes.
+    /// Updates a member's status and reports changes. A change can start a pull or bring the next
+    /// one forward.
     fn update_status(&mut self, key: &str, out: &mut Vec<GossipOutput>) {
         let Some(event) = self.member_list.update_status(key, self.now) else { return };
         self.swim.resize(&self.config, self.member_list.alive());
@@ -441,7 +442,8 @@ impl GossipEngine {
         self.queue_record(&key, out);
     }
 
-    /// Queues a member's record for gossip.
+    /// Queues a member's record for gossip. While this node waits for the member list, it only
+    /// queues its own record.
     fn queue_record(&mut self, key: &str, out: &mut Vec<GossipOutput>) {
         // A node that waits for the member list knows little more than the servers, so they would
         // receive all of its gossip. It only spreads its own record.
@@ -452,7 +454,8 @@ impl GossipEngine {
         self.schedule_broadcast(out);
     }
 
-    /// Carries out what SWIM has requested. Its messages are sent in packets of this `kind`.
+    /// Carries out what SWIM has requested. Its messages are sent in packets of this `kind`. Call
+    /// this after passing a message, a timer or an update to SWIM.
     fn apply_swim_effects(&mut self, kind: PacketKind, out: &mut Vec<GossipOutput>) {
         while let Some(effect) = self.swim.next_effect() {
             match effect {
@@ -506,7 +509,8 @@ impl GossipEngine {
         }
     }
 
-    /// Records whether SWIM considers a member alive, and reports a change of its status.
+    /// Records whether SWIM considers another member alive, and reports a change of its status.
+    /// Drops any pending verdict about the member.
     fn update_liveness(
         &mut self,
         identity: SwimIdentity,
@@ -573,7 +577,8 @@ impl GossipEngine {
     }
 
     /// Replaces and spreads this node's profile. Ignores a profile with another name, ID,
-    /// datacenter, address or segment.
+    /// datacenter, address or segment. In the WAN pool, also removes the members of this node's
+    /// datacenter whose cluster ID differs from that in the new profile.
     fn update(&mut self, profile: MemberProfile, out: &mut Vec<GossipOutput>) {
         let own = self.member_list.me();
         let old = &own.member.profile;

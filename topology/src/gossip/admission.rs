@@ -11,8 +11,9 @@
 //! ```
 //!
 //! The server checks that the certificate matches the node and that no other live node has its name
-//! or node ID. It then informs the other servers, and gossip spreads the new member. The joining
-//! side is in [`super::joining`]. Large pools send less than full states ([`super::comparison`]).
+//! or node ID. It checks only the sender's record, and nothing if it can't recognise a sender. It then
+//! informs the other servers, and gossip spreads the new member. The joining side is in
+//! [`super::joining`]. Large pools send less than full states ([`super::comparison`]).
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -169,11 +170,15 @@ impl RejectedNodes {
 impl GossipEngine {
     /// Admits the node that sent its state over the server link, and merges that state. Returns the
     /// response for the node's [`GossipInput::Sync`]: the full state of this server, a comparison
-    /// for more than 64 members, or a rejection. If this server has several LAN segments, `members`
-    /// lists the members of all segments.
+    /// for more than 64 members, or a rejection. `members` lists the members of all LAN segments;
+    /// it can be empty if this server has only one segment.
     ///
-    /// Fails if another server has rejected this one, or if this server is alone and the node is a
-    /// server with the same name or node ID that started first.
+    /// A state without a recognisable sender (`sender_of`) is merged without `check_admission`. A
+    /// malformed state is counted and answered with the full state. In both cases, the call neither
+    /// rejects the node nor fails.
+    ///
+    /// Otherwise fails if another server has rejected this one, or if this server is alone and the
+    /// node is a server with the same name or node ID that started first.
     ///
     /// [`GossipInput::Sync`]: super::GossipInput::Sync
     pub fn admit(
@@ -222,7 +227,8 @@ impl GossipEngine {
 
     /// Finds the record of the node that sent a full state. Earlier versions don't mark that
     /// record, so the fallback is the record with the name in the certificate, or else the only
-    /// record of a non-member with the certificate's role.
+    /// record of a non-member with the certificate's role. `None` if that fails, too; `admit` then
+    /// merges the state without `check_admission`.
     fn sender_of<'a>(
         &self,
         entries: &'a [StateEntry],
@@ -241,7 +247,9 @@ impl GossipEngine {
         marked.or_else(named).or_else(only_new)
     }
 
-    /// Returns the reason to reject a node, if there is one.
+    /// Returns the reason to reject a node; `None` if it can be admitted. Fails if this server
+    /// can't admit nodes yet ([`NotJoined`]). If that is because the node is a duplicate of this
+    /// server that started first, adds the node to the servers to call for admission.
     fn check_admission(
         &mut self,
         node: &MemberRecord,

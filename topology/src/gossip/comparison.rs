@@ -1,4 +1,4 @@
-//! Compares the member lists of a large LAN pool instead of exchanging them.
+//! Compares the member lists of a LAN pool with more than 64 members instead of exchanging them.
 //!
 //! ```text
 //! member                                        server
@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Equal lists cost a few packets. A server encodes its list once for all members that ask within a
-//! short time, and sends lists at a limited rate, and none while nodes queue for their admission. A node
-//! is then admitted nevertheless and asks again later.
+//! short time. Other servers always get the list. Clients get lists at a limited rate, and none while
+//! nodes queue for their admission. A client without a list is admitted nevertheless and asks again later.
 //! While it lacks most members it only answers probes: its own would all go to the servers.
 //!
 //! Versions before 0.3 send their whole list without a digest, and answer with theirs.

@@ -55,7 +55,8 @@ impl PoolScope {
         }
     }
 
-    /// Tells whether a member's full state can be pulled.
+    /// Tells whether a member's full state can be pulled: in the LAN pool only from a server with a
+    /// link address, in the WAN pool from any member.
     pub(crate) fn supports_pull(self, profile: &MemberProfile) -> bool {
         match self {
             PoolScope::Lan => profile.role == NodeRole::Server && profile.link.is_some(),

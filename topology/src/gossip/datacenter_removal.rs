@@ -23,12 +23,14 @@ impl GossipEngine {
         self.member_list.removals()
     }
 
-    /// Tells whether members of a datacenter are rejected.
+    /// Tells whether members of a datacenter are rejected because it was removed. Always `false`
+    /// for this node's own datacenter and in the LAN pool.
     pub fn is_removed(&self, dc: &Datacenter) -> bool {
         self.member_list.is_removed(dc)
     }
 
-    /// Merges removals and spreads new ones.
+    /// Merges removals, reports and spreads new ones, and drops the members of removed datacenters.
+    /// Does nothing in the LAN pool.
     pub(super) fn merge_removals(
         &mut self,
         mut removals: Vec<DatacenterRemoval>,
@@ -41,7 +43,8 @@ impl GossipEngine {
         self.apply_removals(removals, out);
     }
 
-    /// Records and spreads a removal that was requested on this node.
+    /// Records, reports and spreads a removal that was requested on this node, and drops the
+    /// members of removed datacenters. Does nothing in the LAN pool.
     pub(super) fn record_removal(
         &mut self,
         removal: DatacenterRemoval,

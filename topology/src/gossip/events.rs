@@ -209,7 +209,10 @@ impl EventGossip {
     }
 
     /// Fires an event, and returns it for delivery on this member. Returns `None` if the ID is
-    /// already known, because the request to fire it was repeated.
+    /// already known, because the request to fire it was repeated. Fails if too many events wait to
+    /// be sent.
+    ///
+    /// The caller must limit `data` to [`DATA_LEN_MAX`] bytes: other members ignore longer events.
     pub fn fire(
         &mut self,
         now: Duration,
@@ -309,8 +312,9 @@ impl EventGossip {
         out
     }
 
-    /// Returns when an event was fired at the earliest; `None` if it is too old, or if this member
-    /// may have received it already.
+    /// Returns when an event was fired at the earliest; `None` if it is too old, if this member may
+    /// have received it already, or if it may be from before this member first saw the sender
+    /// alive.
     fn time_if_new(
         &self,
         now: Duration,

@@ -94,7 +94,8 @@ impl GossipEngine {
     }
 
     /// Ends the turns of clients that have become members or have run out of time, and gives them
-    /// to the next clients in the queue.
+    /// to the next clients in the queue. Turns have no timer, so call this after each input and
+    /// admission.
     pub(super) fn advance_queue(&mut self, out: &mut Vec<GossipOutput>) {
         let members = &self.member_list;
         let now = self.now;

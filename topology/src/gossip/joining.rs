@@ -1,9 +1,10 @@
 //! How a node joins the LAN pool, and which packets its members accept.
 //!
-//! Packets are only accepted from members, identified by address and boot number; a restarted
-//! process must be admitted again. To all others, this node only announces the servers. Servers
-//! that it learns from non-members become contacts: it calls them over the server link, where they
-//! authenticate, and merges their state ([`super::admission`]).
+//! Members are identified by address and boot number; a restarted process must be admitted again.
+//! A packet of a non-member can't add a member: this node answers join requests, probes and requests
+//! for its record, but only merges records about known members. Servers that it learns from
+//! non-members become contacts: it calls them over the server link, where they authenticate, and
+//! merges their state ([`super::admission`]).
 //!
 //! A server can reject this node, also after it has joined, if another node took its name during a
 //! partition. This node then resets its membership, so that it does not act under a name of another
@@ -45,7 +46,8 @@ const CALL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration:
 /// Delay after a rejection: short, so that the node joins soon after the cause is fixed.
 const REJECTED_CALL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a rejection is valid if it is not repeated.
+/// How long this node counts as rejected after a server's last rejection, unless a server admits
+/// it. Meanwhile it admits no nodes itself and does not answer probes of non-members.
 const OWN_REJECTION_TTL: Duration = Duration::from_secs(30);
 
 /// Delay before a client calls a restarted server, if it knows another live server. That other
@@ -177,7 +179,8 @@ impl GossipEngine {
         self.add_contact(sender, delay);
     }
 
-    /// Adds a server to the contacts, unless it is a member.
+    /// Adds a server to the contacts, unless it is a member; see `insert_contact` for the other
+    /// conditions. `delay` is the minimum time until the first call.
     pub(super) fn add_contact(&mut self, record: &MemberRecord, delay: Duration) {
         if !self.member_list.is_member(record.identity()) {
             self.insert_contact(record.profile.clone(), Some(record.stamp.boot), delay);
@@ -185,7 +188,9 @@ impl GossipEngine {
     }
 
     /// Adds another server of this datacenter to the contacts, if it has a link address and there
-    /// is room. Without a boot number, its address is that of another segment.
+    /// is room. Without a boot number, its address is that of another segment. `delay` is the
+    /// minimum time until the first call; a known contact with the same boot number stays
+    /// unchanged.
     pub(super) fn insert_contact(
         &mut self,
         profile: MemberProfile,
@@ -252,7 +257,8 @@ impl GossipEngine {
         }
     }
 
-    /// Reports addresses to join through whose nodes are members now.
+    /// Reports addresses to join through whose nodes are live members now, and stops contacting
+    /// them.
     pub(super) fn report_joined_seeds(&mut self, out: &mut Vec<GossipOutput>) {
         let member_list = &self.member_list;
         let is_joined = |seed: &JoinSeed| {
@@ -270,7 +276,8 @@ impl GossipEngine {
         self.rejected_until.is_some_and(|until| self.now < until)
     }
 
-    /// Handles the rejection of this node by a server.
+    /// Handles the rejection of this node by a server: reports it, resets the membership if other
+    /// members are known, and keeps the live servers as contacts to call again after a few seconds.
     pub(super) fn handle_rejection(&mut self, reason: String, out: &mut Vec<GossipOutput>) {
         let profile = self.own_profile().clone();
         let reason = JoinRejection::ByServer(reason);
@@ -288,8 +295,8 @@ impl GossipEngine {
         }
     }
 
-    /// Forgets all other members and takes the next boot number, so that verdicts about the
-    /// previous boot number do not apply when this node is admitted again.
+    /// Forgets all other members, without reporting events for them. Takes the next boot number, so
+    /// that verdicts about the previous boot number do not apply when this node is admitted again.
     fn reset_membership(&mut self) {
         let me = self.swim.me();
         let identity = SwimIdentity { boot: me.boot.saturating_add(1), ..me };

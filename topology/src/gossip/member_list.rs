@@ -316,8 +316,9 @@ impl MemberList {
         (profile.id, profile.addr) == (header.id, header.addr) && entry.stamp >= header.stamp
     }
 
-    /// Updates the SWIM state of an address. Returns the name of the member whose status must be
-    /// updated.
+    /// Updates the SWIM state of an address, and whether to ask the address for its record. Returns
+    /// the name of the member whose status the caller must update; `None` if no member owns the
+    /// address.
     pub(crate) fn set_liveness(&mut self, identity: SwimIdentity, active: bool) -> Option<String> {
         let SwimIdentity { addr, boot } = identity;
         self.peers.insert(addr, PeerLiveness { boot, active });
@@ -503,7 +504,8 @@ impl MemberList {
         None
     }
 
-    /// Remembers a rejected address. Returns `false` if the address was already remembered.
+    /// Remembers a rejected address, and stops asking it for its record. Returns `false` if the
+    /// address was already remembered.
     pub(crate) fn note_rejected(&mut self, addr: SocketAddr) -> bool {
         if self.rejected.len() >= REJECTED_MAX {
             self.rejected.clear();
@@ -520,7 +522,7 @@ impl MemberList {
     }
 
     /// Marks a member as forced to leave, and returns its boot number; `None` for an unknown name
-    /// and for this node.
+    /// and for this node. The caller must update the member's status and spread its record.
     pub(crate) fn force_leave(&mut self, key: &str, leave_state: LeaveState) -> Option<u64> {
         if key == self.own_key {
             return None;

@@ -329,7 +329,9 @@ impl GossipEngine {
         }
     }
 
-    /// Suspects the member at an address, because its connection has closed.
+    /// Suspects the member at an address, because its connection has closed, and spreads the
+    /// suspicion. The member is marked as failed unless it refutes within `path_suspicion_timeout`,
+    /// or in a large LAN pool within the usual timeout of a suspicion.
     pub(super) fn path_down(&mut self, addr: SocketAddr, out: &mut Vec<GossipOutput>) {
         let Some(member) =
             self.swim.member(addr).filter(|known| known.state() != foca::State::Down)

@@ -2,7 +2,7 @@
 //!
 //! SWIM messages are passed to SWIM. Records are merged into the member list; their boot numbers
 //! and leave states are passed to SWIM as well. New records are spread, wrong records about this
-//! node are refuted.
+//! node are refuted. In the LAN pool, packets of non-members go to [`super::joining`] instead.
 
 use std::{collections::BTreeSet, iter, net::SocketAddr, time::Duration};
 
@@ -113,7 +113,9 @@ impl GossipEngine {
         }
     }
 
-    /// Handles an encoded record, unless its header shows that it is known.
+    /// Merges an encoded record, unless its header shows that it is known. The sender's own record
+    /// counts as an answer to a suspicion or verdict. In the LAN pool, that record is not merged if
+    /// it is from a new process, which must be admitted first.
     fn handle_record(&mut self, sender: SocketAddr, bytes: &[u8], out: &mut Vec<GossipOutput>) {
         if let Some(head) = RecordHeader::decode(bytes) {
             if head.addr == sender {
@@ -149,7 +151,9 @@ impl GossipEngine {
         }
     }
 
-    /// Merges a record. Returns the member's name if the record was new.
+    /// Merges a record and reports the changes, but does not queue it for gossip. Returns the
+    /// member's name; `None` if the record is stale, is rejected, or is about this node, which then
+    /// refutes it.
     fn accept_record(
         &mut self,
         record: &MemberRecord,
@@ -222,7 +226,9 @@ impl GossipEngine {
         }
     }
 
-    /// Refutes a record about this node that was written by another node or a previous run.
+    /// Refutes a record about this node that was written by another node or a previous run. `stamp`
+    /// is that record's stamp. If its boot number is higher than this node's, this node continues
+    /// with the boot number after it.
     fn refute(&mut self, stamp: Stamp, out: &mut Vec<GossipOutput>) {
         let own = self.member_list.me().stamp;
         if stamp.boot > own.boot {
@@ -275,7 +281,10 @@ impl GossipEngine {
         self.invalid_messages += u64::from(merged.is_err());
     }
 
-    /// Merges the full state of a member with the role `sender`.
+    /// Merges the full state of a member with the role `sender`, and spreads the changes unless
+    /// there are too many ([`REBROADCAST_MAX`]) or this node waits for the member list. In the LAN
+    /// pool, a server's state also removes known members that duplicate a node that started
+    /// earlier.
     pub(super) fn merge_state(
         &mut self,
         read: state::DecodedState,
@@ -332,7 +341,9 @@ impl GossipEngine {
         self.report_joined_seeds(out);
     }
 
-    /// Merges one entry of a full state.
+    /// Merges the record and the time of reaping of one entry of a full state, but not its SWIM
+    /// state. Skips a member that has been silent for `reap_after`. `rebroadcast` spreads a new
+    /// record.
     fn merge_entry(&mut self, entry: StateEntry, rebroadcast: bool, out: &mut Vec<GossipOutput>) {
         let silent = entry.silent_secs.map(Duration::from_secs);
         if silent.is_some_and(|silent| silent >= self.config.reap_after) {

@@ -40,7 +40,9 @@ impl GossipEngine {
         self.call_contacts(out);
     }
 
-    /// Handles the record of a node in another segment that answered a join request.
+    /// Handles the record of a node in another segment that answered a join request: calls a server
+    /// for admission, and reports any other node as rejected. Does nothing unless `from` is an
+    /// address to join through.
     pub(super) fn handle_other_segment(
         &mut self,
         from: SocketAddr,

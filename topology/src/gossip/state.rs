@@ -183,7 +183,8 @@ impl DecodedState {
     }
 }
 
-/// Decodes a full state with a limited number of entries. Invalid entries are skipped.
+/// Decodes a full state and skips the entries that it can't read. Fails for another format version,
+/// for invalid MessagePack, and for more entries than a pool can have.
 pub(crate) fn decode(bytes: &[u8]) -> Result<DecodedState, MalformedMessage> {
     let Some((&VERSION, mut rest)) = bytes.split_first() else { return Err(MalformedMessage) };
     let count = rmp::decode::read_array_len(&mut rest).map_err(|_| MalformedMessage)? as usize;

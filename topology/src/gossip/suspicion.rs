@@ -1,5 +1,5 @@
-//! When a suspected member is marked as failed. Large LAN pools follow Lifeguard (Dadgar, Phillips,
-//! Currey 2018, section IV), so that a slow member makes no healthy one fail.
+//! When a suspected member is marked as failed. Large LAN pools (more than 16 members) follow Lifeguard
+//! (Dadgar, Phillips, Currey 2018, section IV), so that a slow member makes no healthy one fail.
 //!
 //! ```text
 //! accuser ── Verify(suspect) ──▶ other member ── Who ──▶ suspect
@@ -161,7 +161,9 @@ impl GossipEngine {
         }
     }
 
-    /// Ends a suspicion that is refuted or has expired. Otherwise asks for the missing confirmations.
+    /// Ends a suspicion that is refuted or has expired; an expired one marks the suspect as failed.
+    /// Otherwise probes the suspect, asks for the missing confirmations, and schedules the next
+    /// check.
     pub(super) fn check_suspicion(&mut self, suspect: SwimIdentity, out: &mut Vec<GossipOutput>) {
         let Some(suspicion) = self.suspicions.own.get(&suspect) else { return };
         let incarnation = suspicion.incarnation;
@@ -190,7 +192,8 @@ impl GossipEngine {
         schedule(interval.min(end - self.now), TimerCause::SuspicionCheck(suspect), out);
     }
 
-    /// Probes a member that another one suspects.
+    /// Probes a member that `accuser` suspects, and confirms the suspicion after `probe_period` if
+    /// there is no answer (`end_verification`). Ignores a suspect that SWIM does not know.
     pub(super) fn verify(
         &mut self,
         accuser: SocketAddr,

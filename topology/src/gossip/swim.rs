@@ -1,4 +1,5 @@
-//! Wraps foca, the SWIM implementation: inputs in, effects out.
+//! Wraps foca, the SWIM implementation: inputs in, effects out. Nothing is sent or scheduled until
+//! the caller takes the effects from `Swim::next_effect` and carries them out.
 //!
 //! foca's errors concern a single packet (malformed, from this node, too long) and don't affect its
 //! state. Its assertions can't be triggered by received bytes, because packets are decoded
@@ -25,7 +26,8 @@ pub(crate) enum SwimEffect {
     Notify(OwnedNotification<SwimIdentity>),
 }
 
-/// Up to this number of addresses, a linear search is the fastest.
+/// Largest number of addresses that `Swim::members_at` searches linearly. For so few, that is
+/// faster than a binary search.
 const FEW_ADDRS: usize = 16;
 
 /// Disables foca's own broadcasts: profiles are sent next to SWIM messages, not inside them.
@@ -192,7 +194,8 @@ impl Swim {
         let _nothing = self.foca.apply_many(std::iter::empty(), false, &mut self.effects);
     }
 
-    /// Adapts the number of transmissions to the size of the pool.
+    /// Adapts the number of transmissions to the size of the pool. Call this whenever `members`,
+    /// the number of live members, changes.
     pub(crate) fn resize(&mut self, config: &GossipConfig, members: usize) {
         if members.checked_ilog10() != self.members.checked_ilog10() {
             // foca only rejects a configuration that changes its periods, and these do not depend

@@ -155,8 +155,10 @@ impl MemberList {
         self.cluster_conflicts.remove(&addr).map(|stored| stored.conflict)
     }
 
-    /// Removes and returns the conflicts whose server is gone or whose datacenter name has become
-    /// free. Servers that still respond are asked for their records again, so that they can join.
+    /// Removes and returns the conflicts whose server has been silent for [`NAME_HOLD_DURATION`] or
+    /// whose datacenter name has become free. Servers that still respond are asked for their
+    /// records again, so that they can join. Call this regularly: silence counts from the call that
+    /// notices it.
     pub(crate) fn review_cluster_conflicts(&mut self, now: Duration) -> Vec<ClusterConflict> {
         for (addr, stored) in &mut self.cluster_conflicts {
             let responds = self.peers.get(addr).is_some_and(|peer| peer.active);

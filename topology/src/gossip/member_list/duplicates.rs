@@ -20,14 +20,16 @@ use crate::{
 };
 
 impl MemberList {
-    /// Tells whether this process of a node was admitted, regardless of whether it responds.
+    /// Tells whether this process of a node was admitted, regardless of whether it responds: a
+    /// record or SWIM knows the process at its address. `false` if a higher boot number is known
+    /// there.
     pub(crate) fn is_member(&self, node: SwimIdentity) -> bool {
         let known = self.known_boot(node.addr);
         known.is_some_and(|known| node.boot >= known && is_same_process(node.boot, known))
     }
 
-    /// Tells whether a record of the LAN pool is already known. This is the case for most records
-    /// of a full state.
+    /// Tells whether exactly this record is already known, as most records of a full state are.
+    /// Always `false` in the WAN pool.
     pub(crate) fn has_record(&self, record: &MemberRecord) -> bool {
         let owner = self.at(record.profile.addr);
         let is_same = |entry: &MemberEntry| {

@@ -19,7 +19,8 @@ impl MemberList {
             && self.removals.is_removed(dc)
     }
 
-    /// Merges a removal from another node. Returns whether it was new.
+    /// Merges a removal from another node. Returns whether it was new. The datacenter's members
+    /// stay in the list until the caller calls `drop_removed_members`.
     pub(crate) fn merge_removal(&mut self, removal: DatacenterRemoval) -> bool {
         let is_new = self.removals.merge(removal);
         if is_new {
@@ -29,7 +30,8 @@ impl MemberList {
     }
 
     /// Records a removal that was requested on this node. Returns it with the time that was stored,
-    /// which is later than that of the known removal of this datacenter.
+    /// which is later than that of the known removal of this datacenter. The datacenter's members
+    /// stay in the list until the caller calls `drop_removed_members`.
     pub(crate) fn record_removal(&mut self, removal: DatacenterRemoval) -> DatacenterRemoval {
         let removal = self.removals.record(removal);
         self.retry_rejected();

@@ -28,7 +28,9 @@ impl MemberList {
         }
     }
 
-    /// Updates the status of a member and returns the event to report.
+    /// Updates the status of a member, its time of reaping and the number of live members. Call
+    /// this after its record or SWIM state has changed. Returns the event to report, only once;
+    /// `None` if there is nothing new to report, for an unknown name and for this node.
     pub(crate) fn update_status(&mut self, key: &str, now: Duration) -> Option<GossipEvent> {
         if key == self.own_key {
             return None;

@@ -246,8 +246,9 @@ impl Failover {
         }
     }
 
-    /// Answers a health lookup, a prepared query or a catalog read with what the token may read,
-    /// after waiting for a change if `blocking` has an index.
+    /// Answers a health lookup, a prepared query or a catalog read with what the token may read, after
+    /// waiting for a change if `blocking` has an index. May record the lookup in the usage table. Fails if a
+    /// needed mirror is missing. `last_contact` returns the age of the callers' state after the wait.
     pub async fn answer(
         self: &Arc<Self>,
         lookup: &CatalogLookup,

@@ -38,7 +38,8 @@ pub(super) struct ServedTarget<'a> {
 
 impl Failover {
     /// Reads the instances of each target that answers, from the local state or a mirror, and merges them
-    /// into one body. Fails if the decision needs a mirror that does not exist yet.
+    /// into one body. If a prepared query has its own token, that token replaces the caller's. Fails if the
+    /// decision needs a mirror that does not exist yet.
     pub(super) fn build_answer(
         &self,
         states: &mut RequestStates<'_>,
@@ -106,7 +107,7 @@ impl Failover {
     }
 
     /// Returns the targets in the answer for one agent, each with the portion of its instances that the agent
-    /// gets.
+    /// gets. A prepared query gets a single target, which each call draws at random by the shares.
     pub(super) fn served_targets<'a>(
         &self,
         states: &mut RequestStates<'_>,

@@ -13,9 +13,13 @@
 //! | errors | the step of the move, or the part that its substitutes cannot carry |
 //! | the leader has stored a ceiling ([`super::progress`]) | the stored ceiling |
 //!
-//! Example: ten instances of weight 1, and `return_healthy` is 80 %. Four fail, so the ceiling is
-//! 6 / (10 * 0.8) = 0.75, and the leader stores 75 %. The four are deregistered: the normal capacity is
-//! still 10. Four new ones pass: the stored ceiling is now the lowest limit, until the leader raises it.
+//! The row for failed instances only applies with `by_capacity`, `weights` or a stored ceiling, and never
+//! with `spill`. In a plain order of preference, failed instances move no lookups while `min_healthy` is met.
+//!
+//! Example with `by_capacity`: ten instances of weight 1, and `return_healthy` is 80 %. Four fail, so the
+//! ceiling is 6 / (10 * 0.8) = 0.75, and the leader stores 75 %. The four are deregistered: the normal
+//! capacity is still 10. Four new ones pass: the stored ceiling is now the lowest limit, until the leader
+//! raises it.
 
 use answers::forecast::Reason;
 use api::failover_policy::{FailoverPolicy, InstanceCount};
@@ -109,7 +113,8 @@ impl TargetStatus {
 }
 
 impl Ceiling {
-    /// Returns the limits that only depend on the target itself.
+    /// Returns the limits that only depend on the target itself. `degraded` is always 1, and `errors` and
+    /// `instances` may be too low: [`ceilings`] corrects them by what the other targets can carry.
     pub fn of(policy: &FailoverPolicy, target: &TargetStatus) -> Self {
         // In a plain order of preference, a target keeps all lookups until it falls below `min_healthy`.
         let is_proportional =
@@ -141,7 +146,8 @@ impl Ceiling {
         self.reach.min(self.instances).min(self.degraded).min(self.path).min(self.errors)
     }
 
-    /// Returns the reason for the lowest limit.
+    /// Returns the reason for the lowest limit; `Waiting` if only the stored ceiling is that low. The result
+    /// has no meaning if the ceiling is 1.
     pub fn reason(&self) -> Reason {
         let limits = [
             (self.drain, Reason::Drained),
@@ -162,6 +168,9 @@ impl Ceiling {
 /// A degraded target, or one with errors, still answers, so it keeps the lookups that its substitutes cannot
 /// carry. If its normal capacity is 10, `return_healthy` is 80 %, and the substitute has a capacity of 6, it
 /// keeps at least 1 - 6 / 8 = 25 %.
+///
+/// With `by_capacity`, failed instances do not lower the requested target's ceiling below its part of the
+/// capacity of all targets, as long as it meets `min_healthy`.
 pub fn ceilings(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<Ceiling> {
     let mut ceilings = Vec::from_iter(targets.iter().map(|target| Ceiling::of(policy, target)));
     let own = ceilings.clone();

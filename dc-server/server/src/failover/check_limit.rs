@@ -15,7 +15,10 @@ use super::{decision::Candidate, view::FederationView};
 ///
 /// The protection begins when a service falls below `min_healthy` and at least half of its recently
 /// healthy instances fail their checks, while the federation exceeds `max_failing`. It does not
-/// begin if the stored ceiling is already 0, and never applies to a drained target.
+/// begin if the stored ceiling is already 0, and never applies to a drained target. It ends when the
+/// service has recovered or has no healthy or failing instance left, when the federation no longer
+/// exceeds `max_failing`, or when an operator permits the return.
+///
 /// `failing_percent` is a closure because [`failing_percent()`] visits all services, and is rarely
 /// needed.
 pub(super) fn ignoring_checks(

@@ -77,7 +77,8 @@ pub struct TargetPart {
     pub share: f64,
 }
 
-/// Decides who answers a lookup; `None` if it is a query that does not exist.
+/// Decides who answers a lookup; `None` if it is a query that does not exist. Fails for an undefined subset
+/// or an invalid filter.
 pub fn decide(
     view: &FederationView,
     subject: &FailoverSubject,
@@ -114,7 +115,8 @@ pub fn decide(
     Ok(Some(Decision { plan, query, candidates, parts, reason, moved, limited, targets_read }))
 }
 
-/// Returns all targets of a plan with their status, in order of preference.
+/// Returns all targets of a plan with their status, in order of preference. `record` is the service's stored
+/// failover, which provides the stored ceilings; with `None`, no target has one.
 pub fn candidates(
     view: &FederationView,
     plan: &FailoverPlan,
@@ -304,9 +306,10 @@ impl Evaluation<'_> {
         Ok(Candidate { target: target.clone(), name, status, stored })
     }
 
-    /// Returns the normal capacity of the instances that `count` covers, at least their healthy
-    /// capacity. The first known value counts: the capacity in the stored ceiling, the history
-    /// (only for a whole service), or the weights of the registered instances.
+    /// Returns the normal capacity of the instances that `count` covers, at least their healthy capacity. The
+    /// first known value counts: the capacity in the stored ceiling, the history (only for a whole service),
+    /// or the weights of the registered instances. While all registered instances are healthy, the stored
+    /// capacity is limited to the settled size in the history.
     fn normal(
         self,
         target: &FailoverTarget,

@@ -1,7 +1,7 @@
 //! Where lookups go now, and where they would go if some datacenters were lost: the answer for
 //! `failover explain`, the web UI and the API. Each datacenter computes the result for its own
-//! clients; the contacted server combines them. Datacenters that are lost now are always included in
-//! the lost ones.
+//! clients; the contacted server combines them. Datacenters that are marked as lost and do not answer
+//! are added to the lost ones.
 
 use std::{sync::Arc, time::Duration};
 
@@ -116,7 +116,8 @@ impl FailoverRequests {
     }
 
     /// Asks all datacenters for their forecasts and combines them. Also returns whether services were hidden
-    /// from the token.
+    /// from the token. A datacenter that does not answer is listed in the report, but an unknown name in
+    /// `explain.lost` is an error.
     async fn failover_report(
         &self,
         request: &RpcRequest,

@@ -83,7 +83,9 @@ pub struct RecentHealth {
 }
 
 impl HistoryWriter {
-    /// Counts the instances of all services that have changed, and adds these services to `changed`.
+    /// Records the present counts of the services that have changed in `state`, the state of `dc`, since the
+    /// last call, and adds these services to `changed`. `count` must count all instances of a service in
+    /// `dc`.
     pub async fn update(
         &mut self,
         dc: &Datacenter,
@@ -116,8 +118,9 @@ impl HistoryWriter {
         self.catalogs.insert(dc.clone(), (state.lineage(), state.catalog().clone()));
     }
 
-    /// Begins a new period if one is due, which forgets the oldest one. Returns the services whose settled
-    /// size has changed. Call it before [`Self::update`], so that new counts go into the new period.
+    /// Advances the history's time to `now`, and begins a new period if one is due. That forgets the oldest
+    /// period, and the services that had no instances for the settling time. Returns the services whose
+    /// settled size has changed. Call it before [`Self::update`], so that new counts go into the new period.
     pub fn expire(&mut self, now: Duration) -> BTreeSet<FoldedKey> {
         let mut changed = BTreeSet::new();
         self.history.now = now;

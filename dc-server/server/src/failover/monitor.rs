@@ -77,8 +77,8 @@ impl Failover {
         Ok(())
     }
 
-    /// Waits for the first change that a watcher reports, or until the given time. Then waits for
-    /// `pause`, and for the query's turn.
+    /// Waits for the first change that a watcher reports, its retry time or `until`, so the caller must check
+    /// whether anything has changed. Then waits for `pause`, and for its turn among the woken queries.
     pub(super) async fn wait_for_change(
         &self,
         mut watcher: ChangeWatcher,

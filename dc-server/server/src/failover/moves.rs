@@ -176,7 +176,8 @@ impl std::fmt::Display for Move {
     }
 }
 
-/// Returns the events for the timeline.
+/// Returns the events for the timeline: one for each of the first [`EVENTS_MAX`] services, and one for each
+/// reason among the remaining services.
 fn notes(home: &Datacenter, events: &[(FoldedKey, Move)]) -> Vec<TimelineNote> {
     let (own, shared) = events.split_at(events.len().min(EVENTS_MAX));
     let mut notes = Vec::new();

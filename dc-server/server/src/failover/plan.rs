@@ -2,7 +2,8 @@
 //! functions.
 //!
 //! A service-resolver can redirect a lookup, select a subset and define failover targets. Without
-//! failover settings in the resolver, the server's default policy applies.
+//! failover settings in the resolver, the server's default policy applies, but adds no substitutes if the
+//! requested target is in a remote datacenter. The service `consul` never fails over.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -54,7 +55,7 @@ pub struct FailoverPlan {
 }
 
 /// Returns the plan of a lookup, with its prepared query if it executes one; `None` if that query does not
-/// exist.
+/// exist. Fails if the lookup names an undefined subset, or the query's template cannot be rendered.
 pub fn plan_subject(
     view: &FederationView,
     subject: &FailoverSubject,
@@ -130,8 +131,8 @@ impl FailoverPlan {
     }
 }
 
-/// Plans a lookup of a service. `nearest` returns up to the given number of other datacenters, the
-/// nearest first.
+/// Plans a lookup of a service for callers in `home`. `start` is what the lookup asks for, before redirects.
+/// `nearest` returns up to the given number of other datacenters, the nearest first.
 pub fn plan(
     entries: &ConfigEntryTable,
     default: Option<&FailoverPolicy>,
@@ -168,7 +169,8 @@ pub fn plan(
     FailoverPlan::new(policy, [local].into_iter().chain(others))
 }
 
-/// Plans the run of a prepared query.
+/// Plans the run of a prepared query: `home` first, then the nearest datacenters, then those that the query
+/// lists. Resolvers and the server's default policy do not apply. `nearest` is as in `plan`.
 pub fn plan_query(
     query: &QuerySpec,
     home: &Datacenter,

@@ -30,10 +30,10 @@ use super::{
 /// How much a ceiling rises in one step, in percent.
 const STEP_PERCENT: u8 = 10;
 
-/// The hold-down time doubles at most this often.
+/// Maximum number of relapses that are counted for a target. Each one doubles its hold-down time.
 const RELAPSES_MAX: u8 = 3;
 
-/// After a return, a failure is a relapse for this many times the policy's `hold_down`.
+/// How long after a return a new failure counts as a relapse, as a multiple of the policy's `hold_down`.
 const PROBATION_FACTOR: u32 = 10;
 
 /// What the leader remembers of a service between two checks. A new leader begins the hold-down time again.
@@ -55,7 +55,8 @@ impl ProgressMemory {
 }
 
 /// Returns the ceilings that the leader should store at the time `now`, and updates the timers in `memory`.
-/// The first candidate is the requested target.
+/// The first candidate is the requested target. Call it again when the candidates change, and at
+/// [`ProgressMemory::next_check`].
 pub fn advance(
     policy: &FailoverPolicy,
     candidates: &[Candidate],
@@ -157,9 +158,9 @@ struct Timers<'a> {
 }
 
 impl Timers<'_> {
-    /// Lowers or raises the stored ceiling of a target towards the `present` one. Returns the new ceiling, or
-    /// `None` once it is 100 %, and whether this is a setback: the target has just failed, for the first time
-    /// or during its return.
+    /// Lowers the stored ceiling of a target to the `present` one at once, or raises it, but only while the
+    /// target is complete. Returns the new ceiling, or `None` once it is 100 %, and whether this is a
+    /// setback: the target has just failed, for the first time or during its return.
     fn follow(
         &mut self,
         candidate: &Candidate,

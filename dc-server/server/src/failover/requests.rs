@@ -33,9 +33,9 @@ pub struct FailoverRequests {
 }
 
 impl FailoverRequests {
-    /// Tells whether a failover policy applies. A lookup that names a remote datacenter is only answered
-    /// by that one, but a prepared query always applies its own failover settings. A hidden service
-    /// does not fail over, because that would reveal that it exists.
+    /// Tells whether failover answers a lookup, by [`Failover::applies_to`] and two exceptions. A lookup that
+    /// names a datacenter is only answered by that one, unless it is a prepared query. A service that the
+    /// token may not read does not fail over, because that would reveal that it exists.
     pub(crate) fn may_fail_over(
         &self,
         request: &RpcRequest,
@@ -71,8 +71,11 @@ impl FailoverRequests {
         }
     }
 
-    /// Lets the lookups of a service move back after a failover. An empty name selects all services. Answers
-    /// `true` if any service had a stored failover or a move because of errors.
+    /// Lets the lookups of a service move back after a failover; an empty name selects all services. Only the
+    /// leader may call it. Answers `true` if any service had a stored failover or a move because of errors.
+    ///
+    /// It also ends moves because of errors and the protection by `max_failing`, resets relapses, and accepts
+    /// a smaller registered size as normal. Targets must still recover and wait for the hold-down time.
     pub(crate) async fn permit_return(&self, service: &Text) -> Result<Answer, RpcError> {
         let wanted = fold(service);
         let has_ended_moves = self.end_error_moves(&wanted).await?;

@@ -80,8 +80,9 @@ impl FailoverSubject {
         })
     }
 
-    /// Returns the subject of a lookup, with the service name in lower case; `None` for lookups without
-    /// failover.
+    /// Returns the subject of a health lookup, with the service name in lower case, or of a prepared query;
+    /// `None` for all other lookups, and for health lookups with `no_failover`. It does not check whether the
+    /// service has a policy.
     pub fn from_lookup(lookup: &CatalogLookup, state: &ReplicatedState) -> Option<Self> {
         let Selection { connect, no_failover, target, tags, node_meta, filter, .. } =
             &lookup.selection;

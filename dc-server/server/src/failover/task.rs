@@ -110,7 +110,8 @@ impl FailoverRecorder {
         }
     }
 
-    /// Runs until it is dropped.
+    /// Checks for changes and samples the shares until it is dropped. Followers must run it too: it updates
+    /// the history, the reported drains and the limits that their decisions read.
     pub async fn run(mut self) {
         let parts = [CatalogPart::Instances, CatalogPart::Checks(None)];
         let watch = self.raft.view().watches().watch(parts.map(WatchTopic::Catalog).to_vec());
@@ -128,7 +129,9 @@ impl FailoverRecorder {
         }
     }
 
-    /// Updates the history, and on the leader also stores the ceilings of the services that may have changed.
+    /// Updates the history, and marks the changed services for the share log. The leader also stores the
+    /// ceilings of the services that may have changed and reports their moves, once all servers support the
+    /// failover commands.
     async fn check(&mut self) -> Result<(), RpcError> {
         let now = self.failover.start.elapsed();
         let (view, mut due) = self.observe(now).await?;
@@ -247,8 +250,9 @@ impl FailoverRecorder {
         Ok(has_changed)
     }
 
-    /// Returns the record that a service should have now; `None` if it needs none. Also schedules the
-    /// service's next check if a timer is running.
+    /// Returns the record that a service should have now: its ceilings, or that its checks are ignored
+    /// because of `max_failing`; `None` if it needs none. During [`MIRRORS_WAIT`], a record whose targets are
+    /// not all known stays unchanged. Also updates the service's timers and schedules its next check.
     fn next(
         &mut self,
         view: &FederationView,

@@ -141,9 +141,10 @@ pub fn is_internal_service(name: &str) -> bool {
 }
 
 impl Usage {
-    /// Records a request for another datacenter, which that datacenter or its mirror has answered.
-    /// Empty answers do not count, except for reads of a single key. A lock counts from its
-    /// acquisition until its release, and a deletion removes the uses of what it deletes.
+    /// Records a request for another datacenter, which that datacenter or its mirror has answered. A service,
+    /// query or key is only reported after `REQUESTS_MIN` requests. Empty answers do not count, except for
+    /// reads of a single key. A lock counts from its acquisition until its release, and a deletion outside a
+    /// transaction removes the uses of what it deletes.
     pub fn record_request(&self, dc: &Datacenter, operation: &Operation, answer: &Answer) {
         if *answer.body != *b"false" {
             self.forget_deleted(dc, operation);
@@ -247,7 +248,8 @@ impl Usage {
         }
     }
 
-    /// Records that a lookup was answered with instances of a datacenter.
+    /// Records that a lookup was answered with instances of a datacenter. Call it only while a drain is
+    /// active: the status of the drain shows the time of the last such answer.
     pub fn record_answer(&self, dc: &Datacenter) {
         let mut answered = self.answered.lock();
         let now = Instant::now();

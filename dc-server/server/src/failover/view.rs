@@ -87,8 +87,8 @@ impl FederationView {
     }
 
     /// Returns the view for callers in a remote datacenter that use this server as a fallback server; `None`
-    /// if there is no mirror of that datacenter. The view has no stored failovers or limits, because those of
-    /// the remote datacenter are not known here.
+    /// if there is no mirror of that datacenter. It counts as healthy, even if it is marked as lost. The view
+    /// has no stored failovers or limits, because those of the remote datacenter are not known here.
     pub fn for_callers_in(mut self, dc: &Datacenter) -> Option<Self> {
         let at = self.datacenters.iter().position(|it| it.name == *dc && it.state.is_some())?;
         self.datacenters[..=at].rotate_right(1);
@@ -115,7 +115,8 @@ impl FederationView {
         view
     }
 
-    /// Returns the view after the last step of drains of these datacenters.
+    /// Returns the view in which these datacenters are completely drained. They replace the datacenters of an
+    /// earlier call; real drains still apply.
     pub fn assume_drained(&self, drained: &[Datacenter]) -> Self {
         Self { assumed_drained: drained.to_vec(), ..self.clone() }
     }
@@ -217,7 +218,8 @@ impl FederationView {
     }
 
     /// Returns the worst status of the health checks with this name or ID in all datacenters; `None` if there
-    /// is no such check. If `owners` is set, only the checks of those services count.
+    /// is no such check. If `owners` is set, only the checks of those services count. Their names must be in
+    /// lower case, and an empty name selects node checks.
     pub fn worst_check(&self, name: &str, owners: Option<&[String]>) -> Option<CheckStatus> {
         let counts = |(owner, _): &(String, _)| owners.is_none_or(|owners| owners.contains(owner));
         self.checks_named(name).filter(counts).map(|(_, status)| status).max()

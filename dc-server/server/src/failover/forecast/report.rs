@@ -13,7 +13,9 @@ use topology::Datacenter;
 use super::{AvailableWeights, DatacenterForecast};
 
 /// Combines the forecasts of all datacenters into one report for each service. A service counts as overloaded
-/// if its busiest instance would get more than `overload` times the load of the busiest one now.
+/// if its busiest instance would get more than `overload` times the load of the busiest one now. `unknown`
+/// lists the datacenters that sent no forecast. The caller fills in `no_majority`, `silent` and
+/// `disconnected`.
 pub fn report(
     lost: &[Datacenter],
     overload: f64,

@@ -114,7 +114,8 @@ impl FailoverRequests {
         usage
     }
 
-    /// Removes the locks and sessions that have ended, according to the datacenters that have them.
+    /// Asks the datacenters that have the locks and sessions in `usage` whether they have ended, and removes
+    /// the ended ones from these reports. Those of a datacenter that does not answer stay.
     pub(crate) async fn remove_ended_locks(
         &self,
         request: &RpcRequest,

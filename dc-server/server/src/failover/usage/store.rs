@@ -22,7 +22,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the remaining times of the entries are saved if no entry is added or removed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// Reads the file, and returns the task that updates it.
+/// Loads the file into the usage tables of `failover`, and returns the endless task that saves them. Call it
+/// once when the server starts, and run the task.
 pub fn open(path: PathBuf, failover: Arc<Failover>) -> impl Future<Output = ()> {
     let file = SavedFile::new(Some(path), "what callers use", LEN_MAX);
     failover.usage().restore(file.load());

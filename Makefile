@@ -64,8 +64,12 @@ export PYTHONDONTWRITEBYTECODE := 1
 	advisories optimized bench drills screenshots guides reference compose aws-test compare dist-tools arm64-drill \
 	controller controller-test dist-kubernetes kubernetes release-$(MACHINE) $(CROSS_RELEASES)
 
-# Without incremental state, and without the features that the crate `tests` adds, so that the first build is short.
+# The first build is short without incremental state, without the code that unwinds after a panic, and without the
+# features that the crate `tests` adds. Like the release, it has no overflow checks.
 demo: export CARGO_INCREMENTAL = 0
+demo: export CARGO_PROFILE_DEV_PANIC = abort
+demo: export CARGO_PROFILE_DEV_OVERFLOW_CHECKS = false
+demo: export CARGO_PROFILE_DEV_CODEGEN_UNITS = 2
 demo:
 	$(CARGO) build --locked --package dc-server --bin causeway
 	target/debug/causeway drill lose-datacenter

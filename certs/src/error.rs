@@ -170,7 +170,8 @@ pub enum CallError {
     /// The connection failed; the request was not sent.
     #[error(transparent)]
     Dial(#[from] ConnectError),
-    /// The peer rejected the request without acting on it.
+    /// The peer rejected the request. It had no effect, unless the service gives the code another meaning, as
+    /// the federation does with `REFUSED_OUTCOME_UNKNOWN`.
     #[error("rejected by {peer} (code {code}): {message}")]
     Rejected {
         peer: std::net::SocketAddr,

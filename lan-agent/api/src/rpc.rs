@@ -146,7 +146,8 @@ impl RpcRequest {
         Cow::Owned(Self { blocking: Some(Blocking { wait, ..blocking }), ..self.clone() })
     }
 
-    /// Returns whether only the leader can answer.
+    /// Returns whether the request always needs the leader, so that an agent can send it there directly.
+    /// `false` for stale reads, although a server whose state is older than `max_stale` forwards them.
     pub fn needs_leader(&self) -> bool {
         !self.is_stale_read() && self.operation.place() != Place::AnyServer
     }

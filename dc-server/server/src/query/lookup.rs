@@ -250,8 +250,8 @@ impl InstanceSample {
     }
 }
 
-/// Encodes the body of an answer with the visible records. `sample` applies to lookups of a service's instances. Fails for
-/// invalid lookups.
+/// Encodes the body of an answer with the visible records. `sample` selects and weights the instances of a
+/// service; for other subjects, pass [`InstanceSample::ALL`]. Fails for invalid lookups.
 pub(super) fn body(
     state: &ReplicatedState,
     CatalogSource { home, remote }: CatalogSource<'_>,

@@ -46,7 +46,7 @@ struct CommitReports {
     /// has caught up with a leader, because the state on disk can have any age.
     caught_up: Option<Instant>,
     /// Send time and commit index of the messages that the state may not have caught up with yet,
-    /// sorted by commit index.
+    /// sorted by commit index. A leader records its own writes and confirmations here.
     pending: VecDeque<(Instant, u64)>,
     /// Transit times of the latest leader; `None` before its first message with a send time.
     transit: Option<TransitTimes>,

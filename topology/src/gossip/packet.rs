@@ -41,7 +41,7 @@ pub(crate) enum PacketKind {
     Hello(SocketAddr),
     /// Response to `Hello` with the contacted address.
     Welcome(SocketAddr),
-    /// Request for the record of the receiver.
+    /// Request for the record of the receiver. The answer also shows that the receiver is alive.
     Who,
     /// Request to probe a suspected member.
     Verify(SocketAddr),

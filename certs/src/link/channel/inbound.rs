@@ -148,8 +148,9 @@ impl FrameHandler for Requests {
 }
 
 impl Requests {
-    /// Passes a request to the service. An error ends the channel: the endpoint is closing, or the
-    /// peer has too many running requests or has reused the ID of one.
+    /// Passes a request to the service. Sends the answer if it is ready at once; otherwise the request
+    /// continues in a task. An error ends the channel: the endpoint is closing, or the request needs a task
+    /// and the peer has too many, or one with this ID. The service has then already begun the request.
     fn start(&self, id: u32, header: RequestHeader, body: &[u8]) -> Result<(), InvalidFrame> {
         let RequestHeader { kind, time_left } = header;
         // Without a service, the endpoint is closing.

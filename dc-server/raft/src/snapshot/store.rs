@@ -84,7 +84,8 @@ impl SnapshotStore {
     }
 
     /// Returns the name of a file that is still being written: `building-3.part` if `what` is
-    /// `building` in run 3.
+    /// `building` in run 3. A process starts another run of Raft after each storage failure, while the
+    /// previous run may still be writing its files.
     pub fn partial_name(&self, what: &str) -> String {
         format!("{what}-{}{PARTIAL_SUFFIX}", self.run)
     }

@@ -43,7 +43,8 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Decisions {
     table: CacheTable<DecisionEntry>,
-    /// The next value for [`CachedDecision::lineage`].
+    /// The [`CachedDecision::lineage`] for the next decision that replaces none in the cache, because its
+    /// lookup is new or was evicted.
     next_lineage: AtomicU64,
 }
 

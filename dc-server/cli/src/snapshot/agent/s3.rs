@@ -220,7 +220,7 @@ impl S3Storage {
 /// Returns the body of the request that completes an upload, from the ETags of its parts.
 fn list_of_parts(tags: &[String]) -> String {
     let part = |(number, tag): (usize, &String)| {
-        let tag = tag.replace('&', "&amp;").replace('<', "&lt;");
+        let tag = tag.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
         format!("<Part><ETag>{tag}</ETag><PartNumber>{number}</PartNumber></Part>")
     };
     let parts: String = (1..).zip(tags).map(part).collect();

@@ -113,7 +113,7 @@ const CRATES: [(&str, &[&str]); 23] = [
 ];
 
 /// External crates, the crates that may use them, and the reason.
-const CRATE_OWNERS: [(&[&str], &[&str], &str); 4] = [
+const CRATE_OWNERS: [(&[&str], &[&str], &str); 5] = [
     (
         &["quinn", "quinn-proto", "rustls", "tokio-rustls", "rcgen"],
         &["certs"],
@@ -124,6 +124,7 @@ const CRATE_OWNERS: [(&[&str], &[&str], &str); 4] = [
         &["raft", "tests"],
         "its versions are incompatible with each other: only the crate raft uses it",
     ),
+    (&["rmp-serde"], &["topology"], "it compiles its parser for each type: use topology::msgpack"),
     (&["foca"], &["topology"], "only topology::gossip uses it: use its GossipEngine"),
     (
         &["ring", "openssl", "native-tls", "lazy_static", "once_cell"],
@@ -202,6 +203,7 @@ fn directory_of(name: &str) -> &str {
         "host" => "lan-agent/host",
         "state" => "dc-server/state",
         "raft" => "dc-server/raft",
+        "server" => "dc-server/server",
         "cli" => "dc-server/cli",
         "discovery" => "lan-agent/mesh/discovery",
         "proxy" => "lan-agent/mesh/proxy",

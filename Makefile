@@ -65,7 +65,7 @@ export PYTHONDONTWRITEBYTECODE := 1
 	controller controller-test dist-kubernetes kubernetes release-$(MACHINE) $(CROSS_RELEASES)
 
 # The first build is short without incremental state, without the code that unwinds after a panic, and without the
-# features that the crate `tests` adds. Like the release, it has no overflow checks.
+# features that the crate `tests` adds. Like the release, it has no overflow checks. `make test` builds its own libraries.
 demo: export CARGO_INCREMENTAL = 0
 demo: export CARGO_PROFILE_DEV_PANIC = abort
 demo: export CARGO_PROFILE_DEV_OVERFLOW_CHECKS = false

@@ -11,7 +11,7 @@
 //! lead. This server answers stale reads and forwards other requests to the leader, and
 //! [`Raft::failure`](super::Raft::failure) says what is wrong. Raft stops permanently only at a
 //! command of a newer version, at a damaged file or a missing snapshot, or if the leader lacks an entry
-//! that is committed here, because the other servers were recovered without this one.
+//! that is committed here, because the other servers were recovered without this server.
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -177,7 +177,7 @@ impl GossipEngine {
     /// malformed state is counted and answered with the full state. In both cases, the call neither
     /// rejects the node nor fails.
     ///
-    /// Otherwise fails if another server has rejected this one, or if this server is alone and the
+    /// Otherwise fails if another server has rejected this server, or if this server is alone and the
     /// node is a server with the same name or node ID that started first.
     ///
     /// [`GossipInput::Sync`]: super::GossipInput::Sync

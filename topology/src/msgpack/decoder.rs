@@ -3,7 +3,8 @@
 //! The generic methods are compiled for each decoded type, so they leave all work to the methods of
 //! [`Decoder`] and [`Items`]. Each one calls only the visitor's method for the expected kind of value: for a
 //! struct, the compiler then generates the code that reads a map, but none for an array or a number.
-//! `#[inline(never)]` on a generic method lets a crate reuse the copy that one of its dependencies has compiled.
+//! The larger methods have `#[inline(never)]`: if a dependency has already compiled such a method for a type,
+//! the compiler calls that code instead of generating it again.
 
 use rmp::Marker;
 use serde::{

@@ -48,7 +48,7 @@ impl Listener {
     }
 
     /// Accepts connections until the endpoint shuts down; dropping the future closes the endpoint.
-    /// `service` handles the requests on all connections, including those that this node dialled. It is
+    /// `service` handles the requests on all connections, including the connections that this node dialled. It is
     /// passed here because it usually needs the endpoint itself.
     pub fn serve(self, service: Arc<dyn PeerService>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         // Without the box, every crate that awaits this future would compile its code.

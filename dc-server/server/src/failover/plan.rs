@@ -169,7 +169,7 @@ pub fn plan(
     FailoverPlan::new(policy, [local].into_iter().chain(others))
 }
 
-/// Plans the run of a prepared query: `home` first, then the nearest datacenters, then those that the query
+/// Plans the run of a prepared query: `home` first, then the nearest datacenters, then the datacenters that the query
 /// lists. Resolvers and the server's default policy do not apply. `nearest` is as in `plan`.
 pub fn plan_query(
     query: &QuerySpec,

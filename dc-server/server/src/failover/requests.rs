@@ -34,7 +34,7 @@ pub struct FailoverRequests {
 
 impl FailoverRequests {
     /// Tells whether failover answers a lookup, by [`Failover::applies_to`] and two exceptions. A lookup that
-    /// names a datacenter is only answered by that one, unless it is a prepared query. A service that the
+    /// names a datacenter does not fail over, unless it is a prepared query. A service that the
     /// token may not read does not fail over, because that would reveal that it exists.
     pub(crate) fn may_fail_over(
         &self,

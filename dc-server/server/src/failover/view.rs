@@ -88,7 +88,7 @@ impl FederationView {
 
     /// Returns the view for callers in a remote datacenter that use this server as a fallback server; `None`
     /// if there is no mirror of that datacenter. It counts as healthy, even if it is marked as lost. The view
-    /// has no stored failovers or limits, because those of the remote datacenter are not known here.
+    /// has no stored failovers or limits, because this server does not know what the remote datacenter has stored.
     pub fn for_callers_in(mut self, dc: &Datacenter) -> Option<Self> {
         let at = self.datacenters.iter().position(|it| it.name == *dc && it.state.is_some())?;
         self.datacenters[..=at].rotate_right(1);
@@ -218,7 +218,7 @@ impl FederationView {
     }
 
     /// Returns the worst status of the health checks with this name or ID in all datacenters; `None` if there
-    /// is no such check. If `owners` is set, only the checks of those services count. Their names must be in
+    /// is no such check. If `owners` is set, only the checks of the listed services count. Their names must be in
     /// lower case, and an empty name selects node checks.
     pub fn worst_check(&self, name: &str, owners: Option<&[String]>) -> Option<CheckStatus> {
         let counts = |(owner, _): &(String, _)| owners.is_none_or(|owners| owners.contains(owner));

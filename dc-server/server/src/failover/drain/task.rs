@@ -1,8 +1,8 @@
 //! Takes the steps of drains, and passes on what other datacenters report.
 //!
 //! Every leader stores the latest drains of the others. The leader of the first healthy datacenter by name,
-//! if possible one that is not drained itself, decides on the next step. It asks all datacenters who answers
-//! their lookups in a separate loop, so that one that does not answer delays no step.
+//! if possible one that is not drained itself, decides on the next step. A separate loop asks each datacenter
+//! where its lookups go, so that an unresponsive datacenter does not delay a step.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

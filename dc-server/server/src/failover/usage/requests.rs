@@ -115,7 +115,7 @@ impl FailoverRequests {
     }
 
     /// Asks the datacenters that have the locks and sessions in `usage` whether they have ended, and removes
-    /// the ended ones from these reports. Those of a datacenter that does not answer stay.
+    /// the ended locks and sessions from the reports. If a datacenter does not answer, its locks and sessions stay.
     pub(crate) async fn remove_ended_locks(
         &self,
         request: &RpcRequest,

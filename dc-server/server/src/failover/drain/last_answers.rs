@@ -1,4 +1,5 @@
-//! Notes whose instances lookups return while a datacenter is drained, for the status of the drain.
+//! While any drain is active, records when a lookup was last answered with the instances of each
+//! datacenter. The status of a drain shows that time for the drained datacenter.
 
 use api::{
     catalog::{CatalogLookup, LookupSubject},

@@ -1,4 +1,7 @@
 //! Which findings of readiness forbid a drain, at its start and while it runs. Pure functions.
+//!
+//! A finding is a result of the check whether a datacenter can be lost. A finding that forbids a
+//! drain is an *objection*.
 
 use answers::{
     forecast::{CallerReport, Reason},
@@ -15,14 +18,16 @@ use crate::failover::{
     usage::is_internal_service,
 };
 
-/// A drain is refused if the use of a service is not measured and its [`Finding::use_max`] is below this
-/// percentage. At 50 %, the capacity that moves to a receiver equals the receiver's own.
+/// A drain is refused if the load of a service is not measured, and the instances that take over
+/// could only carry it at a present use ([`Finding::use_max`]) below this percentage of its
+/// capacity. At 50 %, the capacity that moves to a datacenter equals that datacenter's own.
 const DRAINED_USE_MIN: u8 = 50;
 
 /// Returns the findings that forbid a drain of `services`, or of all services if that list is
-/// empty. Lookups that would stay despite the drain are objections, too. Accepted findings and
-/// certificates are none, and neither are dependencies, because everything in a drained datacenter
-/// continues to run. Overridden objections are included: check them with `is_overridden`.
+/// empty. Lookups that would stay despite the drain are objections, too. Accepted findings never
+/// forbid a drain. Neither do findings about certificates or dependencies, because everything in a
+/// drained datacenter continues to run. Overridden objections are included: check them with
+/// `is_overridden`.
 pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Finding> {
     let is_drained = |name: &str| {
         services.is_empty() || services.iter().any(|service| is_same_name(service, name))
@@ -106,8 +111,9 @@ pub struct ObjectionWatch {
     /// new coordinator, so these findings do not pause the drain.
     accepted: Vec<Text>,
     pub result: RuleCheck,
-    /// The text of a repeated objection about failed paths or errors at the instances that take over. It
-    /// makes a practice fail, whereas other objections only interrupt it.
+    /// The text of an objection about failed paths or errors at the instances that take over, if
+    /// the last two checks both had it. It makes a practice fail, whereas other objections only
+    /// interrupt it.
     pub harm: Option<String>,
 }
 

@@ -1,5 +1,8 @@
 //! Decides how a drain continues. Pure functions.
 //!
+//! A drain moves the lookups of a datacenter to *receivers*, the instances in other datacenters.
+//! Its share is the percentage that should have moved. A practice is a drain that rehearses a loss.
+//!
 //! A step is only taken while the instances that receive the lookups still pass and no other datacenter is
 //! lost. Otherwise a drain pauses until a person resumes it, and a practice ends at once. If most receivers
 //! of a service fail, its lookups use the drained datacenter again, provided that it has a healthy instance
@@ -28,7 +31,8 @@ const PRACTICE_RETURN: Duration = Duration::from_secs(60);
 
 const EXPIRES_MAX: Duration = Duration::from_secs(EXPIRES_HOURS_MAX * 60 * 60);
 
-/// What the coordinator knows about the federation.
+/// What the coordinator, the leader that takes the steps of drains, knows when it decides how one
+/// drain continues.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DrainFacts {
     /// Whether the drained datacenter is reachable and has a leader, so that lookups can return to it.
@@ -314,7 +318,10 @@ fn start(
     }
 }
 
-/// Accepts a finding for the given reason, or withdraws the acceptance if `reason` is `None`.
+/// Records in `drain` that an operator accepts a finding of the readiness check, named
+/// `RULE:SUBJECT`, or withdraws the acceptance if `reason` is `None`. Fails if the name is invalid
+/// or its rule cannot be accepted, the reason is empty or does not fit, or there is nothing to
+/// withdraw.
 fn accept(
     mut drain: DatacenterDrain,
     finding: &str,
@@ -420,8 +427,10 @@ fn later(version: u64, now_ms: u64) -> u64 {
 }
 
 impl DrainFacts {
-    /// Returns the outcome and the reason if a practice must end now; `None` if it can continue. A real loss
-    /// takes precedence over a failure of the practice, and a failure over a rule that would refuse it.
+    /// Returns the outcome and the reason if the practice of `dc` must end now; `None` if it can
+    /// continue. The first cause counts, in this order: a datacenter is really lost
+    /// (`Interrupted`), the practice has failed (`Failed`), a rule would refuse the practice
+    /// (`Interrupted`).
     fn interruption(&self, dc: &Datacenter) -> Option<(PracticeOutcome, String)> {
         let emergency =
             self.emergency.clone().or(self.is_lost.then(|| format!("{dc} is really lost")));

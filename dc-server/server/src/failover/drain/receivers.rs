@@ -1,8 +1,9 @@
 //! Watches the instances that receive the lookups of a drained datacenter.
 //!
-//! They are compared with the highest number that was healthy since the last request of an operator, and
-//! with the number that is registered now. So deployments and scaling are no failure, and an operator
-//! who resumes a drain accepts the present number. A new coordinator starts with the present number, too.
+//! The number of healthy receivers is compared with an expected number: the highest that was
+//! healthy since the last request of an operator, but no more than are registered now. So
+//! deployments and scaling are no failure, and an operator who resumes a drain accepts the present
+//! number. A leader that takes over the steps of a drain starts with the present number, too.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -19,7 +20,8 @@ use crate::failover::usage::is_internal_service;
 const SHORTAGE_PERCENT: usize = 80;
 
 /// A service's lookups use the drained datacenter again if less than this percentage of its
-/// expected receiving instances is healthy, and the service has a healthy instance there.
+/// expected receiving instances is healthy, and it has a healthy instance in the drained
+/// datacenter.
 const COLLAPSE_PERCENT: usize = 50;
 
 #[derive(Debug, Default)]

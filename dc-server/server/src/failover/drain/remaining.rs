@@ -16,6 +16,9 @@ use crate::{
 /// Returns the lookups of the drain's services that the drained datacenter still answers, the
 /// accepted ones last. Internal services are left out. `report` must be the forecast for the loss
 /// of that datacenter.
+///
+/// A lookup is accepted if no drain could move it, an operator has accepted or overridden the
+/// finding `nowhere:SERVICE`, and the drain is not suspended for the service.
 pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<RemainingLookup> {
     let dc = &drain.datacenter;
     let rule = ReadinessRule::Nowhere;
@@ -58,9 +61,9 @@ pub fn is_drained(
     remaining.iter().all(|lookup| lookup.accepted) && unconfirmed_by(drain, report).next().is_none()
 }
 
-/// Returns the datacenters that must confirm a drain, but have not answered. The drained datacenter must
-/// confirm even if it is marked as lost, because it may only be disconnected and still answer its own
-/// callers.
+/// Returns the datacenters that must confirm a drain, but have sent no forecast. Datacenters that
+/// are marked as lost need not confirm, except for the drained one: it may only be disconnected and
+/// still answer its own callers.
 pub fn unconfirmed_by<'a>(
     drain: &'a DatacenterDrain,
     report: &'a FailoverReport,
@@ -68,8 +71,9 @@ pub fn unconfirmed_by<'a>(
     report.missing().chain(report.disconnected.iter().filter(|dc| **dc == drain.datacenter))
 }
 
-/// Returns the other datacenters whose leader still runs in the site that a drain empties. Their autopilot
-/// will move the leadership to another site.
+/// Returns the other datacenters whose leader still runs in the site (the location) that is named
+/// after the drained datacenter. Their autopilot will move the leadership to another site. Empty
+/// for a practice, a drain of single services, and once the return has begun.
 pub fn leaders_in_site(
     drain: &DatacenterDrain,
     stretched: &[StretchedDatacenter],

@@ -1,4 +1,7 @@
 //! Requests to drain datacenters: checks whether a drain harms anyone, and stores it.
+//!
+//! An *objection* is a finding of the readiness check that forbids a drain unless the operator
+//! overrides it. A practice is a drain that rehearses the loss of a datacenter.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -30,8 +33,9 @@ use crate::failover::{
     requests::FailoverRequests,
 };
 
-/// Maximum number of services that a practice stores as the owners of its health checks. If more services
-/// have a check of such a name, the checks of all services count.
+/// Maximum number of services that a practice stores as the owners of the health checks that it
+/// watches. With more owners it stores none, and a check with a watched name counts whichever
+/// service has it.
 const CHECK_OWNERS_MAX: usize = 8;
 
 impl FailoverRequests {
@@ -180,9 +184,10 @@ impl FailoverRequests {
         Ok(())
     }
 
-    /// Notes in a practice which services have its health checks, so that a service that later
-    /// registers a check of the same name cannot end the practice. Notes none if there are more
-    /// than `CHECK_OWNERS_MAX`.
+    /// Notes in a practice which services have the health checks that it watches, so that a service
+    /// that later registers a check of the same name cannot end the practice. Keeps owners that are
+    /// already noted. With more than `CHECK_OWNERS_MAX`, notes none, so the checks of all services
+    /// count.
     fn set_check_owners(&self, drain: &mut DatacenterDrain) {
         let is_new = |it: &&mut Practice| it.owners.is_none() && !it.checks.is_empty();
         let Some(practice) = drain.practice.as_mut().filter(is_new) else { return };
@@ -193,7 +198,9 @@ impl FailoverRequests {
     }
 }
 
-/// Describes a request for the timeline: a text, and its details.
+/// Returns the text and the details of the timeline event for an operator's request. Findings go
+/// into the details, because they may name services and the text is also shown to tokens that may
+/// not read those services.
 fn describe(
     drain: &DatacenterDrain,
     change: &DrainChange,

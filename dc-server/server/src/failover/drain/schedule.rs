@@ -1,4 +1,5 @@
-//! When the loss of a datacenter is practised, and of which one. Pure functions.
+//! Decides when a scheduled practice starts, and for which datacenter. A practice rehearses the
+//! loss of a datacenter: its lookups move away for a while, but nothing is stopped. Pure functions.
 //!
 //! A datacenter is due if its loss has never been practised, or its last practice began at least `interval`
 //! ago. A practice that could not start is retried after at most `RETRY_INTERVAL`. Of the due datacenters,
@@ -70,7 +71,9 @@ pub struct PracticeWindow {
 }
 
 impl PracticeWindow {
-    /// Parses a window such as `Mon-Fri 09:00-16:00` or `Tue 22:00-23:30`.
+    /// Parses a window such as `Mon-Fri 09:00-16:00` or `Tue 22:00-23:30`. The days may wrap, as in
+    /// `Sat-Mon`. Returns `None` if the text is malformed or the end time is not after the start
+    /// time.
     pub fn parse(text: &str) -> Option<Self> {
         let (days, times) = text.split_once(' ')?;
         let day = |name: &str| WEEKDAYS.iter().position(|(known, _)| *known == name);
@@ -154,7 +157,7 @@ mod tests {
 
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-    /// 2026-12-22, a Tuesday, at noon.
+    /// 2026-12-25, a Friday, at noon in UTC.
     const NOW_MS: u64 = 1_798_200_000_000 - 1_798_200_000_000 % DAY_MS + DAY_MS / 2;
 
     fn schedule(windows: &[&str]) -> PracticeSchedule {

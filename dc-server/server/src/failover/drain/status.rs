@@ -1,5 +1,5 @@
-//! The status of drains. A datacenter is only reported as drained if all datacenters confirm that it
-//! answers none of their lookups.
+//! The status of drains. A datacenter is only reported as drained if all datacenters confirm that
+//! it answers none of their lookups, apart from those that an operator has accepted.
 
 use std::sync::Arc;
 
@@ -101,8 +101,9 @@ impl FailoverRequests {
     }
 }
 
-/// Returns a status that only has the age of the drained datacenter's last lookup, the traffic to
-/// the drain's services there, and the datacenters that have not reported their usage.
+/// Returns a partial status with only these facts: the time since instances of the drained
+/// datacenter last answered a lookup, the traffic that proxies send to the drain's services there,
+/// and the datacenters that have not reported their usage.
 fn usage_status(drain: &DatacenterDrain, usage: &UsageByDatacenter) -> DrainStatus {
     let ages = usage.values().flatten().filter_map(|it| it.answered_ms.get(&drain.datacenter));
     let unknown = usage.iter().filter(|(_, report)| report.is_err()).map(|(dc, _)| dc.clone());
@@ -121,6 +122,9 @@ fn usage_status(drain: &DatacenterDrain, usage: &UsageByDatacenter) -> DrainStat
 /// After the last step, adds the lookups that the datacenter still answers to `status`. Sets `drain.state`
 /// back to `Draining`, for display only, until all datacenters confirm that only accepted lookups remain and
 /// `status.leader_of`, which the caller sets first, is empty. Without a `report`, nothing is confirmed.
+///
+/// Also lists the datacenters that have not confirmed, and hides the names that `access` may not
+/// read.
 fn check_drained(
     drain: &mut DatacenterDrain,
     status: &mut DrainStatus,

@@ -1,8 +1,9 @@
-//! Takes the steps of drains, and passes on what other datacenters report.
+//! Takes the steps of drains, and stores the drains that other datacenters report.
 //!
-//! Every leader stores the latest drains of the others. The leader of the first healthy datacenter by name,
-//! if possible one that is not drained itself, decides on the next step. A separate loop asks each datacenter
-//! where its lookups go, so that an unresponsive datacenter does not delay a step.
+//! Every leader stores the latest drains of the others. The *coordinator* decides on the next step:
+//! it is the leader of the first healthy datacenter by name, if possible one that is not drained
+//! itself. A separate loop asks each datacenter for a *forecast* of where its lookups go, so that
+//! an unresponsive datacenter does not delay a step.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -48,7 +49,8 @@ const STEP_SPREADS: Duration = Duration::from_secs(5);
 /// which counts as at least three.
 const READINESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// An evaluation takes longer with more services, so one interval is skipped per this number of services.
+/// An evaluation of the readiness metric takes longer with more services, so the leader skips one
+/// evaluation per this many services in the largest catalog. With 5000, it runs every third one.
 const READINESS_SERVICES: usize = 2000;
 
 pub struct DrainCoordinator {
@@ -64,10 +66,12 @@ type Memories = Mutex<BTreeMap<Datacenter, DrainMemory>>;
 #[derive(Default)]
 struct DrainMemory {
     /// The version of the drain that the last check has seen or tried to store. If the stored
-    /// version differs, usually because of an operator's request, the watches begin again.
+    /// version differs, usually because of an operator's request, `objections`, `stranded_lookup`
+    /// and the expected numbers in `receivers` are reset.
     version: u64,
     receivers: ReceiverWatch,
-    /// Whether the services of the datacenter had enough instances in the last forecast.
+    /// Whether, in the last forecast, the drained datacenter had enough healthy instances of the
+    /// drain's services to take their lookups back. Cleared while its health forbids a return.
     has_instances: bool,
     objections: ObjectionWatch,
     /// The name of a remaining lookup from another datacenter that is not accepted, and that a real
@@ -81,8 +85,9 @@ struct DrainMemory {
 }
 
 impl DrainCoordinator {
-    /// Updates the metric that tells whether this datacenter can be lost. Only the leader evaluates
-    /// that; other servers report unknown. Runs until the future is dropped.
+    /// Updates the metric that tells whether this datacenter can be lost: 1 for yes, 0 for no, and
+    /// -1 for unknown. Only the leader evaluates that; other servers report unknown. Runs until the
+    /// future is dropped.
     pub async fn watch_readiness(requests: Arc<FailoverRequests>, federation: Federation) {
         let metrics = ReadinessMetrics::resolve();
         let mut skipped = 0;

@@ -1,4 +1,9 @@
-//! What the stored ceilings of a service wait for, by the rules of [`crate::failover::progress`].
+//! Tells operators what lookups wait for before they move back after a failover, by the rules of
+//! [`crate::failover::progress`].
+//!
+//! A *target* is the instances of a service in one datacenter. After a failure, the leader stores a
+//! *ceiling*, a limit on the target's lookups. It only raises the ceiling once the target is
+//! *complete*: reachable, and with enough healthy instances to take lookups back.
 
 use answers::forecast::PendingReturn;
 use api::{

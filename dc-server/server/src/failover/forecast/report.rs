@@ -99,9 +99,10 @@ fn load(callers: &[CallerReport]) -> Option<f64> {
     Some(then / now)
 }
 
-/// Returns the highest load per unit of weight. The callers of each datacenter cause a load of 1, which they
-/// divide by the shares, and within a target by the weights. If two datacenters send everything to four
-/// instances of weight 1, the result is 2 / 4 = 0.5.
+/// Returns the highest load per unit of weight; `None` if no instance answers. Each item of
+/// `callers` lists the instances that answer the callers of one datacenter. These callers cause a
+/// load of 1, which they divide by the shares, and within a group by the weights. If two
+/// datacenters send everything to four instances of weight 1, the result is 2 / 4 = 0.5.
 fn highest_load<'a>(callers: impl Iterator<Item = &'a [AnsweringInstances]>) -> Option<f64> {
     let mut loads: BTreeMap<(&Datacenter, &Text), (f64, f64)> = BTreeMap::new();
     for groups in callers {

@@ -1,8 +1,11 @@
-//! Whether the datacenters that would get the load of a service can take it.
+//! Whether the *receivers*, the datacenters that would get the load of a service after the loss of
+//! the examined datacenter, can take that load. The capacity of instances is the sum of their
+//! weights.
 //!
-//! It is not known which callers cause the load of a datacenter. So each of them counts as if it caused
-//! all of it, and the receiver that would be used most decides. The load of callers in the lost datacenter
-//! goes where a drain would send it. If no lookup would move, their users do, and all others share it.
+//! It is not known which callers cause the load of a datacenter. So the callers of each datacenter
+//! count as if they caused all of it, and the receiver that would be used most decides. The load of
+//! callers in the lost datacenter goes where a drain would send it. If no lookup would move, the
+//! users are assumed to move instead, and all remaining datacenters of the service share the load.
 
 use std::collections::BTreeMap;
 
@@ -69,8 +72,9 @@ pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Op
 }
 
 /// Returns the receivers for each datacenter whose callers use the examined one, or did before a
-/// drain. If none of their lookups would move, all remaining datacenters of the service are
-/// receivers. `None` if the service has no available instance in the examined datacenter.
+/// drain, so a receiver may appear several times. If none of their lookups would move, all
+/// remaining datacenters of the service are receivers. Empty without such callers; `None` if the
+/// service has no available instance in the examined datacenter.
 fn receivers<'a>(
     facts: &ReadinessFacts<'a>,
     service: &'a ServiceReport,

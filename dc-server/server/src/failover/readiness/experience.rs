@@ -1,4 +1,7 @@
 //! Findings about what callers would experience at the instances that take over ([`crate::failover::signals`]).
+//!
+//! Callers may be unable to connect (rule `path`), or their requests may fail (rule `errors`). A
+//! *path* leads from the callers' datacenter to the instances of a service in another datacenter.
 
 use std::collections::BTreeSet;
 
@@ -12,9 +15,10 @@ use topology::Datacenter;
 use super::{Finding, ReadinessFacts, ReadinessRule};
 use crate::failover::signals::evidence::{CLEARLY_WORSE, Evidence};
 
-/// The number of samples in a row with errors that make a receiver a finding, if its error rate is
-/// clearly worse than that of the examined datacenter. A move needs three, but pausing a drain
-/// costs less than moving lookups, so the finding comes one sample sooner.
+/// How many samples (periods of reported requests) in a row must have errors before instances that
+/// would take over are a finding. Their error rate must also be clearly worse than that of the
+/// examined datacenter. Moving lookups because of errors needs three samples, but pausing a drain
+/// costs less, so the finding comes one sample sooner.
 const ERROR_SAMPLES: usize = 2;
 
 pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> BTreeSet<Finding> {
@@ -50,7 +54,9 @@ pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> B
     findings
 }
 
-/// Returns the evidence about the errors of `service` in `dc` that counts for the callers in `callers`.
+/// Returns the error reports about `service` in `dc` that count for the callers in the datacenter
+/// `callers`. They come from the usage reports of these two datacenters; a missing report adds
+/// nothing.
 fn evidence(
     facts: &ReadinessFacts<'_>,
     callers: &Datacenter,
@@ -66,7 +72,9 @@ fn evidence(
     Evidence::new(reported_in(callers).unwrap_or_default(), remote.unwrap_or_default())
 }
 
-/// Describes the paths that were not tested.
+/// Returns texts for the report's list of what is not checked: one for each datacenter with
+/// untested paths, and one that names the datacenters where no agent checks paths. A federation of
+/// one datacenter does not get the latter. Datacenters that have not answered are left out.
 pub(super) fn untested_paths(facts: &ReadinessFacts<'_>) -> Vec<String> {
     let mut without_agents = Vec::new();
     let mut texts = Vec::new();

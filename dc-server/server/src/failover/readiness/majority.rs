@@ -1,7 +1,8 @@
-//! Whether a datacenter whose servers stand in several sites keeps its majority without one of them.
+//! Whether a datacenter whose servers stand in several sites (locations) keeps the majority of its
+//! Raft voters when one site is lost.
 //!
-//! Only its name tells beside which datacenter a site is. A site with another name may be a third place,
-//! an availability zone, or a typing error.
+//! A site that is named after a datacenter is *beside* that datacenter, and is lost together with
+//! it. A site with another name may be a third place, an availability zone, or a typing error.
 
 use std::collections::BTreeSet;
 

@@ -52,7 +52,8 @@ const REPORT_LIFE: Duration = Duration::from_secs(10);
 /// Number of datacenters that are examined at the same time.
 const PARALLEL_REPORTS: usize = 8;
 
-/// What is known about all datacenters.
+/// The facts about all datacenters that do not depend on which one is assumed to be lost. They are
+/// collected once and shared by the reports of a request.
 pub(crate) struct FederationFacts {
     weights: AvailableWeights,
     measured_use: MeasuredUse,
@@ -154,8 +155,9 @@ impl FailoverRequests {
         Ok(report)
     }
 
-    /// Asks all datacenters for what they use in others, and collects the sites of the datacenters
-    /// and the weights and measured use of all services.
+    /// Asks all datacenters what their callers use in other datacenters. Adds the sites of the
+    /// servers, and for each service the weights of its instances and the percentage of its
+    /// capacity in use. A datacenter that does not answer is recorded as such, and is not an error.
     pub(crate) async fn federation_facts(
         &self,
         request: &RpcRequest,
@@ -246,7 +248,9 @@ impl FailoverRequests {
         others.chain(absent).collect()
     }
 
-    /// Adds the result of the last practice, and what has changed since.
+    /// Adds the result of the last practice (a rehearsed loss) of the report's datacenter, and the
+    /// numbers of new services and changed resolvers since then. Adds nothing if there was no
+    /// practice.
     fn add_last_practice(&self, report: &mut ReadinessReport) {
         let state = self.context.raft.view().load();
         let drain = state.drains().get(&report.datacenter);
@@ -276,8 +280,9 @@ fn describe_state(health: DatacenterHealth, drain: Option<DrainState>) -> Option
     (!states.is_empty()).then(|| states.join(" and "))
 }
 
-/// Returns why another datacenter cannot be relied on. `is_beside` says that it has voters in the site of the
-/// examined datacenter. Its missing servers are then left out, because the rule `majority` counts them.
+/// Returns why another datacenter cannot be relied on to take over; `None` if it is healthy and has
+/// no active drain. `is_beside` says that it has servers in the site of the examined datacenter.
+/// Missing servers are then no problem here, because the rule `majority` counts them.
 fn problem(verdict: &HealthVerdict, drain: Option<DrainState>, is_beside: bool) -> Option<String> {
     let health = match verdict.health {
         DatacenterHealth::Degraded(Degradation::Partial) if is_beside => DatacenterHealth::Healthy,
@@ -330,9 +335,10 @@ fn add_measured_use(dc: &Datacenter, state: &CurrentState, measured: &mut Measur
     }
 }
 
-/// Returns a hash of each report's datacenter, state and last practice, its numbers of new services
-/// and changed policies, and the answer, rule, subject and `use_max` of its findings. Texts of
-/// findings and ages are left out, because they change all the time.
+/// Returns the index for blocking queries, which is never 0: a hash of each report's datacenter and
+/// state, the start of its last practice, its numbers of new services and changed policies, and the
+/// answer, rule, subject and `use_max` of its findings. Texts of findings and ages are left out,
+/// because they change all the time.
 fn content_index(reports: &[ReadinessReport]) -> u64 {
     let mut hasher = DefaultHasher::new();
     for report in reports {

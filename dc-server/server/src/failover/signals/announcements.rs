@@ -1,5 +1,8 @@
 //! Tells operators about failed paths and errors: in the log, the timeline and the metrics. The moves that follow
 //! are reported like all others ([`crate::failover::moves`]).
+//!
+//! A *target* is the instances of a service in one datacenter. A *path* has failed if local agents
+//! cannot connect to a remote target.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,8 +91,10 @@ impl Announcements {
         self.metrics.latency.with(labels).set(latency_ms / 1000.0);
     }
 
-    /// Logs the paths that have failed or recovered, and the proven `notes` that differ from the last ones,
-    /// and adds both to the timeline. The `notes` replace the last ones, also for the status.
+    /// Adds to the log and the timeline the paths that have failed or recovered in `changes`, and
+    /// the `notes` that are new or changed. A note says what is done about the errors of a target;
+    /// notes about unproven errors are not announced. All `notes` replace the last ones, which the
+    /// status shows.
     pub(super) async fn announce(
         &self,
         failover: &Failover,

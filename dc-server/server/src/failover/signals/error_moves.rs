@@ -1,5 +1,8 @@
 //! Decides whether lookups move away from a target because of its errors. Pure functions, called by the leader.
 //!
+//! A *target* is the instances of a service in one datacenter. Lookups move from the *source*, the
+//! target with errors, to *receivers*, the targets that get more lookups as a result.
+//!
 //! ```text
 //! lasting errors ─▶ 75 % ─▶ 40 % ─▶ 5 % ── the errors end ──▶ no limit: return by the usual rules
 //!                     ◀───────◀───────┘ the errors follow the lookups: steps back, then stopped
@@ -21,15 +24,16 @@ use crate::failover::{
     shares::{EPSILON, divide},
 };
 
-/// The percentage of its lookups that a target with errors keeps after each step, if its
-/// substitutes can carry the rest. The last step leaves it enough requests to notice its recovery.
+/// The percentage of its lookups that a target with errors keeps after each step, if the receivers
+/// can carry the rest. The last step leaves the target enough requests to notice its recovery.
 const STEPS: [u8; 3] = [75, 40, 5];
 
-/// How long a step needs to take effect. The next step waits for a sample of each receiver that has ended at
-/// least this long after the step.
+/// How long a step needs to take effect. The next step waits until each receiver has a sample (a
+/// period of reported requests and errors) that has ended at least this long after the step.
 const STEP_EFFECT: Duration = Duration::from_secs(3);
 
-/// How long a stopped or ended move rests before it may continue, if the errors last.
+/// How long a move rests after it was stopped by errors at a receiver, or ended by an operator. If
+/// the source still has errors then, the move may continue or begin again.
 const RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
 
 /// What the leader knows when it decides on the move away from one target.
@@ -78,8 +82,9 @@ pub(super) enum MoveNote {
 }
 
 impl MoveNote {
-    /// Returns whether the errors behind this note are proven. Unproven errors are only shown in the status,
-    /// because any token could otherwise fill the log and the timeline.
+    /// Returns whether the errors behind this note are proven: most callers see them, and they are
+    /// confirmed. Unproven errors are only shown in the status, because any token could otherwise
+    /// fill the log and the timeline.
     pub(super) fn is_proven(self) -> bool {
         !matches!(self, Self::NoMajority | Self::Unconfirmed)
     }
@@ -177,8 +182,9 @@ fn next_step(percent: u8) -> Option<u8> {
 }
 
 impl MoveFacts<'_> {
-    /// Returns the shares if errors limit the source to this percentage, ignoring the source's
-    /// stored ceiling.
+    /// Returns each target's share of the lookups, from 0 to 1 and in the order of `statuses`, if
+    /// errors limit the source to `percent`. Ignores the ceiling that the leader has stored for the
+    /// source.
     fn shares(&self, percent: u8) -> Vec<f64> {
         let mut statuses = self.statuses.to_vec();
         let source = &mut statuses[self.source];
@@ -187,7 +193,8 @@ impl MoveFacts<'_> {
         divide(self.policy, &statuses)
     }
 
-    /// Returns the evidence about the targets that get more lookups if the limit falls from one percentage to another.
+    /// Returns the evidence about the targets that get more lookups if the percentage that the
+    /// source keeps falls from `from` to `to`. Empty if no other target would take more.
     fn receivers(&self, from: u8, to: u8) -> Vec<&Evidence> {
         let before = self.shares(from);
         let after = self.shares(to);

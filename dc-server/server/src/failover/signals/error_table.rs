@@ -1,4 +1,6 @@
-//! Collects the reported requests and errors in samples. A pure state machine.
+//! Collects in samples the requests and errors that proxies report for each *target*: the instances
+//! of a service in one datacenter. A pure state machine; `now` is the time since the start of the
+//! server.
 //!
 //! Each *witness* of a target has its own samples: the instances of the service, and each service that calls them. A
 //! sample ends when it has [`SAMPLE_REQUESTS_MIN`] requests and covers the period of a report. So a quiet service has
@@ -41,7 +43,8 @@ pub(super) const STATUS_WINDOW: Duration = Duration::from_secs(30);
 
 /// Maximum number of witnesses of all targets, which take about 100 MiB.
 const WITNESSES_MAX: usize = 200_000;
-/// Limit on the witnesses that the reports of one ordinary token can add. It leaves room for the reports of other tokens.
+/// Maximum number of witnesses that one ordinary token, which may not write all services, can
+/// create. It leaves room for the reports of other tokens.
 const TOKEN_WITNESSES_MAX: usize = 20_000;
 /// Maximum number of witnesses of one target. The service's own reports are accepted even beyond it.
 const TARGET_WITNESSES_MAX: usize = 64;

@@ -1,5 +1,9 @@
 //! Whether the reports about a target prove that it answers with errors. Pure functions.
 //!
+//! A *target* is the instances of a service in one datacenter. A *witness* reports on the target:
+//! its own instances, or a service that calls them. A *sample* counts the requests and errors that
+//! one witness has reported in one period.
+//!
 //! Any service can claim that its calls fail, and a broken caller really sees errors. So errors only count if most
 //! callers see them, and if they are confirmed in one of these ways:
 //!
@@ -60,7 +64,7 @@ pub struct Witness {
     pub is_current: bool,
     /// The completed samples, newest first.
     pub samples: Vec<ErrorSample>,
-    /// The number of requests since its last report with an error.
+    /// The number of requests that the witness has reported since its last report with an error.
     pub clean_requests: u64,
 }
 
@@ -115,17 +119,19 @@ impl Evidence {
         is_confirmed.then(|| lowest_rate(&failing, samples)).ok_or(Doubt::Unconfirmed)
     }
 
-    /// Returns the error rate while the current witnesses that have not recovered still confirm
-    /// errors; `None` once too many witnesses have recovered or become silent.
+    /// Returns the lowest error rate, from 0 to 1, of the current witnesses that have not
+    /// recovered, while these still confirm errors; `None` once too many witnesses have recovered
+    /// or become silent.
     pub(super) fn remaining_errors(&self) -> Option<f64> {
         let failing = Vec::from_iter(self.current().filter(|it| !it.has_recovered()));
         self.is_confirmed(&failing, &failing).then(|| lowest_rate(&failing, SAMPLES_MAX))
     }
 
-    /// Returns whether this target, a receiver, has errors at more than a third of `rate` in each of its last
-    /// `samples` samples, so that moving lookups to it would not help. Only witnesses whose last sample began
-    /// `within` this time count. The errors must be reported by the service itself, or by a majority of
-    /// callers that is more than a single ordinary token.
+    /// Returns whether moving lookups to this target would not help: in each of its last `samples`
+    /// samples, it has errors at more than a third of `rate`, the error rate of the target that the
+    /// lookups leave. Only witnesses whose last sample began at most `within` ago count as failing.
+    /// The errors must be reported by the service itself, or by a majority of callers that is more
+    /// than a single ordinary token.
     pub(super) fn is_as_bad_as(&self, rate: f64, samples: usize, within: Duration) -> bool {
         let is_bad = |it: &ErrorSample| it.has_errors() && it.rate() * CLEARLY_WORSE > rate;
         let is_failing = |it: &&Witness| {
@@ -140,13 +146,13 @@ impl Evidence {
             || (is_confirmed && callers > self.voices(|last| !is_bad(last)))
     }
 
-    /// Returns whether a sample has ended `within` this time.
+    /// Returns whether any current witness has a sample that ended at most `within` ago.
     pub(super) fn has_sample(&self, within: Duration) -> bool {
         self.current().any(|it| it.samples[0].ended_ms <= millis(within))
     }
 
-    /// Returns the highest error rate that any witness has over all its samples together. Witnesses
-    /// that have become silent count, too.
+    /// Returns the highest error rate, from 0 to 1, that any witness has over all its samples
+    /// together; 0 without witnesses. Witnesses that have become silent count, too.
     pub fn last_known_rate(&self) -> f64 {
         self.0.iter().map(|it| lowest_rate(&[it], SAMPLES_MAX)).fold(0.0, f64::max)
     }
@@ -183,7 +189,8 @@ fn voices<'a>(witnesses: impl Iterator<Item = &'a Witness>) -> usize {
     voices.collect_set().len()
 }
 
-/// Returns the lowest error rate of any witness in its last `samples`, so that one false report cannot raise it.
+/// Returns the lowest error rate that any witness has over its last `samples` samples together; 1
+/// without witnesses. Taking the lowest means that one false report cannot raise the result.
 fn lowest_rate(witnesses: &[&Witness], samples: usize) -> f64 {
     let rate = |witness: &&Witness| {
         let last = || witness.samples.iter().take(samples);

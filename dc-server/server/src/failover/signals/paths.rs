@@ -1,5 +1,10 @@
 //! Which agent checks which path, and what follows from the results. A pure state machine.
 //!
+//! A *path* leads from this datacenter to the instances of a service in a remote one, and a *probe*
+//! tries to connect to them. An agent is *responsible* for a path if the service is in its scope,
+//! its token may read the service, and it has not skipped the path recently. `now` is always the
+//! time since the start of the server.
+//!
 //! One agent checks each path every [`CHECK_INTERVAL`], or less often if there are more paths than the agents
 //! can check. After a failure, all agents that are responsible for the path check it at once. It has failed
 //! when each of them has failed twice and none has succeeded meanwhile. The failure only moves lookups if
@@ -25,7 +30,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// than one, so that a single lost connection does not fail a path.
 const FAILURES_MIN: u32 = 2;
 
-/// Maximum number of checking agents with the same scope of services. Further agents are spares.
+/// Maximum number of checking agents with the same scope of services. Further agents are spares,
+/// which get no probes until a place becomes free.
 const AGENTS_PER_SCOPE_MAX: usize = 3;
 /// Maximum number of checking agents of all scopes together.
 const AGENTS_MAX: usize = 12;
@@ -254,7 +260,7 @@ impl PathState {
         self.failures.get(node).copied().unwrap_or(0)
     }
 
-    /// Returns the agents that check this path.
+    /// Returns the node names of the agents in `all` that are responsible for this path at `now`.
     fn agents<'a>(
         &'a self,
         path: &'a ServicePath,

@@ -1,5 +1,8 @@
-//! The paths that the policies of a datacenter lead to, and the addresses at which its callers would connect.
-//! Pure functions.
+//! Finds the paths that the failover policies of this datacenter lead to, and the addresses at
+//! which its callers would connect. Pure functions.
+//!
+//! A *path* leads from the local callers to the instances of a service in a remote datacenter. A
+//! *probe* tells an agent which addresses of a path to connect to.
 
 use std::collections::BTreeMap;
 
@@ -104,8 +107,9 @@ pub(super) fn paths_of(
     paths.filter(could_answer).map(with_route).collect()
 }
 
-/// Returns a probe with a sample of the healthy instances, proxies or mesh gateways on a path. With
-/// `wan`, instances and proxies are tested at their WAN addresses.
+/// Returns a probe with the addresses of at most `ADDRESSES_MAX` healthy instances, proxies or mesh
+/// gateways on a path, as `route` requires. It has no addresses if none is healthy and has a port.
+/// With `wan`, instances and proxies are tested at their WAN addresses.
 ///
 /// The sample stays the same while the healthy instances do. A changing sample would at some time
 /// consist of the few instances that are dead.

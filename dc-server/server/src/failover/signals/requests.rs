@@ -1,4 +1,9 @@
 //! Requests about what callers experience: the reports of agents and proxies, and the error rates for operators.
+//!
+//! A *target* is the instances of a service in one datacenter. Its *witnesses* report its requests
+//! and errors: the instances themselves, and each service that calls them. The leader stores a
+//! *limit* for a target that agents cannot connect to, or whose lookups move away because of
+//! errors.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -48,7 +53,8 @@ pub(super) const TARGETS_MAX: usize = 512;
 /// Maximum number of changed limits in one Raft command.
 const CHANGES_BATCH_LEN: usize = 256;
 
-/// How often ending the moves is attempted. An attempt fails if the leader changes a limit at the same time.
+/// Maximum number of attempts of `end_error_moves` to store its changes. An attempt fails if the
+/// leader changes one of the same limits at the same time.
 const END_ATTEMPTS: usize = 3;
 
 impl FailoverRequests {
@@ -120,7 +126,8 @@ impl FailoverRequests {
         self.failover.signals.errors.lock().record(&self.context.home, report, reporter, now);
     }
 
-    /// Returns the witnesses of the targets with errors.
+    /// Returns, for each of at most `TARGETS_MAX` targets with errors, the witnesses that have
+    /// reported to this server. Only the leader gets such reports.
     pub(crate) fn suspect_witnesses(&self) -> Vec<TargetWitnesses> {
         self.witnesses(self.suspects(&self.failover.view()))
     }
@@ -256,9 +263,10 @@ impl FailoverRequests {
         rates
     }
 
-    /// Takes back the moves that errors have caused, of one service or of all if the name is empty, and ends
-    /// the moves that wait for room. While their errors last, these targets begin no new move for
-    /// `RETRY_AFTER`. Returns whether any lookups had moved.
+    /// Takes back the moves that errors have caused, of one service or of all if the name is empty.
+    /// Also ends the moves that have not begun because too many others run. While their errors
+    /// last, these targets begin no new move for `RETRY_AFTER`. Returns whether any lookups had
+    /// moved, or `Busy` after `END_ATTEMPTS` conflicting writes.
     pub(crate) async fn end_error_moves(&self, service: &FoldedKey) -> Result<bool, RpcError> {
         let ended = ErrorMove { percent: 100, stage: MoveStage::Ended };
         let mut has_moved = false;

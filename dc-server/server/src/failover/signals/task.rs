@@ -1,4 +1,9 @@
 //! The leader stores the limits that follow from failed paths and from errors, and tells operators about them.
+//!
+//! A *limit* restricts the lookups of a *target*, the instances of a service in one datacenter. It
+//! records a failed *path* (local agents cannot connect to the target), a *move* of lookups away
+//! from the target because of errors, or both. *Witnesses* report the errors: the target's own
+//! instances, and the services that call them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,7 +56,7 @@ const EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
 const EXCHANGE_LIFE: Duration = Duration::from_secs(30);
 
 /// How long a new leader keeps all stored moves, and the stored failures of paths that no agent
-/// checks yet. Spare agents ask every 30 s.
+/// checks yet. It begins without reports, and spare agents only ask for probes every 30 s.
 const LEADER_GRACE: Duration = Duration::from_secs(45);
 
 /// Maximum number of targets whose lookups move because of errors at the same time. Errors of more targets
@@ -81,7 +86,7 @@ struct LeaderMemory {
     moves: BTreeMap<LimitKey, (ErrorMove, Instant)>,
 }
 
-/// The limits that differ from the stored ones.
+/// The new limit of each target whose limit differs from the stored one.
 type NewLimits = BTreeMap<LimitKey, CallerLimit>;
 
 impl SignalRecorder {
@@ -281,7 +286,9 @@ impl SignalRecorder {
         Evidence::new(&local.witnesses, &remote.unwrap_or_default())
     }
 
-    /// Asks the other datacenters for the errors of their instances, while a policy needs them.
+    /// Asks the other datacenters for the errors of their instances every `EXCHANGE_INTERVAL`, and
+    /// caches the answers in `self.remote`. Only asks while this server is the leader and a policy
+    /// reports errors or moves lookups because of them. Never returns.
     async fn exchange(&self) {
         let context = &self.requests.context;
         let mut tick = api::poll::interval(EXCHANGE_INTERVAL);

@@ -1,4 +1,9 @@
 //! Collects what callers use ([`crate::failover::usage`]) from all servers of all datacenters.
+//!
+//! A usage report lists the services, queries, keys, locks and sessions that callers use in other
+//! datacenters. It also has the traffic, errors and certificate lifetimes that the readiness check
+//! needs. Its `lookups` are the recent lookups that need forecasts of their own, such as those with
+//! tags.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,7 +59,8 @@ impl FailoverRequests {
             .collect_map()
     }
 
-    /// Answers [`Operation::RemoteUsage`].
+    /// Answers [`Operation::RemoteUsage`] with the usage report of this server if `scope` is
+    /// `Server`, and otherwise with that of the local datacenter.
     pub(crate) async fn answer_usage(
         &self,
         request: &RpcRequest,

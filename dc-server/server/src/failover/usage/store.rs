@@ -1,6 +1,7 @@
-//! Saves what the callers of a server use, so that the readiness is complete right after a restart.
+//! Saves what the callers of a server use (their lookups, and what they request from other
+//! datacenters), so that the readiness check knows these uses right after a restart.
 //!
-//! The time for which a server is stopped does not count: it may have missed requests. A file that
+//! Entries do not age while the server is stopped, because it may have missed requests. A file that
 //! cannot be read is ignored, and uses are recorded again as callers repeat them.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -19,7 +20,8 @@ const LEN_MAX: u64 = 64 * 1024 * 1024;
 /// How soon a new or removed use, or a new lookup, is saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often the remaining times of the entries are saved if no entry is added or removed.
+/// How often the file is saved if no entry is added or removed. The file has the time until each
+/// entry expires, which changes even then.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// Loads the file into the usage tables of `failover`, and returns the endless task that saves them. Call it

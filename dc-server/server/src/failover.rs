@@ -8,10 +8,10 @@
 //!  └── history, stored ceilings (progress), steps of drains, failed paths and errors (signals)
 //! ```
 //!
-//! All inputs are local: the state, the mirrors of other datacenters, and their health. A lookup
-//! with a policy only costs an additional comparison of versions, and sends no request. Lookups
-//! that name a remote datacenter never fail over. A prepared query applies its own failover settings in
-//! any datacenter.
+//! All inputs are local: the state, the mirrors (this server's copies of the catalogs of other
+//! datacenters), and the health of these datacenters. A lookup with a policy only costs an
+//! additional comparison of versions, and sends no request. Lookups that name a remote datacenter
+//! never fail over. A prepared query applies its own failover settings in any datacenter.
 //!
 //! The answer has its own index, which grows on each server whenever the decision or a version that
 //! it depends on changes. It differs between servers, so a blocking query returns when the index is
@@ -179,7 +179,7 @@ impl Failover {
         self.local.queries.home()
     }
 
-    /// Returns the present view for callers in this datacenter.
+    /// Returns a snapshot of all inputs of decisions, for callers in this datacenter.
     pub fn view(&self) -> FederationView {
         self.view_with(&mut self.states())
     }
@@ -217,7 +217,9 @@ impl Failover {
         self.default.as_ref().is_some_and(|it| matches!(it.to, DatacenterPreference::Nearest(_)))
     }
 
-    /// Returns the counters of the changes in the federation that can affect the decision for a subject.
+    /// Returns the counters of the changes in the federation that can affect the decision for a
+    /// subject: that of the datacenters' health, and that of their order by distance if the subject
+    /// is a prepared query or the default policy tries the nearest datacenters.
     fn federation_versions(
         &self,
         subject: &FailoverSubject,
@@ -226,14 +228,15 @@ impl Failover {
         self.health_changes.iter().chain(self.order_changes.as_ref().filter(|_| follows_distance))
     }
 
-    /// Returns whether the server has run long enough to know all datacenters.
+    /// Returns whether the server has run long enough that it should know all datacenters. This
+    /// only checks the time since its start.
     pub fn knows_federation(&self) -> bool {
         self.start.elapsed() > task::MIRRORS_WAIT
     }
 
     /// Returns whether failover handles a lookup. It handles prepared queries, catalog reads with
-    /// `catalog_failover`, and health lookups that have a resolver, a default policy or a target
-    /// selection and do not set `no_failover`.
+    /// `catalog_failover`, and health lookups without `no_failover` that have a resolver, a default
+    /// policy or a target selection (subset, preferred datacenter, standby or gateway).
     pub fn applies_to(&self, lookup: &CatalogLookup) -> bool {
         match &lookup.subject {
             LookupSubject::Health { service, .. } if !lookup.selection.no_failover => {

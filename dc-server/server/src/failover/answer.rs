@@ -1,5 +1,6 @@
-//! Builds the answer to a lookup from its decision: the instances of each target that answers, as far as the
-//! token may read them.
+//! Builds the answer to a lookup from its decision: the instances of each target that answers, as
+//! far as the token may read them. A target is the instances of a service in one datacenter, and
+//! its share is the part of the lookups that it gets.
 
 use std::{borrow::Cow, net::IpAddr, sync::atomic::Ordering};
 
@@ -182,9 +183,9 @@ impl Failover {
         std::slice::from_ref(&decision.parts[drawn.unwrap_or(0)])
     }
 
-    /// Returns which instances of a target are shown; `None` for all of them in the usual order.
-    /// The instances of a prepared query are limited and shuffled, except in answers for DNS. They
-    /// are not shuffled if `ordered` says that they are sorted by distance.
+    /// Returns which instances of a target are shown; `None` for all of them in the usual order. A
+    /// lookup of a service gets its `portion`. The instances of a prepared query are cut to its
+    /// limit, and shuffled unless `ordered` (sorted by distance); for DNS, neither happens here.
     fn sample(
         &self,
         lookup: &CatalogLookup,
@@ -209,8 +210,9 @@ impl Failover {
     }
 }
 
-/// Replaces `near = "_ip"` in the request or the prepared query with the node that has the client's address.
-/// If no node has it, a client with a loopback or unknown address counts as being on the node of its agent.
+/// Replaces `near = "_ip"` in the request or the prepared query with the node that has the client's
+/// address. If no node has it, a client with a loopback or unknown address counts as being on the
+/// node of its agent, and the instances for any other client are not sorted by distance.
 fn locate_client<'a>(
     state: &CurrentState,
     request: &'a CatalogLookup,

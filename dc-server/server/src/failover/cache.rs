@@ -1,4 +1,5 @@
-//! Cache of decisions. A decision is valid until one of the versions that it depends on changes.
+//! Cache of decisions, which say whose instances answer a lookup. A decision is valid until one of
+//! the versions that it depends on changes.
 
 use std::{
     sync::{
@@ -34,7 +35,8 @@ const DECISIONS_MAX: usize = 128 * 1024;
 /// Maximum size of all cached decisions, in bytes.
 const DECISIONS_LEN_MAX: usize = 128 * 1024 * 1024;
 
-/// The number of low bits of an index that identify who answers.
+/// The number of low bits of an answer's index that hold a hash of the targets that answer. They
+/// let the index change even if no catalog has changed, as when a datacenter is lost.
 const FINGERPRINT_BITS: u32 = 16;
 
 /// Minimum time between two entries of the same lookup in the usage table, while its decision stays
@@ -70,7 +72,8 @@ pub(super) struct CachedDecision {
     /// The index for blocking queries. It changes whenever the answer may have changed. Tokens with
     /// restricted access and catalog reads get indexes of their own.
     pub(super) index: u64,
-    /// The same for a decision and all that replace it in the cache. The index only grows within a lineage.
+    /// A number that a decision passes on to the one that replaces it in the cache. The index is
+    /// only guaranteed to grow among decisions with the same number, so not after an eviction.
     lineage: u64,
     rules: RulesVersion,
     /// The parts of catalogs that the decision has read, each with its version at that time; `None` if the
@@ -86,7 +89,8 @@ pub(super) struct CachedDecision {
 struct RulesVersion {
     /// The sum of [`Failover::federation_versions`].
     federation: u64,
-    /// Index of the last change of all resolvers, or of all queries.
+    /// Index of the last change of any resolver for a service lookup, or of any prepared query for
+    /// the run of a query.
     rules: u64,
     /// Index of the service's recorded failover; 0 if there is none.
     failover: u64,
@@ -130,15 +134,17 @@ impl CachedDecision {
         self.versions.iter().map(|(dc, part, _)| (dc, part))
     }
 
-    /// Returns the index of the answer as a version.
+    /// Returns the index of the answer with its lineage, which tells with which other indexes it
+    /// can be compared.
     pub(super) fn version(&self) -> StateVersion {
         StateVersion { lineage: self.lineage, index: self.index }
     }
 }
 
 impl Failover {
-    /// Returns the cached decision if it is current, otherwise a new one; `None` if the query does
-    /// not exist.
+    /// Returns the cached decision if it is current, and otherwise makes and caches a new one;
+    /// `None` for a prepared query that does not exist. Fails for an invalid lookup, or if the
+    /// datacenter of a remote caller has no mirror.
     pub(super) fn decide_cached(
         &self,
         states: &mut RequestStates<'_>,
@@ -283,7 +289,8 @@ fn next_index(sum: u64, fingerprint: u64, previous: Option<u64>) -> u64 {
     count << FINGERPRINT_BITS | fingerprint
 }
 
-/// Returns a hash of who answers, which is the same on all servers.
+/// Returns a hash of the targets that answer, their shares, whether checks are ignored, and for a
+/// prepared query the index of the queries. It is the same on all servers that decide alike.
 fn fingerprint(decision: &Decision, rules: &RulesVersion) -> u64 {
     let parts = decision.parts.iter().flat_map(|part| {
         decision.candidates[part.target].name.bytes().chain(part.share.to_le_bytes())

@@ -1,9 +1,10 @@
 //! Failover for load balancers that read the catalog (`http_config.catalog_failover`): the names of
 //! services, their instances and their checks follow the decisions for lookups.
 //!
-//! Such an answer depends on all datacenters, so its index is a hash of its content. It is the same on
-//! all servers, and may decrease. If the decision for one service is not known, a list shows its
-//! registered instances: one service must not make a balancer forget all others.
+//! Such an answer depends on all datacenters, so its index is a hash of its content. The index is
+//! the same on all servers, and may decrease. If the decision for one service lacks the mirror of a
+//! datacenter, a list shows the service's registered instances instead of failing: one service must
+//! not make a balancer forget all others.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -37,11 +38,13 @@ const CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 /// The highest index of an answer. Clients in JavaScript cannot represent larger integers exactly.
 const INDEX_MAX: u64 = (1 << 53) - 1;
 
-/// Upper estimate of what a node adds to an answer, in bytes.
+/// Upper estimate of what a node adds to an answer, in bytes. The estimated size of an answer
+/// decides whether it is encoded on a separate thread.
 const NODE_LEN: usize = 2048;
 
 impl Failover {
-    /// Answers a read of the catalog, after waiting for a change if `blocking` is set.
+    /// Answers a read of the catalog. If `blocking` has an index, it first waits until the index of
+    /// the answer differs from that one, or the wait time ends.
     pub(super) async fn answer_catalog(
         &self,
         request: &CatalogLookup,

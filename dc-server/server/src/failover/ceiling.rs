@@ -1,4 +1,6 @@
-//! The ceiling of a target: the part of the lookups that it accepts, from 0 to 1. Pure functions.
+//! The ceiling of a target: the part of the lookups that it accepts, from 0 to 1. Pure functions. A
+//! target is the instances of a service in one datacenter, and its substitutes are the other
+//! targets of the policy. A capacity is a sum of the weights of instances.
 //!
 //! Each fact sets a limit, and the lowest limit is the ceiling:
 //!
@@ -32,12 +34,12 @@ pub struct TargetStatus {
     /// The normal capacity: the sum of the weights of the target's instances when none has failed. Invariant:
     /// `normal >= count.healthy_weight`, if both are about the same instances.
     pub normal: u64,
-    /// Whether the callers can reach the target's datacenter, and the mesh gateways that they need for that
-    /// work.
+    /// Whether the callers can reach the target: its datacenter accepts requests, and any mesh
+    /// gateways on the route are working.
     pub reachable: bool,
     /// Whether the target's datacenter is lossy, slow or has no leader.
     pub is_degraded: bool,
-    /// Whether the path checks of several agents cannot connect to the target's instances.
+    /// Whether several agents have tested connections to the target's instances, and have failed.
     pub is_blocked: bool,
     /// The percentage of its lookups that the target keeps while errors move the rest away; `None` without
     /// such a move.
@@ -141,7 +143,8 @@ impl Ceiling {
         self.damage().min(self.drain).min(self.stored)
     }
 
-    /// Returns the lowest limit that a present failure causes, leaving out the drain and the stored ceiling.
+    /// Returns the lowest limit that a present failure causes, leaving out the drain and the stored
+    /// ceiling. Despite the name, 1 means no damage, and 0 that the target accepts no lookups.
     pub fn damage(&self) -> f64 {
         self.reach.min(self.instances).min(self.degraded).min(self.path).min(self.errors)
     }

@@ -6,8 +6,13 @@
 //!              └──── FederationView ────┘
 //! ```
 //!
-//! Lookups over HTTP and DNS, prepared queries, proxies and fallback servers are answered with its
-//! result. Forecasts, the readiness and the status of drains call it, too.
+//! A target is the instances of a service in one datacenter. The plan lists the requested target,
+//! then its substitutes. A target's ceiling is the part of the lookups that it accepts, and its
+//! share is the part that it gets. A standby lookup asks who would answer if the present targets
+//! failed.
+//!
+//! Lookups over HTTP and DNS, prepared queries, proxies and fallback servers are answered with the
+//! decision. Forecasts, the readiness and the status of drains use it, too.
 //!
 //! The decision is made for the service as a whole, so that lookups with tags move together with the
 //! others. If the instances that answer have no healthy one with the tags, it is made again for the
@@ -49,7 +54,8 @@ pub struct Decision {
     /// instances, but a standby lookup gets no target at all.
     pub parts: Vec<TargetPart>,
     pub reason: Reason,
-    /// The percentage of the lookups that go to other targets than they would if all targets were intact.
+    /// The percentage of the lookups that go to other targets than they would without any failure,
+    /// drain or stored ceiling.
     pub moved: u8,
     /// The ceilings that take lookups away from their targets, each with the target's index in `candidates`.
     pub limited: Vec<(usize, Ceiling)>,
@@ -77,8 +83,8 @@ pub struct TargetPart {
     pub share: f64,
 }
 
-/// Decides who answers a lookup; `None` if it is a query that does not exist. Fails for an undefined subset
-/// or an invalid filter.
+/// Decides who answers a lookup; `None` for a prepared query that does not exist. Fails for an
+/// undefined subset, an invalid filter, or a query template that cannot be rendered.
 pub fn decide(
     view: &FederationView,
     subject: &FailoverSubject,
@@ -138,15 +144,16 @@ impl Decision {
         self.parts.iter().any(|part| part.target != 0)
     }
 
-    /// Returns whether the requested instances answer even if their checks fail.
+    /// Returns whether the requested instances answer even if their checks fail, because health
+    /// checks alone would remove more instances than `failover.max_failing` permits.
     pub fn ignores_checks(&self) -> bool {
         self.reason == Reason::ChecksIgnored && !self.has_substitutes()
     }
 
-    /// Returns the usable instances of each target that answers. Instances with warnings only count
-    /// if the requested target answers alone, and neither `passing` nor its subset excludes them. A
-    /// prepared query has its own rule for checks. While checks are ignored, instances with
-    /// warnings or failing checks count too.
+    /// Counts the usable instances of each target that answers, and leaves out targets without any.
+    /// Instances with warnings only count if the requested target answers alone, and neither
+    /// `passing` nor its subset excludes them. A prepared query has its own rule for checks. While
+    /// checks are ignored, instances with warnings or failing checks count too.
     pub fn answering(&self, view: &FederationView, passing: bool) -> Vec<AnsweringInstances> {
         let group = |part: &TargetPart| {
             let Candidate { target, status, .. } = &self.candidates[part.target];
@@ -171,7 +178,8 @@ impl Decision {
         self.parts.iter().filter_map(group).collect()
     }
 
-    /// Returns whether all local instances of this service answer, as without a policy.
+    /// Returns whether failover leaves the answer as it is without a policy: the local instances of
+    /// `service` answer alone, without a subset, and their checks apply.
     pub fn is_unchanged(&self, service: &str) -> bool {
         let is_requested = self.parts == [TargetPart::REQUESTED] && !self.ignores_checks();
         is_requested && self.candidates[0].target.is_all_of(service)
@@ -306,10 +314,11 @@ impl Evaluation<'_> {
         Ok(Candidate { target: target.clone(), name, status, stored })
     }
 
-    /// Returns the normal capacity of the instances that `count` covers, at least their healthy capacity. The
-    /// first known value counts: the capacity in the stored ceiling, the history (only for a whole service),
-    /// or the weights of the registered instances. While all registered instances are healthy, the stored
-    /// capacity is limited to the settled size in the history.
+    /// Returns the normal capacity (the sum of weights when none has failed) of the instances that
+    /// `count` covers, at least their healthy capacity. The first known value counts: the capacity
+    /// in the stored ceiling, the history (only for a whole service), or the weights of the
+    /// registered instances. While all registered instances are healthy, the stored capacity is
+    /// limited to the highest recent registered capacity in the history.
     fn normal(
         self,
         target: &FailoverTarget,
@@ -341,7 +350,8 @@ impl Evaluation<'_> {
         Ok(if normal == 0 { count.total_weight } else { normal.max(count.healthy_weight) })
     }
 
-    /// Returns whether the mesh gateways work that callers need to reach a datacenter.
+    /// Returns whether the mesh gateways that callers need to reach `dc` are working; `true` if the
+    /// callers need none.
     fn has_gateways(self, dc: &Datacenter) -> Result<bool, RpcError> {
         // Without a mirror, the gateways of a datacenter are assumed to work.
         let works = |dc| {

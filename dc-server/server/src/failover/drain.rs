@@ -6,9 +6,10 @@
 //!                   coordinator: steps ─┘         └──▶ rows of the reachability matrix ──▶ other datacenters
 //! ```
 //!
-//! The record and its states are described in [`topology::drain`]. One datacenter takes the steps
-//! ([`task`]), as [`progress`] decides. If it is lost, the next one continues. Without one, the
-//! share stays as it is. The share is only what should happen: [`remaining`] tells what has happened.
+//! The record and its states are described in [`topology::drain`]. One datacenter, the coordinator,
+//! takes the steps ([`task`]), as [`progress`] decides. If the coordinator is lost, the next
+//! datacenter continues. Without a coordinator, the share (the percentage of lookups to move away)
+//! stays as it is. The share is only what should happen: [`remaining`] tells what has happened.
 
 mod hidden_names;
 mod last_answers;
@@ -38,8 +39,9 @@ use wan_federation::{
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(3);
 const SPREAD_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Stores drains in this datacenter through Raft. A drain that does not supersede the stored one is ignored.
-/// The other datacenters learn of the drains from this datacenter's row of the reachability matrix.
+/// Stores drains in this datacenter through Raft. A drain that does not supersede the stored one is
+/// ignored without an error. The other datacenters learn of the drains from this datacenter's row
+/// of the reachability matrix, the health report that the datacenters exchange.
 pub async fn store(raft: &Raft, drains: Vec<DatacenterDrain>) -> Result<(), RpcError> {
     let command = LogCommand::new(None, &WriteOp::SetDrains { drains });
     let written = raft.write(command).await;

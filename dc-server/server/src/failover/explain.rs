@@ -1,7 +1,7 @@
 //! Where lookups go now, and where they would go if some datacenters were lost: the answer for
-//! `failover explain`, the web UI and the API. Each datacenter computes the result for its own
-//! clients; the contacted server combines them. Datacenters that are marked as lost and do not answer
-//! are added to the lost ones.
+//! `failover explain`, the web UI and the API. Each datacenter computes this forecast for its own
+//! clients; the contacted server combines the forecasts. A datacenter that is marked as lost and
+//! does not answer is added to the report's list of lost datacenters.
 
 use std::{sync::Arc, time::Duration};
 
@@ -60,8 +60,8 @@ impl FailoverRequests {
         self.explain_answer(&report, filtered)
     }
 
-    /// Returns the forecast for clients of this datacenter, and whether services were hidden. The
-    /// anonymous token is always told that nothing was hidden.
+    /// Returns the forecast for clients of this datacenter, and whether services were left out
+    /// because the token may not read them. The anonymous token is always told that none were.
     async fn local_forecast(
         &self,
         request: &RpcRequest,
@@ -93,7 +93,8 @@ impl FailoverRequests {
         self.context.queries.run(&client, cost, forecast).await
     }
 
-    /// Returns the cost of a forecast, expressed in encoded bytes.
+    /// Estimates the work of a forecast, as the number of bytes whose encoding would take as long.
+    /// The query engine uses it to decide whether the work runs on a separate thread.
     fn explain_cost(&self, explain: &FailoverExplain) -> usize {
         self.forecast_len(explain.service.as_ref()) * SERVICE_COST
     }
@@ -109,7 +110,8 @@ impl FailoverRequests {
         SERVICE_TIME.saturating_mul(self.forecast_len(service).try_into().unwrap_or(u32::MAX))
     }
 
-    /// Returns a request of this server whose deadline leaves time for a forecast of all services.
+    /// Builds a request that this server makes on its own behalf, with a deadline that leaves time
+    /// for a forecast of all services.
     pub(crate) fn forecast_request(&self, operation: Operation) -> RpcRequest {
         let request = self.context.internal_request(operation);
         RpcRequest { deadline: request.deadline + self.forecast_time(None), ..request }

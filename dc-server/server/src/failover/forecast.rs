@@ -62,7 +62,8 @@ pub type AvailableWeights = BTreeMap<Text, BTreeMap<Datacenter, u64>>;
 
 /// Returns where the lookups of the view's callers go now, and would go if the `lost` datacenters
 /// were lost or drained, for one service or all. `used` are the recent lookups of these callers
-/// that need forecasts of their own, such as those with tags, subsets or queries.
+/// with tags, subsets, queries and the like; each is only listed if it goes to other datacenters
+/// than its whole service.
 pub fn forecast(
     view: &FederationView,
     service: Option<&Text>,
@@ -178,9 +179,9 @@ struct Views<'a> {
 }
 
 impl Views<'_> {
-    /// Returns the forecast for the instances of a service. Returns the forecast for its proxies instead if
-    /// only proxies answer now, or if instances would remain but the proxies would not or follow a router or
-    /// splitter.
+    /// Returns the forecast for the instances of a service, or the one for its proxies in the mesh
+    /// if that matters more: if only proxies answer now, or if instances would remain after the
+    /// loss while the proxies either would not remain, or follow a router or splitter.
     fn whole_service(&self, name: &Text) -> Result<ServiceForecast, RpcError> {
         let plain = self.subject(&FailoverSubject::service(name))?.unwrap_or_default();
         let proxies = FailoverSubject::proxies(name, TargetSelection::default());
@@ -316,7 +317,8 @@ fn failed_paths(view: &FederationView, decision: &Decision) -> Vec<FailedPath> {
     paths
 }
 
-/// Returns the routes that proxies follow; none without a router or a splitter.
+/// Returns the routes that the proxies of callers follow to a service; empty if the service has
+/// neither a service-router nor a service-splitter.
 fn routes(view: &FederationView, service: &Text) -> Vec<Route> {
     let entries = view.rules().config_entries();
     if [SERVICE_ROUTER, SERVICE_SPLITTER].iter().all(|kind| entries.get(kind, service).is_none()) {

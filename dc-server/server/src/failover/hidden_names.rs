@@ -1,7 +1,8 @@
 //! Removes the names that a token may not read from what operators see about readiness.
 //!
-//! A field with one service depends on the permission for this one. Free text may name any service, check or
-//! query, and is only shown to tokens that may read all services.
+//! A field that names one service is shown if the token may read that service. Free text, such as
+//! the reason for the result of a practice, may name any service, check or query, and is only shown
+//! to tokens that may read all services.
 
 use api::acl::{Access, Resource};
 use topology::Datacenter;

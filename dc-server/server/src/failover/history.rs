@@ -1,10 +1,13 @@
-//! The normal capacity of each service in each datacenter, as a sum of weights. Every server follows it.
+//! The normal capacity of each service in each datacenter: the sum of the weights of its instances
+//! when none has failed. Every server tracks it. Points in time count from the start of the server.
 //!
 //! - When a server first sees a service, its registered instances are the normal capacity.
-//! - It follows a larger healthy capacity when that has lasted as long as the previous one, at most for
-//!   [`SETTLING_TIME`]. So neither starting instances nor the surge of a blue-green deployment count.
-//! - It follows a smaller registered size after the settling time. So it survives the failure of instances, and
-//!   their deregistration until a scheduler has replaced them.
+//! - A larger healthy capacity becomes normal when it has lasted as long as the previous one, at
+//!   most for [`SETTLING_TIME`]. So neither starting instances nor the surge of a blue-green
+//!   deployment count.
+//! - A smaller registered size becomes normal after the settling time. So the normal capacity
+//!   survives the failure of instances, and their deregistration until a scheduler has replaced
+//!   them. The highest registered capacity within the settling time is the settled size.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,8 +60,9 @@ struct HistoryEntry {
 #[derive(Debug, Default)]
 pub struct HistoryWriter {
     pub history: HealthHistory,
-    /// The catalog of each datacenter at the last update, to find the services that have changed since. A
-    /// catalog is only compared with one of the same lineage, which is stored beside it.
+    /// The catalog of each datacenter at the last update, to find the services that have changed
+    /// since. The number is the lineage of its state, which changes when the whole state is
+    /// replaced; all services of the new state are then counted again.
     catalogs: BTreeMap<Datacenter, (u64, Catalog)>,
     period_began: Duration,
 }
@@ -180,7 +184,8 @@ impl HealthHistory {
         self.get(dc, service).map(|health| health.normal_at(self.now).0)
     }
 
-    /// Returns the present numbers of instances of each service in each datacenter, in no particular order.
+    /// Returns the numbers of instances of each service in each datacenter as of the last update,
+    /// in no particular order.
     pub fn counts(&self) -> impl Iterator<Item = (&FoldedKey, &Datacenter, InstanceCount)> {
         self.entries().map(|(service, entry)| (service, &entry.dc, entry.health.count))
     }

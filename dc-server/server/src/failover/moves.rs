@@ -1,6 +1,7 @@
 //! Tells operators how the lookups of services have moved: in the log, the timeline and the metrics.
 //!
-//! The leader reports the decisions for all services that have a record. Drains report their own steps.
+//! The leader reports the decisions for all services that have a record: a failover that it has
+//! stored through Raft. Drains report their own steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -223,8 +223,8 @@ fn deduplicate(targets: impl Iterator<Item = FailoverTarget>) -> Vec<FailoverTar
 }
 
 impl FailoverTarget {
-    /// Returns the target with all instances of a service in the callers' datacenter. The lookup
-    /// that counts them names no datacenter, so it also works for the others.
+    /// Returns the target with all instances of a service in the callers' datacenter. Its
+    /// `count_lookup` names no datacenter, so that lookup can count the service in any datacenter.
     pub fn local(service: Text) -> Self {
         Self { dc: None, service, selection: Selection::default(), only_passing: false }
     }
@@ -245,9 +245,9 @@ impl FailoverTarget {
     }
 
     /// Tells whether the instances of this target, which are in `dc`, are shown with their WAN
-    /// addresses. If the request has `wan_outside_of`, that field alone decides. Otherwise the
-    /// request's `wan` selects them for all targets, and `translate_wan`, this server's
-    /// `translate_wan_addrs`, for remote targets.
+    /// addresses. If the request has `wan_outside_of`, they are unless that field names `dc`.
+    /// Otherwise the request's `wan` selects WAN addresses for all targets, and `translate_wan`,
+    /// this server's `translate_wan_addrs`, for remote targets.
     pub fn shows_wan(&self, request: &Selection, dc: &Datacenter, translate_wan: bool) -> bool {
         match &request.wan_outside_of {
             Some(own) => own != dc,

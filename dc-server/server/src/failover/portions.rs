@@ -1,4 +1,5 @@
-//! Converts shares to the instances of an answer. Pure functions.
+//! Converts shares to the instances of an answer. Pure functions. A share is the part of the
+//! lookups that a target (the instances of a service in one datacenter) should get.
 //!
 //! The weights in an answer carry the shares. For clients that ignore weights, the numbers of instances
 //! carry them too: with shares of 75 and 25 % and six and ten healthy instances, an answer has six and two.

@@ -1,5 +1,7 @@
 //! Decides on the stored ceilings of a service's targets. Pure functions, called by the leader
-//! ([`super::task`]).
+//! ([`super::task`]). A target is the instances of a service in one datacenter, and its ceiling is
+//! the percentage of its lookups that it accepts. A target is complete when it has recovered enough
+//! to take lookups back. Points in time count from the start of the server.
 //!
 //! ```text
 //! damage ──▶ the ceiling falls at once
@@ -8,10 +10,12 @@
 //!            permission, if the return is manual ──▶ hold-down time ──▶ ten steps ──▶ removed at 100 %
 //! ```
 //!
-//! A ceiling is only stored if it moves lookups. A drain is only stored for a target that has lost instances,
-//! because it returns in steps of its own. If a target fails again soon after a return, its next hold-down
-//! time is twice as long. If a move because of errors takes a step back, the ceiling follows at once: the receivers
-//! are overloaded.
+//! A ceiling is only stored if it moves lookups. A drain only lowers the stored ceiling of a target
+//! that is not complete, because a drain returns in steps of its own. If a target fails again
+//! during or soon after a return (a relapse), its next hold-down time is twice as long.
+//!
+//! Errors that proxies report can also move lookups away, in steps. If such a move takes a step
+//! back, the ceiling rises at once, because the targets that received the lookups are overloaded.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -27,7 +31,7 @@ use super::{
     shares::{EPSILON, divide, intact_share},
 };
 
-/// How much a ceiling rises in one step, in percent.
+/// How much a ceiling rises in one step, in percentage points.
 const STEP_PERCENT: u8 = 10;
 
 /// Maximum number of relapses that are counted for a target. Each one doubles its hold-down time.

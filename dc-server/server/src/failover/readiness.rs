@@ -8,8 +8,12 @@
 //! health, primary ─┘
 //! ```
 //!
-//! The load of services is not guessed: a finding states up to which use the remaining instances are
-//! enough. Readiness never decides whether lookups fail over.
+//! A finding is the result of one rule for one subject, such as a service. An operator can accept a
+//! finding, so that it no longer counts against the datacenter. A stretched datacenter has servers
+//! in several sites (locations).
+//!
+//! The load of services is not guessed: a finding states up to which percentage of use the
+//! remaining instances are enough. Readiness never decides whether lookups fail over.
 
 mod capacity;
 mod experience;
@@ -39,7 +43,7 @@ use super::{
 };
 use crate::{context::stretched::StretchedDatacenter, mesh::traffic::ServiceTraffic};
 
-/// What Causeway cannot check. Every report lists these, so that the operator does.
+/// What Causeway cannot check. Every report lists these topics, so that the operator checks them.
 const NOT_CHECKED: [&str; 4] = ["free CPU", "databases", "public DNS", "autoscaling"];
 
 /// Maximum number of names in [`Finding::examples`].
@@ -220,7 +224,8 @@ pub fn check_subject(name: &str, services: &BTreeSet<Text>) -> Result<(), String
     }
 }
 
-/// Returns the reason if a finding is accepted.
+/// Returns the reason that an operator gave for accepting the finding with this rule and subject;
+/// `None` if the finding is not accepted.
 pub fn is_accepted<'a>(
     accepted: &'a [AcceptedFinding],
     rule: ReadinessRule,
@@ -229,7 +234,8 @@ pub fn is_accepted<'a>(
     accepted.iter().find(|it| names_finding(&it.finding, rule, subject)).map(|it| &*it.reason)
 }
 
-/// Parses `RULE` or `RULE:SUBJECT`.
+/// Parses `RULE` or `RULE:SUBJECT`. A missing or empty subject is `None`. Fails for an unknown
+/// rule.
 pub fn parse_finding(name: &str) -> Result<(ReadinessRule, Option<&str>), String> {
     let (rule, subject) = name.split_once(':').map_or((name, None), |(rule, it)| (rule, Some(it)));
     let rules = || ReadinessRule::ALL.map(ReadinessRule::as_str).join(", ");
@@ -237,7 +243,8 @@ pub fn parse_finding(name: &str) -> Result<(ReadinessRule, Option<&str>), String
     Ok((ReadinessRule::from_name(rule).ok_or_else(unknown)?, subject.filter(|it| !it.is_empty())))
 }
 
-/// Returns whether a datacenter can be lost, given all findings.
+/// Returns whether a datacenter can be lost: the worst answer among the findings, or yes if there
+/// are none.
 pub fn verdict(findings: &[Finding]) -> Readiness {
     findings.iter().map(|finding| finding.answer).min().unwrap_or(Readiness::Yes)
 }

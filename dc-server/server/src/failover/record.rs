@@ -1,5 +1,7 @@
-//! Converts between stored ceilings and the record of versions before 0.4, which names the one target that
-//! answers. Records have both forms, so that a failover continues through a rolling upgrade. Pure functions.
+//! Converts between the two forms of a service's stored failover (its record). The new form has a
+//! ceiling for each limited target: the percentage of its lookups that it accepts. Versions before
+//! 0.4 name the one target that answers. Records have both forms, so that a failover continues
+//! through a rolling upgrade. Pure functions.
 
 use api::{catalog::Text, failover_policy::InstanceCount};
 use state::failovers::{ReturningLookups, ServiceFailover, StoredCeiling};
@@ -29,7 +31,8 @@ pub(super) fn stored_ceiling(
     })
 }
 
-/// Returns the record with these ceilings; `None` if there are none. Each candidate has an entry in `shares`.
+/// Returns the record with these ceilings, in both forms; `None` if there are no ceilings. `shares`
+/// has each candidate's part of the lookups, in the same order as `candidates`.
 pub(super) fn with_ceilings(
     ceilings: Vec<StoredCeiling>,
     candidates: &[Candidate],

@@ -52,8 +52,8 @@ impl FailoverRequests {
         may_apply && self.failover.applies_to(lookup)
     }
 
-    /// Waits until a policy applies to a lookup. A blocking query that began without a policy must end when
-    /// its service gets one.
+    /// Waits, without a timeout, until a change of the resolvers makes failover apply to a lookup.
+    /// A blocking query that began without a policy must end when its service gets one.
     pub(crate) async fn wait_for_policy(
         &self,
         request: &RpcRequest,

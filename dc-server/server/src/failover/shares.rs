@@ -1,4 +1,5 @@
-//! Divides the lookups among the targets of a policy. Pure functions.
+//! Divides the lookups among the targets of a policy. Pure functions. A target is the instances of
+//! a service in one datacenter. It is intact if no failure, drain or stored ceiling limits it.
 //!
 //! A policy offers lookups to targets. Each target accepts the part that its ceiling permits
 //! ([`super::ceiling`]), and the rest is offered to others. Lookups that no target accepts still need an
@@ -34,7 +35,8 @@ const ROUNDS: [fn(Ceiling) -> Ceiling; 3] = [
     |ceiling| Ceiling { drain: 1.0, degraded: 1.0, stored: 1.0, ..ceiling },
 ];
 
-/// Returns the share of each target. The first one is the requested target.
+/// Returns each target's part of the lookups, from 0 to 1; all are 0 if no target has a reachable
+/// healthy instance. `targets[0]` is the requested target.
 pub(super) fn divide(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<f64> {
     let is_blocked = |target: &TargetStatus| target.is_blocked;
     if targets.iter().any(is_blocked) && targets.iter().filter(|it| it.is_usable()).all(is_blocked)

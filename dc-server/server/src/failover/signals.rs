@@ -1,7 +1,7 @@
-//! What callers experience: whether they can reach the instances that would take over, and how many of their
-//! requests fail. Both are findings of the readiness, and can lower the ceiling of a target
-//! ([`super::ceiling`]): a path if it fails for at least two agents, and errors if the policy's `on_errors`
-//! is `move`.
+//! What callers experience: whether they can connect to the instances that would take over (a
+//! path), and how many of their requests fail. Both are findings of the readiness, and can move
+//! lookups away by lowering the ceiling of a target ([`super::ceiling`]): a path if it fails for at
+//! least two agents, and errors if the policy's `on_errors` is `move`.
 //!
 //! ```text
 //! agents ──▶ paths (what to probe: probes) ─────────────┐
@@ -35,7 +35,8 @@ use self::{error_moves::MoveNote, error_table::ErrorTable, paths::PathTable};
 pub(crate) struct Signals {
     paths: Mutex<PathTable>,
     errors: Mutex<ErrorTable>,
-    /// What the policy does about the errors of each target.
+    /// For each target (a service in a datacenter) with errors: whether its lookups move or stay,
+    /// and why.
     notes: Mutex<BTreeMap<LimitKey, MoveNote>>,
 }
 

@@ -55,7 +55,7 @@ pub struct ServiceSubject {
     pub passing: bool,
 }
 
-/// The instances that a caller selects.
+/// The conditions by which a caller selects instances. An instance must meet all of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct InstanceFilter {
@@ -148,13 +148,15 @@ impl FailoverSubject {
         }
     }
 
-    /// Returns whether the lookup may have other targets than a lookup of its whole service, so
-    /// that it needs a forecast of its own. Standby lookups never get one.
+    /// Returns whether the lookup may be answered by other datacenters than a lookup of its whole
+    /// service, so that it needs a forecast of its own. Standby lookups, which ask who would answer
+    /// if the present instances failed, never get one.
     pub fn needs_own_forecast(&self) -> bool {
         self.as_service().is_none_or(|it| !it.target.standby && *self != Self::service(&it.name))
     }
 
-    /// Returns the index of the last change of all resolvers, or of all queries.
+    /// Returns the index of the last change of any resolver for a service lookup, or of any
+    /// prepared query for the run of a query.
     pub fn rules_index(&self, state: &ReplicatedState) -> u64 {
         match self {
             Self::Service(_) => state.config_entries().index_of_kind(SERVICE_RESOLVER),

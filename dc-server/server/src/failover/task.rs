@@ -1,5 +1,7 @@
-//! Every server follows the capacity of all services ([`super::history`]). The leader also stores the ceilings
-//! of their targets ([`super::progress`]), so that all servers give the same answers, also after a restart.
+//! Every server tracks the capacity of all services ([`super::history`]). The leader also stores
+//! the ceilings of their targets ([`super::progress`]), so that all servers give the same answers,
+//! also after a restart. A target is the instances of a service in one datacenter, its ceiling is
+//! the percentage of its lookups that it accepts, and a service's record holds its stored ceilings.
 //!
 //! ```text
 //! catalogs of all datacenters ──▶ changed services ──▶ progress ──▶ Raft ──▶ decisions of all servers
@@ -58,7 +60,8 @@ const CHECK_PAUSE: Duration = Duration::from_millis(20);
 /// treat an unknown datacenter as gone.
 pub(super) const MIRRORS_WAIT: Duration = Duration::from_secs(15);
 
-/// How often to check whether health checks alone still remove too many instances.
+/// How often the leader checks again whether a service's failing health checks must still be
+/// ignored because of `failover.max_failing`.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum number of services in one Raft command.
@@ -177,9 +180,10 @@ impl FailoverRecorder {
         self.moves.report(&self.failover, due, &changed).await
     }
 
-    /// Updates the history and publishes it to lookups, with the reported drains and the stored
-    /// limits. Returns the view with these observations, and the services whose instances, settled
-    /// sizes, records or limits have changed.
+    /// Updates the history and publishes it to lookups, with the drains that other datacenters
+    /// report and the stored limits for failed paths and errors. Returns the view with these
+    /// observations, and the services whose instances, settled sizes, records or limits have
+    /// changed.
     async fn observe(
         &mut self,
         now: Duration,
@@ -227,7 +231,9 @@ impl FailoverRecorder {
         Ok((view.with_observations(observations), changed))
     }
 
-    /// Lets the history follow the sizes that an operator has accepted. Returns whether any became smaller.
+    /// For each target whose return is permitted, lowers the normal capacity in the history to that
+    /// in its stored ceiling. So an operator who permits a return also accepts a smaller service.
+    /// Returns whether any capacity was lowered.
     fn accept_sizes(
         &mut self,
         view: &FederationView,

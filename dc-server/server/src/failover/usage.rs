@@ -43,7 +43,8 @@ const USES_MAX: usize = 4096;
 /// Maximum length of the name of a remote use, in bytes. Longer names are truncated.
 const NAME_LEN_MAX: usize = 256;
 
-/// When the table is full, remote uses with too few requests to be a dependency are dropped after this time.
+/// When the table is full, a remote use with too few requests to be a dependency is dropped if its
+/// last request is older than this.
 const RARE_MEMORY: Duration = Duration::from_secs(60);
 
 /// The number of requests from which a remote service, query or key counts as a dependency. Fewer
@@ -92,8 +93,8 @@ pub struct UsageReport {
     /// How many milliseconds ago a lookup was last answered with instances of each datacenter. Only
     /// answers during an active drain count.
     pub answered_ms: BTreeMap<Datacenter, u64>,
-    /// How many milliseconds remain until the first server certificate expires. Each server adds this when it
-    /// sends its report.
+    /// How many milliseconds remain until the server's certificate expires; the lowest value in a
+    /// merged report. Each server sets it when it sends its report.
     pub certificate_life_ms: Option<u64>,
     /// The number of services whose answers contain instances with failing checks, because of
     /// `failover.max_failing`.
@@ -102,10 +103,12 @@ pub struct UsageReport {
     /// The traffic that proxies report. Only the leader has it; it is empty in the reports of other servers.
     #[serde(default)]
     pub traffic: TrafficTotals,
-    /// What witnesses report about the targets with errors. Only the leader has these reports.
+    /// For each service and datacenter with errors, what its own instances and its callers report.
+    /// Only the leader has these reports.
     #[serde(default)]
     pub errors: Vec<TargetWitnesses>,
-    /// How many paths are checked; `None` if the report does not include that of the leader.
+    /// How many paths to instances that would take over are checked by agents; `None` if the report
+    /// does not include that of the leader.
     #[serde(default)]
     pub paths: Option<PathCoverage>,
     /// How many milliseconds the intermediate of the mesh CA remains valid; `None` unless it expires before a
@@ -130,12 +133,13 @@ pub struct Usage {
     /// When a lookup was last answered with instances of each datacenter. Only recorded while a drain is
     /// active.
     answered: Mutex<BTreeMap<Datacenter, Instant>>,
-    /// Increases when an entry begins to count or a request removes one, so that the file is saved soon.
-    /// Expiry does not change it.
+    /// Increases when a new entry belongs in `usage.json` or a request removes an entry, so that
+    /// the file is saved soon. Expiry does not change it.
     version: AtomicU64,
 }
 
-/// Returns whether a service belongs to Causeway itself: it neither needs failover nor holds up a drain.
+/// Returns whether a service belongs to Causeway itself: `consul`, or the test service of drills.
+/// Such a service neither needs failover nor holds up a drain.
 pub fn is_internal_service(name: &str) -> bool {
     [CONSUL_SERVICE, TEST_SERVICE].iter().any(|own| own.eq_ignore_ascii_case(name))
 }
@@ -164,7 +168,8 @@ impl Usage {
         }
     }
 
-    /// Records a read that has got the same answer as before. It counts only if the first read did.
+    /// Records a repeated read from the mirror of `dc` whose answer has not changed. It only counts
+    /// for uses that are already in the table, and never adds one.
     pub fn record_repetition(&self, dc: &Datacenter, operation: &Operation) {
         for used in RemoteUse::of(dc, operation) {
             if self.uses.lock().contains_key(&used) {
@@ -341,7 +346,8 @@ impl UseKind {
 }
 
 impl RemoteUse {
-    /// Returns what a request uses.
+    /// Returns the services, prepared queries, keys, locks and sessions that a request uses in
+    /// `dc`, without Causeway's own services and the keys of drills.
     fn of(dc: &Datacenter, operation: &Operation) -> Vec<Self> {
         let used = |kind, name: &str, session: &str| Self {
             dc: dc.clone(),

@@ -58,6 +58,7 @@ pub struct Observations {
 pub struct DatacenterView {
     pub name: Datacenter,
     pub health: DatacenterHealth,
+    /// The local state, or the mirror (this server's copy of the catalog) of a remote datacenter;
     /// `None` if there is no mirror yet.
     pub state: Option<Arc<CurrentState>>,
 }
@@ -151,7 +152,8 @@ impl FederationView {
         &self.observations.history
     }
 
-    /// Returns the latest drain of a datacenter, whether it is stored yet or not.
+    /// Returns the latest drain of a datacenter, whether it is stored here or only reported by
+    /// another datacenter. The drain may have ended.
     fn drain(&self, dc: &Datacenter) -> Option<&DatacenterDrain> {
         let stored = self.rules.drains().get(dc);
         let reported = self.observations.drains.get(dc);
@@ -186,7 +188,8 @@ impl FederationView {
         states.map(|state| state.catalog().names().len()).max().unwrap_or(0)
     }
 
-    /// Counts the instances in a datacenter; none without a mirror. Fails for invalid filters.
+    /// Counts the instances in `dc` that match a lookup; all counts are 0 if there is no mirror of
+    /// `dc`. Fails for invalid filters.
     pub fn count(
         &self,
         dc: &Datacenter,
